@@ -1,10 +1,10 @@
-// Where to look for others: addresses, and names that are looked up as long as nobody is found there.
+// Parses join addresses and resolves their host names.
 import Glibc
 import Logging
 import NIOCore
 import Wire
 
-/// HOST:PORT as an operator writes it; an address of IPv6 in brackets.
+/// A HOST:PORT pair to join through. IPv6 addresses are written in brackets.
 public struct JoinTarget: Hashable, Sendable, CustomStringConvertible {
   public let host: String
   public let port: UInt16
@@ -15,7 +15,7 @@ public struct JoinTarget: Hashable, Sendable, CustomStringConvertible {
     self.port = port
   }
 
-  /// nil for a name.
+  /// Nil if the host is a name rather than an IP address.
   public var endpoint: Endpoint? {
     (try? SocketAddress(ipAddress: host, port: Int(port))).flatMap { Endpoint($0) }
   }
@@ -24,7 +24,8 @@ public struct JoinTarget: Hashable, Sendable, CustomStringConvertible {
 }
 
 enum NameLookup {
-  /// All addresses of the name, in the system's order of preference; none if it is unknown. Blocks.
+  /// Returns the host's addresses in the system's order of preference, or none if it does not resolve. This call
+  /// blocks.
   static func endpoints(of target: JoinTarget) -> [Endpoint] {
     var hints = addrinfo()
     hints.ai_socktype = CInt(SOCK_DGRAM.rawValue)
@@ -42,7 +43,7 @@ enum NameLookup {
           address.withMemoryRebound(to: sockaddr_in.self, capacity: 1) { SocketAddress($0.pointee) }
         case AF_INET6:
           address.withMemoryRebound(to: sockaddr_in6.self, capacity: 1) {
-            // Without its zone and flow, which tell other machines nothing.
+            // `Endpoint` drops the zone and flow label, which have no meaning on other machines.
             SocketAddress($0.pointee)
           }
         default: nil
@@ -57,24 +58,22 @@ enum NameLookup {
   }
 }
 
-// MARK: - Names among the places to join
-//
-// Names among the places to join: looked up at start, and again as long as nobody is found there.
+// MARK: - Periodic resolution
 
-/// Lives on its event loop; the looking up is done elsewhere.
-final class SeedNames {
-  /// The first pause between two look-ups, doubling up to the last. A cluster that is just being set up has its names
-  /// within seconds; one whose name server is down is not helped by more questions.
-  private static let pauseFirst = TimeAmount.seconds(1)
-  private static let pauseLast = TimeAmount.seconds(30)
+/// Resolves join host names at startup, and again while no member is present at their addresses. It is confined to its
+/// event loop, and the lookups run on a background thread.
+final class JoinResolver {
+  /// The names of a new cluster usually resolve within seconds, and frequent queries would not help a failed DNS
+  /// server.
+  private static let backoff = Backoff(from: .seconds(1), upTo: .seconds(30))
 
   private let targets: [JoinTarget]
   private let loop: any EventLoop
   private let logger: Logger
   private let isFound: ([Endpoint]) -> Bool
   private let found: ([Endpoint]) -> Void
-  private var pause = SeedNames.pauseFirst
-  /// What was last said of each, so that the log says it once.
+  private var rounds = 0
+  /// The last result for each name, so that only changes are logged.
   private var known: [JoinTarget: [Endpoint]] = [:]
   private var isStopped = false
 
@@ -91,25 +90,25 @@ final class SeedNames {
 
   func stop() { isStopped = true }
 
-  /// Looks the names up that lead to nobody yet, and goes on doing so.
-  func look() {
+  /// Resolves the names that have no present member, and schedules the next round.
+  func resolve() {
     guard !isStopped, !targets.isEmpty else { return }
-    let open = targets.filter { !isFound(known[$0] ?? []) }
-    guard !open.isEmpty else {
-      again(after: Self.pauseLast)
+    let unresolved = targets.filter { !isFound(known[$0] ?? []) }
+    guard !unresolved.isEmpty else {
+      scheduleNext(after: Self.backoff.maximum)
       return
     }
     let loop = loop
     let names = NIOLoopBound(self, eventLoop: loop)
     BackgroundThread.run {
-      let answers = open.map { ($0, NameLookup.endpoints(of: $0)) }
-      loop.execute { names.value.received(answers) }
+      let results = unresolved.map { ($0, NameLookup.endpoints(of: $0)) }
+      loop.execute { names.value.received(results) }
     }
   }
 
-  private func received(_ answers: [(JoinTarget, [Endpoint])]) {
+  private func received(_ results: [(JoinTarget, [Endpoint])]) {
     guard !isStopped else { return }
-    for (target, endpoints) in answers where known[target] != endpoints {
+    for (target, endpoints) in results where known[target] != endpoints {
       known[target] = endpoints
       if endpoints.isEmpty {
         logger.warning(
@@ -122,11 +121,13 @@ final class SeedNames {
         found(endpoints)
       }
     }
-    again(after: pause)
-    pause = min(.nanoseconds(2 * pause.nanoseconds), Self.pauseLast)
+    rounds += 1
+    scheduleNext(after: Self.backoff.delay(afterFailures: rounds))
   }
 
-  private func again(after pause: TimeAmount) {
-    loop.assumeIsolated().scheduleTask(in: pause) { [weak self] in self?.look() }
+  private func scheduleNext(after delay: Duration) {
+    loop.assumeIsolated().scheduleTask(in: .nanoseconds(delay.nanoseconds)) { [weak self] in
+      self?.resolve()
+    }
   }
 }

@@ -1,186 +1,53 @@
-// Finding others: the peers that were named or remembered, asked until each is a member, for ever.
-
-/// Where others may be.
-struct Contact: Sendable {
-  static let countMax = Snapshot.peersMax + 64
-  static let atOnceMax = 3
-  static let firstDelay = Duration.milliseconds(500)
-  static let longestDelay = Duration.seconds(10)
-
-  let endpoint: Endpoint
-  /// It was given at the start, and is never given up.
-  let isOriginal: Bool
-  var nextAt: Instant
-  var delay = firstDelay
-  var stream: StreamID?
-}
+// Joins the cluster by contacting configured and remembered addresses until a member is present at each.
 
 extension Swim {
   mutating func addContacts(_ endpoints: [Endpoint], areOriginal: Bool = false) {
     for endpoint in endpoints where endpoint.isUnicast && endpoint != own.endpoint {
-      if contacts.contains(where: { $0.endpoint == endpoint }) { continue }
-      if contacts.count == Contact.countMax { forgetContact() }
-      guard contacts.count < Contact.countMax else { break }
-      contacts.append(Contact(endpoint: endpoint, isOriginal: areOriginal, nextAt: now))
+      contacts.add(endpoint, isOriginal: areOriginal, roster: roster, at: now)
     }
     contactPeers()
   }
 
-  /// Names whose addresses change leave behind where nobody is any more: the longest known of these gives way.
-  private mutating func forgetContact() {
-    let index = contacts.firstIndex {
-      !$0.isOriginal && $0.stream == nil
-        && roster.member(at: $0.endpoint)?.status.isPresent != true
-    }
-    if let index { contacts.remove(at: index) }
-  }
-
-  /// Opens streams to those that are due, a few at a time; who waits longest comes first, so that many who do not
-  /// answer do not keep others from being asked.
+  /// Opens streams to the contacts that are due and have no present member.
   mutating func contactPeers() {
     guard departure == nil else { return }
-    var open = contacts.count { $0.stream != nil }
-    while open < Contact.atOnceMax, let index = nextContact, contacts[index].nextAt <= now {
-      if roster.member(at: contacts[index].endpoint)?.status.isPresent == true {
-        contacts[index].delay = Contact.firstDelay
-        contacts[index].nextAt = now + Contact.longestDelay
-      } else if let stream = self.open(.contact, to: contacts[index].endpoint) {
-        contacts[index].stream = stream
-        open += 1
+    while let (endpoint, dueAt) = contacts.next, dueAt <= now {
+      if roster.member(at: endpoint)?.status.isPresent == true {
+        contacts.finish(endpoint, succeeded: true, at: now)
+      } else if open(.contact, to: endpoint) != nil {
+        contacts.startAttempt(endpoint)
       } else {
-        contacts[index].nextAt = now + Contact.firstDelay
+        contacts.postpone(endpoint, at: now)
       }
     }
-    // Who waits for its turn is called when a stream ends.
-    timers[.contacts] =
-      open < Contact.atOnceMax ? nextContact.map { contacts[$0].nextAt } : nil
+    // At the concurrency limit no timer is needed, because the end of a stream triggers the next attempt.
+    timers[.contacts] = contacts.next?.at
   }
 
-  private var nextContact: Int? {
-    var next: Int?
-    for index in contacts.indices where contacts[index].stream == nil {
-      if next == nil || contacts[index].nextAt < contacts[next!].nextAt { next = index }
-    }
-    return next
-  }
-
-  mutating func noteContact(_ endpoint: Endpoint, succeeded: Bool) {
-    guard let index = contacts.firstIndex(where: { $0.endpoint == endpoint }) else { return }
-    contacts[index].stream = nil
-    if succeeded {
-      contacts[index].delay = Contact.firstDelay
-      contacts[index].nextAt = now + Contact.longestDelay
-    } else {
-      contacts[index].nextAt = now + contacts[index].delay
-      contacts[index].delay = min(contacts[index].delay * 2, Contact.longestDelay)
-    }
+  mutating func contactFinished(_ endpoint: Endpoint, succeeded: Bool) {
+    contacts.finish(endpoint, succeeded: succeeded, at: now)
     timers.bringForward(.contacts, to: now)
   }
 
-  /// Views were exchanged with somebody, whoever began.
-  mutating func noteJoined(through endpoint: Endpoint?) {
+  /// Records the first completed state sync, whichever side started it.
+  mutating func markJoined(through endpoint: Endpoint?) {
     guard joinedAt == nil else { return }
     joinedAt = now
     joinedThrough = endpoint
     stable.joined()
-    if endpoint != nil { timers[.review] = now + Self.reviewInterval }
+    if endpoint != nil { timers[.recheckJoin] = now + Self.recheckInterval }
   }
 
-  private static let reviewInterval = Duration.milliseconds(300)
+  private static let recheckInterval = Duration.milliseconds(300)
 
-  /// For so long a joiner exchanges views whenever it sees a difference.
-  var isNew: Bool { joinedAt.map { now - $0 < .seconds(2) } ?? false }
+  /// Whether the node joined so recently that it syncs on any digest mismatch.
+  var hasJustJoined: Bool { joinedAt.map { now - $0 < .seconds(2) } ?? false }
 
-  /// Of many that join at once each hears of those before it in the answer, and of those after it by gossip; who came
-  /// in the same moment may be missed. So a joiner asks again, and `compare` finds the difference.
-  mutating func review() {
-    guard isNew, departure == nil, let joinedThrough else { return }
-    timers[.review] = now + Self.reviewInterval
-    if let member = roster.member(at: joinedThrough), member.id != id { ask(member) }
-  }
-}
-
-// MARK: - Leaving
-//
-// Leaving on purpose: it is told until three know, and nobody takes it for a death.
-
-struct Departure: Sendable {
-  static let acknowledgements = 3
-  /// Whoever has not heard of it and looks for the member finds nobody there, as if it had died. And the three who
-  /// know may all be leaving, too.
-  static let toldAtOnce = 64
-  static let longest = Duration.milliseconds(900)
-  static let roundInterval = Duration.milliseconds(100)
-
-  let startedAt: Instant
-  let sequence: UInt32
-  var acknowledged: [MemberID] = []
-}
-
-extension Swim {
-  mutating func leave() {
-    guard departure == nil else { return }
-    let end = clock
-    setOwn {
-      $0.claim.status = .left
-      $0.since = end
-    }
-    // Nobody who holds a lifeline wonders at its end.
-    for id in streams.ids(where: { $0.role.isLifeline && $0.isConnected }) {
-      write(.gossip(Gossip(from: self.id)), rumours: [encoded(own)], on: id)
-      if id.isOwn { write(.bye, on: id) }
-    }
-    let number = probes.nextNumber()
-    departure = Departure(
-      startedAt: now, sequence: ProbeTable.sequence(number, attempt: Probe.helpersAttempt))
-    contest = nil
-    if timers[.snapshot] != nil { persist() }
-    for alarm in [Alarm.contacts, .lifelines, .watch, .show, .view, .contest, .snapshot, .expiry] {
-      timers[alarm] = nil
-    }
-    pursueDeparture()
-  }
-
-  /// Most are told at first, then three more each time.
-  mutating func pursueDeparture() {
-    guard let departure else { return }
-    let others = roster.others(.present).count
-    let isTold =
-      others == 0
-      ? !mayBeKnown : departure.acknowledged.count >= min(Departure.acknowledgements, others)
-    if isTold || now >= departure.startedAt + Departure.longest { return stop(.left) }
-    let count = now == departure.startedAt ? Departure.toldAtOnce : Departure.acknowledgements
-    let told = roster.draw(count, from: .present, random: &random)
-    for member in told {
-      let ping = Ping(
-        sequence: departure.sequence, from: id, generation: claim.generation,
-        target: member.id, targetGeneration: member.claim.generation, view: mark)
-      post(.ping(ping), to: member.endpoint, for: member.id, first: [encoded(own)])
-    }
-    timers[.leaving] = now + Departure.roundInterval
-  }
-
-  /// Somebody was told of this node in the middle of its joining, and is known here once it has answered.
-  private var mayBeKnown: Bool {
-    !streams.ids(where: { $0.role == .contact && $0.isConnected }).isEmpty
-  }
-
-  /// - Returns: Whether the ack was an answer to that.
-  mutating func takeOfDeparture(_ ack: Ack) -> Bool {
-    guard let departure, ack.sequence == departure.sequence else { return false }
-    if !departure.acknowledged.contains(ack.from), roster[ack.from] != nil {
-      self.departure!.acknowledged.append(ack.from)
-      let others = roster.others(.present).count
-      if self.departure!.acknowledged.count >= min(Departure.acknowledgements, others) {
-        stop(.left)
-      }
-    }
-    return true
-  }
-
-  mutating func stop(_ reason: StopReason) {
-    for id in streams.ids { close(id) }
-    actions.append(.stop(reason))
-    isStopped = true
+  /// Pings the member through which this node joined, so that `syncIfDiverged` sees its digest. A joiner learns of
+  /// earlier members from the sync and of later ones from gossip, but it can miss members that joined at the same time.
+  mutating func recheckJoin() {
+    guard hasJustJoined, departure == nil, let joinedThrough else { return }
+    timers[.recheckJoin] = now + Self.recheckInterval
+    if let member = roster.member(at: joinedThrough), member.id != id { sendUntrackedPing(member) }
   }
 }

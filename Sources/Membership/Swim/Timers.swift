@@ -1,14 +1,16 @@
-// When something is due: one heap for what comes and goes, one slot for each thing that every node does.
+// The timers of the state machine: fixed slots for recurring tasks, and a heap for timeouts.
+import HeapModule
 
-/// What a node does now and again, each with one time at most.
+/// A recurring task. Each has at most one deadline.
 enum Alarm: Int, CaseIterable, Sendable {
-  case period, gossip, contacts, review, lifelines, watch, show, view, contest, leaving, snapshot
+  case period, gossip, contacts, recheckJoin, lifelines, heartbeatTimeout, sendHeartbeat, view,
+    idConflict, leaving, snapshot
   case expiry
 }
 
-/// What is waited for. A timer may outlive what it waits for, and may come too early when that was put off: whoever is
-/// woken looks at the thing itself.
-enum Wake: Hashable, Sendable {
+/// The timeout of one operation. It may fire after the operation has ended or was postponed, so its handler must check
+/// the operation's state.
+enum Timeout: Hashable, Sendable {
   case probe(UInt32)
   case relay(UInt32)
   case suspicion(MemberID)
@@ -16,52 +18,46 @@ enum Wake: Hashable, Sendable {
 }
 
 struct Timers: Sendable {
-  private struct Entry: Sendable {
+  private struct Entry: Comparable, Sendable {
     let at: Instant
-    /// Of two at the same time the older comes first.
+    /// Breaks ties: entries with equal deadlines fire in insertion order.
     let order: UInt64
-    let wake: Wake
+    let timeout: Timeout
 
-    func precedes(_ other: Entry) -> Bool {
-      at != other.at ? at < other.at : order < other.order
+    static func < (left: Entry, right: Entry) -> Bool {
+      left.at != right.at ? left.at < right.at : left.order < right.order
     }
   }
 
   private var alarms = [Instant?](repeating: nil, count: Alarm.allCases.count)
-  private var heap: [Entry] = []
+  private var heap = Heap<Entry>()
   private var nextOrder: UInt64 = 0
-  /// When each wake of the heap is due. An entry of another time was overtaken by an earlier one, and counts for
-  /// nothing; the first of the heap is never such a one.
-  private var due: [Wake: Instant] = [:]
+  /// The current deadline of each timeout. A heap entry with a different deadline was superseded and is ignored. The
+  /// minimum of the heap is never superseded.
+  private var due: [Timeout: Instant] = [:]
 
   subscript(alarm: Alarm) -> Instant? {
     get { alarms[alarm.rawValue] }
     set { alarms[alarm.rawValue] = newValue }
   }
 
-  /// Not later than `time`, whatever was set before.
+  /// Sets the alarm to `time` unless it is already due earlier.
   mutating func bringForward(_ alarm: Alarm, to time: Instant) {
     self[alarm] = min(self[alarm] ?? time, time)
   }
 
-  /// Nothing if the wake is due no later already: whoever is woken too early looks again. So each is in here once, but
-  /// for those that were brought forward.
-  mutating func add(_ wake: Wake, at time: Instant) {
-    if let known = due[wake], known <= time { return }
-    due[wake] = time
-    heap.append(Entry(at: time, order: nextOrder, wake: wake))
+  /// Schedules a timeout unless it is already due at or before `time`. A handler that runs early schedules it again.
+  mutating func add(_ timeout: Timeout, at time: Instant) {
+    if let known = due[timeout], known <= time { return }
+    due[timeout] = time
+    heap.insert(Entry(at: time, order: nextOrder, timeout: timeout))
     nextOrder += 1
-    var child = heap.count - 1
-    while child > 0 {
-      let parent = (child - 1) / 2
-      guard heap[child].precedes(heap[parent]) else { break }
-      heap.swapAt(child, parent)
-      child = parent
-    }
   }
 
+  func isScheduled(_ timeout: Timeout) -> Bool { due[timeout] != nil }
+
   var earliest: Instant? {
-    var earliest = heap.first?.at
+    var earliest = heap.min?.at
     for alarm in alarms {
       guard let alarm else { continue }
       if earliest == nil || alarm < earliest! { earliest = alarm }
@@ -69,7 +65,7 @@ struct Timers: Sendable {
     return earliest
   }
 
-  /// The first alarm that is due, which is cleared.
+  /// Clears and returns the earliest alarm that is due.
   mutating func takeAlarm(at now: Instant) -> Alarm? {
     var first: (alarm: Int, at: Instant)?
     for index in alarms.indices {
@@ -81,44 +77,25 @@ struct Timers: Sendable {
     return Alarm(rawValue: first.alarm)
   }
 
-  mutating func takeWake(at now: Instant) -> Wake? {
-    guard let first = heap.first, first.at <= now else { return nil }
+  mutating func takeTimeout(at now: Instant) -> Timeout? {
+    guard let first = heap.min, first.at <= now else { return nil }
     dropFirst()
-    return first.wake
+    return first.timeout
   }
 
-  /// The one that comes first, to be dropped if it waits for nothing any more, so that nobody is woken for it.
-  var first: Wake? { heap.first?.wake }
+  /// The earliest timeout. The caller drops it if its operation has ended, to avoid a needless wake-up.
+  var first: Timeout? { heap.min?.timeout }
   mutating func dropFirst() {
-    due[heap[0].wake] = nil
-    repeat { removeFirst() } while heap.first.map { due[$0.wake] != $0.at } ?? false
+    if let first = heap.popMin() { due[first.timeout] = nil }
+    while let next = heap.min, due[next.timeout] != next.at { _ = heap.popMin() }
   }
 
   var count: Int { heap.count }
 
-  /// Leaves only those that wait for something.
-  mutating func keep(_ isLive: [Bool]) {
-    let kept = zip(heap, isLive).filter { $1 && due[$0.wake] == $0.at }.map(\.0)
-    heap = kept.sorted { $0.precedes($1) }
-    due = Dictionary(kept.map { ($0.wake, $0.at) }) { first, _ in first }
-  }
-
-  var wakes: [Wake] { heap.map(\.wake) }
-
-  private mutating func removeFirst() {
-    let last = heap.removeLast()
-    guard !heap.isEmpty else { return }
-    heap[0] = last
-    var parent = 0
-    while true {
-      var least = parent
-      for child in [2 * parent + 1, 2 * parent + 2]
-      where child < heap.count && heap[child].precedes(heap[least]) {
-        least = child
-      }
-      if least == parent { return }
-      heap.swapAt(parent, least)
-      parent = least
-    }
+  /// Removes superseded entries and those for which `isStale` returns true.
+  mutating func purge(where isStale: (Timeout) -> Bool) {
+    let kept = heap.unordered.filter { due[$0.timeout] == $0.at && !isStale($0.timeout) }
+    heap = Heap(kept)
+    due = Dictionary(kept.map { ($0.timeout, $0.at) }) { first, _ in first }
   }
 }

@@ -1,30 +1,30 @@
-// HTTP/1.1, the parser and the whole connection: however the bytes are cut, the same requests and the same answers.
+// Fuzzes the HTTP/1.1 parser and connection. Results must not depend on how the input is split.
 import NIOCore
 
 @testable import Gateway
 
-/// The first byte says how the rest is cut into pieces; limits are small, so that short inputs reach them.
+/// The first byte seeds the splitting. The limits are small so that short inputs reach them.
 func fuzzHTTP1(_ bytes: UnsafeRawBufferPointer) {
   guard let first = bytes.first else { return }
   let input = Array(bytes.dropFirst())
-  let pieces = cut(input, seed: first)
+  let chunks = splitIntoChunks(input, seed: first)
   let whole = parse([input])
-  check(parse(pieces) == whole, "what is parsed depends on how the bytes are cut")
-  check(parse(input.map { [$0] }) == whole, "what is parsed depends on how single bytes are cut")
+  check(parse(chunks) == whole, "parsing depends on chunk boundaries")
+  check(parse(input.map { [$0] }) == whole, "parsing byte by byte gives another result")
   let known = HeaderCache<HTTP1Head>()
-  for _ in 0..<3 { check(parse([input], known) == whole, "a head that is known is read otherwise") }
-  // A connection that begins so is HTTP/2, which does not promise the same bytes: frames go out when there is time
-  // for them, and a WINDOW_UPDATE that waits when the connection ends is not sent any more. Target http2 sees to it.
+  for _ in 0..<3 { check(parse([input], known) == whole, "the header cache changes the result") }
+  // HTTP/2 output depends on timing: for example, a pending WINDOW_UPDATE is dropped on close. The http2 target covers
+  // these inputs.
   if input.starts(with: http2Preface) { return }
 
-  let together = Conversation(limits: smallLimits)
-  let apart = Conversation(limits: smallLimits)
-  // The two may have been made in different seconds.
+  let together = FuzzConnection(limits: smallLimits)
+  let apart = FuzzConnection(limits: smallLimits)
+  // The two connections may have been created in different seconds.
   if together.date != apart.date { return }
   let answer = together.run([input])
-  check(apart.run(pieces) == answer, "what is answered depends on how the bytes are cut")
-  check(together.seen == apart.seen, "what is asked depends on how the bytes are cut")
-  check(together.seen.count <= whole.requests, "a request was made of nothing")
+  check(apart.run(chunks) == answer, "responses depend on chunk boundaries")
+  check(together.seen == apart.seen, "requests depend on chunk boundaries")
+  check(together.seen.count <= whole.requests, "the handler saw a request that the parser did not")
 }
 
 let smallLimits = {
@@ -37,39 +37,39 @@ let smallLimits = {
   return limits
 }()
 
-/// Pieces of one byte to a few dozen.
-func cut(_ input: [UInt8], seed: UInt8) -> [[UInt8]] {
+/// Splits the input into chunks of 1 to 64 bytes.
+func splitIntoChunks(_ input: [UInt8], seed: UInt8) -> [[UInt8]] {
   var state = UInt32(seed) &* 2_654_435_761 | 1
-  var pieces: [[UInt8]] = []
+  var chunks: [[UInt8]] = []
   var start = 0
   while start < input.count {
     state ^= state << 13
     state ^= state >> 17
     state ^= state << 5
     let end = min(input.count, start + 1 + Int(state >> 8) % (1 << Int(seed % 7)))
-    pieces.append(Array(input[start..<end]))
+    chunks.append(Array(input[start..<end]))
     start = end
   }
-  return pieces
+  return chunks
 }
 
 private struct Parsed: Equatable {
   var requests = 0
-  /// Bytes: where a body is cut, a character may be.
+  /// Stored as bytes, because a chunk boundary can split a UTF-8 character.
   var trace: [UInt8] = []
   var isMidRequest = false
 
   mutating func note(_ text: String) { trace += Array(text.utf8) }
 }
 
-/// Feeds a parser as a session does: what it has not consumed is given again with what came since.
-private func parse(_ pieces: [[UInt8]], _ known: HeaderCache<HTTP1Head>? = nil) -> Parsed {
+/// Feeds a parser as a session does: unconsumed bytes are passed again with the next chunk.
+private func parse(_ chunks: [[UInt8]], _ known: HeaderCache<HTTP1Head>? = nil) -> Parsed {
   var parser = HTTP1Parser(limits: smallLimits, isTLS: false)
   var parsed = Parsed()
   var held: [UInt8] = []
   var bodyBytes = 0
-  feeding: for piece in pieces {
-    held += piece
+  feeding: for chunk in chunks {
+    held += chunk
     var position = 0
     var steps = 0
     while true {
@@ -102,12 +102,12 @@ private func parse(_ pieces: [[UInt8]], _ known: HeaderCache<HTTP1Head>? = nil) 
       case .failed(let problem):
         parsed.note("\(problem)")
         guard case .failed(problem) = held.withUnsafeBytes({ parser.next(in: $0, at: &position) })
-        else { fatalError("a parser that failed goes on") }
+        else { fatalError("the parser continued after an error") }
         return parsed
       }
     }
     held.removeFirst(position)
-    check(held.count <= smallLimits.headBytesMax + 2, "more is held than a head may have")
+    check(held.count <= smallLimits.headBytesMax + 2, "buffered bytes exceed the header limit")
   }
   parsed.isMidRequest = parser.isMidRequest || !held.isEmpty
   return parsed

@@ -1,21 +1,21 @@
-// JSON: the scanner accepts what jansson accepts, and what follows from acceptance holds.
+// Fuzzes the JSON and NDJSON scanners, with jansson as the reference.
 import NIOCore
 import Wire
 
 func fuzzJSON(_ bytes: UnsafeRawBufferPointer) {
-  let reference = JanssonVerdict(on: bytes)
+  let reference = JanssonResult(on: bytes)
   let extent: JSONExtent
   do {
     extent = try JSONScanner.extent(bytes)
   } catch {
-    check(0...bytes.count ~= error.position, "a fault lies within the text")
-    // Deeper than 512 is refused by the scanner alone.
+    check(0...bytes.count ~= error.position, "an error position is in bounds")
+    // Only the scanner rejects nesting deeper than 512.
     let isDeep = error.reason.hasPrefix("nesting exceeds")
     check(reference != .accepts || isDeep, "jansson accepts this: \(error)")
     walk(bytes)
     return
   }
-  check(reference != .refuses, "jansson refuses this")
+  check(reference != .rejects, "jansson rejects this")
   check(!bytes.contains(0), "a bare NUL is never JSON")
   let value = UnsafeRawBufferPointer(rebasing: bytes[extent.range])
   let breaks = value.contains { $0 == 0x0a || $0 == 0x0d }
@@ -33,16 +33,17 @@ func fuzzJSON(_ bytes: UnsafeRawBufferPointer) {
   }
 }
 
-/// Walking must stay within the bytes, checked or not.
+/// Pointer lookups must stay in bounds even for invalid JSON.
 private func walk(_ bytes: UnsafeRawBufferPointer) {
   for pointer in [JSONPointer(), JSONPointer(tokens: ["a"]), JSONPointer(tokens: ["0", "a"])] {
     if let range = JSONScanner.locate(pointer, in: bytes) {
-      check(range.lowerBound >= 0 && range.upperBound <= bytes.count, "a place lies within")
+      check(
+        range.lowerBound >= 0 && range.upperBound <= bytes.count, "a located range is in bounds")
     }
   }
 }
 
-/// Places found without a tree hold what the tree holds.
+/// Checks that the scanner's ranges contain the same values as the parsed tree.
 private func compare(_ tree: JSONValue, _ text: UnsafeRawBufferPointer) {
   func parsed(_ range: Range<Int>) -> JSONValue? {
     try? JSONValue.parse(UnsafeRawBufferPointer(rebasing: text[range]))
@@ -72,7 +73,7 @@ private func compare(_ tree: JSONValue, _ text: UnsafeRawBufferPointer) {
     check(elements == array, "elements are the elements")
   }
   if let string = tree.asString {
-    check(JSONScanner.text(of: text) == string, "a string means what jansson says")
+    check(JSONScanner.text(of: text) == string, "a string decodes as in jansson")
     var buffer = ByteBuffer()
     JSONText.writeEscapedString(string, into: &buffer)
     let again = buffer.withUnsafeReadableBytes { JSONScanner.text(of: $0) }
@@ -82,9 +83,9 @@ private func compare(_ tree: JSONValue, _ text: UnsafeRawBufferPointer) {
 
 func fuzzNDJSON(_ bytes: UnsafeRawBufferPointer) {
   let limits = NDJSONLimits(recordsMax: 50, recordBytesMax: 200)
-  // Line by line with the scanner of single values, which the other target holds against jansson.
+  // The model scans each line as a single value. `fuzzJSON` checks that scanner against jansson.
   var expected: [[UInt8]] = []
-  var fault: Int?
+  var invalidLine: Int?
   var number = 0
   for line in bytes.split(separator: 0x0a, omittingEmptySubsequences: false) {
     number += 1
@@ -93,14 +94,14 @@ func fuzzNDJSON(_ bytes: UnsafeRawBufferPointer) {
     guard let range = try? JSONScanner.value(line), range.count <= limits.recordBytesMax,
       expected.count < limits.recordsMax
     else {
-      fault = number
+      invalidLine = number
       break
     }
     expected.append(Array(line[range]))
   }
   do {
     let lines = try JSONScanner.lines(bytes, limits: limits)
-    check(fault == nil, "line \(fault ?? 0) is wrong")
+    check(invalidLine == nil, "line \(invalidLine ?? 0) is wrong")
     var values: [[UInt8]] = []
     lines.forEachRange { values.append(Array(bytes[$0])) }
     check(values == expected, "the values are those of the lines")
@@ -112,13 +113,13 @@ func fuzzNDJSON(_ bytes: UnsafeRawBufferPointer) {
     if !values.isEmpty { throughFrame(bytes, lines, values) }
   } catch {
     switch error {
-    case .line(let line, _), .recordTooLarge(let line, _, _): check(line == fault, "\(error)")
-    case .tooManyRecords: check(fault != nil, "\(error)")
+    case .line(let line, _), .recordTooLarge(let line, _, _): check(line == invalidLine, "\(error)")
+    case .tooManyRecords: check(invalidLine != nil, "\(error)")
     }
   }
 }
 
-/// The way of an append: lines to a frame, the frame checked, its records read.
+/// Follows the append path: builds a frame from the lines, validates it and reads its records.
 private func throughFrame(
   _ bytes: UnsafeRawBufferPointer, _ lines: NDJSONLines, _ values: [[UInt8]]
 ) {

@@ -1,4 +1,4 @@
-// Members over real sockets of loopback: they see each other, and who goes.
+// Tests joining, leaving and failure detection over real loopback sockets.
 import Glibc
 import Logging
 import NIOCore
@@ -8,7 +8,7 @@ import Wire
 
 @testable import Membership
 
-/// A driver on a loop of its own group, and what it tells.
+/// A driver on its own event loop, with its outputs as async streams.
 private final class LoopbackMember: Sendable {
   let events: AsyncStream<Event>
   let stops: AsyncStream<StopReason>
@@ -25,7 +25,7 @@ private final class LoopbackMember: Sendable {
     group = MultiThreadedEventLoopGroup(numberOfThreads: 1)
     let loop = group.next()
     self.loop = loop
-    let (events, tell) = AsyncStream.makeStream(of: Event.self)
+    let (events, continuation) = AsyncStream.makeStream(of: Event.self)
     let (stops, stopped) = AsyncStream.makeStream(of: StopReason.self)
     let (snapshots, persist) = AsyncStream.makeStream(of: Snapshot.self)
     (self.events, self.stops, self.snapshots) = (events, stops, snapshots)
@@ -39,7 +39,7 @@ private final class LoopbackMember: Sendable {
       let driver = MemberDriver(
         made, sockets: try BoundSockets(address), on: loop, logger: Logger(label: id),
         hooks: MemberHooks(
-          event: { tell.yield($0) }, persist: { persist.yield($0) },
+          event: { continuation.yield($0) }, persist: { persist.yield($0) },
           stopped: { stopped.yield($0) }))
       return NIOLoopBound(driver, eventLoop: loop)
     }.get()
@@ -51,8 +51,8 @@ private final class LoopbackMember: Sendable {
     JoinTarget(host: endpoint.socketAddress.ipAddress!, port: Int(endpoint.port))!
   }
 
-  /// Takes what was told up to and with the first that is looked for.
-  func told(_ isSought: (Event) -> Bool) async -> Event? {
+  /// Consumes events up to and including the first match.
+  func nextEvent(_ isSought: (Event) -> Bool) async -> Event? {
     for await event in events where isSought(event) { return event }
     return nil
   }
@@ -69,7 +69,7 @@ private final class LoopbackMember: Sendable {
     return try await loop.submit { body(driver.value) }.get()
   }
 
-  /// As a crash, and with it the loop.
+  /// Stops the member as a crash would, and shuts down its event loop.
   func kill() async throws {
     let driver = driver
     try await loop.submit { driver.value.close() }.get()
@@ -94,18 +94,18 @@ extension Event {
 
 @Suite(.timeLimit(.minutes(5))) struct MemberSocketsTests {
   @Test(arguments: ["127.0.0.1", "::1"])
-  func `two members see each other over either family`(address: String) async throws {
+  func `two members join over IPv4 and IPv6`(address: String) async throws {
     let first = try await LoopbackMember("n1", at: address)
     let second = try await LoopbackMember("n2", at: address, joining: [first.target])
-    #expect(await first.told { $0.isJoined("n2") } != nil)
-    #expect(await second.told { $0.isView("n1", "n2") } != nil)
-    #expect(await first.told { $0.isView("n1", "n2") } != nil)
+    #expect(await first.nextEvent { $0.isJoined("n2") } != nil)
+    #expect(await second.nextEvent { $0.isView("n1", "n2") } != nil)
+    #expect(await first.nextEvent { $0.isView("n1", "n2") } != nil)
     try await first.kill()
     try await second.kill()
   }
 
   @Test
-  func `members with one key and label hear each other, and nobody hears a third with neither`()
+  func `members with the same key and label join, and one without them is rejected`()
     async throws
   {
     let keyring = Keyring([.generate()])!
@@ -113,73 +113,73 @@ extension Event {
       $0.keyring = keyring
       $0.label = "blue"
     }
-    let stranger = try await LoopbackMember("x", joining: [first.target])
+    let outsider = try await LoopbackMember("x", joining: [first.target])
     let second = try await LoopbackMember("n2", joining: [first.target]) {
       $0.keyring = keyring
       $0.label = "blue"
     }
-    #expect(await second.told { $0.isView("n1", "n2") } != nil)
-    #expect(await first.told { $0.isView("n1", "n2") } != nil)
+    #expect(await second.nextEvent { $0.isView("n1", "n2") } != nil)
+    #expect(await first.nextEvent { $0.isView("n1", "n2") } != nil)
     let refused = try await first.read { driver in
       PacketRefusal.allCases.reduce(0) { $0 + driver.core.counters.refused[$1] }
     }
     #expect(refused > 0)
-    for member in [first, stranger, second] { try await member.kill() }
+    for member in [first, outsider, second] { try await member.kill() }
   }
 
-  @Test func `one that crashes is known to be dead within seconds, for its sockets refuse`()
+  @Test func `a crash is detected within seconds`()
     async throws
   {
     let first = try await LoopbackMember("n1")
     let second = try await LoopbackMember("n2", joining: [first.target])
     let third = try await LoopbackMember("n3", joining: [first.target])
     for member in [first, second, third] {
-      #expect(await member.told { $0.isView("n1", "n2", "n3") } != nil)
+      #expect(await member.nextEvent { $0.isView("n1", "n2", "n3") } != nil)
     }
     let began = ContinuousClock.now
     try await third.kill()
     for member in [first, second] {
-      #expect(await member.told { $0.isDeath("n3") } != nil)
-      #expect(await member.told { $0.isView("n1", "n2") } != nil)
+      #expect(await member.nextEvent { $0.isDeath("n3") } != nil)
+      #expect(await member.nextEvent { $0.isView("n1", "n2") } != nil)
     }
-    // 0.5 s of suspicion, 0.3 s of a quiet view, and what a busy machine adds.
+    // This normally takes 0.5 s of suspicion and 0.3 s of debouncing. The limit allows for a busy machine.
     #expect(ContinuousClock.now - began < .seconds(60))
     try await first.kill()
     try await second.kill()
   }
 
-  @Test func `one that leaves says so, and stops within a second or so`() async throws {
+  @Test func `a leaving member announces it and stops`() async throws {
     let first = try await LoopbackMember("n1")
     let second = try await LoopbackMember("n2", joining: [first.target])
-    #expect(await second.told { $0.isView("n1", "n2") } != nil)
+    #expect(await second.nextEvent { $0.isView("n1", "n2") } != nil)
     second.perform(.leave)
     for await reason in second.stops {
       #expect(reason == .left)
       break
     }
-    #expect(await first.told { $0.isLeave("n2") } != nil)
+    #expect(await first.nextEvent { $0.isLeave("n2") } != nil)
     try await first.kill()
     try await second.kill()
   }
 
-  @Test func `a seed's name is looked up, and one that nobody knows does no harm`() async throws {
+  @Test func `a join host name is resolved, and an unknown one is harmless`() async throws {
     let first = try await LoopbackMember("n1")
     let targets = [
       JoinTarget(host: "nobody.invalid", port: 7000)!,
       JoinTarget(host: "localhost", port: Int(first.endpoint.port))!,
     ]
     let second = try await LoopbackMember("n2", joining: targets)
-    #expect(await second.told { $0.isView("n1", "n2") } != nil)
+    #expect(await second.nextEvent { $0.isView("n1", "n2") } != nil)
     try await first.kill()
     try await second.kill()
   }
 
-  @Test func `a change of metadata is told`() async throws {
+  @Test func `a metadata change emits an event`() async throws {
     let first = try await LoopbackMember("n1")
     let second = try await LoopbackMember("n2", joining: [first.target])
-    #expect(await first.told { $0.isView("n1", "n2") } != nil)
+    #expect(await first.nextEvent { $0.isView("n1", "n2") } != nil)
     second.perform(.setMetadata(try Metadata(pairs: [(name: "load", value: "3")])))
-    let update = await first.told { if case .updated = $0 { true } else { false } }
+    let update = await first.nextEvent { if case .updated = $0 { true } else { false } }
     guard case .updated(let member) = update else {
       Issue.record("no update: \(String(describing: update))")
       return
@@ -189,7 +189,7 @@ extension Event {
     try await second.kill()
   }
 
-  @Test func `through a network that loses a third, members find each other all the same`()
+  @Test func `members join despite thirty percent loss`()
     async throws
   {
     let first = try await LoopbackMember("n1") {
@@ -199,27 +199,27 @@ extension Event {
     let second = try await LoopbackMember("n2", joining: [target]) {
       $0.impairment = Impairment(seed: 2, loss: 0.3, delay: .zero ... .milliseconds(20))
     }
-    #expect(await first.told { $0.isView("n1", "n2") } != nil)
-    #expect(await second.told { $0.isView("n1", "n2") } != nil)
+    #expect(await first.nextEvent { $0.isView("n1", "n2") } != nil)
+    #expect(await second.nextEvent { $0.isView("n1", "n2") } != nil)
     try await first.kill()
     try await second.kill()
   }
 
-  @Test func `a flood of rubbish over both sockets keeps nobody from being heard`() async throws {
+  @Test func `a flood of invalid datagrams does not prevent a join`() async throws {
     let first = try await LoopbackMember("n1")
     let target = first.endpoint
-    var rubbish = Random(seed: 3)
+    var random = Random(seed: 3)
     let flood = socket(AF_INET, CInt(SOCK_DGRAM.rawValue), 0)
     defer { close(flood) }
     for _ in 0..<20_000 {
-      let bytes = (0..<rubbish.below(1300)).map { _ in UInt8(truncatingIfNeeded: rubbish.next()) }
+      let bytes = (0..<random.below(1300)).map { _ in UInt8(truncatingIfNeeded: random.next()) }
       target.socketAddress.withSockAddr { address, length in
         _ = sendto(flood, bytes, bytes.count, 0, address, socklen_t(length))
       }
     }
     let second = try await LoopbackMember("n2", joining: [first.target])
-    #expect(await second.told { $0.isView("n1", "n2") } != nil)
-    #expect(await first.told { $0.isView("n1", "n2") } != nil)
+    #expect(await second.nextEvent { $0.isView("n1", "n2") } != nil)
+    #expect(await first.nextEvent { $0.isView("n1", "n2") } != nil)
     let others = try await first.read { $0.core.memberCount }
     #expect(others == 2)
     try await first.kill()

@@ -1,4 +1,4 @@
-// What a peer may ask of streams: frames in time, of a decent length, not too many, and taken when they are sent.
+// Tests the TCP and UDP transports and their limits over loopback.
 import Glibc
 import NIOCore
 import NIOPosix
@@ -6,16 +6,16 @@ import Testing
 
 @testable import Membership
 
-private enum Told: Equatable, Sendable {
+private enum PortEvent: Equatable, Sendable {
   case accepted
   case connected
   case frame(String)
   case closed(StreamEnd)
 }
 
-/// A port on a loop of its own, and what it tells.
+/// A `StreamPort` on its own event loop, with its events as an async stream.
 private final class LoopbackPort: Sendable {
-  let told: AsyncStream<(id: StreamID, event: Told)>
+  let told: AsyncStream<(id: StreamID, event: PortEvent)>
   let address: SocketAddress
   private let group = MultiThreadedEventLoopGroup(numberOfThreads: 1)
   private let loop: any EventLoop
@@ -24,7 +24,7 @@ private final class LoopbackPort: Sendable {
   init(_ limits: StreamPortLimits = StreamPortLimits()) async throws {
     let loop = group.next()
     self.loop = loop
-    let (told, tell) = AsyncStream.makeStream(of: (id: StreamID, event: Told).self)
+    let (told, continuation) = AsyncStream.makeStream(of: (id: StreamID, event: PortEvent).self)
     self.told = told
     (port, address) = try await loop.submit {
       var sockets = try BoundSockets(try SocketAddress(ipAddress: "127.0.0.1", port: 0))
@@ -33,10 +33,11 @@ private final class LoopbackPort: Sendable {
       let port = StreamPort(taken.listener, address: sockets.address, limits: limits, on: loop) {
         id, event in
         switch event {
-        case .accepted: tell.yield((id, .accepted))
-        case .connected: tell.yield((id, .connected))
-        case .frame(let bytes): tell.yield((id, .frame(String(decoding: bytes, as: UTF8.self))))
-        case .closed(let end): tell.yield((id, .closed(end)))
+        case .accepted: continuation.yield((id, .accepted))
+        case .connected: continuation.yield((id, .connected))
+        case .frame(let bytes):
+          continuation.yield((id, .frame(String(decoding: bytes, as: UTF8.self))))
+        case .closed(let end): continuation.yield((id, .closed(end)))
         }
       }
       return (NIOLoopBound(port, eventLoop: loop), sockets.address)
@@ -52,17 +53,17 @@ private final class LoopbackPort: Sendable {
     return try await loop.submit { body(port.value) }.get()
   }
 
-  func next() async -> (id: StreamID, event: Told)? {
+  func next() async -> (id: StreamID, event: PortEvent)? {
     for await event in told { return event }
     return nil
   }
 
-  /// As a hostile or broken peer would.
+  /// Opens a raw connection.
   func connect() async throws -> any Channel {
     try await ClientBootstrap(group: group).connect(to: address).get()
   }
 
-  /// The same, and says `bytes` at once: the test's own turn may come late on a busy machine.
+  /// Connects and writes from the event loop, because the test task could resume too late on a busy machine.
   func connect(sending bytes: ByteBuffer) async throws -> any Channel {
     try await ClientBootstrap(group: group).connect(to: address)
       .flatMap { channel in channel.writeAndFlush(bytes).map { channel } }.get()
@@ -77,13 +78,13 @@ private final class LoopbackPort: Sendable {
 private let first = StreamID(1)
 
 @Suite(.timeLimit(.minutes(5))) struct StreamSocketsTests {
-  private var hasty: StreamPortLimits {
+  private var shortLimits: StreamPortLimits {
     var limits = StreamPortLimits()
     limits.frameTime = .milliseconds(500)
     return limits
   }
 
-  @Test func `frames go both ways, and what was written before a close arrives`() async throws {
+  @Test func `frames flow both ways, and writes are flushed before a close`() async throws {
     let here = try await LoopbackPort()
     let there = try await LoopbackPort()
     let target = there.endpoint
@@ -109,13 +110,13 @@ private let first = StreamID(1)
     }
     #expect(try #require(await here.next()) == (own, .closed(.ended)))
     #expect(try await here.perform { $0.openCount } == 0)
-    // Of a stream that one closes oneself nothing more is told.
+    // A stream that the owner closed emits no further events.
     #expect(try await there.perform { $0.openCount } == 0)
     try await here.end()
     try await there.end()
   }
 
-  @Test func `where nobody listens a stream is refused`() async throws {
+  @Test func `a connection to a closed port is refused`() async throws {
     let here = try await LoopbackPort()
     let gone = try await LoopbackPort()
     let target = gone.endpoint
@@ -125,8 +126,8 @@ private let first = StreamID(1)
     try await here.end()
   }
 
-  @Test func `a peer that is silent is cut off`() async throws {
-    let here = try await LoopbackPort(hasty)
+  @Test func `a silent peer times out`() async throws {
+    let here = try await LoopbackPort(shortLimits)
     let peer = try await here.connect()
     #expect(try #require(await here.next()) == (first, .accepted))
     #expect(try #require(await here.next()) == (first, .closed(.timedOut)))
@@ -135,10 +136,10 @@ private let first = StreamID(1)
     try await here.end()
   }
 
-  @Test func `a peer that begins a frame and does not finish it is cut off, even after good ones`()
+  @Test func `an incomplete frame times out, even after valid ones`()
     async throws
   {
-    let here = try await LoopbackPort(hasty)
+    let here = try await LoopbackPort(shortLimits)
     var bytes = FrameDecoder.encode(ByteBuffer(string: "good"))
     bytes.writeBytes([0, 0])
     let peer = try await here.connect(sending: bytes)
@@ -149,7 +150,7 @@ private let first = StreamID(1)
     try await here.end()
   }
 
-  @Test func `a huge frame is refused by its length alone`() async throws {
+  @Test func `an oversized frame is rejected by its length prefix`() async throws {
     let here = try await LoopbackPort()
     let peer = try await here.connect()
     try await peer.writeAndFlush(ByteBuffer(bytes: [0xff, 0xff, 0xff, 0xff])).get()
@@ -159,7 +160,7 @@ private let first = StreamID(1)
     try await here.end()
   }
 
-  @Test func `of too many strangers the oldest goes, and who has said something stays`()
+  @Test func `the oldest stream without a frame is evicted at the limit`()
     async throws
   {
     var limits = StreamPortLimits()
@@ -169,22 +170,22 @@ private let first = StreamID(1)
     try await known.writeAndFlush(FrameDecoder.encode(ByteBuffer(string: "hello"))).get()
     #expect(try #require(await here.next()) == (first, .accepted))
     #expect(try #require(await here.next()) == (first, .frame("hello")))
-    var strangers: [any Channel] = []
+    var outsiders: [any Channel] = []
     for number in 1...5 {
-      strangers.append(try await here.connect())
-      // The fourth and the fifth each cost the oldest.
+      outsiders.append(try await here.connect())
+      // The fourth and fifth connections each evict the oldest.
       if number > 3 {
         let gone = StreamID(UInt64(2 * (number - 3) + 1))
         #expect(try #require(await here.next()) == (gone, .closed(.reset)))
       }
       #expect(try #require(await here.next()).event == .accepted)
     }
-    for stranger in strangers.prefix(2) { try await stranger.closeFuture.get() }
+    for outsider in outsiders.prefix(2) { try await outsider.closeFuture.get() }
     #expect(try await here.perform { $0.openCount } == 4)
     try await here.end()
   }
 
-  @Test func `a peer that takes nothing is cut off, and holds only so much`() async throws {
+  @Test func `a peer that does not read is disconnected at the buffer limit`() async throws {
     var limits = StreamPortLimits()
     limits.unsentBytesMax = 1 << 20
     let here = try await LoopbackPort(limits)
@@ -207,7 +208,7 @@ private let first = StreamID(1)
 }
 
 @Suite(.timeLimit(.minutes(5))) struct DatagramSocketsTests {
-  @Test func `both sockets have one port, and a port in use is told with its protocol`() throws {
+  @Test func `both sockets share a port, and a port conflict names the protocol`() throws {
     let sockets = try BoundSockets(try SocketAddress(ipAddress: "127.0.0.1", port: 0))
     let address = sockets.address
     #expect((address.port ?? 0) > 0)
@@ -216,26 +217,27 @@ private let first = StreamID(1)
     #expect(failure?.kind == .datagrams)
   }
 
-  @Test func `an address that is not this machine's is told`() throws {
+  @Test func `binding a non-local address fails`() throws {
     // TEST-NET-1, RFC 5737
     let address = try SocketAddress(ipAddress: "192.0.2.1", port: 0)
     let failure = #expect(throws: SocketFailure.self) { _ = try BoundSockets(address) }
     #expect(failure?.code == EADDRNOTAVAIL)
   }
 
-  @Test func `a connected socket hears that nothing listens`() async throws {
+  @Test func `a connected socket reports a refusal`() async throws {
     let group = MultiThreadedEventLoopGroup(numberOfThreads: 1)
     let loop = group.next()
     let here = try SocketAddress(ipAddress: "127.0.0.1", port: 0)
-    // Bound and let go: nobody has this port now.
+    // The port was bound and released, so it is now unused.
     let nobody = Endpoint(try BoundSockets(here).address)!
-    let (refusals, tell) = AsyncStream.makeStream(of: Endpoint.self)
+    let (refusals, continuation) = AsyncStream.makeStream(of: Endpoint.self)
     let ports = try await loop.submit {
-      let watch = SocketWatch(on: loop)
-      let ports = AskingPorts(
-        from: here, on: loop, watch: watch, received: { _, _ in }, refused: { tell.yield($0) })
+      let poller = SocketPoller(on: loop)
+      let ports = ProbeSockets(
+        from: here, on: loop, poller: poller, received: { _, _ in },
+        refused: { continuation.yield($0) })
       #expect(ports.port(to: nobody)?.send(ByteBuffer(string: "anybody?")) == .sent)
-      return NIOLoopBound((ports, watch), eventLoop: loop)
+      return NIOLoopBound((ports, poller), eventLoop: loop)
     }.get()
     for await refusal in refusals {
       #expect(refusal == nobody)
@@ -248,31 +250,31 @@ private let first = StreamID(1)
     try await group.shutdownGracefully()
   }
 
-  @Test func `what has come is heard at once when somebody asks`() async throws {
+  @Test func `readAll reads pending datagrams immediately`() async throws {
     let group = MultiThreadedEventLoopGroup(numberOfThreads: 1)
     let loop = group.next()
     try await loop.submit {
       var sockets = try BoundSockets(try SocketAddress(ipAddress: "127.0.0.1", port: 0))
       let taken = sockets.detach()
       close(taken.listener)
-      let watch = SocketWatch(on: loop)
+      let poller = SocketPoller(on: loop)
       var heard: [String] = []
       let port = DatagramPort(
-        taken.datagrams, isIPv6: false, watch: watch,
+        taken.datagrams, isIPv6: false, poller: poller,
         received: { bytes, _ in heard.append(String(buffer: bytes)) }, refused: {})
       let own = try #require(Endpoint(sockets.address))
       for word in ["anybody?", "", "yes"] {
         #expect(port.send(ByteBuffer(string: word), to: own) == .sent)
       }
-      watch.readAll()
+      poller.readAll()
       #expect(heard == ["anybody?", "", "yes"])
       port.close()
-      watch.close()
+      poller.close()
     }.get()
     try await group.shutdownGracefully()
   }
 
-  @Test func `an address of IPv4 is reached by a socket of IPv6, and not the other way round`() {
+  @Test func `an IPv6 socket reaches IPv4 addresses, but not the reverse`() {
     let mapped = Endpoint("127.0.0.1:7000")!.address(onIPv6: true)
     #expect(mapped?.protocol == .inet6)
     #expect(mapped.flatMap { Endpoint($0) } == Endpoint("127.0.0.1:7000"))

@@ -1,7 +1,7 @@
-// Golden packets: what version 1 sends stays understood, and is still what is sent.
+// Tests that the version 1 wire format is still written and read unchanged.
 //
-// The files were made by Golden/encode.py, an encoder in another language. Never change one once it is released: a new
-// version of the format gets new files beside them.
+// Golden/encode.py, an independent encoder, generated the files. Never change a released file. Add new files for a new
+// version of the format.
 import NIOCore
 import Testing
 
@@ -20,7 +20,8 @@ private func file(isSealed: Bool) throws -> [String: [UInt8]] {
 }
 
 @Suite struct GoldenPacketTests {
-  @Test(arguments: [false, true]) func `the packets are still written so`(isSealed: Bool) throws {
+  @Test(arguments: [false, true]) func `encoding matches the golden packets`(isSealed: Bool) throws
+  {
     let golden = try file(isSealed: isSealed)
     var envelope = envelope(session, isSealed: isSealed)
     var other = Membership.Envelope(
@@ -43,7 +44,7 @@ private func file(isSealed: Bool) throws -> [String: [UInt8]] {
     for (name, bytes) in golden { #expect(written[name] == bytes, "\(name)") }
   }
 
-  @Test(arguments: [false, true]) func `the packets are understood`(isSealed: Bool) throws {
+  @Test(arguments: [false, true]) func `the golden packets decode`(isSealed: Bool) throws {
     let golden = try file(isSealed: isSealed)
     var receiver = envelope(99, isSealed: isSealed)
     var opener = envelope(session, isSealed: isSealed)
@@ -63,9 +64,9 @@ private func file(isSealed: Bool) throws -> [String: [UInt8]] {
     }
   }
 
-  /// Every byte changed in each of its bits, and every shorter packet, and one byte more.
+  /// Tries every single-bit flip, every truncation and one extra byte.
   @Test(arguments: [false, true])
-  func `no packet that was changed anywhere is opened, and none changes anything`(
+  func `every modified packet is rejected and changes no state`(
     isSealed: Bool
   ) throws {
     let golden = try file(isSealed: isSealed)
@@ -74,17 +75,19 @@ private func file(isSealed: Bool) throws -> [String: [UInt8]] {
     var stream = StreamEnvelope(number: 2, isOpener: true)
     var accepted = StreamEnvelope(number: 9, isOpener: false)
     for (name, packet) in GoldenSamples.datagrams {
-      try refuseChanges(of: golden[name] ?? []) { _ = try receiver.open($0) }
+      try expectMutationsRejected(of: golden[name] ?? []) { _ = try receiver.open($0) }
       let bytes = ByteBuffer(bytes: golden[name] ?? []).readableBytesView
       #expect(try Codec.decode(receiver.open(bytes)) == packet, "\(name)")
     }
     for (name, packet) in GoldenSamples.opened {
-      try refuseChanges(of: golden[name] ?? []) { _ = try receiver.open($0, on: &accepted) }
+      try expectMutationsRejected(of: golden[name] ?? []) {
+        _ = try receiver.open($0, on: &accepted)
+      }
       let bytes = ByteBuffer(bytes: golden[name] ?? []).readableBytesView
       #expect(try Codec.decode(receiver.open(bytes, on: &accepted)) == packet, "\(name)")
     }
     for (name, packet) in GoldenSamples.accepted {
-      try refuseChanges(of: golden[name] ?? []) { _ = try opener.open($0, on: &stream) }
+      try expectMutationsRejected(of: golden[name] ?? []) { _ = try opener.open($0, on: &stream) }
       let bytes = ByteBuffer(bytes: golden[name] ?? []).readableBytesView
       #expect(try Codec.decode(opener.open(bytes, on: &stream)) == packet, "\(name)")
     }
@@ -92,7 +95,7 @@ private func file(isSealed: Bool) throws -> [String: [UInt8]] {
   }
 }
 
-private func refuseChanges(
+private func expectMutationsRejected(
   of packet: [UInt8], _ open: (ByteBufferView) throws -> Void
 ) throws {
   try #require(!packet.isEmpty)
@@ -103,13 +106,13 @@ private func refuseChanges(
       taken.append(what())
     } catch {}
   }
-  for place in packet.indices {
+  for position in packet.indices {
     var changed = packet
     for bit in 0..<8 as Range<UInt8> {
-      changed[place] = packet[place] ^ 1 << bit
-      attempt(changed, "bit \(bit) of byte \(place)")
+      changed[position] = packet[position] ^ 1 << bit
+      attempt(changed, "bit \(bit) of byte \(position)")
     }
-    attempt(Array(packet[..<place]), "cut to \(place)")
+    attempt(Array(packet[..<position]), "cut to \(position)")
   }
   attempt(packet + [0], "one byte more")
   #expect(taken == [])

@@ -1,16 +1,18 @@
-// Packets for tests: those of the golden files, and any that a seed makes.
+// Test packets: the golden samples and a seeded random generator.
 import Glibc
 import Membership
 import NIOCore
 import Wire
 
 func id(_ text: String) -> MemberID {
-  guard let id = MemberID(text) else { preconditionFailure("\(text) is no name") }
+  guard let id = MemberID(text) else { preconditionFailure("\(text) is not a valid member ID") }
   return id
 }
 
 func endpoint(_ text: String) -> Endpoint {
-  guard let endpoint = Endpoint(text) else { preconditionFailure("\(text) is no endpoint") }
+  guard let endpoint = Endpoint(text) else {
+    preconditionFailure("\(text) is not a valid endpoint")
+  }
   return endpoint
 }
 
@@ -37,7 +39,7 @@ func encoded(_ packet: Packet) -> ByteBuffer {
   return body
 }
 
-/// What the golden files hold, by the names that they give it: Golden/encode.py has the same values.
+/// The contents of the golden files, by name. Golden/encode.py has the same values.
 enum GoldenSamples {
   static let alive = Rumour(
     id: id("n1"), claim: Claim(generation: 1_767_225_600_000, incarnation: 0, status: .alive),
@@ -68,7 +70,7 @@ enum GoldenSamples {
   static let ack = Message.ack(
     Ack(sequence: 0x1234_5678, from: id("n2"), generation: 1_767_225_600_001, view: mark))
 
-  /// In the order in which the file's packets were sealed.
+  /// Listed in the order in which they were sealed.
   static let datagrams: [(name: String, packet: Packet)] = [
     ("ping", Packet(message: ping, rumours: [alive])),
     ("ack", Packet(message: ack, rumours: [suspect])),
@@ -128,11 +130,11 @@ enum GoldenSamples {
   }
 }
 
-/// A golden file's packets by name: hexadecimal numbers below a line `== name`; `#` begins a comment.
+/// Parses a golden file. Each packet is a line `== name` followed by hexadecimal bytes, and `#` starts a comment.
 func goldenPackets(_ file: String, folder: StaticString = #filePath) throws -> [String: [UInt8]] {
   let here = String(describing: folder).split(separator: "/", omittingEmptySubsequences: false)
   let path = here.dropLast(2).joined(separator: "/") + "/Golden/" + file
-  guard let stream = fopen(path, "r") else { throw GoldenFault(line: "no file \(path)") }
+  guard let stream = fopen(path, "r") else { throw GoldenFileError(line: "no file \(path)") }
   defer { fclose(stream) }
   var text: [UInt8] = []
   while case let byte = fgetc(stream), byte != EOF { text.append(UInt8(truncatingIfNeeded: byte)) }
@@ -144,21 +146,21 @@ func goldenPackets(_ file: String, folder: StaticString = #filePath) throws -> [
       continue
     }
     for digits in line.prefix(while: { $0 != "#" }).split(separator: " ") {
-      guard let byte = UInt8(digits, radix: 16) else { throw GoldenFault(line: String(line)) }
+      guard let byte = UInt8(digits, radix: 16) else { throw GoldenFileError(line: String(line)) }
       packets[name, default: []].append(byte)
     }
   }
   return packets
 }
 
-struct GoldenFault: Error {
+struct GoldenFileError: Error {
   let line: String
 }
 
 extension Random {
   mutating func element<Element>(of choices: [Element]) -> Element { choices[below(choices.count)] }
 
-  /// A number of any size: as often of one byte as of eight.
+  /// Returns a number with a uniformly distributed bit length.
   mutating func anySize() -> UInt64 { next() >> UInt64(below(64)) }
 
   mutating func memberID() -> MemberID {

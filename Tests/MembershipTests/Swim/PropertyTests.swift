@@ -1,4 +1,4 @@
-// What holds of a node whatever it hears: legal stories, bounds, repetition and order without effect.
+// Property tests of one node: valid event order, bounded state, and independence of input order and duplicates.
 import NIOCore
 import Samples
 import Testing
@@ -7,7 +7,7 @@ import Wire
 @testable import Membership
 
 @Suite struct PropertyTests {
-  /// Any input at all, most of them well-formed.
+  /// Applies one random input, which is usually well-formed.
   static func disturb(_ node: inout SingleNode, _ random: inout Random) {
     let names = SingleNode.names + [SingleNode.id]
     let from = names[random.below(7)]
@@ -17,7 +17,7 @@ import Wire
       SingleNode.rumour(about: names[random.below(7)], &random)
     }
     let mark = ViewMark(hash: random.next(), settled: UInt8(random.below(256)))
-    // Sequences of pings that are under way, and others.
+    // Use sequence numbers of both direct and relayed pings.
     let sequence = UInt32(random.below(400)) | (random.oneIn(4) ? 1 << 31 : 0)
     let generation = UInt64(random.below(9))
     var message = Message.gossip(Gossip(from: from))
@@ -28,7 +28,7 @@ import Wire
           sequence: sequence, from: from, generation: generation, target: target,
           targetGeneration: UInt64(random.below(9)), view: mark))
     case 2, 3:
-      // An ack of a contest is an end; there are tests for that.
+      // An ack from the node's own ID could stop the node. `IdentityTests` covers that.
       let from = from == SingleNode.id ? target : from
       guard from != SingleNode.id else { return }
       message = .ack(Ack(sequence: sequence, from: from, generation: generation, view: mark))
@@ -54,10 +54,10 @@ import Wire
       }
     default: break
     }
-    node.hear(message, rumours, from: source)
+    node.receive(message, rumours, from: source)
   }
 
-  /// The ends of streams that are open, and accepted ones with an offer or whatever.
+  /// Connects or closes an outgoing stream, or sends an offer on an incoming one.
   private static func streams(
     _ node: inout SingleNode, _ rumours: [Rumour], _ from: MemberID, _ random: inout Random
   ) {
@@ -84,10 +84,10 @@ import Wire
     }
   }
 
-  /// Each step is held against what `SingleNode` checks: claims of members only grow, events follow the automaton,
-  /// views are of those present and never told twice, packets and queues are bounded, nobody is woken for nothing.
+  /// `SingleNode` checks after each step that claims only grow, events are in order, views are correct and distinct,
+  /// packets and queues are bounded, and timers make progress.
   @Test(arguments: seeds(60))
-  func `whatever comes, what it knows and tells stays legal`(seed: UInt64) {
+  func `random input keeps records and events valid`(seed: UInt64) {
     var random = Random(seed: seed)
     var node = SingleNode(seed: seed)
     for _ in 0..<400 {
@@ -103,13 +103,13 @@ import Wire
   }
 
   @Test(arguments: seeds())
-  func `it outdoes within two seconds whatever is said of itself`(seed: UInt64) {
+  func `the node overrides any claim about itself within two seconds`(seed: UInt64) {
     var random = Random(seed: seed)
     var node = SingleNode(seed: seed)
     for _ in 0..<20 {
       let said = (0...random.below(4)).map { _ in SingleNode.rumour(about: SingleNode.id, &random) }
       for rumour in said {
-        node.hear(
+        node.receive(
           .gossip(Gossip(from: SingleNode.names[0])), [rumour],
           from: SingleNode.profile(SingleNode.names[0], 1, 0).endpoint)
       }
@@ -122,13 +122,13 @@ import Wire
     #expect(node.swim.claim.status == .alive)
   }
 
-  @Test func `it refutes an accusation once, however often it comes`() {
+  @Test func `a repeated suspicion is refuted once`() {
     var node = SingleNode(seed: 1)
     let accusation = node.swim.own.suspicion(by: SingleNode.names[1], isRefused: false)
     let source = SingleNode.profile(SingleNode.names[0], 1, 0).endpoint
     let claim = node.swim.claim
     for _ in 0..<50 {
-      node.hear(.gossip(Gossip(from: SingleNode.names[0])), [accusation], from: source)
+      node.receive(.gossip(Gossip(from: SingleNode.names[0])), [accusation], from: source)
     }
     #expect(node.swim.claim.generation == claim.generation)
     #expect(node.swim.claim.incarnation == claim.incarnation + 1)
@@ -136,8 +136,7 @@ import Wire
   }
 
   @Test(arguments: seeds(40))
-  func `the order of what it hears and its repetition change nothing of what it knows`(seed: UInt64)
-  {
+  func `the order and duplication of updates do not affect the records`(seed: UInt64) {
     var random = Random(seed: seed)
     let rumours = (0..<40).map { _ in
       SingleNode.rumour(about: SingleNode.names[random.below(6)], &random)
@@ -146,20 +145,20 @@ import Wire
     let source = SingleNode.endpoint
     var (one, two) = (SingleNode(seed: 1), SingleNode(seed: 1))
     for rumour in rumours {
-      one.hear(.gossip(Gossip(from: SingleNode.names[0])), [rumour], from: source)
+      one.receive(.gossip(Gossip(from: SingleNode.names[0])), [rumour], from: source)
     }
     for rumour in repeated.shuffled(using: &random) {
-      two.hear(.gossip(Gossip(from: SingleNode.names[0])), [rumour], from: source)
+      two.receive(.gossip(Gossip(from: SingleNode.names[0])), [rumour], from: source)
     }
     #expect(one.swim.viewHash == two.swim.viewHash)
     for id in SingleNode.names { #expect(one.swim.member(id)?.claim == two.swim.member(id)?.claim) }
   }
 
   @Test(arguments: seeds())
-  func `each datagram twice makes the same story as once`(seed: UInt64) {
+  func `duplicated datagrams produce the same events`(seed: UInt64) {
     var (one, two) = (SingleNode(seed: seed), SingleNode(seed: seed))
     var random = Random(seed: seed)
-    // Of a life and incarnation later than any other, so that it is not told anything in return.
+    // The sender has a high generation and stays current, so the node sends it no corrections.
     let speaker = MemberID("speaker")!
     let source = Endpoint("10.0.0.99:7000")!
     let profile = Profile(endpoint: source)
@@ -168,8 +167,8 @@ import Wire
     for _ in 0..<150 {
       let rumour = SingleNode.rumour(about: SingleNode.names[random.below(6)], &random)
       let datagram = one.datagram(.gossip(Gossip(from: speaker)), [alive, rumour])
-      one.hear(datagram, from: source)
-      for _ in 0...random.below(3) { two.hear(datagram, from: source) }
+      one.receive(datagram, from: source)
+      for _ in 0...random.below(3) { two.receive(datagram, from: source) }
       let wait = Duration.milliseconds(random.below(400))
       one.advance(by: wait)
       two.advance(by: wait)
@@ -178,7 +177,7 @@ import Wire
     }
   }
 
-  @Test func `one that is suspected and refutes for hours leaves nothing behind`() {
+  @Test func `repeated suspicions and refutations leak no timers or updates`() {
     var node = SingleNode(seed: 3)
     let id = SingleNode.names[0]
     let endpoint = SingleNode.profile(id, 3, 0).endpoint
@@ -189,7 +188,7 @@ import Wire
       let suspect = Rumour(
         id: id, claim: alive.claim.with(.suspect), profile: alive.profile,
         accuser: SingleNode.names[1])
-      node.hear(.gossip(Gossip(from: id)), [alive, suspect], from: endpoint)
+      node.receive(.gossip(Gossip(from: id)), [alive, suspect], from: endpoint)
       node.advance(by: .seconds(1))
     }
     #expect(node.swim.timerCount <= 64)
@@ -197,15 +196,15 @@ import Wire
   }
 
   @Test(arguments: seeds(10))
-  func `nobody unknown is sent more than he sent`(seed: UInt64) {
+  func `an unknown sender never receives more bytes than it sent`(seed: UInt64) {
     var random = Random(seed: seed)
     var node = SingleNode(seed: seed)
     for id in SingleNode.names {
-      node.hear(
+      node.receive(
         .gossip(Gossip(from: id)), [SingleNode.rumour(about: id, &random)],
         from: SingleNode.endpoint)
     }
-    let stranger = Endpoint("192.0.2.1:53")!
+    let outsider = Endpoint("192.0.2.1:53")!
     let mark = ViewMark(hash: 1, settled: 255)
     for id in SingleNode.names + [SingleNode.id] {
       for message in [
@@ -218,13 +217,13 @@ import Wire
         .gossip(Gossip(from: id)),
         .pingRequest(
           PingRequest(
-            sequence: 1, from: id, target: SingleNode.names[0], endpoint: stranger,
+            sequence: 1, from: id, target: SingleNode.names[0], endpoint: outsider,
             remainingMilliseconds: 500)),
       ] {
         let datagram = node.datagram(message)
-        node.hear(datagram, from: stranger)
+        node.receive(datagram, from: outsider)
         var sent = 0
-        for case .send(let bytes, let to) in node.actions where to == stranger {
+        for case .send(let bytes, let to) in node.actions where to == outsider {
           sent += bytes.readableBytes
         }
         #expect(sent <= datagram.readableBytes, "\(message)")

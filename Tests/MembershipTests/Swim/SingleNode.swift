@@ -1,11 +1,11 @@
-// One node that hears whatever a seed makes up, and what must hold of it all the same.
+// A single node that receives generated input, with checks after every step.
 import NIOCore
 import Testing
 import Wire
 
 @testable import Membership
 
-/// Others exist in what the node is told alone: they answer nothing.
+/// The other members exist only in the input, so they never respond.
 struct SingleNode {
   static let id = MemberID("own")!
   static let endpoint = Endpoint("10.0.0.1:7000")!
@@ -14,9 +14,9 @@ struct SingleNode {
   var swim: Swim
   var now = seconds(1000)
   var events: [Event] = []
-  /// What the last input led to.
+  /// The actions from the last input.
   var actions: [Action] = []
-  var story = Story()
+  var eventOrder = EventOrderChecker()
   private var others = Envelope(keyring: nil, label: "test", session: 1)
   private var claims: [MemberID: Claim] = [:]
 
@@ -26,10 +26,10 @@ struct SingleNode {
       SwimConfiguration(), id: Self.id, profile: Profile(endpoint: Self.endpoint),
       generation: generation, keyring: nil, label: "test", peers: [], seed: seed, session: 2,
       at: now, into: &actions)
-    note(actions)
+    record(actions)
   }
 
-  /// What an owner says of itself follows from its life and incarnation; of few endpoints, so that some are shared.
+  /// Derives the profile from the generation and incarnation, as a real member would. Some endpoints are shared.
   static func profile(_ id: MemberID, _ generation: UInt64, _ incarnation: UInt32) -> Profile {
     let host = id == Self.id && generation % 2 == 1 ? 1 : UInt32(2 + (id.place ^ generation) % 7)
     let metadata = try! Metadata(pairs: [("load", "\(incarnation / 2)")])
@@ -58,11 +58,11 @@ struct SingleNode {
     now = end
   }
 
-  mutating func hear(_ message: Message, _ rumours: [Rumour] = [], from source: Endpoint) {
-    hear(datagram(message, rumours), from: source)
+  mutating func receive(_ message: Message, _ rumours: [Rumour] = [], from source: Endpoint) {
+    receive(datagram(message, rumours), from: source)
   }
 
-  mutating func hear(_ datagram: ByteBuffer, from source: Endpoint) {
+  mutating func receive(_ datagram: ByteBuffer, from source: Endpoint) {
     input { swim, now, actions in
       swim.receive(datagram.readableBytesView, from: source, at: now, into: &actions)
     }
@@ -81,23 +81,23 @@ struct SingleNode {
   mutating func input(_ body: (inout Swim, Instant, inout [Action]) -> Void) {
     var actions: [Action] = []
     body(&swim, now, &actions)
-    note(actions)
+    record(actions)
   }
 
-  private mutating func note(_ actions: [Action]) {
+  private mutating func record(_ actions: [Action]) {
     self.actions = actions
     for action in actions {
       switch action {
       case .emit(let event):
         events.append(event)
-        story.add(event)
+        eventOrder.add(event)
       case .send(let bytes, _), .sendAsking(let bytes, _):
         #expect(bytes.readableBytes <= Codec.datagramBytesMax)
       case .write(_, let bytes): #expect(bytes.readableBytes <= Codec.frameBytesMax)
       default: break
       }
     }
-    // The last event of a turn shows what is left after it.
+    // If a view is the step's last event, it must match the current members.
     if case .emit(.view(let view)) = actions.last(where: {
       if case .emit = $0 { true } else { false }
     }) {
@@ -114,20 +114,20 @@ struct SingleNode {
   }
 }
 
-/// The events of each member, held against the automaton of `Event`.
-struct Story {
+/// Checks each member's events against the order that `Event` documents.
+struct EventOrderChecker {
   private enum State { case present, suspect, gone }
   private var states: [MemberID: (state: State, claim: Claim)] = [:]
   private var lastView: UInt64?
 
   mutating func add(_ event: Event) {
     switch event {
-    case .joined(let member): turn(member, from: [nil, .gone], to: .present, event)
-    case .suspected(let member, _): turn(member, from: [.present], to: .suspect, event)
-    case .refuted(let member): turn(member, from: [.suspect], to: .present, event)
-    case .updated(let member): turn(member, from: [.present], to: .present, event)
+    case .joined(let member): transition(member, from: [nil, .gone], to: .present, event)
+    case .suspected(let member, _): transition(member, from: [.present], to: .suspect, event)
+    case .refuted(let member): transition(member, from: [.suspect], to: .present, event)
+    case .updated(let member): transition(member, from: [.present], to: .present, event)
     case .died(let member), .left(let member):
-      turn(member, from: [.present, .suspect], to: .gone, event)
+      transition(member, from: [.present, .suspect], to: .gone, event)
     case .view(let view):
       #expect(view.id != lastView, "the same view twice")
       lastView = view.id
@@ -135,16 +135,17 @@ struct Story {
     }
   }
 
-  private mutating func turn(
+  private mutating func transition(
     _ member: Member, from allowed: [State?], to next: State, _ event: Event
   ) {
-    #expect(member.id != SingleNode.id, "of the node itself nothing is told")
+    #expect(member.id != SingleNode.id, "no event may concern the local member")
     let known = states[member.id]
     if let known {
       #expect(member.claim.generation >= known.claim.generation, "\(event)")
     }
-    let isSameLife = known?.claim.generation == member.claim.generation
-    #expect(allowed.contains(isSameLife ? known?.state : nil), "\(event) after \(known as Any)")
+    let isSameGeneration = known?.claim.generation == member.claim.generation
+    #expect(
+      allowed.contains(isSameGeneration ? known?.state : nil), "\(event) after \(known as Any)")
     let expected: [Status] =
       switch next {
       case .present: [.alive]
