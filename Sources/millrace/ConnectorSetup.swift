@@ -1,33 +1,33 @@
-// What connectors need of the operator: the types that may run, and the key of their configurations.
+// Loads the connector types and the configuration encryption key at startup.
 import IO
 
 extension Configuration {
-  /// The types that the operator registered; none without a directory.
+  /// Returns the registered types, or none if `--connectors` is not set.
   func connectorTypes() throws(StartFailure) -> ConnectorTypes {
     guard let connectors else { return .none }
-    do throws(TypeFaults) {
+    do throws(ConnectorTypeErrors) {
       return try ConnectorTypes(directory: connectors)
     } catch {
-      let failure = "--connectors: cannot load the connector types in \(connectors):"
-      if let fault = error.faults.first, fault.file == connectors {
-        throw StartFailure(reason: "\(failure) \(fault.reason)", remedy: fault.remedy)
+      let summary = "--connectors: cannot load the connector types in \(connectors):"
+      if let failure = error.errors.first, failure.file == connectors {
+        throw StartFailure(reason: "\(summary) \(failure.reason)", hint: failure.hint)
       }
       throw StartFailure(
-        reason: "\(failure)\n\(error)",
-        remedy: "Fix the files listed above, or move them out of the directory.")
+        reason: "\(summary)\n\(error)",
+        hint: "Fix the files listed above, or move them out of the directory.")
     }
   }
 
-  /// Makes the key if it is not there, for which the data directory must be.
+  /// Loads the key, and creates it if necessary. The data directory must exist.
   func connectorVault() throws(StartFailure) -> ConfigurationVault {
-    do throws(VaultKeyFault) {
+    do throws(VaultKeyError) {
       return try ConfigurationVault(keyFile: connectorKey ?? "\(data)/connector.key")
     } catch {
-      throw StartFailure(reason: "--connector-key: \(error.reason)", remedy: error.remedy)
+      throw StartFailure(reason: "--connector-key: \(error.reason)", hint: error.hint)
     }
   }
 
-  /// Everything that connectors run with; what a crash left of their last runs is removed.
+  /// Loads everything that connectors need, and cleans up runs that a crash left behind.
   func connectorSetup() throws(StartFailure) -> ConnectorSetup {
     let processes = ProcessHost(
       runs: ProcessHost.runsFolder(data: data), environment: Environment.all)

@@ -1,6 +1,5 @@
-// The process's environment variables, and small files, read without Foundation.
+// Reads environment variables and small text files without Foundation.
 import Glibc
-import NIOCore
 import Wire
 
 enum Environment {
@@ -17,26 +16,26 @@ enum Environment {
     return variables
   }
 
-  /// The text of a file of at most `bytesMax` bytes, or why it cannot be had.
-  static func text(of path: String, bytesMax: Int = 1 << 20) -> Result<String, ReadFault> {
+  /// Reads a UTF-8 file of at most `bytesMax` bytes.
+  static func text(of path: String, bytesMax: Int = 1 << 20) -> Result<String, ReadError> {
     let descriptor = open(path, O_RDONLY | O_CLOEXEC)
     guard descriptor >= 0 else { return .failure(.system(errno)) }
     defer { close(descriptor) }
     var bytes: [UInt8] = []
-    var piece = [UInt8](repeating: 0, count: 64 << 10)
+    var chunk = [UInt8](repeating: 0, count: 64 << 10)
     while true {
-      let count = read(descriptor, &piece, piece.count)
+      let count = read(descriptor, &chunk, chunk.count)
       if count < 0, errno == EINTR { continue }
       guard count >= 0 else { return .failure(.system(errno)) }
       if count == 0 { break }
-      bytes += piece[..<count]
+      bytes += chunk[..<count]
       guard bytes.count <= bytesMax else { return .failure(.tooLarge(bytesMax: bytesMax)) }
     }
     guard let text = String(validating: bytes, as: UTF8.self) else { return .failure(.notUTF8) }
     return .success(text)
   }
 
-  enum ReadFault: Error, CustomStringConvertible {
+  enum ReadError: Error, CustomStringConvertible {
     case system(CInt)
     case tooLarge(bytesMax: Int)
     case notUTF8
@@ -46,32 +45,6 @@ enum Environment {
       case .tooLarge(let bytesMax): "the file is larger than \(ByteCount.format(bytesMax))"
       case .notUTF8: "the file is not valid UTF-8"
       }
-    }
-  }
-}
-
-// MARK: - Cores
-//
-// How many cores this process may use.
-
-enum Cores {
-  /// The cores in this process's affinity mask, or fewer where a container's quota is lower; at least one.
-  static var allowed: Int { max(1, min(inAffinityMask ?? .max, System.coreCount)) }
-
-  /// As the kernel tells it in /proc, because `sched_getaffinity` is not in Swift's Glibc.
-  private static var inAffinityMask: Int? {
-    guard case .success(let status) = Environment.text(of: "/proc/self/status") else { return nil }
-    return countedMask(inStatus: status)
-  }
-
-  /// The bits of the line `Cpus_allowed:	ff,ffffffff`.
-  static func countedMask(inStatus status: String) -> Int? {
-    let name = "Cpus_allowed:"
-    guard let line = status.split(separator: "\n").first(where: { $0.hasPrefix(name) }) else {
-      return nil
-    }
-    return line.dropFirst(name.count).compactMap(\.hexDigitValue).reduce(0) {
-      $0 + $1.nonzeroBitCount
     }
   }
 }

@@ -1,22 +1,23 @@
-// Unix signals as wishes, passed on by a pipe: to a thread of their own, or to whoever reads it.
+// Converts Unix signals into stop and reload requests by way of a pipe.
 import Glibc
 import Synchronization
 
 enum Signals {
   enum SignalRequest: Sendable { case stop, reload }
 
-  /// Where the handler writes. Set once, before the handler is installed.
+  /// The write end of the pipe. It is set once, before the handler is installed.
   private static let pipeEnd = Atomic<CInt>(-1)
 
-  /// The end of a pipe from which each signal is read as a byte with its number; `Counter` tells what it means.
+  /// Installs the signal handlers, and returns a descriptor that delivers each signal's number as a byte. Call this
+  /// once, and interpret the bytes with `Counter`.
   ///
-  /// To be called once. Handlers, not a blocked mask and `sigwaitinfo`: on Linux the main thread of an async program
-  /// waits in libdispatch with every signal let through, and a signal without a handler would end the process there.
+  /// A blocked mask with `sigwaitinfo` would not work. On Linux, the main thread of an async program waits in
+  /// libdispatch with all signals unblocked, so an unhandled signal would terminate the process.
   static func pipe() -> CInt {
     var ends: [CInt] = [-1, -1]
     precondition(Glibc.pipe(&ends) == 0, "cannot create the signal pipe: errno \(errno)")
     for end in ends { _ = fcntl(end, F_SETFD, FD_CLOEXEC) }
-    // A handler must never wait, however many signals come.
+    // A handler must never block, even if the pipe is full.
     _ = fcntl(ends[1], F_SETFL, O_NONBLOCK)
     pipeEnd.store(ends[1], ordering: .releasing)
     var action = sigaction()
@@ -36,17 +37,17 @@ enum Signals {
     return ends[0]
   }
 
-  /// What the signals read so far ask for. A second wish to stop ends the process at once.
+  /// Converts signal numbers into requests. A second stop signal exits the process immediately.
   struct Counter {
     private var stops = 0
 
-    mutating func wish(_ byte: UInt8) -> SignalRequest? {
-      if byte == Signals.stopFromWithin { return .stop }
+    mutating func request(_ byte: UInt8) -> SignalRequest? {
+      if byte == Signals.internalStop { return .stop }
       switch CInt(byte) {
       case SIGHUP: return .reload
       case SIGTERM, SIGINT:
         stops += 1
-        // Whoever asks twice will not wait: as after a crash, what was acknowledged is on disk.
+        // This is as safe as a crash: all acknowledged data is durable.
         if stops > 1 { _exit(130) }
         return .stop
       default: return nil
@@ -54,17 +55,17 @@ enum Signals {
     }
   }
 
-  /// No signal has this number.
-  static let stopFromWithin: UInt8 = 0
+  /// The byte for an internal stop request. No signal has this number.
+  static let internalStop: UInt8 = 0
 
-  /// Asks for a stop from within. It never counts as the second wish, which would end the process at once.
-  static func wishStop() {
-    var byte = stopFromWithin
+  /// Requests a stop from inside the process. This never counts as a second stop signal.
+  static func requestStop() {
+    var byte = internalStop
     _ = write(pipeEnd.load(ordering: .acquiring), &byte, 1)
   }
 
-  /// What the operator asks from now on. To be called once.
-  static func wishes() -> AsyncStream<SignalRequest> {
+  /// Returns the stream of all future requests. Call this once.
+  static func requests() -> AsyncStream<SignalRequest> {
     let (stream, continuation) = AsyncStream.makeStream(of: SignalRequest.self)
     let watch = Watch(readEnd: pipe(), continuation: continuation)
     var thread = pthread_t()
@@ -96,44 +97,7 @@ enum Signals {
       var byte: UInt8 = 0
       while true {
         guard read(readEnd, &byte, 1) == 1 else { continue }
-        if let wish = counter.wish(byte) { continuation.yield(wish) }
-      }
-    }
-  }
-}
-
-// MARK: - Service manager
-//
-// Tells systemd, if it started this process, that it is ready or stopping (sd_notify(3), without its library).
-
-struct ServiceManager {
-  /// The path of the socket in NOTIFY_SOCKET; nil if nobody asked to be told.
-  let socketPath: String?
-
-  init(environment: [String: String]) { socketPath = environment["NOTIFY_SOCKET"] }
-
-  func notifyReady() { notify("READY=1") }
-  func notifyStopping() { notify("STOPPING=1") }
-
-  private func notify(_ state: String) {
-    var address = sockaddr_un()
-    let capacity = MemoryLayout.size(ofValue: address.sun_path)
-    guard var path = socketPath.map({ Array($0.utf8) }), !path.isEmpty, path.count < capacity else {
-      return
-    }
-    // A leading @ stands for Linux's abstract name space, whose names begin with NUL.
-    if path[0] == UInt8(ascii: "@") { path[0] = 0 }
-    address.sun_family = sa_family_t(AF_UNIX)
-    withUnsafeMutableBytes(of: &address.sun_path) { $0.copyBytes(from: path) }
-    let length = socklen_t(MemoryLayout.offset(of: \sockaddr_un.sun_path)! + path.count)
-    let descriptor = socket(AF_UNIX, CInt(SOCK_DGRAM.rawValue | SOCK_CLOEXEC.rawValue), 0)
-    guard descriptor >= 0 else { return }
-    defer { close(descriptor) }
-    let bytes = Array(state.utf8)
-    withUnsafePointer(to: &address) { pointer in
-      pointer.withMemoryRebound(to: sockaddr.self, capacity: 1) { address in
-        // Nothing is to be done about a manager that does not listen.
-        _ = sendto(descriptor, bytes, bytes.count, CInt(MSG_NOSIGNAL), address, length)
+        if let request = counter.request(byte) { continuation.yield(request) }
       }
     }
   }

@@ -1,34 +1,34 @@
-// Streams: connects, refusals, bytes in order, ends. What TCP does, as far as a member can tell.
+// Simulates TCP as a member sees it: connecting, refusals, ordered delivery and closing.
 import Membership
 import NIOCore
 import Wire
 
 extension Cluster {
-  private var handshake: Int64 { weather.drawDelay(&random) }
+  private var handshake: Int64 { conditions.drawDelay(&random) }
 
   func open(_ id: StreamID, _ process: Process, to endpoint: Endpoint) {
     if process.streams[id] != nil {
-      world.violate("a stream is opened once", "\(promises.name(process)) opens \(id) again")
+      world.violate("a stream is opened once", "\(checker.name(process)) opens \(id) again")
     }
     let host = host(at: endpoint)
     let connection = Connection(opener: process, stream: id, to: host ?? -1)
     process.streams[id] = (connection, 0)
-    promises.counts.streamsOpened += 1
-    guard let host, !cuts.areCut(from: process.host, to: host, isStream: true),
-      !weather.loses(&random)
+    checker.counts.streamsOpened += 1
+    guard let host, !partitions.areCut(from: process.host, to: host, isStream: true),
+      !conditions.loses(&random)
     else {
       return world.add(
         .connectFailed(connection, .timedOut), after: Connection.connectTimeout)
     }
-    world.add(.knock(connection), after: handshake)
+    world.add(.connectArrived(connection), after: handshake)
   }
 
-  func knock(_ connection: Connection) {
+  func connectArrived(_ connection: Connection) {
     let opener = connection.ends[0].process
     let host = hosts[connection.hosts.acceptor]
     let isHeard =
-      !cuts.areCut(from: connection.hosts.acceptor, to: opener.host, isStream: true)
-      && !weather.loses(&random)
+      !partitions.areCut(from: connection.hosts.acceptor, to: opener.host, isStream: true)
+      && !conditions.loses(&random)
     let isFull = (host.process?.backlogStreams ?? 0) >= Process.backlogStreamsMax
     guard !host.isOff, isHeard, !isFull else {
       return world.add(
@@ -56,7 +56,7 @@ extension Cluster {
     close(connection, 0, end)
   }
 
-  /// One side hears that the stream is over.
+  /// Reports the end of the stream to one side.
   private func close(_ connection: Connection, _ side: Int, _ end: StreamEnd) {
     guard side < connection.ends.count, connection.ends[side].isOpen else { return }
     connection.ends[side].isOpen = false
@@ -67,17 +67,17 @@ extension Cluster {
   }
 
   func write(_ bytes: ByteBuffer, _ id: StreamID, _ process: Process) {
-    if bytes.readableBytes > Promises.frameBytesMax {
-      world.violate("frames are bounded", "\(promises.name(process)): \(bytes.readableBytes)")
+    if bytes.readableBytes > InvariantChecker.frameBytesMax {
+      world.violate("frames are bounded", "\(checker.name(process)): \(bytes.readableBytes)")
     }
     process.traffic.count(bytes.readableBytes, at: world.now)
     guard let (connection, side) = process.streams[id] else { return }
-    for bytes in process.saboteur?.outgoing(bytes) ?? [bytes] {
+    for bytes in process.bugInjector?.outgoing(bytes) ?? [bytes] {
       append(.frame(bytes), to: connection, from: side)
     }
   }
 
-  /// The core lets go of a stream: what it wrote still arrives, then the end.
+  /// Closes a stream. The peer receives the earlier writes and then the close.
   func close(_ id: StreamID, _ process: Process) {
     guard let (connection, side) = process.streams[id] else { return }
     process.streams[id] = nil
@@ -90,13 +90,13 @@ extension Cluster {
     if connection.isEstablished { arm(connection, from: side) }
   }
 
-  /// Sees to it that the first item of a direction is due some time.
+  /// Schedules delivery of the first queued item in one direction, unless that is already scheduled.
   private func arm(_ connection: Connection, from side: Int) {
     guard !connection.lines[side].isArmed, connection.lines[side].first != nil else { return }
     connection.lines[side].isArmed = true
-    var delay = weather.drawDelay(&random)
+    var delay = conditions.drawDelay(&random)
     var resend = Connection.resendFirst
-    while weather.loses(&random) && resend < Connection.resendMost {
+    while conditions.loses(&random) && resend < Connection.resendMost {
       delay += resend
       resend *= 2
     }
@@ -108,7 +108,7 @@ extension Cluster {
     guard let item = connection.lines[side].first else { return }
     let (from, to) = (connection.host(of: side), connection.host(of: 1 - side))
     let receiver = connection.ends[1 - side]
-    if cuts.areCut(from: from, to: to, isStream: true) || hosts[to].isOff {
+    if partitions.areCut(from: from, to: to, isStream: true) || hosts[to].isOff {
       return resend(connection, from: side)
     }
     connection.lines[side].removeFirst()
@@ -119,7 +119,7 @@ extension Cluster {
       if receiver.isOpen {
         arrive(.frame(receiver.stream, bytes), receiver.process)
       } else {
-        // Nobody has this stream any more: its kernel resets it.
+        // The receiver has closed the stream, so its kernel resets the connection.
         close(connection, side, .reset)
       }
     }

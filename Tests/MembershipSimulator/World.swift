@@ -1,52 +1,52 @@
-// What everything in one simulation shares: the time, what is due, the trace, the first broken promise.
+// The shared state of a simulation: the clock, the event queue, the trace and the first violation.
 import Membership
 import NIOCore
 import Simulator
 
-/// A promise that did not hold.
+/// A failed invariant check.
 public struct Violation: Sendable {
   public var invariant: String
   public var detail: String
-  /// Virtual seconds since the beginning.
+  /// Simulated seconds since the start.
   public var seconds: Double
 }
 
-enum Happening {
+enum SimulationEvent {
   case wake(Process, Int64)
-  /// It reaches the process at this moment.
+  /// A delayed input reaches a process.
   case input(Process, Input)
-  /// It reaches the host, whoever runs there by then.
+  /// A datagram reaches a host, whichever process runs there by then.
   case datagram(ByteBuffer, from: Int, to: Int)
-  /// ICMP: nobody listens there.
+  /// An ICMP "port unreachable" error arrives.
   case unreachable(Process, Endpoint)
-  /// A connect arrives at its host.
-  case knock(Connection)
+  /// A connection attempt reaches its host.
+  case connectArrived(Connection)
   case established(Connection)
   case connectFailed(Connection, StreamEnd)
-  /// The first item of a direction is due.
+  /// The first queued item in one direction of a connection is due.
   case line(Connection, Int)
   case freeze(Process, Int64)
   case thaw(Process)
   case boot(Int)
-  case story
+  case injector
 }
 
 final class World {
-  /// Nanoseconds since the simulation began.
+  /// Nanoseconds since the start of the simulation.
   private(set) var now: Int64 = 0
-  var agenda = Agenda<Happening>()
+  var queue = EventQueue<SimulationEvent>()
   let trace: Trace
   private(set) var violation: Violation?
 
   init(trace: Trace) { self.trace = trace }
 
-  func add(_ happening: Happening, after delay: Int64) {
-    agenda.add(happening, at: now + max(0, delay))
+  func add(_ event: SimulationEvent, after delay: Int64) {
+    queue.add(event, at: now + max(0, delay))
   }
 
-  /// The next that happens up to `end`, with time moved there; nil, and time at `end`, if nothing does.
-  func next(until end: Int64) -> Happening? {
-    guard let due = agenda.nextDue, due <= end, let next = agenda.next() else {
+  /// Advances the clock to the next event and returns it. If none is due by `end`, advances to `end` and returns nil.
+  func next(until end: Int64) -> SimulationEvent? {
+    guard let due = queue.nextDue, due <= end, let next = queue.next() else {
       now = max(now, end)
       return nil
     }

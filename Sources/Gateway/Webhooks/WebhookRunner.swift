@@ -1,10 +1,9 @@
-// One webhook at work: takes deliveries as fast as its endpoint can take them, posts them, and settles what came of it.
+// Runs one webhook: receives deliveries at the endpoint's pace, posts them, and settles them according to the result.
 import Engine
 import Logging
-import NIOCore
 import Wire
 
-/// What every runner works with.
+/// The dependencies that all runners share.
 struct WebhookServices: Sendable {
   let engine: Engine
   let client: OutboundClient
@@ -13,23 +12,23 @@ struct WebhookServices: Sendable {
   let totals: WebhookTotals
 }
 
-/// Lives on the executor of its subscription's owner. The core decides, this obeys.
+/// Performs the I/O for a `WebhookCore`. Confined to the executor of the subscription's owner.
 final class WebhookRunner {
   private let services: WebhookServices
   private let executor: any Executor
-  private let figures: WebhookFigures
+  private let metrics: WebhookMetrics
   private var random: Random
   private(set) var subscription: Subscription
   private var setup: WebhookSetup?
   private var core: WebhookCore
   private(set) var log = AttemptLog()
-  /// Requests under way that settle a delivery.
+  /// The delivery requests in flight, excluding tests and resends.
   private var inFlight = 0
   private var link = Link.none
   private var attachFailures = 0
-  /// Deliveries that the owner may still hand over.
+  /// The number of deliveries that the owner may still send.
   private var granted = 0
-  private var asksForNew = false
+  private var prefersNewRecords = false
   private var timer: (due: Duration, job: ScheduledJob)?
   private var isStopping = false
   private var whenIdle: (() -> Void)?
@@ -39,25 +38,25 @@ final class WebhookRunner {
     case none
     case joining
     case joined(Attachment)
-    /// The link is to be made anew once nothing is in flight: batches come by another one than records.
+    /// The runner detaches once nothing is in flight. A change of the batching settings needs a new attachment.
     case leaving(Attachment)
   }
 
   init(
-    _ subscription: Subscription, _ services: WebhookServices, figures: WebhookFigures,
+    _ subscription: Subscription, _ services: WebhookServices, metrics: WebhookMetrics,
     random: Random
   ) {
     self.subscription = subscription
     self.services = services
-    self.figures = figures
+    self.metrics = metrics
     self.random = random
     executor = subscription.journal.executor
     core = WebhookCore(WebhookPolicy(retry: []))
   }
 
-  // MARK: What it is meant to be
+  // MARK: Configuration
 
-  /// Takes the subscription as it is now. To be called once at the beginning, too.
+  /// Applies the subscription's current settings. Must also be called once after initialization.
   func update(to subscription: Subscription) {
     let old = setup
     let wasActive = self.subscription.spec.state == .active
@@ -69,12 +68,12 @@ final class WebhookRunner {
     do throws(OutboundURLFault) {
       setup = try WebhookSetup(webhook, subscription, stream)
     } catch {
-      // It was checked when it was taken; a later version may be stricter.
+      // The URL was valid when it was stored, but a later version may be stricter.
       retire()
       return disable("the webhook URL cannot be used: \(error)")
     }
     self.setup = setup
-    // Another endpoint, or one that somebody says is well again, is not judged by what was.
+    // Earlier failures do not count against a new URL or a re-enabled subscription.
     if old?.webhook.url != webhook.url || !wasActive {
       core.restart(WebhookPolicy(webhook))
     } else {
@@ -84,14 +83,14 @@ final class WebhookRunner {
     pump()
   }
 
-  /// It is no webhook, or has no stream any more.
+  /// Stops delivering, because the subscription is no longer a webhook or its stream was deleted.
   private func retire() {
     setup = nil
     leave()
     pump()
   }
 
-  /// Takes no more over this link: it was made for other settings.
+  /// Stops requesting deliveries on the current attachment.
   private func leave() {
     guard case .joined(let attachment) = link else { return }
     link = .leaving(attachment)
@@ -99,13 +98,13 @@ final class WebhookRunner {
     attachment.credit(0)
   }
 
-  /// The subscription is no more.
+  /// Stops permanently, because the subscription was deleted or has moved to another node.
   func end() {
     isStopping = true
     retire()
   }
 
-  /// Begins no more requests and calls `whenIdle` once those under way are settled.
+  /// Starts no more requests, and calls `whenIdle` once those in flight are settled.
   func drain(_ whenIdle: @escaping () -> Void) {
     isStopping = true
     self.whenIdle = whenIdle
@@ -116,7 +115,7 @@ final class WebhookRunner {
     !isStopping && setup != nil && subscription.spec.state == .active
   }
 
-  // MARK: The link to the owner
+  // MARK: Attaching to the owner
 
   private func join(_ setup: WebhookSetup) {
     link = .joining
@@ -129,7 +128,7 @@ final class WebhookRunner {
       reply: { runner.value.joined($0, units: setup.units) })
   }
 
-  /// - Parameter units: what was asked for; the settings may have changed since.
+  /// - Parameter units: the batching that was requested. The settings may have changed since.
   private func joined(
     _ result: Result<Attachment, SubscriptionError>, units: ConsumerOptions.Units?
   ) {
@@ -149,10 +148,10 @@ final class WebhookRunner {
     }
   }
 
-  /// The owner cannot serve now: its disk is full, say. It is asked again, ever less often.
+  /// Retries with backoff while the owner is unavailable, for example because its disk is full.
   private func joinLater(_ error: SubscriptionError) {
     attachFailures += 1
-    let wait = min(Duration.seconds(1 << min(attachFailures - 1, 5)), .seconds(30))
+    let wait = Backoff(from: .seconds(1), upTo: .seconds(30)).delay(afterFailures: attachFailures)
     services.logger.warning(
       "could not start a webhook",
       metadata: ["subscription": "\(subscription.name)", "error": "\(error)"])
@@ -177,7 +176,7 @@ final class WebhookRunner {
     }
   }
 
-  /// Says how many deliveries may come, and looks again when the core wants it. After everything that happens.
+  /// Updates the attachment, the credit and the timer. Must be called after every event.
   private func pump() {
     if inFlight == 0 {
       if case .leaving(let attachment) = link {
@@ -194,14 +193,14 @@ final class WebhookRunner {
     var credit = 0
     if case .joined(let attachment) = link {
       credit = isActive ? core.credit(now: now) : 0
-      // A few events that the endpoint cannot take would be all that it is ever probed with.
+      // Prefer new records as probes. Otherwise a few records that always fail could keep the circuit open.
       let newFirst = core.circuit.state(now: now) != .closed
-      if credit != granted || newFirst != asksForNew {
-        (granted, asksForNew) = (credit, newFirst)
+      if credit != granted || newFirst != prefersNewRecords {
+        (granted, prefersNewRecords) = (credit, newFirst)
         attachment.credit(credit, newFirst: newFirst)
       }
     }
-    figures.set(core, isActive: isActive, now: now)
+    metrics.set(core, isActive: isActive, now: now)
     arm(now)
   }
 
@@ -221,10 +220,10 @@ final class WebhookRunner {
     )
   }
 
-  // MARK: A delivery
+  // MARK: Deliveries
 
-  /// A request under way, and what it settles.
-  private struct Flight: Sendable {
+  /// A request in flight and the lease that it settles.
+  private struct InFlightRequest: Sendable {
     var lease: LeaseID
     var attempt: WebhookCore.Attempt
     var message: WebhookMessage
@@ -232,65 +231,65 @@ final class WebhookRunner {
   }
 
   private func post(_ delivery: Delivery) {
-    // Over a link that is being left, several records may come where one request carries one.
+    // Return deliveries from an outdated attachment, whose batching may not match the current format.
     guard let setup, isActive, case .joined = link else {
       return settle(delivery.lease, .retry(after: .zero, countsAsFailure: false))
     }
     let message = setup.messages.message(delivery.pieces)
     let attempt = core.begin(now: services.clock.monotonic)
-    let flight = Flight(
+    let pending = InFlightRequest(
       lease: delivery.lease, attempt: attempt, message: message, startedAt: services.clock.now)
     inFlight += 1
     let runner = Confined(self, to: executor)
     services.client.send(
-      setup.request(message, at: flight.startedAt), on: executor
-    ) { runner.value.finish(flight, $0) }
+      setup.request(message, at: pending.startedAt), on: executor
+    ) { runner.value.finish(pending, $0) }
   }
 
   private func finish(
-    _ flight: Flight, _ result: Result<OutboundAnswer, OutboundFailure>
+    _ pending: InFlightRequest, _ result: Result<OutboundAnswer, OutboundFailure>
   ) {
     inFlight -= 1
     let now = services.clock.monotonic
     let wall = services.clock.now
-    let came = AttemptAnswer(result, now: wall)
-    let message = flight.message
+    let outcome = AttemptResult(result, now: wall)
+    let message = pending.message
     let decision = core.finish(
-      flight.attempt,
-      WebhookCore.Cargo(
+      pending.attempt,
+      WebhookCore.Payload(
         identity: message.identity, delivery: message.delivery, records: message.recordCount),
-      came.result, now: now, random: &random)
-    settle(flight.lease, came.explained(decision.verdict))
-    var attempt = came.attempt(.delivery, message, startedAt: flight.startedAt)
+      outcome.result, now: now, random: &random)
+    settle(pending.lease, outcome.explained(decision.verdict))
+    var attempt = outcome.attempt(.delivery, message, startedAt: pending.startedAt)
     if case .retry(let after, _) = decision.verdict { attempt.nextAttemptAt = wall + after }
     if attempt.status == .succeeded {
       lastSuccessAt = wall
       services.totals.delivered(after: wall - message.appendedAt)
     }
-    figures.count(came.httpClass)
+    metrics.count(outcome.httpClass)
     log.add(attempt)
-    if decision.circuitChanged { tellCircuit(came) }
+    if decision.circuitChanged { logCircuitChange(outcome) }
     if let reason = decision.disable { disable(reason) }
     pump()
   }
 
   private func settle(_ lease: LeaseID, _ verdict: UnitVerdict) {
     switch link {
-    // An answer that is stale, or cannot be stored, means that the owner has begun anew: it delivers again.
+    // If the settlement is stale or cannot be stored, the owner has restarted and will redeliver the records.
     case .joined(let attachment), .leaving(let attachment): attachment.settle(lease, verdict)
     case .none, .joining: break
     }
   }
 
-  private func tellCircuit(_ came: AttemptAnswer) {
+  private func logCircuitChange(_ outcome: AttemptResult) {
     let state = core.circuit.state(now: services.clock.monotonic)
     services.logger.notice(
       state == .closed ? "a webhook endpoint has recovered" : "a webhook endpoint is down",
-      metadata: ["subscription": "\(subscription.name)", "error": "\(came.error ?? "none")"])
+      metadata: ["subscription": "\(subscription.name)", "error": "\(outcome.error ?? "none")"])
   }
 
   private func disable(_ reason: String) {
-    // Said once: the change comes back to `update`.
+    // Disable only once. The state change comes back through `update`.
     if case .disabled = subscription.spec.state { return }
     services.logger.warning(
       "a webhook was disabled",
@@ -300,7 +299,7 @@ final class WebhookRunner {
     services.engine.setState(
       of: subscription, to: .disabled(reason: reason, at: services.clock.now), on: executor
     ) {
-      // Until a restart the core holds everything back all the same.
+      // The core still blocks all requests until the server restarts.
       if case .failure(let error) = $0 {
         logger.error(
           "could not disable a webhook",
@@ -309,29 +308,29 @@ final class WebhookRunner {
     }
   }
 
-  // MARK: By hand
+  // MARK: Tests and resends
 
-  /// Posts a message that settles nothing, whatever the state; `reply` runs on this executor.
-  func postAside(
+  /// Posts a message without settling any record, even if the webhook is inactive. `reply` runs on this executor.
+  func postUnsettled(
     _ cause: WebhookAttempt.Cause, _ message: WebhookMessage,
     reply: @escaping (WebhookAttempt) -> Void
   ) {
-    guard let setup else { preconditionFailure("the route has seen that it is a webhook") }
+    guard let setup else { preconditionFailure("the subscription is not a webhook") }
     let startedAt = services.clock.now
     let runner = Confined(self, to: executor)
-    let answer = Confined(reply, to: executor)
+    let confinedReply = Confined(reply, to: executor)
     services.client.send(setup.request(message, at: startedAt), on: executor) { result in
       let runner = runner.value
-      let came = AttemptAnswer(result, now: runner.services.clock.now)
-      runner.figures.count(came.httpClass)
-      answer.value(runner.log.add(came.attempt(cause, message, startedAt: startedAt)))
+      let outcome = AttemptResult(result, now: runner.services.clock.now)
+      runner.metrics.count(outcome.httpClass)
+      confinedReply.value(runner.log.add(outcome.attempt(cause, message, startedAt: startedAt)))
     }
   }
 
-  /// How messages are written now; nil: it is no webhook, or its stream is gone.
+  /// Nil if the subscription is not a webhook or its stream was deleted.
   var messages: WebhookMessageWriter? { setup?.messages }
 
-  /// A message for `:test`; nil as `messages`.
+  /// Returns a message for `:test`, or nil if `messages` is nil.
   func testMessage() -> WebhookMessage? {
     messages?.test(at: services.clock.now, id: random.next())
   }
@@ -346,62 +345,5 @@ final class WebhookRunner {
     status.lastSuccessAt = lastSuccessAt
     status.lastFailure = log.lastFailed
     return status
-  }
-}
-
-// MARK: - Webhook setup
-//
-// What follows from a webhook's settings, made once for each change of them.
-
-struct WebhookSetup: Sendable {
-  let webhook: WebhookSpec
-  let messages: WebhookMessageWriter
-  /// nil: a record a request.
-  let units: ConsumerOptions.Units?
-  private let target: OutboundTarget
-  /// By every key there is, and by those that do not expire.
-  private let signer: WebhookSigner
-  private let laterSigner: WebhookSigner
-  private let expiry: Timestamp?
-
-  /// - Throws: what is wrong with its URL.
-  init(
-    _ webhook: WebhookSpec, _ subscription: Subscription, _ stream: Stream
-  ) throws(OutboundURLFault) {
-    target = try OutboundTarget(url: webhook.url)
-    self.webhook = webhook
-    messages = WebhookMessageWriter(
-      webhook, subscription: subscription.name, incarnation: subscription.incarnation,
-      stream: stream.name, streamIncarnation: stream.incarnation, shards: stream.shards.map(\.id))
-    units =
-      webhook.format == .batch
-      ? ConsumerOptions.Units(recordsMax: webhook.batchRecordsMax, linger: webhook.batchLinger)
-      : nil
-    // More than one secret can be there only while one of them is being replaced.
-    let expiry = webhook.secrets.compactMap(\.expiresAt).min()
-    self.expiry = expiry
-    let start = Timestamp(milliseconds: .min)
-    signer = WebhookSigner(secrets: webhook.keys(at: start))
-    laterSigner = WebhookSigner(secrets: webhook.keys(at: expiry ?? start))
-  }
-
-  /// One attempt of `message`.
-  func request(_ message: WebhookMessage, at now: Timestamp) -> OutboundRequest {
-    let signer = expiry.map { now < $0 } ?? true ? signer : laterSigner
-    var headers = message.headers
-    let seconds = now.milliseconds / 1000
-    headers.add("webhook-timestamp", String(seconds))
-    headers.add(
-      "webhook-signature", signer.signature(id: message.id, seconds: seconds, body: message.body))
-    return OutboundRequest(
-      to: target, headers: headers, body: message.body, timeout: webhook.timeout)
-  }
-}
-
-extension WebhookPolicy {
-  init(_ webhook: WebhookSpec) {
-    self.init(
-      concurrency: webhook.concurrency, rateLimit: webhook.rateLimit, retry: webhook.retry,
-      disableAfter: webhook.disableAfter)
   }
 }

@@ -1,12 +1,12 @@
-// Connectors' configurations at rest: AES-256-GCM, under a key for each text made from the one in the key file.
+// Encrypts connector configurations at rest with AES-256-GCM, using a derived key for each configuration.
 import Glibc
 import Wire
 
-/// Why a sealed configuration cannot be read.
-public enum VaultFault: Error, Equatable, Sendable, CustomStringConvertible {
-  /// Sealed with another key than the one in use; both by their ids.
+/// The reason why a configuration cannot be decrypted.
+public enum VaultError: Error, Equatable, Sendable, CustomStringConvertible {
+  /// The configuration was encrypted with a different key. Both values are key IDs.
   case otherKey(sealed: String, here: String)
-  /// Changed since, or not of this connector.
+  /// The ciphertext was modified or belongs to another connector.
   case damaged
 
   public var description: String {
@@ -19,9 +19,10 @@ public enum VaultFault: Error, Equatable, Sendable, CustomStringConvertible {
   }
 }
 
-/// Seals and opens configurations.
+/// Encrypts and decrypts configurations.
 ///
-/// A sealed one is base64 of: version (1), 4 bytes of the key's id, a salt of 16, the encrypted JSON, a tag of 16.
+/// The encrypted form is the base64 of: the version (1), a 4-byte key ID, a 16-byte salt, the encrypted JSON, and a
+/// 16-byte tag.
 /// - SeeAlso: docs/formats.md
 public struct ConfigurationVault: Sendable {
   private let key: [UInt8]
@@ -32,7 +33,7 @@ public struct ConfigurationVault: Sendable {
   private static let saltBytes = 16
   private static let headBytes = 1 + idBytes + saltBytes
 
-  /// - Parameter key: 32 bytes of chance.
+  /// - Parameter key: 32 random bytes.
   public init(key: [UInt8]) {
     precondition(key.count == AES256GCM.keyBytes, "a key of \(key.count) bytes")
     self.key = key
@@ -40,10 +41,10 @@ public struct ConfigurationVault: Sendable {
       secret: key, salt: [], info: Array("millrace connector key id".utf8), count: Self.idBytes)
   }
 
-  /// Tells which key it is, and nothing of the key.
+  /// Identifies the key without revealing it.
   public var keyID: String { Self.text(id: id) }
 
-  /// - Parameter owner: whose it is, its name with its incarnation: it opens for nobody else.
+  /// - Parameter owner: The connector's name. Decryption fails for any other owner.
   public func seal(_ config: JSONValue, for owner: String) -> String {
     let salt = SecretBytes.generate(count: Self.saltBytes)
     return seal(config, for: owner, salt: salt)
@@ -68,7 +69,7 @@ public struct ConfigurationVault: Sendable {
     return (head + text + tag).withUnsafeBytes { Base64.encode($0) }
   }
 
-  public func open(_ sealed: String, for owner: String) throws(VaultFault) -> JSONValue {
+  public func open(_ sealed: String, for owner: String) throws(VaultError) -> JSONValue {
     guard let bytes = Base64.decode(sealed), bytes.first == Self.version,
       bytes.count >= Self.headBytes + AES256GCM.tagBytes
     else { throw .damaged }
@@ -79,7 +80,7 @@ public struct ConfigurationVault: Sendable {
     let tag = Array(bytes.suffix(AES256GCM.tagBytes))
     let owner = Array(owner.utf8)
     let opener = AES256GCM.Opener(key: textKey(salt: Array(head.suffix(Self.saltBytes))))
-    let isWhole = head.withUnsafeBytes { head in
+    let isValid = head.withUnsafeBytes { head in
       owner.withUnsafeBytes { owner in
         tag.withUnsafeBytes { tag in
           text.withUnsafeMutableBytes { text in
@@ -88,13 +89,13 @@ public struct ConfigurationVault: Sendable {
         }
       }
     }
-    guard isWhole, let config = try? JSONValue.parse(String(decoding: text, as: UTF8.self)) else {
+    guard isValid, let config = try? JSONValue.parse(String(decoding: text, as: UTF8.self)) else {
       throw .damaged
     }
     return config
   }
 
-  /// Always the same: no key seals twice.
+  /// A constant nonce is safe, because each derived key encrypts only once.
   private static let nonce = AES256GCM.Nonce(high: 0, counter: 0)
 
   private func textKey(salt: [UInt8]) -> [UInt8] {
@@ -108,15 +109,15 @@ public struct ConfigurationVault: Sendable {
   }
 }
 
-// MARK: - Its key
+// MARK: - Key file
 //
-// The file with the key that configurations are sealed with: one line of base64, for its owner alone.
+// Loads or creates the vault's key file, which holds one line of base64 and is readable only by its owner.
 
-/// Why the key cannot be had, in words that say what to do.
-public struct VaultKeyFault: Error, Equatable, Sendable, CustomStringConvertible {
+/// The reason why the key cannot be loaded, and a suggested fix.
+public struct VaultKeyError: Error, Equatable, Sendable, CustomStringConvertible {
   public var reason: String
-  public var remedy: String
-  public var description: String { "\(reason). \(remedy)" }
+  public var hint: String
+  public var description: String { "\(reason). \(hint)" }
 }
 
 extension ConfigurationVault {
@@ -124,20 +125,20 @@ extension ConfigurationVault {
   private static let keyFileHead =
     "# This key encrypts connector configurations. Back it up: they cannot be read without it.\n"
 
-  /// With the key in the file at `path`, which is made if it is not there.
-  public init(keyFile path: String) throws(VaultKeyFault) {
+  /// Loads the key from `path`, and creates the file if it does not exist.
+  public init(keyFile path: String) throws(VaultKeyError) {
     let bytes: [UInt8]
     do throws(PrivateFileFault) {
       if let found = try Self.read(path) { bytes = found } else { bytes = try Self.make(path) }
     } catch {
-      throw VaultKeyFault(error, path: path)
+      throw VaultKeyError(error, path: path)
     }
     let lines = SmallFile.lines(of: bytes)
     guard lines.count == 1, let key = Base64.decode(lines[0].text), key.count == AES256GCM.keyBytes
     else {
-      throw VaultKeyFault(
+      throw VaultKeyError(
         reason: "\(path) is corrupt: it must contain one line with 32 bytes in base64",
-        remedy: """
+        hint: """
           Restore the file from a backup. If there is no backup, delete the file. The server then \
           creates a new key, and you must submit every connector's configuration again.
           """)
@@ -145,7 +146,7 @@ extension ConfigurationVault {
     self.init(key: key)
   }
 
-  /// nil if there is none.
+  /// Returns nil if the file does not exist.
   private static func read(_ path: String) throws(PrivateFileFault) -> [UInt8]? {
     do throws(PrivateFileFault) {
       return try SmallFile.readPrivate(path, bytesMax: keyFileBytesMax)
@@ -160,26 +161,26 @@ extension ConfigurationVault {
     do throws(FileFault) {
       try SmallFile.create(path, with: (keyFileHead + key + "\n").utf8, mode: 0o600)
     } catch {
-      // Another that starts at the same time may have been first: its key holds.
+      // If another process created the file first, use its key.
       guard case .system(_, EEXIST) = error else { throw .file(error) }
     }
     return try SmallFile.readPrivate(path, bytesMax: keyFileBytesMax)
   }
 }
 
-extension VaultKeyFault {
-  fileprivate init(_ fault: PrivateFileFault, path: String) {
-    switch fault {
+extension VaultKeyError {
+  fileprivate init(_ failure: PrivateFileFault, path: String) {
+    switch failure {
     case .exposed(let mode):
       reason =
         "\(path) is accessible to users other than its owner (mode 0\(String(mode, radix: 8)))"
-      remedy = "Restrict its permissions: chmod 600 \(path)"
+      hint = "Restrict its permissions: chmod 600 \(path)"
     case .file(.system(let operation, let code)):
       reason = "\(path) cannot be used: \(operation): \(String(cString: strerror(code)))"
-      remedy = "Check the path and its read and write permissions."
+      hint = "Check the path and its read and write permissions."
     case .file(.tooLarge):
       reason = "\(path) is too large to be a key file"
-      remedy = "Check the path."
+      hint = "Check the path."
     }
   }
 }

@@ -1,15 +1,15 @@
-// What a connector says of its configuration: the document for users, and where secrets are.
+// Uses a connector's specification to find, mask and restore the secrets in its configuration.
 import Wire
 
 public struct Specification: Sendable {
-  /// The `spec` member of the connector's SPEC message.
+  /// The `spec` field of the connector's SPEC message.
   public let document: JSONValue
   private let secretPaths: [JSONPointer]
 
-  /// Shorter texts inside a secret that is a document are words and numbers that say little, and stand in every log.
+  /// Inside a secret that is a JSON document, shorter values are ignored because they would match ordinary log text.
   private static let innerBytesMin = 8
 
-  /// What is shown in a secret's place, and means "as it was" when it comes back.
+  /// The text that is shown instead of a secret. In a request, it means "keep the existing secret".
   public static let mask = "****"
 
   public init(type: ConnectorType, spec: JSONValue) {
@@ -17,22 +17,22 @@ public struct Specification: Sendable {
     secretPaths = type.secretPaths
   }
 
-  /// A secret that is to stay as it was, where nothing was.
+  /// A masked secret has no existing value to keep.
   public struct MissingSecret: Error, Equatable, Sendable {
-    /// Its place in the configuration.
+    /// The location of the secret in the configuration.
     public var pointer: JSONPointer
   }
 
-  /// A destination says so that has a column for each member that comes, whether the schema names it or not.
+  /// Whether the destination creates columns for fields that the schema does not list.
   var findsColumns: Bool { document["finds_columns"]?.asBool == true }
 
-  /// The configuration with every secret as `"****"`.
+  /// Returns the configuration with every secret replaced by `"****"`.
   public func masked(_ config: JSONValue) -> JSONValue { masked(config, map(of: config)) }
 
-  /// `config` with each `"****"` in a secret's place replaced by what `old` has there.
+  /// Returns `config` with each masked secret replaced by its value in `old`.
   ///
-  /// Elements of a list that were moved, with nothing else changed, bring their secrets along.
-  /// - Throws: the place of one that has nothing there, or in a list that was changed so that nobody can tell.
+  /// Array elements that were reordered but are otherwise unchanged keep their secrets.
+  /// - Throws: `MissingSecret` if `old` has no such secret, or if changes to an array make the match ambiguous.
   public func unmasked(
     _ config: JSONValue, keeping old: JSONValue?
   ) throws(MissingSecret) -> JSONValue {
@@ -40,33 +40,33 @@ public struct Specification: Sendable {
     return try restored(config, map(of: config), old, at: JSONPointer())
   }
 
-  /// Texts that must never be shown, in no order: each text and number that a secret holds. Those inside a secret that
-  /// is itself a JSON document, such as a service account's key, count too.
+  /// Returns every string and number in the configuration's secrets, in no particular order. If a secret is itself a
+  /// JSON document, such as a service account key, the values inside it are included.
   public func secrets(in config: JSONValue) -> [String] {
     var found: Set<String> = []
     collect(config, map(of: config), into: &found)
     return Array(found)
   }
 
-  /// The declarative connector takes its specification from the configuration itself.
+  /// Locates the secrets. Airbyte's declarative connector embeds its specification in the configuration.
   /// - SeeAlso: airbyte-cdk, `airbyte_cdk/cli/source_declarative_manifest`
   private func map(of config: JSONValue) -> SecretMap {
-    var schemas: [SchemaPlace] = []
+    var schemas: [SchemaNode] = []
     if let schema = document["connectionSpecification"] {
       let root = SchemaRoot(kind: .specification, document: schema)
-      schemas.append(SchemaPlace(schema, in: root))
+      schemas.append(SchemaNode(schema, in: root))
     }
     if let manifest = config["__injected_declarative_manifest"] {
       let root = SchemaRoot(kind: .manifest, document: manifest)
-      let spec = manifest["spec"].flatMap { SchemaPlace($0, in: root).target }
+      let spec = manifest["spec"].flatMap { SchemaNode($0, in: root).target }
       if let schema = spec?.schema["connection_specification"] {
-        schemas.append(SchemaPlace(schema, in: root))
+        schemas.append(SchemaNode(schema, in: root))
       }
     }
     return SecretMap(schemas: schemas, paths: secretPaths.map { $0.tokens[...] })
   }
 
-  // MARK: Walks over a configuration
+  // MARK: Traversal
 
   private func masked(_ value: JSONValue, _ map: SecretMap) -> JSONValue {
     if map.isSecret { return value.isNull ? value : .string(Self.mask) }
@@ -80,23 +80,23 @@ public struct Specification: Sendable {
     }
   }
 
-  /// What there was, and how it was shown.
+  /// A value of the previous configuration, together with its masked form.
   private struct Kept {
     let value: JSONValue
     let masked: JSONValue
 
     subscript(name: String) -> Kept? {
       guard let value = value[name] else { return nil }
-      // Of what is secret as a whole nothing else was shown.
+      // If the parent was masked as a whole, so were its fields.
       return Kept(value: value, masked: masked[name] ?? .string(Specification.mask))
     }
 
-    /// What `elements` at `index` was made from.
+    /// Returns the previous element that corresponds to `elements[index]`.
     func origin(of elements: [JSONValue], at index: Int) -> Kept? {
       guard let old = value.asArray, case .array(let shown) = masked else { return nil }
-      func kept(_ place: Int) -> Kept { Kept(value: old[place], masked: shown[place]) }
+      func kept(_ position: Int) -> Kept { Kept(value: old[position], masked: shown[position]) }
       if shown.indices.contains(index), shown[index] == elements[index] { return kept(index) }
-      if let place = shown.firstIndex(of: elements[index]) { return kept(place) }
+      if let position = shown.firstIndex(of: elements[index]) { return kept(position) }
       return old.count == elements.count ? kept(index) : nil
     }
   }
@@ -146,136 +146,6 @@ public struct Specification: Sendable {
       if map.isSecret { found.insert(value.text()) }
     default:
       break
-    }
-  }
-}
-
-// MARK: - Secret places
-//
-// Which places of a configuration are secret: its JSON Schema and the operator's paths, followed side by side with it.
-
-/// A document with schemas that refer to each other.
-struct SchemaRoot {
-  enum Kind: Hashable { case specification, manifest }
-  let kind: Kind
-  let document: JSONValue
-}
-
-/// A schema and the document that its references point into.
-struct SchemaPlace {
-  let schema: JSONValue
-  let root: SchemaRoot
-
-  init(_ schema: JSONValue, in root: SchemaRoot) {
-    self.schema = schema
-    self.root = root
-  }
-
-  func with(_ schema: JSONValue) -> SchemaPlace { SchemaPlace(schema, in: root) }
-
-  var reference: String? { schema["$ref"]?.asString }
-
-  /// What it refers to, else itself; nil if that is not in the document.
-  var target: SchemaPlace? {
-    guard let reference else { return self }
-    guard reference.hasPrefix("#"), let pointer = JSONPointer(String(reference.dropFirst())) else {
-      return nil
-    }
-    var value = root.document
-    for token in pointer.tokens {
-      guard let next = value[token] ?? Int(token).flatMap({ value[$0] }) else { return nil }
-      value = next
-    }
-    return with(value)
-  }
-}
-
-/// What is known of one place of a configuration. Alternatives count together: what one of them calls secret is secret.
-struct SecretMap {
-  let isSecret: Bool
-  /// All schemas that the value there may have to meet, with those that they are made of.
-  private let schemas: [SchemaPlace]
-  /// What is left of the operator's paths that lead here.
-  private let paths: [ArraySlice<String>]
-
-  init(schemas: [SchemaPlace], paths: [ArraySlice<String>]) {
-    var expansion = Expansion()
-    for schema in schemas { expansion.add(schema) }
-    self.schemas = expansion.schemas
-    self.paths = paths
-    isSecret = expansion.holdsSecret || paths.contains(where: \.isEmpty)
-  }
-
-  /// Everything below a secret.
-  private init(below secret: SecretMap) {
-    isSecret = true
-    schemas = []
-    paths = []
-  }
-
-  func member(_ name: String) -> SecretMap {
-    guard !isSecret else { return SecretMap(below: self) }
-    var found: [SchemaPlace] = []
-    for place in schemas {
-      if let schema = place.schema["properties"]?[name] {
-        found.append(place.with(schema))
-      } else if let schema = place.schema["additionalProperties"] {
-        found.append(place.with(schema))
-      }
-      // Which names a pattern means is not looked at.
-      for (_, schema) in place.schema["patternProperties"]?.asObject ?? [:] {
-        found.append(place.with(schema))
-      }
-    }
-    return SecretMap(schemas: found, paths: paths(to: name))
-  }
-
-  func element(_ index: Int) -> SecretMap {
-    guard !isSecret else { return SecretMap(below: self) }
-    var found: [SchemaPlace] = []
-    for place in schemas {
-      for word in ["items", "prefixItems", "additionalItems", "contains"] {
-        guard let schema = place.schema[word] else { continue }
-        found += (schema.asArray ?? [schema]).map(place.with)
-      }
-    }
-    return SecretMap(schemas: found, paths: paths(to: String(index)))
-  }
-
-  private func paths(to token: String) -> [ArraySlice<String>] {
-    paths.compactMap { $0.first == token || $0.first == "*" ? $0.dropFirst() : nil }
-  }
-
-  /// Collects a schema with its alternatives, parts and references.
-  private struct Expansion {
-    var schemas: [SchemaPlace] = []
-    var holdsSecret = false
-    /// Schemas may refer to themselves.
-    private var references: Set<Reference> = []
-    private struct Reference: Hashable {
-      let root: SchemaRoot.Kind
-      let text: String
-    }
-
-    mutating func add(_ place: SchemaPlace) {
-      guard case .object(let schema) = place.schema else { return }
-      schemas.append(place)
-      if let mark = schema["airbyte_secret"], mark != false, !mark.isNull { holdsSecret = true }
-      for word in ["oneOf", "anyOf", "allOf"] {
-        for part in schema[word]?.asArray ?? [] { add(place.with(part)) }
-      }
-      for word in ["if", "then", "else"] {
-        if let part = schema[word] { add(place.with(part)) }
-      }
-      guard let text = place.reference,
-        references.insert(Reference(root: place.root.kind, text: text)).inserted
-      else { return }
-      if let target = place.target {
-        add(target)
-      } else {
-        // Nobody here knows what it says: rather hidden than shown.
-        holdsSecret = true
-      }
     }
   }
 }

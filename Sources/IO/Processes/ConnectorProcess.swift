@@ -1,59 +1,56 @@
-// A running connector as the server sees it: lines in, lines out, one end.
-import CPlatform
+// Manages a connector process from the server's side: its pipes, its guard and its exit.
 import Glibc
 import NIOCore
 import NIOPosix
 
-/// Lives on one event loop. Made by `start`; ends by itself, by `stop`, or with the server, however that goes.
+/// Confined to one event loop. The process ends when it exits, when `stop` is called, or when the server exits.
 final class ConnectorProcess {
-  /// From this on the writer should wait for `processTakesMore`.
+  /// At this many unsent bytes, the writer should wait for `processBecameWritable`.
   static let unsentBytesHigh = 1 << 20
   static let unsentBytesLow = 256 << 10
 
   private static let readBytes = 256 << 10
-  /// How long what is left of a killed run may hold its pipes.
+  /// How long the remaining processes of a killed run can keep its pipes open.
   private static let pipeTime = TimeAmount.seconds(2)
-  /// How long the command that kills a container may take.
+  /// The timeout for the command that kills a container.
   private static let containerTime = Duration.seconds(10)
 
   private let eventLoop: any EventLoop
   private let plan: ProcessPlan
   private let host: ProcessHost
-  /// Held until the end.
+  /// Retained until the process has ended.
   private var client: (any ProcessClient)?
   private var folder: RunFolder?
 
-  // Standard input.
   private var input: (any Channel)?
   private(set) var unsentBytes = 0
   private var isFull = false
   private var isInputEnding = false
 
-  // Standard output: what came while nobody wanted it waits in `held`, at most a pipe full.
+  // Output that arrives while reading is paused waits in `held`, which is bounded by the pipe's capacity.
   private var output: (any Channel)?
-  private var lines: LineCutter
+  private var lines: LineSplitter
   private var held = CircularBuffer<ByteBuffer>()
   private var isPaused = false
   private var isDelivering = false
 
-  // Standard error.
   private var errors: (any Channel)?
-  private var complaints = ErrorLineCutter()
+  private var errorLines = ErrorLineSplitter()
 
-  // The guard.
-  private var lifeLine: (any Channel)?
+  // The socket to the guard. Each side detects the other's exit when it closes.
+  private var controlSocket: (any Channel)?
   private var events = ByteBuffer()
   private var guardProcess: pid_t?
   private var program: pid_t?
-  private var isTreeGone = false
+  private var haveProcessesExited = false
   private var killContainer: [String] = []
   private var cause: ProcessEnd.Cause?
   private var wasStopped = false
   private var timers: [Scheduled<Void>] = []
 
-  /// Starts `plan`. Never throws: what fails comes as `ended(.notStarted)`, always after `start` has returned.
+  /// Starts `plan`. A failure is reported as `.notStarted`, always after this method has returned.
   ///
-  /// To be called on `eventLoop`, as everything else.
+  /// This and all other methods must be called on `eventLoop`.
   static func start(
     _ plan: ProcessPlan, _ host: ProcessHost, client: any ProcessClient,
     on eventLoop: any EventLoop
@@ -62,7 +59,7 @@ final class ConnectorProcess {
     do {
       try process.start()
     } catch {
-      process.cause = .notStarted(error.words)
+      process.cause = .notStarted(error.message)
       eventLoop.assumeIsolated().execute { process.endIfOver() }
     }
     return process
@@ -76,17 +73,17 @@ final class ConnectorProcess {
     self.plan = plan
     self.host = host
     self.client = client
-    lines = LineCutter(lineBytesMax: plan.lineBytesMax)
+    lines = LineSplitter(lineBytesMax: plan.lineBytesMax)
   }
 
-  private func start() throws(SystemFault) {
+  private func start() throws(SystemCallError) {
     let folder = try RunFolder(in: host.runs)
     defer { close(folder.lock) }
-    let order: GuardOrder
-    let ends: GuardStart
-    do throws(SystemFault) {
-      order = try host.order(plan, in: folder)
-      ends = try GuardStart(
+    let instructions: GuardInstructions
+    let ends: SpawnedGuard
+    do throws(SystemCallError) {
+      instructions = try host.instructions(plan, in: folder)
+      ends = try SpawnedGuard(
         host.guardCommand + [folder.path], environment: host.environment, lock: folder.lock)
     } catch {
       RunFolder.remove(folder.path)
@@ -94,16 +91,16 @@ final class ConnectorProcess {
     }
     self.folder = folder
     guardProcess = ends.process
-    killContainer = order.killContainer
+    killContainer = instructions.killContainer
     attach(ends)
     var bytes = ByteBuffer()
-    order.write(to: &bytes)
-    lifeLine?.writeAndFlush(bytes, promise: nil)
+    instructions.write(to: &bytes)
+    controlSocket?.writeAndFlush(bytes, promise: nil)
     if plan.limits.processors != nil, case .command = plan.program {
       eventLoop.assumeIsolated().execute {
         self.client?.process(
           self,
-          complains:
+          receivedErrorLine:
             "the processors limit applies only to container images and is ignored for this command")
       }
     }
@@ -111,12 +108,12 @@ final class ConnectorProcess {
 
   // MARK: - Pipes
 
-  private func attach(_ ends: GuardStart) {
-    lifeLine = open(
-      read: { self.hear($0) }, ended: { self.lifeLineEnded() },
+  private func attach(_ ends: SpawnedGuard) {
+    controlSocket = open(
+      read: { self.handleOutput($0) }, ended: { self.controlSocketClosed() },
       {
         ClientBootstrap(group: self.eventLoop).channelInitializer($0).withConnectedSocket(
-          ends.lifeLine)
+          ends.controlSocket)
       })
     input = open(
       read: { _ in }, ended: { self.inputEnded() },
@@ -139,7 +136,7 @@ final class ConnectorProcess {
       .channelInitializer(initializer)
   }
 
-  /// Opens a channel over a descriptor. On its own loop NIO does so at once.
+  /// Opens a channel on a descriptor. NIO does this synchronously when it is called on the channel's event loop.
   private func open(
     read: @escaping (ByteBuffer) -> Void, ended: @escaping () -> Void,
     _ connect: (@escaping Initializer) -> EventLoopFuture<any Channel>
@@ -151,40 +148,40 @@ final class ConnectorProcess {
         try channel.pipeline.syncOperations.addHandler(handler.value)
       }
     }.assumeIsolated().whenSuccess { opened = $0 }
-    guard let opened else { preconditionFailure("a new pipe is open at once") }
+    guard let opened else { preconditionFailure("a new pipe must open synchronously") }
     return opened
   }
 
   // MARK: - Standard input
 
-  /// Queues bytes for standard input. A program that does not read holds them here: mind `unsentBytes`.
+  /// Queues bytes for standard input. The queue is unbounded, so the caller must check `unsentBytes`.
   func write(_ bytes: ByteBuffer) {
     guard let input, !isInputEnding else { return }
     let count = bytes.readableBytes
     unsentBytes += count
     if unsentBytes >= Self.unsentBytesHigh { isFull = true }
     let sent = eventLoop.makePromise(of: Void.self)
-    sent.futureResult.assumeIsolated().whenComplete { _ in self.took(count) }
+    sent.futureResult.assumeIsolated().whenComplete { _ in self.didWrite(count) }
     input.writeAndFlush(bytes, promise: sent)
   }
 
-  private func took(_ count: Int) {
+  private func didWrite(_ count: Int) {
     unsentBytes -= count
     if unsentBytes == 0, isInputEnding { input?.close(promise: nil) }
     if isFull, unsentBytes < Self.unsentBytesLow {
       isFull = false
-      client?.processTakesMore(self)
+      client?.processBecameWritable(self)
     }
   }
 
-  /// Ends standard input behind what was written.
+  /// Closes standard input after the queued bytes have been written.
   func closeInput() {
     guard !isInputEnding else { return }
     isInputEnding = true
     if unsentBytes == 0 { input?.close(promise: nil) }
   }
 
-  /// The program closed it, or `closeInput` did.
+  /// Called when the program or `closeInput` has closed standard input.
   private func inputEnded() {
     input = nil
     endIfOver()
@@ -192,9 +189,9 @@ final class ConnectorProcess {
 
   // MARK: - Standard output
 
-  /// Back-pressure: no lines come until `resumeReading`, but for the rest of what was just read. The pipe fills and the
-  /// program waits. The end comes after the last line, so it waits here, too, but for a run that was stopped: what is
-  /// left of that, a pipe full at most, comes when nothing of it lives any more.
+  /// Applies backpressure: after the current read, no lines are delivered until `resumeReading`, so the pipe fills and
+  /// the program blocks. The exit is reported after the last line, so it is delayed too. For a stopped run, however,
+  /// the remaining output is delivered once all of its processes have exited.
   func pauseReading() {
     isPaused = true
     try? output?.syncOptions?.setOption(.autoRead, value: false)
@@ -215,14 +212,14 @@ final class ConnectorProcess {
 
   private func cut(_ read: ByteBuffer) {
     guard cause != .lineTooLong, let client else { return }
-    if !lines.cut(read, { client.process(self, saysLines: $0) }) {
+    if !lines.cut(read, { client.process(self, receivedLines: $0) }) {
       cause = .lineTooLong
-      lines = LineCutter(lineBytesMax: 0)
+      lines = LineSplitter(lineBytesMax: 0)
       command(.kill)
     }
   }
 
-  /// Hands over what was held back, and at last the end.
+  /// Delivers the buffered output, and then the exit if there was one.
   private func deliver() {
     guard !isDelivering else { return }
     isDelivering = true
@@ -239,42 +236,43 @@ final class ConnectorProcess {
   // MARK: - Standard error
 
   private func receiveErrors(_ read: ByteBuffer) {
-    complaints.cut(read) { client?.process(self, complains: $0) }
+    errorLines.cut(read) { client?.process(self, receivedErrorLine: $0) }
   }
 
   private func errorsEnded() {
-    complaints.end { client?.process(self, complains: $0) }
+    errorLines.end { client?.process(self, receivedErrorLine: $0) }
     errors = nil
     endIfOver()
   }
 
   // MARK: - Guard
 
-  /// SIGTERM to the program's group, SIGKILL to everything after `maxWait`. Lines still come until the end.
+  /// Sends SIGTERM to the program's process group, and SIGKILL to all descendants after `maxWait`. Output is still
+  /// delivered.
   func stop(maxWait: Duration = .seconds(10)) {
     guard !wasStopped else { return }
     wasStopped = true
     command(.terminate)
     after(TimeAmount(maxWait)) { self.command(.kill) }
-    // It may have ended before, with lines that nobody is going to ask for.
+    // The program may already have exited while reading was paused.
     eventLoop.assumeIsolated().execute { self.endIfOver() }
   }
 
   private func command(_ command: GuardCommand) {
-    lifeLine?.writeAndFlush(ByteBuffer(integer: command.rawValue), promise: nil)
+    controlSocket?.writeAndFlush(ByteBuffer(integer: command.rawValue), promise: nil)
   }
 
-  private func hear(_ read: ByteBuffer) {
+  private func handleOutput(_ read: ByteBuffer) {
     events.writeImmutableBuffer(read)
     while let event = GuardEvent(reading: &events) {
       switch event {
       case .started(let process): program = process
       case .notStarted(let code):
-        cause = cause ?? .notStarted(SystemFault("start \(programName)", code: code).words)
+        cause = cause ?? .notStarted(SystemCallError("start \(programName)", code: code).message)
       case .exited(let code): cause = cause ?? .exited(code)
       case .signalled(let signal): cause = cause ?? .signalled(signal)
       case .overLimit(let limit): cause = cause ?? .overLimit("\(limit)")
-      case .gone: isTreeGone = true
+      case .gone: haveProcessesExited = true
       }
     }
   }
@@ -286,17 +284,17 @@ final class ConnectorProcess {
     }
   }
 
-  /// The guard ended: with everything that it looked after, or killed by somebody.
-  private func lifeLineEnded() {
-    lifeLine = nil
-    if !isTreeGone {
+  /// Called when the guard has exited, either after all of its descendants or because it was killed.
+  private func controlSocketClosed() {
+    controlSocket = nil
+    if !haveProcessesExited {
       cause = cause ?? .signalled(SIGKILL)
       if let program { kill(-program, SIGKILL) }
       if !killContainer.isEmpty {
         let plan = ProcessPlan(program: .command(killContainer), arguments: [])
         OneShot.run(
           plan, host, timeout: Self.containerTime, on: eventLoop, lines: { _ in },
-          complaint: { _ in }, done: { _ in })
+          errorLine: { _ in }, done: { _ in })
       }
       sweep()
     }
@@ -307,21 +305,21 @@ final class ConnectorProcess {
     reap()
   }
 
-  /// Does the guard's work when it was killed: ends what is left, then removes the folder.
+  /// Cleans up after a guard that was killed: kills the remaining processes, then removes the run's directory.
   private func sweep() {
     guard let folder else { return }
     let left = ProcessTree.marked(by: folder.path)
     for process in left { kill(process, SIGKILL) }
     if left.isEmpty {
       RunFolder.remove(folder.path)
-      isTreeGone = true
+      haveProcessesExited = true
       endIfOver()
     } else {
       after(.milliseconds(10)) { self.sweep() }
     }
   }
 
-  /// Its descriptors are closed a moment before it can be waited for.
+  /// Polls for the guard's exit, because its descriptors close slightly before `waitpid` can reap it.
   private func reap() {
     guard let process = guardProcess else { return }
     var status: CInt = 0
@@ -334,14 +332,17 @@ final class ConnectorProcess {
     endIfOver()
   }
 
-  // MARK: - End
+  // MARK: - Exit
 
   private func endIfOver() {
-    if wasStopped, isPaused, isTreeGone, guardProcess == nil, client != nil { resumeReading() }
-    guard let client, let cause, isTreeGone || folder == nil, guardProcess == nil, lifeLine == nil,
-      input == nil, output == nil, errors == nil, held.isEmpty, !isPaused || lines.isLevel
+    if wasStopped, isPaused, haveProcessesExited, guardProcess == nil, client != nil {
+      resumeReading()
+    }
+    guard let client, let cause, haveProcessesExited || folder == nil, guardProcess == nil,
+      controlSocket == nil,
+      input == nil, output == nil, errors == nil, held.isEmpty, !isPaused || lines.isCaughtUp
     else { return }
-    if cause != .lineTooLong { lines.end { client.process(self, saysLines: $0) } }
+    if cause != .lineTooLong { lines.end { client.process(self, receivedLines: $0) } }
     self.client = nil
     for timer in timers { timer.cancel() }
     timers = []
@@ -353,7 +354,7 @@ final class ConnectorProcess {
   }
 }
 
-/// Hands over what a pipe or the life line brings, and its end.
+/// Forwards the data and the closure of a pipe or of the guard's socket.
 private final class PipeHandler: ChannelInboundHandler {
   typealias InboundIn = ByteBuffer
 
@@ -369,303 +370,5 @@ private final class PipeHandler: ChannelInboundHandler {
   func channelInactive(context: ChannelHandlerContext) { ended() }
   func errorCaught(context: ChannelHandlerContext, error: any Error) {
     context.close(promise: nil)
-  }
-}
-
-// MARK: - Its start
-//
-// Starts the guard of a run, with the pipes through which the server and the connector's program talk.
-
-/// The server's ends. Whoever has them closes them.
-struct GuardStart {
-  private(set) var process: pid_t = 0
-  private(set) var input: CInt = -1
-  private(set) var output: CInt = -1
-  private(set) var errors: CInt = -1
-  private(set) var lifeLine: CInt = -1
-
-  /// What a pipe holds between two reads: the most that a process may ask for by default (pipe(7)).
-  private static let pipeBytes: CInt = 1 << 20
-  /// The guard's descriptors are 0 to 4; what is to become one of them must not be in the way of another.
-  private static let firstFree: CInt = 10
-  /// F_SETPIPE_SZ, which Glibc shows under _GNU_SOURCE only.
-  private static let setPipeSize: CInt = 1031
-
-  /// - Parameter lock: the folder's lock, which the guard gets, too.
-  init(_ command: [String], environment: [String: String], lock: CInt) throws(SystemFault) {
-    var theirs: [CInt] = []
-    defer { for end in theirs { close(end) } }
-    do throws(SystemFault) {
-      var ends = try Self.pipe()
-      (input, theirs) = (ends.write, [ends.read])
-      ends = try Self.pipe()
-      output = ends.read
-      theirs.append(ends.write)
-      ends = try Self.pipe()
-      errors = ends.read
-      theirs.append(ends.write)
-      let line = try Self.socketPair()
-      lifeLine = line.0
-      theirs.append(line.1)
-      let raisedLock = fcntl(lock, F_DUPFD_CLOEXEC, Self.firstFree)
-      guard raisedLock >= 0 else { throw SystemFault("open more files") }
-      theirs.append(raisedLock)
-      _ = fcntl(output, Self.setPipeSize, Self.pipeBytes)
-      process = try Self.spawn(command, environment, theirs)
-    } catch {
-      for end in [input, output, errors, lifeLine] where end >= 0 { close(end) }
-      throw error
-    }
-  }
-
-  private static func pipe() throws(SystemFault) -> (read: CInt, write: CInt) {
-    var ends: [CInt] = [-1, -1]
-    guard Glibc.pipe(&ends) == 0 else { throw SystemFault("create a pipe") }
-    return try raised(ends)
-  }
-
-  private static func socketPair() throws(SystemFault) -> (CInt, CInt) {
-    var ends: [CInt] = [-1, -1]
-    guard socketpair(AF_UNIX, CInt(SOCK_STREAM.rawValue), 0, &ends) == 0 else {
-      throw SystemFault("create a socket for the guard process")
-    }
-    return try raised(ends)
-  }
-
-  /// The same two descriptors with numbers above the guard's, closed in programs that are started.
-  private static func raised(_ ends: [CInt]) throws(SystemFault) -> (CInt, CInt) {
-    let raised = ends.map { fcntl($0, F_DUPFD_CLOEXEC, firstFree) }
-    let fault = SystemFault("open more files")
-    for end in ends { close(end) }
-    guard raised.allSatisfy({ $0 >= 0 }) else {
-      for end in raised where end >= 0 { close(end) }
-      throw fault
-    }
-    return (raised[0], raised[1])
-  }
-
-  /// - Parameter descriptors: what becomes 0, 1, 2 and so on; all others are closed.
-  private static func spawn(
-    _ command: [String], _ environment: [String: String], _ descriptors: [CInt]
-  ) throws(SystemFault) -> pid_t {
-    var actions = posix_spawn_file_actions_t()
-    posix_spawn_file_actions_init(&actions)
-    defer { posix_spawn_file_actions_destroy(&actions) }
-    for (number, descriptor) in descriptors.enumerated() {
-      posix_spawn_file_actions_adddup2(&actions, descriptor, CInt(number))
-    }
-    millrace_close_from(&actions, CInt(descriptors.count))
-
-    var attributes = posix_spawnattr_t()
-    posix_spawnattr_init(&attributes)
-    defer { posix_spawnattr_destroy(&attributes) }
-    var signals = sigset_t()
-    sigfillset(&signals)
-    posix_spawnattr_setsigdefault(&attributes, &signals)
-    // Blocked until the guard has its own way to hear them: a terminal's Ctrl-C is not for it.
-    posix_spawnattr_setsigmask(&attributes, &signals)
-    let newSession: CInt = 0x80  // POSIX_SPAWN_SETSID
-    posix_spawnattr_setflags(
-      &attributes, Int16(POSIX_SPAWN_SETSIGDEF | POSIX_SPAWN_SETSIGMASK | newSession))
-
-    // The program's variables come with the order: what is meant for a connector must not change the guard.
-    let own = environment.filter { $0.key == "LD_LIBRARY_PATH" }.map { "\($0.key)=\($0.value)" }
-    var arguments = command.map { strdup($0) } + [nil]
-    var variables = own.map { strdup($0) } + [nil]
-    defer { for text in arguments + variables { free(text) } }
-    var process: pid_t = 0
-    let code = posix_spawn(
-      &process, command[0], &actions, &attributes, &arguments, &variables)
-    guard code == 0 else { throw SystemFault("start \(command[0])", code: code) }
-    return process
-  }
-}
-
-// MARK: - Its lines
-//
-// Lines of a pipe: cut from what is read, copied only where a line lies across two reads.
-
-/// Whole lines in the order in which they came.
-struct LineRun: ~Copyable {
-  private let bytes: UnsafeRawBufferPointer
-  /// The last one had no LF when its pipe ended.
-  let isUnended: Bool
-
-  /// - Parameter bytes: ends with LF.
-  init(_ bytes: UnsafeRawBufferPointer, isUnended: Bool = false) {
-    precondition(bytes.last == UInt8(ascii: "\n"), "lines are whole")
-    self.bytes = bytes
-    self.isUnended = isUnended
-  }
-
-  var byteCount: Int { bytes.count }
-
-  /// Calls `body` with each line, without its LF.
-  @inline(__always)
-  func forEach(_ body: (UnsafeRawBufferPointer) -> Void) {
-    guard var next = bytes.baseAddress else { return }
-    let end = next + bytes.count
-    while next < end {
-      guard let feed = memchr(next, CInt(UInt8(ascii: "\n")), end - next) else {
-        preconditionFailure("lines are whole")
-      }
-      let length = UnsafeRawPointer(feed) - next
-      body(UnsafeRawBufferPointer(start: next, count: length))
-      next += length + 1
-    }
-  }
-}
-
-/// Cuts what is read into lines. Keeps the beginning of a line until its end comes.
-struct LineCutter {
-  /// Without the LF.
-  let lineBytesMax: Int
-  private var beginning = ByteBuffer()
-  /// What a buffer for beginnings may keep once its line has gone.
-  private static let keptBytesMax = 1 << 20
-
-  init(lineBytesMax: Int) { self.lineBytesMax = lineBytesMax }
-
-  /// Whether everything that came was handed over.
-  var isLevel: Bool { beginning.readableBytes == 0 }
-
-  /// Calls `say` with the lines that are whole now.
-  /// - Returns: false if a line is longer than `lineBytesMax`; nothing may be cut from then on.
-  mutating func cut(_ read: ByteBuffer, _ say: (borrowing LineRun) -> Void) -> Bool {
-    read.withUnsafeReadableBytes { cut($0, say) }
-  }
-
-  private mutating func cut(
-    _ read: UnsafeRawBufferPointer, _ say: (borrowing LineRun) -> Void
-  ) -> Bool {
-    guard let start = read.baseAddress, read.count > 0 else { return true }
-    let feed = CInt(UInt8(ascii: "\n"))
-    guard let last = millrace_last_byte(start, feed, read.count) else { return keep(read) }
-    var whole = start
-    if beginning.readableBytes > 0 {
-      guard let first = memchr(start, feed, read.count) else { preconditionFailure("it has an LF") }
-      whole = UnsafeRawPointer(first) + 1
-      let rest = UnsafeRawBufferPointer(start: start, count: whole - start)
-      guard beginning.readableBytes + rest.count - 1 <= lineBytesMax else { return false }
-      beginning.writeBytes(rest)
-      beginning.withUnsafeReadableBytes { say(LineRun($0)) }
-      beginning.clear()
-      if beginning.capacity > Self.keptBytesMax { beginning = ByteBuffer() }
-    }
-    let end = last + 1
-    if whole < end {
-      let lines = LineRun(UnsafeRawBufferPointer(start: whole, count: end - whole))
-      // A line that lies in one read can only be too long if the limit is less than a read.
-      if lines.byteCount > lineBytesMax, !areShort(lines) { return false }
-      say(lines)
-    }
-    return keep(UnsafeRawBufferPointer(start: end, count: start + read.count - end))
-  }
-
-  private func areShort(_ lines: borrowing LineRun) -> Bool {
-    var longest = 0
-    lines.forEach { longest = max(longest, $0.count) }
-    return longest <= lineBytesMax
-  }
-
-  private mutating func keep(_ rest: UnsafeRawBufferPointer) -> Bool {
-    guard beginning.readableBytes + rest.count <= lineBytesMax else { return false }
-    if rest.count > 0 { beginning.writeBytes(rest) }
-    return true
-  }
-
-  /// At the end of the pipe: a last line that lacks its LF gets one.
-  mutating func end(_ say: (borrowing LineRun) -> Void) {
-    guard beginning.readableBytes > 0 else { return }
-    beginning.writeInteger(UInt8(ascii: "\n"))
-    beginning.withUnsafeReadableBytes { say(LineRun($0, isUnended: true)) }
-    beginning = ByteBuffer()
-  }
-}
-
-/// Cuts standard error into lines for people: what is too long loses its end, what is no UTF-8 is repaired.
-struct ErrorLineCutter {
-  static let lineBytesMax = 64 << 10
-  private var line: [UInt8] = []
-
-  mutating func cut(_ read: ByteBuffer, _ say: (String) -> Void) {
-    read.withUnsafeReadableBytes { read in
-      guard var next = read.baseAddress else { return }
-      let end = next + read.count
-      while next < end {
-        let feed = memchr(next, CInt(UInt8(ascii: "\n")), end - next).map { UnsafeRawPointer($0) }
-        let count = min((feed ?? end) - next, Self.lineBytesMax - line.count)
-        line.append(contentsOf: UnsafeRawBufferPointer(start: next, count: count))
-        guard let feed else { return }
-        self.end(say)
-        next = feed + 1
-      }
-    }
-  }
-
-  /// Says the line that is there, if any; empty ones tell nobody anything.
-  mutating func end(_ say: (String) -> Void) {
-    if line.last == UInt8(ascii: "\r") { line.removeLast() }
-    if !line.isEmpty { say(String(decoding: line, as: UTF8.self)) }
-    line.removeAll(keepingCapacity: true)
-  }
-}
-
-// MARK: - Commands that end by themselves
-//
-// A command that ends by itself: what a connector says of itself (spec, check, discover), within a time.
-
-/// Starts a plan, hands over its lines, and ends it when it takes too long. Lives on its event loop.
-final class OneShot: ProcessClient {
-  enum End: Equatable {
-    case ended(ProcessEnd)
-    case timedOut
-  }
-
-  private let lines: (borrowing LineRun) -> Void
-  private let complaint: (String) -> Void
-  private let done: (End) -> Void
-  private var timer: Scheduled<Void>?
-  private var isLate = false
-
-  /// - Parameters:
-  ///   - timeout: from now; then it has two seconds to end in order.
-  ///   - lines: standard output, as `ProcessClient` has it.
-  ///   - complaint: a line of standard error.
-  ///   - done: called once, after all lines.
-  /// - Returns: the process, which its caller may stop.
-  @discardableResult
-  static func run(
-    _ plan: ProcessPlan, _ host: ProcessHost, timeout: Duration, on eventLoop: any EventLoop,
-    lines: @escaping (borrowing LineRun) -> Void, complaint: @escaping (String) -> Void,
-    done: @escaping (End) -> Void
-  ) -> ConnectorProcess {
-    let client = OneShot(lines: lines, complaint: complaint, done: done)
-    let process = ConnectorProcess.start(plan, host, client: client, on: eventLoop)
-    process.closeInput()
-    client.timer = eventLoop.assumeIsolated().scheduleTask(in: TimeAmount(timeout)) {
-      client.isLate = true
-      process.stop(maxWait: .seconds(2))
-    }
-    return process
-  }
-
-  private init(
-    lines: @escaping (borrowing LineRun) -> Void, complaint: @escaping (String) -> Void,
-    done: @escaping (End) -> Void
-  ) {
-    self.lines = lines
-    self.complaint = complaint
-    self.done = done
-  }
-
-  func process(_ process: ConnectorProcess, saysLines lines: borrowing LineRun) {
-    self.lines(lines)
-  }
-  func process(_ process: ConnectorProcess, complains line: String) { complaint(line) }
-  func processTakesMore(_ process: ConnectorProcess) {}
-  func process(_ process: ConnectorProcess, ended end: ProcessEnd) {
-    timer?.cancel()
-    done(isLate ? .timedOut : .ended(end))
   }
 }

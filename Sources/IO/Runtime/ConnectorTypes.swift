@@ -1,32 +1,30 @@
-// The connector types that an operator registered: a directory with a file for each.
+// Loads the registered connector types from a directory that has one file for each.
 import Glibc
-import NIOCore
-import Wire
 
-/// What is wrong in the directory of types, for the operator to mend.
-public struct TypeFault: Error, Equatable, Sendable, CustomStringConvertible {
-  /// The file's path.
+/// An error in the connector types directory, as reported to the operator.
+public struct ConnectorTypeError: Error, Equatable, Sendable, CustomStringConvertible {
+  /// The path of the file.
   public var file: String
-  /// The place in it as a JSON pointer; nil: the file itself.
+  /// The JSON pointer of the invalid field, or nil if the error concerns the entire file.
   public var field: String?
   public var reason: String
-  public var remedy: String
+  public var hint: String
 
   public var description: String {
-    "\(file)\(field.map { ", \($0)" } ?? ""): \(reason). \(remedy)"
+    "\(file)\(field.map { ", \($0)" } ?? ""): \(reason). \(hint)"
   }
 }
 
-/// Everything that is wrong, found in one go.
-public struct TypeFaults: Error, Equatable, Sendable, CustomStringConvertible {
-  public var faults: [TypeFault]
-  public var description: String { faults.map(\.description).joined(separator: "\n") }
+/// All errors in the directory.
+public struct ConnectorTypeErrors: Error, Equatable, Sendable, CustomStringConvertible {
+  public var errors: [ConnectorTypeError]
+  public var description: String { errors.map(\.description).joined(separator: "\n") }
 }
 
 public struct ConnectorTypes: Sendable {
-  /// In name order.
+  /// Sorted by name.
   public let all: [ConnectorType]
-  /// Paths of files that look like types and are called something else, such as `source-a.json.txt`.
+  /// The paths of ignored files that look like misnamed type definitions, such as `source-a.json.txt`.
   public let unread: [String]
 
   public static let none = ConnectorTypes([])
@@ -36,30 +34,29 @@ public struct ConnectorTypes: Sendable {
     self.unread = unread
   }
 
-  /// Reads every `NAME.json` of `directory`, and no other file. Programs that are named without a slash are
-  /// looked up in this process's PATH.
-  /// - Throws: all faults there are: a type that cannot run is better known at start.
-  public init(directory: String) throws(TypeFaults) {
+  /// Reads every `NAME.json` in `directory`. Program names without a slash are looked up in this process's PATH.
+  /// - Throws: All errors, so that an unusable type is found at startup.
+  public init(directory: String) throws(ConnectorTypeErrors) {
     try self.init(
       directory: directory, searchPath: getenv("PATH").map { String(cString: $0) } ?? "")
   }
 
-  init(directory: String, searchPath: String) throws(TypeFaults) {
-    // Connectors run in directories of their own, so their programs need whole paths.
+  init(directory: String, searchPath: String) throws(ConnectorTypeErrors) {
+    // Connectors run in their own directories, so program paths must be absolute.
     guard let whole = realpath(directory, nil) else { throw Self.unreadable(directory, errno) }
     defer { free(whole) }
     let programs = ProgramSearch(directory: String(cString: whole), searchPath: searchPath)
     var types: [ConnectorType] = []
-    var faults: [TypeFault] = []
+    var errors: [ConnectorTypeError] = []
     let files = try Self.files(of: directory)
     for file in files where file.lowercased().hasSuffix(Self.ending) {
       var reader = TypeFileReader(file: "\(directory)/\(file)", programs: programs)
       if let type = reader.read(name: String(file.dropLast(Self.ending.count))) {
         types.append(type)
       }
-      faults += reader.faults
+      errors += reader.errors
     }
-    guard faults.isEmpty else { throw TypeFaults(faults: faults) }
+    guard errors.isEmpty else { throw ConnectorTypeErrors(errors: errors) }
     self.init(types, unread: files.filter(Self.looksUnread).map { "\(directory)/\($0)" })
   }
 
@@ -73,7 +70,7 @@ public struct ConnectorTypes: Sendable {
       && (name.contains(ending) || name.hasSuffix(".yaml") || name.hasSuffix(".yml"))
   }
 
-  private static func files(of directory: String) throws(TypeFaults) -> [String] {
+  private static func files(of directory: String) throws(ConnectorTypeErrors) -> [String] {
     guard let listing = opendir(directory) else { throw unreadable(directory, errno) }
     defer { closedir(listing) }
     var files: [String] = []
@@ -86,380 +83,12 @@ public struct ConnectorTypes: Sendable {
     return files.sorted()
   }
 
-  private static func unreadable(_ directory: String, _ code: CInt) -> TypeFaults {
-    TypeFaults(faults: [
-      TypeFault(
+  private static func unreadable(_ directory: String, _ code: CInt) -> ConnectorTypeErrors {
+    ConnectorTypeErrors(errors: [
+      ConnectorTypeError(
         file: directory, field: nil,
         reason: "the directory cannot be read: \(String(cString: strerror(code)))",
-        remedy: "Check the path and its read permissions.")
+        hint: "Check the path and its read permissions.")
     ])
-  }
-}
-
-// MARK: - One type
-//
-// A connector type: a program that the operator lets run as a connector, under the name that clients use.
-
-public struct ConnectorType: Sendable {
-  public enum Kind: String, Sendable, CaseIterable { case source, destination }
-
-  public let name: String
-  public let kind: Kind
-  /// With its whole path: a command's, or that of an image's runtime.
-  public let program: ConnectorProgram
-  /// For its processes, in the order of the file.
-  public let environment: [(name: String, value: String)]
-  public let limits: ProcessLimits
-  /// Where configurations hold secrets beside those that the connector's specification marks. A token `*` stands for
-  /// every member and every element: `/accounts/*/token`.
-  public let secretPaths: [JSONPointer]
-
-  public init(
-    name: String, kind: Kind, program: ConnectorProgram,
-    environment: [(name: String, value: String)] = [], limits: ProcessLimits = ProcessLimits(),
-    secretPaths: [JSONPointer] = []
-  ) {
-    self.name = name
-    self.kind = kind
-    self.program = program
-    self.environment = environment
-    self.limits = limits
-    self.secretPaths = secretPaths
-  }
-}
-
-extension ConnectorType: Equatable {
-  public static func == (left: ConnectorType, right: ConnectorType) -> Bool {
-    left.name == right.name && left.kind == right.kind && left.program == right.program
-      && left.environment.elementsEqual(right.environment, by: ==) && left.limits == right.limits
-      && left.secretPaths == right.secretPaths
-  }
-}
-
-// MARK: - Its program
-//
-// Finds a type's program before anybody wants to run it.
-
-struct ProgramSearch {
-  /// What relative paths are relative to; a whole path itself.
-  let directory: String
-  /// As PATH: directories with colons between.
-  let searchPath: String
-
-  enum Found: Equatable {
-    case program(path: String)
-    /// Why there is none to run.
-    case nothing(reason: String)
-  }
-
-  /// A name with a slash is a path; any other is looked up in `searchPath`.
-  func find(_ name: String) -> Found {
-    if name.contains("/") {
-      let path = name.hasPrefix("/") ? name : "\(directory)/\(name)"
-      return Self.fault(of: path).map { .nothing(reason: "\(path) \($0)") } ?? .program(path: path)
-    }
-    for place in searchPath.split(separator: ":") where place.hasPrefix("/") {
-      let path = "\(place)/\(name)"
-      if Self.fault(of: path) == nil { return .program(path: path) }
-    }
-    return .nothing(reason: "the program \(name) was not found in PATH (\"\(searchPath)\")")
-  }
-
-  private static func fault(of path: String) -> String? {
-    var status = stat()
-    guard stat(path, &status) == 0 else {
-      return "cannot be found: \(String(cString: strerror(errno)))"
-    }
-    guard status.st_mode & S_IFMT == S_IFREG else { return "is not a regular file" }
-    return access(path, X_OK) == 0 ? nil : "is not executable by this user"
-  }
-}
-
-// MARK: - What programs said of themselves
-//
-// What connectors' programs said of themselves, kept from one life of the server to the next: to ask takes seconds.
-
-/// A file for each type, `{"program":…,"spec":…}`. What is missing, damaged or of another program is asked for anew.
-public struct SpecificationCache: Sendable {
-  private static let bytesMax = 8 << 20
-  private let directory: String
-
-  /// - Parameter directory: made if it is not there.
-  public init(directory: String) { self.directory = directory }
-
-  /// The `spec` that the type's program gave, if it is still the same program.
-  func spec(of type: ConnectorType) -> JSONValue? {
-    guard let program = Self.mark(of: type),
-      let bytes = try? SmallFile.read(path(of: type), bytesMax: Self.bytesMax),
-      let kept = try? JSONValue.parse(String(decoding: bytes, as: UTF8.self)),
-      kept["program"]?.asString == program
-    else { return nil }
-    return kept["spec"]
-  }
-
-  /// Keeps it as well as can be; nothing depends on that.
-  func keep(_ spec: JSONValue, of type: ConnectorType) {
-    guard let program = Self.mark(of: type) else { return }
-    _ = mkdir(directory, 0o700)
-    let kept: JSONValue = ["program": .string(program), "spec": spec]
-    try? SmallFile.replace(path(of: type), with: kept.text().utf8, mode: 0o600)
-  }
-
-  private func path(of type: ConnectorType) -> String { "\(directory)/\(type.name).json" }
-
-  /// Tells a program from what it was before: its words, and when the files among them were written. nil for an image,
-  /// whose name says nothing of its content.
-  private static func mark(of type: ConnectorType) -> String? {
-    guard case .command(let words) = type.program else { return nil }
-    var parts = words
-    for word in words {
-      var status = stat()
-      guard stat(word, &status) == 0 else { continue }
-      parts.append("\(status.st_size)@\(status.st_mtim.tv_sec).\(status.st_mtim.tv_nsec)")
-    }
-    parts += type.environment.map { "\($0.name)=\($0.value)" }
-    return JSONValue.array(parts.map { .string($0) }).text()
-  }
-}
-
-// MARK: - Their files
-//
-// One type's file, read strictly: known fields only, each of its kind; every fault is noted, not only the first.
-
-struct TypeFileReader {
-  /// Its path, for faults.
-  let file: String
-  let programs: ProgramSearch
-  private(set) var faults: [TypeFault] = []
-
-  private static let bytesMax = 1 << 20
-  private static let fields = [
-    "kind", "command", "image", "runtime", "environment", "limits", "secret_paths",
-  ]
-  private static let limitFields = ["memory_bytes", "processes", "open_files", "processors"]
-
-  init(file: String, programs: ProgramSearch) {
-    self.file = file
-    self.programs = programs
-  }
-
-  /// nil: `faults` say why.
-  mutating func read(name: String) -> ConnectorType? {
-    if !ResourceName.isValid(name) {
-      refuse(
-        nil, "\(name) is not a valid connector type name", "\(ResourceName.rule) Rename the file.")
-    }
-    guard let document = document() else { return nil }
-    refuseUnknown(in: document, at: "", known: Self.fields)
-    let kind = kind(document, name: name)
-    let program = program(document)
-    let environment = environment(document)
-    let limits = limits(document)
-    let secretPaths = secretPaths(document)
-    guard faults.isEmpty, let kind, let program else { return nil }
-    return ConnectorType(
-      name: name, kind: kind, program: program, environment: environment, limits: limits,
-      secretPaths: secretPaths)
-  }
-
-  // MARK: Faults
-
-  private mutating func refuse(_ field: String?, _ reason: String, _ remedy: String) {
-    faults.append(TypeFault(file: file, field: field, reason: reason, remedy: remedy))
-  }
-
-  private mutating func refuseUnknown(in object: JSONObject, at parent: String, known: [String]) {
-    for name in object.names where !known.contains(name) {
-      refuse(
-        "\(parent)\(JSONPointer(tokens: [name]))", "unknown field",
-        "Valid fields: \(known.joined(separator: ", ")).")
-    }
-  }
-
-  // MARK: Fields
-
-  private mutating func document() -> JSONObject? {
-    let remedy = #"Write one JSON object, such as {"command": ["/opt/faker/bin/source-faker"]}."#
-    let bytes: [UInt8]
-    do throws(FileFault) {
-      bytes = try SmallFile.read(file, bytesMax: Self.bytesMax)
-    } catch {
-      switch error {
-      case .system(_, let code):
-        refuse(
-          nil, "the file cannot be read: \(String(cString: strerror(code)))",
-          "Check the file's read permissions.")
-      case .tooLarge: refuse(nil, "the file is too large to be a connector type definition", remedy)
-      }
-      return nil
-    }
-    guard String(validating: bytes, as: UTF8.self) != nil else {
-      refuse(nil, "the file is not valid UTF-8", "Save it as UTF-8.")
-      return nil
-    }
-    do throws(JSONFault) {
-      let text = bytes.dropFirst(UTF8Check.markLength(bytes))
-      let value = try JSONValue.parse(ByteBuffer(bytes: text))
-      if case .object(let object) = value { return object }
-      refuse(nil, "the file does not contain a JSON object", remedy)
-    } catch {
-      refuse(nil, "the file is not valid JSON: \(error.reason) at byte \(error.position)", remedy)
-    }
-    return nil
-  }
-
-  /// What the file says, else the beginning of the name.
-  private mutating func kind(_ document: JSONObject, name: String) -> ConnectorType.Kind? {
-    let kinds = ConnectorType.Kind.allCases
-    if let value = document["kind"] {
-      if let kind = value.asString.flatMap(ConnectorType.Kind.init) { return kind }
-      refuse("/kind", "\(value.text()) is not a valid kind", "Use \"source\" or \"destination\".")
-    } else if let kind = kinds.first(where: { name.hasPrefix($0.rawValue + "-") }) {
-      return kind
-    } else {
-      refuse(
-        nil, "cannot determine whether \(name) is a source or a destination",
-        "Add \"kind\": \"source\" or \"kind\": \"destination\", or start the file name with "
-          + "source- or destination-.")
-    }
-    return nil
-  }
-
-  private mutating func program(_ document: JSONObject) -> ConnectorProgram? {
-    switch (document["command"], document["image"]) {
-    case (let command?, nil):
-      if document["runtime"] != nil {
-        refuse(
-          "/runtime", "runtime applies only to an image, not to a command", "Remove the field.")
-      }
-      return self.command(command)
-    case (nil, let image?):
-      return self.image(image, runtime: document["runtime"] ?? "docker")
-    case (nil, nil):
-      refuse(nil, "no program is specified", #"Set "command" or "image"."#)
-    case (_?, _?):
-      refuse("/image", "image cannot be combined with command", "Set only one of them.")
-    }
-    return nil
-  }
-
-  private mutating func command(_ value: JSONValue) -> ConnectorProgram? {
-    let words = value.asArray?.compactMap(\.asString) ?? []
-    guard let name = words.first, Self.isWord(name), words.count == value.asArray?.count,
-      words.allSatisfy(Self.isText)
-    else {
-      refuse(
-        "/command", "\(value.text()) is not a valid command",
-        #"Use an array of the program and its arguments, such as ["/opt/faker/bin/source-faker"]."#)
-      return nil
-    }
-    guard let path = path(of: name, at: "/command/0") else { return nil }
-    return .command([path] + words.dropFirst())
-  }
-
-  private mutating func image(_ value: JSONValue, runtime: JSONValue) -> ConnectorProgram? {
-    let image = value.asString.flatMap { Self.isWord($0) && !$0.hasPrefix("-") ? $0 : nil }
-    if image == nil {
-      refuse(
-        "/image", "\(value.text()) is not a valid image name",
-        #"Use a name such as "airbyte/source-faker:7.2.1"."#)
-    }
-    guard let name = runtime.asString, Self.isWord(name) else {
-      refuse(
-        "/runtime", "\(runtime.text()) is not a valid program name", #"Use "docker" or "podman"."#)
-      return nil
-    }
-    guard let path = path(of: name, at: "/runtime"), let image else { return nil }
-    return .image(image, runtime: path)
-  }
-
-  private mutating func path(of name: String, at field: String) -> String? {
-    switch programs.find(name) {
-    case .program(let path): return path
-    case .nothing(let reason):
-      refuse(
-        field, reason, "Install the program, or specify the path of one that this user can execute."
-      )
-      return nil
-    }
-  }
-
-  /// Whether it can be an argument, or the value of a variable: C ends texts at NUL.
-  private static func isText(_ text: String) -> Bool { !text.utf8.contains(0) }
-  private static func isWord(_ text: String) -> Bool { !text.isEmpty && isText(text) }
-
-  private mutating func environment(_ document: JSONObject) -> [(name: String, value: String)] {
-    guard let value = document["environment"] else { return [] }
-    let example = #"such as {"DO_NOT_TRACK": "1"}."#
-    guard case .object(let variables) = value else {
-      refuse(
-        "/environment", "the value is not an object",
-        "Use an object of variable names and string values, \(example)")
-      return []
-    }
-    return variables.compactMap { name, value in
-      if let text = value.asString, Self.isText(text), Self.isWord(name), !name.contains("=") {
-        return (name, text)
-      }
-      refuse(
-        "/environment\(JSONPointer(tokens: [name]))",
-        "the variable name is invalid or its value is not a valid string",
-        "Use a name and a string value, \(example)")
-      return nil
-    }
-  }
-
-  private mutating func limits(_ document: JSONObject) -> ProcessLimits {
-    var limits = ProcessLimits()
-    guard let value = document["limits"] else { return limits }
-    guard case .object(let fields) = value else {
-      refuse(
-        "/limits", "the value is not an object",
-        #"Use an object such as {"memory_bytes": "2000000000"}."#)
-      return limits
-    }
-    refuseUnknown(in: fields, at: "/limits", known: Self.limitFields)
-    limits.memoryBytes = limit(
-      fields, "memory_bytes", #"a number of bytes as a string, such as "2000000000""#
-    ) { $0.asString.flatMap(Self.decimal) }
-    limits.processes = limit(fields, "processes", "a positive integer", Self.count)
-    limits.openFiles = limit(fields, "open_files", "a positive integer", Self.count)
-    limits.processors = limit(fields, "processors", "a positive number, such as 1.5") {
-      $0.asReal.flatMap { $0 > 0 ? $0 : nil }
-    }
-    return limits
-  }
-
-  private mutating func limit<Value>(
-    _ fields: JSONObject, _ name: String, _ wanted: String, _ read: (JSONValue) -> Value?
-  ) -> Value? {
-    guard let value = fields[name] else { return nil }
-    if let limit = read(value) { return limit }
-    refuse("/limits/\(name)", "\(value.text()) is not a valid limit", "Use \(wanted).")
-    return nil
-  }
-
-  private static func count(_ value: JSONValue) -> Int? {
-    value.asInteger.flatMap { 1...Int64(Int32.max) ~= $0 ? Int($0) : nil }
-  }
-
-  private static func decimal(_ text: String) -> Int? {
-    let isDecimal = text.utf8.allSatisfy { UInt8(ascii: "0")...UInt8(ascii: "9") ~= $0 }
-    return isDecimal ? Int(text).flatMap { $0 > 0 ? $0 : nil } : nil
-  }
-
-  private mutating func secretPaths(_ document: JSONObject) -> [JSONPointer] {
-    guard let value = document["secret_paths"] else { return [] }
-    let remedy =
-      #"Use JSON pointers in which * matches any field, such as ["/credentials/*/token"]."#
-    guard case .array(let elements) = value else {
-      refuse("/secret_paths", "the value is not an array", remedy)
-      return []
-    }
-    return elements.enumerated().compactMap { index, element in
-      if let path = element.asString.flatMap({ JSONPointer($0) }) { return path }
-      refuse("/secret_paths/\(index)", "\(element.text()) is not a valid JSON pointer", remedy)
-      return nil
-    }
   }
 }

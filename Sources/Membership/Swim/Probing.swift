@@ -1,26 +1,26 @@
-// Looking whether somebody is there: a ping, then helpers and a ping over TCP, then a verdict (SWIM §3.1, Lifeguard
-// §IV-A).
+// Runs probes: a direct ping, then indirect and TCP pings, then a result (SWIM §3.1, Lifeguard §IV-A).
+import Wire
 
 extension Swim {
   var probePeriod: Duration { configuration.probePeriod }
 
-  /// In bad health a node gives others more time, and itself less to do.
-  var maxWait: Int { has(.localHealth) ? health.multiplier : 1 }
+  /// Scales timeouts and the probe period, so that an unhealthy node waits longer and probes less often.
+  var timeoutMultiplier: Int { has(.localHealth) ? health.multiplier : 1 }
 
-  /// The regular probe, and now and then one of the dead.
+  /// Starts the regular probe, and occasionally pings a dead member.
   mutating func beginPeriod() {
-    timers[.period] = now + probePeriod * maxWait
+    timers[.period] = now + probePeriod * timeoutMultiplier
     guard departure == nil else { return }
     if let target = schedule.next(in: roster, random: &random),
       probes.number(for: target.id) == nil, !probes.isFull
     {
       probe(target, isUrgent: false)
     }
-    pingTheDead()
+    pingDeadMember()
   }
 
-  /// Looks at once, by all means, because of something that was noticed.
-  mutating func examine(_ id: MemberID) {
+  /// Probes a member over both UDP and TCP immediately, because there is evidence of a failure.
+  mutating func probeUrgently(_ id: MemberID) {
     guard departure == nil, id != self.id, let member = roster[id], member.status.isPresent
     else { return }
     if let number = probes.number(for: id) {
@@ -36,58 +36,48 @@ extension Swim {
     }
   }
 
-  /// A gateway that is broken beside a member that lives fails with each request; one look a period is enough.
-  mutating func isFirstHint(about member: MemberID) -> Bool {
-    let period = probePeriod
-    let now = now
-    hints.removeAll { now - $0.at >= period }
-    guard hints.count < ProbeTable.countMax, !hints.contains(where: { $0.member == member })
-    else { return false }
-    hints.append(Hint(member: member, at: now))
-    return true
-  }
-
   mutating func probe(_ target: Member, isUrgent: Bool) {
     counters.probes += 1
-    let timeout = roundTrips.timeout * maxWait
-    let period = probePeriod * maxWait
+    let timeout = roundTrips.timeout * timeoutMultiplier
+    let period = probePeriod * timeoutMultiplier
     let number = probes.insert(
       Probe(
         target: target.id, endpoint: target.endpoint, claim: target.claim, startedAt: now,
-        verdictAt: now + period, isUrgent: isUrgent, attemptAt: now,
+        deadline: now + period, isUrgent: isUrgent, attemptAt: now,
         nextAttemptAt: now + min(timeout, period)))
     timers.add(.probe(number), at: probes[number]!.dueAt)
     if isUrgent { attempt(number) } else { ping(number) }
   }
 
-  /// The next ping, by a datagram.
+  /// Sends the probe's next UDP ping.
   private mutating func ping(_ number: UInt32) {
     guard let probe = probes[number], probe.attempts < Probe.attemptsMax else { return }
     let sequence = ProbeTable.sequence(number, attempt: UInt32(probe.attempts))
-    probes.update(number) {
+    probes.update(number) { [now] in
       $0.attempts += 1
       $0.attemptAt = now
     }
-    // The first of a regular probe is not worth a socket of its own.
-    let isAsking = has(.evidence) && (probe.isUrgent || probe.attempts > 0)
-    post(
-      .ping(question(probe, sequence: sequence)), to: probe.endpoint, for: probe.target,
-      first: accusation(of: probe.target), asking: isAsking)
+    // Detecting a refusal needs a connected socket, which is too expensive for the first ping of a regular probe.
+    let detectsRefusal = has(.evidence) && (probe.isUrgent || probe.attempts > 0)
+    sendDatagram(
+      .ping(makePing(probe, sequence: sequence)), to: probe.endpoint, for: probe.target,
+      first: accusation(of: probe.target), detectsRefusal: detectsRefusal)
   }
 
-  private func question(_ probe: Probe, sequence: UInt32) -> Ping {
+  private func makePing(_ probe: Probe, sequence: UInt32) -> Ping {
     Ping(
       sequence: sequence, from: id, generation: claim.generation, target: probe.target,
-      targetGeneration: probe.claim.generation, view: mark)
+      targetGeneration: probe.claim.generation, view: viewMark)
   }
 
-  /// A suspect hears with each ping what it is accused of (Lifeguard §IV-C).
+  /// Returns the suspicion about `target`, if any. Every ping includes it so that the target can refute (Lifeguard
+  /// §IV-C).
   func accusation(of target: MemberID) -> [[UInt8]] {
     guard has(.buddy), let member = roster[target], member.status == .suspect else { return [] }
     return [encoded(member)]
   }
 
-  /// A ping in a way that tells refusals, and one over TCP.
+  /// Sends a UDP ping that can detect a refusal, and a TCP ping.
   private mutating func attempt(_ number: UInt32) {
     ping(number)
     guard has(.tcpPing), let probe = probes[number], probe.stream == nil,
@@ -97,46 +87,48 @@ extension Swim {
     probes.update(number) { $0.stream = stream }
   }
 
-  /// Something is due for it.
-  mutating func pursueProbe(_ number: UInt32) {
+  /// Handles the probe's timer.
+  mutating func handleProbeTimer(_ number: UInt32) {
     guard let probe = probes[number] else { return }
-    if now >= probe.verdictAt { return judge(number) }
+    if now >= probe.deadline { return failProbe(number) }
     guard now >= probe.nextAttemptAt else { return timers.add(.probe(number), at: probe.dueAt) }
-    if !probe.hasAskedHelpers { askHelpers(number) }
+    if !probe.hasRequestedIndirectPings { requestIndirectPings(number) }
     if has(.tcpPing) || has(.evidence) { attempt(number) }
-    probes.update(number) { probe in
-      // A process that is ending closes its lifelines before its other sockets: the first ping may find them half
-      // open, so it is asked again while there are signs of an end.
+    probes.update(number) { [now] probe in
+      // An exiting process may close its monitoring connections before its other sockets, so the first ping can find
+      // only one of them closed. Retry while there are signs of an exit.
       let hasSigns =
         probe.hasBrokenStream || probe.isRefusedByStream || probe.isRefusedByDatagram
-      let isAgain = hasSigns && probe.attempts < Probe.attemptsMax
-      probe.nextAttemptAt = isAgain ? now + roundTrips.timeout : probe.verdictAt
+      let shouldRetry = hasSigns && probe.attempts < Probe.attemptsMax
+      probe.nextAttemptAt = shouldRetry ? now + roundTrips.timeout : probe.deadline
     }
     timers.add(.probe(number), at: probes[number]!.dueAt)
   }
 
-  private mutating func askHelpers(_ number: UInt32) {
+  private mutating func requestIndirectPings(_ number: UInt32) {
     guard let probe = probes[number] else { return }
     let helpers = roster.draw(
       configuration.helpers, from: .present, except: probe.target, random: &random)
     probes.update(number) {
-      $0.hasAskedHelpers = true
+      $0.hasRequestedIndirectPings = true
       $0.helpers = helpers.map(\.id)
     }
-    let remaining = (probe.verdictAt - now).nanoseconds / 1_000_000
+    let remaining = (probe.deadline - now).nanoseconds / 1_000_000
     let request = PingRequest(
       sequence: ProbeTable.sequence(number, attempt: Probe.helpersAttempt), from: id,
       target: probe.target, endpoint: probe.endpoint,
       remainingMilliseconds: UInt16(clamping: remaining))
-    for helper in helpers { post(.pingRequest(request), to: helper.endpoint, for: helper.id) }
+    for helper in helpers {
+      sendDatagram(.pingRequest(request), to: helper.endpoint, for: helper.id)
+    }
   }
 
-  // MARK: - What comes back
+  // MARK: - Responses
 
   mutating func handle(_ ack: Ack, from source: Endpoint?) {
-    compare(ack.view, of: ack.from)
-    if ack.sequence & Relay.sequenceBit != 0 { return passOn(ack) }
-    if takeOfContest(ack, from: source) || takeOfDeparture(ack) { return }
+    syncIfDiverged(ack.view, of: ack.from)
+    if ack.sequence & Relay.sequenceBit != 0 { return forwardAck(ack) }
+    if handleConflictAck(ack, from: source) || handleDepartureAck(ack) { return }
     let number = ack.sequence >> Probe.attemptBits
     guard let probe = probes[number], probe.target == ack.from,
       ack.generation >= probe.claim.generation
@@ -163,15 +155,15 @@ extension Swim {
     probes.update(number) { $0.nacks.append(nack.from) }
   }
 
-  mutating func noteRefusal(ofDatagramsAt endpoint: Endpoint) {
+  mutating func handleRefusal(ofDatagramsAt endpoint: Endpoint) {
     for number in probes.numbers(at: endpoint) {
       probes.update(number) { $0.isRefusedByDatagram = true }
-      judgeIfRefused(number)
+      failIfRefused(number)
     }
   }
 
-  /// The stream of a probe ended by itself.
-  mutating func noteEnd(_ end: StreamEnd, ofStreamOf number: UInt32) {
+  /// Handles the end of a probe's TCP stream that this node did not close.
+  mutating func handleEnd(_ end: StreamEnd, ofStreamOf number: UInt32) {
     probes.update(number) {
       $0.stream = nil
       switch end {
@@ -180,23 +172,23 @@ extension Swim {
       case .timedOut, .unreachable: break
       }
     }
-    judgeIfRefused(number)
+    failIfRefused(number)
   }
 
-  // MARK: - Ends
+  // MARK: - Results
 
-  private mutating func judgeIfRefused(_ number: UInt32) {
+  private mutating func failIfRefused(_ number: UInt32) {
     guard has(.evidence), let probe = probes[number], probe.isUrgent || probe.attempts > 1
     else { return }
-    if probe.isRefused { return judge(number) }
-    // Refused by one means: look by the other, soon and again.
-    let again = min(probe.nextAttemptAt, max(now, probe.attemptAt + roundTrips.timeout))
-    guard probe.attempts < Probe.attemptsMax, again < probe.nextAttemptAt else { return }
-    probes.update(number) { $0.nextAttemptAt = again }
-    timers.add(.probe(number), at: again)
+    if probe.isRefused { return failProbe(number) }
+    // At most one transport was refused, so retry soon.
+    let retryAt = min(probe.nextAttemptAt, max(now, probe.attemptAt + roundTrips.timeout))
+    guard probe.attempts < Probe.attemptsMax, retryAt < probe.nextAttemptAt else { return }
+    probes.update(number) { $0.nextAttemptAt = retryAt }
+    timers.add(.probe(number), at: retryAt)
   }
 
-  private mutating func judge(_ number: UInt32) {
+  private mutating func failProbe(_ number: UInt32) {
     guard let probe = probes[number] else { return }
     endProbe(number)
     guard let member = roster[probe.target], member.status.isPresent,
@@ -204,15 +196,16 @@ extension Swim {
     else { return }
     counters.probesFailed += 1
     if !probe.isRefused, probe.claim.status == .alive {
-      // With helpers that are heard, the silence is the target's (memberlist counts so, too).
+      // If all indirect probers sent nacks, the local network works and the health score stays the same, as in
+      // memberlist.
       if has(.nacks), !probe.helpers.isEmpty {
         health.note(.missedNacks(probe.helpers.count - probe.nacks.count))
       } else {
         health.note(.missedAck)
       }
     }
-    guard now >= mutedUntil else { return }
-    // One in bad health waits long for its verdict; that may not eat up the time to refute.
+    guard now >= time.mutedUntil else { return }
+    // An unhealthy node has long probes. Backdate by at most one period, so that the suspect still has time to refute.
     accuse(
       member, isRefused: probe.isRefused && has(.evidence),
       silentSince: max(probe.startedAt, now - probePeriod))
@@ -223,351 +216,13 @@ extension Swim {
     if let stream = probe.stream { close(stream) }
   }
 
-  /// What it asks is answered, or of no interest, by what is now known.
+  /// Ends the member's probe if the new record makes its result irrelevant.
   mutating func endProbe(outdatedBy member: Member) {
     guard let number = probes.number(for: member.id), let claim = probes[number]?.claim
     else { return }
-    let isOtherLife =
+    let isOutdated =
       !member.status.isPresent || member.claim.generation != claim.generation
       || member.claim.incarnation > claim.incarnation
-    if isOtherLife { endProbe(number) }
-  }
-}
-
-// MARK: - One probe
-//
-// A probe under way: whom it asks, what came back, and when it is to be decided.
-
-struct Probe: Sendable {
-  /// Pings of one probe are told apart by the lowest bits of their sequence, so that each answer gives a true round
-  /// trip (Karn's rule, RFC 6298 §3, without its loss of samples).
-  static let attemptBits: UInt32 = 3
-  static let attemptsMax = 6
-  /// In place of an attempt: what helpers are asked.
-  static let helpersAttempt: UInt32 = 7
-
-  let target: MemberID
-  let endpoint: Endpoint
-  let claim: Claim
-  let startedAt: Instant
-  let verdictAt: Instant
-  /// Because of evidence: it asks by all means at once.
-  var isUrgent: Bool
-  /// How many pings were sent, and when the last one.
-  var attempts = 0
-  var attemptAt: Instant
-  var nextAttemptAt: Instant
-  var helpers: [MemberID] = []
-  var hasAskedHelpers = false
-  /// Which helpers said that they had no answer.
-  var nacks: [MemberID] = []
-  var stream: StreamID?
-  var isRefusedByDatagram = false
-  var isRefusedByStream = false
-  /// A stream ended before it brought an answer: a process that is just ending, or starting.
-  var hasBrokenStream = false
-
-  var isRefused: Bool { isRefusedByDatagram && isRefusedByStream }
-  var dueAt: Instant { min(nextAttemptAt, verdictAt) }
-}
-
-/// Somebody doubted a member.
-struct Hint: Sendable {
-  let member: MemberID
-  let at: Instant
-}
-
-/// One probe a member at most.
-struct ProbeTable: Sendable {
-  static let countMax = 64
-  /// The highest bit marks relayed pings, the lowest count attempts.
-  private static let numberMask: UInt32 = 0x7fff_ffff >> Probe.attemptBits
-
-  private var probes: [UInt32: Probe] = [:]
-  /// In the order of their beginning; few.
-  private var numbers: [UInt32] = []
-  private var numberOf: [MemberID: UInt32] = [:]
-  private var lastNumber: UInt32
-
-  init(after number: UInt32) { lastNumber = number & Self.numberMask }
-
-  var count: Int { numbers.count }
-  var isFull: Bool { numbers.count >= Self.countMax }
-
-  subscript(number: UInt32) -> Probe? { probes[number] }
-  func number(for target: MemberID) -> UInt32? { numberOf[target] }
-
-  mutating func nextNumber() -> UInt32 {
-    lastNumber = (lastNumber + 1) & Self.numberMask
-    return lastNumber
-  }
-
-  mutating func insert(_ probe: Probe) -> UInt32 {
-    let number = nextNumber()
-    probes[number] = probe
-    numbers.append(number)
-    numberOf[probe.target] = number
-    return number
-  }
-
-  mutating func update(_ number: UInt32, _ change: (inout Probe) -> Void) {
-    guard probes[number] != nil else { return }
-    change(&probes[number]!)
-  }
-
-  mutating func remove(_ number: UInt32) -> Probe? {
-    guard let probe = probes.removeValue(forKey: number) else { return nil }
-    numbers.removeAll { $0 == number }
-    numberOf[probe.target] = nil
-    return probe
-  }
-
-  func numbers(at endpoint: Endpoint) -> [UInt32] {
-    numbers.filter { probes[$0]!.endpoint == endpoint }
-  }
-
-  static func sequence(_ number: UInt32, attempt: UInt32) -> UInt32 {
-    number << Probe.attemptBits | attempt
-  }
-}
-
-// MARK: - Pings for others
-//
-// Pinging in another's place, whose own ping was not answered (SWIM §3.1).
-
-/// A ping in another's place.
-struct Relay: Sendable {
-  static let countMax = 1024
-  /// Marks the sequences of relayed pings.
-  static let sequenceBit: UInt32 = 1 << 31
-
-  let asker: MemberID
-  let endpoint: Endpoint
-  let sequence: UInt32
-  let target: MemberID
-  /// When to tell that there is no answer so far; then when to forget it.
-  var dueAt: Instant
-  let endsAt: Instant
-  var hasSaidNo = false
-  /// It stays until its time is over, so that there are never more timers than relays.
-  var isAnswered = false
-}
-
-extension Swim {
-  mutating func relay(_ request: PingRequest, from source: Endpoint) {
-    guard request.target != id, request.endpoint != own.endpoint else {
-      return counters.refused[.unexpected] += 1
-    }
-    // In clear nobody makes this node ping who is no member.
-    guard isSealed || roster.member(at: request.endpoint) != nil else {
-      return counters.refused[.unexpected] += 1
-    }
-    guard relays.count < Relay.countMax else { return counters.refused[.limit] += 1 }
-    let asked = Duration.milliseconds(Int64(request.remainingMilliseconds))
-    let remaining = min(asked, probePeriod * (LocalHealth.scoreMax + 1))
-    nextRelay = (nextRelay + 1) & ~Relay.sequenceBit
-    relays[nextRelay] = Relay(
-      asker: request.from, endpoint: source, sequence: request.sequence, target: request.target,
-      // Lifeguard §IV-A: early enough to arrive before the verdict.
-      dueAt: now + remaining * 4 / 5, endsAt: now + remaining)
-    timers.add(.relay(nextRelay), at: now + remaining * 4 / 5)
-    let ping = Ping(
-      sequence: nextRelay | Relay.sequenceBit, from: id, generation: claim.generation,
-      target: request.target, targetGeneration: roster[request.target]?.claim.generation ?? 0,
-      view: mark)
-    post(
-      .ping(ping), to: request.endpoint, for: request.target,
-      first: accusation(of: request.target))
-  }
-
-  mutating func passOn(_ ack: Ack) {
-    let number = ack.sequence & ~Relay.sequenceBit
-    guard let relay = relays[number], relay.target == ack.from, !relay.isAnswered else { return }
-    relays[number]!.isAnswered = true
-    let answer = Ack(
-      sequence: relay.sequence, from: ack.from, generation: ack.generation, view: ack.view)
-    post(.ack(answer), to: relay.endpoint, for: relay.asker)
-  }
-
-  mutating func pursueRelay(_ number: UInt32) {
-    guard var relay = relays[number] else { return }
-    guard now >= relay.dueAt else { return timers.add(.relay(number), at: relay.dueAt) }
-    guard !relay.hasSaidNo, !relay.isAnswered, has(.nacks) else {
-      relays[number] = nil
-      return
-    }
-    relay.hasSaidNo = true
-    relay.dueAt = relay.endsAt
-    relays[number] = relay
-    timers.add(.relay(number), at: relay.endsAt)
-    post(
-      .nack(Nack(sequence: relay.sequence, from: id)), to: relay.endpoint, for: relay.asker)
-  }
-}
-
-// MARK: - Suspicions
-//
-// Suspicions: raised, confirmed, and ended in a death when nobody refutes them (SWIM §4.2, Lifeguard §IV-B).
-
-extension Swim {
-  /// This node finds that a member does not answer, and says so to it first.
-  mutating func accuse(_ member: Member, isRefused: Bool, silentSince: Instant) {
-    guard departure == nil else { return }
-    counters.accusations += 1
-    let rumour = member.suspicion(by: id, isRefused: isRefused)
-    if member.status == .suspect {
-      confirm(rumour)
-    } else if let change = roster.merge(rumour, at: clock) {
-      apply(change, rumour, silentSince: silentSince)
-    }
-    if has(.buddy) { notify(member, of: rumour) }
-  }
-
-  /// Tells a member what is said of it.
-  mutating func notify(_ member: Member, of rumour: Rumour) {
-    post(
-      .gossip(Gossip(from: id)), to: member.endpoint, for: member.id,
-      first: [Codec.encode(rumour)])
-  }
-
-  /// A suspicion that is new here.
-  mutating func suspect(_ member: Member, _ rumour: Rumour, silentSince: Instant) {
-    let members = roster.presentCount
-    let least = Suspicion.min(members: members, gossipInterval: configuration.gossipInterval)
-    let decays = has(.decayingSuspicion)
-    let suspicion = Suspicion(
-      startedAt: silentSince,
-      furtherExpected: decays ? Suspicion.furtherExpected(members: members) : 0, min: least,
-      max: decays ? least * Suspicion.maxFactor : least, by: rumour.accuser,
-      isRefused: rumour.isRefused)
-    suspicions[member.id] = suspicion
-    timers.add(.suspicion(member.id), at: suspicion.deadline)
-    guard decays, rumour.accuser != id, now >= mutedUntil else { return }
-    // One more than are needed, for the accuser may be among them.
-    let confirmers = max(ceilingOfLog2(members), suspicion.furtherExpected + 1)
-    if Successors.confirmers(of: member, confirmers, among: roster).contains(where: {
-      $0.id == id
-    }) {
-      examine(member.id)
-    }
-  }
-
-  /// Since when a member is silent of which others say so. A verdict takes a period, unless it is a refusal: what is
-  /// heard of a silence began at least so long ago, and all who hear of it end it at about the same time.
-  func silenceBegan(_ rumour: Rumour) -> Instant {
-    rumour.accuser == nil || rumour.isRefused ? now : now - probePeriod
-  }
-
-  /// Another accuser, of the very claim that is held for suspect.
-  mutating func confirm(_ rumour: Rumour) {
-    guard let accuser = rumour.accuser,
-      suspicions[rumour.id]?.confirm(by: accuser, isRefused: rumour.isRefused) == true
-    else { return }
-    dissemination.enqueue(rumour, encoded: Codec.encode(rumour))
-    timers.add(.suspicion(rumour.id), at: suspicions[rumour.id]!.deadline)
-  }
-
-  mutating func pursueSuspicion(of suspect: MemberID) {
-    guard let suspicion = suspicions[suspect], let member = roster[suspect] else { return }
-    let deadline = max(suspicion.deadline, mutedUntil)
-    guard deadline <= now else { return timers.add(.suspicion(suspect), at: deadline) }
-    guard departure == nil else { return }
-    let rumour = Rumour(id: suspect, claim: member.claim.with(.dead), profile: member.profile)
-    guard let change = roster.merge(rumour, at: clock) else { return }
-    apply(change, rumour)
-  }
-}
-
-// MARK: - The successor on the ring
-//
-// The first successor on the ring is never silent for long without being asked why.
-
-/// Regular probes alone find a silence after a time that is spread like a lottery's (a member is probed once a second
-/// on average, by whom chance wills), whatever the cluster's size: after 0.7 s in the median, but after more than 2 s
-/// once in seven. So each member shows itself to its predecessor, by an empty datagram when it has nothing to tell
-/// it, and a predecessor that hears nothing probes. It costs half of what pings and acks would.
-struct Watch: Sendable {
-  /// Since nothing was sent to the predecessor.
-  static let showInterval = Duration.milliseconds(750)
-  /// Since nothing was heard of the successor; a timer and a packet may be late by the difference.
-  static let silenceMax = Duration.milliseconds(850)
-
-  var successor: MemberID?
-  var predecessor: Member?
-}
-
-extension Swim {
-  /// The ring is another.
-  mutating func adjustWatch() {
-    guard has(.watch), departure == nil else { return }
-    let successor = Successors.next(1, among: roster).first
-    if watch.successor != successor?.id || timers[.watch] == nil {
-      watch.successor = successor?.id
-      timers[.watch] = successor.map { _ in now + Watch.silenceMax }
-    }
-    let predecessor = Successors.previous(among: roster)
-    let isOther = watch.predecessor?.id != predecessor?.id
-    watch.predecessor = predecessor
-    if isOther || timers[.show] == nil { timers[.show] = predecessor.map { _ in now } }
-  }
-
-  /// A packet came from it.
-  mutating func noteSign(of sender: MemberID) {
-    guard sender == watch.successor, timers[.watch] != nil else { return }
-    timers[.watch] = now + Watch.silenceMax * maxWait
-  }
-
-  /// A packet went to it.
-  mutating func noteShown(to receiver: MemberID) {
-    guard receiver == watch.predecessor?.id, timers[.show] != nil else { return }
-    timers[.show] = now + Watch.showInterval
-  }
-
-  mutating func show() {
-    guard departure == nil, let predecessor = watch.predecessor else { return }
-    timers[.show] = now + Watch.showInterval
-    post(.gossip(Gossip(from: id)), to: predecessor.endpoint, for: predecessor.id)
-  }
-
-  mutating func askSuccessor() {
-    guard departure == nil, let id = watch.successor, let successor = roster[id],
-      successor.status.isPresent
-    else { return }
-    timers[.watch] = now + Watch.silenceMax * maxWait
-    if probes.number(for: id) == nil, !probes.isFull { probe(successor, isUrgent: false) }
-  }
-}
-
-// MARK: - The dead
-//
-// The dead are not forgotten: one may only have been cut off.
-
-extension Swim {
-  static let expiryInterval = Duration.seconds(60)
-
-  /// All together ping one of the dead in each period, however many they are.
-  mutating func pingTheDead() {
-    guard roster.count(.dead) > 0, random.oneIn(max(1, roster.presentCount)),
-      let member = roster.draw(1, from: .dead, random: &random).first
-    else { return }
-    counters.probesOfTheDead += 1
-    ask(member, first: [encoded(member)])
-  }
-
-  /// A ping whose answer counts only for what comes with it.
-  mutating func ask(_ member: Member, first: [[UInt8]] = []) {
-    let number = probes.nextNumber()
-    let ping = Ping(
-      sequence: ProbeTable.sequence(number, attempt: Probe.helpersAttempt), from: id,
-      generation: claim.generation, target: member.id,
-      targetGeneration: member.claim.generation, view: mark)
-    post(.ping(ping), to: member.endpoint, for: member.id, first: first)
-  }
-
-  mutating func forgetExpired() {
-    let forgotten = roster.expire(at: clock)
-    for member in forgotten { dissemination.remove(member.id) }
-    if !forgotten.isEmpty { digestChangedAt = now }
-    if roster.nextExpiry != nil { timers[.expiry] = now + Self.expiryInterval }
+    if isOutdated { endProbe(number) }
   }
 }

@@ -1,7 +1,6 @@
-// `millrace member keys`: change the key of a cluster without a gap, one step after the other.
+// `millrace member keys`: rotates a cluster's gossip key in steps, without downtime.
 import ArgumentParser
 import Glibc
-import Logging
 import Membership
 import Wire
 
@@ -75,7 +74,7 @@ struct KeysUse: ParsableCommand {
   func run() throws {
     let file = try options.file()
     let key = try target.id()
-    try target.ask(options) { $0.trouble(using: key) }
+    try target.verify(options) { $0.problem(using: key) }
     try change(file) { keyring throws(KeyringError) in try keyring.use(key) }
   }
 }
@@ -90,7 +89,7 @@ struct KeysRemove: ParsableCommand {
   func run() throws {
     let file = try options.file()
     let key = try target.id()
-    try target.ask(options) { $0.trouble(removing: key) }
+    try target.verify(options) { $0.problem(removing: key) }
     try change(file) { keyring throws(KeyringError) in try keyring.remove(key) }
   }
 }
@@ -108,16 +107,16 @@ struct KeysList: ParsableCommand {
     let file = try options.file()
     let keyring = try attempt(file) { file throws(KeyFileFault) in try file.read() }
     guard let check = try options.check() else { return show(keyring) }
-    // The file's own, then what others have beside.
+    // List the file's keys first, and then those that only other members have.
     var ids = keyring.ids
     for id in check.members.flatMap(\.keys) where !ids.contains(id) { ids.append(id) }
     for id in ids {
-      let place =
+      let status =
         id == ids.first ? "in use" : keyring[id] == nil ? "not installed locally" : "installed"
       let having = check.members.filter { $0.keys.contains(id) }.count
       let using = check.members.filter { $0.keys.first == id }.count
       Console.output(
-        "\(id) \(place); installed on \(having) of \(check.members.count) members, in use on "
+        "\(id) \(status); installed on \(having) of \(check.members.count) members, in use on "
           + "\(using)\n")
     }
   }
@@ -131,7 +130,7 @@ struct KeyTarget: ParsableArguments {
 
   func id() throws -> KeyID {
     guard let id = KeyID(hexadecimal: key) else {
-      throw complaint(
+      throw fail(
         "\"\(key)\" is not a valid key ID",
         "A key ID has eight hexadecimal digits. Run `millrace member keys list` to see the IDs.",
         EX_USAGE)
@@ -139,8 +138,8 @@ struct KeyTarget: ParsableArguments {
     return id
   }
 
-  /// Asks a running member, if one is named, whether anything stands in the way.
-  func ask(_ options: MemberKeyOptions, _ trouble: (KeyCheck) -> String?) throws {
+  /// If `--http` is set, queries that member and rejects a change that would disconnect any member.
+  func verify(_ options: MemberKeyOptions, _ problem: (KeyCheck) -> String?) throws {
     guard let check = try options.check() else {
       if !force {
         Console.error(
@@ -149,42 +148,41 @@ struct KeyTarget: ParsableArguments {
       }
       return
     }
-    guard let trouble = trouble(check), !force else { return }
-    throw complaint(
-      trouble, "Update the keys on those members first, or use --force to apply the change anyway.")
+    guard let problem = problem(check), !force else { return }
+    throw fail(
+      problem, "Update the keys on those members first, or use --force to apply the change anyway.")
   }
 }
 
 extension MemberKeyOptions {
   func file() throws -> KeyFile {
     guard let keyFile else {
-      throw complaint("--key-file is required", "Specify the path of the key file.", EX_USAGE)
+      throw fail("--key-file is required", "Specify the path of the key file.", EX_USAGE)
     }
     return KeyFile(keyFile)
   }
 
-  /// nil if no member is named.
+  /// Fetches the keys of all members, or returns nil if `--http` is not set.
   func check() throws -> KeyCheck? {
     guard var text = http else { return nil }
     if text.hasPrefix("http://") { text.removeFirst("http://".count) }
     if text.hasSuffix("/") { text.removeLast() }
     guard let address = ListenAddress(text) else {
-      throw complaint(
+      throw fail(
         "--http: \"\(text)\" is not a valid HOST:PORT address",
         "Use an address such as 127.0.0.1:9000.", EX_USAGE)
     }
-    do throws(QueryFault) {
+    do throws(QueryError) {
       return try MemberQuery.keys(at: address)
     } catch {
-      throw complaint(
+      throw fail(
         "--http: \(error)", "Specify a member that was started with --http, or omit --http.")
     }
   }
 }
 
-private func complaint(_ reason: String, _ remedy: String, _ code: CInt = EXIT_FAILURE) -> ExitCode
-{
-  Console.error("millrace: \(reason). \(remedy)\n")
+private func fail(_ reason: String, _ hint: String, _ code: CInt = EXIT_FAILURE) -> ExitCode {
+  Console.error("millrace: \(reason). \(hint)\n")
   return ExitCode(code)
 }
 
@@ -196,17 +194,17 @@ private func attempt<Value>(
     return try body(file)
   } catch {
     if case .system(_, EEXIST) = error {
-      throw complaint(
+      throw fail(
         "--key-file: \(file.path) already exists",
         "Generate the key in a new file, then add it with `millrace member keys install`.")
     }
-    throw complaint(
+    throw fail(
       "\(StartFailure(error, path: file.path).reason)",
-      StartFailure(error, path: file.path).remedy)
+      StartFailure(error, path: file.path).hint)
   }
 }
 
-/// Reads, changes and replaces the file, and shows what it holds then: `new`, if there was none.
+/// Modifies the key file under a lock and prints its keys. If the file does not exist, creates it from `new`.
 private func change(
   _ file: KeyFile, ifAbsent new: Keyring? = nil,
   _ body: (inout Keyring) throws(KeyringError) -> Void
@@ -229,7 +227,7 @@ private func changed(
   do throws(KeyringError) {
     try body(&keyring)
   } catch {
-    let (reason, remedy): (String, String) =
+    let (reason, hint): (String, String) =
       switch error {
       case .full(let keysMax):
         (
@@ -246,7 +244,7 @@ private func changed(
           "Switch to another key first with `millrace member keys use`."
         )
       }
-    throw complaint(reason, remedy)
+    throw fail(reason, hint)
   }
   return keyring
 }
@@ -254,102 +252,5 @@ private func changed(
 private func show(_ keyring: Keyring) {
   for (index, id) in keyring.ids.enumerated() {
     Console.output("\(id) \(index == 0 ? "in use" : "installed")\n")
-  }
-}
-
-// MARK: - Whom a change cuts off
-//
-// Whether a change of keys would cut members off: judged by what each tells of its own keys.
-
-struct KeyCheck {
-  /// Of those that are there.
-  let members: [(id: String, keys: [KeyID])]
-
-  init(_ members: [Member]) {
-    self.members = members.map { ($0.id.text, $0.profile.keys) }.sorted { $0.0 < $1.0 }
-  }
-
-  init(members: [(id: String, keys: [KeyID])]) { self.members = members }
-
-  /// What keeps `key` from being used, in a sentence; nil if every member opens what is sealed with it.
-  func trouble(using key: KeyID) -> String? {
-    let without = members.filter { !$0.keys.contains(key) }.map(\.id)
-    guard !without.isEmpty else { return nil }
-    return
-      "key \(key) is not installed on \(Self.list(without)), so messages encrypted with it could "
-      + "not be decrypted there"
-  }
-
-  /// What keeps `key` from being removed; nil if nobody seals with it.
-  func trouble(removing key: KeyID) -> String? {
-    let users = members.filter { $0.keys.first == key }.map(\.id)
-    guard !users.isEmpty else { return nil }
-    return
-      "key \(key) is still in use on \(Self.list(users)), so messages from there would be rejected"
-  }
-
-  /// What goes wrong for the others when one's keys change.
-  func troubles(from old: [KeyID], to new: [KeyID]) -> [String] {
-    var troubles: [String] = []
-    if let first = new.first, first != old.first, let trouble = trouble(using: first) {
-      troubles.append(trouble)
-    }
-    for key in old where !new.contains(key) {
-      // Its own use ends with the change.
-      if let trouble = trouble(removing: key) { troubles.append(trouble) }
-    }
-    return troubles
-  }
-
-  /// "n1, n2 and 3 others"
-  static func list(_ names: [String]) -> String {
-    let shown = names.prefix(5).joined(separator: ", ")
-    return names.count > 5 ? "\(shown) and \(names.count - 5) others" : shown
-  }
-}
-
-// MARK: - Key watch
-//
-// The key file of a running member: read again when it changes, with a warning if that cuts somebody off.
-
-/// Lives on the member's event loop.
-final class KeyWatch {
-  private let file: KeyFile
-  private let logger: Logger
-  /// nil at first: what changed since the start read the file is found by the first look.
-  private var mark: KeyFile.Mark?
-
-  init(_ file: KeyFile, logger: Logger) {
-    self.file = file
-    self.logger = logger
-  }
-
-  /// To be called once a second.
-  /// - Returns: the keys, if they are others now.
-  @discardableResult
-  func look(_ driver: MemberDriver) -> Keyring? {
-    guard let mark = file.mark, mark != self.mark else { return nil }
-    return read(driver)
-  }
-
-  @discardableResult
-  func read(_ driver: MemberDriver) -> Keyring? {
-    mark = file.mark
-    do throws(KeyFileFault) {
-      let keyring = try file.read()
-      let own = driver.setup.id
-      let old = driver.core.member(own)?.profile.keys ?? []
-      guard keyring.ids != old else { return nil }
-      logger.notice("reloaded the keys", metadata: ["keys": "\(keyring.ids.map(\.description))"])
-      let check = KeyCheck(driver.core.members.filter { $0.status.isPresent && $0.id != own })
-      for trouble in check.troubles(from: old, to: keyring.ids) { logger.warning("\(trouble)") }
-      driver.perform(.setKeyring(keyring))
-      return keyring
-    } catch {
-      logger.error(
-        "cannot load the key file; keeping the current keys",
-        metadata: ["file": "\(file.path)", "reason": "\(error)"])
-      return nil
-    }
   }
 }

@@ -1,5 +1,4 @@
-// A running member: one event loop on the main thread, with everything that it needs and nothing that it does not.
-import CPlatform
+// Runs a standalone member on a single event loop on the main thread.
 import Engine
 import Gateway
 import Glibc
@@ -7,9 +6,8 @@ import Logging
 import Membership
 import NIOCore
 import NIOPosix
-import Wire
 
-/// Lives on its event loop.
+/// Confined to its event loop.
 final class MemberProcess {
   static let superseded: CInt = 3
 
@@ -22,23 +20,23 @@ final class MemberProcess {
   private var pages: StatusPages?
   private var isLeaving = false
   private var memory = ProcessMemory()
-  /// Since the start or the last event.
+  /// The time since startup or the last event.
   private var secondsQuiet = 0
 
-  /// Runs the member on this thread until the process ends.
+  /// Runs the member on this thread until the process exits.
   static func run(_ start: MemberStart) -> Never {
     fillStandardDescriptors()
-    let wishes = Signals.pipe()
+    let requests = Signals.pipe()
     ProcessMemory.useOneArena()
     MultiThreadedEventLoopGroup.withCurrentThreadAsEventLoop { loop in
       let process = MemberProcess(start, on: loop)
-      process.listen(to: wishes)
+      process.listen(to: requests)
       process.begin()
     }
     preconditionFailure("a member's event loop must run until the process exits")
   }
 
-  /// A socket must not come by a number that lines are written to.
+  /// Opens any closed standard descriptor, so that a socket cannot get its number and receive the output.
   private static func fillStandardDescriptors() {
     for descriptor in STDIN_FILENO...STDERR_FILENO where fcntl(descriptor, F_GETFD) < 0 {
       _ = open("/dev/null", O_RDWR)
@@ -68,7 +66,7 @@ final class MemberProcess {
     Task {
       do {
         let server = try await HTTPServer.start(configuration, on: loop) { _ in
-          { exchange in process.value.answer(exchange) }
+          { exchange in process.value.handle(exchange) }
         }
         loop.execute { process.value.beginMember(http: server.address) }
       } catch {
@@ -109,15 +107,15 @@ final class MemberProcess {
 
   private func logAddress(_ address: SocketAddress, _ http: SocketAddress?) {
     let host = ListenAddress(host: address.ipAddress ?? "", port: address.port ?? 0)
-    var facts: Logger.Metadata = [
+    var metadata: Logger.Metadata = [
       "id": "\(start.setup.id)", "address": "\(host)", "generation": "\(start.setup.generation)",
       "keys": "\(start.setup.keyring.map { $0.ids.map(\.description) } ?? [])",
     ]
     if let http {
       let host = ListenAddress(host: http.ipAddress ?? "", port: http.port ?? 0)
-      facts["http"] = "http://\(host)"
+      metadata["http"] = "http://\(host)"
     }
-    start.logger.notice("listening", metadata: facts)
+    start.logger.notice("listening", metadata: metadata)
     if start.setup.keyring == nil, !address.isLoopback {
       start.logger.warning(
         """
@@ -127,9 +125,9 @@ final class MemberProcess {
     }
   }
 
-  private func answer(_ exchange: any Exchange) {
+  private func handle(_ exchange: any Exchange) {
     if let pages { return pages.handle(exchange) }
-    // Asked between the first of its sockets and the last.
+    // The request arrived before the gossip sockets were bound.
     _ = exchange.respond(503, Headers([("retry-after", "1")]), nil)
   }
 
@@ -153,8 +151,8 @@ final class MemberProcess {
 
   private func stopped(_ reason: StopReason) {
     keeper?.flush()
-    // What was said last is still on its way through the loop. Then `_exit`: the destructors that `exit` runs would
-    // meet Swift's other threads at work, which ended one process in twenty-five by a segmentation fault.
+    // Wait briefly for the last output to pass through the loop. Use `_exit`, because the destructors that `exit` runs
+    // race with Swift's other threads, which crashed about one process in 25.
     loop.assumeIsolated().scheduleTask(in: .milliseconds(50)) {
       _exit(reason == .superseded ? Self.superseded : EXIT_SUCCESS)
     }
@@ -170,10 +168,10 @@ final class MemberProcess {
 
   // MARK: Signals and files
 
-  private func listen(to wishes: CInt) {
+  private func listen(to requests: CInt) {
     let reader = NIOLoopBound(
-      SignalReader { [unowned self] wish in
-        switch wish {
+      SignalReader { [unowned self] request in
+        switch request {
         case .stop: leave(because: "received a stop signal")
         case .reload: reload()
         }
@@ -184,24 +182,24 @@ final class MemberProcess {
           try channel.pipeline.syncOperations.addHandler(reader.value)
         }
       }
-      .takingOwnershipOfDescriptor(input: wishes)
+      .takingOwnershipOfDescriptor(input: requests)
       .whenFailure { preconditionFailure("cannot listen for signals: \($0)") }
   }
 
-  /// Once a second: what nobody else would tell.
+  /// Runs the periodic checks, once a second.
   private func tick() {
     output.check()
     secondsQuiet += 1
-    if secondsQuiet == ProcessMemory.quietSeconds { memory.giveBack() }
-    keys?.look(driver)
+    if secondsQuiet == ProcessMemory.quietSeconds { memory.releasePages() }
+    keys?.poll(driver)
     loop.assumeIsolated().scheduleTask(in: .seconds(1)) { self.tick() }
   }
 
   private func reload() {
-    // Until the sockets are bound nothing has been read that could be old.
+    // Ignore a reload during startup.
     guard driver != nil else { return }
     keys?.read(driver)
-    do throws(FlagFault) {
+    do throws(FlagError) {
       driver.perform(
         .setMetadata(
           try MemberSettings.metadata(
@@ -214,92 +212,17 @@ final class MemberProcess {
   }
 }
 
-/// Signals, as bytes of a pipe.
+/// Reads signal numbers from the signal pipe.
 private final class SignalReader: ChannelInboundHandler {
   typealias InboundIn = ByteBuffer
-  private let heard: (Signals.SignalRequest) -> Void
+  private let onRequest: (Signals.SignalRequest) -> Void
   private var counter = Signals.Counter()
 
-  init(heard: @escaping (Signals.SignalRequest) -> Void) { self.heard = heard }
+  init(onRequest: @escaping (Signals.SignalRequest) -> Void) { self.onRequest = onRequest }
 
   func channelRead(context: ChannelHandlerContext, data: NIOAny) {
     for byte in unwrapInboundIn(data).readableBytesView {
-      if let wish = counter.wish(byte) { heard(wish) }
+      if let request = counter.request(byte) { onRequest(request) }
     }
   }
-}
-
-// MARK: - Process memory
-//
-// Keeps a small process small.
-
-struct ProcessMemory {
-  /// So many seconds after anything happened (the start, a change among the members) its code will not run again soon.
-  static let quietSeconds = 5
-
-  /// Around a page that is touched the kernel maps what it has of the 64 KiB there (fault-around), which for a member
-  /// is four times what it needs. It stays within a mapping, so large ones are cut into pieces of this size.
-  private static let pieceBytes = 16 << 10
-  private static let largeBytes = 1 << 20
-
-  private var areCut = false
-
-  /// One heap for all threads: a member has one, and now and then a second for a look-up or a sync.
-  static func useOneArena() { millrace_use_one_arena() }
-
-  /// Gives back what only the start or the last change needed: free pages of the heap, and those of programs and
-  /// libraries that were read once (relocation tables, symbols, the parsing of flags). These are clean copies of files;
-  /// what is needed again comes back by a page fault. The system would take them itself, but only when memory is
-  /// short, and until then an idle member would seem to need three times what it does.
-  mutating func giveBack() {
-    // What is done is done within the walk: no library is unloaded meanwhile.
-    _ = dl_iterate_phdr(
-      { info, _, areCut in
-        guard let info, let areCut else { return 0 }
-        let module = millrace_segments_of(info).pointee
-        // The kernel's own library is no file.
-        if let name = module.name, strncmp(name, "linux-vdso", 10) == 0 { return 0 }
-        for index in 0..<Int(module.count) {
-          guard let pages = CleanPages(module.headers[index], base: module.base) else { continue }
-          pages.giveBack(areCut: areCut.load(as: Bool.self))
-        }
-        return 0
-      }, &areCut)
-    areCut = true
-    millrace_trim_heap()
-  }
-
-  /// The whole pages of a segment that is loaded without the right to write. It is never written, as there are no
-  /// relocations of code, so dropping its pages loses nothing. What is relocated at start and read-only afterwards
-  /// (RELRO) lies in segments with that right, and is left alone.
-  private struct CleanPages {
-    let start: UnsafeMutableRawPointer
-    let count: Int
-
-    init?(_ segment: Elf64_Phdr, base: UInt) {
-      guard segment.p_type == PT_LOAD, segment.p_flags & UInt32(PF_W) == 0 else { return nil }
-      let pageBytes = UInt(sysconf(CInt(_SC_PAGESIZE)))
-      let first = (base + UInt(segment.p_vaddr) + pageBytes - 1) & ~(pageBytes - 1)
-      let end = (base + UInt(segment.p_vaddr) + UInt(segment.p_filesz)) & ~(pageBytes - 1)
-      guard first < end, let start = UnsafeMutableRawPointer(bitPattern: first) else { return nil }
-      self.start = start
-      count = Int(end - first)
-    }
-
-    func giveBack(areCut: Bool) {
-      if !areCut, count >= largeBytes {
-        // Neighbours that differ in a flag are not one mapping. The flag, to be left out of core dumps, changes nothing
-        // for files, which are left out anyway.
-        for place in stride(from: 0, to: count - pieceBytes, by: 2 * pieceBytes) {
-          _ = madvise(start + place, pieceBytes, CInt(MADV_DONTDUMP))
-        }
-      }
-      _ = madvise(start, count, CInt(MADV_DONTNEED))
-    }
-  }
-}
-
-extension ProcessMemory {
-  /// To be called once, before there are threads.
-  static func giveBackLargeBlocks() { millrace_give_back_large_blocks() }
 }

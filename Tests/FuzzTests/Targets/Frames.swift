@@ -1,31 +1,31 @@
-// Frames and cursors: no bytes lead the readers astray, with bad checksums or with good ones.
+// Fuzzes the frame and cursor decoders, with both invalid and valid checksums.
 import NIOCore
 import Wire
 
-/// The first byte says how: 0 leaves the checksums as they are, 1 makes them good, 2 makes them good and reads a run.
+/// The first byte selects a mode: 0 keeps the checksums, 1 repairs them, and 2 also reads two concatenated frames.
 func fuzzFrame(_ bytes: UnsafeRawBufferPointer) {
   guard let mode = bytes.first else { return }
   var frame = Array(bytes.dropFirst())
   if mode % 4 != 0 { forgeChecksums(&frame) }
   let buffer = ByteBuffer(bytes: frame)
   frame.withUnsafeBytes { readFrame($0) }
-  if let whole = try? Frame(checking: buffer) {
-    check(whole.byteCount == frame.count, "a whole frame is all the bytes")
-    _ = whole.extras
-    if whole.kind == .records { _ = read(FrameChunk([whole])) }
-    checkCopy(of: whole)
+  if let valid = try? Frame(checking: buffer) {
+    check(valid.byteCount == frame.count, "a whole frame is all the bytes")
+    _ = valid.extras
+    if valid.kind == .records { _ = read(FrameChunk([valid])) }
+    checkCopy(of: valid)
   }
   var chunk = FrameChunk(emptyAt: .zero)
-  // Twice the same: the second frame's place is wrong, or the run is cut off.
+  // In the doubled input, the second frame has the wrong offset or is truncated.
   for run in mode % 4 == 2 ? [buffer, ByteBuffer(bytes: frame + frame)] : [buffer] {
     if let taken = try? chunk.append(checking: run) {
-      check(taken <= run.readableBytes, "no more is taken than there is")
+      check(taken <= run.readableBytes, "consumed more bytes than the input has")
     }
     check(read(chunk) == chunk.end.rawValue - chunk.start.rawValue, "a chunk holds its offsets")
   }
 }
 
-/// The records of a frame, under another stamp, are a frame that is as good.
+/// Checks that copying the records with other producer metadata yields a valid frame.
 private func checkCopy(of frame: Frame) {
   guard frame.kind == .records, !frame.flags.contains(.idempotency) else { return }
   let stamp = ProducerStamp(id: "copy", epoch: 1, sequence: 2)
@@ -46,12 +46,12 @@ private func readFrame(_ bytes: UnsafeRawBufferPointer) {
   check((annex != nil) == header.flags.contains(.annex), "flags say whether there is an annex")
   _ = annex.map { Array($0) }
   var values = 0
-  let isWhole = header.forEachRecord(in: bytes, from: header.baseOffset) { record in
+  let isComplete = header.forEachRecord(in: bytes, from: header.baseOffset) { record in
     values += record.value.count + 1
     record.forEachHeader { name, value in _ = (Array(name), Array(value)) }
     return true
   }
-  check(isWhole && values == header.valuesBytes, "records fill the values")
+  check(isComplete && values == header.valuesBytes, "records fill the values")
 }
 
 private func read(_ chunk: FrameChunk) -> UInt64 {
@@ -64,14 +64,15 @@ private func read(_ chunk: FrameChunk) -> UInt64 {
   return count
 }
 
-/// Header CRC at 8, of 12 up to the end of the extras; payload CRC at 12, of the rest. docs/formats.md.
+/// The header CRC at byte 8 covers byte 12 to the end of the extras. The payload CRC at byte 12 covers the remainder.
+/// See docs/formats.md.
 private func forgeChecksums(_ frame: inout [UInt8]) {
   guard frame.count >= 72 else { return }
-  func number(_ place: Int, _ count: Int) -> Int {
-    (0..<count).reduce(0) { $0 | Int(frame[place + $1]) << (8 * $1) }
+  func number(_ offset: Int, _ count: Int) -> Int {
+    (0..<count).reduce(0) { $0 | Int(frame[offset + $1]) << (8 * $1) }
   }
-  func put(_ value: UInt32, _ place: Int) {
-    for index in 0..<4 { frame[place + index] = UInt8(truncatingIfNeeded: value >> (8 * index)) }
+  func put(_ value: UInt32, _ offset: Int) {
+    for index in 0..<4 { frame[offset + index] = UInt8(truncatingIfNeeded: value >> (8 * index)) }
   }
   func checksum(_ range: Range<Int>) -> UInt32 {
     frame.withUnsafeBytes { CRC32C.checksum(UnsafeRawBufferPointer(rebasing: $0[range])) }
@@ -82,7 +83,7 @@ private func forgeChecksums(_ frame: inout [UInt8]) {
   put(checksum(12..<valuesStart), 8)
 }
 
-/// As a text, and as bytes under a good checksum.
+/// Decodes the input as cursor text, and as a cursor body with a valid checksum.
 func fuzzCursor(_ bytes: UnsafeRawBufferPointer) {
   roundTrip(String(decoding: bytes, as: UTF8.self))
   var body = ByteBuffer(bytes: bytes)
@@ -92,6 +93,6 @@ func fuzzCursor(_ bytes: UnsafeRawBufferPointer) {
 
 private func roundTrip(_ text: String) {
   guard let cursor = try? Cursor(decoding: text) else { return }
-  check(!cursor.positions.isEmpty, "a cursor has a place")
-  check(cursor.encoded() == text, "a place has one text")
+  check(!cursor.positions.isEmpty, "a cursor has a position")
+  check(cursor.encoded() == text, "a cursor has one encoding")
 }

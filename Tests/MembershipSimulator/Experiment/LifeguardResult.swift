@@ -1,4 +1,4 @@
-// What Lifeguard's experiment found, as tables in Markdown and as a plot.
+// Formats the results of the Lifeguard experiment as Markdown tables and a plot.
 
 public struct LifeguardResult: Sendable {
   private let members: Int
@@ -6,7 +6,7 @@ public struct LifeguardResult: Sendable {
   private let seeds: Int
   private let stressed: [Int]
   private let lengths: [Int]
-  private var findings: [Arm: [Stress: Finding]] = [:]
+  private var measurements: [Arm: [Stress: Measurement]] = [:]
 
   init(_ experiment: Lifeguard) {
     members = experiment.members
@@ -16,17 +16,17 @@ public struct LifeguardResult: Sendable {
     lengths = experiment.lengths
   }
 
-  mutating func add(_ finding: Finding, _ arm: Arm, _ stress: Stress) {
-    findings[arm, default: [:]][stress, default: Finding()] += finding
+  mutating func add(_ measurement: Measurement, _ arm: Arm, _ stress: Stress) {
+    measurements[arm, default: [:]][stress, default: Measurement()] += measurement
   }
 
-  private func finding(_ arm: Arm, _ members: Int, _ length: Int) -> Finding {
-    findings[arm]?[Stress(members: members, milliseconds: length)] ?? Finding()
+  private func measurement(_ arm: Arm, _ members: Int, _ length: Int) -> Measurement {
+    measurements[arm]?[Stress(members: members, milliseconds: length)] ?? Measurement()
   }
 
-  private func sum(_ arm: Arm) -> Finding {
-    var sum = Finding()
-    for members in stressed { for length in lengths { sum += finding(arm, members, length) } }
+  private func sum(_ arm: Arm) -> Measurement {
+    var sum = Measurement()
+    for members in stressed { for length in lengths { sum += measurement(arm, members, length) } }
     return sum
   }
 
@@ -61,9 +61,9 @@ public struct LifeguardResult: Sendable {
     for count in stressed {
       for arm in [Arm.noneTimersFirst, .lifeguardTimersFirst, .none, .lifeguard, .all] {
         let cells = lengths.map { length in
-          let finding = finding(arm, count, length)
-          return "\(finding.suspicions) / \(finding.falseOfHealthy) / "
-            + "\(finding.falseOfAnyone - finding.falseOfHealthy)"
+          let measurement = measurement(arm, count, length)
+          return "\(measurement.suspicions) / \(measurement.falseOfHealthy) / "
+            + "\(measurement.falseOfAnyone - measurement.falseOfHealthy)"
         }
         lines.append("| \(count) | \(arm.label) | " + cells.joined(separator: " | ") + " |")
       }
@@ -71,14 +71,14 @@ public struct LifeguardResult: Sendable {
     return lines.joined(separator: "\n") + "\n"
   }
 
-  private static func times(_ first: Spans, _ all: Spans) -> String {
+  private static func times(_ first: Latencies, _ all: Latencies) -> String {
     guard first.count > 0 else { return "never" }
     guard all.count > 0 else { return "\(seconds(first.quantile(0.5))), not by all" }
     return "\(seconds(first.quantile(0.5))), \(seconds(all.quantile(0.5))) "
       + "(\(seconds(all.most)))"
   }
 
-  /// One decimal, two below a second.
+  /// Formats with one decimal place, or two below a second.
   private static func seconds(_ nanoseconds: Int64) -> String {
     let hundredths = (nanoseconds + 5_000_000) / 10_000_000
     if hundredths % 100 == 0 { return "\(hundredths / 100)" }
@@ -88,8 +88,7 @@ public struct LifeguardResult: Sendable {
 
   // MARK: Plot
 
-  /// Left, suspicions among the healthy by the length of the anomalies; right, how long it takes until all know of a
-  /// silent machine.
+  /// Plots suspicions among healthy members (left) and the time until all detect a power loss (right) by pause length.
   public var svg: String {
     let arms: [(Arm, String)] = [
       (.noneTimersFirst, "#b3261e"), (.lifeguardTimersFirst, "#c77700"), (.none, "#7b4fb3"),
@@ -110,7 +109,7 @@ public struct LifeguardResult: Sendable {
         Plot.Series(
           colour: colour,
           values: lengths.map { length in
-            Double(stressed.reduce(0) { $0 + finding(arm, $1, length).suspicions })
+            Double(stressed.reduce(0) { $0 + measurement(arm, $1, length).suspicions })
           })
       })
     plot.draw(
@@ -119,8 +118,8 @@ public struct LifeguardResult: Sendable {
         Plot.Series(
           colour: colour,
           values: lengths.map { length in
-            var spans = Spans()
-            for count in stressed { spans += finding(arm, count, length).silencedAll }
+            var spans = Latencies()
+            for count in stressed { spans += measurement(arm, count, length).silencedAll }
             return spans.count == 0 ? nil : Double(spans.quantile(0.5)) / 1e9
           })
       })

@@ -1,41 +1,41 @@
-// A machine's clocks: a steady one that starts anywhere and runs a little fast or slow, and a wall clock that is wrong.
+// A machine's clocks: a monotonic clock with an arbitrary origin and drift, and a skewed wall clock.
 import Membership
 import Wire
 
 struct LocalClock {
-  /// What the steady clock showed when the simulation began.
+  /// The monotonic clock's reading at the start of the simulation.
   private let start: Int64
-  /// Nanoseconds that it gains in a million.
+  /// The drift in parts per million.
   private let drift: Int64
-  /// Milliseconds that the wall clock is ahead.
-  var wallAhead: Int64
+  /// The wall clock's offset in milliseconds.
+  var wallSkew: Int64
 
-  static let exact = LocalClock(start: 0, drift: 0, wallAhead: 0)
-  /// Wall clocks show about this when a simulation begins: 2026.
+  static let exact = LocalClock(start: 0, drift: 0, wallSkew: 0)
+  /// The true wall-clock time at the start of a simulation, in 2026.
   private static let wallStart: Int64 = 1_790_000_000_000
 
-  private init(start: Int64, drift: Int64, wallAhead: Int64) {
+  private init(start: Int64, drift: Int64, wallSkew: Int64) {
     self.start = start
     self.drift = drift
-    self.wallAhead = wallAhead
+    self.wallSkew = wallSkew
   }
 
-  /// Up to 200 ppm off, twice what cheap crystals are; wall clocks up to an hour, either way.
+  /// Draws a drift of up to 200 ppm, twice that of a cheap crystal, and a wall-clock skew of up to an hour.
   static func draw(_ random: inout Random) -> LocalClock {
     LocalClock(
       start: Int64(random.below(1 << 50)), drift: Int64(random.below(401)) - 200,
-      wallAhead: random.oneIn(2) ? 0 : Int64(random.below(7_200_000)) - 3_600_000)
+      wallSkew: random.oneIn(2) ? 0 : Int64(random.below(7_200_000)) - 3_600_000)
   }
 
   func instant(at now: Int64) -> Instant {
     Instant(nanoseconds: start + now + now / 1_000_000 * drift)
   }
 
-  /// The first moment of the simulation at which the steady clock shows `instant`.
+  /// Returns the simulation time at which the monotonic clock reaches `instant`.
   func moment(of instant: Instant) -> Int64 {
     let passed = instant.nanoseconds - start
     var moment = passed - passed / 1_000_000 * drift
-    // The estimate is off by what the clock gains in the correction itself.
+    // The estimate ignores the drift during the correction itself.
     while self.instant(at: moment) < instant {
       moment += max(1, (instant.nanoseconds - self.instant(at: moment).nanoseconds) / 2)
     }
@@ -43,6 +43,6 @@ struct LocalClock {
   }
 
   func wallMilliseconds(at now: Int64) -> UInt64 {
-    UInt64(Self.wallStart + now / 1_000_000 + wallAhead)
+    UInt64(Self.wallStart + now / 1_000_000 + wallSkew)
   }
 }
