@@ -6,7 +6,7 @@ import Testing
 
 @Suite struct `A simulated cluster` {
   @Test(arguments: seeds(6, from: 1))
-  func `breaks no promise`(seed: UInt64) {
+  func `violates no invariant`(seed: UInt64) {
     TrapReport.install()
     let outcome = ClusterSimulation(seed: seed, trace: Trace())
       .run(turns: ClusterSimulation.turnsInTests)
@@ -14,7 +14,7 @@ import Testing
     #expect(outcome.counts.acknowledged > 0, "\(outcome.report)")
   }
 
-  @Test(.long) func `plays the same seed twice byte for byte`() {
+  @Test(.long) func `produces identical traces for the same seed`() {
     let traces = (0..<2).map { _ in
       let trace = Trace(keepsText: true)
       _ = ClusterSimulation(seed: 3, trace: trace).run(turns: ClusterSimulation.turnsInTests)
@@ -26,7 +26,7 @@ import Testing
 
   /// Runs in a child process, because a precondition in the Engine may be what detects the bug.
   @Test(arguments: isLong ? ClusterBug.allCases : [.twoOwners])
-  func `with a planted bug is found out within a few seeds`(bug: ClusterBug) async {
+  func `detects a planted bug within a few seeds`(bug: ClusterBug) async {
     await #expect(processExitsWith: .failure) { [bug] in
       for seed in 1...20 as ClosedRange<UInt64> {
         let outcome = ClusterSimulation(seed: seed, trace: Trace(), bug: bug)

@@ -13,17 +13,17 @@ public final class Simulation {
   let world: World
   let settings: Settings
   let model: Model
-  private(set) var keeper: Keeper!
+  private(set) var streamAdmin: StreamAdmin!
   /// The subscription client, or nil in runs without subscriptions.
-  private(set) var registrar: Registrar?
-  private(set) var undertaker: Undertaker!
+  private(set) var subscriptionAdmin: SubscriptionAdmin?
+  private(set) var deadLetterReader: DeadLetterReader!
   /// Whether clients should only finish their operations and start no new ones.
   private(set) var isWindingDown = false
 
   private let seed: UInt64
   private var random: Random
   private let time: SimTime
-  private let climate: Climate
+  private let injector: FaultInjector
   private var machine: Machine
   private var clients: [Client] = []
   private var auditor: Auditor!
@@ -74,10 +74,10 @@ public final class Simulation {
     settings.bug = bug
     if seed % Self.connectorsEvery == 0 { settings.addConnectors(&random) }
     self.settings = settings
-    climate = Climate(seed: seed)
+    injector = FaultInjector(seed: seed)
     time = SimTime(world)
     model = Model(
-      world, climate, time, keysKept: settings.engine.shardLimits.idempotencyKept,
+      world, injector, time, keysKept: settings.engine.shardLimits.idempotencyKept,
       clockNeverJumps: !settings.hasClockJumps)
     machine = Machine(seed: seed)
     director = SimExecutor(world.makePlace("weather", mayBlock: false))
@@ -86,9 +86,9 @@ public final class Simulation {
 
   private func makeClients() {
     let names = (0..<settings.streamCount).map { "s\($0)" }
-    keeper = Keeper("keeper", self, seed: random.next(), names: names)
+    streamAdmin = StreamAdmin("keeper", self, seed: random.next(), names: names)
     auditor = Auditor("auditor", self, seed: random.next())
-    clients = [keeper]
+    clients = [streamAdmin]
     for index in 0..<settings.appenders {
       let mode: Appender.Mode
       switch index % 4 {
@@ -103,37 +103,39 @@ public final class Simulation {
       clients.append(Follower("f\(index)", self, seed: random.next()))
     }
     for index in 0..<settings.visitors {
-      clients.append(Visitor("v\(index)", self, seed: random.next()))
+      clients.append(RandomReader("v\(index)", self, seed: random.next()))
     }
     if let first = settings.connectorStreams.first {
       let streams = settings.connectorStreams
       clients += [
-        SourcePlayer("source", self, seed: random.next(), streamNames: streams),
-        SinkPlayer("sink", self, seed: random.next(), streamNames: [first]),
+        SimSource("source", self, seed: random.next(), streamNames: streams),
+        SimSink("sink", self, seed: random.next(), streamNames: [first]),
       ]
     }
     makeSubscribers()
   }
 
   private func makeSubscribers() {
-    undertaker = Undertaker("undertaker", self, seed: random.next())
+    deadLetterReader = DeadLetterReader("undertaker", self, seed: random.next())
     guard settings.subscriptions > 0 else { return }
     let names = (0..<settings.subscriptions).map { "b\($0)" }
-    let registrar = Registrar("registrar", self, seed: random.next(), names: names)
-    self.registrar = registrar
-    clients += [undertaker, registrar, Pusher("push", self, seed: random.next())]
+    let subscriptionAdmin = SubscriptionAdmin("registrar", self, seed: random.next(), names: names)
+    self.subscriptionAdmin = subscriptionAdmin
+    clients += [
+      deadLetterReader, subscriptionAdmin, WebhookConsumer("push", self, seed: random.next()),
+    ]
     for index in 0..<settings.pullers {
-      clients.append(Puller("p\(index)", self, seed: random.next()))
+      clients.append(PullConsumer("p\(index)", self, seed: random.next()))
     }
     for index in 0..<settings.attachers {
-      clients.append(Attacher("l\(index)", self, seed: random.next()))
+      clients.append(SSEConsumer("l\(index)", self, seed: random.next()))
     }
   }
 
   // MARK: Client interface
 
   func pickShard(_ random: inout Random) -> ShardModel? {
-    let shards = keeper.streams.flatMap(\.shards)
+    let shards = streamAdmin.streams.flatMap(\.shards)
     return shards.isEmpty ? nil : shards[random.below(shards.count)]
   }
 
@@ -162,10 +164,12 @@ public final class Simulation {
     let turnsMax = 400 + turns / 5
     while world.turns < turns && world.violation == nil { live(turnsMax, drawCrash(turnsMax)) }
     // A crash right after a seek is rare, so one extra process is dedicated to it.
-    if registrar != nil, settings.hasSeeks, world.violation == nil { live(2 * turnsMax, .sought) }
+    if subscriptionAdmin != nil, settings.hasSeeks, world.violation == nil {
+      live(2 * turnsMax, .sought)
+    }
     if settings.hasFaults, world.violation == nil { liveOnFullDisk() }
     if world.violation == nil { finish() }
-    if world.violation == nil { Accidents(world, settings, seed: seed).run() }
+    if world.violation == nil { OperationalScenarios(world, settings, seed: seed).run() }
     return makeOutcome()
   }
 
@@ -187,14 +191,14 @@ public final class Simulation {
     if case .sought = end { crash = end }
     let isStopped = random.oneIn(5)
     if end.takesFailedSync {
-      climate.change(Weather(syncFaults: 2 + random.below(12), only: "lanes"), world)
+      injector.change(FaultRates(syncFaults: 2 + random.below(12), only: "lanes"), world)
     } else if settings.hasFaults && random.oneIn(2) {
-      climate.change(drawWeather(), world)
+      injector.change(drawWeather(), world)
     }
     let lastTurn = world.turns + 200 + random.below(turnsMax)
     advance { self.world.turns >= lastTurn }
     if isStopped && !isCrashDue && world.violation == nil {
-      climate.change(.fair, world)
+      injector.change(.fair, world)
       stopServer(life)
       let maxWait = world.turns + 50_000
       advance { life.isStopped || self.world.turns >= maxWait }
@@ -206,8 +210,8 @@ public final class Simulation {
     var kinds = [0, 1, 2, 3, 4]
     if settings.hasFaults { kinds.append(5) }
     if settings.hasFaults, !settings.connectorStreams.isEmpty { kinds += [8, 8] }
-    if registrar != nil { kinds.append(6) }
-    if registrar != nil, settings.hasSeeks { kinds.append(7) }
+    if subscriptionAdmin != nil { kinds.append(6) }
+    if subscriptionAdmin != nil, settings.hasSeeks { kinds.append(7) }
     switch kinds[random.below(kinds.count)] {
     case 0: return .operations(random.below(40))
     case 1: return .operations(random.below(turnsMax / 8))
@@ -221,23 +225,23 @@ public final class Simulation {
     }
   }
 
-  private func drawWeather() -> Weather {
-    Weather.draw(&random, usedBytes: machine.medium.usedBytes(open: []))
+  private func drawWeather() -> FaultRates {
+    FaultRates.draw(&random, usedBytes: machine.medium.usedBytes(open: []))
   }
 
   /// Starts the server, retrying after faults, audits its data, and connects the clients. Returns nil after a crash or
   /// a violation.
-  private func open() -> Life? {
+  private func open() -> ServerProcess? {
     for attempt in 0... {
       lifeCount += 1
       model.life = lifeCount
       model.isStopping = false
       // Active faults count from the start, because low disk space affects the store before any fault is injected.
-      model.faultsBefore = climate.faultCount - (climate.weather.isFair ? 0 : 1)
-      if !settings.hasFaults || attempt > 2 { climate.change(.fair, world) }
-      let disk = DiskState(machine.medium, climate, world)
+      model.faultsBefore = injector.faultCount - (injector.faultRates.isFair ? 0 : 1)
+      if !settings.hasFaults || attempt > 2 { injector.change(.fair, world) }
+      let disk = DiskState(machine.medium, injector, world)
       let lanes = 1 + random.below(settings.lanesMax)
-      let life = Life(lifeCount, lanes: lanes, disk, world)
+      let life = ServerProcess(lifeCount, lanes: lanes, disk, world)
       world.note("life \(lifeCount) with \(lanes) lanes")
       disk.onLastOperation = { [unowned self] in isCrashDue = true }
       switch crash {
@@ -247,7 +251,7 @@ public final class Simulation {
       }
       life.open(machine, settings, time)
       let maxWait = world.turns + 100_000
-      advance { life.started != nil || life.refusal != nil || self.world.turns > maxWait }
+      advance { life.started != nil || life.startError != nil || self.world.turns > maxWait }
       if world.violation != nil || isCrashDue {
         end(life)
         return nil
@@ -263,19 +267,19 @@ public final class Simulation {
       }
       model.counts.opensRefused += 1
       if !model.hadFaults {
-        world.violate("the store opens after any crash", life.refusal ?? "it never came back")
+        world.violate("the store opens after any crash", life.startError ?? "it never came back")
         return nil
       }
-      world.note("did not open: \(life.refusal ?? "no answer")")
+      world.note("did not open: \(life.startError ?? "no answer")")
       end(life)
     }
     return nil
   }
 
-  private func audit(_ life: Life) {
-    climate.change(.fair, world)
-    keeper.compare(life.engine)
-    registrar?.compare(life.engine)
+  private func audit(_ life: ServerProcess) {
+    injector.change(.fair, world)
+    streamAdmin.compare(life.engine)
+    subscriptionAdmin?.compare(life.engine)
     auditor.reset()
     auditor.begin(life)
     let maxWait = world.turns + 200_000
@@ -286,16 +290,16 @@ public final class Simulation {
     auditor.end()
   }
 
-  private func end(_ life: Life) {
-    let mercy = Medium.Mercy.draw(&random)
-    world.note("power goes: \(mercy)")
+  private func end(_ life: ServerProcess) {
+    let survival = SimFileSystem.CrashSurvival.draw(&random)
+    world.note("power goes: \(survival)")
     isCrashDue = false
     crash = .never
     life.end()
     for client in clients { client.end() }
     auditor.end()
     model.crashed()
-    machine.medium.crash(mercy)
+    machine.medium.crash(survival)
   }
 
   /// Runs turns until `isOver` returns true, a crash is due, or an invariant is violated.
@@ -310,12 +314,12 @@ public final class Simulation {
 
   // MARK: A full disk
 
-  var isDiskFilled: Bool { climate.weather.isFilled }
+  var isDiskFilled: Bool { injector.faultRates.isFilled }
 
   /// Another program fills the disk under load. Trimming, deleting and restarting must still work.
   private func liveOnFullDisk() {
-    climate.hold(.fair, world)
-    defer { climate.hold(nil, world) }
+    injector.hold(.fair, world)
+    defer { injector.hold(nil, world) }
     crash = .never
     guard let life = open() else { return }
     runFor(turns: 100 + random.below(300))
@@ -335,18 +339,21 @@ public final class Simulation {
     fillDisk(open: [])
     lifeCount += 1
     model.life = lifeCount
-    let life = Life(lifeCount, lanes: lanes, DiskState(machine.medium, climate, world), world)
+    let life = ServerProcess(
+      lifeCount, lanes: lanes, DiskState(machine.medium, injector, world), world)
     life.open(machine, settings, time)
     let maxWait = world.turns + 100_000
-    advance { life.started != nil || life.refusal != nil || self.world.turns > maxWait }
+    advance { life.started != nil || life.startError != nil || self.world.turns > maxWait }
     if life.started == nil {
-      world.violate("the store opens on a full disk", life.refusal ?? "it did not finish opening")
+      world.violate(
+        "the store opens on a full disk", life.startError ?? "it did not finish opening")
     }
     end(life)
   }
 
-  private func fillDisk(open files: [Medium.File]) {
-    climate.hold(Weather(capacity: machine.medium.usedBytes(open: files), isFilled: true), world)
+  private func fillDisk(open files: [SimFileSystem.File]) {
+    injector.hold(
+      FaultRates(capacity: machine.medium.usedBytes(open: files), isFilled: true), world)
   }
 
   private func runFor(turns: Int) {
@@ -358,17 +365,17 @@ public final class Simulation {
 
   /// Checks that every operation completes once faults stop, and that data is intact after a graceful shutdown.
   private func finish() {
-    climate.change(.fair, world)
+    injector.change(.fair, world)
     crash = .never
     guard let life = open() else { return }
     let end = world.turns + 1000
     advance { self.world.turns >= end }
     // Inject faults and then stop them, to check that the server recovers without a restart.
     if settings.hasFaults {
-      climate.change(drawWeather(), world)
+      injector.change(drawWeather(), world)
       let end = world.turns + 1500
       advance { self.world.turns >= end }
-      climate.change(.fair, world)
+      injector.change(.fair, world)
     }
     isWindingDown = true
     world.note("winding down")
@@ -387,7 +394,7 @@ public final class Simulation {
     stop(last)
   }
 
-  private func stop(_ life: Life) {
+  private func stop(_ life: ServerProcess) {
     guard world.violation == nil else { return }
     stopServer(life)
     let maxWait = world.turns + 100_000
@@ -402,7 +409,7 @@ public final class Simulation {
     end(life)
   }
 
-  private func stopServer(_ life: Life) {
+  private func stopServer(_ life: ServerProcess) {
     world.note("the server is told to stop")
     model.isStopping = true
     life.stop()
@@ -426,7 +433,7 @@ public final class Simulation {
     return makeOutcome()
   }
 
-  private func damage(_ medium: Medium) {
+  private func damage(_ medium: SimFileSystem) {
     let paths = medium.names.keys.sorted().filter { (medium.file(at: $0)?.cached.count ?? 0) > 0 }
     guard !paths.isEmpty else { return }
     let path = paths[random.below(paths.count)]
@@ -446,17 +453,17 @@ public final class Simulation {
     lifeCount += 1
     model.life = lifeCount
     model.isStopping = false
-    let disk = DiskState(machine.medium, climate, world)
-    let life = Life(lifeCount, lanes: 1 + random.below(settings.lanesMax), disk, world)
+    let disk = DiskState(machine.medium, injector, world)
+    let life = ServerProcess(lifeCount, lanes: 1 + random.below(settings.lanesMax), disk, world)
     life.open(machine, settings, time)
-    advance { life.started != nil || life.refusal != nil }
+    advance { life.started != nil || life.startError != nil }
     if life.started != nil {
       audit(life)
       model.counts.damagedOpened += 1
     } else {
-      world.note("did not open: \(life.refusal ?? "")")
-      if life.refusal?.contains("file") != true {
-        world.violate("damage is named", life.refusal ?? "nothing")
+      world.note("did not open: \(life.startError ?? "")")
+      if life.startError?.contains("file") != true {
+        world.violate("damage is named", life.startError ?? "nothing")
       }
       model.counts.damagedRefused += 1
     }
@@ -478,6 +485,6 @@ public final class Simulation {
       time.jump(milliseconds: Int64(random.below(4000)) - 2000)
     }
     guard settings.hasFaults, !isWindingDown, auditor.life == nil else { return }
-    climate.change(random.oneIn(2) ? .fair : drawWeather(), world)
+    injector.change(random.oneIn(2) ? .fair : drawWeather(), world)
   }
 }

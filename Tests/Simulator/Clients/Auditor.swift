@@ -16,7 +16,7 @@ final class Auditor: Client {
   }
 
   override func start() {
-    rest = simulation.keeper.streams.flatMap(\.shards)
+    rest = simulation.streamAdmin.streams.flatMap(\.shards)
     next()
   }
 

@@ -7,7 +7,7 @@ class Client {
   unowned let simulation: Simulation
   var random: Random
   /// The current server process, or nil while the server is down.
-  private(set) var life: Life?
+  private(set) var life: ServerProcess?
   private(set) var executor: SimExecutor!
 
   init(_ name: String, _ simulation: Simulation, seed: UInt64) {
@@ -20,7 +20,7 @@ class Client {
   var isWindingDown: Bool { simulation.isWindingDown }
 
   /// Connects to a server process that has just started.
-  final func begin(_ life: Life) {
+  final func begin(_ life: ServerProcess) {
     self.life = life
     executor = life.loops[random.below(life.loops.count)]
     later(.milliseconds(random.below(3))) { self.start() }

@@ -11,9 +11,9 @@ final class SpaceReclaimer: Client {
     case done
   }
   private var phase = Phase.trimming
-  private let medium: Medium
+  private let medium: SimFileSystem
 
-  init(_ name: String, _ simulation: Simulation, seed: UInt64, medium: Medium) {
+  init(_ name: String, _ simulation: Simulation, seed: UInt64, medium: SimFileSystem) {
     self.medium = medium
     super.init(name, simulation, seed: seed)
   }
@@ -49,8 +49,8 @@ final class SpaceReclaimer: Client {
 
   private func delete() {
     phase = .deleting
-    guard let stream = simulation.keeper.streams.first else { return phase = .done }
-    simulation.keeper.streamToDelete = stream
+    guard let stream = simulation.streamAdmin.streams.first else { return phase = .done }
+    simulation.streamAdmin.streamToDelete = stream
     awaitSpace(of: stream)
   }
 

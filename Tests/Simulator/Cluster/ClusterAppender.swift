@@ -25,7 +25,7 @@ final class ClusterAppender: ClusterClient {
     var done: Request?
     var isKnown: Bool { done != nil }
     /// The lowest sequence that has not been acknowledged.
-    var firstOpen: UInt64 { undecided.first?.extras.producer?.sequence ?? nextSequence }
+    var firstUnacknowledged: UInt64 { undecided.first?.extras.producer?.sequence ?? nextSequence }
     init(_ shard: ShardModel) { self.shard = shard }
   }
 
@@ -54,7 +54,7 @@ final class ClusterAppender: ClusterClient {
     case .producer(let window):
       // The server accepts any first sequence from a new producer, so batches go one at a time until one is
       // acknowledged.
-      let open = session.nextSequence - session.firstOpen
+      let open = session.nextSequence - session.firstUnacknowledged
       guard open < (session.isKnown ? window : 1) else { return }
       extras.producer = ProducerStamp(id: name, epoch: 1, sequence: session.nextSequence)
       extras.digest = BodyDigest(high: 0x6d6c, low: UInt64(number))
@@ -98,7 +98,7 @@ final class ClusterAppender: ClusterClient {
     // one succeeded.
     if case .producer(let window) = mode { condition.refusesGap = window > 1 }
     session.inFlight.insert(request.number)
-    let (firstOpen, overlaps) = (session.firstOpen, request.overlaps)
+    let (firstUnacknowledged, overlaps) = (session.firstUnacknowledged, request.overlaps)
     model.sent(request)
     let node = pickNode()
     note("sends \(request.label) ×\(request.count) to \(session.shard.label) by \(node.name)")
@@ -117,7 +117,7 @@ final class ClusterAppender: ClusterClient {
         switch outcome {
         case .success(.success(let appended)): self.appended(request, appended, in: session)
         case .success(.failure(let error)):
-          self.refused(request, error, firstOpen, wasAlone: request.overlaps == overlaps)
+          self.refused(request, error, firstUnacknowledged, wasAlone: request.overlaps == overlaps)
         case .failure(.unreachable): self.model.refused(request)
         case .failure(.lost(let reason)):
           self.note("does not hear of \(request.label): \(reason)")
@@ -141,7 +141,7 @@ final class ClusterAppender: ClusterClient {
   ///   - firstUnacknowledged: The lowest unacknowledged sequence when the attempt was sent.
   ///   - wasAlone: Whether no other attempt overlapped this one. Responses can be reordered.
   private func refused(
-    _ request: Request, _ error: AppendError, _ firstOpen: UInt64, wasAlone: Bool
+    _ request: Request, _ error: AppendError, _ firstUnacknowledged: UInt64, wasAlone: Bool
   ) {
     note("hears \(request.label): \(error)")
     let facts = "\(request.label) in \(request.shard.label): \(error)"
@@ -159,7 +159,9 @@ final class ClusterAppender: ClusterClient {
       if tail < request.expectedTail! { violate("a tail never falls", facts) }
     case .sequenceGap(let expected):
       // The missing sequence must be one that was not yet acknowledged.
-      if expected < firstOpen { violate("producers are remembered", "\(facts), not \(firstOpen)") }
+      if expected < firstUnacknowledged {
+        violate("producers are remembered", "\(facts), not \(firstUnacknowledged)")
+      }
     default: violate("an error has its reason", facts)
     }
     model.refused(request)

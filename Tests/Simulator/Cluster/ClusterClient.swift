@@ -51,7 +51,7 @@ class ClusterClient {
   /// Sends a request to `node`, or to a random node if it is nil.
   func ask<Answer: Sendable>(
     _ node: SimNode? = nil,
-    serve: @escaping (NodeLife, SimExecutor, @escaping @Sendable (Answer) -> Void) -> Void,
+    serve: @escaping (NodeProcess, SimExecutor, @escaping @Sendable (Answer) -> Void) -> Void,
     heard: @escaping (Result<Answer, PeerError>) -> Void
   ) {
     cluster.network.ask(
@@ -60,7 +60,7 @@ class ClusterClient {
   }
 }
 
-extension NodeLife {
+extension NodeProcess {
   /// Looks up a shard as the gateway does: first in this node's copy of the catalog, then in the shared catalog.
   func find(_ shard: ShardModel, on loop: SimExecutor, then: @escaping (Shard?) -> Void) {
     let held = Held((life: self, shard: shard, then: then))

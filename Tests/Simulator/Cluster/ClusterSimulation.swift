@@ -18,7 +18,7 @@ public final class ClusterSimulation {
 
   private let seed: UInt64
   private var random: Random
-  private let trouble: ClusterTrouble
+  private let trouble: ClusterFaultInjector
   private var streams: [StreamModel] = []
   private var subscriptions: [SettledModel] = []
   private var clients: [ClusterClient] = []
@@ -32,9 +32,9 @@ public final class ClusterSimulation {
     settings.bug = bug
     if bug == .floorOneTooFar { settings.subscriptions = max(1, settings.subscriptions) }
     cluster = SimCluster(world, settings, seed: random.next())
-    trouble = ClusterTrouble(cluster, seed: random.next())
+    trouble = ClusterFaultInjector(cluster, seed: random.next())
     model = Model(
-      world, Climate(seed: seed), cluster.time,
+      world, FaultInjector(seed: seed), cluster.time,
       keysKept: settings.engine.shardLimits.idempotencyKept, clockNeverJumps: true)
   }
 
@@ -75,13 +75,13 @@ public final class ClusterSimulation {
   }
 
   /// Runs turns until `isOver` returns true. Reports a violation of `invariant` if that takes longer than `recovery`.
-  private func advance(_ promise: String, until isOver: () -> Bool) {
+  private func advance(_ invariant: String, until isOver: () -> Bool) {
     let deadline = world.nanoseconds + Self.recovery.nanoseconds
     while world.violation == nil, !isOver() {
       turn()
       if world.nanoseconds > deadline {
         let waiting = clients.filter { !$0.isSettled }.map { "\($0.name) waits for \($0.waitsFor)" }
-        world.violate(promise, waiting.joined(separator: "; "))
+        world.violate(invariant, waiting.joined(separator: "; "))
       }
     }
   }

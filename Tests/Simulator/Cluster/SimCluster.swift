@@ -58,7 +58,7 @@ final class SimCluster {
   private func awaitStart(_ node: SimNode) {
     later(.milliseconds(2)) { [self] in
       guard let life = node.life else { return }
-      if let reason = life.refusal {
+      if let reason = life.startError {
         world.note("\(life.name) cannot start: \(reason)")
         end(node)
         return start(node)
@@ -124,8 +124,8 @@ final class SimCluster {
     nodes.allSatisfy { other in
       other === node
         || network.cuts.isSuperset(of: [
-          SimNetwork.Way(from: node.name, to: other.name),
-          SimNetwork.Way(from: other.name, to: node.name),
+          SimNetwork.Link(from: node.name, to: other.name),
+          SimNetwork.Link(from: other.name, to: node.name),
         ])
     }
   }

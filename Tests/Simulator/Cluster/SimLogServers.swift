@@ -47,12 +47,13 @@ package final class SimLogServers {
   /// - Parameter deduplicatesFirst: Whether the message ID is checked before the expectation. A log with a single
   ///   replica checks the expectation first.
   func append(
-    _ message: LoggedMessage, to name: String, if expectation: AppendExpectation, knowsNames: Bool
+    _ message: LoggedMessage, to name: String, if expectation: AppendExpectation,
+    deduplicatesFirst: Bool
   ) -> Result<UInt64, ReplicatedLogError> {
     guard var log = logs.removeValue(forKey: name) else { return .failure(.noLog) }
     defer { logs[name] = log }
     let id = message.messageID!
-    if knowsNames, let known = log.known[id] { return .success(known) }
+    if deduplicatesFirst, let known = log.known[id] { return .success(known) }
     let holds =
       switch expectation {
       case .anything: true

@@ -6,22 +6,22 @@ import Wire
 
 final class SimNetwork {
   /// Fault rates. A value of n means one in n, and 0 means never.
-  struct Weather {
+  struct FaultRates {
     /// The request never arrives.
-    var lostQuestions = 0
+    var lostRequests = 0
     /// The request is executed, but its response is lost.
     var lostAnswers = 0
     var brokenStreams = 0
     /// The maximum one-way delay.
     var delayMax = Duration.microseconds(400)
 
-    static let fair = Weather()
-    static let rough = Weather(
-      lostQuestions: 25, lostAnswers: 25, brokenStreams: 40, delayMax: .milliseconds(4))
+    static let fair = FaultRates()
+    static let rough = FaultRates(
+      lostRequests: 25, lostAnswers: 25, brokenStreams: 40, delayMax: .milliseconds(4))
   }
 
   /// One direction between two named endpoints.
-  struct Way: Hashable {
+  struct Link: Hashable {
     var from: String
     var to: String
   }
@@ -30,8 +30,8 @@ final class SimNetwork {
   static let silence = Duration.milliseconds(40)
 
   let world: World
-  var weather = Weather.fair
-  private(set) var cuts: Set<Way> = []
+  var faultRates = FaultRates.fair
+  private(set) var cuts: Set<Link> = []
   private var random: Random
   private var connections: [Connection] = []
   /// Runs timers that belong to no endpoint.
@@ -47,8 +47,8 @@ final class SimNetwork {
 
   /// One request or stream between two endpoints.
   final class Connection {
-    let way: Way
-    fileprivate let life: NodeLife
+    let way: Link
+    fileprivate let life: NodeProcess
     /// Reports a failure to the caller. It is nil once the connection has ended.
     fileprivate var fail: ((PeerError) -> Void)?
     fileprivate var deadline: ScheduledJob?
@@ -57,7 +57,7 @@ final class SimNetwork {
     /// When the last message sent will arrive, in nanoseconds, or `.max` if the stream is broken.
     fileprivate var due: Int64 = 0
 
-    fileprivate init(_ way: Way, _ life: NodeLife, fail: @escaping (PeerError) -> Void) {
+    fileprivate init(_ way: Link, _ life: NodeProcess, fail: @escaping (PeerError) -> Void) {
       self.way = way
       self.life = life
       self.fail = fail
@@ -70,27 +70,27 @@ final class SimNetwork {
 
   private func strikes(_ chance: Int) -> Bool { chance > 0 && random.oneIn(chance) }
 
-  private func delay() -> Duration { weather.delayMax * random.below(1000) / 1000 }
+  private func delay() -> Duration { faultRates.delayMax * random.below(1000) / 1000 }
 
-  private func isCut(_ way: Way) -> Bool { cuts.contains(way) }
+  private func isCut(_ way: Link) -> Bool { cuts.contains(way) }
 
-  private func back(_ way: Way) -> Way { Way(from: way.to, to: way.from) }
+  private func back(_ way: Link) -> Link { Link(from: way.to, to: way.from) }
 
   /// Blocks exactly these links, and restores all others.
-  func cut(_ ways: Set<Way>) {
+  func cut(_ ways: Set<Link>) {
     cuts = ways
     fall(silent: { ways.contains($0.way) || ways.contains(self.back($0.way)) })
   }
 
   /// Fails all connections to a process that has ended.
-  func broke(_ life: NodeLife) {
+  func broke(_ life: NodeProcess) {
     for connection in connections where connection.life === life {
       end(connection, .lost("the connection broke"))
     }
   }
 
   /// Times out all connections to a process that has paused.
-  func fellSilent(_ life: NodeLife) { fall { $0.life === life } }
+  func fellSilent(_ life: NodeProcess) { fall { $0.life === life } }
 
   private func fall(silent isSilent: (Connection) -> Bool) {
     for connection in connections.filter(isSilent) { giveUp(connection) }
@@ -125,7 +125,7 @@ final class SimNetwork {
   /// - Parameter serve: Runs on one of the node's event loops, and may respond from any executor.
   func ask<Answer: Sendable>(
     _ node: SimNode, from asker: String, within maxWait: Duration, on executor: any Executor,
-    serve: @escaping (NodeLife, SimExecutor, @escaping @Sendable (Answer) -> Void) -> Void,
+    serve: @escaping (NodeProcess, SimExecutor, @escaping @Sendable (Answer) -> Void) -> Void,
     reply: @escaping (Result<Answer, PeerError>) -> Void
   ) {
     let reply = Held(reply)
@@ -133,7 +133,7 @@ final class SimNetwork {
       executor.schedule(after: delay()) { reply.value(.failure(.unreachable("nobody listens"))) }
       return
     }
-    let connection = Connection(Way(from: asker, to: node.name), life) { error in
+    let connection = Connection(Link(from: asker, to: node.name), life) { error in
       executor.execute { reply.value(.failure(error)) }
     }
     connections.append(connection)
@@ -141,10 +141,10 @@ final class SimNetwork {
     connection.deadline = executor.schedule(after: maxWait) {
       held.value.0.end(held.value.1, .lost("no answer in time"))
     }
-    if isCut(connection.way) || strikes(weather.lostQuestions) {
+    if isCut(connection.way) || strikes(faultRates.lostRequests) {
       return giveUp(connection, random.oneIn(2) ? .unreachable("no way") : .lost("silence"))
     }
-    if life.standsStill { giveUp(connection) }
+    if life.isPaused { giveUp(connection) }
     let loop = life.pickLoop(&random)
     let served = Held(serve)
     // The request arrives even if the caller has already timed out.
@@ -156,14 +156,14 @@ final class SimNetwork {
   }
 
   private func bring(
-    back connection: Connection, on executor: any Executor, _ hear: @escaping () -> Void
+    back connection: Connection, on executor: any Executor, _ deliver: @escaping () -> Void
   ) {
     guard !connection.isOver else { return }
-    if isCut(back(connection.way)) || strikes(weather.lostAnswers) { return giveUp(connection) }
-    let held = Held((self, connection, hear))
+    if isCut(back(connection.way)) || strikes(faultRates.lostAnswers) { return giveUp(connection) }
+    let held = Held((self, connection, deliver))
     executor.schedule(after: delay()) {
-      let (network, connection, hear) = held.value
-      if network.close(connection) != nil { hear() }
+      let (network, connection, deliver) = held.value
+      if network.close(connection) != nil { deliver() }
     }
   }
 
@@ -181,7 +181,7 @@ final class SimNetwork {
   func stream<Message: Sendable>(
     _ node: SimNode, from asker: String, on executor: any Executor,
     serve:
-      @escaping (NodeLife, SimExecutor, @escaping @Sendable (Message?) -> Void) -> (() -> Void),
+      @escaping (NodeProcess, SimExecutor, @escaping @Sendable (Message?) -> Void) -> (() -> Void),
     receive: @escaping (Event<Message>) -> Void
   ) -> PeerStream {
     let receive = Held(receive)
@@ -191,12 +191,12 @@ final class SimNetwork {
       }
       return PeerStream {}
     }
-    let connection = Connection(Way(from: asker, to: node.name), life) { error in
+    let connection = Connection(Link(from: asker, to: node.name), life) { error in
       executor.execute { receive.value(.ended(error)) }
     }
     connections.append(connection)
     let held = Held((self, connection))
-    if isCut(connection.way) || life.standsStill || strikes(weather.lostQuestions) {
+    if isCut(connection.way) || life.isPaused || strikes(faultRates.lostRequests) {
       giveUp(connection)
     } else {
       let loop = life.pickLoop(&random)
@@ -219,20 +219,20 @@ final class SimNetwork {
   /// Delivers one stream message after all earlier ones.
   /// - Parameter deliver: Returns true if this was the last message.
   private func carry(
-    _ connection: Connection, on executor: any Executor, _ hear: @escaping () -> Bool
+    _ connection: Connection, on executor: any Executor, _ deliver: @escaping () -> Bool
   ) {
     guard !connection.isOver, connection.due < .max else { return }
-    if isCut(back(connection.way)) || strikes(weather.brokenStreams) {
+    if isCut(back(connection.way)) || strikes(faultRates.brokenStreams) {
       // Drop all later messages too, because they would follow a gap.
       connection.due = .max
       return giveUp(connection)
     }
     connection.due = max(connection.due, world.nanoseconds + delay().nanoseconds)
-    let held = Held((self, connection, hear))
+    let held = Held((self, connection, deliver))
     executor.schedule(after: .nanoseconds(connection.due - world.nanoseconds)) {
-      let (network, connection, hear) = held.value
+      let (network, connection, deliver) = held.value
       guard !connection.isOver else { return }
-      if hear() { _ = network.close(connection) }
+      if deliver() { _ = network.close(connection) }
     }
   }
 }

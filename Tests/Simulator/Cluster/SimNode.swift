@@ -11,7 +11,7 @@ final class SimNode {
   /// Whether a crash, drain or pause is in progress. Only one can be at a time.
   var isInTrouble = false
   /// The running process, or nil while the node is down.
-  private(set) var life: NodeLife?
+  private(set) var life: NodeProcess?
   private var lifeCount = 0
 
   init(_ name: String) { id = NodeID(name) }
@@ -22,7 +22,7 @@ final class SimNode {
     precondition(life == nil, "\(name) runs already")
     lifeCount += 1
     isDraining = false
-    life = NodeLife(self, number: lifeCount, cluster)
+    life = NodeProcess(self, number: lifeCount, cluster)
   }
 
   /// Kills the process without a graceful shutdown.
@@ -32,16 +32,16 @@ final class SimNode {
   }
 }
 
-final class NodeLife {
+final class NodeProcess {
   /// The node's name and the number of this start.
   let name: String
   private(set) var started: Engine?
-  private(set) var refusal: String?
+  private(set) var startError: String?
   private(set) var isStopped = false
   /// Whether the process has released all shards that now belong to other nodes.
   var hasLetGo = false
   /// Whether all threads of the process are paused.
-  private(set) var standsStill = false
+  private(set) var isPaused = false
   /// The member list that the process last received.
   private(set) var view: ClusterView?
   private let logs: SimReplicatedLogs
@@ -90,7 +90,7 @@ final class NodeLife {
       do {
         try life.open(result.get(), seen, seed: logSeed, node, cluster)
       } catch {
-        life.refusal = "\(error)"
+        life.startError = "\(error)"
       }
     }
   }
@@ -119,7 +119,7 @@ final class NodeLife {
     ) { result in
       switch result {
       case .success(let engine): life.value.started = engine
-      case .failure(let error): life.value.refusal = "\(error)"
+      case .failure(let error): life.value.startError = "\(error)"
       }
     }
   }
@@ -145,9 +145,9 @@ final class NodeLife {
   }
 
   /// Pauses or resumes every thread. Jobs are queued during the pause.
-  func stand(still standsStill: Bool) {
-    self.standsStill = standsStill
-    for place in places { place.standsStill = standsStill }
+  func stand(still isPaused: Bool) {
+    self.isPaused = isPaused
+    for place in places { place.isPaused = isPaused }
   }
 
   func change(_ faults: SimLogFaults) { logs.change(faults) }

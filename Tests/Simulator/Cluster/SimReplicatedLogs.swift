@@ -129,7 +129,7 @@ package final class SimReplicatedLogs: ReplicatedLogs {
       if faults.full > 0, servers.random.oneIn(faults.full) { return .failure(.full("no room")) }
       let isForgetful =
         faults.forgetfulServers > 0 && servers.random.oneIn(faults.forgetfulServers)
-      return servers.append(message, to: log.text, if: expectation, knowsNames: !isForgetful)
+      return servers.append(message, to: log.text, if: expectation, deduplicatesFirst: !isForgetful)
     }
   }
 

@@ -4,7 +4,7 @@ import Wire
 
 final class Model {
   let world: World
-  private let climate: Climate
+  private let injector: FaultInjector
   private let time: SimTime
   private let keysKept: Duration
   /// Whether the wall clock always advances in step with the monotonic clock.
@@ -26,10 +26,11 @@ final class Model {
 
   /// - Parameter keysKept: The minimum time for which the server remembers idempotency keys.
   init(
-    _ world: World, _ climate: Climate, _ time: SimTime, keysKept: Duration, clockNeverJumps: Bool
+    _ world: World, _ injector: FaultInjector, _ time: SimTime, keysKept: Duration,
+    clockNeverJumps: Bool
   ) {
     self.world = world
-    self.climate = climate
+    self.injector = injector
     self.time = time
     self.keysKept = keysKept
     self.clockNeverJumps = clockNeverJumps
@@ -37,9 +38,9 @@ final class Model {
 
   private func violate(_ invariant: String, _ detail: String) { world.violate(invariant, detail) }
 
-  var hadFaults: Bool { climate.faultCount > faultsBefore }
+  var hadFaults: Bool { injector.faultCount > faultsBefore }
   /// The number of faults across all restarts.
-  var faultCount: Int { climate.faultCount }
+  var faultCount: Int { injector.faultCount }
   var monotonic: Duration { time.monotonic }
 
   // MARK: Errors

@@ -126,8 +126,8 @@ class Consumer: Client {
     guard request.count > 0, let handle = handle(of: subscription) else { return }
     settlesInFlight += 1
     let asked = subscription.asks()
-    for message in request.acks { subscription.settles(message.id) }
-    for (message, _) in request.terms { subscription.settles(message.id) }
+    for message in request.acks { subscription.willSettle(message.id) }
+    for (message, _) in request.terms { subscription.willSettle(message.id) }
     for (message, _) in request.naks { subscription.loosen(message.id.leaseID) }
     for (message, by) in request.extensions {
       subscription.extends(message.id, until: model.monotonic + by)

@@ -126,7 +126,7 @@ final class SubscriptionModel {
 
   func mainTrack(of shard: Int) -> TrackModel { tracks[UInt32(shard)]! }
 
-  func fate(of id: AckID) -> Fate? { tracks[id.track]?.fates[id.offset] }
+  func fate(of id: AckID) -> RecordState? { tracks[id.track]?.fates[id.offset] }
 
   // MARK: Deliveries
 
@@ -216,7 +216,8 @@ final class SubscriptionModel {
 
   /// Checks that later leases have higher delivery counts, unless a restart or a fault may have reset the count.
   private func checkAgain(
-    _ before: Fate.Heard, _ other: LeaseModel, number: UInt32, _ lease: LeaseModel, _ at: String
+    _ before: RecordState.Heard, _ other: LeaseModel, number: UInt32, _ lease: LeaseModel,
+    _ at: String
   ) {
     guard other.asked.life == lease.asked.life, before.lease.epoch == lease.id.epoch,
       other.asked.faults == model.faultCount, !plan.isWebhook
@@ -337,7 +338,7 @@ final class SubscriptionModel {
 
   /// Records that a settlement was sent. It counts even records not delivered since a seek, because `settled`
   /// decrements the same count.
-  func settles(_ id: AckID) { tracks[id.track]?.fate(of: id.offset).settlesInFlight += 1 }
+  func willSettle(_ id: AckID) { tracks[id.track]?.fate(of: id.offset).settlesInFlight += 1 }
 
   /// Records the outcome of a settlement that `willSettle` announced.
   func settled(_ id: AckID, _ end: SettleEnd, asked: Asked, givesUp reason: String? = nil) {
@@ -407,10 +408,10 @@ final class SubscriptionModel {
 
   /// Records a failed seek.
   /// - Parameter hadNoEffect: Whether the error guarantees that the seek was not applied.
-  func soughtInVain(certainly: Bool) {
+  func seekFailed(hadNoEffect: Bool) {
     generation += 1
     seeksInDoubt -= 1
-    if !certainly { doubtPlaces() }
+    if !hadNoEffect { doubtPlaces() }
   }
 
   /// Marks the positions as unknown: any record may be redelivered, and only future records must be delivered.
@@ -435,7 +436,7 @@ final class SubscriptionModel {
   }
 
   private func isExplained(_ offset: Offset, _ track: TrackModel) -> Bool {
-    offset < track.owedFrom || offset < track.shard.trimAsked || stream.mayExpire
+    offset < track.requiredFrom || offset < track.shard.trimAsked || stream.mayExpire
       || track.fates[offset]?.isExplained == true
   }
 
@@ -459,7 +460,7 @@ final class SubscriptionModel {
   func unsettledLeast(_ shard: Int, below tail: Offset) -> Int {
     let track = mainTrack(of: shard)
     var count = 0
-    var offset = max(track.owedFrom, track.explainedBelow)
+    var offset = max(track.requiredFrom, track.explainedBelow)
     while offset < min(tail, track.shard.durableTail) {
       if !mayBeSettled(offset, track) { count += 1 }
       offset += 1
@@ -472,7 +473,7 @@ final class SubscriptionModel {
     let track = mainTrack(of: shard)
     // A terminated record stays in the backlog until its dead letter is appended.
     return track.fates.values.count {
-      $0.ok != nil && $0.offset >= track.owedFrom && !($0.isGivenUp && plan.buries)
+      $0.ok != nil && $0.offset >= track.requiredFrom && !($0.isGivenUp && plan.buries)
     }
   }
 
@@ -506,7 +507,7 @@ final class SubscriptionModel {
     var unexplained = 0
     for shard in stream.shards {
       let track = mainTrack(of: shard.index)
-      var offset = track.owedFrom
+      var offset = track.requiredFrom
       while offset < shard.durableTail {
         if !isExplained(offset, track) { unexplained += 1 }
         offset += 1

@@ -8,14 +8,14 @@ final class TrackModel {
   /// No record below this offset may be delivered.
   var start: Offset
   /// Every record from this offset onwards must be delivered until it is settled.
-  private(set) var owedFrom: Offset
+  private(set) var requiredFrom: Offset
   /// Whether the position is unknown, except that it is at most the shard's tail.
   var owedFromTail = false {
     didSet { learnTail() }
   }
   /// Records below this offset have been verified as settled and need no further checks.
   private(set) var explainedBelow: Offset
-  private(set) var fates: [Offset: Fate] = [:]
+  private(set) var fates: [Offset: RecordState] = [:]
   /// The deliveries for each ordering key.
   private(set) var lines: [String: [Span]] = [:]
 
@@ -29,21 +29,21 @@ final class TrackModel {
     self.shard = shard
     self.isReplay = isReplay
     self.start = start
-    owedFrom = start
+    requiredFrom = start
     explainedBelow = start
   }
 
   func learnTail() {
     guard owedFromTail else { return }
-    owedFrom = max(owedFrom, shard.durableTail)
-    explainedBelow = max(explainedBelow, owedFrom)
+    requiredFrom = max(requiredFrom, shard.durableTail)
+    explainedBelow = max(explainedBelow, requiredFrom)
   }
 
   func explained(below offset: Offset) { explainedBelow = max(explainedBelow, offset) }
 
-  func fate(of offset: Offset) -> Fate {
+  func fate(of offset: Offset) -> RecordState {
     if let known = fates[offset] { return known }
-    let made = Fate(offset)
+    let made = RecordState(offset)
     fates[offset] = made
     return made
   }
@@ -76,7 +76,7 @@ final class TrackModel {
 }
 
 /// What the model knows about one record of one delivery cursor.
-final class Fate {
+final class RecordState {
   struct Heard {
     var lease: LeaseID
     var number: UInt32

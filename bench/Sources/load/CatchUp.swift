@@ -40,7 +40,7 @@ final class BodyReader {
   }
 
   /// Sends a GET request, and passes the body to `consume` in parts until it ends or `consume` returns false.
-  func get(_ path: String, accept: String, piece: (UnsafeRawBufferPointer) -> Bool) {
+  func get(_ path: String, accept: String, consume: (UnsafeRawBufferPointer) -> Bool) {
     let request =
       "GET \(path) HTTP/1.1\r\nHost: 127.0.0.1\r\nAccept: \(accept)\r\n\r\n"
     Array(request.utf8).withUnsafeBytes { writeAll(descriptor, $0) }
@@ -55,19 +55,19 @@ final class BodyReader {
     }
     start += head.bytes
     if let length = head.contentLength {
-      _ = take(length, piece)
+      _ = take(length, consume)
     } else {
-      while let size = chunkSize(), take(size, piece) { skip(2) }
+      while let size = chunkSize(), take(size, consume) { skip(2) }
     }
   }
 
   /// Passes the next `count` bytes to `consume`. Returns false if `consume` does.
-  private func take(_ count: Int, _ piece: (UnsafeRawBufferPointer) -> Bool) -> Bool {
+  private func take(_ count: Int, _ consume: (UnsafeRawBufferPointer) -> Bool) -> Bool {
     var rest = count
     while rest > 0 {
       if start == end { fill() }
       let size = min(rest, end - start)
-      let wantsMore = piece(UnsafeRawBufferPointer(start: buffer + start, count: size))
+      let wantsMore = consume(UnsafeRawBufferPointer(start: buffer + start, count: size))
       start += size
       rest -= size
       if !wantsMore { return false }
@@ -121,9 +121,9 @@ enum CatchUp {
     while !isDone {
       let before = bytes
       requests += 1
-      reader.get(path + separator + reader.cursor, accept: accept) { piece in
-        bytes += piece.count
-        lines += lineEnds(piece)
+      reader.get(path + separator + reader.cursor, accept: accept) { consume in
+        bytes += consume.count
+        lines += lineEnds(consume)
         isDone = (valueBytes > 0 ? bytes / valueBytes : lines) >= records
         return !isDone
       }

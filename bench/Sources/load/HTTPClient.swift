@@ -83,14 +83,14 @@ final class HTTPClient {
   }
 
   /// Reads available data of a streaming response. `consume` returns the number of bytes that it has used.
-  func receive(_ piece: (UnsafeRawBufferPointer) -> Int) {
+  func receive(_ consume: (UnsafeRawBufferPointer) -> Int) {
     guard let head = read() else { return }
     let body = UnsafeRawBufferPointer(start: input + head.bytes, count: received - head.bytes)
     guard head.status == 200 else { fail(String(decoding: body, as: UTF8.self)) }
     guard !framing.isOver else {
       fail("the answer ended: \(String(decoding: body, as: UTF8.self))")
     }
-    let used = piece(body)
+    let used = consume(body)
     memmove(input + head.bytes, body.baseAddress! + used, body.count - used)
     received -= used
   }

@@ -2,7 +2,7 @@
 import Engine
 import Wire
 
-final class Keeper: Client {
+final class StreamAdmin: Client {
   /// What the client knows about a stream name.
   private enum Entry {
     case absent

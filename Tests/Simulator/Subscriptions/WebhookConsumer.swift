@@ -2,7 +2,7 @@
 import Engine
 import Wire
 
-final class Pusher: Client {
+final class WebhookConsumer: Client {
   private final class Line {
     let subscription: SubscriptionModel
     let asked: SubscriptionModel.Asked
@@ -26,8 +26,8 @@ final class Pusher: Client {
 
   private func act() {
     defer { later(pause()) { self.act() } }
-    guard let registrar = simulation.registrar else { return }
-    for subscription in registrar.subscriptions where subscription.plan.isWebhook {
+    guard let subscriptionAdmin = simulation.subscriptionAdmin else { return }
+    for subscription in subscriptionAdmin.subscriptions where subscription.plan.isWebhook {
       if !lines.contains(where: { $0.subscription === subscription }) { attach(to: subscription) }
     }
     guard !lines.isEmpty else { return }
@@ -115,7 +115,7 @@ final class Pusher: Client {
     var reason: String?
     switch verdict {
     case .delivered:
-      for id in ids { subscription.settles(id) }
+      for id in ids { subscription.willSettle(id) }
     case .exhausted(let why):
       // An exhausted batch is split, so no record is settled yet.
       guard ids.count == 1 else {
@@ -123,7 +123,7 @@ final class Pusher: Client {
         break
       }
       reason = why
-      for id in ids { subscription.settles(id) }
+      for id in ids { subscription.willSettle(id) }
     case .split: subscription.mayBeSplit(lease)
     case .retry: break
     }

@@ -5,7 +5,7 @@ import Wire
 ///
 /// A crash loses data in pages of 4 KiB, tears pages at sectors of 512 B, and undoes unsynced directory operations. As
 /// on Linux, a failed sync marks unwritten pages clean, and they read back as written until they are evicted.
-final class Medium {
+final class SimFileSystem {
   static let pageBytes = 4096
   static let sectorBytes = 512
 
@@ -41,7 +41,7 @@ final class Medium {
     var directory: String {
       switch self {
       case .create(let path, _), .remove(let path), .rename(_, let path, _):
-        return Medium.parent(path)
+        return SimFileSystem.parent(path)
       }
     }
   }
@@ -59,8 +59,8 @@ final class Medium {
   init(seed: UInt64) { random = Random(seed: seed ^ 0x6469_736b) }
 
   /// Returns a copy in which all current files and names are durable.
-  func copy() -> Medium {
-    let copy = Medium(seed: 0)
+  func copy() -> SimFileSystem {
+    let copy = SimFileSystem(seed: 0)
     copy.random = random
     copy.fileCount = fileCount
     copy.names = names
@@ -270,32 +270,32 @@ final class Medium {
   // MARK: Power loss
 
   /// The percentages of unsynced changes that survive a crash.
-  struct Mercy {
+  struct CrashSurvival {
     var pagesKept: Int
     var pagesTorn: Int
     var namesKept: Int
     /// Whether a prefix of the directory operations survives, as with a journal, instead of a random subset.
     var namesInOrder: Bool
 
-    static func draw(_ random: inout Random) -> Mercy {
-      Mercy(
+    static func draw(_ random: inout Random) -> CrashSurvival {
+      CrashSurvival(
         pagesKept: [0, 0, 30, 60, 100][random.below(5)], pagesTorn: [0, 20, 50][random.below(3)],
         namesKept: [0, 50, 50, 100][random.below(4)], namesInOrder: random.oneIn(2))
     }
   }
 
   /// Simulates a power loss. Synced data survives, and unsynced data survives at random.
-  func crash(_ mercy: Mercy) {
+  func crash(_ survival: CrashSurvival) {
     var isKeeping = true
     for change in changes {
-      let isKept = random.below(100) < mercy.namesKept
+      let isKept = random.below(100) < survival.namesKept
       if !isKept { isKeeping = false }
-      if mercy.namesInOrder ? isKeeping : isKept { apply(change) }
+      if survival.namesInOrder ? isKeeping : isKept { apply(change) }
     }
     changes = []
     dropOrphans()
     names = durableNames
-    for number in files.keys.sorted() { crash(files[number]!, mercy) }
+    for number in files.keys.sorted() { crash(files[number]!, survival) }
     forgetUnnamedFiles()
   }
 
@@ -307,14 +307,14 @@ final class Medium {
     }
   }
 
-  private func crash(_ file: File, _ mercy: Mercy) {
+  private func crash(_ file: File, _ survival: CrashSurvival) {
     let newSize = file.cached.count
     let oldSize = file.durable.count
     for page in file.dirty.sorted() {
       let drawn = random.below(100)
-      if drawn < mercy.pagesKept {
+      if drawn < survival.pagesKept {
         deliver(page, of: file)
-      } else if drawn < mercy.pagesKept + mercy.pagesTorn {
+      } else if drawn < survival.pagesKept + survival.pagesTorn {
         tear(page, of: file)
       }
     }
@@ -322,7 +322,7 @@ final class Medium {
     if !file.dirty.isEmpty || newSize != oldSize {
       switch random.below(3) {
       case 0: resizeDurable(file, to: newSize)
-      case 1: if newSize > oldSize && mercy.pagesKept == 0 { resizeDurable(file, to: oldSize) }
+      case 1: if newSize > oldSize && survival.pagesKept == 0 { resizeDurable(file, to: oldSize) }
       default: break
       }
     }

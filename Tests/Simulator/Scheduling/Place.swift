@@ -15,7 +15,7 @@ final class Place {
   var weight = 16
   var isDead = false
   /// While set, the thread gets no turns and its jobs stay queued.
-  var standsStill = false
+  var isPaused = false
   private var jobs: [@Sendable () -> Void] = []
   private var jobsStart = 0
   /// Whether the current job is suspended in a blocking call.
@@ -28,7 +28,7 @@ final class Place {
     self.mayBlock = mayBlock
   }
 
-  var isRunnable: Bool { !standsStill && (isHeldUp || jobsStart < jobs.count) }
+  var isRunnable: Bool { !isPaused && (isHeldUp || jobsStart < jobs.count) }
 
   func queue(_ job: @escaping @Sendable () -> Void) {
     guard !isDead else { return }

@@ -2,7 +2,7 @@
 import Engine
 import Wire
 
-final class ClusterTrouble {
+final class ClusterFaultInjector {
   private let cluster: SimCluster
   private var random: Random
   private var isOver = false
@@ -37,13 +37,13 @@ final class ClusterTrouble {
   func end() {
     isOver = true
     note("troubles end")
-    cluster.network.weather = .fair
+    cluster.network.faultRates = .fair
     cluster.network.cut([])
     cluster.change(SimLogFaults())
     for node in cluster.nodes {
       node.isMissed = false
       if node.life == nil, !node.isInTrouble { cluster.start(node) }
-      if let life = node.life, life.standsStill { life.stand(still: false) }
+      if let life = node.life, life.isPaused { life.stand(still: false) }
     }
     cluster.tellViews()
   }
@@ -68,7 +68,7 @@ final class ClusterTrouble {
   }
 
   /// Reserves a node for a fault. Returns nil if it is not serving or already has a fault in progress.
-  private func take(_ node: SimNode) -> NodeLife? {
+  private func take(_ node: SimNode) -> NodeProcess? {
     guard !node.isInTrouble, let life = node.life, life.isServing else { return nil }
     node.isInTrouble = true
     return life
@@ -111,7 +111,7 @@ final class ClusterTrouble {
   }
 
   private func waitFor(
-    _ life: NodeLife, for maxWait: Duration, until isDone: @escaping () -> Bool,
+    _ life: NodeProcess, for maxWait: Duration, until isDone: @escaping () -> Bool,
     then: @escaping () -> Void
   ) {
     if isDone() || maxWait <= .zero { return then() }
@@ -128,7 +128,7 @@ final class ClusterTrouble {
     life.stand(still: true)
     cluster.network.fellSilent(life)
     after(80..<130) { [self] in
-      guard life.standsStill else { return }
+      guard life.isPaused else { return }
       node.isMissed = true
       cluster.tellViews()
     }
@@ -153,7 +153,7 @@ final class ClusterTrouble {
 
   // MARK: Network and store
 
-  private func cut(_ ways: Set<SimNetwork.Way>, _ what: String) {
+  private func cut(_ ways: Set<SimNetwork.Link>, _ what: String) {
     cuts += 1
     note("cut: \(what)")
     cluster.network.cut(cluster.network.cuts.union(ways))
@@ -166,10 +166,10 @@ final class ClusterTrouble {
   }
 
   private func isolate(_ node: SimNode) {
-    var ways: Set<SimNetwork.Way> = []
+    var ways: Set<SimNetwork.Link> = []
     for other in cluster.nodes where other !== node {
-      ways.insert(SimNetwork.Way(from: node.name, to: other.name))
-      ways.insert(SimNetwork.Way(from: other.name, to: node.name))
+      ways.insert(SimNetwork.Link(from: node.name, to: other.name))
+      ways.insert(SimNetwork.Link(from: other.name, to: node.name))
     }
     cut(ways, "\(node.name) from all others")
   }
@@ -177,13 +177,13 @@ final class ClusterTrouble {
   private func cutOneWay(from node: SimNode) {
     let others = cluster.nodes.filter { $0 !== node }
     let other = others[random.below(others.count)]
-    cut([SimNetwork.Way(from: node.name, to: other.name)], "\(node.name) to \(other.name)")
+    cut([SimNetwork.Link(from: node.name, to: other.name)], "\(node.name) to \(other.name)")
   }
 
   private func roughNetwork() {
     note("the network is rough")
-    cluster.network.weather = .rough
-    after(20..<300) { [self] in cluster.network.weather = .fair }
+    cluster.network.faultRates = .rough
+    after(20..<300) { [self] in cluster.network.faultRates = .fair }
   }
 
   private func roughStore() {

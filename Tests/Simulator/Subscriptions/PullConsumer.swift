@@ -2,7 +2,7 @@
 import Engine
 import Wire
 
-final class Puller: Consumer {
+final class PullConsumer: Consumer {
   private final class Pull {
     let subscription: SubscriptionModel
     let asked: SubscriptionModel.Asked
@@ -26,7 +26,9 @@ final class Puller: Consumer {
     defer { later(pause()) { self.act() } }
     if !held.isEmpty || random.oneIn(6) { settleSome() }
     guard pulls < 2, held.count < 60 else { return }
-    guard let subscription = simulation.registrar?.pick(&random, webhooks: false) else { return }
+    guard let subscription = simulation.subscriptionAdmin?.pick(&random, webhooks: false) else {
+      return
+    }
     pull(from: subscription)
   }
 

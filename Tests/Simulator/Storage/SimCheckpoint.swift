@@ -99,9 +99,9 @@ final class SimCheckpoint: CheckpointStore {
     try begin("commit")
     let state = state.value
     try state.disk.writeDatabase("checkpoint")
-    let climate = state.disk.climate
-    if climate.strikes(climate.weather.checkpointFaults) {
-      switch climate.below(3) {
+    let injector = state.disk.injector
+    if injector.strikes(injector.faultRates.checkpointFaults) {
+      switch injector.below(3) {
       case 0:
         state.disk.note("checkpoint \(state.lane) failed")
         throw .failed("checkpoint")

@@ -2,7 +2,7 @@
 import Wire
 
 /// Fault rates. A value of n means one in n operations, and 0 means never.
-struct Weather {
+struct FaultRates {
   var writeFaults = 0
   var syncFaults = 0
   var readFaults = 0
@@ -21,7 +21,7 @@ struct Weather {
   /// Another program has taken all free space, and the databases need space as well. See `DiskState.writeDatabase`.
   var isFilled = false
 
-  static let fair = Weather()
+  static let fair = FaultRates()
 
   var isFair: Bool {
     capacity == nil && writeFaults + syncFaults + readFaults + nameFaults == 0
@@ -29,31 +29,31 @@ struct Weather {
   }
 
   /// Draws a random combination of faults.
-  static func draw(_ random: inout Random, usedBytes: Int) -> Weather {
-    var weather = Weather(pageDrops: [0, 3][random.below(2)])
-    weather.only = ["", "", "lanes", "shards", ".idx"][random.below(5)]
+  static func draw(_ random: inout Random, usedBytes: Int) -> FaultRates {
+    var faultRates = FaultRates(pageDrops: [0, 3][random.below(2)])
+    faultRates.only = ["", "", "lanes", "shards", ".idx"][random.below(5)]
     switch random.below(7) {
-    case 0: weather.writeFaults = 2 + random.below(30)
-    case 1: weather.syncFaults = 2 + random.below(30)
-    case 2: weather.nameFaults = 2 + random.below(20)
-    case 3: weather.checkpointFaults = 1 + random.below(4)
-    case 4: weather.metaFaults = 1 + random.below(4)
-    case 5: weather.capacity = usedBytes + random.below(48) * 1024
+    case 0: faultRates.writeFaults = 2 + random.below(30)
+    case 1: faultRates.syncFaults = 2 + random.below(30)
+    case 2: faultRates.nameFaults = 2 + random.below(20)
+    case 3: faultRates.checkpointFaults = 1 + random.below(4)
+    case 4: faultRates.metaFaults = 1 + random.below(4)
+    case 5: faultRates.capacity = usedBytes + random.below(48) * 1024
     default:
-      weather.writeFaults = 20 + random.below(30)
-      weather.syncFaults = 10 + random.below(20)
-      weather.readFaults = 20 + random.below(50)
-      weather.nameFaults = 20 + random.below(20)
-      weather.checkpointFaults = 4 + random.below(4)
-      weather.metaFaults = 4 + random.below(8)
+      faultRates.writeFaults = 20 + random.below(30)
+      faultRates.syncFaults = 10 + random.below(20)
+      faultRates.readFaults = 20 + random.below(50)
+      faultRates.nameFaults = 20 + random.below(20)
+      faultRates.checkpointFaults = 4 + random.below(4)
+      faultRates.metaFaults = 4 + random.below(8)
     }
-    return weather
+    return faultRates
   }
 }
 
 /// Injects faults into the disk, checkpoints and catalog of one simulation, across restarts.
-final class Climate {
-  private(set) var weather = Weather.fair
+final class FaultInjector {
+  private(set) var faultRates = FaultRates.fair
   /// The number of faults injected so far.
   var faultCount = 0
   /// While set, `change` does nothing.
@@ -62,23 +62,23 @@ final class Climate {
 
   init(seed: UInt64) { random = Random(seed: seed ^ 0x7765_6174) }
 
-  func change(_ weather: Weather, _ world: World) {
-    if isHeld || weather.isFair && self.weather.isFair { return }
-    self.weather = weather
+  func change(_ faultRates: FaultRates, _ world: World) {
+    if isHeld || faultRates.isFair && self.faultRates.isFair { return }
+    self.faultRates = faultRates
     // Low space counts as a fault, because the store rejects writes before the disk is actually full.
-    if weather.capacity != nil { faultCount += 1 }
-    world.note(weather.isFair ? "fair weather" : "\(weather)")
+    if faultRates.capacity != nil { faultCount += 1 }
+    world.note(faultRates.isFair ? "fair weather" : "\(faultRates)")
   }
 
   /// Sets the fault rates and pins them until the next call. Passing nil disables faults and unpins the rates.
-  func hold(_ weather: Weather?, _ world: World) {
+  func hold(_ faultRates: FaultRates?, _ world: World) {
     isHeld = false
-    change(weather ?? .fair, world)
-    isHeld = weather != nil
+    change(faultRates ?? .fair, world)
+    isHeld = faultRates != nil
   }
 
   func strikes(_ oneIn: Int, path: String = "") -> Bool {
-    guard oneIn > 0, weather.only.isEmpty || path.isEmpty || path.contains(weather.only),
+    guard oneIn > 0, faultRates.only.isEmpty || path.isEmpty || path.contains(faultRates.only),
       random.oneIn(oneIn)
     else { return false }
     faultCount += 1

@@ -2,7 +2,7 @@
 import Engine
 import Wire
 
-final class Registrar: Client {
+final class SubscriptionAdmin: Client {
   /// What the client knows about a subscription name.
   private enum Entry {
     case absent
@@ -73,7 +73,7 @@ final class Registrar: Client {
   private func act() {
     let pause = random.below(simulation.awaitsSeek ? 1500 : 6000)
     defer { later(.microseconds(pause)) { self.act() } }
-    guard !isBusy, simulation.undertaker.hasStream else { return }
+    guard !isBusy, simulation.deadLetterReader.hasStream else { return }
     for name in names {
       switch entries[name]! {
       case .asked(let stream, let plan): return create(name, stream, plan)
@@ -91,7 +91,8 @@ final class Registrar: Client {
       if !known.isUsable { return random.oneIn(8) && !isWindingDown ? delete(known) : () }
       isWindingDown ? windDown(known) : change(known)
     case .absent:
-      guard !isWindingDown, let stream = simulation.keeper.streams.randomElement(&random) else {
+      guard !isWindingDown, let stream = simulation.streamAdmin.streams.randomElement(&random)
+      else {
         return
       }
       create(name, stream, SubscriptionPlan(drawing: &random))
@@ -134,7 +135,8 @@ final class Registrar: Client {
     life!.engine.ensureSubscription(
       name,
       plan.fields(
-        stream: stream.name, deadLetter: simulation.undertaker.streamName, simulation.settings.bug),
+        stream: stream.name, deadLetter: simulation.deadLetterReader.streamName,
+        simulation.settings.bug),
       createOnly: true, freshSecret: secret, on: executor,
       reply: reply { (result: Result<Engine.SubscriptionOutcome, CatalogError>) in
         self.isBusy = false
@@ -173,7 +175,7 @@ final class Registrar: Client {
 
   /// Handles a subscription that was created on a later incarnation of the intended stream.
   private func adopt(_ subscription: Subscription, _ plan: SubscriptionPlan) {
-    let streams = simulation.keeper.streams
+    let streams = simulation.streamAdmin.streams
     guard
       let stream = streams.first(where: { $0.incarnation == subscription.spec.streamIncarnation })
     else { return }
@@ -281,7 +283,7 @@ final class Registrar: Client {
           self.simulation.happened(.sought)
         case .failure(let error):
           self.note("cannot send \(known.label): \(error)")
-          known.soughtInVain(certainly: error.hadNoEffect)
+          known.seekFailed(hadNoEffect: error.hadNoEffect)
           known.justify(error)
         }
       })
@@ -354,7 +356,7 @@ final class Registrar: Client {
           known.lastSeen = "\(known.label): \(status)"
           guard known.holds(asked), !status.isOutOfDate else { return }
           self.check(status, of: known, settledBefore)
-          if self.isWindingDown, !pausedBefore, self.simulation.undertaker.hasReadAll,
+          if self.isWindingDown, !pausedBefore, self.simulation.deadLetterReader.hasReadAll,
             self.isDrained(status, known)
           {
             self.note("sees everything of \(known.label) settled")

@@ -2,7 +2,7 @@
 import Engine
 import Wire
 
-final class Undertaker: Client {
+final class DeadLetterReader: Client {
   let streamName = "dead"
   private var shardIDs: [ShardID] = []
   /// The offset up to which each shard has been read. Those records must survive crashes.
@@ -30,7 +30,7 @@ final class Undertaker: Client {
   }
 
   private var missing: [String] {
-    (simulation.registrar?.subscriptions ?? []).flatMap { known in
+    (simulation.subscriptionAdmin?.subscriptions ?? []).flatMap { known in
       known.missingDeadLetters.map { "\(known.label) \($0.shard.label) \($0.offset)" }
     }
   }
@@ -134,7 +134,7 @@ final class Undertaker: Client {
     _ name: String, _ shard: ShardModel, _ offset: Offset, _ deliveries: Int, _ reason: String,
     _ at: String
   ) {
-    let candidates = simulation.registrar!.all.filter {
+    let candidates = simulation.subscriptionAdmin!.all.filter {
       $0.name == name && $0.stream === shard.stream && $0.plan.buries
     }
     let key = "\(name) \(shard.id) \(offset)"

@@ -4,7 +4,7 @@ import Wire
 
 /// Runs scripted scenarios on a separate simulated machine. The seed chooses the sizes, the restarts and the
 /// scheduling.
-final class Accidents {
+final class OperationalScenarios {
   /// Ends a scenario after a violation.
   private struct Violated: Error {}
   private final class Slot<Value> { var value: Value? }
@@ -12,12 +12,12 @@ final class Accidents {
   private static let day: Int64 = 86_400_000
 
   private let world: World
-  private let climate: Climate
+  private let injector: FaultInjector
   private let time: SimTime
   private var settings: Settings
   private var random: Random
   private var machine: Machine
-  private var life: Life!
+  private var life: ServerProcess!
   private var lifeCount = 1000
 
   private var engine: Engine { life.engine }
@@ -30,7 +30,7 @@ final class Accidents {
     self.settings.engine.retentionInterval = .milliseconds(10)
     self.settings.store.checkpointDelay = .milliseconds(4)
     random = Random(seed: seed ^ 0x6163_6369)
-    climate = Climate(seed: seed)
+    injector = FaultInjector(seed: seed)
     time = SimTime(world)
     machine = Machine(seed: seed)
   }
@@ -183,15 +183,15 @@ final class Accidents {
     if settings.bug != .ackIDsReused {
       settings.engine.ackNonce = UInt32(truncatingIfNeeded: random.next())
     }
-    life = Life(lifeCount, lanes: 1, DiskState(machine.medium, climate, world), world)
+    life = ServerProcess(lifeCount, lanes: 1, DiskState(machine.medium, injector, world), world)
     life.open(machine, settings, time)
-    try advance { life.started != nil || life.refusal != nil }
-    try expect(life.started != nil, "the store opens after any crash", life.refusal ?? "")
+    try advance { life.started != nil || life.startError != nil }
+    try expect(life.started != nil, "the store opens after any crash", life.startError ?? "")
   }
 
   private func crash() {
     life.end()
-    machine.medium.crash(Medium.Mercy.draw(&random))
+    machine.medium.crash(SimFileSystem.CrashSurvival.draw(&random))
   }
 
   private func restart() throws {

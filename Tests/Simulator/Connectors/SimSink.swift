@@ -3,7 +3,7 @@ import Engine
 import IO
 import Wire
 
-final class SinkPlayer: ConnectorPlayer {
+final class SimSink: SimConnector {
   private final class Run {
     let number: Int
     let journal: ConnectorJournal

@@ -3,7 +3,7 @@ import Engine
 import IO
 import Wire
 
-class ConnectorPlayer: Client {
+class SimConnector: Client {
   private let streamNames: [String]
   private var isMaking = false
   private var hasConnector = false

@@ -2,7 +2,7 @@
 import Engine
 import Wire
 
-final class Visitor: Client {
+final class RandomReader: Client {
   override func start() { act() }
 
   private func act() {

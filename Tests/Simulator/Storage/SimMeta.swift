@@ -53,7 +53,7 @@ final class SimMeta: MetaStore {
       let disk = state.value.disk
       let result: Result<MetaRecord?, MetaError>
       do {
-        try disk.begin("get", "meta", faults: disk.weather.metaFaults)
+        try disk.begin("get", "meta", faults: disk.faultRates.metaFaults)
         result = .success(state.value.rows.buckets[bucket]?[key])
       } catch {
         result = .failure(.failed("catalog"))
@@ -125,12 +125,12 @@ final class SimMeta: MetaStore {
     case .at(let revision): guard found == revision else { throw .conflict(found) }
     case .always: break
     }
-    let climate = state.disk.climate
-    guard climate.strikes(climate.weather.metaFaults) else {
+    let injector = state.disk.injector
+    guard injector.strikes(injector.faultRates.metaFaults) else {
       state.disk.note("catalog: \(operation) \(path)")
       return apply()
     }
-    switch climate.below(3) {
+    switch injector.below(3) {
     case 0:
       state.disk.note("catalog: \(operation) \(path) failed")
       throw .failed("catalog")

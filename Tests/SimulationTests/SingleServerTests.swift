@@ -8,7 +8,7 @@ import Testing
 
 @Suite struct `The simulator` {
   @Test(arguments: seeds(6, from: 1))
-  func `finds no broken promise`(seed: UInt64) {
+  func `finds no invariant violation`(seed: UInt64) {
     TrapReport.install()
     let outcome = Simulation(seed: seed, trace: Trace()).run(turns: Simulation.turnsInTests)
     #expect(outcome.violation == nil, "\(outcome.report)")
@@ -16,7 +16,7 @@ import Testing
     #expect(outcome.counts.acknowledged > 0 && outcome.counts.crashes > 1, "\(outcome.report)")
   }
 
-  @Test(.long) func `plays the same seed twice byte for byte`() {
+  @Test(.long) func `produces identical traces for the same seed`() {
     let traces = (0..<2).map { _ in
       let trace = Trace(keepsText: true)
       _ = Simulation(seed: 7, trace: trace).run(turns: Simulation.turnsInTests)
@@ -27,7 +27,7 @@ import Testing
   }
 
   @Test(arguments: seeds(2, from: 1))
-  func `finds damage named or harmless`(seed: UInt64) {
+  func `finds that corruption is reported or harmless`(seed: UInt64) {
     TrapReport.install()
     let outcome = Simulation(seed: seed, trace: Trace())
       .runDamaging(turns: Simulation.turnsInTests / 2, trials: 10)

@@ -5,7 +5,7 @@ import IO
 import NIOCore
 import Wire
 
-final class SourcePlayer: ConnectorPlayer {
+final class SimSource: SimConnector {
   private final class Run {
     let number: Int
     let generation: Int

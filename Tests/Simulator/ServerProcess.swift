@@ -2,14 +2,14 @@
 import Engine
 import Wire
 
-final class Life {
+final class ServerProcess {
   let number: Int
   let disk: DiskState
   /// One event loop for each WAL lane, followed by one that has no lane.
   let loops: [SimExecutor]
   private let opener: SimExecutor
   private(set) var started: Engine?
-  private(set) var refusal: String?
+  private(set) var startError: String?
   private(set) var isStopped = false
   private let places: Held<Places>
 
@@ -50,7 +50,7 @@ final class Life {
       do {
         try life.value.openNow(machine.value, settings, time)
       } catch {
-        life.value.refusal = "\(error)"
+        life.value.startError = "\(error)"
       }
     }
   }
@@ -77,7 +77,7 @@ final class Life {
     ) { result in
       switch result {
       case .success(let engine): life.value.started = engine
-      case .failure(let error): life.value.refusal = "\(error)"
+      case .failure(let error): life.value.startError = "\(error)"
       }
     }
   }
@@ -117,12 +117,12 @@ final class Life {
 
 /// The state that survives a restart: the file system, the catalog and the checkpoint databases.
 final class Machine {
-  let medium: Medium
+  let medium: SimFileSystem
   let catalog: MetaRows
   private var checkpoints: [Int: CheckpointRows] = [:]
 
   init(seed: UInt64) {
-    medium = Medium(seed: seed)
+    medium = SimFileSystem(seed: seed)
     catalog = MetaRows()
   }
 

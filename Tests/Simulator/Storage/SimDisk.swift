@@ -10,10 +10,10 @@ public final class SimDisk: Disk {
 
   public func open(_ path: String, create: Bool) throws(DiskError) -> any DiskFile {
     let state = state.value
-    try state.begin("open", path, faults: state.weather.nameFaults)
+    try state.begin("open", path, faults: state.faultRates.nameFaults)
     if let file = state.medium.file(at: path) { return SimFile(file, path: path, state) }
     guard create else { throw DiskError(.notFound, operation: "open", path: path, code: 2) }
-    guard state.medium.isDirectory(Medium.parent(path)) else {
+    guard state.medium.isDirectory(SimFileSystem.parent(path)) else {
       throw DiskError(.notFound, operation: "open", path: path, code: 2)
     }
     try state.takeSpace(1, "open", path)
@@ -23,33 +23,33 @@ public final class SimDisk: Disk {
 
   public func exists(_ path: String) throws(DiskError) -> Bool {
     let state = state.value
-    try state.begin("exists", path, faults: state.weather.readFaults)
+    try state.begin("exists", path, faults: state.faultRates.readFaults)
     return state.medium.names[path] != nil
   }
 
   public func list(_ directory: String) throws(DiskError) -> [String] {
     let state = state.value
-    try state.begin("list", directory, faults: state.weather.readFaults)
+    try state.begin("list", directory, faults: state.faultRates.readFaults)
     return state.medium.list(directory)
   }
 
   public func createDirectory(_ path: String) throws(DiskError) {
     let state = state.value
-    try state.begin("mkdir", path, faults: state.weather.nameFaults)
+    try state.begin("mkdir", path, faults: state.faultRates.nameFaults)
     state.note("mkdir \(path)")
     state.medium.createDirectory(path)
   }
 
   public func remove(_ path: String) throws(DiskError) {
     let state = state.value
-    try state.begin("remove", path, faults: state.weather.nameFaults)
+    try state.begin("remove", path, faults: state.faultRates.nameFaults)
     state.note("remove \(path)")
     state.medium.remove(path)
   }
 
   public func rename(_ from: String, to: String) throws(DiskError) {
     let state = state.value
-    try state.begin("rename", from, faults: state.weather.nameFaults)
+    try state.begin("rename", from, faults: state.faultRates.nameFaults)
     guard state.medium.names[from] != nil else {
       throw DiskError(.notFound, operation: "rename", path: from, code: 2)
     }
@@ -59,7 +59,7 @@ public final class SimDisk: Disk {
 
   public func syncDirectory(_ path: String) throws(DiskError) {
     let state = state.value
-    try state.begin("syncdir", path, faults: state.weather.syncFaults)
+    try state.begin("syncdir", path, faults: state.faultRates.syncFaults)
     guard state.medium.isDirectory(path) else {
       throw DiskError(.notFound, operation: "syncdir", path: path, code: 2)
     }
@@ -69,7 +69,7 @@ public final class SimDisk: Disk {
 
   public func witness() throws(DiskError) -> any DiskWitness {
     let state = state.value
-    try state.begin("witness", "", faults: state.weather.nameFaults)
+    try state.begin("witness", "", faults: state.faultRates.nameFaults)
     return SimWitness(state)
   }
 
@@ -96,7 +96,7 @@ final class SimWitness: DiskWitness {
   func syncAll() throws(DiskError) {
     let state = state.value
     do {
-      try state.begin("syncfs", "", faults: state.weather.syncFaults)
+      try state.begin("syncfs", "", faults: state.faultRates.syncFaults)
     } catch {
       guard !state.isDead else { throw error }
       for number in state.medium.files.keys.sorted() {
@@ -118,10 +118,10 @@ final class SimWitness: DiskWitness {
 
 /// The disk state of one server process: its open files, and when it is due to crash.
 final class DiskState {
-  let medium: Medium
-  let climate: Climate
+  let medium: SimFileSystem
+  let injector: FaultInjector
   private let world: World
-  var open: [(file: Medium.File, path: String)] = []
+  var open: [(file: SimFileSystem.File, path: String)] = []
   var openMax = 0
   var isDead = false
   /// The number of operations until a scheduled crash, or a negative value if none is scheduled.
@@ -130,13 +130,13 @@ final class DiskState {
   var operationsAfterFailedSync = -1
   var onLastOperation: () -> Void = {}
 
-  init(_ medium: Medium, _ climate: Climate, _ world: World) {
+  init(_ medium: SimFileSystem, _ injector: FaultInjector, _ world: World) {
     self.medium = medium
-    self.climate = climate
+    self.injector = injector
     self.world = world
   }
 
-  var weather: Weather { climate.weather }
+  var faultRates: FaultRates { injector.faultRates }
 
   func note(_ text: @autoclosure () -> String) { world.note(text()) }
 
@@ -154,7 +154,7 @@ final class DiskState {
       operationsLeft -= 1
       if operationsLeft < 0 { onLastOperation() }
     }
-    if climate.strikes(faults, path: path) {
+    if injector.strikes(faults, path: path) {
       note("EIO \(operation) \(path)")
       throw DiskError(.inputOutput, operation: operation, path: path, code: 5)
     }
@@ -165,32 +165,34 @@ final class DiskState {
   }
 
   var freeBytes: Int {
-    guard let capacity = weather.capacity else { return 1 << 40 }
+    guard let capacity = faultRates.capacity else { return 1 << 40 }
     return max(0, capacity - medium.usedBytes(open: open.map(\.file)))
   }
 
   /// A database commit needs one free page on a disk that another program has filled.
   func writeDatabase(_ path: String) throws(MetaError) {
-    guard weather.isFilled else { return }
-    do { try takeSpace(Medium.pageBytes, "commit", path) } catch { throw .failed("\(error)") }
+    guard faultRates.isFilled else { return }
+    do { try takeSpace(SimFileSystem.pageBytes, "commit", path) } catch {
+      throw .failed("\(error)")
+    }
   }
 
   func takeSpace(_ bytes: Int, _ operation: String, _ path: String) throws(DiskError) {
-    guard weather.capacity != nil, bytes > 0, freeBytes < bytes else { return }
+    guard faultRates.capacity != nil, bytes > 0, freeBytes < bytes else { return }
     note("full: \(operation) \(path)")
-    climate.faultCount += 1
+    injector.faultCount += 1
     throw DiskError(.full, operation: operation, path: path, code: 28)
   }
 }
 
 final class SimFile: DiskFile {
   private final class Handle {
-    let file: Medium.File
+    let file: SimFileSystem.File
     let path: String
     let disk: DiskState
     var isClosed = false
     var failuresHeard: Int
-    init(_ file: Medium.File, path: String, _ disk: DiskState) {
+    init(_ file: SimFileSystem.File, path: String, _ disk: DiskState) {
       self.file = file
       self.path = path
       self.disk = disk
@@ -199,7 +201,7 @@ final class SimFile: DiskFile {
   }
   private let held: Held<Handle>
 
-  init(_ file: Medium.File, path: String, _ disk: DiskState) {
+  init(_ file: SimFileSystem.File, path: String, _ disk: DiskState) {
     held = Held(Handle(file, path: path, disk))
     disk.open.append((file, path))
     disk.openMax = max(disk.openMax, disk.open.count)
@@ -216,8 +218,8 @@ final class SimFile: DiskFile {
   ) throws(DiskError) -> Int {
     let handle = handle
     let disk = handle.disk
-    try disk.begin("read", handle.path, faults: disk.weather.readFaults)
-    if !handle.file.lost.isEmpty, disk.climate.strikes(disk.weather.pageDrops) {
+    try disk.begin("read", handle.path, faults: disk.faultRates.readFaults)
+    if !handle.file.lost.isEmpty, disk.injector.strikes(disk.faultRates.pageDrops) {
       disk.note("drop pages of \(handle.path)")
       disk.medium.dropCleanPages(of: handle.file)
     }
@@ -232,13 +234,14 @@ final class SimFile: DiskFile {
     let disk = handle.disk
     let total = buffers.reduce(0) { $0 + $1.readableBytes }
     let growth =
-      (Medium.pages(position + total) - Medium.pages(handle.file.cached.count)) * Medium.pageBytes
+      (SimFileSystem.pages(position + total) - SimFileSystem.pages(handle.file.cached.count))
+      * SimFileSystem.pageBytes
     do {
-      try disk.begin("write", handle.path, faults: disk.weather.writeFaults)
+      try disk.begin("write", handle.path, faults: disk.faultRates.writeFaults)
       try disk.takeSpace(growth, "write", handle.path)
     } catch {
       // A failed write may still write a prefix of its data.
-      if !disk.isDead { write(buffers, at: position, bytesMax: disk.climate.below(total + 1)) }
+      if !disk.isDead { write(buffers, at: position, bytesMax: disk.injector.below(total + 1)) }
       throw error
     }
     write(buffers, at: position, bytesMax: total)
@@ -263,7 +266,7 @@ final class SimFile: DiskFile {
     let handle = handle
     let disk = handle.disk
     do {
-      try disk.begin("sync", handle.path, faults: disk.weather.syncFaults)
+      try disk.begin("sync", handle.path, faults: disk.faultRates.syncFaults)
     } catch {
       if !disk.isDead { disk.medium.failSync(handle.file) }
       disk.syncFailed()
@@ -296,7 +299,7 @@ final class SimFile: DiskFile {
 
   public func truncate(to size: Int) throws(DiskError) {
     let handle = handle
-    try handle.disk.begin("truncate", handle.path, faults: handle.disk.weather.writeFaults)
+    try handle.disk.begin("truncate", handle.path, faults: handle.disk.faultRates.writeFaults)
     handle.disk.note("truncate \(handle.path) to \(size)")
     handle.disk.medium.truncate(handle.file, to: size)
   }
@@ -304,10 +307,11 @@ final class SimFile: DiskFile {
   public func prewrite(to size: Int) throws(DiskError) {
     let handle = handle
     let disk = handle.disk
-    try disk.begin("prewrite", handle.path, faults: disk.weather.writeFaults)
+    try disk.begin("prewrite", handle.path, faults: disk.faultRates.writeFaults)
     let old = handle.file.cached.count
     try disk.takeSpace(
-      (Medium.pages(size) - Medium.pages(old)) * Medium.pageBytes, "prewrite", handle.path)
+      (SimFileSystem.pages(size) - SimFileSystem.pages(old)) * SimFileSystem.pageBytes, "prewrite",
+      handle.path)
     guard size > old else { return }
     disk.note("prewrite \(handle.path) to \(size)")
     disk.medium.truncate(handle.file, to: size)

@@ -2,7 +2,7 @@
 import Engine
 import Wire
 
-final class Attacher: Consumer {
+final class SSEConsumer: Consumer {
   private final class Connection {
     let subscription: SubscriptionModel
     let asked: SubscriptionModel.Asked
@@ -36,7 +36,9 @@ final class Attacher: Consumer {
     defer { later(pause()) { self.act() } }
     if !held.isEmpty || random.oneIn(6) { settleSome() }
     guard let connection else {
-      guard let subscription = simulation.registrar?.pick(&random, webhooks: false) else { return }
+      guard let subscription = simulation.subscriptionAdmin?.pick(&random, webhooks: false) else {
+        return
+      }
       return connect(to: subscription)
     }
     guard let attachment = connection.attachment else { return }
