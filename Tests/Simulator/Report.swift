@@ -71,25 +71,25 @@ public struct Counts: Sendable, CustomStringConvertible {
 
   public var description: String {
     var text =
-      "\(acknowledged) appends acknowledged, \(duplicates) repeated, \(refused) refused, "
-      + "\(undecided) undecided; \(recordsRead) records read, \(recordsFollowed) followed after "
+      "\(acknowledged) appends acknowledged, \(duplicates) duplicates, \(refused) rejected, "
+      + "\(undecided) unknown; \(recordsRead) records read, \(recordsFollowed) followed after "
       + "\(handovers) hand-overs; \(trims) trims, \(finds) searches, "
-      + "\(streamsDeleted) streams deleted; \(crashes) crashes, \(opensRefused) opens refused"
+      + "\(streamsDeleted) streams deleted; \(crashes) crashes, \(opensRefused) failed starts"
     if subscriptions > 0 {
       text +=
-        "; \(subscriptions) subscriptions, \(delivered) records delivered, \(redelivered) again, "
+        "; \(subscriptions) subscriptions, \(delivered) records delivered, \(redelivered) redelivered, "
         + "\(attempts) attempts, \(settled) settled, \(stale) stale, \(cancelled) pulls cancelled, "
         + "\(givenBack) given back, \(closed) closed, \(deadLetters) dead letters, "
-        + "\(seeks) seeks, \(replays) replays, \(looks) looks"
+        + "\(seeks) seeks, \(replays) replays, \(looks) status checks"
     }
     if runs > 0 { text += "; \(runs) runs of connectors, \(committed) records committed" }
     if damagedOpened + damagedRefused > 0 {
-      text += "; damaged stores: \(damagedOpened) opened, \(damagedRefused) refused"
+      text += "; corrupt stores: \(damagedOpened) opened, \(damagedRefused) rejected"
     }
     if drains + pauses + cuts + unheard > 0 {
       text +=
-        "; \(drains) nodes drained, \(pauses) stood still, \(cuts) cuts, \(unheard) answers lost, "
-        + "\(moves) times heard that a shard moved"
+        "; \(drains) nodes drained, \(pauses) paused, \(cuts) partitions, \(unheard) responses lost, "
+        + "\(moves) shard move notifications"
     }
     return text
   }

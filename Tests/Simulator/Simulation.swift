@@ -404,7 +404,7 @@ public final class Simulation {
     let last = world.turns + 2_000
     advance { life.disk.open.isEmpty || self.world.turns > last }
     if !life.disk.open.isEmpty {
-      world.violate("a stop lets go of everything", "\(life.disk.open.map(\.path))")
+      world.violate("a shutdown closes all files", "\(life.disk.open.map(\.path))")
     }
     end(life)
   }
@@ -463,7 +463,7 @@ public final class Simulation {
     } else {
       world.note("did not open: \(life.startError ?? "")")
       if life.startError?.contains("file") != true {
-        world.violate("damage is named", life.startError ?? "nothing")
+        world.violate("corruption errors name the file", life.startError ?? "nothing")
       }
       model.counts.damagedRefused += 1
     }

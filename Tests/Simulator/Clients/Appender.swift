@@ -165,7 +165,7 @@ final class Appender: Client {
       case .sequenceGap(let expected): checkGap(request, in: session, expected)
       case .sequenceTooOld, .staleProducer:
         if session.undecided.contains(where: { $0 === request }) {
-          violate("producers are remembered", "\(request.label): \(error)")
+          violate("producer state is retained", "\(request.label): \(error)")
         }
       default: break
       }
@@ -179,7 +179,7 @@ final class Appender: Client {
     let first = session.undecided.first?.extras.producer?.sequence ?? session.nextSequence
     if expected < first {
       violate(
-        "producers are remembered",
+        "producer state is retained",
         "\(request.label) hears that \(expected) is missing, all below \(first) were acknowledged")
     }
   }
@@ -217,7 +217,7 @@ final class Appender: Client {
     case .success(let appended):
       note("hears \(old.label) at \(Model.text(appended.offsets)) again")
       if !appended.isDuplicate && !model.mayHaveForgotten(old) {
-        violate("a repetition is told", "\(old.label): \(Model.text(appended.offsets))")
+        violate("duplicates are detected", "\(old.label): \(Model.text(appended.offsets))")
       }
       model.answered(old, appended, tail: tail)
     case .failure(let error):
@@ -225,7 +225,7 @@ final class Appender: Client {
       model.failed(old, error)
       switch error {
       case .sequenceGap, .sequenceTooOld, .idempotencyInProgress:
-        violate("a repetition is told", "\(old.label): \(error)")
+        violate("duplicates are detected", "\(old.label): \(error)")
       default: break
       }
     }
@@ -254,7 +254,7 @@ final class Appender: Client {
         case .success(let appended):
           self.model.answered(forged, appended, tail: handle.tail)
           if !self.model.mayHaveForgotten(old) {
-            self.violate("another body is refused", forged.label)
+            self.violate("a different body is rejected", forged.label)
           }
         case .failure(.sequenceReused), .failure(.idempotencyMismatch):
           self.model.failed(forged, .busy)

@@ -51,7 +51,7 @@ final class Auditor: Client {
           self.model.checkEarliest(earliest, of: shard, since: shard.trimDone)
           self.read(shard, handle, began: earliest, from: earliest)
         case .beyondTail(let tail):
-          self.violate("no hole", "\(shard.label): read to \(from), tail \(tail)")
+          self.violate("no gaps", "\(shard.label): read to \(from), tail \(tail)")
         case .failed(let error): self.failed(error, shard)
         }
       })
@@ -59,12 +59,12 @@ final class Auditor: Client {
 
   private func check(_ chunk: FrameChunk, from: Offset, _ shard: ShardModel) -> Offset {
     if chunk.start > from || chunk.end <= from {
-      violate("no hole", "\(shard.label) from \(from): \(chunk.start)..<\(chunk.end)")
+      violate("no gaps", "\(shard.label) from \(from): \(chunk.start)..<\(chunk.end)")
     }
     var position = from
     chunk.forEachRecord(from: from) { record in
       if record.offset != position {
-        violate("no hole", "\(shard.label): \(record.offset) after \(position)")
+        violate("no gaps", "\(shard.label): \(record.offset) after \(position)")
       }
       model.seen(record, in: shard, by: name)
       position = record.offset + 1
@@ -82,7 +82,7 @@ final class Auditor: Client {
     }
     failures += 1
     if !model.hadFaults || failures > 20 {
-      violate("a fault is answered only to a fault", "\(shard.label): \(error)")
+      violate("errors occur only after injected faults", "\(shard.label): \(error)")
     }
     later(.milliseconds(20)) { self.next() }
   }

@@ -94,7 +94,7 @@ final class Follower: Client {
   private func take(_ chunk: FrameChunk, _ shard: ShardModel) {
     chunk.forEachRecord(from: position) { record in
       if record.offset != position {
-        violate("no hole", "\(shard.label): \(record.offset) after \(position)")
+        violate("no gaps", "\(shard.label): \(record.offset) after \(position)")
         return false
       }
       model.seen(record, in: shard, by: name)
@@ -102,7 +102,7 @@ final class Follower: Client {
       return true
     }
     if position != chunk.end {
-      violate("no hole", "\(shard.label): ended at \(position), not at \(chunk.end)")
+      violate("no gaps", "\(shard.label): ended at \(position), not at \(chunk.end)")
     }
     simulation.happened(.shown)
   }
@@ -127,7 +127,9 @@ final class Follower: Client {
           self.following = following
         case .behind(let tail):
           if tail <= self.position {
-            self.violate("behind is behind", "\(shard.label): \(self.position), tail \(tail)")
+            self.violate(
+              "only a lagging reader must catch up",
+              "\(shard.label): \(self.position), tail \(tail)")
           }
         case .gone:
           self.model.justify(LogError.gone, of: shard)
@@ -142,7 +144,7 @@ final class Follower: Client {
     case .records(let chunk):
       if chunk.start != position {
         violate(
-          "no hole between history and live",
+          "no gap between catch-up and live reads",
           "\(shard.label): is at \(position), is given \(chunk.start)..<\(chunk.end)")
       }
       model.counts.recordsFollowed += chunk.end.distance(from: chunk.start)

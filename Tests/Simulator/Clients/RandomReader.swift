@@ -27,7 +27,9 @@ final class RandomReader: Client {
         let facts = "\(shard.label) from \(from)"
         switch outcome {
         case .frames(let chunk):
-          if from < trimmedBefore { self.violate("a trim holds", "\(facts), \(trimmedBefore)") }
+          if from < trimmedBefore {
+            self.violate("a trim is never undone", "\(facts), \(trimmedBefore)")
+          }
           if chunk.start > from || chunk.end <= from {
             self.violate(
               "a read begins where asked", "\(facts): \(chunk.start)..<\(chunk.end)")
@@ -109,7 +111,7 @@ final class RandomReader: Client {
           self.note("hears that \(shard.label) begins at \(earliest)")
           self.model.counts.trims += 1
           if earliest < before {
-            self.violate("a trim holds", "\(shard.label): \(before), told \(earliest)")
+            self.violate("a trim is never undone", "\(shard.label): \(before), told \(earliest)")
           }
           self.model.checkEarliest(earliest, of: shard, since: trimmedBefore)
           self.simulation.happened(.acknowledged)

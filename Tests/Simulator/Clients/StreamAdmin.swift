@@ -109,7 +109,7 @@ final class StreamAdmin: Client {
     }
     if case .failed = error, model.hadFaults { return }
     if case .stopping = error, model.isStopping { return }
-    violate("a fault is answered only to a fault", "\(what): \(error)")
+    violate("errors occur only after injected faults", "\(what): \(error)")
   }
 
   // MARK: Changing
@@ -175,7 +175,8 @@ final class StreamAdmin: Client {
       case (.present(let model), let stream?), (.unknown(let model?), let stream?):
         if stream.incarnation != model.incarnation {
           violate(
-            "a stream stays itself", "\(name): \(stream.incarnation), was \(model.incarnation)")
+            "a stream keeps its incarnation",
+            "\(name): \(stream.incarnation), was \(model.incarnation)")
         }
         model.mayBeDeleted = false
         entries[name] = .present(model)

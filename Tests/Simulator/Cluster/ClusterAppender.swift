@@ -160,7 +160,7 @@ final class ClusterAppender: ClusterClient {
     case .sequenceGap(let expected):
       // The missing sequence must be one that was not yet acknowledged.
       if expected < firstUnacknowledged {
-        violate("producers are remembered", "\(facts), not \(firstUnacknowledged)")
+        violate("producer state is retained", "\(facts), not \(firstUnacknowledged)")
       }
     default: violate("an error has its reason", facts)
     }

@@ -142,7 +142,7 @@ final class ClusterConsumer: ClusterClient {
         model.seen(record, in: subscription.stream.shards[piece.shardIndex], by: name)
         let place = SettledModel.Place(shard: piece.shardIndex, offset: pick.offset)
         if let time = subscription.settled[place], time < since {
-          violate("nothing comes after ok", "\(subscription.name): \(place)")
+          violate("nothing is delivered after its ok", "\(subscription.name): \(place)")
         }
         if pick.delivery > 1 { model.counts.redelivered += 1 }
         held.append((subscription, delivery.ackID(pick, in: piece), place))

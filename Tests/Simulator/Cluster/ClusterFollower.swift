@@ -77,7 +77,7 @@ final class ClusterFollower: ClusterClient {
   private func take(_ chunk: FrameChunk) {
     chunk.forEachRecord(from: position) { record in
       if record.offset != position {
-        violate("no hole", "\(shard.label): \(record.offset) after \(position)")
+        violate("no gaps", "\(shard.label): \(record.offset) after \(position)")
         return false
       }
       model.seen(record, in: shard, by: name)
@@ -85,7 +85,7 @@ final class ClusterFollower: ClusterClient {
       return true
     }
     if position != chunk.end {
-      violate("no hole", "\(shard.label): ended at \(position), not at \(chunk.end)")
+      violate("no gaps", "\(shard.label): ended at \(position), not at \(chunk.end)")
     }
   }
 
@@ -141,13 +141,15 @@ final class ClusterFollower: ClusterClient {
     case .message(.records(let chunk)):
       if chunk.start != position {
         violate(
-          "no hole between history and live",
+          "no gap between catch-up and live reads",
           "\(shard.label): is at \(position), is given \(chunk.start)..<\(chunk.end)")
       }
       model.counts.recordsFollowed += chunk.end.distance(from: chunk.start)
       take(chunk)
     case .message(.behind(let tail)):
-      if tail <= position { violate("behind is behind", "\(shard.label): \(position), \(tail)") }
+      if tail <= position {
+        violate("only a lagging reader must catch up", "\(shard.label): \(position), \(tail)")
+      }
       leave()
     case .message(.ended), .ended: leave()
     }

@@ -236,7 +236,7 @@ private final class ClusterAuditor: ClusterClient {
     switch outcome {
     case .success(.frames(let chunk)):
       chunk.forEachRecord(from: position) { record in
-        if record.offset != position { violate("no hole", "\(shard.label): \(record.offset)") }
+        if record.offset != position { violate("no gaps", "\(shard.label): \(record.offset)") }
         model.seen(record, in: shard, by: "\(name) by \(node.name)")
         position += 1
         return true
@@ -245,8 +245,8 @@ private final class ClusterAuditor: ClusterClient {
     case .success(.atTail):
       model.readWhole(shard, earliest: .zero, tail: position)
       isDone = true
-    case .success(let other): violate("all nodes tell the same", "\(shard.label): \(other)")
-    case .failure(let error): violate("all nodes tell the same", "\(shard.label): \(error)")
+    case .success(let other): violate("all nodes return the same data", "\(shard.label): \(other)")
+    case .failure(let error): violate("all nodes return the same data", "\(shard.label): \(error)")
     }
   }
 }

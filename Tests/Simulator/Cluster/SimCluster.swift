@@ -146,7 +146,7 @@ final class EpochWitness {
     let known = writers[frame.epoch] ?? writer
     writers[frame.epoch] = known
     if known != writer {
-      world.violate("one writer an epoch", "\(subject): \(frame.epoch) of \(known) and \(writer)")
+      world.violate("one writer per epoch", "\(subject): \(frame.epoch) of \(known) and \(writer)")
     }
   }
 }

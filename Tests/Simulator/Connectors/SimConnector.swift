@@ -60,7 +60,7 @@ class SimConnector: Client {
     guard case .failure(let error) = result else { return }
     note("cannot make \(name): \(error)")
     if !model.hadFaults && !model.isStopping {
-      violate("a fault is answered only to a fault", "\(error)")
+      violate("errors occur only after injected faults", "\(error)")
     }
   }
 

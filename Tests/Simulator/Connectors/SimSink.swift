@@ -129,7 +129,7 @@ final class SimSink: SimConnector {
   private func check(_ run: Run, _ shard: Int, _ offset: Offset) {
     guard offset != run.places[shard] else { return }
     violate(
-      "nothing is passed over, nothing read again",
+      "no record is skipped or repeated",
       "shard \(shard) from \(offset), read to \(run.places[shard])")
   }
 

@@ -56,7 +56,7 @@ final class Model {
     case .fenced: violate("nobody else owns the shard", facts)
     case .lost: violate("there is no server to lose", facts)
     case .full, .device, .damaged:
-      if !hadFaults { violate("a fault is answered only to a fault", facts) }
+      if !hadFaults { violate("errors occur only after injected faults", facts) }
     }
   }
 
@@ -69,8 +69,8 @@ final class Model {
     case .unavailable: justify(LogError.lost(""), of: shard)
     case .stopping: if !isStopping { violate("only a stopping server says so", facts) }
     case .sequenceReused, .idempotencyMismatch:
-      violate("the same body is the same body", facts)
-    case .producersFull, .idempotencyFull: violate("there is room for every stamp", facts)
+      violate("an identical retry is accepted", facts)
+    case .producersFull, .idempotencyFull: violate("deduplication limits are not reached", facts)
     case .tooLarge: violate("a batch fits a frame", facts)
     case .busy, .tailMoved, .sequenceGap, .sequenceTooOld, .staleProducer, .idempotencyInProgress:
       break
@@ -156,7 +156,7 @@ final class Model {
       }
     }
     if range.upperBound.distance(from: range.lowerBound) != request.count {
-      violate("a batch is whole", "\(facts), sent \(request.count)")
+      violate("a batch is atomic", "\(facts), sent \(request.count)")
     }
     if tail < range.upperBound {
       violate("what was acknowledged can be read", "\(facts), the tail is \(tail)")
@@ -209,7 +209,7 @@ final class Model {
 
   private func settle(_ request: Request, in range: Range<Offset>, _ facts: String) {
     if let place = request.place, place != range, !mayHaveForgotten(request) {
-      violate("a batch has one place", "\(facts), is at \(Self.text(place))")
+      violate("a batch keeps its offsets", "\(facts), is at \(Self.text(place))")
     }
     request.place = range
     request.shard.open[request.number] = nil
@@ -234,7 +234,7 @@ final class Model {
       violate("records keep their bytes", "\(at) holds \(request.label)[\(index)]: \(difference)")
     }
     guard record.offset.rawValue >= UInt64(index) else {
-      return violate("a batch is whole", "\(at) holds \(request.label)[\(index)]")
+      return violate("a batch is atomic", "\(at) holds \(request.label)[\(index)]")
     }
     let start = Offset(record.offset.rawValue - UInt64(index))
     if request.place == nil {
@@ -275,7 +275,7 @@ final class Model {
     }
     if !lives.contains(life) {
       violate(
-        "one writer an epoch",
+        "one writer per epoch",
         "\(shard.label): \(requests[number].label) of lives \(lives.sorted()) "
           + "under epoch \(header.epoch) of life \(life)")
     }
@@ -301,7 +301,7 @@ final class Model {
   /// - Parameter trimmed: The shard's known earliest offset when the request was sent.
   func checkEarliest(_ earliest: Offset, of shard: ShardModel, since trimmed: Offset) {
     if earliest < trimmed {
-      violate("a trim holds", "\(shard.label): \(earliest), was \(trimmed)")
+      violate("a trim is never undone", "\(shard.label): \(earliest), was \(trimmed)")
     }
     shard.trimDone = max(shard.trimDone, earliest)
     if earliest > shard.trimAsked && !shard.stream.mayExpire {

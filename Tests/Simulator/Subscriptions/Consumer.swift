@@ -199,7 +199,7 @@ class Consumer: Client {
       violate("an ack counts once", facts)
     }
     if message.asked.life != model.life || message.asked.seeks != asked.seeks {
-      violate("what is over is stale", facts)
+      violate("acks from before a restart or seek are stale", facts)
     }
     var settled = message
     settled.isSettled = true

@@ -67,7 +67,7 @@ final class DeadLetterReader: Client {
         case .failure(let error):
           self.note("cannot make \(self.streamName): \(error)")
           if !self.model.hadFaults && !self.model.isStopping {
-            self.violate("a fault is answered only to a fault", "\(error)")
+            self.violate("errors occur only after injected faults", "\(error)")
           }
         }
       })
@@ -93,7 +93,7 @@ final class DeadLetterReader: Client {
           self.note("cannot read \(self.streamName): \(error)")
           if !self.model.hadFaults {
             if case .gone = error, self.model.isStopping { return }
-            self.violate("a fault is answered only to a fault", "\(error)")
+            self.violate("errors occur only after injected faults", "\(error)")
           }
         }
       })

@@ -195,7 +195,7 @@ final class SubscriptionAdmin: Client {
     note("cannot \(what): \(error)")
     if case .failed = error, model.hadFaults { return }
     if case .stopping = error, model.isStopping { return }
-    violate("a fault is answered only to a fault", "\(what): \(error)")
+    violate("errors occur only after injected faults", "\(what): \(error)")
   }
 
   // MARK: Changing
@@ -458,7 +458,8 @@ final class SubscriptionAdmin: Client {
         found(subscription, stream, plan)
       case (.present(let known), let subscription?), (.doomed(let known), let subscription?):
         if subscription.incarnation != known.incarnation {
-          violate("a subscription stays itself", "\(known.label): \(subscription.incarnation)")
+          violate(
+            "a subscription keeps its incarnation", "\(known.label): \(subscription.incarnation)")
         }
         known.mayBeDeleted = false
         known.mayBePaused = subscription.spec.state != .active

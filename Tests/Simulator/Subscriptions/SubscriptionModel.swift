@@ -103,7 +103,7 @@ final class SubscriptionModel {
     case .diskFull, .storage: if model.hadFaults { return }
     case .tooManyConsumers, .wrongDelivery, .fenced, .badPlace: break
     }
-    violate("a fault is answered only to a fault", "\(error)")
+    violate("errors occur only after injected faults", "\(error)")
   }
 
   // MARK: Delivery cursors
@@ -205,7 +205,7 @@ final class SubscriptionModel {
       }
     }
     if fate.isInUnit && !delivery.isUnit {
-      violate("a unit stays together", at)
+      violate("a webhook batch stays together", at)
     }
     fate.heard(delivery.lease, number: pick.delivery)
     guard let member = lease.member(pick.offset, on: piece.track), let line = member.line else {
@@ -293,7 +293,7 @@ final class SubscriptionModel {
       if let before = fate.unit, before.text != lease.text,
         !before.members.contains(where: { mayExpire(tracks[$0.track]!) })
       {
-        violate("a unit stays together", "\(reader): \(lease.text), was \(before.text)")
+        violate("a webhook batch stays together", "\(reader): \(lease.text), was \(before.text)")
       }
       fate.unit = lease
     }
