@@ -77,7 +77,8 @@ public struct Counts: Sendable, CustomStringConvertible {
       + "\(streamsDeleted) streams deleted; \(crashes) crashes, \(opensRefused) failed starts"
     if subscriptions > 0 {
       text +=
-        "; \(subscriptions) subscriptions, \(delivered) records delivered, \(redelivered) redelivered, "
+        "; \(subscriptions) subscriptions, \(delivered) records delivered, "
+        + "\(redelivered) redelivered, "
         + "\(attempts) attempts, \(settled) settled, \(stale) stale, \(cancelled) pulls cancelled, "
         + "\(givenBack) given back, \(closed) closed, \(deadLetters) dead letters, "
         + "\(seeks) seeks, \(replays) replays, \(looks) status checks"
@@ -88,7 +89,8 @@ public struct Counts: Sendable, CustomStringConvertible {
     }
     if drains + pauses + cuts + unheard > 0 {
       text +=
-        "; \(drains) nodes drained, \(pauses) paused, \(cuts) partitions, \(unheard) responses lost, "
+        "; \(drains) nodes drained, \(pauses) paused, \(cuts) partitions, "
+        + "\(unheard) responses lost, "
         + "\(moves) shard move notifications"
     }
     return text

@@ -242,7 +242,7 @@ public final class Simulation {
       let disk = DiskState(machine.medium, injector, world)
       let lanes = 1 + random.below(settings.lanesMax)
       let life = ServerProcess(lifeCount, lanes: lanes, disk, world)
-      world.note("life \(lifeCount) with \(lanes) lanes")
+      world.note("process \(lifeCount) with \(lanes) lanes")
       disk.onLastOperation = { [unowned self] in isCrashDue = true }
       switch crash {
       case .operations(let count): disk.operationsLeft = count
@@ -292,7 +292,7 @@ public final class Simulation {
 
   private func end(_ life: ServerProcess) {
     let survival = SimFileSystem.CrashSurvival.draw(&random)
-    world.note("power goes: \(survival)")
+    world.note("power loss: \(survival)")
     isCrashDue = false
     crash = .never
     life.end()
@@ -444,7 +444,7 @@ public final class Simulation {
       medium.cutOff(file, at: size)
     } else {
       let bit = random.below(8 * file.cached.count)
-      world.note("turn over bit \(bit) of \(path)")
+      world.note("flip bit \(bit) of \(path)")
       medium.rot(file, bit: bit)
     }
   }

@@ -150,7 +150,7 @@ final class Appender: Client {
     switch result {
     case .success(let appended):
       let place = Model.text(appended.offsets)
-      note("hears \(request.label) at \(place)\(appended.isDuplicate ? " again" : "")")
+      note("receives \(request.label) at \(place)\(appended.isDuplicate ? " again" : "")")
       model.answered(request, appended, tail: tail)
       settled(request, in: session)
       simulation.happened(.acknowledged)
@@ -158,7 +158,7 @@ final class Appender: Client {
       model.failed(request, .busy)
       settled(request, in: session)
     case .failure(let error):
-      note("hears \(request.label): \(error)")
+      note("receives \(request.label): \(error)")
       model.failed(request, error)
       switch error {
       case .gone: settled(request, in: session)
@@ -215,13 +215,13 @@ final class Appender: Client {
   private func heardAgain(_ old: Request, _ result: Result<Appended, AppendError>, tail: Offset) {
     switch result {
     case .success(let appended):
-      note("hears \(old.label) at \(Model.text(appended.offsets)) again")
+      note("receives \(old.label) at \(Model.text(appended.offsets)) again")
       if !appended.isDuplicate && !model.mayHaveForgotten(old) {
         violate("duplicates are detected", "\(old.label): \(Model.text(appended.offsets))")
       }
       model.answered(old, appended, tail: tail)
     case .failure(let error):
-      note("hears \(old.label): \(error)")
+      note("receives \(old.label): \(error)")
       model.failed(old, error)
       switch error {
       case .sequenceGap, .sequenceTooOld, .idempotencyInProgress:
@@ -259,7 +259,7 @@ final class Appender: Client {
         case .failure(.sequenceReused), .failure(.idempotencyMismatch):
           self.model.failed(forged, .busy)
         case .failure(let error):
-          self.note("hears \(forged.label): \(error)")
+          self.note("receives \(forged.label): \(error)")
           self.model.failed(forged, error)
         }
       })

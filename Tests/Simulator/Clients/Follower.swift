@@ -150,7 +150,7 @@ final class Follower: Client {
       model.counts.recordsFollowed += chunk.end.distance(from: chunk.start)
       take(chunk, shard)
     case .ended(let isGone):
-      note("is told that \(shard.label) ended")
+      note("learns that \(shard.label) ended")
       following = nil
       model.justify(isGone ? AppendError.gone : .stopping, of: shard)
     }

@@ -108,7 +108,7 @@ final class RandomReader: Client {
       reply: reply { (result: Result<Offset, AppendError>) in
         switch result {
         case .success(let earliest):
-          self.note("hears that \(shard.label) begins at \(earliest)")
+          self.note("learns that \(shard.label) begins at \(earliest)")
           self.model.counts.trims += 1
           if earliest < before {
             self.violate("a trim is never undone", "\(shard.label): \(before), told \(earliest)")
@@ -116,7 +116,7 @@ final class RandomReader: Client {
           self.model.checkEarliest(earliest, of: shard, since: trimmedBefore)
           self.simulation.happened(.acknowledged)
         case .failure(let error):
-          self.note("hears that \(shard.label) was not trimmed: \(error)")
+          self.note("learns that \(shard.label) was not trimmed: \(error)")
           self.model.justify(error, of: shard)
         }
       })

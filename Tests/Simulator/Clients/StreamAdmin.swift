@@ -85,7 +85,7 @@ final class StreamAdmin: Client {
         self.isBusy = false
         switch result {
         case .success(.created(let stream)), .success(.exists(let stream)):
-          self.note("hears that \(name) is \(stream.incarnation)")
+          self.note("learns that \(name) is \(stream.incarnation)")
           self.found(stream)
         case .failure(.alreadyExists):
           // An earlier attempt succeeded, but its response was lost.
@@ -145,7 +145,7 @@ final class StreamAdmin: Client {
         self.isBusy = false
         switch result {
         case .success, .failure(.notFound):
-          self.note("hears that \(name) is gone")
+          self.note("learns that \(name) is gone")
           self.model.removeStream(stream)
           self.entries[name] = .absent
         case .failure(let error):

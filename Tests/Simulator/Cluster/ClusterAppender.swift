@@ -129,7 +129,7 @@ final class ClusterAppender: ClusterClient {
 
   private func appended(_ request: Request, _ appended: Appended, in session: Session) {
     let place = Model.text(appended.offsets)
-    note("hears \(request.label) at \(place)\(appended.isDuplicate ? " again" : "")")
+    note("receives \(request.label) at \(place)\(appended.isDuplicate ? " again" : "")")
     model.answered(request, appended, tail: appended.offsets.upperBound)
     guard let index = session.undecided.firstIndex(where: { $0 === request }) else { return }
     session.undecided.remove(at: index)
@@ -143,7 +143,7 @@ final class ClusterAppender: ClusterClient {
   private func refused(
     _ request: Request, _ error: AppendError, _ firstUnacknowledged: UInt64, wasAlone: Bool
   ) {
-    note("hears \(request.label): \(error)")
+    note("receives \(request.label): \(error)")
     let facts = "\(request.label) in \(request.shard.label): \(error)"
     switch error {
     case .unavailable(_, .no), .device(_, .no), .busy, .stopping, .diskFull: break

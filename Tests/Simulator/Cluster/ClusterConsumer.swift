@@ -171,7 +171,7 @@ final class ClusterConsumer: ClusterClient {
         }
         let now = self.simulation.world.nanoseconds
         self.note(
-          "hears \(statuses.map { $0 == .ok ? "+" : "-" }.joined()) of \(subscription.name)")
+          "receives \(statuses.map { $0 == .ok ? "+" : "-" }.joined()) of \(subscription.name)")
         for (one, status) in zip(some, statuses) {
           guard status == .ok else {
             self.model.counts.stale += 1

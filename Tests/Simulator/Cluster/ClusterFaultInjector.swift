@@ -124,7 +124,7 @@ final class ClusterFaultInjector {
   private func hold(up node: SimNode) {
     guard let life = take(node) else { return }
     pauses += 1
-    note("\(life.name) stands still")
+    note("\(life.name) pauses")
     life.stand(still: true)
     cluster.network.fellSilent(life)
     after(80..<130) { [self] in
@@ -133,7 +133,7 @@ final class ClusterFaultInjector {
       cluster.tellViews()
     }
     after(5..<700) { [self] in
-      note("\(life.name) goes on")
+      note("\(life.name) resumes")
       life.stand(still: false)
       node.isMissed = false
       node.isInTrouble = false
@@ -159,7 +159,7 @@ final class ClusterFaultInjector {
     cluster.network.cut(cluster.network.cuts.union(ways))
     after(80..<130) { [self] in cluster.tellViews() }
     after(5..<500) { [self] in
-      note("mended: \(what)")
+      note("healed: \(what)")
       cluster.network.cut(cluster.network.cuts.subtracting(ways))
       cluster.tellViews()
     }

@@ -130,7 +130,9 @@ final class SimNetwork {
   ) {
     let reply = Held(reply)
     guard let life = node.life, life.isServing else {
-      executor.schedule(after: delay()) { reply.value(.failure(.unreachable("nobody listens"))) }
+      executor.schedule(after: delay()) {
+        reply.value(.failure(.unreachable("connection refused")))
+      }
       return
     }
     let connection = Connection(Link(from: asker, to: node.name), life) { error in
@@ -187,7 +189,7 @@ final class SimNetwork {
     let receive = Held(receive)
     guard let life = node.life, life.isServing else {
       executor.schedule(after: delay()) {
-        receive.value(.ended(.unreachable("nobody listens")))
+        receive.value(.ended(.unreachable("connection refused")))
       }
       return PeerStream {}
     }

@@ -67,7 +67,7 @@ class SimConnector: Client {
   /// Checks that `failure` is justified.
   /// - Parameter isOld: Whether a later run of the connector has started.
   func justify(_ failure: CheckpointFailure, isOld: Bool) {
-    note("hears: \(failure)")
+    note("receives \(failure)")
     let hasReason =
       switch failure {
       case .fenced: isOld

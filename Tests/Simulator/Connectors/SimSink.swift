@@ -77,7 +77,7 @@ final class SimSink: SimConnector {
     let offsets = opened.position.flatMap([Int].init(document:))?.map { Offset(UInt64($0)) }
     let start = StreamPosition(
       incarnation: stream.incarnation, offsets: offsets ?? stream.shards.map { _ in .zero })
-    note("goes on from \(start.offsets) in run \(number)")
+    note("resumes from \(start.offsets) in run \(number)")
     model.counts.runs += 1
     if zip(start.offsets, confirmed).contains(where: { $0 < $1 }) {
       violate("nothing confirmed is read again", "\(start.offsets), confirmed \(confirmed)")
@@ -145,7 +145,7 @@ final class SimSink: SimConnector {
     run.journal.append(run.journal.checkpoint(run.commit, position: document)) { result in
       run.isNoting = false
       if case .failure(let error) = result { return self.end(run, CheckpointFailure(error)) }
-      self.note("hears that \(places) is confirmed in run \(run.number)")
+      self.note("learns that \(places) is confirmed in run \(run.number)")
       if run.number == self.openedRun {
         self.confirmed = places
       } else if zip(self.confirmed, places).contains(where: { $0 < $1 }) {

@@ -91,7 +91,7 @@ final class SimSource: SimConnector {
       }
       run.state = state
     }
-    note("goes on from \(run.state) in run \(run.number)")
+    note("resumes from \(run.state) in run \(run.number)")
     model.counts.runs += 1
     makeWriter(of: run, found)
     // A run that has been superseded finds out when its next write is fenced.
@@ -124,7 +124,7 @@ final class SimSource: SimConnector {
   /// Records the state that the run's writer now reports as durable.
   private func told(_ run: Run) {
     guard let state = run.writer?.position.flatMap(SourceState.init) else { return }
-    note("hears that \(state) is durable in run \(run.number)")
+    note("learns that \(state) is durable in run \(run.number)")
     targets.tell(state, run.generation)
     if let opened, run.number < opened.run, run.generation == opened.generation,
       opened.state.isBehind(state)

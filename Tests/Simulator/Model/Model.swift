@@ -53,7 +53,7 @@ final class Model {
       if !isStopping && !shard.stream.mayBeDeleted {
         violate("a stream is there until deleted", facts)
       }
-    case .fenced: violate("nobody else owns the shard", facts)
+    case .fenced: violate("a single server is never fenced", facts)
     case .lost: violate("there is no server to lose", facts)
     case .full, .device, .damaged:
       if !hadFaults { violate("errors occur only after injected faults", facts) }

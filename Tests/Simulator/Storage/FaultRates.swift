@@ -67,7 +67,7 @@ final class FaultInjector {
     self.faultRates = faultRates
     // Low space counts as a fault, because the store rejects writes before the disk is actually full.
     if faultRates.capacity != nil { faultCount += 1 }
-    world.note(faultRates.isFair ? "fair weather" : "\(faultRates)")
+    world.note(faultRates.isFair ? "faults stop" : "\(faultRates)")
   }
 
   /// Sets the fault rates and pins them until the next call. Passing nil disables faults and unpins the rates.

@@ -157,7 +157,7 @@ class Consumer: Client {
     guard statuses.count == request.count else {
       return violate("each is answered", "\(statuses.count) of \(request.count)")
     }
-    note("hears \(statuses.map { $0 == .ok ? "+" : "-" }.joined()) of \(subscription.label)")
+    note("receives \(statuses.map { $0 == .ok ? "+" : "-" }.joined()) of \(subscription.label)")
     var rest = statuses[...]
     var accepted: Set<AckID> = []
     for message in request.acks {

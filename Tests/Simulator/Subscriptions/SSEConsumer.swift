@@ -95,7 +95,7 @@ final class SSEConsumer: Consumer {
       connection.leases.append(delivery.lease)
       hold(delivery, of: subscription, asked: connection.asked)
     case .ended(let end):
-      note("is told that \(subscription.label) ended: \(end)")
+      note("learns that \(subscription.label) ended: \(end)")
       over(connection)
       subscription.justify(end)
     }

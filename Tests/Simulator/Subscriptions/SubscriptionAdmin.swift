@@ -160,7 +160,7 @@ final class SubscriptionAdmin: Client {
   private func found(
     _ subscription: Subscription, _ stream: StreamModel, _ plan: SubscriptionPlan
   ) {
-    note("hears that \(subscription.name) is \(subscription.incarnation)")
+    note("learns that \(subscription.name) is \(subscription.incarnation)")
     if subscription.spec.streamIncarnation != stream.incarnation {
       guard !stream.mayBeDeleted else { return adopt(subscription, plan) }
       violate("a subscription reads its stream", subscription.name)
@@ -220,7 +220,7 @@ final class SubscriptionAdmin: Client {
       reply: reply { (result: Result<Subscription, CatalogError>) in
         self.changed(known, result, isPaused ? "pause" : "resume")
         guard case .success = result else { return }
-        self.note("hears that \(known.label) is \(isPaused ? "paused" : "active")")
+        self.note("learns that \(known.label) is \(isPaused ? "paused" : "active")")
         known.isPaused = isPaused
         known.mayBePaused = isPaused
       })
@@ -252,7 +252,7 @@ final class SubscriptionAdmin: Client {
         self.isBusy = false
         switch result {
         case .success, .failure(.notFound):
-          self.note("hears that \(known.label) is gone")
+          self.note("learns that \(known.label) is gone")
           self.entries[known.name] = .absent
         case .failure(let error):
           self.failed("delete \(known.label)", error)
@@ -276,7 +276,7 @@ final class SubscriptionAdmin: Client {
         self.isBusy = false
         switch result {
         case .success(let places):
-          self.note("hears that \(known.label) is at \(places)")
+          self.note("learns that \(known.label) is at \(places)")
           self.model.counts.seeks += 1
           known.sought(to: places)
           self.checkPlaces(places, target, known)
@@ -328,7 +328,7 @@ final class SubscriptionAdmin: Client {
         self.isBusy = false
         switch result {
         case .success(let replays):
-          self.note("hears that \(known.label) replays \(replays)")
+          self.note("learns that \(known.label) replays \(replays)")
           self.model.counts.replays += 1
         case .failure(let error):
           self.note("cannot replay \(known.label): \(error)")

@@ -150,7 +150,8 @@ final class SubscriptionModel {
         return true
       }
       if seen != piece.picks.count {
-        violate("picks lie in their chunk", "\(reader): \(seen) of \(piece.picks.count)")
+        violate(
+          "delivered records are in their chunk", "\(reader): \(seen) of \(piece.picks.count)")
       }
       count += seen
     }

@@ -90,7 +90,7 @@ final class WebhookConsumer: Client {
       line.held.append(delivery)
       simulation.happened(.shown)
     case .ended(let end):
-      note("is told that \(line.subscription.label) ended: \(end)")
+      note("learns that \(line.subscription.label) ended: \(end)")
       over(line)
       line.subscription.justify(end)
     }
@@ -155,12 +155,12 @@ final class WebhookConsumer: Client {
     var end = SubscriptionModel.SettleEnd.refused
     switch result {
     case .success(.ok):
-      note("hears + of \(subscription.label)")
+      note("receives + of \(subscription.label)")
       end = .ok
       model.counts.settled += 1
       simulation.happened(.acknowledged)
     case .success(.stale):
-      note("hears - of \(subscription.label)")
+      note("receives - of \(subscription.label)")
       model.counts.stale += 1
     case .failure(let error):
       note("cannot settle: \(error)")
