@@ -1,16 +1,16 @@
-// Tokens that are made beside the server: by `millrace tokens create`, and by an operator's file.
+// Imports the tokens that are created outside the server, by `millrace tokens create` or in the admin token file.
 import Engine
 import Glibc
 import Logging
 import Synchronization
 import Wire
 
-/// Takes over what lies in the data directory's `new-tokens`: whoever may write there may do everything as it is. Files
-/// are looked for twice a second, on a thread of its own.
+/// Polls the data directory's `new-tokens` folder twice a second on a dedicated thread. The files need no
+/// authentication, because any user who can write there already has full access to the data.
 final class TokenInbox: Sendable {
   static let folder = "new-tokens"
-  /// Behind the name of one that was not taken, which holds the reason. No token's name has a space.
-  static let refused = " refused"
+  /// The suffix of the file that explains why a token was rejected. Token names cannot contain a space.
+  static let rejectedSuffix = " refused"
   static let unfinished = " new"
   private static let interval = Duration.milliseconds(500)
   private static let fileBytesMax = 64 << 10
@@ -18,16 +18,16 @@ final class TokenInbox: Sendable {
   private let configuration: Configuration
   private let engine: Engine
   private let logger: Logger
-  private let taken: @Sendable (String) -> Void
+  private let onActivated: @Sendable (String) -> Void
   private let thread = ThreadExecutor(name: "tokens")
   private let isClosed = Atomic<Bool>(false)
 
-  /// - Parameter taken: hears the name of each token that counts from now on.
+  /// - Parameter onActivated: Receives the name of each token that is activated.
   init(
     of configuration: Configuration, _ engine: Engine, logger: Logger,
-    taken: @escaping @Sendable (String) -> Void
+    onActivated: @escaping @Sendable (String) -> Void
   ) {
-    self.taken = taken
+    self.onActivated = onActivated
     self.configuration = configuration
     self.engine = engine
     self.logger = logger
@@ -35,17 +35,17 @@ final class TokenInbox: Sendable {
 
   private var folder: String { "\(configuration.data)/\(Self.folder)" }
 
-  /// Takes what is there, and sees whether that suffices to let other machines in.
+  /// Imports the existing tokens. Fails if the listen address requires authentication and none is configured.
   func open() async throws(StartFailure) {
     try readOperatorFile()
     await withCheckedContinuation { continuation in
-      thread.execute { [self] in empty { continuation.resume() } }
+      thread.execute { [self] in poll { continuation.resume() } }
     }
     if configuration.needsTokens, !engine.hasTokens, !configuration.signed.isOn {
       thread.stop()
       throw StartFailure(notToListenOn: configuration.listen, data: configuration.data)
     }
-    again()
+    schedulePoll()
   }
 
   func close() {
@@ -53,15 +53,15 @@ final class TokenInbox: Sendable {
     thread.stop()
   }
 
-  private func again() {
+  private func schedulePoll() {
     thread.schedule(after: Self.interval) { [weak self] in
       guard let self, !isClosed.load(ordering: .acquiring) else { return }
-      empty { self.again() }
+      poll { self.schedulePoll() }
     }
   }
 
-  /// Calls `then` on the thread once each file is taken over, or refused.
-  private func empty(then: @escaping @Sendable () -> Void) {
+  /// Calls `then` on `thread` once every file has been processed.
+  private func poll(then: @escaping @Sendable () -> Void) {
     guard let directory = opendir(folder) else { return then() }
     defer { closedir(directory) }
     var names: [String] = []
@@ -71,10 +71,10 @@ final class TokenInbox: Sendable {
       }
       if ResourceName.isValid(name) { names.append(name) }
     }
-    take(names[...], then: then)
+    importTokens(names[...], then: then)
   }
 
-  private func take(_ names: ArraySlice<String>, then: @escaping @Sendable () -> Void) {
+  private func importTokens(_ names: ArraySlice<String>, then: @escaping @Sendable () -> Void) {
     guard let name = names.first else { return then() }
     let seed: TokenSeed
     do {
@@ -82,44 +82,44 @@ final class TokenInbox: Sendable {
         name: name,
         decoding: try SmallFile.read("\(folder)/\(name)", bytesMax: Self.fileBytesMax))
     } catch {
-      end(name, refusal: "\(error)")
-      return take(names.dropFirst(), then: then)
+      end(name, rejection: "\(error)")
+      return importTokens(names.dropFirst(), then: then)
     }
     engine.adopt(seed, on: thread) { [self] error in
       switch error {
-      case nil: end(name, refusal: nil)
-      case .alreadyExists: end(name, refusal: "a token with this name already exists")
-      // It stays where it is, and is tried again.
+      case nil: end(name, rejection: nil)
+      case .alreadyExists: end(name, rejection: "a token with this name already exists")
+      // Keep the file, so that the next poll retries it.
       case let error?:
         logger.warning(
           "could not activate a new token; retrying",
           metadata: ["token": "\(name)", "reason": "\(error)"])
       }
-      take(names.dropFirst(), then: then)
+      importTokens(names.dropFirst(), then: then)
     }
   }
 
-  private func end(_ name: String, refusal: String?) {
+  private func end(_ name: String, rejection: String?) {
     let path = "\(folder)/\(name)"
-    if let refusal {
+    if let rejection {
       logger.error(
-        "rejected a new token", metadata: ["token": "\(name)", "reason": "\(refusal)"])
-      try? SmallFile.replace(path + Self.refused, with: refusal.utf8, mode: 0o600)
+        "rejected a new token", metadata: ["token": "\(name)", "reason": "\(rejection)"])
+      try? SmallFile.replace(path + Self.rejectedSuffix, with: rejection.utf8, mode: 0o600)
     } else {
       logger.notice("activated a new token", metadata: ["token": "\(name)"])
-      taken(name)
+      onActivated(name)
     }
     unlink(path)
   }
 
-  // MARK: The operator's file
+  // MARK: Admin token file
 
   private func readOperatorFile() throws(StartFailure) {
     guard let path = configuration.adminTokenFile else { return }
     func failure(_ reason: String) -> StartFailure {
       StartFailure(
         reason: "--admin-token-file: \(path) \(reason)",
-        remedy:
+        hint:
           "Each line must be a token of at least \(TokenSecret.foreignBytesMin) printable ASCII "
           + "characters, without spaces.",
         code: EX_CONFIG)
@@ -141,7 +141,7 @@ final class TokenInbox: Sendable {
     engine.setOperatorTokens(secrets.map { TokenSecret.hash(of: $0) }, from: "admin-token-file")
   }
 
-  /// Reads the file again; if it cannot be, the tokens from before go on.
+  /// Reloads the admin token file. If that fails, the previous tokens remain valid.
   func reload() {
     do throws(StartFailure) { try readOperatorFile() } catch { logger.error("\(error)") }
   }
@@ -153,7 +153,7 @@ extension StartFailure {
       --listen: \(address) is reachable from other machines, but authentication is not configured, \
       so any client could read, write and delete all data
       """
-    remedy = """
+    hint = """
       Create the first token, then start the server again:
         millrace tokens create --data \(data) --scope admin
       Alternatively, provide a token with --admin-token-file, or enable JWT authentication with \

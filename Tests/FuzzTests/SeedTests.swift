@@ -1,16 +1,16 @@
-// The short form of fuzzing: each target is given its seeds and changes of them, the same ones every time.
+// A quick, deterministic fuzz run: each target gets its seeds and mutations of them.
 import Foundation
 import Testing
 import Wire
 
 @Suite(.serialized) struct SeedTests {
-  /// The package that has libFuzzer make the bytes.
+  /// The libFuzzer package, which contains the seeds.
   private static let package = URL(filePath: #filePath).deletingLastPathComponent()
     .deletingLastPathComponent().deletingLastPathComponent().appending(path: "fuzz")
 
-  /// A promise that is broken ends the process; what broke it stays in `fuzz/corpus/found`, as after `make fuzz`.
+  /// A failed check ends the process and leaves its input in `fuzz/corpus/found`, as `make fuzz` does.
   @Test(arguments: FuzzTarget.all.map(\.name))
-  func `seeds, and what is made of them, break no promise`(name: String) throws {
+  func `seeds and their mutations pass all checks`(name: String) throws {
     let target = try #require(FuzzTarget.all.first { $0.name == name })
     let seeds = try FileManager.default.contentsOfDirectory(
       at: Self.package.appending(path: "seeds/\(name)"), includingPropertiesForKeys: nil
@@ -27,21 +27,21 @@ import Wire
     try FileManager.default.removeItem(at: file)
   }
 
-  /// A seed with a few changes, of the kinds that libFuzzer makes.
+  /// Applies a few libFuzzer-style mutations to a seed.
   private static func mutant(of seeds: [[UInt8]], _ random: inout Random) -> [UInt8] {
     var bytes = seeds[random.below(seeds.count)]
     for _ in 0...random.below(4) where !bytes.isEmpty {
-      let place = random.below(bytes.count)
-      let piece = place..<min(bytes.count, place + 1 + random.below(16))
+      let offset = random.below(bytes.count)
+      let range = offset..<min(bytes.count, offset + 1 + random.below(16))
       switch random.below(6) {
-      case 0: bytes[place] ^= 1 << UInt8(random.below(8))
-      case 1: bytes[place] = UInt8(truncatingIfNeeded: random.next())
-      case 2: bytes.removeSubrange(piece)
-      case 3: bytes.insert(contentsOf: bytes[piece], at: random.below(bytes.count))
-      case 4: bytes.removeSubrange(place...)
+      case 0: bytes[offset] ^= 1 << UInt8(random.below(8))
+      case 1: bytes[offset] = UInt8(truncatingIfNeeded: random.next())
+      case 2: bytes.removeSubrange(range)
+      case 3: bytes.insert(contentsOf: bytes[range], at: random.below(bytes.count))
+      case 4: bytes.removeSubrange(offset...)
       default:
         let other = seeds[random.below(seeds.count)]
-        bytes.replaceSubrange(place..., with: other.suffix(random.below(other.count + 1)))
+        bytes.replaceSubrange(offset..., with: other.suffix(random.below(other.count + 1)))
       }
     }
     return bytes

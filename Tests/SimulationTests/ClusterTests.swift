@@ -1,4 +1,4 @@
-// Whole nodes over replicated logs keep their promises while they crash, stand still and lose each other.
+// Tests that a simulated cluster keeps its invariants while nodes crash, pause and are partitioned.
 import Glibc
 import Samples
 import Simulator
@@ -6,7 +6,7 @@ import Testing
 
 @Suite struct `A simulated cluster` {
   @Test(arguments: seeds(6, from: 1))
-  func `breaks no promise`(seed: UInt64) {
+  func `violates no invariant`(seed: UInt64) {
     TrapReport.install()
     let outcome = ClusterSimulation(seed: seed, trace: Trace())
       .run(turns: ClusterSimulation.turnsInTests)
@@ -14,7 +14,7 @@ import Testing
     #expect(outcome.counts.acknowledged > 0, "\(outcome.report)")
   }
 
-  @Test(.long) func `plays the same seed twice byte for byte`() {
+  @Test(.long) func `produces identical traces for the same seed`() {
     let traces = (0..<2).map { _ in
       let trace = Trace(keepsText: true)
       _ = ClusterSimulation(seed: 3, trace: trace).run(turns: ClusterSimulation.turnsInTests)
@@ -24,9 +24,9 @@ import Testing
     #expect(traces[0] == traces[1])
   }
 
-  /// In a process of its own: a bug may also be found by a precondition of the Engine.
+  /// Runs in a child process, because a precondition in the Engine may be what detects the bug.
   @Test(arguments: isLong ? ClusterBug.allCases : [.twoOwners])
-  func `with a planted bug is found out within a few seeds`(bug: ClusterBug) async {
+  func `detects a planted bug within a few seeds`(bug: ClusterBug) async {
     await #expect(processExitsWith: .failure) { [bug] in
       for seed in 1...20 as ClosedRange<UInt64> {
         let outcome = ClusterSimulation(seed: seed, trace: Trace(), bug: bug)

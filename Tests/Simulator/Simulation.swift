@@ -1,29 +1,29 @@
-// A whole simulation from one seed: the server lives, crashes and lives again under clients that remember everything.
+// Simulates one server from one seed: it repeatedly crashes and restarts while clients check every response.
 import Engine
 import Wire
 
 public final class Simulation {
-  /// Turns of a usual run: several lives of the server, a second of the machine's time or less.
+  /// The default run length, which covers several restarts and takes at most about a second.
   public static let turnsUsual = 6_000
-  /// Of a run that many others share two cores with.
+  /// The shorter run length used by unit tests.
   public static let turnsInTests = 2_500
-  /// One seed of so many is about connectors.
+  /// Seeds that are a multiple of this number test connectors.
   private static let connectorsEvery: UInt64 = 4
 
   let world: World
   let settings: Settings
   let model: Model
-  private(set) var keeper: Keeper!
-  /// Nil if this simulation is without subscriptions.
-  private(set) var registrar: Registrar?
-  private(set) var undertaker: Undertaker!
-  /// No new work is begun; what was begun is finished.
+  private(set) var streamAdmin: StreamAdmin!
+  /// The subscription client, or nil in runs without subscriptions.
+  private(set) var subscriptionAdmin: SubscriptionAdmin?
+  private(set) var deadLetterReader: DeadLetterReader!
+  /// Whether clients should only finish their operations and start no new ones.
   private(set) var isWindingDown = false
 
   private let seed: UInt64
   private var random: Random
   private let time: SimTime
-  private let climate: Climate
+  private let injector: FaultInjector
   private var machine: Machine
   private var clients: [Client] = []
   private var auditor: Auditor!
@@ -32,24 +32,24 @@ public final class Simulation {
   private var crash = Crash.never
   private var isCrashDue = false
 
-  /// When power goes.
+  /// The trigger of the next power loss.
   private enum Crash {
     case never
-    /// After so many turns with clients.
+    /// After this many turns of client activity.
     case turns(Int)
-    /// Before the disk operation after so many.
+    /// After this many disk operations.
     case operations(Int)
-    /// The same, counted from the first sync that fails: what it should have written is not on the disk.
+    /// This many disk operations after the first failed sync, while the data of that sync is missing from the disk.
     case failedSync(Int)
-    /// As soon as so many answers were given: what they said must hold at that very moment.
+    /// Right after this many acknowledgements, each of which must already be durable.
     case acknowledged(Int)
-    /// As soon as so many chunks were shown.
+    /// Right after this many chunks were delivered to readers.
     case shown(Int)
-    /// As soon as so many dead letters were found: they are appended, and the journal may not know.
+    /// Right after this many dead letters were read, when the journal may not have recorded them yet.
     case buried(Int)
-    /// As soon as a seek was answered: the journal must know, and nothing was delivered again yet.
+    /// Right after a seek succeeded. It must already be journaled, although nothing has been redelivered.
     case sought
-    /// As soon as a connector's run made something durable after one whose last append nobody knows of.
+    /// Right after the first connector commit that follows an append with an unknown outcome.
     case resumed
 
     var takesFailedSync: Bool {
@@ -62,10 +62,10 @@ public final class Simulation {
 
   enum Happening { case acknowledged, shown, buried, sought, resumed }
 
-  /// Seeks are few: when power is to go after one, there is to be one, back over what is settled.
+  /// Whether the next crash waits for a seek. Seeks are rare, so the client then seeks back over settled records.
   var awaitsSeek: Bool { if case .sought = crash { true } else { false } }
 
-  /// - Parameter bug: put in on purpose, to see whether it is found.
+  /// - Parameter bug: A bug to plant, to prove that the simulation detects it.
   public init(seed: UInt64, trace: Trace, bug: PlantedBug? = nil) {
     self.seed = seed
     random = Random(seed: seed)
@@ -74,10 +74,10 @@ public final class Simulation {
     settings.bug = bug
     if seed % Self.connectorsEvery == 0 { settings.addConnectors(&random) }
     self.settings = settings
-    climate = Climate(seed: seed)
+    injector = FaultInjector(seed: seed)
     time = SimTime(world)
     model = Model(
-      world, climate, time, keysKept: settings.engine.shardLimits.idempotencyKept,
+      world, injector, time, keysKept: settings.engine.shardLimits.idempotencyKept,
       clockNeverJumps: !settings.hasClockJumps)
     machine = Machine(seed: seed)
     director = SimExecutor(world.makePlace("weather", mayBlock: false))
@@ -86,9 +86,9 @@ public final class Simulation {
 
   private func makeClients() {
     let names = (0..<settings.streamCount).map { "s\($0)" }
-    keeper = Keeper("keeper", self, seed: random.next(), names: names)
+    streamAdmin = StreamAdmin("keeper", self, seed: random.next(), names: names)
     auditor = Auditor("auditor", self, seed: random.next())
-    clients = [keeper]
+    clients = [streamAdmin]
     for index in 0..<settings.appenders {
       let mode: Appender.Mode
       switch index % 4 {
@@ -103,37 +103,39 @@ public final class Simulation {
       clients.append(Follower("f\(index)", self, seed: random.next()))
     }
     for index in 0..<settings.visitors {
-      clients.append(Visitor("v\(index)", self, seed: random.next()))
+      clients.append(RandomReader("v\(index)", self, seed: random.next()))
     }
     if let first = settings.connectorStreams.first {
       let streams = settings.connectorStreams
       clients += [
-        SourcePlayer("source", self, seed: random.next(), streamNames: streams),
-        SinkPlayer("sink", self, seed: random.next(), streamNames: [first]),
+        SimSource("source", self, seed: random.next(), streamNames: streams),
+        SimSink("sink", self, seed: random.next(), streamNames: [first]),
       ]
     }
     makeSubscribers()
   }
 
   private func makeSubscribers() {
-    undertaker = Undertaker("undertaker", self, seed: random.next())
+    deadLetterReader = DeadLetterReader("undertaker", self, seed: random.next())
     guard settings.subscriptions > 0 else { return }
     let names = (0..<settings.subscriptions).map { "b\($0)" }
-    let registrar = Registrar("registrar", self, seed: random.next(), names: names)
-    self.registrar = registrar
-    clients += [undertaker, registrar, Pusher("push", self, seed: random.next())]
+    let subscriptionAdmin = SubscriptionAdmin("registrar", self, seed: random.next(), names: names)
+    self.subscriptionAdmin = subscriptionAdmin
+    clients += [
+      deadLetterReader, subscriptionAdmin, WebhookConsumer("push", self, seed: random.next()),
+    ]
     for index in 0..<settings.pullers {
-      clients.append(Puller("p\(index)", self, seed: random.next()))
+      clients.append(PullConsumer("p\(index)", self, seed: random.next()))
     }
     for index in 0..<settings.attachers {
-      clients.append(Attacher("l\(index)", self, seed: random.next()))
+      clients.append(SSEConsumer("l\(index)", self, seed: random.next()))
     }
   }
 
-  // MARK: What clients ask
+  // MARK: Client interface
 
   func pickShard(_ random: inout Random) -> ShardModel? {
-    let shards = keeper.streams.flatMap(\.shards)
+    let shards = streamAdmin.streams.flatMap(\.shards)
     return shards.isEmpty ? nil : shards[random.below(shards.count)]
   }
 
@@ -153,19 +155,21 @@ public final class Simulation {
     }
   }
 
-  // MARK: The whole
+  // MARK: Running
 
-  /// Runs about `turns` turns with clients and faults, then checks that everything completes without faults.
+  /// Runs clients and faults for about `turns` turns. Then stops the faults, and checks that every operation completes.
   public func run(turns: Int) -> Outcome {
     world.note("seed \(seed)")
     scheduleWeather()
     let turnsMax = 400 + turns / 5
     while world.turns < turns && world.violation == nil { live(turnsMax, drawCrash(turnsMax)) }
-    // Seeks are few, and power seldom goes right after one: a life is kept for that.
-    if registrar != nil, settings.hasSeeks, world.violation == nil { live(2 * turnsMax, .sought) }
+    // A crash right after a seek is rare, so one extra process is dedicated to it.
+    if subscriptionAdmin != nil, settings.hasSeeks, world.violation == nil {
+      live(2 * turnsMax, .sought)
+    }
     if settings.hasFaults, world.violation == nil { liveOnFullDisk() }
     if world.violation == nil { finish() }
-    if world.violation == nil { Accidents(world, settings, seed: seed).run() }
+    if world.violation == nil { OperationalScenarios(world, settings, seed: seed).run() }
     return makeOutcome()
   }
 
@@ -179,22 +183,22 @@ public final class Simulation {
     return outcome
   }
 
-  /// One life in bad weather, up to its crash or its stop.
+  /// Runs one server process with faults, until it crashes or shuts down.
   private func live(_ turnsMax: Int, _ end: Crash) {
     crash = end
     guard let life = open() else { return }
-    // Attempts to open that failed are no life.
+    // A failed start resets the trigger, so set it again.
     if case .sought = end { crash = end }
     let isStopped = random.oneIn(5)
     if end.takesFailedSync {
-      climate.change(Weather(syncFaults: 2 + random.below(12), only: "lanes"), world)
+      injector.change(FaultRates(syncFaults: 2 + random.below(12), only: "lanes"), world)
     } else if settings.hasFaults && random.oneIn(2) {
-      climate.change(drawWeather(), world)
+      injector.change(drawWeather(), world)
     }
     let lastTurn = world.turns + 200 + random.below(turnsMax)
     advance { self.world.turns >= lastTurn }
     if isStopped && !isCrashDue && world.violation == nil {
-      climate.change(.fair, world)
+      injector.change(.fair, world)
       stopServer(life)
       let maxWait = world.turns + 50_000
       advance { life.isStopped || self.world.turns >= maxWait }
@@ -206,8 +210,8 @@ public final class Simulation {
     var kinds = [0, 1, 2, 3, 4]
     if settings.hasFaults { kinds.append(5) }
     if settings.hasFaults, !settings.connectorStreams.isEmpty { kinds += [8, 8] }
-    if registrar != nil { kinds.append(6) }
-    if registrar != nil, settings.hasSeeks { kinds.append(7) }
+    if subscriptionAdmin != nil { kinds.append(6) }
+    if subscriptionAdmin != nil, settings.hasSeeks { kinds.append(7) }
     switch kinds[random.below(kinds.count)] {
     case 0: return .operations(random.below(40))
     case 1: return .operations(random.below(turnsMax / 8))
@@ -221,23 +225,24 @@ public final class Simulation {
     }
   }
 
-  private func drawWeather() -> Weather {
-    Weather.draw(&random, usedBytes: machine.medium.usedBytes(open: []))
+  private func drawWeather() -> FaultRates {
+    FaultRates.draw(&random, usedBytes: machine.medium.usedBytes(open: []))
   }
 
-  /// Opens the server until it opens, checks everything it has, and lets the clients in. Returns nil after a crash.
-  private func open() -> Life? {
+  /// Starts the server, retrying after faults, audits its data, and connects the clients. Returns nil after a crash or
+  /// a violation.
+  private func open() -> ServerProcess? {
     for attempt in 0... {
       lifeCount += 1
       model.life = lifeCount
       model.isStopping = false
-      // Bad weather may strike before anything is counted: a store that sees little space is full from the start.
-      model.faultsBefore = climate.faultCount - (climate.weather.isFair ? 0 : 1)
-      if !settings.hasFaults || attempt > 2 { climate.change(.fair, world) }
-      let disk = DiskState(machine.medium, climate, world)
+      // Active faults count from the start, because low disk space affects the store before any fault is injected.
+      model.faultsBefore = injector.faultCount - (injector.faultRates.isFair ? 0 : 1)
+      if !settings.hasFaults || attempt > 2 { injector.change(.fair, world) }
+      let disk = DiskState(machine.medium, injector, world)
       let lanes = 1 + random.below(settings.lanesMax)
-      let life = Life(lifeCount, lanes: lanes, disk, world)
-      world.note("life \(lifeCount) with \(lanes) lanes")
+      let life = ServerProcess(lifeCount, lanes: lanes, disk, world)
+      world.note("process \(lifeCount) with \(lanes) lanes")
       disk.onLastOperation = { [unowned self] in isCrashDue = true }
       switch crash {
       case .operations(let count): disk.operationsLeft = count
@@ -246,7 +251,7 @@ public final class Simulation {
       }
       life.open(machine, settings, time)
       let maxWait = world.turns + 100_000
-      advance { life.started != nil || life.refusal != nil || self.world.turns > maxWait }
+      advance { life.started != nil || life.startError != nil || self.world.turns > maxWait }
       if world.violation != nil || isCrashDue {
         end(life)
         return nil
@@ -262,19 +267,19 @@ public final class Simulation {
       }
       model.counts.opensRefused += 1
       if !model.hadFaults {
-        world.violate("the store opens after any crash", life.refusal ?? "it never came back")
+        world.violate("the store opens after any crash", life.startError ?? "it never came back")
         return nil
       }
-      world.note("did not open: \(life.refusal ?? "no answer")")
+      world.note("did not open: \(life.startError ?? "no answer")")
       end(life)
     }
     return nil
   }
 
-  private func audit(_ life: Life) {
-    climate.change(.fair, world)
-    keeper.compare(life.engine)
-    registrar?.compare(life.engine)
+  private func audit(_ life: ServerProcess) {
+    injector.change(.fair, world)
+    streamAdmin.compare(life.engine)
+    subscriptionAdmin?.compare(life.engine)
     auditor.reset()
     auditor.begin(life)
     let maxWait = world.turns + 200_000
@@ -285,19 +290,19 @@ public final class Simulation {
     auditor.end()
   }
 
-  private func end(_ life: Life) {
-    let mercy = Medium.Mercy.draw(&random)
-    world.note("power goes: \(mercy)")
+  private func end(_ life: ServerProcess) {
+    let survival = SimFileSystem.CrashSurvival.draw(&random)
+    world.note("power loss: \(survival)")
     isCrashDue = false
     crash = .never
     life.end()
     for client in clients { client.end() }
     auditor.end()
     model.crashed()
-    machine.medium.crash(mercy)
+    machine.medium.crash(survival)
   }
 
-  /// Takes turns until `isOver`, a crash or a broken promise.
+  /// Runs turns until `isOver` returns true, a crash is due, or an invariant is violated.
   private func advance(until isOver: () -> Bool) {
     while world.violation == nil && !isCrashDue && !isOver() {
       guard world.turn() else {
@@ -309,12 +314,12 @@ public final class Simulation {
 
   // MARK: A full disk
 
-  var isDiskFilled: Bool { climate.weather.isFilled }
+  var isDiskFilled: Bool { injector.faultRates.isFilled }
 
   /// Another program fills the disk under load. Trimming, deleting and restarting must still work.
   private func liveOnFullDisk() {
-    climate.hold(.fair, world)
-    defer { climate.hold(nil, world) }
+    injector.hold(.fair, world)
+    defer { injector.hold(nil, world) }
     crash = .never
     guard let life = open() else { return }
     runFor(turns: 100 + random.below(300))
@@ -334,18 +339,21 @@ public final class Simulation {
     fillDisk(open: [])
     lifeCount += 1
     model.life = lifeCount
-    let life = Life(lifeCount, lanes: lanes, DiskState(machine.medium, climate, world), world)
+    let life = ServerProcess(
+      lifeCount, lanes: lanes, DiskState(machine.medium, injector, world), world)
     life.open(machine, settings, time)
     let maxWait = world.turns + 100_000
-    advance { life.started != nil || life.refusal != nil || self.world.turns > maxWait }
+    advance { life.started != nil || life.startError != nil || self.world.turns > maxWait }
     if life.started == nil {
-      world.violate("the store opens on a full disk", life.refusal ?? "it did not finish opening")
+      world.violate(
+        "the store opens on a full disk", life.startError ?? "it did not finish opening")
     }
     end(life)
   }
 
-  private func fillDisk(open files: [Medium.File]) {
-    climate.hold(Weather(capacity: machine.medium.usedBytes(open: files), isFilled: true), world)
+  private func fillDisk(open files: [SimFileSystem.File]) {
+    injector.hold(
+      FaultRates(capacity: machine.medium.usedBytes(open: files), isFilled: true), world)
   }
 
   private func runFor(turns: Int) {
@@ -355,19 +363,19 @@ public final class Simulation {
 
   // MARK: Liveness
 
-  /// Without faults everything that was begun completes, and a stop leaves nothing to replay wrongly.
+  /// Checks that every operation completes once faults stop, and that data is intact after a graceful shutdown.
   private func finish() {
-    climate.change(.fair, world)
+    injector.change(.fair, world)
     crash = .never
     guard let life = open() else { return }
     let end = world.turns + 1000
     advance { self.world.turns >= end }
-    // Faults, then their end, within one life: it recovers by itself.
+    // Inject faults and then stop them, to check that the server recovers without a restart.
     if settings.hasFaults {
-      climate.change(drawWeather(), world)
+      injector.change(drawWeather(), world)
       let end = world.turns + 1500
       advance { self.world.turns >= end }
-      climate.change(.fair, world)
+      injector.change(.fair, world)
     }
     isWindingDown = true
     world.note("winding down")
@@ -376,7 +384,7 @@ public final class Simulation {
     for client in clients where !client.isSettled {
       world.violate("everything completes", "\(client.name) waits for \(client.waitsFor)")
     }
-    // Whether the disk has space again is looked at from time to time.
+    // The server only checks periodically whether the disk has space again.
     advance { life.engine.unready == nil || self.world.turns > maxWait }
     if let reason = life.engine.unready {
       world.violate("everything completes", "not ready: \(reason)")
@@ -386,31 +394,31 @@ public final class Simulation {
     stop(last)
   }
 
-  private func stop(_ life: Life) {
+  private func stop(_ life: ServerProcess) {
     guard world.violation == nil else { return }
     stopServer(life)
     let maxWait = world.turns + 100_000
     advance { life.isStopped || self.world.turns > maxWait }
     if !life.isStopped { world.violate("everything completes", "the stop") }
-    // Reads that were under way end after it.
+    // Reads that were in flight may finish after the shutdown.
     let last = world.turns + 2_000
     advance { life.disk.open.isEmpty || self.world.turns > last }
     if !life.disk.open.isEmpty {
-      world.violate("a stop lets go of everything", "\(life.disk.open.map(\.path))")
+      world.violate("a shutdown closes all files", "\(life.disk.open.map(\.path))")
     }
     end(life)
   }
 
-  private func stopServer(_ life: Life) {
+  private func stopServer(_ life: ServerProcess) {
     world.note("the server is told to stop")
     model.isStopping = true
     life.stop()
   }
 
-  // MARK: Damage
+  // MARK: Corruption
 
-  /// Runs as `run` does, up to a stop; then turns over one bit, or cuts a file off, in a copy of everything stored,
-  /// and checks that whoever opens and reads that is told, or shown what is right; as often as `trials` says.
+  /// Calls `run`, and then `trials` times flips a bit or truncates a file in a copy of the stored data. Checks that the
+  /// server either reports the corruption or returns correct data.
   public func runDamaging(turns: Int, trials: Int) -> Outcome {
     let outcome = run(turns: turns)
     guard outcome.violation == nil else { return outcome }
@@ -425,7 +433,7 @@ public final class Simulation {
     return makeOutcome()
   }
 
-  private func damage(_ medium: Medium) {
+  private func damage(_ medium: SimFileSystem) {
     let paths = medium.names.keys.sorted().filter { (medium.file(at: $0)?.cached.count ?? 0) > 0 }
     guard !paths.isEmpty else { return }
     let path = paths[random.below(paths.count)]
@@ -436,7 +444,7 @@ public final class Simulation {
       medium.cutOff(file, at: size)
     } else {
       let bit = random.below(8 * file.cached.count)
-      world.note("turn over bit \(bit) of \(path)")
+      world.note("flip bit \(bit) of \(path)")
       medium.rot(file, bit: bit)
     }
   }
@@ -445,24 +453,24 @@ public final class Simulation {
     lifeCount += 1
     model.life = lifeCount
     model.isStopping = false
-    let disk = DiskState(machine.medium, climate, world)
-    let life = Life(lifeCount, lanes: 1 + random.below(settings.lanesMax), disk, world)
+    let disk = DiskState(machine.medium, injector, world)
+    let life = ServerProcess(lifeCount, lanes: 1 + random.below(settings.lanesMax), disk, world)
     life.open(machine, settings, time)
-    advance { life.started != nil || life.refusal != nil }
+    advance { life.started != nil || life.startError != nil }
     if life.started != nil {
       audit(life)
       model.counts.damagedOpened += 1
     } else {
-      world.note("did not open: \(life.refusal ?? "")")
-      if life.refusal?.contains("file") != true {
-        world.violate("damage is named", life.refusal ?? "nothing")
+      world.note("did not open: \(life.startError ?? "")")
+      if life.startError?.contains("file") != true {
+        world.violate("corruption errors name the file", life.startError ?? "nothing")
       }
       model.counts.damagedRefused += 1
     }
     end(life)
   }
 
-  // MARK: Weather
+  // MARK: Fault schedule
 
   private func scheduleWeather() {
     let simulation = Held(self)
@@ -477,6 +485,6 @@ public final class Simulation {
       time.jump(milliseconds: Int64(random.below(4000)) - 2000)
     }
     guard settings.hasFaults, !isWindingDown, auditor.life == nil else { return }
-    climate.change(random.oneIn(2) ? .fair : drawWeather(), world)
+    injector.change(random.oneIn(2) ? .fair : drawWeather(), world)
   }
 }

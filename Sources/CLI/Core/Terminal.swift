@@ -1,4 +1,4 @@
-// What the commands write: for people where they look on, for programs everywhere else.
+// Writes to standard output and standard error, with colours and escaping in a terminal.
 import Glibc
 import Wire
 
@@ -8,18 +8,17 @@ struct Terminal: Sendable {
   static let error = Terminal(STDERR_FILENO)
 
   let descriptor: CInt
-  /// Somebody looks on.
   let isTerminal: Bool
   let isColoured: Bool
 
   init(_ descriptor: CInt) {
     self.descriptor = descriptor
     isTerminal = isatty(descriptor) == 1
-    let refusal = Variables["NO_COLOR"] ?? ""
-    isColoured = isTerminal && refusal.isEmpty && Variables["TERM"] != "dumb"
+    let noColor = EnvironmentVariables["NO_COLOR"] ?? ""
+    isColoured = isTerminal && noColor.isEmpty && EnvironmentVariables["TERM"] != "dumb"
   }
 
-  /// Columns; nil if that is not known.
+  /// The number of columns, if it is known.
   var width: Int? {
     var size = winsize()
     guard isTerminal, ioctl(descriptor, UInt(TIOCGWINSZ), &size) == 0, size.ws_col > 0 else {
@@ -28,14 +27,14 @@ struct Terminal: Sendable {
     return Int(size.ws_col)
   }
 
-  /// Its descriptor, if it is a pipe: when the reader goes away, that can be seen there.
+  /// The descriptor, if it is a pipe. Polling it detects that the reader has exited.
   var pipe: CInt? {
     var status = stat()
     return fstat(descriptor, &status) == 0 && status.st_mode & S_IFMT == S_IFIFO ? descriptor : nil
   }
 
-  /// Whoever read the pipe has gone.
-  var isUnread: Bool {
+  /// Whether this is a pipe whose reader has exited.
+  var isPipeClosed: Bool {
     guard let pipe else { return false }
     var state = pollfd(fd: pipe, events: 0, revents: 0)
     return poll(&state, 1, 0) == 1 && state.revents & Int16(POLLERR) != 0
@@ -76,20 +75,20 @@ struct Terminal: Sendable {
     let width = fields.map(\.name.count).max() ?? 0
     let lines = fields.map { name, value in
       let padding = String(repeating: " ", count: width - name.count + 2)
-      return coloured(harmless(name, breakable: false), .dim) + padding
-        + harmless(value.isEmpty ? "-" : value, breakable: false) + "\n"
+      return coloured(escaped(name, keepingLineBreaks: false), .dim) + padding
+        + escaped(value.isEmpty ? "-" : value, keepingLineBreaks: false) + "\n"
     }
     write(lines.joined())
   }
 
-  // MARK: What others wrote
+  // MARK: Untrusted text
 
-  /// Text from elsewhere, without what would steer a terminal or hide what it says. Line breaks stay.
-  func harmless(_ text: String, breakable: Bool = true) -> String {
-    guard text.unicodeScalars.contains(where: { Self.steers($0) }) else { return text }
+  /// Escapes the characters that could control a terminal or hide text, optionally except for line breaks.
+  func escaped(_ text: String, keepingLineBreaks: Bool = true) -> String {
+    guard text.unicodeScalars.contains(where: { Self.isControl($0) }) else { return text }
     var result = ""
     for scalar in text.unicodeScalars {
-      if Self.steers(scalar), !(breakable && scalar == "\n") {
+      if Self.isControl(scalar), !(keepingLineBreaks && scalar == "\n") {
         result += "\\u{\(String(scalar.value, radix: 16))}"
       } else {
         result.unicodeScalars.append(scalar)
@@ -98,25 +97,24 @@ struct Terminal: Sendable {
     return result
   }
 
-  private static func steers(_ scalar: Unicode.Scalar) -> Bool {
+  private static func isControl(_ scalar: Unicode.Scalar) -> Bool {
     switch scalar.value {
     case 0..<0x20, 0x7f..<0xa0: true
-    // Marks that turn the direction of writing.
+    // These are the bidirectional formatting characters.
     case 0x200e, 0x200f, 0x202a...0x202e, 0x2066...0x2069: true
     default: false
     }
   }
 
-  /// JSON as it came, and a line break behind it. A terminal gets escapes for the few characters that JSON allows and
-  /// that would steer it.
+  /// Writes JSON and a line break. In a terminal, the control characters that JSON allows unescaped are escaped.
   func write(json bytes: [UInt8]) {
     var bytes = bytes
     if isTerminal, let text = String(validating: bytes, as: UTF8.self),
-      text.unicodeScalars.contains(where: { Self.steers($0) && $0.value >= 0x7f })
+      text.unicodeScalars.contains(where: { Self.isControl($0) && $0.value >= 0x7f })
     {
       var safe = ""
       for scalar in text.unicodeScalars {
-        if scalar.value >= 0x7f, Self.steers(scalar) {
+        if scalar.value >= 0x7f, Self.isControl(scalar) {
           let digits = String(scalar.value, radix: 16)
           safe += "\\u" + String(repeating: "0", count: 4 - digits.count) + digits
         } else {
@@ -137,95 +135,5 @@ struct Terminal: Sendable {
 
   func coloured(_ text: String, _ colour: Colour) -> String {
     isColoured ? "\u{1b}[\(colour.rawValue)m\(text)\u{1b}[0m" : text
-  }
-}
-
-/// The process's environment variables. An empty one counts as none.
-enum Variables {
-  static subscript(name: String) -> String? {
-    guard let value = getenv(name), value.pointee != 0 else { return nil }
-    return String(cString: value)
-  }
-}
-
-/// A table for people: a title above each column, columns as wide as they have to be.
-struct Table {
-  private let titles: [String]
-  private var rows: [[String]] = []
-  /// Columns of numbers, which stand to the right.
-  private let right: Set<Int>
-
-  /// - Parameter titles: those that begin with `>` stand to the right.
-  init(_ titles: [String]) {
-    right = Set(titles.indices.filter { titles[$0].hasPrefix(">") })
-    self.titles = titles.map { $0.hasPrefix(">") ? String($0.dropFirst()) : $0 }
-  }
-
-  mutating func add(_ row: [String]) {
-    precondition(row.count == titles.count, "a row has a cell for each column")
-    rows.append(row.map { Terminal.output.harmless($0.isEmpty ? "-" : $0, breakable: false) })
-  }
-
-  func write(to terminal: Terminal = .output) {
-    let widths = titles.indices.map { column in
-      ([titles] + rows).map { $0[column].count }.max() ?? 0
-    }
-    var text = ""
-    for (number, row) in ([titles] + rows).enumerated() {
-      var line = ""
-      for (column, cell) in row.enumerated() {
-        let padding = String(repeating: " ", count: widths[column] - cell.count)
-        line +=
-          (column == 0 ? "" : "  ") + (right.contains(column) ? padding + cell : cell + padding)
-      }
-      while line.last == " " { line.removeLast() }
-      text += (number == 0 ? terminal.coloured(line, .bold) : line) + "\n"
-    }
-    terminal.write(text)
-  }
-}
-
-/// Numbers, sizes and times as people read them.
-enum Words {
-  /// "1,234,567"
-  static func number(_ number: Int) -> String {
-    var text = ""
-    for (place, digit) in String(number.magnitude).reversed().enumerated() {
-      if place > 0, place % 3 == 0 { text.append(",") }
-      text.append(digit)
-    }
-    return (number < 0 ? "-" : "") + String(text.reversed())
-  }
-
-  /// "1 record", "2,000 records"
-  static func count(_ count: Int, _ thing: String) -> String {
-    "\(number(count)) \(thing)\(count == 1 ? "" : "s")"
-  }
-
-  /// "940 B", "1.2 GB"
-  static func bytes(_ count: Int) -> String {
-    var value = Double(count)
-    guard value >= 1000 else { return "\(count) B" }
-    var unit = 0
-    let units = ["kB", "MB", "GB", "TB", "PB"]
-    value /= 1000
-    while value >= 999.95, unit < units.count - 1 {
-      value /= 1000
-      unit += 1
-    }
-    let tenths = Int((value * 10).rounded())
-    return "\(tenths / 10).\(tenths % 10) \(units[unit])"
-  }
-
-  /// "45 s", "3 min 20 s", "2 h 5 min", "3 d 4 h"
-  static func time(_ duration: Duration) -> String {
-    let seconds = Int(max(0, duration.milliseconds + 500) / 1000)
-    let parts = [
-      (seconds / 86400, "d"), (seconds / 3600 % 24, "h"), (seconds / 60 % 60, "min"),
-      (seconds % 60, "s"),
-    ]
-    guard let first = parts.firstIndex(where: { $0.0 > 0 }) else { return "0 s" }
-    return parts[first...].prefix(2).filter { $0.0 > 0 }.map { "\($0.0) \($0.1)" }
-      .joined(separator: " ")
   }
 }

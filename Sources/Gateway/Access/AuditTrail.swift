@@ -1,33 +1,31 @@
-// Who did what: each administrative call is a record of the stream `_audit`.
+// The audit log: records each administrative request in the stream `_audit`.
 import Engine
 import Logging
 import NIOCore
 import Synchronization
 import Wire
 
-/// What is written down of one call. Neither its query nor its body, where secrets are.
+/// One audit record. It omits the query and the body, which may contain secrets.
 private struct AuditEntry: Sendable {
   var time: Timestamp
-  /// The name of the token; nil: of whoever asked it was not known who they are.
+  /// The token's name, or nil if the client was not authenticated.
   var token: String?
   var address: String?
-  /// That was asked.
+  /// The node that received the request.
   var node: String
   var operation: String
   var method: String
   var path: String
-  /// What a ticket opens.
+  /// The path for which a ticket was requested.
   var target: String?
-  /// nil: the client was gone before there was an answer.
+  /// Nil if the client disconnected before the response.
   var status: Int?
-  /// The problem's.
+  /// The error code of a failed request.
   var code: String?
   var requestID: String
 
-  /// - Parameters:
-  ///   - refusalsOmitted: since the entry before.
-  ///   - entriesLost: the same.
-  func text(refusalsOmitted: Int, entriesLost: Int) -> ByteBuffer {
+  /// Encodes the entry as JSON. Both counts are since the previous entry.
+  func text(rejectionsOmitted: Int, entriesLost: Int) -> ByteBuffer {
     func text(_ text: String?) -> JSONValue { text.map { .string($0) } ?? .null }
     var document: JSONObject = [
       "time": .string(RFC3339.text(time)), "token": text(token), "address": text(address),
@@ -37,7 +35,7 @@ private struct AuditEntry: Sendable {
       "request_id": .string(requestID),
     ]
     if let target { document["target"] = .string(target) }
-    if refusalsOmitted > 0 { document["refusals_omitted"] = .integer(Int64(refusalsOmitted)) }
+    if rejectionsOmitted > 0 { document["refusals_omitted"] = .integer(Int64(rejectionsOmitted)) }
     if entriesLost > 0 { document["entries_lost"] = .integer(Int64(entriesLost)) }
     var buffer = ByteBufferAllocator().buffer(capacity: 384)
     JSONValue.object(document).write(into: &buffer)
@@ -45,13 +43,12 @@ private struct AuditEntry: Sendable {
   }
 }
 
-/// An administrative call, from its arrival until it is written down: once, whatever becomes of it. Lives with its
-/// request.
+/// Tracks an administrative request and records it exactly once, whatever its outcome. Owned by the request.
 final class AuditedCall {
   private let trail: AuditTrail
   private var entry: AuditEntry
   private(set) var isOver = false
-  /// What a ticket opens.
+  /// The path for which a ticket was requested.
   var target: String? {
     get { entry.target }
     set { entry.target = newValue }
@@ -59,13 +56,13 @@ final class AuditedCall {
 
   private static let pathBytesMax = 1024
 
-  /// What is to be written down of a call; nil if its route is not administrative: most are not, and make no object.
+  /// Returns nil, without allocating, unless the route is administrative.
   static func begin(
     _ head: RequestHead, _ origin: @autoclosure () -> RequestOrigin, _ route: Route?,
     of gateway: Gateway
   ) -> AuditedCall? {
     guard let route, route.isAdministrative else { return nil }
-    // Asked now: whoever hangs up at once leaves no address behind.
+    // Read the address now, because it is unavailable after the client disconnects.
     return AuditedCall(head, origin(), route, of: gateway)
   }
 
@@ -74,105 +71,107 @@ final class AuditedCall {
   ) {
     trail = gateway.audit
     entry = AuditEntry(
-      time: gateway.clock.now, address: origin.address.flatMap(Self.shown),
+      time: gateway.clock.now, address: origin.address.flatMap(Self.formatted),
       node: gateway.configuration.nodeName, operation: route.operation, method: head.method,
-      path: Self.shown(head.path), requestID: origin.requestID)
+      path: Self.formatted(head.path), requestID: origin.requestID)
   }
 
-  /// One of IPv4 as such, also where the server listens on IPv6.
-  private static func shown(_ address: SocketAddress) -> String? {
+  /// Formats an address, showing IPv4-mapped IPv6 addresses as IPv4.
+  private static func formatted(_ address: SocketAddress) -> String? {
     let mapped = "::ffff:"
     return address.ipAddress.map {
       $0.hasPrefix(mapped) && $0.contains(".") ? String($0.dropFirst(mapped.count)) : $0
     }
   }
 
-  /// Without what somebody took for the name of a token: its secret.
-  private static func shown(_ path: String) -> String {
+  /// Truncates a path, and masks any secret that the client sent in place of a token's name.
+  private static func formatted(_ path: String) -> String {
     let path = path.utf8.count > pathBytesMax ? path.prefix(pathBytesMax) + "…" : path[...]
     return path.split(separator: "/", omittingEmptySubsequences: false).map { segment in
-      // A signed one begins with `{"` in base64.
+      // A JWT begins with `{"` in base64.
       TokenSecret.isWellFormed(String(segment.prefix(TokenSecret.characterCount)))
-        || segment.hasPrefix("eyJ") && SignedText.isOne(String(segment))
+        || segment.hasPrefix("eyJ") && UnverifiedJWT.isOne(String(segment))
         ? "****" : String(segment)
     }.joined(separator: "/")
   }
 
-  /// Writes down what came of it, unless that was done before.
+  /// Records the outcome, unless it has been recorded already.
   /// - Parameters:
-  ///   - status: nil if nobody was told.
-  ///   - answer: called once that is durable, or at once if it cannot be for now, or nothing was done.
+  ///   - status: nil if no response was sent.
+  ///   - answer: called once the entry is durable. Called at once for a rejection, or while the log is unwritable.
   func end(
     _ access: Access, _ status: Int? = nil, code: String? = nil,
-    answer: @escaping @Sendable () -> Void = {}
+    respond: @escaping @Sendable () -> Void = {}
   ) {
-    guard !isOver else { return answer() }
+    guard !isOver else { return respond() }
     isOver = true
     entry.token = access.holder
     entry.status = status
     entry.code = code
-    // A token over its limits could fill the disk by what is refused.
+    // Rejections are rate-limited, because a client could otherwise fill the disk with them.
     guard access === Access.none || [401, 403, 429].contains(status) else {
-      return trail.add(entry, isRefusal: false, answer: answer)
+      return trail.add(entry, isRejection: false, respond: respond)
     }
-    trail.add(entry, isRefusal: true) {}
-    answer()
+    trail.add(entry, isRejection: true) {}
+    respond()
   }
 }
 
-/// Writes the entries, a batch at a time. Nobody waits long for it: while it cannot write, calls are answered all the
-/// same, and what it could not write is in the server's log and written later.
+/// Writes audit entries in batches. While the stream is unwritable, requests are still served, and their entries go to
+/// the server log and are written later.
 final class AuditTrail: Sendable {
-  fileprivate typealias Answer = @Sendable () -> Void
+  fileprivate typealias Respond = @Sendable () -> Void
 
   private struct Waiting {
     var text: ByteBuffer
-    /// nil once it is given.
-    var answer: Answer?
+    /// Sends the response. Nil once it has been called.
+    var respond: Respond?
   }
 
-  /// Kept until it is durable: sent again under its number, it is there once.
+  /// Kept until it is durable. Retries use the same sequence number and are deduplicated.
   private struct Batch {
     var sequence: UInt64
     var entries: [Waiting]
   }
 
   private struct State {
-    /// Where it is written; nil until there is such a place.
+    /// The executor that writes. Nil until `start` is called.
     var executor: (any Executor)?
     var waiting: [Waiting] = []
-    /// Of `waiting` and `batch`.
+    /// The total size of `waiting` and `batch`.
     var bytes = 0
     var batch: Batch?
     var sequence: UInt64 = 0
     var isWriting = false
-    /// The last attempt failed, or takes too long.
+    /// Whether the last write failed or is taking too long.
     var isBehind = false
-    /// By whose they are: whoever tries tokens or doors must not fill the disk.
-    private var refusals: [String: TokenBucket] = [:]
-    var refusalsOmitted = 0
+    /// Limits the recorded rejections for each token, so that probing clients cannot fill the disk.
+    private var rejections: [String: TokenBucket] = [:]
+    var rejectionsOmitted = 0
     var entriesLost = 0
     var totals = Totals()
 
-    /// Whether one more is written down.
-    /// - Parameter sender: a token; all who have none share the empty one.
-    mutating func takesRefusal(of sender: String, at now: Duration) -> Bool {
-      if refusals.count >= AuditTrail.refusedSendersMax, refusals[sender] == nil { refusals = [:] }
-      let rate = AuditTrail.refusalRate
-      guard refusals[sender, default: TokenBucket()].wait(of: rate, at: now) == nil else {
+    /// Returns whether another rejection may be recorded.
+    /// - Parameter sender: the token's name. All unauthenticated clients share the empty name.
+    mutating func allowsRejection(of sender: String, at now: Duration) -> Bool {
+      if rejections.count >= AuditTrail.rejectedSendersMax, rejections[sender] == nil {
+        rejections = [:]
+      }
+      let rate = AuditTrail.rejectionRate
+      guard rejections[sender, default: TokenBucket()].wait(of: rate, at: now) == nil else {
         return false
       }
-      refusals[sender]?.take(of: rate, at: now)
+      rejections[sender]?.take(of: rate, at: now)
       return true
     }
 
-    /// Whoever waits is to be answered now; with what their entries say.
-    mutating func letGo() -> [Waiting] {
+    /// Returns the entries whose responses are still waiting, and makes the caller responsible for sending those.
+    mutating func takePendingResponses() -> [Waiting] {
       var found: [Waiting] = []
       func take(_ entries: inout [Waiting]) {
-        for place in entries.indices where entries[place].answer != nil {
-          found.append(entries[place])
-          entries[place].answer = nil
+        for index in entries.indices where entries[index].respond != nil {
+          found.append(entries[index])
+          entries[index].respond = nil
         }
       }
       if batch != nil { take(&batch!.entries) }
@@ -183,15 +182,15 @@ final class AuditTrail: Sendable {
 
   private struct Totals {
     var written = 0
-    var refusalsOmitted = 0
+    var rejectionsOmitted = 0
     var entriesLost = 0
   }
 
   private static let bytesMax = 4 << 20
   private static let batchEntriesMax = 500
-  private static let refusalRate = TokenBucket.Rate(perSecond: 0.1, burst: 1000)
-  private static let refusedSendersMax = 10_000
-  /// How long the first call waits whose entry is not written.
+  private static let rejectionRate = TokenBucket.Rate(perSecond: 0.1, burst: 1000)
+  private static let rejectedSendersMax = 10_000
+  /// How long responses wait for a slow write. After that, none waits until a write succeeds.
   private static let maxWait = Duration.seconds(1)
   private static let retryDelay = Duration.seconds(1)
 
@@ -212,7 +211,7 @@ final class AuditTrail: Sendable {
     producer = "_audit." + String(buffer: name)
   }
 
-  /// Writes on `executor`, unless another one was named before.
+  /// Starts writing on `executor`. Only the first call has an effect.
   func start(on executor: any Executor) {
     let isFirst = state.withLock { state in
       guard state.executor == nil else { return false }
@@ -223,26 +222,26 @@ final class AuditTrail: Sendable {
     if isFirst { executor.execute { [self] in write(on: executor) } }
   }
 
-  /// - Parameter answer: called once it is durable, at once if that may take long.
-  fileprivate func add(_ entry: AuditEntry, isRefusal: Bool, answer: @escaping Answer) {
-    guard isAlwaysOn || engine.hasTokens || entry.token != nil else { return answer() }
+  /// - Parameter answer: called once the entry is durable, or at once if writes are failing or slow.
+  fileprivate func add(_ entry: AuditEntry, isRejection: Bool, respond: @escaping Respond) {
+    guard isAlwaysOn || engine.hasTokens || entry.token != nil else { return respond() }
     enum Outcome { case waits, isBehind(ByteBuffer), isOmitted }
     let (outcome, executor) = state.withLock { state -> (Outcome, (any Executor)?) in
-      if isRefusal, !state.takesRefusal(of: entry.token ?? "", at: clock.monotonic) {
-        state.refusalsOmitted += 1
-        state.totals.refusalsOmitted += 1
+      if isRejection, !state.allowsRejection(of: entry.token ?? "", at: clock.monotonic) {
+        state.rejectionsOmitted += 1
+        state.totals.rejectionsOmitted += 1
         return (.isOmitted, nil)
       }
       let text = entry.text(
-        refusalsOmitted: state.refusalsOmitted, entriesLost: state.entriesLost)
+        rejectionsOmitted: state.rejectionsOmitted, entriesLost: state.entriesLost)
       guard state.bytes + text.readableBytes <= Self.bytesMax else {
         state.entriesLost += 1
         state.totals.entriesLost += 1
         return (.isBehind(text), nil)
       }
-      (state.refusalsOmitted, state.entriesLost) = (0, 0)
+      (state.rejectionsOmitted, state.entriesLost) = (0, 0)
       state.bytes += text.readableBytes
-      state.waiting.append(Waiting(text: text, answer: state.isBehind ? nil : answer))
+      state.waiting.append(Waiting(text: text, respond: state.isBehind ? nil : respond))
       let outcome = state.isBehind ? Outcome.isBehind(text) : .waits
       guard let executor = state.executor, !state.isWriting else { return (outcome, nil) }
       state.isWriting = true
@@ -251,10 +250,10 @@ final class AuditTrail: Sendable {
     if let executor { executor.run { [self] in write(on: executor) } }
     switch outcome {
     case .waits: break
-    case .isOmitted: answer()
+    case .isOmitted: respond()
     case .isBehind(let text):
       log(text)
-      answer()
+      respond()
     }
   }
 
@@ -311,7 +310,7 @@ final class AuditTrail: Sendable {
     return builder.finish()
   }
 
-  /// The stream, made if there is none: what is in it stays until somebody says otherwise.
+  /// Finds the audit stream, or creates it without a retention age.
   private func findStream(
     on executor: any Executor, reply: @escaping @Sendable (Result<Stream, CatalogError>) -> Void
   ) {
@@ -325,9 +324,9 @@ final class AuditTrail: Sendable {
       switch result {
       case .success(.created(let stream)), .success(.exists(let stream)): reply(.success(stream))
       case .failure(let error):
-        // Another node may have been quicker.
-        let made = engine.stream(named: ResourceName.auditStream)
-        reply(made.map { .success($0) } ?? .failure(error))
+        // Another node may have created it first.
+        let created = engine.stream(named: ResourceName.auditStream)
+        reply(created.map { .success($0) } ?? .failure(error))
       }
     }
   }
@@ -342,24 +341,24 @@ final class AuditTrail: Sendable {
       return (entries, state.isBehind)
     }
     if wasBehind { logger.notice("writing to the audit log _audit has resumed") }
-    for entry in entries { entry.answer?() }
+    for entry in entries { entry.respond?() }
     write(on: executor)
   }
 
-  /// - Parameter reason: nil if the server stops: then there is no other time.
+  /// - Parameter reason: nil if the server is stopping, in which case there is no retry.
   private func tryAgain(_ reason: String?, on executor: any Executor) {
     fallBehind(reason ?? "the server is shutting down")
     guard reason != nil else { return }
     executor.schedule(after: Self.retryDelay) { [weak self] in self?.write(on: executor) }
   }
 
-  /// Answers whoever waits, and lets nobody wait from now on.
+  /// Sends all waiting responses, and stops later ones from waiting.
   private func fallBehind(_ reason: String) {
-    let (entries, isNews) = state.withLock { state -> ([Waiting], Bool) in
+    let (entries, isFirstFailure) = state.withLock { state -> ([Waiting], Bool) in
       defer { state.isBehind = true }
-      return (state.letGo(), !state.isBehind)
+      return (state.takePendingResponses(), !state.isBehind)
     }
-    if isNews {
+    if isFirstFailure {
       logger.error(
         """
         cannot write to the audit log _audit; administrative requests are still served, and their \
@@ -369,11 +368,11 @@ final class AuditTrail: Sendable {
     }
     for entry in entries {
       log(entry.text)
-      entry.answer?()
+      entry.respond?()
     }
   }
 
-  // MARK: Figures
+  // MARK: Metrics
 
   var samples: [MetricSample] {
     let (totals, waiting) = state.withLock { state in
@@ -393,29 +392,29 @@ final class AuditTrail: Sendable {
       MetricSample(
         "millrace_audit_waiting", .gauge, "Administrative requests not yet written to _audit.",
         value: Double(waiting)),
-      missing("refused", totals.refusalsOmitted), missing("unwritten", totals.entriesLost),
+      missing("refused", totals.rejectionsOmitted), missing("unwritten", totals.entriesLost),
     ]
   }
 }
 
 extension Gateway {
-  /// Writes down that a token was made beside the server.
+  /// Records that a token was created from the command line instead of through the API.
   public func noteToken(_ name: String) {
     let entry = AuditEntry(
       time: clock.now, node: configuration.nodeName, operation: "ensureToken", method: "PUT",
       path: "/v1/tokens/\(name)",
       status: 201, requestID: "tokens-create")
-    audit.add(entry, isRefusal: false) {}
+    audit.add(entry, isRejection: false) {}
   }
 }
 
 extension Problem {
-  static let auditIsOurs = Problem(
+  static let auditIsReadOnly = Problem(
     .forbidden,
     "Only the server can create or write to \(ResourceName.auditStream). Use PATCH to change its "
       + "retention.")
 
-  /// How there comes to be a stream of this name.
+  /// Returns a hint on how to create a missing stream.
   static func advice(onMissing stream: String) -> String {
     stream == ResourceName.auditStream
       ? "the server creates it on the next administrative request, once a token exists"
@@ -424,6 +423,6 @@ extension Problem {
 }
 
 extension ByteBuffer {
-  /// That of a problem's document.
+  /// The `code` field, if the buffer holds a problem document.
   var problemCode: String? { (try? JSONValue.parse(self))?["code"]?.asString }
 }

@@ -1,21 +1,21 @@
-// The side of a node that other nodes call: who they are, their messages, and streams of answers.
+// Serves requests from other nodes, and forwards client requests to the nodes that own their resources.
 import Engine
 import NIOCore
 import Wire
 
-/// What a gateway that is one of several answers other nodes with.
+/// The services that a gateway needs when it is part of a cluster.
 struct PeerServices: Sendable {
   let clients: PeerClients
   let host: any PeerHost
   let home: @Sendable (Shard) -> Engine.Home
 }
 
-/// On one event loop.
+/// Confined to one event loop.
 final class PeerServer {
   private let services: PeerServices
   private unowned let loop: GatewayLoop
-  private var streams = SlotList<PeerStreamAnswer>()
-  private var passed = SlotList<ForwardedRequest>()
+  private var streams = SlotList<PeerStreamResponse>()
+  private var forwarded = SlotList<ForwardedRequest>()
   private static let plain = Headers()
 
   init(_ services: PeerServices, on loop: GatewayLoop) {
@@ -23,28 +23,30 @@ final class PeerServer {
     self.loop = loop
   }
 
-  /// Whether a request below `/_node/` may be read: a node's, or the few bytes with which one says who it is.
+  /// Whether a `/_node/` request from an unauthenticated peer may be read. Only small handshake requests may.
   static func admits(_ head: RequestHead, contentLength: Int?) -> Bool {
-    head.isHTTP2 && (contentLength ?? .max) <= greetingBytesMax && isGreeting(head)
+    head.isHTTP2 && (contentLength ?? .max) <= handshakeBytesMax && isHandshake(head)
   }
 
-  private static let greetingBytesMax = 512
+  private static let handshakeBytesMax = 512
 
-  /// No web page can send it: browsers name a page's origin with every POST.
-  private static func isGreeting(_ head: RequestHead) -> Bool {
+  /// Web pages cannot send a handshake request, because browsers add `Origin` to every POST.
+  private static func isHandshake(_ head: RequestHead) -> Bool {
     head.method == "POST" && head.headers["origin"] == nil
       && (head.path == PeerPath.hello || head.path == PeerPath.proof)
   }
 
-  /// Answers what only nodes ask. Returns false if there is nothing here for this caller: strangers learn no more.
+  /// Handles a `/_node/` request. Returns false if the path does not exist for this caller, which reveals nothing to
+  /// unauthenticated clients.
   func answers(_ exchange: any Exchange) -> Bool {
     guard let caller = exchange.caller else { return false }
     let head = exchange.request
-    guard caller.node != nil else { return Self.isGreeting(head) && greet(exchange, caller) }
+    guard caller.node != nil else { return Self.isHandshake(head) && handshake(exchange, caller) }
     guard head.method == "POST" else { return false }
     switch head.path {
     case PeerPath.call: call(exchange)
-    case PeerPath.calls: PeerBundleAnswer.give(to: exchange, by: services.host, on: loop.executor)
+    case PeerPath.calls:
+      PeerBundleResponse.serve(to: exchange, by: services.host, on: loop.executor)
     case PeerPath.stream: stream(exchange)
     case PeerPath.ticket:
       let isFresh = loop.gateway.tickets.use(
@@ -59,9 +61,9 @@ final class PeerServer {
     return true
   }
 
-  // MARK: Who they are
+  // MARK: Authentication
 
-  private func greet(_ exchange: any Exchange, _ caller: Caller) -> Bool {
+  private func handshake(_ exchange: any Exchange, _ caller: Caller) -> Bool {
     if caller.isRefused { return false }
     if exchange.request.path == PeerPath.hello {
       let nonce = SecretBytes.generate(count: PeerChallenge.nonceBytes)
@@ -72,15 +74,15 @@ final class PeerServer {
     }
     guard let challenge = caller.challenge, let binding = caller.binding else { return false }
     caller.challenge = nil
-    let book = services.clients.book
+    let directory = services.clients.directory
     let proof = Array(buffer: exchange.body)
-    // Every key is tried, so that the time tells nothing of which one is right.
-    var right: HMACKey?
-    for key in book.secret.keys {
-      let expected = challenge.proof(of: .caller, to: book.node, binding: binding, with: key)
-      if HMACKey.areEqual(proof, expected), right == nil { right = key }
+    // Try every key, so that timing does not reveal which one matched.
+    var matchingKey: HMACKey?
+    for key in directory.secret.keys {
+      let expected = challenge.proof(of: .caller, to: directory.node, binding: binding, with: key)
+      if HMACKey.areEqual(proof, expected), matchingKey == nil { matchingKey = key }
     }
-    guard let right else {
+    guard let matchingKey else {
       caller.isRefused = true
       loop.gateway.logger.warning(
         "a peer failed to authenticate as a node of this cluster",
@@ -88,24 +90,25 @@ final class PeerServer {
       return false
     }
     caller.prove(challenge.caller) {
-      book.secret.keys.contains { key in
+      directory.secret.keys.contains { key in
         HMACKey.areEqual(
-          proof, challenge.proof(of: .caller, to: book.node, binding: binding, with: key))
+          proof, challenge.proof(of: .caller, to: directory.node, binding: binding, with: key))
       }
     }
     exchange.respond(
       200, Self.plain,
       ByteBuffer(
-        bytes: challenge.proof(of: .called, to: book.node, binding: binding, with: right)))
+        bytes: challenge.proof(of: .called, to: directory.node, binding: binding, with: matchingKey)
+      ))
     return true
   }
 
-  // MARK: What they ask
+  // MARK: Calls
 
   private func call(_ exchange: any Exchange) {
-    let asked = Confined(exchange, to: loop.executor)
+    let confined = Confined(exchange, to: loop.executor)
     services.host.answer(exchange.body, on: loop.executor) { answer in
-      _ = asked.value.respond(200, PeerServer.plain, answer)
+      _ = confined.value.respond(200, PeerServer.plain, answer)
     }
   }
 
@@ -114,60 +117,60 @@ final class PeerServer {
       exchange.respond(503, Self.plain, nil)
       return
     }
-    let answer = PeerStreamAnswer(exchange) { [self] in streams.remove($0) }
+    let answer = PeerStreamResponse(exchange) { [self] in streams.remove($0) }
     streams.compact()
     streams.add(answer)
     answer.start(services.host, on: loop.executor)
   }
 
-  // MARK: What is passed on
+  // MARK: Forwarding
 
-  /// Has the node serve `request` that owns what it is about. Returns false if that is this one, or nobody's affair.
-  /// - Throws: `owner_moved` if another node has passed it on to this one, which is not the owner: it may look again,
-  ///   and nothing goes round in circles. `stopping`.
-  func passesOn(_ request: Request, _ route: Route) throws(Problem) -> Bool {
+  /// Forwards `request` to the node that owns its resource. Returns false if it must be served locally.
+  /// - Throws: `stopping`, or `owner_moved` if the request was already forwarded once. That prevents forwarding loops,
+  ///   and the first node then looks up the owner again.
+  func forwards(_ request: Request, _ route: Route) throws(Problem) -> Bool {
     guard let journal = request.journal(of: route) else { return false }
     if case .here = services.home(journal) { return false }
     if request.isForwarded {
       throw Problem(
         .ownerMoved, "This node does not own the resource. The request was not applied.")
     }
-    // Reads refuse by themselves where they are served.
+    // Start no new reads during shutdown. Local read handlers make the same check.
     if loop.tails.isDraining, request.head.method == "GET" { throw Problem.stopping }
     if request.metered != nil, try route.staysOpen?(request) == true { try request.countLive() }
-    passed.compact()
-    let passing = ForwardedRequest(request, route, services) { [self] in passed.remove($0) }
-    passed.add(passing)
-    passing.start()
+    forwarded.compact()
+    let forwarding = ForwardedRequest(request, route, services) { [self] in forwarded.remove($0) }
+    forwarded.add(forwarding)
+    forwarding.start()
     return true
   }
 
-  /// The server stops: streams break off, and whoever follows asks another node.
+  /// Aborts all streams at shutdown, so that their readers reconnect to another node.
   func drain() {
-    for slot in 0..<streams.end { streams[slot]?.breakOff() }
-    for slot in 0..<passed.end { passed[slot]?.drain() }
+    for slot in 0..<streams.end { streams[slot]?.abort() }
+    for slot in 0..<forwarded.end { forwarded[slot]?.drain() }
   }
 }
 
-/// One answer that goes on: messages, each behind its length.
-final class PeerStreamAnswer: SlotListMember {
+/// A streamed response to another node, as a sequence of length-prefixed messages.
+final class PeerStreamResponse: SlotListMember {
   var listSlot = 0
   private let exchange: any Exchange
-  private let left: (PeerStreamAnswer) -> Void
+  private let onEnd: (PeerStreamResponse) -> Void
   private var stream: PeerStream?
   private var isOver = false
-  /// A node that leaves so much unread is cut off, and asks anew from where it is.
+  /// A peer that falls this far behind is disconnected, and resumes from its last position.
   private static let unsentBytesMax = 16 << 20
 
-  init(_ exchange: any Exchange, left: @escaping (PeerStreamAnswer) -> Void) {
+  init(_ exchange: any Exchange, onEnd: @escaping (PeerStreamResponse) -> Void) {
     self.exchange = exchange
-    self.left = left
+    self.onEnd = onEnd
   }
 
   func start(_ host: any PeerHost, on executor: any Executor) {
     let message = exchange.body
     exchange.start(200, Headers())
-    exchange.onClose = { [self] in leave() }
+    exchange.onClose = { [self] in close() }
     let answer = Confined(self, to: executor)
     let stream = host.stream(message, on: executor) { answer.value.send($0) }
     if isOver { stream.cancel() } else { self.stream = stream }
@@ -176,128 +179,30 @@ final class PeerStreamAnswer: SlotListMember {
   private func send(_ message: ByteBuffer?) {
     if isOver { return }
     guard let message else {
-      // It has ended by itself: there is nothing to cancel.
+      // The stream has ended by itself, so it needs no cancellation.
       stream = nil
-      leave()
+      close()
       return exchange.finish()
     }
-    if exchange.unsentBytes > Self.unsentBytesMax { return breakOff() }
+    if exchange.unsentBytes > Self.unsentBytesMax { return abort() }
     var length = ByteBuffer()
     length.writeInteger(UInt32(message.readableBytes), endianness: .little)
     exchange.write(BodyChunk(unframed: length))
     if message.readableBytes > 0 { exchange.write(BodyChunk(unframed: message)) }
   }
 
-  func breakOff() {
+  func abort() {
     if isOver { return }
-    leave()
+    close()
     exchange.abort()
   }
 
-  private func leave() {
+  private func close() {
     if isOver { return }
     isOver = true
     exchange.onClose = nil
     stream?.cancel()
     stream = nil
-    left(self)
-  }
-}
-
-// MARK: - Peer proof
-//
-// How nodes prove to each other that they hold the cluster's key, without ever sending it.
-
-/// Where nodes talk to each other: no part of the public contract.
-enum PeerPath {
-  static let prefix = "/_node/"
-  /// Asks for a challenge.
-  static let hello = "/_node/hello"
-  /// Answers it; the answer proves the other side.
-  static let proof = "/_node/proof"
-  static let call = "/_node/call"
-  /// Several at once; version 0.1 does not know it.
-  static let calls = "/_node/calls"
-  /// Uses up a ticket that the called node gave out.
-  static let ticket = "/_node/ticket"
-  static let stream = "/_node/stream"
-  /// The client whose request was passed on as another stream of this connection will say no more.
-  static let inputEnd = "/_node/input-end"
-}
-
-/// What only the nodes of one cluster know. The first key is used; the others are taken too, so that keys can be
-/// changed one node after the other: add the new one everywhere, then make it the first, then drop the old one.
-public struct PeerSecret: Sendable {
-  let keys: [HMACKey]
-
-  /// - Parameter clusterKeys: those of the membership's key file, in its order. What is used here is derived from
-  ///   them, so that neither use tells anything of the other.
-  public init(clusterKeys: [[UInt8]]) {
-    precondition(!clusterKeys.isEmpty, "nodes without a key cannot tell each other from strangers")
-    keys = clusterKeys.map { key in
-      HMACKey(
-        KeyDerivation.hkdfSHA256(
-          secret: key, salt: [], info: Array("millrace node 1".utf8), count: 32))
-    }
-  }
-}
-
-/// What a node that calls was asked: its own nonce and name, and the nonce of the node that it calls.
-struct PeerChallenge {
-  static let nonceBytes = 32
-  private static let version: UInt8 = 1
-  private static let nameBytesMax = 64
-  var caller: NodeID
-  var callerNonce: [UInt8]
-  var calledNonce: [UInt8]
-
-  static func writeHello(_ caller: NodeID, _ nonce: [UInt8]) -> ByteBuffer {
-    var buffer = ByteBuffer()
-    buffer.writeInteger(version)
-    buffer.writeBytes(nonce)
-    buffer.writeString(caller.text)
-    return buffer
-  }
-
-  /// nil if `hello` is none, or not from what may be called a node: its name goes into the log.
-  init?(hello: ByteBuffer, nonce: [UInt8]) {
-    var hello = hello
-    guard hello.readInteger(as: UInt8.self) == Self.version,
-      let callerNonce = hello.readBytes(length: Self.nonceBytes),
-      hello.readableBytes <= Self.nameBytesMax, case let name = String(buffer: hello),
-      ResourceName.isValid(name)
-    else { return nil }
-    caller = NodeID(name)
-    self.callerNonce = callerNonce
-    calledNonce = nonce
-  }
-
-  init(caller: NodeID, callerNonce: [UInt8], calledNonce: [UInt8]) {
-    self.caller = caller
-    self.callerNonce = callerNonce
-    self.calledNonce = calledNonce
-  }
-
-  enum Side: UInt8 {
-    case caller = 1
-    case called = 2
-  }
-
-  /// What `side` proves itself with to the other: good for these nonces, names and this connection only.
-  func proof(
-    of side: Side, to called: NodeID, binding: [UInt8], with key: HMACKey
-  ) -> [UInt8] {
-    var text = ByteBuffer()
-    text.writeInteger(Self.version)
-    text.writeInteger(side.rawValue)
-    for part in [
-      callerNonce, calledNonce, Array(caller.text.utf8), Array(called.text.utf8), binding,
-    ] {
-      text.writeInteger(UInt32(part.count))
-      text.writeBytes(part)
-    }
-    return text.withUnsafeReadableBytes {
-      key.code($0, UnsafeRawBufferPointer(start: nil, count: 0))
-    }
+    onEnd(self)
   }
 }

@@ -1,4 +1,4 @@
-// One HTTP/2 connection to another node above its bytes: requests out, answers in, all at once.
+// The client side of HTTP/2 on one connection to another node, multiplexing all of its transfers.
 import CNghttp2
 import Engine
 import NIOCore
@@ -7,24 +7,24 @@ final class PeerSession: HTTP2Endpoint {
   private unowned let connection: PeerConnection
   private let fields: HTTP2Fields
   private var transfers: [Int32: PeerTransfer] = [:]
-  /// Those that have news, which are told outside nghttp2.
-  private var fresh: [PeerTransfer] = []
+  /// The transfers with pending events, which are delivered after nghttp2 has returned.
+  private var withEvents: [PeerTransfer] = []
   private var isReceiving = false
   private var isPumping = false
   private(set) var isOver = false
-  /// It takes no more requests: the other node said so, or the streams' numbers run out.
+  /// Whether the session accepts no more requests, because the peer sent GOAWAY or stream IDs are running out.
   private(set) var isRetiring = false
   private var nextDeadline = NIODeadline.distantFuture
 
-  /// What the other node may send before it is asked on. Answers that turn out large get a wide window at once; for
-  /// those that are passed on to slow clients it stays what waits here at most.
+  /// The initial flow-control window of a stream. It bounds the memory for a response that is relayed to a slow client.
+  /// Other large responses switch to `wideWindowBytes`.
   static let streamWindowBytes = 256 << 10
   static let wideWindowBytes = 8 << 20
   static let connectionWindowBytes = 64 << 20
-  static let answerBytesMax = 64 << 20
-  /// What is handed to the connection before its socket is tried.
+  static let responseBytesMax = 64 << 20
+  /// The output that one flush passes to the connection.
   static let pumpBytesMax = 256 << 10
-  /// Numbers run out at 2^31; a connection that has used half of them makes room for another.
+  /// Stream IDs end at 2^31. A connection is replaced once it has used half of them.
   private static let streamNumberMax: UInt32 = 1 << 30
 
   init(connection: PeerConnection, library: HTTP2Library, fields: HTTP2Fields) {
@@ -39,20 +39,20 @@ final class PeerSession: HTTP2Endpoint {
       ], windowBytes: Self.connectionWindowBytes)
   }
 
-  /// Nobody waits for anything.
+  /// Whether no transfer is in flight.
   var isIdle: Bool { transfers.isEmpty }
 
   // MARK: Requests
 
   func send(_ transfer: PeerTransfer) {
-    precondition(!isOver && !isRetiring, "a request for a connection that takes none")
+    precondition(!isOver && !isRetiring, "the session no longer accepts requests")
     let head = transfer.head
     fields.add(":method", head.method)
     fields.add(":scheme", connection.isTLS ? "https" : "http")
     fields.add(":authority", head.authority ?? connection.authority)
     fields.add(":path", head.target)
     for field in head.headers.fields { fields.add(field.name, field.value) }
-    // Worth a header where the other side can make room at once; strangers must say how little they send.
+    // The length lets the peer preallocate for a large body, and is required before authentication.
     if transfer.bodyBytes > Self.pumpBytesMax / 4 || !connection.isReady {
       fields.add("content-length", decimal: transfer.bodyBytes)
     }
@@ -74,7 +74,7 @@ final class PeerSession: HTTP2Endpoint {
     transfer.taken()
   }
 
-  /// The transfer's own `cancel`, and ends of ours.
+  /// Resets the transfer's stream if it is still open.
   func cancel(_ transfer: PeerTransfer) {
     guard transfers.removeValue(forKey: transfer.stream) != nil else { return }
     reset(transfer)
@@ -88,14 +88,14 @@ final class PeerSession: HTTP2Endpoint {
     connection.markDirty()
   }
 
-  /// The other node may send `count` more bytes of an answer that is not taken eagerly.
+  /// Returns `count` bytes to the flow-control window of a transfer that is not eager.
   func consume(_ transfer: PeerTransfer, _ count: Int) {
     if count == 0 || isOver { return }
     _ = nghttp2_session_consume_stream(session, transfer.stream, count)
     connection.markDirty()
   }
 
-  /// Ends those whose time is up.
+  /// Fails the transfers whose deadlines have passed.
   func expire(_ now: NIODeadline) {
     if now < nextDeadline { return }
     nextDeadline = .distantFuture
@@ -119,7 +119,7 @@ final class PeerSession: HTTP2Endpoint {
     connection.markDirty()
   }
 
-  // MARK: Answers
+  // MARK: Responses
 
   func receive(_ bytes: ByteBuffer) {
     if isOver { return }
@@ -137,15 +137,15 @@ final class PeerSession: HTTP2Endpoint {
     }
   }
 
-  private func note(_ transfer: PeerTransfer, _ news: PeerTransfer.News) {
-    if transfer.news.isEmpty { fresh.append(transfer) }
-    transfer.news.formUnion(news)
+  private func addEvents(_ transfer: PeerTransfer, _ pendingEvents: PeerTransfer.Events) {
+    if transfer.pendingEvents.isEmpty { withEvents.append(transfer) }
+    transfer.pendingEvents.formUnion(pendingEvents)
   }
 
   private func deliverEvents() {
-    while !fresh.isEmpty {
-      let delivering = fresh
-      fresh.removeAll(keepingCapacity: true)
+    while !withEvents.isEmpty {
+      let delivering = withEvents
+      withEvents.removeAll(keepingCapacity: true)
       for transfer in delivering { transfer.deliverEvents() }
     }
     closeIfDone()
@@ -163,7 +163,7 @@ final class PeerSession: HTTP2Endpoint {
 
   override func headersBegin(_ frame: nghttp2_frame) {
     guard let transfer = transfers[frame.hd.stream_id] else { return }
-    // Of an answer that begins anew after 100 Continue; trailers are dropped.
+    // Discard the headers of an interim response such as 100 Continue.
     if transfer.status < 200 { transfer.headers.fields.removeAll() }
   }
 
@@ -174,30 +174,30 @@ final class PeerSession: HTTP2Endpoint {
     if name.first == UInt8(ascii: ":") {
       transfer.status = value.reduce(0) { $0 * 10 + Int($1 &- 48) }
     } else if FieldText.isWord(name, "content-length") {
-      transfer.answerBytesExpected = Int(decimal: String(decoding: value, as: UTF8.self))
+      transfer.responseBytesExpected = Int(decimal: String(decoding: value, as: UTF8.self))
     } else if transfer.keepsHeaders {
       transfer.headers.fields.append((FieldText.name(name), FieldText.value(value)))
     }
   }
 
   override func data(_ stream: Int32, _ bytes: UnsafeRawBufferPointer) {
-    // What slow clients do not take holds up their own streams, not the connection.
+    // Reopen the connection's window at once, so that a slow client blocks only its own stream.
     _ = nghttp2_session_consume_connection(session, bytes.count)
     guard let transfer = transfers[stream] else { return }
-    transfer.answerBytesSeen += bytes.count
-    if transfer.answer.readableBytes + bytes.count > Self.answerBytesMax {
+    transfer.responseBytesSeen += bytes.count
+    if transfer.response.readableBytes + bytes.count > Self.responseBytesMax {
       reset(transfer)
-      transfer.error = .lost("the peer sent more than \(Self.answerBytesMax) bytes at once")
-      return note(transfer, .end)
+      transfer.error = .lost("the peer sent more than \(Self.responseBytesMax) bytes at once")
+      return addEvents(transfer, .end)
     }
-    if transfer.answer.capacity == 0, let expected = transfer.answerBytesExpected {
-      transfer.answer.reserveCapacity(min(expected, Self.answerBytesMax))
+    if transfer.response.capacity == 0, let expected = transfer.responseBytesExpected {
+      transfer.response.reserveCapacity(min(expected, Self.responseBytesMax))
     }
-    transfer.answer.writeBytes(bytes)
-    note(transfer, .body)
+    transfer.response.writeBytes(bytes)
+    addEvents(transfer, .body)
     guard transfer.isEager else { return }
     _ = nghttp2_session_consume_stream(session, stream, bytes.count)
-    if !transfer.isWindowWide, transfer.answerBytesSeen > Self.streamWindowBytes / 4 {
+    if !transfer.isWindowWide, transfer.responseBytesSeen > Self.streamWindowBytes / 4 {
       transfer.isWindowWide = true
       _ = nghttp2_session_set_local_window_size(
         session, Self.noFlags, stream, Int32(Self.wideWindowBytes))
@@ -209,34 +209,34 @@ final class PeerSession: HTTP2Endpoint {
     switch nghttp2_frame_type(UInt32(frame.hd.type)) {
     case NGHTTP2_HEADERS:
       guard let transfer = transfers[frame.hd.stream_id] else { return }
-      if endsStream { transfer.isAnswered = true }
-      if frame.headers.cat != NGHTTP2_HCAT_HEADERS || transfer.answerBytesSeen == 0,
+      if endsStream { transfer.isResponseComplete = true }
+      if frame.headers.cat != NGHTTP2_HCAT_HEADERS || transfer.responseBytesSeen == 0,
         transfer.status >= 200
       {
-        note(transfer, endsStream ? [.head, .onlyHead] : .head)
+        addEvents(transfer, endsStream ? [.head, .onlyHead] : .head)
       }
     case NGHTTP2_DATA:
-      if endsStream { transfers[frame.hd.stream_id]?.isAnswered = true }
+      if endsStream { transfers[frame.hd.stream_id]?.isResponseComplete = true }
     case NGHTTP2_GOAWAY: retire()
     default: break
     }
   }
 
-  /// RFC 9113 §8.7: what was refused, or came after the last stream that GOAWAY names, was not looked at.
+  /// A stream that was refused, or that follows the last stream in a GOAWAY, was not processed (RFC 9113 §8.7).
   override func streamClosed(_ stream: Int32, _ error: UInt32) {
     guard let transfer = transfers.removeValue(forKey: stream) else { return }
-    if !transfer.isAnswered {
+    if !transfer.isResponseComplete {
       transfer.error =
         error == NGHTTP2_REFUSED_STREAM.rawValue
         ? .unreachable("the peer accepts no more requests on this connection")
         : Self.failure(of: transfer, "the peer aborted its response (HTTP/2 error \(error))")
     }
-    note(transfer, .end)
+    addEvents(transfer, .end)
   }
 
   // MARK: Output
 
-  /// Gives the connection what may be sent now.
+  /// Passes the frames that can be sent now to the connection.
   func pump() {
     if isReceiving || isPumping || isOver { return }
     isPumping = true
@@ -274,22 +274,22 @@ final class PeerSession: HTTP2Endpoint {
     transfers[frame.hd.stream_id]?.isSent = true
   }
 
-  /// A request that waited for its turn, which never comes.
+  /// Fails a queued request that will never be sent.
   override func frameNotSent(_ frame: nghttp2_frame) {
     guard nghttp2_frame_type(UInt32(frame.hd.type)) == NGHTTP2_HEADERS,
       let transfer = transfers.removeValue(forKey: frame.hd.stream_id)
     else { return }
     transfer.error = .unreachable("the peer accepts no more requests on this connection")
-    note(transfer, .end)
+    addEvents(transfer, .end)
   }
 
-  /// The connection is gone: nothing comes any more.
+  /// Fails all transfers once the connection has closed.
   func closed(_ reason: String) {
     if isOver { return }
     isOver = true
     deliverEvents()
-    let gone = transfers.values.sorted { $0.stream < $1.stream }
+    let failed = transfers.values.sorted { $0.stream < $1.stream }
     transfers = [:]
-    for transfer in gone { transfer.end(Self.failure(of: transfer, reason)) }
+    for transfer in failed { transfer.end(Self.failure(of: transfer, reason)) }
   }
 }

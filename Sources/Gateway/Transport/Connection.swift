@@ -1,5 +1,6 @@
 // One client connection: moves bytes between a channel, TLS and an HTTP session, and closes without losing output.
 import NIOCore
+import Wire
 
 /// `ConnectionState` describes the lifecycle and its invariants.
 final class Connection: ChannelInboundHandler {
@@ -7,7 +8,7 @@ final class Connection: ChannelInboundHandler {
   typealias OutboundOut = ByteBuffer
 
   private enum Session {
-    /// The first bytes, from which it will be seen what the peer speaks.
+    /// Holds the first bytes until they identify the protocol.
     case sniffing(ByteBuffer)
     case http1(HTTP1Session)
     case http2(HTTP2Session)
@@ -17,7 +18,7 @@ final class Connection: ChannelInboundHandler {
   let loop: LoopState
   let id: UInt64
   private var context: ChannelHandlerContext?
-  /// The context's, three objects nearer.
+  /// The context's channel, cached to save three pointer lookups.
   private var channel: (any Channel)?
   /// The channel's descriptor, cached because looking it up costs more than sending a small response.
   private var descriptor: NIOBSDSocket.Handle?
@@ -26,27 +27,27 @@ final class Connection: ChannelInboundHandler {
   private var state = ConnectionState.open
   /// Whether the session may still process requests.
   var isServing: Bool { state.isServing }
-  private var isRefused = false
+  private var isRejected = false
   /// The channel holds more than its high watermark, because the peer is not reading fast enough.
   private(set) var isOutputBlocked = false
   private var isReadingPaused = false
-  /// Read in this tick, and not looked at yet.
+  /// Input that was read in this event-loop iteration and has not been processed yet.
   private var incoming: ByteBuffer?
-  /// Small writes, together.
+  /// Collects small writes so that they are sent together.
   private var outgoing = ByteBuffer()
-  /// Others may share it: nothing is written behind it.
+  /// Whether other connections may share `outgoing`. Appending to it would then cause a copy.
   private var isOutgoingShared = false
   private var isDirty = false
-  /// The channel has bytes that the socket has not taken: whatever follows must queue behind them.
+  /// Whether the channel holds bytes that the socket has not accepted. Later output must queue after them.
   private var isChannelHolding = false
-  /// When the wheel will call, and the stamp it will show.
+  /// The tick of the pending timer. A timer with a stamp other than `wakeStamp` is stale.
   private var wakeTick = UInt64.max
   private var wakeStamp: UInt64 = 0
   private var openTick: UInt64 = 0
   /// The total of bytes given to the channel or straight to the socket.
   private var queuedBytes = 0
   private var progress = SendProgress()
-  /// This connection's part of the loop's `heldAnswerBytes`.
+  /// This connection's share of the loop's `heldAnswerBytes`.
   private var heldAnswerBytes = 0
 
   init(loop: LoopState) {
@@ -55,7 +56,7 @@ final class Connection: ChannelInboundHandler {
   }
 
   var isTLS: Bool { tls != nil }
-  /// See `RequestHead.clientName`. Asked for once the handshake is over.
+  /// See `RequestHead.clientName`. Must not be read before the TLS handshake has finished.
   private(set) lazy var clientName = tls?.peerName
   var remoteAddress: SocketAddress? { context?.channel.remoteAddress }
 
@@ -76,7 +77,7 @@ final class Connection: ChannelInboundHandler {
 
   var now: NIODeadline { loop.hooks.accessLog == nil ? .uptimeNanoseconds(0) : .now() }
 
-  // MARK: From the channel
+  // MARK: Channel events
 
   func channelActive(context: ChannelHandlerContext) {
     self.context = context
@@ -85,17 +86,18 @@ final class Connection: ChannelInboundHandler {
     openTick = loop.tick
     let isAdmitted = loop.opened(self)
     wake(at: loop.tick + loop.ticks(min(loop.limits.headTime, loop.limits.writeStallTime)))
-    if !isAdmitted { refuse() }
+    if !isAdmitted { rejectOverLimit() }
   }
 
-  /// One connection too many: told so if that can be said in clear, and if not too many others are being told.
-  private func refuse() {
-    isRefused = true
-    if loop.certificates != nil || loop.refusedOpen > LoopState.refusedOpenMax {
+  /// Rejects a connection above the limit. The client gets a 503 unless the port uses TLS or too many other rejections
+  /// are in progress.
+  private func rejectOverLimit() {
+    isRejected = true
+    if loop.certificates != nil || loop.rejectedOpen > LoopState.rejectedOpenMax {
       abort()
       return
     }
-    refusing(.tooManyConnections(countMax: loop.limits.connectionsMax))
+    reject(.tooManyConnections(countMax: loop.limits.connectionsMax))
     guard loop.hasManyRejected else { return }
     // The descriptor is needed for the next 503, so this client does not get the full linger time.
     loop.eventLoop.assumeIsolated().scheduleTask(in: .milliseconds(100)) { [weak self] in
@@ -103,27 +105,27 @@ final class Connection: ChannelInboundHandler {
     }
   }
 
-  private func refusing(_ problem: TransportProblem) {
-    let refusal = HTTP1Session(connection: self, loop: loop)
-    session = .http1(refusal)
-    refusal.fail(problem)
+  private func reject(_ problem: TransportProblem) {
+    let rejection = HTTP1Session(connection: self, loop: loop)
+    session = .http1(rejection)
+    rejection.fail(problem)
   }
 
   func channelRead(context: ChannelHandlerContext, data: NIOAny) {
     let bytes = unwrapInboundIn(data)
     loop.counters.bytesIn += bytes.readableBytes
-    takeIncoming()
-    guard bytes.readableBytes <= Self.postponedBytesMax else { return take(bytes) }
+    processIncoming()
+    guard bytes.readableBytes <= Self.deferredBytesMax else { return take(bytes) }
     incoming = bytes
     loop.markRead(self)
   }
 
-  /// Short requests wait until the tick's other sockets are read: the kernel's code and ours then each stay in the
-  /// processor's caches for a while. Long ones are looked at while their bytes are still there.
-  private static let postponedBytesMax = 4 << 10
+  /// Input up to this size is processed after all ready sockets have been read, so that kernel code and server code
+  /// each stay in the CPU caches for longer. Larger input is processed at once, while it is still cached.
+  private static let deferredBytesMax = 4 << 10
 
-  /// Looks at what was read: at the end of the tick, and before anything counts that happened later.
-  func takeIncoming() {
+  /// Processes deferred input. Called at the end of the event-loop iteration, and before any later event is handled.
+  func processIncoming() {
     if let bytes = incoming.take() { take(bytes) }
   }
 
@@ -165,28 +167,28 @@ final class Connection: ChannelInboundHandler {
     }
   }
 
-  /// HTTP/2 with prior knowledge begins with 24 bytes that no HTTP/1 request begins with.
+  /// Detects the protocol. HTTP/2 with prior knowledge begins with 24 bytes that no HTTP/1 request begins with.
   private func sniff(_ held: ByteBuffer) {
     if tls == nil, let certificates = loop.certificates {
       if held.getInteger(at: held.readerIndex, as: UInt8.self) == 22 {
         let tls = TLSSession(certificates.context, bio: loop.tlsMethod)
         self.tls = tls
         session = .sniffing(ByteBuffer())
-        // The first bytes again, now that they are known to be TLS.
+        // Process the same bytes again, now through TLS.
         take(held)
       } else {
-        refusing(.plainTextOnTLSPort)
+        reject(.plainTextOnTLSPort)
       }
       return
     }
     let preface: StaticString = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
     let count = min(held.readableBytes, preface.utf8CodeUnitCount)
-    let isAlike = held.withUnsafeReadableBytes { bytes in
+    let matchesPreface = held.withUnsafeReadableBytes { bytes in
       (0..<count).allSatisfy { bytes[$0] == preface.utf8Start[$0] }
     }
-    if isAlike, count < preface.utf8CodeUnitCount {
+    if matchesPreface, count < preface.utf8CodeUnitCount {
       session = .sniffing(held)
-    } else if isAlike {
+    } else if matchesPreface {
       let http2 = HTTP2Session(connection: self, loop: loop)
       session = .http2(http2)
       http2.receive(held)
@@ -197,7 +199,7 @@ final class Connection: ChannelInboundHandler {
     }
   }
 
-  /// No handler follows this one.
+  /// Does not forward the event, because this is the last handler in the pipeline.
   func channelReadComplete(context: ChannelHandlerContext) {}
 
   func channelWritabilityChanged(context: ChannelHandlerContext) {
@@ -217,7 +219,7 @@ final class Connection: ChannelInboundHandler {
 
   func userInboundEventTriggered(context: ChannelHandlerContext, event: Any) {
     guard let event = event as? ChannelEvent, event == .inputClosed else { return }
-    takeIncoming()
+    processIncoming()
     inputEnded()
   }
 
@@ -235,7 +237,7 @@ final class Connection: ChannelInboundHandler {
 
   func errorCaught(context: ChannelHandlerContext, error: any Error) {
     loop.logger.debug("connection error", metadata: ["error": "\(error)"])
-    takeIncoming()
+    processIncoming()
     abort()
   }
 
@@ -243,7 +245,7 @@ final class Connection: ChannelInboundHandler {
     state.channelClosed()
     incoming = nil
     outgoing = ByteBuffer()
-    holdAnswer(-heldAnswerBytes)
+    countHeldResponse(-heldAnswerBytes)
     let ended = session
     session = .gone
     switch ended {
@@ -251,14 +253,14 @@ final class Connection: ChannelInboundHandler {
     case .http2(let session): session.closed()
     case .sniffing, .gone: break
     }
-    loop.closed(self, wasRefused: isRefused)
+    loop.closed(self, wasRejected: isRejected)
     self.context = nil
     channel = nil
   }
 
-  // MARK: To the channel
+  // MARK: Output
 
-  /// Appends to what will be sent at the end of the loop's tick.
+  /// Appends to the output that is sent at the end of the event-loop iteration.
   func write(_ body: (inout ByteBuffer) -> Void) {
     guard state.acceptsOutput else { return }
     if isOutgoingShared { pushOutgoing() }
@@ -274,12 +276,12 @@ final class Connection: ChannelInboundHandler {
 
   func append(_ bytes: UnsafeRawBufferPointer) { append { $0.writeBytes(bytes) } }
 
-  /// Whether the peer takes what is sent, and less than `bytes` wait to be tried.
+  /// Whether output is not blocked and fewer than `bytes` are waiting for the next flush.
   func mayWrite(upTo bytes: Int) -> Bool {
     !isOutputBlocked && outgoing.readableBytes < bytes
   }
 
-  /// Sends a buffer that others may share, without copying it.
+  /// Sends a buffer without copying it. Other connections may share the buffer.
   func send(_ buffer: ByteBuffer) {
     guard state.acceptsOutput else { return }
     pushOutgoing()
@@ -304,7 +306,7 @@ final class Connection: ChannelInboundHandler {
     return encrypted(buffer)
   }
 
-  /// As it goes over the wire.
+  /// Returns `buffer` unchanged if the connection does not use TLS.
   private func encrypted(_ buffer: ByteBuffer) -> ByteBuffer? {
     guard let tls else { return buffer }
     tls.send(buffer)
@@ -314,13 +316,13 @@ final class Connection: ChannelInboundHandler {
   private func queue(_ buffer: ByteBuffer) {
     queuedBytes += buffer.readableBytes
     loop.counters.bytesOut += buffer.readableBytes
-    if buffer.readableBytes > Self.smallBytes { holdAnswer(buffer.readableBytes) }
+    if buffer.readableBytes > Self.smallBytes { countHeldResponse(buffer.readableBytes) }
     isChannelHolding = true
     context?.write(wrapOutboundOut(buffer), promise: nil)
   }
 
-  /// Gives a small answer straight to the socket: the channel's own bookkeeping would cost as much as the answer. What
-  /// is not taken, and whatever is wrong with the socket, is left to the channel.
+  /// Writes directly to the socket, because the channel's bookkeeping costs as much as sending a small response. The
+  /// channel handles any remaining bytes and any socket error.
   private func writeThrough(_ buffer: inout ByteBuffer) {
     let sent = socket?.send(buffer) ?? 0
     guard sent > 0 else { return }
@@ -329,16 +331,16 @@ final class Connection: ChannelInboundHandler {
     loop.counters.bytesOut += sent
   }
 
-  /// Less than this is not worth counting while it waits: small answers are bounded by reading no more requests.
+  /// Buffers up to this size do not count towards the response memory budget. Pausing input is enough to bound them.
   static let smallBytes = 16 << 10
 
-  private func holdAnswer(_ bytes: Int) {
+  private func countHeldResponse(_ bytes: Int) {
     heldAnswerBytes += bytes
     loop.counters.heldAnswerBytes += bytes
   }
 
   private func recountHeld() {
-    if heldAnswerBytes > 0 { holdAnswer(channelUnsentBytes - heldAnswerBytes) }
+    if heldAnswerBytes > 0 { countHeldResponse(channelUnsentBytes - heldAnswerBytes) }
   }
 
   func markDirty() {
@@ -381,13 +383,13 @@ final class Connection: ChannelInboundHandler {
     return bytes
   }
 
-  /// Bytes that the peer's side has not taken. What the channel holds below its watermark, a quarter of what a
-  /// connection may leave unsent, does not count: asking for it costs a fan-out a part of every delivery.
+  /// The output that is waiting for the peer. This omits the channel's buffer while it is below its watermark (a
+  /// quarter of `unsentBytesMax`), because querying it would slow down every delivery of a fan-out.
   var unsentBytes: Int {
     outgoing.readableBytes + (isOutputBlocked ? channelUnsentBytes : 0)
   }
 
-  /// Runs `job` later in this tick, outside whatever is running now.
+  /// Runs `job` later in this event-loop iteration, outside the current call stack.
   func later(_ job: @escaping () -> Void) {
     loop.eventLoop.assumeIsolated().execute(job)
   }
@@ -439,7 +441,7 @@ final class Connection: ChannelInboundHandler {
     // SwiftNIO closes a socket once both directions have ended, so a half-closed peer gets its FIN after delivery.
     let isDelivered = undeliveredBytes(drain) == 0
     if !drain.hasInputEnded { context.close(mode: .output, promise: nil) }
-    if isDelivered { outputDelivered() } else { awaitDelivery(after: .milliseconds(2)) }
+    if isDelivered { outputDelivered() } else { awaitDelivery(poll: 1) }
   }
 
   /// The bytes in the kernel that closing the socket could still lose. Once the peer's input has ended, nothing can
@@ -449,14 +451,14 @@ final class Connection: ChannelInboundHandler {
   }
 
   /// Polls with backoff, because the kernel has no event for an empty send buffer.
-  private func awaitDelivery(after delay: Duration) {
+  private func awaitDelivery(poll: Int) {
+    let backoff = Backoff(from: .milliseconds(2), upTo: loop.limits.tick)
+    let delay = backoff.delay(afterFailures: poll)
     loop.eventLoop.assumeIsolated().scheduleTask(in: .nanoseconds(delay.nanoseconds)) {
       [weak self] in
       guard let self else { return }
       closeIfDelivered()
-      if case .delivering = state.drain?.step {
-        awaitDelivery(after: min(delay * 2, loop.limits.tick))
-      }
+      if case .delivering = state.drain?.step { awaitDelivery(poll: poll + 1) }
     }
   }
 
@@ -475,7 +477,7 @@ final class Connection: ChannelInboundHandler {
 
   /// The server is stopping: the session finishes the requests in flight and then closes.
   func drain() {
-    takeIncoming()
+    processIncoming()
     guard state.isServing else { return }
     switch session {
     case .http1(let session): session.drain()
@@ -484,9 +486,9 @@ final class Connection: ChannelInboundHandler {
     }
   }
 
-  // MARK: Time
+  // MARK: Timeouts
 
-  /// Sees to it that `due` is called at `tick` or soon after it.
+  /// Ensures that `due` is called no later than about `tick`.
   func wake(at tick: UInt64) {
     if tick >= wakeTick { return }
     wakeStamp += 1
@@ -494,7 +496,7 @@ final class Connection: ChannelInboundHandler {
   }
 
   func due(stamp: UInt64) {
-    takeIncoming()
+    processIncoming()
     guard stamp == wakeStamp, context != nil else { return }
     wakeTick = .max
     let now = loop.tick

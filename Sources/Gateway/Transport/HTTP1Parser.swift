@@ -1,40 +1,41 @@
-// HTTP/1.x requests from bytes: a strict state machine that knows no socket. Bytes in, events out.
+// A strict HTTP/1.x request parser, as a state machine without I/O.
 import Glibc
 
-/// How a request's body ends.
+/// How the end of a request body is indicated.
 public enum HTTP1Framing: Sendable, Equatable {
   case none
   case length(Int)
   case chunked
 }
 
-/// A request's head and what it says about its connection.
+/// A request head, with the framing and connection options that it specifies.
 public struct HTTP1Head: Sendable {
   public var request: RequestHead
   public var framing: HTTP1Framing
   public var keepsAlive: Bool
   public var expectsContinue: Bool
   public var isHTTP10: Bool
-  /// Its handler takes the body while it arrives, however long that is.
+  /// Whether the handler reads the body while it arrives. Such a body has no length limit.
   public var hasOpenBody = false
 }
 
 public enum HTTP1Event: Sendable {
-  /// Nothing more can be said before more bytes come.
+  /// The parser needs more input.
   case needsMore
   case head(HTTP1Head)
-  /// A piece of the body: where it lies in the bytes given.
+  /// A chunk of the body, as a range of the input.
   case body(Range<Int>)
-  /// The request is complete; the next byte begins another.
+  /// The request is complete, and the next byte begins a new one.
   case end
-  /// The peer broke the rules: no further byte of it can be trusted, and every later call says the same.
+  /// The input is invalid and the rest of it cannot be trusted. Every later call returns the same event.
   case failed(TransportProblem)
 }
 
-/// Takes requests apart line by line, as RFC 9112 has it, and refuses what two implementations might read differently.
+/// Parses requests line by line according to RFC 9112. It rejects anything that two implementations might interpret
+/// differently, which prevents request smuggling.
 ///
-/// The events do not depend on how the bytes are cut into pieces. The parser keeps no bytes: what it has not
-/// consumed must be given again, with what came since behind it.
+/// The events do not depend on how the input is split. The parser buffers nothing, so the caller must pass unconsumed
+/// bytes again, followed by any new input.
 /// - SeeAlso: docs/decisions/003-http1-parser.md
 public struct HTTP1Parser: Sendable {
   enum State: Sendable {
@@ -51,16 +52,16 @@ public struct HTTP1Parser: Sendable {
 
   let limits: TransportLimits
   let isTLS: Bool
-  /// Whether a request's body is taken while it arrives, so that its length has no limit.
+  /// Decides whether a request's body is read while it arrives, and therefore has no length limit.
   var takesOpenBody: @Sendable (RequestHead) -> Bool = { _ in false }
   var hasOpenBody = false
   var state = State.requestLine
-  /// Bytes after the position in which no LF is; they need not be searched again.
+  /// The number of bytes after the current position that are known to contain no LF.
   private var scanned = 0
-  /// Bytes of the head, or of the trailers, so far.
+  /// The size of the head or the trailers so far.
   private var headBytes = 0
   private var hasSkippedEmptyLine = false
-  var draft = HTTP1HeadDraft()
+  var builder = HTTP1HeadBuilder()
   var bodyBytes = 0
   var extensionBytes = 0
 
@@ -75,7 +76,7 @@ public struct HTTP1Parser: Sendable {
     return true
   }
 
-  /// The next event of the request that goes on at `position`, which moves past what was consumed.
+  /// Returns the next event, and advances `position` past the bytes that were consumed.
   public mutating func next(in bytes: UnsafeRawBufferPointer, at position: inout Int) -> HTTP1Event
   {
     while true {
@@ -117,7 +118,7 @@ public struct HTTP1Parser: Sendable {
 
   mutating func fail(_ problem: TransportProblem) -> HTTP1Event {
     state = .failed(problem)
-    draft = HTTP1HeadDraft()
+    builder = HTTP1HeadBuilder()
     return .failed(problem)
   }
 
@@ -129,11 +130,11 @@ public struct HTTP1Parser: Sendable {
     case incomplete
     case tooLong
     case bareLF
-    /// Without its CRLF.
+    /// A complete line, without its CRLF.
     case line(UnsafeRawBufferPointer)
   }
 
-  /// The line at `position`, if its LF is there. With its CRLF it may take `bytesMax`.
+  /// Reads the line at `position` if it is complete. `bytesMax` includes the CRLF.
   mutating func line(
     _ bytes: UnsafeRawBufferPointer, _ position: inout Int, bytesMax: Int
   ) -> Line {
@@ -155,7 +156,7 @@ public struct HTTP1Parser: Sendable {
     return .line(line)
   }
 
-  /// A line of a head or of trailers, within what is left of `headBytesMax`.
+  /// Reads a header or trailer line, which must fit into the remainder of `headBytesMax`.
   mutating func fieldLine(_ bytes: UnsafeRawBufferPointer, _ position: inout Int) -> Line {
     let line = line(bytes, &position, bytesMax: limits.headBytesMax - headBytes)
     if case .line(let text) = line { headBytes += text.count + 2 }
@@ -164,11 +165,11 @@ public struct HTTP1Parser: Sendable {
 
   mutating func beginTrailers() {
     headBytes = 0
-    draft = HTTP1HeadDraft()
+    builder = HTTP1HeadBuilder()
     state = .trailers
   }
 
-  // MARK: The head
+  // MARK: Request head
 
   private mutating func headLine(
     _ bytes: UnsafeRawBufferPointer, _ position: inout Int
@@ -180,14 +181,14 @@ public struct HTTP1Parser: Sendable {
       case .bareLF: return fail(.bareLF)
       case .line(let text):
         if text.isEmpty {
-          // RFC 9112 §2.2: one empty line before a request is an old client's habit.
+          // RFC 9112 §2.2 allows one empty line before a request, which some old clients send.
           if hasSkippedEmptyLine { return fail(.emptyLines) }
           hasSkippedEmptyLine = true
           return nil
         }
         headBytes = text.count + 2
         do throws(TransportProblem) {
-          try draft.requestLine(text)
+          try builder.requestLine(text)
         } catch {
           return fail(error)
         }
@@ -202,10 +203,10 @@ public struct HTTP1Parser: Sendable {
     case .line(let text):
       do throws(TransportProblem) {
         if text.isEmpty { return .head(try headComplete()) }
-        if draft.fields.count == limits.headFieldsMax {
+        if builder.fields.count == limits.headFieldsMax {
           throw .tooManyHeaders(countMax: limits.headFieldsMax)
         }
-        try draft.field(text)
+        try builder.field(text)
       } catch {
         return fail(error)
       }
@@ -214,8 +215,8 @@ public struct HTTP1Parser: Sendable {
   }
 
   private mutating func headComplete() throws(TransportProblem) -> HTTP1Head {
-    var head = try draft.finished(isTLS: isTLS)
-    draft = HTTP1HeadDraft()
+    var head = try builder.finished(isTLS: isTLS)
+    builder = HTTP1HeadBuilder()
     head.hasOpenBody = head.framing != .none && takesOpenBody(head.request)
     try beginBody(of: head)
     return head
@@ -236,14 +237,15 @@ public struct HTTP1Parser: Sendable {
     }
   }
 
-  // MARK: Heads that came before
+  // MARK: Header cache
 
-  /// The same events as without `known`, sooner. Parsers that share it are set up alike.
+  /// Returns the same events as `next(in:at:)`, but skips parsing for cached heads. Parsers that share a cache must
+  /// have the same configuration.
   mutating func next(
-    in bytes: UnsafeRawBufferPointer, at position: inout Int, known: KnownHeads<HTTP1Head>
+    in bytes: UnsafeRawBufferPointer, at position: inout Int, known: HeaderCache<HTTP1Head>
   ) -> HTTP1Event {
     guard case .requestLine = state, scanned == 0,
-      let (text, end) = wholeHead(bytes, from: position)
+      let (text, end) = completeHead(bytes, from: position)
     else { return next(in: bytes, at: &position) }
     switch known.find(text) {
     case .new: return next(in: bytes, at: &position)
@@ -262,24 +264,24 @@ public struct HTTP1Parser: Sendable {
     }
   }
 
-  /// What looks like a whole head of a POST, PUT or PATCH with a length, and where it ends. Nothing is checked.
-  private func wholeHead(
+  /// Finds the end of what looks like a complete POST, PUT or PATCH head with a `content-length`. Validates nothing.
+  private func completeHead(
     _ bytes: UnsafeRawBufferPointer, from start: Int
-  ) -> (text: HeadText, end: Int)? {
+  ) -> (text: HeaderCacheKey, end: Int)? {
     guard start < bytes.count, bytes[start] == UInt8(ascii: "P"), let base = bytes.baseAddress
     else { return nil }
-    let limit = min(bytes.count, start + min(HeadText.bytesMax, limits.headBytesMax))
+    let limit = min(bytes.count, start + min(HeaderCacheKey.bytesMax, limits.headBytesMax))
     var digits: Range<Int>?
     var line = start
     while let found = memchr(base + line, 10, limit - line) {
       let end = UnsafeRawPointer(found) - base + 1
       if end - line <= 2 {
         guard let digits else { return nil }
-        return HeadText(
+        return HeaderCacheKey(
           bytes[start..<digits.lowerBound], bytes[digits], bytes[digits.upperBound..<end]
         ).map { ($0, end) }
       }
-      // "content-length: ", a digit at least, CRLF.
+      // The shortest match is "content-length: ", one digit and CRLF.
       if end - line >= 19, bytes[line + 14] == UInt8(ascii: ":"), bytes[line + 15] == 32,
         FieldText.matches(.init(rebasing: bytes[line..<(line + 14)]), "content-length")
       {
@@ -291,279 +293,14 @@ public struct HTTP1Parser: Sendable {
   }
 }
 
-// MARK: - Heads
-//
-// A request's head while its lines come in: each checked as it comes, the whole when it is complete.
-
-struct HTTP1HeadDraft: Sendable {
-  private(set) var fields: [(name: String, value: String)] = []
-  private var method = ""
-  private var path = ""
-  private var query: String?
-  /// The authority of an absolute-form target.
-  private var targetAuthority: String?
-  private var isHTTP10 = false
-  private var host: String?
-  private var contentLength: Int?
-  private var isChunked = false
-  private var saysClose = false
-  private var saysKeepAlive = false
-  private var expectsContinue = false
-  private var hasUnknownExpectation = false
-  private var hasUnknownCoding = false
-
-  // MARK: The request line
-
-  mutating func requestLine(_ line: UnsafeRawBufferPointer) throws(TransportProblem) {
-    var space = 0
-    while space < line.count, FieldText.token.contains(line[space]) { space += 1 }
-    guard space < line.count, line[space] == 32 else {
-      throw .malformed(space == 0 ? .requestLine : .method)
-    }
-    guard space > 0, space <= 24 else { throw .malformed(.method) }
-    method = String(decoding: line[..<space], as: UTF8.self)
-    // The version's length is fixed, so the target lies between; were there more spaces, they would be in it.
-    let versionBytes = 8
-    let targetStart = space + 1
-    let targetEnd = line.count - versionBytes - 1
-    guard targetEnd > targetStart, line[targetEnd] == 32 else { throw .malformed(.requestLine) }
-    try version(UnsafeRawBufferPointer(rebasing: line[(targetEnd + 1)...]))
-    try target(UnsafeRawBufferPointer(rebasing: line[targetStart..<targetEnd]))
-  }
-
-  private mutating func version(_ text: UnsafeRawBufferPointer) throws(TransportProblem) {
-    let isHTTP =
-      text[0] == 72 && text[1] == 84 && text[2] == 84 && text[3] == 80 && text[4] == 47
-      && text[6] == 46
-    guard isHTTP, text[5] &- 48 < 10, text[7] &- 48 < 10 else { throw .malformed(.requestLine) }
-    guard text[5] == 49 else { throw .unsupportedVersion }
-    // RFC 9110 §2.5: a higher minor version is read as the highest one known.
-    isHTTP10 = text[7] == 48
-  }
-
-  private mutating func target(_ text: UnsafeRawBufferPointer) throws(TransportProblem) {
-    guard text.allSatisfy(FieldText.target.contains) else { throw .malformed(.target) }
-    if method.utf8.count == 7, method == "CONNECT" { throw .unsupportedMethod }
-    if text[0] == UInt8(ascii: "/") {
-      (path, query) = FieldText.split(target: text)
-    } else if text.count == 1, text[0] == UInt8(ascii: "*"), method == "OPTIONS" {
-      path = "*"
-    } else {
-      try absoluteTarget(text)
-    }
-  }
-
-  /// RFC 9112 §3.2.2: what a client sends to a proxy, and any server must take.
-  private mutating func absoluteTarget(_ text: UnsafeRawBufferPointer) throws(TransportProblem) {
-    let separator: StaticString = "://"
-    let schemeBytes: Int
-    if text.count > 7, FieldText.isWord(.init(rebasing: text[..<4]), "http"), text[4] == 58 {
-      schemeBytes = 4
-    } else if text.count > 8, FieldText.isWord(.init(rebasing: text[..<5]), "https") {
-      schemeBytes = 5
-    } else {
-      throw .malformed(.target)
-    }
-    for index in 0..<3 where text[schemeBytes + index] != separator.utf8Start[index] {
-      throw .malformed(.target)
-    }
-    let slash = UInt8(ascii: "/")
-    let start = schemeBytes + 3
-    var end = start
-    while end < text.count, text[end] != slash, text[end] != UInt8(ascii: "?") { end += 1 }
-    let authority = UnsafeRawBufferPointer(rebasing: text[start..<end])
-    guard Self.isHost(authority) else { throw .malformed(.target) }
-    targetAuthority = String(decoding: authority, as: UTF8.self)
-    (path, query) = FieldText.split(target: UnsafeRawBufferPointer(rebasing: text[end...]))
-    if path.isEmpty { path = "/" }
-  }
-
-  // MARK: Fields
-
-  mutating func field(_ line: UnsafeRawBufferPointer) throws(TransportProblem) {
-    let (name, value, isText) = try Self.split(line)
-    let nameText = FieldText.name(name)
-    guard isText else {
-      if let kept = try FieldText.undecodable(nameText) { append(nameText, kept) }
-      return
-    }
-    // The few names that the transport itself minds, told apart by length first.
-    switch name.count {
-    case 4 where nameText == "host":
-      if host != nil { throw .malformed(.hostRepeated) }
-      guard Self.isHost(value) else { throw .malformed(.hostInvalid) }
-      let text = String(decoding: value, as: UTF8.self)
-      host = text
-      append(nameText, text)
-      return
-    case 6 where nameText == "expect":
-      if FieldText.isWord(value, "100-continue") {
-        expectsContinue = true
-      } else {
-        hasUnknownExpectation = true
-      }
-    case 10 where nameText == "connection":
-      connection(value)
-    case 14 where nameText == "content-length":
-      if contentLength != nil { throw .malformed(.contentLengthRepeated) }
-      contentLength = try Self.decimal(value)
-    case 17 where nameText == "transfer-encoding":
-      try transferEncoding(value)
-    default: break
-    }
-    append(nameText, FieldText.value(value))
-  }
-
-  mutating func trailer(_ line: UnsafeRawBufferPointer) throws(TransportProblem) {
-    _ = try Self.split(line)
-    append("", "")
-  }
-
-  private mutating func append(_ name: String, _ value: String) {
-    if fields.isEmpty { fields.reserveCapacity(8) }
-    fields.append((name, value))
-  }
-
-  /// The name as it came and the value without the white space around it, both checked.
-  private static func split(
-    _ line: UnsafeRawBufferPointer
-  ) throws(TransportProblem) -> (
-    name: UnsafeRawBufferPointer, value: UnsafeRawBufferPointer, isText: Bool
-  ) {
-    var colon = 0
-    while colon < line.count, FieldText.token.contains(line[colon]) { colon += 1 }
-    guard colon > 0, colon < line.count, line[colon] == UInt8(ascii: ":") else {
-      if colon == 0, isBlank(line[0]) { throw .malformed(.obsoleteFolding) }
-      if colon > 0, colon < line.count, isBlank(line[colon]) {
-        throw .malformed(.whitespaceBeforeColon)
-      }
-      throw .malformed(.fieldName)
-    }
-    var start = colon + 1
-    var end = line.count
-    while start < end, isBlank(line[start]) { start += 1 }
-    while end > start, isBlank(line[end - 1]) { end -= 1 }
-    let value = UnsafeRawBufferPointer(rebasing: line[start..<end])
-    let check = FieldText.isValue(value)
-    guard check.isValid else { throw .malformed(.fieldValue) }
-    return (
-      UnsafeRawBufferPointer(rebasing: line[..<colon]), value,
-      check.isASCII || FieldText.isUTF8(value)
-    )
-  }
-
-  private static func isBlank(_ byte: UInt8) -> Bool { byte == 32 || byte == 9 }
-
-  private static func decimal(_ text: UnsafeRawBufferPointer) throws(TransportProblem) -> Int {
-    guard !text.isEmpty, text.count <= 18 else { throw .malformed(.contentLength) }
-    var number = 0
-    for byte in text {
-      guard byte &- 48 < 10 else { throw .malformed(.contentLength) }
-      number = number * 10 + Int(byte &- 48)
-    }
-    return number
-  }
-
-  /// HOST, HOST:PORT, [IPV6] or [IPV6]:PORT, by its characters and its colons.
-  static func isHost(_ text: UnsafeRawBufferPointer) -> Bool {
-    guard !text.isEmpty, text[0] != UInt8(ascii: ":") else { return false }
-    var nameEnd = text.count
-    var isLiteral = false
-    for index in 0..<text.count {
-      let byte = text[index]
-      guard FieldText.host.contains(byte) else { return false }
-      switch byte {
-      case UInt8(ascii: "["):
-        guard index == 0 else { return false }
-        isLiteral = true
-      case UInt8(ascii: "]"):
-        guard isLiteral, index > 2 else { return false }
-        isLiteral = false
-        guard index + 1 == text.count || text[index + 1] == UInt8(ascii: ":") else { return false }
-      case UInt8(ascii: ":") where !isLiteral:
-        guard nameEnd == text.count else { return false }
-        nameEnd = index
-      default:
-        if nameEnd < index, byte &- 48 >= 10 { return false }
-      }
-    }
-    return !isLiteral && text.count - nameEnd <= 6
-  }
-
-  /// Whether the value's list of options names one of the two that matter.
-  private mutating func connection(_ value: UnsafeRawBufferPointer) {
-    var start = 0
-    while start < value.count {
-      var end = start
-      while end < value.count, value[end] != UInt8(ascii: ",") { end += 1 }
-      var last = end
-      while start < last, Self.isBlank(value[start]) { start += 1 }
-      while last > start, Self.isBlank(value[last - 1]) { last -= 1 }
-      let option = UnsafeRawBufferPointer(rebasing: value[start..<last])
-      if FieldText.isWord(option, "close") { saysClose = true }
-      if FieldText.isWord(option, "keep-alive") { saysKeepAlive = true }
-      start = end + 1
-    }
-  }
-
-  private mutating func transferEncoding(
-    _ value: UnsafeRawBufferPointer
-  ) throws(TransportProblem) {
-    if isChunked || hasUnknownCoding { throw .malformed(.transferEncodingRepeated) }
-    if FieldText.isWord(value, "chunked") {
-      isChunked = true
-      return
-    }
-    // "gzip, chunked" is framed as this parser would frame it, but means something that it does not know.
-    var comma = value.count - 1
-    while comma >= 0, value[comma] != UInt8(ascii: ",") { comma -= 1 }
-    guard comma > 0 else { throw .malformed(.transferEncoding) }
-    var start = comma + 1
-    while start < value.count, Self.isBlank(value[start]) { start += 1 }
-    guard FieldText.isWord(UnsafeRawBufferPointer(rebasing: value[start...]), "chunked") else {
-      throw .malformed(.transferEncoding)
-    }
-    hasUnknownCoding = true
-  }
-
-  // MARK: The whole
-
-  func finished(isTLS: Bool) throws(TransportProblem) -> HTTP1Head {
-    if host == nil, !isHTTP10 { throw .malformed(.hostMissing) }
-    let authority = targetAuthority ?? host ?? ""
-    if let targetAuthority, let host, targetAuthority.lowercased() != host.lowercased() {
-      throw .malformed(.hostConflict)
-    }
-    if isChunked || hasUnknownCoding {
-      if contentLength != nil { throw .malformed(.bothLengths) }
-      if isHTTP10 { throw .malformed(.transferEncodingInHTTP10) }
-      if hasUnknownCoding { throw .unsupportedTransferCoding }
-    }
-    if hasUnknownExpectation { throw .unknownExpectation }
-    let framing: HTTP1Framing =
-      if isChunked { .chunked } else if let contentLength, contentLength > 0 {
-        .length(contentLength)
-      } else { .none }
-    return HTTP1Head(
-      request: RequestHead(
-        method: method, path: path, query: query, headers: Headers(fields),
-        authority: authority, isTLS: isTLS, isHTTP2: false),
-      framing: framing,
-      keepsAlive: isHTTP10 ? saysKeepAlive && !saysClose : !saysClose,
-      // RFC 9110 §10.1.1: an expectation in HTTP/1.0, or without a body, is ignored.
-      expectsContinue: expectsContinue && !isHTTP10 && framing != .none,
-      isHTTP10: isHTTP10)
-  }
-}
-
 // MARK: - Chunks
 //
-// The chunked half of the HTTP/1.1 parser: sizes, extensions, trailers. RFC 9112 §7.1.
+// Parses chunked bodies: sizes, extensions and trailers (RFC 9112 §7.1).
 
 extension HTTP1Parser {
-  /// A chunk's size line: eight hexadecimal digits and a short extension are plenty.
+  /// The limit for a chunk's size line, which needs only eight hexadecimal digits and a short extension.
   private static var chunkLineBytesMax: Int { 512 }
-  /// All extensions of one body: they carry nothing, so many of them are an attack (CVE-2023-39326 in another server).
+  /// The limit for all chunk extensions of one body. They carry no data and can be abused (compare CVE-2023-39326).
   private static var extensionBytesMax: Int { 16 << 10 }
 
   mutating func chunkLine(
@@ -624,18 +361,18 @@ extension HTTP1Parser {
     return nil
   }
 
-  /// Trailers are checked as headers are, and dropped: nothing here has a use for them.
+  /// Validates a trailer like a header and then discards it, because the server uses no trailers.
   private mutating func trailer(_ text: UnsafeRawBufferPointer) -> HTTP1Event? {
     if text.isEmpty {
       state = .headDone
-      draft = HTTP1HeadDraft()
+      builder = HTTP1HeadBuilder()
       return nil
     }
-    if draft.fields.count == limits.headFieldsMax {
+    if builder.fields.count == limits.headFieldsMax {
       return fail(.tooManyHeaders(countMax: limits.headFieldsMax))
     }
     do throws(TransportProblem) {
-      try draft.trailer(text)
+      try builder.trailer(text)
     } catch {
       return fail(error)
     }

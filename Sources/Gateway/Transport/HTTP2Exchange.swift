@@ -1,37 +1,29 @@
 // One HTTP/2 request and its response, whose chunks wait here until flow control lets them be sent.
 import NIOCore
 
-final class HTTP2Exchange: Exchange {
-  enum Phase {
-    case receiving
-    case handling
-    case streaming
-    case finished
-  }
-
+final class HTTP2Exchange: SessionExchange {
   let stream: Int32
-  private(set) var request: RequestHead
+  var request: RequestHead
   var body = ByteBuffer()
   let eventLoop: any EventLoop
   private let loop: LoopState
-  var phase = Phase.receiving
+  var phase = ExchangePhase.receiving
   /// Nil once the stream is closed.
   var session: HTTP2Session?
   let requestIDBits: UInt64
   let isHEAD: Bool
   let receivedAt: NIODeadline
-  private var keptRequestID: String?
-  /// Between nodes: the answer's head says no more than it must.
+  var keptRequestID: String?
+  /// Whether this is a call between nodes, whose response omits `date` and `request-id`.
   var isPlain = false
-  /// The node that passed it on says that its client will send no more.
+  /// Whether the client has finished sending. For a forwarded request, the forwarding node reports this.
   var hasInputEnded = false
 
-  // The request's body.
   var isRequestComplete = false
-  /// Answered before its body came, which is dropped.
-  var isAnsweredEarly = false
+  /// Whether the response was sent before the body arrived. The body is then discarded.
+  var hasRespondedEarly = false
   var openBody: OpenBody?
-  /// Its handler takes the body while it arrives.
+  /// Whether the handler is reading the body while it arrives.
   var isOpen: Bool { openBody != nil && phase == .handling }
   /// Bytes that were received and not yet returned to the stream's flow-control window.
   var windowOwed = 0
@@ -42,18 +34,17 @@ final class HTTP2Exchange: Exchange {
   var bodyBytesSeen = 0
   var bodyBytesChecked = 0
   var bodyCheckedTick: UInt64 = 0
-  /// Answered in full while the body still comes: how long the rest of it is taken and dropped.
-  var restEndTick = UInt64.max
+  /// If the response finished before the request, the rest of the body is discarded until this tick.
+  var discardEndTick = UInt64.max
 
-  // The answer.
-  /// The piece whose turn it is, and those behind it: most answers are one.
-  private var piece: ByteBuffer?
-  private var pieces: [ByteBuffer] = []
-  private var piecesTaken = 0
+  /// The chunk being sent. It is stored apart from the queue, so that a response with one chunk needs no allocation.
+  private var chunk: ByteBuffer?
+  private var chunks: [ByteBuffer] = []
+  private var chunksTaken = 0
   private(set) var pendingBytes = 0
-  /// No more pieces will come.
+  /// Whether the last chunk has been written.
   var isLast = false
-  /// nghttp2 has been told that there is nothing to send at the moment.
+  /// Whether nghttp2 has deferred the stream because no data was available.
   var isDeferred = false
   var owesDrain = false
   var status = 0
@@ -66,7 +57,7 @@ final class HTTP2Exchange: Exchange {
 
   /// The output that counts towards the write timeout. An unsent end of the response counts as one byte.
   var waitingBytes: Int {
-    if isPacedByNode || restEndTick != .max { return 0 }
+    if isPacedByNode || discardEndTick != .max { return 0 }
     return isLast ? max(1, pendingBytes) : pendingBytes
   }
 
@@ -91,57 +82,16 @@ final class HTTP2Exchange: Exchange {
     bodyCheckedTick = session.loop.tick
   }
 
-  var clientRequestID: String? { keptRequestID ?? request.requestID }
-
-  var requestID: String { clientRequestID ?? RequestID.text(requestIDBits) }
-
   var caller: Caller? { session?.caller }
 
-  var refusal: TransportProblem? { session?.loop.refusal(ofHolding: 0) }
-  var remoteAddress: SocketAddress? { session?.connection.remoteAddress }
-  var hasHungUp: Bool { session?.connection.hasHungUp ?? true }
-  /// What waits for this stream's turn; what the connection has taken is bounded for all its streams together.
+  /// Counts only this stream's queue. The connection's buffer has its own limit, which all streams share.
   var unsentBytes: Int { pendingBytes }
 
-  @discardableResult
-  func respond(_ status: Int, _ headers: Headers, _ body: ByteBuffer?) -> Bool {
-    guard let session else { return false }
-    precondition(phase == .handling || phase == .receiving, "an exchange was answered twice")
-    return session.respond(self, status, headers, body)
-  }
+  // MARK: Response chunks
 
-  func start(_ status: Int, _ headers: Headers) {
-    guard let session else { return }
-    precondition(phase == .handling, "an exchange was answered twice")
-    session.start(self, status, headers)
-    keptRequestID = clientRequestID
-    request.headers = Headers()
-    session.release(self)
-  }
-
-  func write(_ chunk: BodyChunk) {
-    guard let session else { return }
-    precondition(phase == .streaming, "a piece was written outside a streamed answer")
-    session.write(self, chunk.bytes)
-  }
-
-  func finish() {
-    guard let session else { return }
-    precondition(phase == .streaming, "a streamed answer was ended twice, or before it began")
-    session.finish(self)
-  }
-
-  func abort() {
-    guard let session else { return }
-    precondition(phase == .streaming, "only a streaming response can be aborted")
-    session.breakOff(self)
-  }
-
-  // MARK: Pieces
-
-  func append(_ piece: ByteBuffer) {
-    if self.piece == nil { self.piece = piece } else { pieces.append(piece) }
-    hold(piece.readableBytes)
+  func append(_ chunk: ByteBuffer) {
+    if self.chunk == nil { self.chunk = chunk } else { chunks.append(chunk) }
+    hold(chunk.readableBytes)
   }
 
   private func hold(_ bytes: Int) {
@@ -151,38 +101,38 @@ final class HTTP2Exchange: Exchange {
 
   /// Moves `count` bytes to `buffer`.
   func consume(_ count: Int, into buffer: inout ByteBuffer) {
-    precondition(count <= pendingBytes, "\(count) bytes asked of \(pendingBytes)")
+    precondition(count <= pendingBytes, "\(count) bytes requested of \(pendingBytes)")
     var left = count
     while left > 0 {
-      let bytes = min(left, piece!.readableBytes)
-      buffer.writeImmutableBuffer(piece!.readSlice(length: bytes)!)
+      let bytes = min(left, chunk!.readableBytes)
+      buffer.writeImmutableBuffer(chunk!.readSlice(length: bytes)!)
       left -= bytes
-      if piece!.readableBytes == 0 { takeNextPiece() }
+      if chunk!.readableBytes == 0 { takeNextChunk() }
     }
     hold(-count)
     bytesTaken += count
   }
 
-  private func takeNextPiece() {
-    piece = nil
-    if pieces.isEmpty { return }
-    piece = pieces[piecesTaken]
-    pieces[piecesTaken] = ByteBuffer()
-    piecesTaken += 1
-    if piecesTaken == pieces.count {
-      pieces.removeAll(keepingCapacity: pieces.count <= 4)
-      piecesTaken = 0
-    } else if piecesTaken >= 64 {
-      pieces.removeFirst(piecesTaken)
-      piecesTaken = 0
+  private func takeNextChunk() {
+    chunk = nil
+    if chunks.isEmpty { return }
+    chunk = chunks[chunksTaken]
+    chunks[chunksTaken] = ByteBuffer()
+    chunksTaken += 1
+    if chunksTaken == chunks.count {
+      chunks.removeAll(keepingCapacity: chunks.count <= 4)
+      chunksTaken = 0
+    } else if chunksTaken >= 64 {
+      chunks.removeFirst(chunksTaken)
+      chunksTaken = 0
     }
   }
 
-  func dropPieces() {
-    guard piece != nil else { return }
-    piece = nil
-    pieces = []
-    piecesTaken = 0
+  func dropChunks() {
+    guard chunk != nil else { return }
+    chunk = nil
+    chunks = []
+    chunksTaken = 0
     hold(-pendingBytes)
   }
 }

@@ -1,9 +1,9 @@
-// Makes a source's records durable together with its state, as one commit: all of it, or nothing.
+// Commits a source's records and its state atomically.
 import Engine
 import NIOCore
 import Wire
 
-/// Records for one shard, still open for a stamp and a note.
+/// Records for one shard, to which a sequence and a checkpoint can still be added.
 package struct TargetFrame {
   var shard: ShardID
   var builder: FrameBuilder
@@ -14,14 +14,14 @@ package struct TargetFrame {
   }
 }
 
-/// Lives on one executor. One for each run of a source.
+/// Confined to one executor. Each run of a source has its own writer.
 package final class SourceWriter {
-  /// Called when commits became durable, with their records and bytes; with 0 and 0 when a state did that came alone.
+  /// Called when commits become durable. Both counts are 0 for a state without records.
   package var committed: (_ records: Int, _ bytes: Int) -> Void = { _, _ in }
-  /// Called once: nothing can be written any more.
+  /// Called at most once, when the writer can no longer write.
   package var failed: (CheckpointFailure) -> Void = { _ in }
-  /// How long the journal may be behind a state that lies in a target: retention may take that one.
-  package var noteDelay = Duration.seconds(5)
+  /// How long a state can exist only in a target shard, where retention can remove it, before it is journaled.
+  package var journalDelay = Duration.seconds(5)
 
   private typealias Queue = CommitQueue<ShardID, TargetFrame>
   private static let groupBytesMax = 16 << 20
@@ -29,22 +29,22 @@ package final class SourceWriter {
   private let engine: Engine
   private let executor: any Executor
   private let journal: ConnectorJournal
-  private let appenders: [ShardID: StampedAppender]
+  private let appenders: [ShardID: SequencedAppender]
   private var sequences: [ShardID: UInt64]
   private var queue = Queue(groupBytesMax: SourceWriter.groupBytesMax)
-  private var places: [UInt64: ByteBuffer] = [:]
+  private var positions: [UInt64: ByteBuffer] = [:]
   private var lastCommit: UInt64
-  /// The newest commit that is durable, and where it leaves the source.
-  private var durable: (commit: UInt64, place: ByteBuffer?)
-  /// A state that came without records behind the last commit.
-  private var loosePlace: ByteBuffer?
-  /// `durable` has a state that came alone, and is durable once it is noted.
-  private var isPlaceLoose = false
-  private var isNoted = true
-  private var isNoting = false
-  private var noteTimer: ScheduledJob?
+  /// The latest durable commit and the source's position after it.
+  private var durable: (commit: UInt64, position: ByteBuffer?)
+  /// A state that arrived after the last commit and has no records.
+  private var stateWithoutRecords: ByteBuffer?
+  /// Whether `durable` holds a state without records, which becomes durable only when it is journaled.
+  private var hasUnjournaledState = false
+  private var isJournaled = true
+  private var isJournaling = false
+  private var journalTimer: ScheduledJob?
   private var whenIdle: (() -> Void)?
-  private var runFinished: CheckpointNote.Finished?
+  private var runFinished: ConnectorCheckpoint.Finished?
   private var hasFailed = false
 
   package init(_ run: OpenedRun, engine: Engine, on executor: any Executor) {
@@ -54,38 +54,38 @@ package final class SourceWriter {
     appenders = run.appenders
     sequences = run.sequences
     lastCommit = run.commit
-    durable = (run.commit, run.place)
+    durable = (run.commit, run.position)
   }
 
-  /// Where the newest durable commit leaves the source.
-  package var place: ByteBuffer? { durable.place }
-  /// Bytes of records that wait to be durable.
+  /// The source's position after the latest durable commit.
+  package var position: ByteBuffer? { durable.position }
+  /// The size of the records that are not durable yet.
   package var bytes: Int { queue.bytes }
-  /// For the builders of frames that are committed here.
+  /// The metadata with which to build the frames for `commit`.
   package var extras: FrameExtras { journal.extras }
 
-  /// Makes `frames` durable in the order of calls, and `states` with them: where the source goes on from then.
+  /// Commits `frames` together with `states`, the position to resume from. Commits become durable in call order.
   package func commit(_ frames: [TargetFrame], _ states: ByteBuffer) {
     guard !hasFailed else { return }
     guard !frames.isEmpty else {
-      loosePlace = states
+      stateWithoutRecords = states
       return settleIfIdle()
     }
-    loosePlace = nil
+    stateWithoutRecords = nil
     lastCommit += 1
-    places[lastCommit] = states
+    positions[lastCommit] = states
     queue.add(
       Queue.Commit(
         frames: frames.map { ($0.shard, $0, $0.builder.valuesBytes) }, number: lastCommit))
     start()
   }
 
-  /// Calls `then` once everything is durable and the journal says so.
-  /// - Parameter finished: set if the source did all that it was to do.
-  package func finish(_ finished: CheckpointNote.Finished?, then: @escaping () -> Void) {
+  /// Calls `then` once all commits are durable and the last position is in the journal.
+  /// - Parameter finished: Set if the run completed successfully.
+  package func finish(_ finished: ConnectorCheckpoint.Finished?, then: @escaping () -> Void) {
     whenIdle = then
     runFinished = finished
-    if finished != nil { isNoted = false }
+    if finished != nil { isJournaled = false }
     settleIfIdle()
   }
 
@@ -104,19 +104,21 @@ package final class SourceWriter {
     return next
   }
 
-  private func appender(of shard: ShardID) -> StampedAppender {
-    guard let appender = appenders[shard] else { preconditionFailure("\(shard) is no target") }
+  private func appender(of shard: ShardID) -> SequencedAppender {
+    guard let appender = appenders[shard] else {
+      preconditionFailure("\(shard) is not a target shard")
+    }
     return appender
   }
 
-  // MARK: One frame: the state rides in it
+  // MARK: Single-frame commits, which carry the state in the frame
 
   private func appendDirectly(_ commit: Queue.Commit) {
     var frame = commit.frames[0].frame
-    let note = journal.note(commit.number, place: places[commit.number])
+    let checkpoint = journal.checkpoint(commit.number, position: positions[commit.number])
     let sequence = nextSequence(in: frame.shard)
     let records = frame.builder.count
-    let draft = frame.builder.finish(sequence: sequence, annex: note.encoded)
+    let draft = frame.builder.finish(sequence: sequence, annex: checkpoint.encoded)
     appender(of: frame.shard).append(draft, sequence: sequence) { [self] result in
       switch result {
       case .success: finished([commit], records: records)
@@ -125,10 +127,12 @@ package final class SourceWriter {
     }
   }
 
-  // MARK: Several: through the journal
+  // MARK: Multi-frame commits, which are written to the journal first
 
   private func appendGroup(_ commits: [Queue.Commit]) {
-    guard let number = commits.last?.number else { preconditionFailure("a group has commits") }
+    guard let number = commits.last?.number else {
+      preconditionFailure("a group must have commits")
+    }
     var frames = commits.flatMap { $0.frames.map(\.frame) }
     let records = frames.reduce(0) { $0 + $1.builder.count }
     var left = frames.count
@@ -137,11 +141,12 @@ package final class SourceWriter {
     for index in frames.indices {
       let shard = frames[index].shard
       let isLast = index == frames.count - 1
-      let part = CheckpointNote.Part(
+      let part = ConnectorCheckpoint.Part(
         index: UInt64(index), count: UInt64(frames.count), target: shard,
         sequence: nextSequence(in: shard))
-      let note = journal.note(number, part: part, place: isLast ? places[number] : nil)
-      journal.append(&frames[index].builder, note) { [self] result in
+      let checkpoint = journal.checkpoint(
+        number, part: part, position: isLast ? positions[number] : nil)
+      journal.append(&frames[index].builder, checkpoint) { [self] result in
         switch result {
         case .failure(let error): fail(CheckpointFailure(error))
         case .success(let appended):
@@ -150,7 +155,7 @@ package final class SourceWriter {
           left -= 1
           guard left == 0, let start else { return }
           copy(from: start, []) { [self] in
-            // The last part stays, for it has the state.
+            // Keep the last part, because it holds the state.
             journal.trim(before: lastStart)
             finished(commits, records: records)
           }
@@ -159,7 +164,7 @@ package final class SourceWriter {
     }
   }
 
-  /// Reads the group back, as a run after a crash would, and copies it.
+  /// Reads the group back from the journal, as recovery would, and copies it to its targets.
   private func copy(
     from start: Offset, _ entries: [ConnectorJournal.Entry], then: @escaping () -> Void
   ) {
@@ -191,166 +196,76 @@ package final class SourceWriter {
     }
   }
 
-  // MARK: Afterwards
+  // MARK: Completion
 
   private func finished(_ commits: [Queue.Commit], records: Int) {
     guard !hasFailed, let last = commits.last else { return }
     queue.finish(commits)
-    durable = (last.number, places[last.number])
-    for commit in commits { places[commit.number] = nil }
-    isNoted = false
+    durable = (last.number, positions[last.number])
+    for commit in commits { positions[commit.number] = nil }
+    isJournaled = false
     committed(records, commits.reduce(0) { $0 + $1.bytes })
     start()
     settleIfIdle()
   }
 
   private func settleIfIdle() {
-    guard queue.isIdle, !isNoting, !hasFailed else { return }
-    if let place = loosePlace {
-      loosePlace = nil
-      if durable.place != place {
-        durable.place = place
-        isPlaceLoose = true
-        isNoted = false
+    guard queue.isIdle, !isJournaling, !hasFailed else { return }
+    if let position = stateWithoutRecords {
+      stateWithoutRecords = nil
+      if durable.position != position {
+        durable.position = position
+        hasUnjournaledState = true
+        isJournaled = false
       }
     }
-    if isNoted {
-      noteTimer?.cancel()
-      noteTimer = nil
+    if isJournaled {
+      journalTimer?.cancel()
+      journalTimer = nil
       let then = whenIdle
       whenIdle = nil
       then?()
     } else if whenIdle != nil {
-      note()
-    } else if noteTimer == nil {
+      checkpoint()
+    } else if journalTimer == nil {
       let writer = Confined(self, to: executor)
-      noteTimer = executor.schedule(after: noteDelay) {
-        writer.value.noteTimer = nil
-        writer.value.note()
+      journalTimer = executor.schedule(after: journalDelay) {
+        writer.value.journalTimer = nil
+        writer.value.checkpoint()
       }
     }
   }
 
-  /// Puts the newest state into the journal, so that it outlives the frame that it came in.
-  private func note() {
-    guard !isNoted, !isNoting, queue.isIdle, !hasFailed else { return }
-    isNoted = true
-    isNoting = true
-    journal.append(journal.note(durable.commit, finished: runFinished, place: durable.place)) {
+  /// Writes the latest state to the journal, so that it survives the removal of the frame that carried it.
+  private func checkpoint() {
+    guard !isJournaled, !isJournaling, queue.isIdle, !hasFailed else { return }
+    isJournaled = true
+    isJournaling = true
+    journal.append(
+      journal.checkpoint(durable.commit, finished: runFinished, position: durable.position)
+    ) {
       [self] result in
-      isNoting = false
+      isJournaling = false
       if case .failure(let error) = result { return fail(CheckpointFailure(error)) }
-      // Whoever abandoned it meanwhile may be gone.
+      // If the writer was abandoned in the meantime, its owner may no longer exist.
       guard !hasFailed else { return }
-      if isPlaceLoose {
-        isPlaceLoose = false
+      if hasUnjournaledState {
+        hasUnjournaledState = false
         committed(0, 0)
       }
       settleIfIdle()
     }
   }
 
-  /// Writes nothing from now on; what is under way is found by the next run.
+  /// Stops writing. The next run recovers any commits that are in flight.
   package func abandon() {
     hasFailed = true
-    noteTimer?.cancel()
+    journalTimer?.cancel()
   }
 
   private func fail(_ failure: CheckpointFailure) {
     guard !hasFailed else { return }
     abandon()
     failed(failure)
-  }
-}
-
-// MARK: - The order of commits
-//
-// Which of a source's commits may be under way together, so that what a crash leaves has no hole.
-//
-// Every commit carries the source's whole state, and the newest one that is found decides where the source goes on. So
-// a commit may be durable only if all before it are. Within one shard its order sees to that: commits of a single frame
-// to one and the same shard follow each other at once, each with its state in the frame. Anything else waits until it
-// is alone, and goes through the journal as one group.
-
-/// A value; `Frame` is whatever its owner appends.
-struct CommitQueue<Target: Hashable, Frame> {
-  struct Commit {
-    var frames: [(target: Target, frame: Frame, bytes: Int)]
-    /// Counts up from commit to commit.
-    var number: UInt64
-    var bytes: Int { frames.reduce(0) { $0 + $1.bytes } }
-  }
-  enum Step {
-    /// Append its one frame with the state in it; others may be under way.
-    case direct(Commit)
-    /// Append them as one group, through the journal; nothing else is under way.
-    case group([Commit])
-  }
-
-  private static var groupCommitsMax: Int { 1000 }
-  /// Commits that wait are one group up to about this many bytes.
-  private let groupBytesMax: Int
-  private var waiting: [Commit] = []
-  private var waitingStart = 0
-  private var directTarget: Target?
-  private var underWay = 0
-  private(set) var bytes = 0
-
-  init(groupBytesMax: Int) { self.groupBytesMax = groupBytesMax }
-
-  var isIdle: Bool { underWay == 0 && waitingStart == waiting.count }
-
-  mutating func add(_ commit: Commit) {
-    precondition(!commit.frames.isEmpty, "a commit has records")
-    waiting.append(commit)
-    bytes += commit.bytes
-  }
-
-  /// What may begin now; to be asked until nil after each `add` and `finish`.
-  mutating func next() -> Step? {
-    guard waitingStart < waiting.count else { return nil }
-    let first = waiting[waitingStart]
-    if canGoDirectly(first) {
-      directTarget = first.frames[0].target
-      underWay += 1
-      drop(1)
-      return .direct(first)
-    }
-    guard underWay == 0 else { return nil }
-    var group: [Commit] = []
-    var size = 0
-    for commit in waiting[waitingStart...].prefix(Self.groupCommitsMax) {
-      guard group.isEmpty || size + commit.bytes <= groupBytesMax else { break }
-      group.append(commit)
-      size += commit.bytes
-    }
-    directTarget = nil
-    underWay = group.count
-    drop(group.count)
-    return .group(group)
-  }
-
-  /// These are durable where they belong.
-  mutating func finish(_ commits: [Commit]) {
-    underWay -= commits.count
-    precondition(underWay >= 0, "more was finished than begun")
-    bytes -= commits.reduce(0) { $0 + $1.bytes }
-  }
-
-  private func canGoDirectly(_ commit: Commit) -> Bool {
-    guard commit.frames.count == 1 else { return false }
-    let target = commit.frames[0].target
-    if underWay > 0 { return directTarget == target }
-    // Alone it could go in any case; with one behind it that goes elsewhere it is quicker as one of a group.
-    let following = waitingStart + 1
-    guard following < waiting.count else { return true }
-    return waiting[following].frames.allSatisfy { $0.target == target }
-  }
-
-  private mutating func drop(_ count: Int) {
-    waitingStart += count
-    guard waitingStart > 64 || waitingStart == waiting.count else { return }
-    waiting.removeFirst(waitingStart)
-    waitingStart = 0
   }
 }

@@ -1,29 +1,29 @@
-// What people do with connectors: made, changed, paused, reset, deleted; types asked for what they see.
+// Implements the administrative operations on connectors and connector types.
 import Engine
 import NIOCore
 import Wire
 
-/// Why a connector was not made or changed.
+/// The reason why an operation on a connector failed.
 public enum ConnectorError: Error, Sendable, Equatable {
   case catalog(CatalogError)
   /// The operator has not registered this type.
   case unknownType(String)
-  /// The type's program does not say what it is, so nobody knows which of its settings are secret.
-  case program(ConnectorFault)
-  /// As many programs are being asked as may be at a time.
+  /// The program did not return its specification, so its secret fields are unknown.
+  case program(ConnectorFailure)
+  /// The limit on concurrent check and discover commands has been reached.
   case busy
-  /// A secret is "****", and there is none from before to keep.
+  /// A secret is "****", but there is no existing secret to keep.
   case secretMissing(pointer: String)
 }
 
 extension Connectors {
   public typealias Reply<Value> = @Sendable (Result<Value, ConnectorError>) -> Void
 
-  /// A connector as it is to be shown.
+  /// A connector as it is shown to clients.
   public struct Shown: Sendable {
     public var connector: Connector
     public var settings: ConnectorSettings
-    /// With every secret as "****"; null if the type is gone.
+    /// The configuration with masked secrets, or null if the type's specification is unavailable.
     public var config: JSONValue
     public var isNew = false
   }
@@ -31,77 +31,84 @@ extension Connectors {
   // MARK: Types
 
   public func specification(
-    ofType name: String, at place: RunPlace, reply: @escaping Reply<Specification>
+    ofType name: String, at runExecutor: RunExecutor, reply: @escaping Reply<Specification>
   ) {
     guard let type = types[name] else { return reply(.failure(.unknownType(name))) }
-    services.programs.specification(of: type, at: place) { reply($0.mapError { .program($0) }) }
+    services.programs.specification(of: type, at: runExecutor) {
+      reply($0.mapError { .program($0) })
+    }
   }
 
-  /// Whether the type's program can work with `config`; a fault of kind `.configuration` says why not.
+  /// Runs the program's `check` command. Replies with nil if `config` works, and otherwise with the error.
   public func check(
-    type name: String, _ config: JSONValue, at place: RunPlace,
-    reply: @escaping Reply<ConnectorFault?>
+    type name: String, _ config: JSONValue, at runExecutor: RunExecutor,
+    reply: @escaping Reply<ConnectorFailure?>
   ) {
-    ask(type: name, config, at: place, reply: reply) { [services] type, config, question, reply in
-      services.programs.check(type, config, as: question, at: place) { result in
+    ask(type: name, config, at: runExecutor, reply: reply) {
+      [services] type, config, context, reply in
+      services.programs.check(type, config, as: context, at: runExecutor) { result in
         switch result {
         case .success: reply(.success(nil))
-        case .failure(let fault): reply(.success(fault))
+        case .failure(let failure): reply(.success(failure))
         }
       }
     }
   }
 
-  /// The catalog of what a source offers with `config`.
+  /// Runs the source's `discover` command and replies with its catalog.
   public func discover(
-    type name: String, _ config: JSONValue, at place: RunPlace, reply: @escaping Reply<JSONValue>
+    type name: String, _ config: JSONValue, at runExecutor: RunExecutor,
+    reply: @escaping Reply<JSONValue>
   ) {
-    ask(type: name, config, at: place, reply: reply) { [services] type, config, question, reply in
-      services.programs.discover(type, config, as: question, at: place) {
+    ask(type: name, config, at: runExecutor, reply: reply) {
+      [services] type, config, context, reply in
+      services.programs.discover(type, config, as: context, at: runExecutor) {
         reply($0.mapError { .program($0) })
       }
     }
   }
 
-  /// A program may take hundreds of megabytes, so a few at a time are asked for clients.
-  private static let questionsMax = 8
+  /// The limit on concurrent commands for clients, because each program can use hundreds of megabytes.
+  private static let commandsMax = 8
 
   private func ask<Value>(
-    type name: String, _ config: JSONValue, at place: RunPlace, reply: @escaping Reply<Value>,
-    _ body: @escaping @Sendable (ConnectorType, JSONValue, Question, @escaping Reply<Value>) -> Void
+    type name: String, _ config: JSONValue, at runExecutor: RunExecutor,
+    reply: @escaping Reply<Value>,
+    _ body:
+      @escaping @Sendable (ConnectorType, JSONValue, CommandContext, @escaping Reply<Value>) -> Void
   ) {
-    guard questions.add(1, ordering: .relaxed).newValue <= Self.questionsMax else {
-      questions.subtract(1, ordering: .relaxed)
+    guard commandsRunning.add(1, ordering: .relaxed).newValue <= Self.commandsMax else {
+      commandsRunning.subtract(1, ordering: .relaxed)
       return reply(.failure(.busy))
     }
-    let answer: Reply<Value> = { [self] result in
-      questions.subtract(1, ordering: .relaxed)
+    let deliver: Reply<Value> = { [self] result in
+      commandsRunning.subtract(1, ordering: .relaxed)
       reply(result)
     }
-    specification(ofType: name, at: place) { [types, renewals = services.renewals] result in
+    specification(ofType: name, at: runExecutor) { [types, renewals = services.renewals] result in
       switch result {
-      case .failure(let error): answer(.failure(error))
+      case .failure(let error): deliver(.failure(error))
       case .success(let specification):
-        guard let type = types[name] else { return answer(.failure(.unknownType(name))) }
+        guard let type = types[name] else { return deliver(.failure(.unknownType(name))) }
         let newest = renewals.newest(of: config, type: name)
         let secrets = specification.secrets(in: newest)
-        let question = Question(
+        let context = CommandContext(
           scrubber: Scrubber(secrets: secrets),
           renewed: { update in
             let renewed = renewals.newest(of: config, type: name).updated(with: update)
             renewals.keep(renewed, for: config, type: name)
             return Scrubber(secrets: secrets + specification.secrets(in: renewed))
           })
-        body(type, newest, question, answer)
+        body(type, newest, context, deliver)
       }
     }
   }
 
   // MARK: Connectors
 
-  /// Makes the connector, or finds that it is as `fields` say (only those present are compared).
+  /// Creates the connector, or verifies that the existing one matches the fields that are present.
   public func ensure(
-    _ name: String, _ fields: ConnectorFields, createOnly: Bool, at place: RunPlace,
+    _ name: String, _ fields: ConnectorFields, createOnly: Bool, at runExecutor: RunExecutor,
     reply: @escaping Reply<Shown>
   ) {
     let known = services.engine.connector(named: name).flatMap {
@@ -110,18 +117,18 @@ extension Connectors {
     guard let typeName = fields.type.value ?? known else {
       return reply(.failure(.catalog(.missing(field: "type"))))
     }
-    specification(ofType: typeName, at: place) { [self] result in
+    specification(ofType: typeName, at: runExecutor) { [self] result in
       switch result {
       case .failure(let error): reply(.failure(error))
       case .success(let specification):
-        ensure(name, fields, typeName, specification, createOnly, at: place, reply: reply)
+        ensure(name, fields, typeName, specification, createOnly, at: runExecutor, reply: reply)
       }
     }
   }
 
   private func ensure(
     _ name: String, _ fields: ConnectorFields, _ typeName: String,
-    _ specification: Specification, _ createOnly: Bool, at place: RunPlace,
+    _ specification: Specification, _ createOnly: Bool, at runExecutor: RunExecutor,
     reply: @escaping Reply<Shown>
   ) {
     let wanted = fields.configDocument
@@ -130,7 +137,7 @@ extension Connectors {
       config = services.renewals.newest(
         of: try specification.unmasked(wanted, keeping: nil), type: typeName)
     } catch {
-      // It can be compared with what there is, but nothing can be made of it.
+      // A masked secret can be compared with an existing connector, but cannot create a new one.
       guard services.engine.connector(named: name) != nil else {
         return reply(.failure(.secretMissing(pointer: "/config\(error.pointer)")))
       }
@@ -156,7 +163,7 @@ extension Connectors {
           type: typeName, sealedConfig: vault.seal(config, for: name),
           work: try fields.work(of: kind), schedule: fields.schedule.value ?? .continuous)
         return ConnectorDraft(streams: settings.streamsUsed, settings: settings.document)
-      }, on: place.executor
+      }, on: runExecutor.executor
     ) { [self] result in
       switch result {
       case .failure(let error): reply(.failure(.catalog(error)))
@@ -167,9 +174,10 @@ extension Connectors {
     }
   }
 
-  /// Changes the connector as a merge patch would; a run begins anew if it matters to it.
+  /// Applies a merge patch. The connector restarts if the change affects its run.
   public func change(
-    _ connector: Connector, _ fields: ConnectorFields, ifRevision: Revision?, at place: RunPlace,
+    _ connector: Connector, _ fields: ConnectorFields, ifRevision: Revision?,
+    at runExecutor: RunExecutor,
     reply: @escaping Reply<Shown>
   ) {
     guard let settings = ConnectorSettings(connector.spec.settings) else {
@@ -178,12 +186,12 @@ extension Connectors {
     if let type = fields.type.value, type != settings.type {
       return reply(.failure(.catalog(.fixed(field: "type"))))
     }
-    specification(ofType: settings.type, at: place) { [self] result in
+    specification(ofType: settings.type, at: runExecutor) { [self] result in
       switch result {
       case .failure(let error): reply(.failure(error))
       case .success(let specification):
         let (vault, renewals) = (services.vault, services.renewals)
-        edit(connector, ifRevision: ifRevision, at: place, reply: reply) {
+        edit(connector, ifRevision: ifRevision, at: runExecutor, reply: reply) {
           settings throws(CatalogError) in
           let before = settings
           settings.work = try fields.patched(settings.work)
@@ -200,11 +208,11 @@ extension Connectors {
                 renewals.newest(of: new, type: settings.type), for: connector.name)
             }
           }
-          // A sink that runs on for ever is begun in another way than one that ends.
-          let isOtherwisePaced =
+          // A continuous sink is started differently from a scheduled one.
+          let changesContinuity =
             (settings.schedule == .continuous) != (before.schedule == .continuous)
           if settings.work != before.work || settings.sealedConfig != before.sealedConfig
-            || isOtherwisePaced
+            || changesContinuity
           {
             settings.restarts += 1
           }
@@ -215,16 +223,17 @@ extension Connectors {
 
   public enum Command: Sendable {
     case pause, resume
-    /// Begin a new run now, whatever the schedule or the last failure says.
+    /// Starts a new run now, regardless of the schedule or the last failure.
     case restart
-    /// The same, from the beginning: all checkpoints are forgotten.
+    /// Restarts from the beginning and discards all checkpoints.
     case reset
   }
 
   public func command(
-    _ command: Command, _ connector: Connector, at place: RunPlace, reply: @escaping Reply<Shown>
+    _ command: Command, _ connector: Connector, at runExecutor: RunExecutor,
+    reply: @escaping Reply<Shown>
   ) {
-    edit(connector, ifRevision: nil, at: place, reply: reply) { settings in
+    edit(connector, ifRevision: nil, at: runExecutor, reply: reply) { settings in
       switch command {
       case .pause: settings.isPaused = true
       case .resume: settings.isPaused = false
@@ -237,19 +246,19 @@ extension Connectors {
   }
 
   private func edit(
-    _ connector: Connector, ifRevision: Revision?, at place: RunPlace,
+    _ connector: Connector, ifRevision: Revision?, at runExecutor: RunExecutor,
     reply: @escaping Reply<Shown>,
     _ rule: @escaping @Sendable (inout ConnectorSettings) throws(CatalogError) -> Void
   ) {
-    services.edit(connector, ifRevision: ifRevision, at: place, rule) { [self] result in
+    services.edit(connector, ifRevision: ifRevision, at: runExecutor, rule) { [self] result in
       switch result {
       case .failure(let error): reply(.failure(.catalog(error)))
-      case .success(let changed): show(changed, at: place, reply: reply)
+      case .success(let changed): show(changed, at: runExecutor, reply: reply)
       }
     }
   }
 
-  /// Where the connector goes on from, as JSON: a source's states, a sink's offsets; nil before the first.
+  /// Replies with a source's states or a sink's offsets as JSON, or with nil if there is no checkpoint yet.
   public func checkpoint(
     of connector: Connector, on executor: any Executor, reply: @escaping Reply<ByteBuffer?>
   ) {
@@ -258,23 +267,25 @@ extension Connectors {
         return executor.run { reply(.failure(.catalog(.notFound))) }
       }
       runner.findCheckpoint { result in
-        let answer = result.mapError {
+        let deliver = result.mapError {
           ConnectorError.catalog(.failed("the checkpoint cannot be read: \($0)", applied: .no))
         }
-        executor.run { reply(answer) }
+        executor.run { reply(deliver) }
       }
     }
   }
 
-  /// The connector with its configuration, secrets hidden.
-  public func show(_ connector: Connector, at place: RunPlace, reply: @escaping Reply<Shown>) {
+  /// Replies with the connector and its masked configuration.
+  public func show(
+    _ connector: Connector, at runExecutor: RunExecutor, reply: @escaping Reply<Shown>
+  ) {
     guard let settings = ConnectorSettings(connector.spec.settings) else {
       return reply(.failure(.catalog(.unreadableSettings)))
     }
-    specification(ofType: settings.type, at: place) { [self] result in
+    specification(ofType: settings.type, at: runExecutor) { [self] result in
       switch result {
       case .success(let specification): reply(shown(connector, specification))
-      // Nobody can tell its secrets from the rest: nothing of it is shown.
+      // Without the specification the secrets cannot be identified, so hide the entire configuration.
       case .failure: reply(.success(Shown(connector: connector, settings: settings, config: .null)))
       }
     }

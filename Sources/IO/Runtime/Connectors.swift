@@ -1,11 +1,11 @@
-// Every connector's runner: made when the connector is, told of changes, found for routes, brought to rest at the end.
+// Owns the runners of all connectors, and keeps them in sync with the catalog.
 import Engine
 import Logging
 import NIOCore
 import Synchronization
 import Wire
 
-/// What connectors are run with.
+/// The operator's configuration for running connectors.
 public struct ConnectorSetup: Sendable {
   public var types: ConnectorTypes
   public var vault: ConfigurationVault
@@ -23,7 +23,7 @@ public struct ConnectorSetup: Sendable {
 }
 
 public final class Connectors: Sendable {
-  /// A connector's runner, while it runs here.
+  /// Holds a connector's runner while the connector runs on this node.
   private final class Slot: Sendable {
     final class Holder {
       var runner: ConnectorRunner?
@@ -36,14 +36,14 @@ public final class Connectors: Sendable {
   private let slots = Mutex<[UInt64: Slot]>([:])
   private let random: Mutex<Random>
   private let isStopping = Atomic<Bool>(false)
-  /// What clients ask of types' programs at the moment.
-  let questions = Atomic<Int>(0)
+  /// The number of check and discover commands that are running for clients.
+  let commandsRunning = Atomic<Int>(0)
 
   public var types: ConnectorTypes { services.programs.types }
 
   /// - Parameters:
-  ///   - eventLoop: the one that an executor of the Engine's is.
-  ///   - seed: of the jitter; another one for each process.
+  ///   - eventLoop: Returns the event loop of one of the Engine's executors.
+  ///   - seed: Seeds the backoff jitter, and should differ between processes.
   public init(
     _ setup: ConnectorSetup, engine: Engine, clock: any TimeSource, logger: Logger, seed: UInt64,
     eventLoop: @escaping @Sendable (any Executor) -> any EventLoop
@@ -57,7 +57,7 @@ public final class Connectors: Sendable {
     random = Mutex(Random(seed: seed))
   }
 
-  /// Begins to run every connector that there is, and follows what changes.
+  /// Starts all existing connectors and watches for changes.
   public func start() {
     for file in types.unread {
       services.logger.warning(
@@ -93,14 +93,14 @@ public final class Connectors: Sendable {
       let holder = slot.holder.value
       if isStopping { return }
       guard services.engine.home(of: connector.journal) == .here else {
-        // Another node runs it.
+        // The connector belongs to another node.
         let runner = holder.runner
         holder.runner = nil
         runner?.finish { withExtendedLifetime(runner) {} }
         return
       }
       if let runner = holder.runner {
-        // What was read at the start may come after a change.
+        // The initial listing can arrive after a newer change.
         guard runner.connector.revision <= connector.revision else { return }
         return runner.update(to: connector, settings)
       }
@@ -117,12 +117,12 @@ public final class Connectors: Sendable {
     slot.holder.executor.execute {
       let runner = slot.holder.value.runner
       slot.holder.value.runner = nil
-      // It lives until its program is gone.
+      // Keep the runner alive until its program has exited.
       runner?.finish { withExtendedLifetime(runner) {} }
     }
   }
 
-  /// How the connector is doing; replies on any executor. nil: it was just deleted.
+  /// Replies on any executor with the connector's status, or with nil if it was just deleted.
   public func view(
     of connector: Connector, reply: @escaping @Sendable (ConnectorView?) -> Void
   ) {
@@ -132,7 +132,7 @@ public final class Connectors: Sendable {
     }
   }
 
-  /// Calls `body` with the connector's runner, on its executor; with nil if it has none.
+  /// Calls `body` on the runner's executor, or with nil if the connector has no runner.
   func withRunner(
     of connector: Connector, _ body: @escaping @Sendable (ConnectorRunner?) -> Void
   ) {
@@ -144,7 +144,7 @@ public final class Connectors: Sendable {
     services.totals.samples(connectors: slots.withLock { $0.count })
   }
 
-  /// Ends every run, sinks after what they have in hand; returns once nothing of them lives.
+  /// Stops all runs and returns once they have ended. Sinks first finish the records that they have received.
   public func drain() async {
     isStopping.store(true, ordering: .releasing)
     let slots = slots.withLock { slots in slots.sorted { $0.key < $1.key }.map(\.value) }
@@ -160,190 +160,5 @@ public final class Connectors: Sendable {
         }
       }
     }
-  }
-}
-
-// MARK: - What runners share
-//
-// What every connector's runner works with, and how a connector's settings are changed.
-
-struct ConnectorServices: Sendable {
-  let engine: Engine
-  let programs: ConnectorPrograms
-  let vault: ConfigurationVault
-  let renewals = Renewals()
-  let clock: any TimeSource
-  let logger: Logger
-  let totals: ConnectorTotals
-  let eventLoop: @Sendable (any Executor) -> any EventLoop
-
-  /// Changes this very connector's settings by `rule`.
-  func edit(
-    _ connector: Connector, ifRevision: Revision?, at place: RunPlace,
-    _ rule: @escaping @Sendable (inout ConnectorSettings) throws(CatalogError) -> Void,
-    reply: @escaping @Sendable (Result<Connector, CatalogError>) -> Void
-  ) {
-    engine.changeConnector(
-      connector.name, incarnation: connector.incarnation, ifRevision: ifRevision,
-      edit: { now throws(CatalogError) in
-        guard var settings = ConnectorSettings(now.spec.settings) else { throw .unreadableSettings }
-        try rule(&settings)
-        return ConnectorDraft(streams: settings.streamsUsed, settings: settings.document)
-      }, on: place.executor, reply: reply)
-  }
-
-  /// Keeps a configuration, sealed, that the connector changed by itself; its run goes on.
-  /// - Parameter former: those that it takes the place of. If somebody has given another one since, that holds.
-  func keep(
-    _ sealedConfig: String, inPlaceOf former: [String], for connector: Connector, at place: RunPlace
-  ) {
-    edit(connector, ifRevision: nil, at: place) { settings throws(CatalogError) in
-      guard former.contains(settings.sealedConfig) else { return }
-      settings.sealedConfig = sealedConfig
-    } reply: { [logger] result in
-      guard case .failure(let error) = result else { return }
-      logger.error(
-        "could not save a connector's updated configuration",
-        metadata: ["connector": "\(connector.name)", "error": "\(error)"])
-    }
-  }
-}
-
-extension ConfigurationVault {
-  /// The connector's configuration, in clear.
-  func config(
-    of connector: Connector, _ settings: ConnectorSettings
-  ) throws(CatalogError) -> JSONValue {
-    do throws(VaultFault) {
-      return try open(settings.sealedConfig, for: connector.name)
-    } catch {
-      throw .failed("the connector's configuration cannot be decrypted: \(error)", applied: .no)
-    }
-  }
-}
-
-extension CatalogError {
-  static let unreadableSettings = failed(
-    "the connector's settings cannot be read: they are corrupt or were written by a newer version",
-    applied: .no)
-}
-
-/// Configurations that programs renewed while clients asked them something, by what the clients had given. A token that
-/// works once is spent then, and whoever makes a connector next gives the one that he knows. In memory alone.
-final class Renewals: Sendable {
-  private struct Entry {
-    var type: String
-    var given: JSONValue
-    var now: JSONValue
-    var bytes: Int
-  }
-  private static let bytesMax = 4 << 20
-  private let entries = Mutex<[Entry]>([])
-
-  /// What is to be used in the place of `config`: itself if nothing is known.
-  func newest(of config: JSONValue, type: String) -> JSONValue {
-    entries.withLock { $0.first { $0.type == type && $0.given == config }?.now } ?? config
-  }
-
-  func keep(_ now: JSONValue, for given: JSONValue, type: String) {
-    let bytes = now.text().utf8.count + given.text().utf8.count
-    entries.withLock { entries in
-      entries.removeAll { $0.type == type && $0.given == given }
-      entries.append(Entry(type: type, given: given, now: now, bytes: bytes))
-      while entries.reduce(0, { $0 + $1.bytes }) > Self.bytesMax { entries.removeFirst() }
-    }
-  }
-}
-
-// MARK: - What is seen
-//
-// What is seen of connectors from outside: how one is doing, and what all of them moved.
-
-/// Of one connector, since the server started.
-public struct ConnectorFigures: Sendable, Equatable {
-  public var records = 0
-  public var bytes = 0
-  /// Lines that were no messages of the protocol.
-  public var badLines = 0
-  /// Records from a source that were malformed or belonged to a stream that was not requested.
-  public var ignoredRecords = 0
-  /// Records from a source that were invalid JSON and were repaired.
-  public var repairedRecords = 0
-  /// When its place last became durable.
-  public var checkpointAt: Timestamp?
-  public init() {}
-}
-
-/// How a connector is doing now.
-public struct ConnectorView: Sendable {
-  /// created, checking, running, backoff, paused, completed or failed.
-  public var state: String
-  public var nextRunAt: Timestamp?
-  /// Runs begun after one that failed.
-  public var restarts: Int
-  public var lastFault: (fault: ConnectorFault, at: Timestamp)?
-  public var figures: ConnectorFigures
-  /// Records that a sink's destination has not confirmed yet.
-  public var lag: Int?
-  /// Records had to be appended before their state in this run.
-  public var isAtLeastOnce: Bool
-  /// Between two runs of a source that runs continuously, once it is known what it reads.
-  public var pause: Duration?
-}
-
-/// Of all connectors together, for `/metrics`.
-final class ConnectorTotals: Sendable {
-  private let recordsIn = Atomic<Int>(0)
-  private let bytesIn = Atomic<Int>(0)
-  private let recordsOut = Atomic<Int>(0)
-  private let bytesOut = Atomic<Int>(0)
-  private let failures = Atomic<Int>(0)
-  let ignoredRecords = Atomic<Int>(0)
-  let repairedRecords = Atomic<Int>(0)
-
-  func add(records: Int, bytes: Int, _ work: ConnectorSettings.Work) {
-    switch work {
-    case .source:
-      recordsIn.wrappingAdd(records, ordering: .relaxed)
-      bytesIn.wrappingAdd(bytes, ordering: .relaxed)
-    case .sink:
-      recordsOut.wrappingAdd(records, ordering: .relaxed)
-      bytesOut.wrappingAdd(bytes, ordering: .relaxed)
-    }
-  }
-
-  func countFailure() { failures.wrappingAdd(1, ordering: .relaxed) }
-
-  func samples(connectors: Int) -> [MetricSample] {
-    func value(_ counter: borrowing Atomic<Int>) -> Double {
-      Double(counter.load(ordering: .relaxed))
-    }
-    return [
-      MetricSample(
-        "millrace_connectors", .gauge, "Number of connectors.", value: Double(connectors)),
-      MetricSample(
-        "millrace_connector_records_total", .counter, "Records transferred by connectors.",
-        labels: [("direction", "in")], value: value(recordsIn)),
-      MetricSample(
-        "millrace_connector_records_total", .counter, "Records transferred by connectors.",
-        labels: [("direction", "out")], value: value(recordsOut)),
-      MetricSample(
-        "millrace_connector_bytes_total", .counter, "Bytes of records transferred by connectors.",
-        labels: [("direction", "in")], value: value(bytesIn)),
-      MetricSample(
-        "millrace_connector_bytes_total", .counter, "Bytes of records transferred by connectors.",
-        labels: [("direction", "out")], value: value(bytesOut)),
-      MetricSample(
-        "millrace_connector_failures_total", .counter, "Failed connector runs.",
-        value: value(failures)),
-      MetricSample(
-        "millrace_connector_ignored_records_total", .counter,
-        "Records from sources that were malformed or belonged to a stream that was not requested.",
-        value: value(ignoredRecords)),
-      MetricSample(
-        "millrace_connector_repaired_records_total", .counter,
-        "Records from sources that were invalid JSON and were repaired.",
-        value: value(repairedRecords)),
-    ]
   }
 }

@@ -1,8 +1,7 @@
-// `millrace migrate`: everything from one machine's data directory into a cluster's store.
+// `millrace migrate`: copies a single server's data directory into a cluster's store.
 import ArgumentParser
 import Engine
 import Glibc
-import Wire
 
 struct Migrate: AsyncParsableCommand {
   static let configuration = CommandConfiguration(
@@ -38,15 +37,15 @@ struct Migrate: AsyncParsableCommand {
     help: "Report what would be copied and whether the cluster's store can hold it. Copy nothing.")
   var dryRun = false
   @Flag(name: .shortAndLong, help: "Do not print progress on standard error.") var quiet = false
-  @OptionGroup(title: "NATS connection") var access: StoreAccessOptions
+  @OptionGroup(title: "NATS connection") var access: SettingFlags<NATSConnectionSettings>
 
   func run() async throws {
-    let (directory, configuration, place) = try settings()
+    let (directory, configuration, location) = try settings()
     do throws(MigrationFailure) {
-      let job = try await MigrationJob(directory, configuration, place)
+      let job = try await MigrationJob(directory, configuration, location)
       Console.output(job.summary)
       if dryRun {
-        let words = try await job.rehearse()
+        let words = try await job.describeDryRun()
         await job.close()
         return Console.output("\(words) This was a dry run; nothing was copied.\n")
       }
@@ -58,305 +57,45 @@ struct Migrate: AsyncParsableCommand {
     }
   }
 
-  private func settings() throws(ExitCode) -> (String, Configuration, NATSPlace) {
-    let names = ["store", "store-credentials", "store-ca", "store-replicas", "allow-unsynced"]
-      .map { Setting.named($0).environmentName }
+  private func settings() throws(ExitCode) -> (String, Configuration, NATSLocation) {
+    let names = ([Setting.named("store")] + NATSConnectionSettings.settings).map(\.environmentName)
     let environment = Environment.all.filter { names.contains($0.key) }
-    do throws(SettingFaults) {
+    do throws(SettingErrors) {
       var flags = SettingLayer.flags(access.given)
       if let to { flags.texts["store"] = (to, "--to") }
       let configuration = try Configuration(layers: [flags, .environment(environment)])
-      guard case .nats(let place) = configuration.storePlace else {
+      guard case .nats(let location) = configuration.storeLocation else {
         throw [
-          SettingFault(
-            place: "--to", reason: "the URL of a cluster's store is required",
-            remedy: "Use the format nats://nats-1:4222,nats-2:4222/NAME.")
+          SettingError(
+            source: "--to", reason: "the URL of a cluster's store is required",
+            hint: "Use the format nats://nats-1:4222,nats-2:4222/NAME.")
         ]
       }
-      guard case .file(let directory?) = try Self.place(from) else {
+      guard case .file(let directory?) = try Self.location(from) else {
         throw [
-          SettingFault(
-            place: "--from", reason: "the value must be a data directory",
-            remedy: "Use the format file:/var/lib/millrace.")
+          SettingError(
+            source: "--from", reason: "the value must be a data directory",
+            hint: "Use the format file:/var/lib/millrace.")
         ]
       }
-      return (directory, configuration, place)
+      return (directory, configuration, location)
     } catch {
-      for fault in error.faults { Console.error("millrace: \(fault)\n") }
+      for problem in error.errors { Console.error("millrace: \(problem)\n") }
       throw ExitCode(EX_CONFIG)
     }
   }
 
-  private static func place(_ text: String) throws(SettingFaults) -> StorePlace {
-    do throws(Setting.Refusal) {
-      return try StorePlace.read(text)
+  private static func location(_ text: String) throws(SettingErrors) -> StoreLocation {
+    do throws(Setting.Rejection) {
+      return try StoreLocation.read(text)
     } catch {
-      throw [SettingFault(place: "--from", reason: error.reason, remedy: error.remedy)]
+      throw [SettingError(source: "--from", reason: error.reason, hint: error.hint)]
     }
   }
 }
 
-/// The settings of a node that say how it gets at its store.
-struct StoreAccessOptions: ParsableArguments {
-  @Option(help: .setting("store-credentials")) var storeCredentials: String?
-  @Option(name: .customLong("store-ca"), help: .setting("store-ca")) var storeCA: String?
-  @Option(help: .setting("store-replicas")) var storeReplicas: String?
-  @Flag(inversion: .prefixedNo, help: .setting("allow-unsynced")) var allowUnsynced: Bool?
-
-  var given: [(setting: String, text: String)] {
-    let all: [(String, String?)] = [
-      ("store-credentials", storeCredentials), ("store-ca", storeCA),
-      ("store-replicas", storeReplicas), ("allow-unsynced", allowUnsynced.map(String.init)),
-    ]
-    return all.compactMap { setting, text in text.map { (setting, $0) } }
-  }
-}
-
-// MARK: - What it says
-//
-// What a migration says while it goes on: a line a second on a terminal, one in ten seconds in a log.
-
-/// On standard error, until `end`.
-final class MigrationReport: Sendable {
-  private let migration: Migration
-  private let thread = ThreadExecutor(name: "progress")
-  private let clock = SystemTime()
-  private let begun: Duration
-  private let isTerminal = isatty(STDERR_FILENO) == 1
-  private let isQuiet: Bool
-
-  init(_ migration: Migration, isQuiet: Bool) {
-    self.migration = migration
-    self.isQuiet = isQuiet
-    begun = clock.monotonic
-    if !isQuiet { again() }
-  }
-
-  private func again() {
-    thread.schedule(after: .seconds(isTerminal ? 1 : 10)) { [self] in
-      Console.error(isTerminal ? "\r\u{1b}[K\(line)" : "\(line)\n")
-      again()
-    }
-  }
-
-  func end() {
-    thread.stop()
-    if !isQuiet, isTerminal { Console.error("\r\u{1b}[K") }
-  }
-
-  private var milliseconds: Int { max(1, Int((clock.monotonic - begun) / .milliseconds(1))) }
-
-  private var line: String {
-    let (figures, plan) = (migration.progress.figures, migration.plan)
-    switch figures.stage {
-    case .checking: return "checking: \(figures.shards) of \(plan.shards.count) logs"
-    case .finishing: return "writing the catalog"
-    case .copying: break
-    }
-    let rate = figures.written * 1000 / milliseconds
-    let left = max(0, plan.bytes - figures.bytes)
-    return "\(figures.streams) of \(plan.streams) streams, \(figures.records) of \(plan.records) "
-      + "records, \(ByteCount.readable(figures.bytes)) of \(ByteCount.readable(plan.bytes)), "
-      + "\(ByteCount.readable(rate))/s"
-      + (rate == 0 ? "" : ", \(Self.readable(seconds: left / rate)) left")
-  }
-
-  /// "1.2 GiB in 34 s (36 MiB/s)"
-  var total: String {
-    let written = migration.progress.figures.written
-    return "\(ByteCount.readable(written)) in \(Self.readable(seconds: milliseconds / 1000)) "
-      + "(\(ByteCount.readable(written * 1000 / milliseconds))/s)"
-  }
-
-  private static func readable(seconds: Int) -> String {
-    switch seconds {
-    case ..<120: "\(seconds) s"
-    case ..<7200: "\(seconds / 60) min"
-    default: "\(seconds / 3600) h \(seconds / 60 % 60) min"
-    }
-  }
-}
-
-// MARK: - Migration job
-//
-// A migration with all that it stands on: the directory, the connections, threads; and what is said of it.
-
-struct MigrationJob {
-  private let directory: String
-  private let place: NATSPlace
-  private let plan: MigrationPlan
-  private let source: Confined<MigrationSource>
-  private let logs: JetStreamLogs
-  private let replicas: Int
-  /// The source's, and the target's.
-  private let threads: [ThreadExecutor]
-
-  /// Looks at the directory, then connects to the servers.
-  init(
-    _ directory: String, _ configuration: Configuration, _ place: NATSPlace
-  ) async throws(MigrationFailure) {
-    self.directory = directory
-    self.place = place
-    replicas = configuration.cluster.storeReplicas
-    let reading = ThreadExecutor(name: "source")
-    threads = [reading, ThreadExecutor(name: "target")]
-    let opened = await withCheckedContinuation { continuation in
-      reading.execute {
-        continuation.resume(
-          returning: Result { () throws(MigrationFailure) in
-            let source = try MigrationSource(directory)
-            return (source.plan, Confined(source, to: reading))
-          })
-      }
-    }
-    (plan, source) = try opened.get()
-    do throws(JetStreamStartError) {
-      logs = try JetStreamLogs.connect(configuration.jetStream(place))
-    } catch {
-      throw MigrationFailure("--to: \(error)", "See docs/cluster.md for how to set up NATS.")
-    }
-    for remark in logs.remarks { Console.error("\(remark)\n") }
-  }
-
-  func close() async {
-    logs.close()
-    for thread in threads { thread.stop() }
-  }
-
-  var summary: String {
-    """
-    \(directory): \(plan.records) records, \(ByteCount.readable(plan.bytes)) in \
-    \(plan.shards.count) logs; streams: \(plan.streams), subscriptions: \(plan.subscriptions), \
-    connectors: \(plan.connectors)
-
-    """
-  }
-
-  // MARK: Whether it fits
-
-  private var frameBytesMax: Int { logs.frameBytesMax }
-
-  /// Says what would happen, or throws what speaks against it.
-  func rehearse() async throws(MigrationFailure) -> String {
-    try await checkBatches()
-    let logs = logs
-    let found = await withCheckedContinuation { continuation in
-      logs.names(prefix: "meta", on: threads[1]) { continuation.resume(returning: $0) }
-    }
-    let names: [ReplicatedLogName]
-    do {
-      names = try found.get()
-    } catch {
-      throw MigrationFailure(
-        "--to: cannot determine whether the target is empty: \(error)",
-        "Check that the NATS servers are healthy, then run this command again.")
-    }
-    var mark: MigrationMark?
-    // An empty target is asked no further, so that it stays empty.
-    if !names.isEmpty { mark = try await makeMigration().lookAtTarget() }
-    guard let mark else {
-      try checkRoom()
-      return "The target is empty and has enough capacity."
-    }
-    return mark.isFinished
-      ? "The data was already migrated by a run that started at \(RFC3339.text(mark.begunAt))."
-      : "A run that started at \(RFC3339.text(mark.begunAt)) was interrupted and would be resumed."
-  }
-
-  private func checkRoom() throws(MigrationFailure) {
-    let complaint = logs.room().complaint(
-      bytes: plan.bytes, logs: plan.shards.count, replicas: replicas)
-    guard let complaint else { return }
-    throw MigrationFailure(
-      "the data does not fit in the target: \(complaint)",
-      "Increase max_file_store or the NATS account limits, or trim streams first.")
-  }
-
-  private func checkBatches() async throws(MigrationFailure) {
-    let (source, bytesMax) = (source, frameBytesMax)
-    let found = await withCheckedContinuation { continuation in
-      source.executor.execute {
-        continuation.resume(
-          returning: Result { () throws(MigrationFailure) in
-            try source.value.misfits(above: bytesMax)
-          })
-      }
-    }
-    let misfits = try found.get()
-    guard let largest = misfits.max(by: { $0.bytes < $1.bytes }) else { return }
-    let mebibytes = (largest.bytes >> 20) + 2
-    throw MigrationFailure(
-      "\(misfits.count) batches exceed the maximum message size of the NATS servers, and cannot "
-        + "be split because they hold a larger record or a connector's unfinished commit:\n"
-        + misfits.prefix(10).map { "  \($0.words(plan.names))" }.joined(separator: "\n"),
-      "Set max_payload: \(mebibytes)MB in the configuration of every NATS server.")
-  }
-
-  // MARK: Moving
-
-  private func makeMigration() async throws(MigrationFailure) -> Migration {
-    var random = SystemRandomNumberGenerator()
-    let (metaSeed, logSeed) = (random.next(), random.next())
-    let (logs, executor) = (logs, threads[1])
-    let opened = await withCheckedContinuation { continuation in
-      JetStreamMeta.open(logs, on: executor, random: Random(seed: metaSeed)) {
-        continuation.resume(returning: $0)
-      }
-    }
-    let meta: JetStreamMeta
-    do {
-      meta = try opened.get()
-    } catch {
-      throw MigrationFailure("--to: \(error)", "Check that the NATS servers are healthy.")
-    }
-    return Migration(
-      plan, from: source, to: logs, meta, on: executor, frameBytesMax: frameBytesMax,
-      options: MigrationOptions(), time: SystemTime(), random: Random(seed: logSeed))
-  }
-
-  func run(isQuiet: Bool) async throws(MigrationFailure) {
-    try await checkBatches()
-    let migration = try await makeMigration()
-    if try await migration.lookAtTarget() == nil { try checkRoom() }
-    let report = MigrationReport(migration, isQuiet: isQuiet)
-    let outcome: Migration.Outcome
-    do {
-      outcome = try await migration.run(origin: "file:\(directory) on \(NodeName.ofHost)")
-    } catch {
-      report.end()
-      throw error
-    }
-    report.end()
-    switch outcome {
-    case .moved: Console.output("Migration complete and verified: \(report.total).\n\n")
-    case .wasMoved(let time):
-      Console.output(
-        "The data was already migrated by a run that started at \(RFC3339.text(time)). Nothing "
-          + "was changed.\n\n")
-    }
-    Console.output(next)
-  }
-
-  /// What to do now.
-  private var next: String {
-    var command = """
-        MILLRACE_STORE='\(place.description)' \\
-          millrace serve --data /var/lib/millrace-node --node n1 --listen 127.0.0.1:8420
-      """
-    var remarks = """
-      Do not start the old server again: \(directory) is unchanged and will not receive the \
-      cluster's writes.
-      """
-    if place.password != nil { remarks = "Replace the asterisks with the password. " + remarks }
-    if plan.connectors > 0 {
-      command += " \\\n    --connectors DIR --connector-key PATH"
-      remarks += """
-
-        Every node needs the key that encrypts connector configurations. Copy \
-        \(directory)/connector.key, or the file that the old server used as --connector-key, to \
-        each node.
-        """
-    }
-    return "Start the first node with a new data directory:\n\n\(command)\n\n\(remarks)\n"
-  }
+/// The flags that configure the connection to NATS.
+enum NATSConnectionSettings: SettingGroup {
+  static let settings = ["store-credentials", "store-ca", "store-replicas", "allow-unsynced"]
+    .map(Setting.named)
 }

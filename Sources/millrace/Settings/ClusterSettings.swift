@@ -1,4 +1,4 @@
-// The settings of a node in a cluster, and what must hold between them.
+// Declares and validates the settings of a cluster node.
 import Engine
 import Gateway
 import Glibc
@@ -7,71 +7,60 @@ import NIOCore
 import Wire
 
 struct ClusterSettings: Sendable, Equatable {
-  /// Files: a user's credentials for NATS, and the authorities (PEM) whose certificates its servers may show.
-  var storeCredentials: String?
-  var storeCA: String?
-  var storeReplicas = 3
-  /// Runs although the store's servers acknowledge what they have not synced.
-  var allowUnsynced = false
-  /// nil: the host's name.
-  var node: String?
-  /// nil: the host that it listens on, one port higher.
-  var gossip: ListenAddress?
-  /// nil: where it listens.
-  var advertise: ListenAddress?
-  /// HOST:PORT each.
-  var join: [String] = []
-  var clusterKey: String?
-  var zone: String?
-}
-
-extension Setting {
-  static let cluster: [Setting] = [
-    .value(
-      "store", "URL",
-      """
-      Where to store streams: file:DIR for a single server, or nats://HOST:PORT,…/NAME for a \
-      cluster.
-      """,
-      \.storePlace, read: StorePlace.read, show: { .string($0.storePlace.text(data: $0.data)) }),
+  @Declared(
     .path(
       "store-credentials", "NATS credentials file (.creds).",
-      \.cluster.storeCredentials),
+      \.cluster.storeCredentials))
+  var storeCredentials: String? = nil
+  @Declared(
     .path(
       "store-ca", "CA certificates (PEM) for verifying the NATS servers. Enables TLS to NATS.",
-      \.cluster.storeCA),
+      \.cluster.storeCA))
+  var storeCA: String? = nil
+  @Declared(
     .count(
       "store-replicas",
       """
       Replication factor: the number of NATS servers that store each record. With 3, one server \
       can fail.
       """,
-      \.cluster.storeReplicas, in: 1...5),
+      \.cluster.storeReplicas, in: 1...5))
+  var storeReplicas: Int = 3
+  @Declared(
     .toggle(
       "allow-unsynced",
       """
       Allow NATS servers that acknowledge writes before syncing them to disk. A power failure can \
       then lose acknowledged records.
       """,
-      \.cluster.allowUnsynced),
+      \.cluster.allowUnsynced))
+  var allowUnsynced: Bool = false
+  @Declared(
     .value(
       "node", "NAME", "Unique name of this node. Defaults to the host name.", \.cluster.node,
-      read: { text throws(Refusal) in
+      read: { text throws(Setting.Rejection) in
         guard NodeName.isValid(text) else {
-          throw Refusal(reason: "\"\(text)\" is not a valid node name", remedy: NodeName.rule)
+          throw Setting.Rejection(
+            reason: "\"\(text)\" is not a valid node name", hint: NodeName.rule)
         }
         return text
-      }, show: { $0.cluster.node.map(JSONValue.string) }),
+      }, show: { $0.cluster.node.map(JSONValue.string) }))
+  var node: String? = nil
+  @Declared(
     .address(
       "gossip",
       """
       Address to listen on for gossip (cluster membership). Defaults to the --listen host and the \
       next higher port.
       """,
-      \.cluster.gossip),
+      \.cluster.gossip))
+  var gossip: ListenAddress? = nil
+  @Declared(
     .address(
       "advertise", "Address at which other nodes reach this node's HTTP API. Defaults to --listen.",
-      \.cluster.advertise),
+      \.cluster.advertise))
+  var advertise: ListenAddress? = nil
+  @Declared(
     .list(
       "join", "HOST:PORT,…",
       """
@@ -79,32 +68,36 @@ extension Setting {
       Joining is retried until it succeeds.
       """,
       \.cluster.join
-    ) { text throws(Refusal) in
+    ) { text throws(Setting.Rejection) in
       guard let address = ListenAddress(text), address.port > 0 else {
-        throw Refusal(
+        throw Setting.Rejection(
           reason: "\"\(text)\" is not a valid HOST:PORT address",
-          remedy: "Use an address such as 10.0.0.7:8421 or millrace.default.svc:8421.")
+          hint: "Use an address such as 10.0.0.7:8421 or millrace.default.svc:8421.")
       }
-    },
+    }.repeatable)
+  var join: [String] = []
+  @Declared(
     .path(
       "cluster-key",
       "Key file shared by all nodes. Create it with `millrace member keys generate`.",
-      \.cluster.clusterKey),
+      \.cluster.clusterKey))
+  var clusterKey: String? = nil
+  @Declared(
     .value(
       "zone", "NAME", "Failure domain of this node, such as a rack or an availability zone.",
       \.cluster.zone,
-      read: { text throws(Refusal) in
+      read: { text throws(Setting.Rejection) in
         guard ResourceName.isValid(text), text.utf8.count <= 64 else {
-          throw Refusal(
+          throw Setting.Rejection(
             reason: "\"\(text)\" is not a valid zone name",
-            remedy: "Use 1 to 64 letters, digits, dots, underscores or hyphens.")
+            hint: "Use 1 to 64 letters, digits, dots, underscores or hyphens.")
         }
         return text
-      }, show: { $0.cluster.zone.map(JSONValue.string) }),
-  ]
+      }, show: { $0.cluster.zone.map(JSONValue.string) }))
+  var zone: String? = nil
 }
 
-/// What a node may be called: fit for a member, and for a path.
+/// A node name must be valid both as a member ID and as a URL path segment.
 enum NodeName {
   static let rule =
     "Use 1 to 64 letters, digits, dots, underscores or hyphens, starting with a letter or digit."
@@ -113,7 +106,7 @@ enum NodeName {
     MemberID(text) != nil && ResourceName.isValid(text)
   }
 
-  /// This machine's, with what a name may not hold left out.
+  /// The host name, converted to a valid node name.
   static var ofHost: String {
     var bytes = [CChar](repeating: 0, count: 256)
     guard gethostname(&bytes, bytes.count - 1) == 0 else { return "node" }
@@ -130,7 +123,7 @@ enum NodeName {
 extension Configuration {
   var nodeName: String { cluster.node ?? NodeName.ofHost }
 
-  /// Where the nodes talk of each other. Port 0 stays 0: any free one.
+  /// The address that gossip listens on. If the HTTP port is 0 (any free port), so is the default gossip port.
   var gossipAddress: ListenAddress {
     cluster.gossip
       ?? ListenAddress(host: listen.host, port: listen.port == 0 ? 0 : listen.port % 65535 + 1)
@@ -142,61 +135,61 @@ extension Configuration {
     }
   }
 
-  /// What is wrong between the settings of a cluster, or with one of them on a machine alone.
-  func clusterFaults(place: (String) -> String) -> [SettingFault] {
-    guard case .nats(let nats) = storePlace else { return lonelyFaults(place: place) }
-    var faults: [SettingFault] = []
-    func refuse(_ setting: String, _ reason: String, _ remedy: String) {
-      faults.append(SettingFault(place: place(setting), reason: reason, remedy: remedy))
+  /// Returns the conflicts between cluster settings. On a single server, any cluster setting is an error.
+  func clusterErrors(source: (String) -> String) -> [SettingError] {
+    guard case .nats(let nats) = storeLocation else { return singleServerErrors(source: source) }
+    var errors: [SettingError] = []
+    func reject(_ setting: String, _ reason: String, _ hint: String) {
+      errors.append(SettingError(source: source(setting), reason: reason, hint: hint))
     }
     if nats.user != nil, cluster.storeCredentials != nil {
-      refuse(
+      reject(
         "store-credentials", "the store URL already contains a user name",
         "Use either a credentials file or a user and password in the URL, not both.")
     }
     if connectors != nil, connectorKey == nil {
-      refuse(
+      reject(
         "connectors", "a cluster requires --connector-key, because a connector can run on any node",
         "Set --connector-key to a copy of the same key file on every node.")
     }
     if truncateDamaged {
-      refuse(
+      reject(
         "truncate-damaged",
         "this setting does not apply to a cluster, whose logs are stored in NATS",
         "Remove the setting. If a NATS server has lost its disk, see docs/cluster.md.")
     }
-    addressFaults(refuse)
-    return faults
+    checkAddresses(reject)
+    return errors
   }
 
-  private func addressFaults(_ refuse: (String, String, String) -> Void) {
+  private func checkAddresses(_ reject: (String, String, String) -> Void) {
     let listening = try? listen.resolved()
     if listening?.isAnyAddress == true, cluster.advertise == nil {
-      refuse(
+      reject(
         "listen", "\(listen.host) is a wildcard address, which other nodes cannot connect to",
         "Specify the address to announce, such as --advertise 10.0.0.7:\(listen.port).")
     }
     if let advertise = cluster.advertise, advertise.port == 0 {
-      refuse(
+      reject(
         "advertise", "\(advertise) must have a port other than 0",
         "Specify the port at which this node's HTTP API is reachable.")
     }
     guard let gossip = try? gossipAddress.resolved() else {
-      return refuse(
+      return reject(
         "gossip", "cannot resolve host \(gossipAddress.host)",
         "Use an address of this machine. Run `ip address` to list them.")
     }
     if gossip.isLoopback { return }
     let http = cluster.advertise ?? listen
     if (try? http.resolved())?.isLoopback == true {
-      refuse(
+      reject(
         cluster.advertise == nil ? "listen" : "advertise",
         "this node would announce the loopback address \(http), which other machines cannot reach",
         "Specify an address that they can reach, such as --advertise 10.0.0.7:\(http.port).")
     }
-    // Whatever --insecure says of clients: whoever passes for a node is believed everything.
+    // `--insecure` applies only to clients. Nodes trust each other completely, so they always need a key.
     if cluster.clusterKey == nil {
-      refuse(
+      reject(
         "cluster-key",
         """
         a cluster key is required, because any host that can reach \(gossipAddress) could \
@@ -208,8 +201,8 @@ extension Configuration {
     }
   }
 
-  /// Nodes that share no store are no cluster, whatever they tell each other.
-  private func lonelyFaults(place: (String) -> String) -> [SettingFault] {
+  /// Rejects cluster settings on a single server, because nodes cannot form a cluster without a shared store.
+  private func singleServerErrors(source: (String) -> String) -> [SettingError] {
     let alone = ClusterSettings()
     let given: [(String, Bool)] = [
       ("store-credentials", cluster.storeCredentials != nil), ("store-ca", cluster.storeCA != nil),
@@ -219,10 +212,10 @@ extension Configuration {
       ("cluster-key", cluster.clusterKey != nil), ("zone", cluster.zone != nil),
     ]
     return given.filter(\.1).map { setting, _ in
-      SettingFault(
-        place: place(setting),
+      SettingError(
+        source: source(setting),
         reason: "this setting applies only to a cluster, but the store is a local directory",
-        remedy: "Set the same --store nats://HOST:PORT,…/NAME on all nodes, or remove this setting."
+        hint: "Set the same --store nats://HOST:PORT,…/NAME on all nodes, or remove this setting."
       )
     }
   }

@@ -1,4 +1,4 @@
-// The settings of tokens that others sign: whose keys count, and what their claims allow.
+// Declares and validates the JWT settings, and loads the issuers' keys.
 import Engine
 import Gateway
 import Glibc
@@ -7,85 +7,84 @@ import NIOCore
 import Wire
 
 struct SignedTokenSettings: Sendable, Equatable {
-  /// Files: public keys, and secrets for HS256.
-  var keys: String?
-  var secret: String?
-  /// Where an identity provider shows its keys.
-  var keysURL: String?
-  var issuer: String?
-  var audience: [String] = []
-  var scopeClaims = SignedTokenRules(for: []).scopeClaims
-  /// VALUE=SCOPE each.
-  var scopeMap: [String] = []
-  var leeway = SignedTokenRules(for: []).leeway
-  var acceptsIDTokens = false
-  /// The entries of `jwt-issuers`. Their own `additionalIssuers` are empty.
-  var additionalIssuers: [SignedTokenSettings] = []
-}
-
-extension Setting {
-  static let signedTokens: [Setting] = jwtIssuerSettings + [jwtIssuers]
-
-  /// The settings that describe one issuer.
-  static let jwtIssuerSettings: [Setting] = [
+  @Declared(
     .path(
       "jwt-keys", "File with the public keys for verifying JWTs, as PEM or a JWK set.",
-      \.signed.keys),
+      \.signed.keys))
+  var keys: String? = nil
+  @Declared(
     .value(
       "jwt-keys-url", "URL",
       "URL of an identity provider's JWK set (JWKS). The keys are refreshed periodically.",
       \.signed.keysURL,
-      read: { text throws(Refusal) in
+      read: { text throws(Setting.Rejection) in
         do throws(OutboundURLFault) {
           _ = try KeyFetcher.target(url: text)
         } catch {
-          throw Refusal(
+          throw Setting.Rejection(
             reason: "invalid URL: \(error)",
-            remedy:
+            hint:
               """
               Use a URL such as https://id.example.org/keys. Plain HTTP is allowed only for \
               loopback addresses.
               """)
         }
         return text
-      }, show: { $0.signed.keysURL.map(JSONValue.string) }),
+      }, show: { $0.signed.keysURL.map(JSONValue.string) }))
+  var keysURL: String? = nil
+  @Declared(
     .path(
-      "jwt-secret", "File with the shared secret for verifying HS256 JWTs.", \.signed.secret),
+      "jwt-secret", "File with the shared secret for verifying HS256 JWTs.", \.signed.secret))
+  var secret: String? = nil
+  @Declared(
     .value(
       "jwt-issuer", "TEXT",
       "Required issuer (the `iss` claim) of JWTs. Also used to discover keys if none are set.",
       \.signed.issuer,
-      read: { text throws(Refusal) in
+      read: { text throws(Setting.Rejection) in
         guard !text.isEmpty else {
-          throw Refusal(
-            reason: "the value is empty", remedy: "Omit the setting to accept any issuer.")
+          throw Setting.Rejection(
+            reason: "the value is empty", hint: "Omit the setting to accept any issuer.")
         }
         return text
-      }, show: { $0.signed.issuer.map(JSONValue.string) }),
+      }, show: { $0.signed.issuer.map(JSONValue.string) }))
+  var issuer: String? = nil
+  @Declared(
     .list(
       "jwt-audience", "TEXT,…",
       "Accepted audiences (the `aud` claim) of JWTs, which identify this server.",
       \.signed.audience
-    ) { _ throws(Refusal) in },
+    ) { _ throws(Setting.Rejection) in })
+  var audience: [String] = []
+  @Declared(
     .list(
       "jwt-scope-claims", "CLAIM,…",
       "JWT claims that contain scopes. Use a JSON pointer such as /a/b for a nested claim.",
       \.signed.scopeClaims
-    ) { text throws(Refusal) in
+    ) { text throws(Setting.Rejection) in
       guard text.hasPrefix("/"), JSONPointer(text) == nil else { return }
-      throw Refusal(
+      throw Setting.Rejection(
         reason: "\"\(text)\" is not a valid JSON pointer",
-        remedy: "Use a pointer such as /realm_access/roles.")
-    },
-    jwtScopeMap,
+        hint: "Use a pointer such as /realm_access/roles.")
+    })
+  var scopeClaims: [String] = SignedTokenRules(for: []).scopeClaims
+  @Declared(.jwtScopeMap)
+  var scopeMap: [String] = []
+  @Declared(
     .duration(
       "jwt-leeway", "Allowed clock skew between this server and the JWT issuer.", \.signed.leeway,
-      in: .zero ... .seconds(600)),
+      in: .zero ... .seconds(600)))
+  var leeway: Duration = SignedTokenRules(for: []).leeway
+  @Declared(
     .toggle(
       "jwt-accept-id-tokens",
       "Accept ID tokens. Use this for an issuer whose access tokens look like ID tokens.",
-      \.signed.acceptsIDTokens),
-  ]
+      \.signed.acceptsIDTokens))
+  var acceptsIDTokens: Bool = false
+
+  /// The entries have no `additionalIssuers` of their own.
+  @Declared(.jwtIssuers)
+  var additionalIssuers: [SignedTokenSettings] = []
 }
 
 extension SignedTokenSettings {
@@ -104,7 +103,8 @@ extension SignedTokenSettings {
     return try IssuerDiscovery(issuer: issuer)
   }
 
-  /// `ops=admin`: what a claim says, and the scope that it gives; no scope takes the word its meaning.
+  /// Parses a mapping such as `ops=admin` into a claim value and its scope. With an empty scope, the value grants
+  /// nothing.
   static func meaning(_ text: String) -> (value: String, scope: Scope?)? {
     guard let equals = text.lastIndex(of: "="), equals > text.startIndex else { return nil }
     let scope = text[text.index(after: equals)...]
@@ -125,16 +125,16 @@ extension SignedTokenSettings {
     return rules
   }
 
-  func faults(place: (String) -> String) -> [SettingFault] {
-    var faults: [SettingFault] = []
-    func refuse(_ setting: String, _ reason: String, _ remedy: String) {
-      faults.append(SettingFault(place: place(setting), reason: reason, remedy: remedy))
+  func errors(source: (String) -> String) -> [SettingError] {
+    var errors: [SettingError] = []
+    func reject(_ setting: String, _ reason: String, _ hint: String) {
+      errors.append(SettingError(source: source(setting), reason: reason, hint: hint))
     }
     let given = [
       ("jwt-keys", keys), ("jwt-secret", secret), ("jwt-keys-url", keysURL), ("jwt-issuer", issuer),
     ]
     if let (setting, _) = given.first(where: { $0.1 != nil }), audience.isEmpty {
-      refuse(
+      reject(
         setting,
         """
         an audience is required; without one, the server would accept JWTs that were issued for \
@@ -143,7 +143,7 @@ extension SignedTokenSettings {
         "Set --jwt-audience to the `aud` value that identifies this server.")
     }
     if keysURL != nil, issuer == nil {
-      refuse(
+      reject(
         "jwt-keys-url",
         "an issuer is required, because a provider can use the same keys for many issuers",
         "Set --jwt-issuer to the expected `iss` value.")
@@ -151,13 +151,13 @@ extension SignedTokenSettings {
     do throws(OutboundURLFault) {
       _ = try discovery()
     } catch {
-      refuse(
+      reject(
         "jwt-issuer",
         "no key is configured, and keys cannot be discovered from the issuer: \(error)",
         "Use the issuer's https URL, or set --jwt-keys, --jwt-keys-url or --jwt-secret.")
     }
     if !hasMainIssuer, !audience.isEmpty {
-      refuse(
+      reject(
         "jwt-audience", "no key is configured for verifying JWTs",
         "Set --jwt-issuer, --jwt-keys, --jwt-keys-url or --jwt-secret.")
     }
@@ -166,33 +166,33 @@ extension SignedTokenSettings {
       scopeMap != defaults.scopeMap || scopeClaims != defaults.scopeClaims
         || leeway != defaults.leeway || acceptsIDTokens
     {
-      refuse(
+      reject(
         "jwt-issuers",
         "its entries do not inherit the other --jwt-* settings",
         "Set scope_claims, scope_map, leeway and accept_id_tokens in each entry instead.")
     }
     var seen = Set([issuer])
     for (index, entry) in additionalIssuers.enumerated() {
-      let name = "\(place("jwt-issuers")), entry \(index + 1)"
-      faults += entry.faults { _ in name }.map { fault in
-        var fault = fault
-        fault.remedy += " In an entry, use the field of that name without jwt-, such as keys_url."
-        return fault
+      let name = "\(source("jwt-issuers")), entry \(index + 1)"
+      errors += entry.errors { _ in name }.map { problem in
+        var problem = problem
+        problem.hint += " In an entry, use the field of that name without jwt-, such as keys_url."
+        return problem
       }
       if !seen.insert(entry.issuer).inserted {
-        refuse(
+        reject(
           "jwt-issuers", "the issuer \(entry.issuer ?? "") is configured twice",
           "Configure each issuer once. An issuer can have several audiences.")
       }
     }
-    return faults
+    return errors
   }
 }
 
-// MARK: - Their keys
+// MARK: - Key loading
 
 extension Configuration {
-  /// What judges signed tokens; nil: none are taken.
+  /// Creates the JWT verifier, or returns nil if no issuer is configured.
   func signedTokens(
     clock: any TimeSource, logger: Logger
   ) throws(StartFailure) -> SignedTokens? {
@@ -247,7 +247,7 @@ extension SignedTokenSettings {
     func failure(_ reason: String) -> StartFailure {
       StartFailure(
         reason: "--\(isEntry ? "jwt-issuers" : setting): \(path) \(reason)",
-        remedy: setting == "jwt-keys"
+        hint: setting == "jwt-keys"
           ? "The file must contain public keys as PEM or as a JSON Web Key set."
           : "Each line must be a secret of at least \(SignatureKey.secretBytesMin) bytes.",
         code: EX_CONFIG)

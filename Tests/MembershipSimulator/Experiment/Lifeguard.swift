@@ -1,13 +1,13 @@
-// Lifeguard's experiment: members that stand still again and again, and what the healthy ones think of each other then.
+// The Lifeguard experiment: pauses some members repeatedly and counts false positives among the healthy ones.
 import Membership
 import Simulator
 import Wire
 
-/// Of the mechanisms, those that are on; each line of the table is one.
+/// A combination of enabled mechanisms, which is one row of the result table.
 public enum Arm: String, CaseIterable, Sendable {
   case all
   case none
-  /// What the paper describes and no more.
+  /// Only the mechanisms that the paper describes.
   case lifeguard
   case withoutLocalHealth
   case withoutDecay
@@ -68,29 +68,29 @@ public enum Arm: String, CaseIterable, Sendable {
   }
 }
 
-/// How many stand still again and again, and how long each time.
+/// The number of members that are paused repeatedly, and the length of each pause.
 struct Stress: Hashable, Sendable {
   var members: Int
   var milliseconds: Int
 }
 
-/// What came of one or several runs.
-struct Finding: Sendable {
-  /// Suspicions and deaths told by healthy members of healthy members.
+/// The measurements of one or more runs.
+struct Measurement: Sendable {
+  /// Suspicions and deaths of healthy members that healthy members reported.
   var suspicions = 0
   var falseAmongHealthy = 0
-  /// Deaths of healthy members told by anyone, and of anyone who ran.
+  /// False deaths that any member reported: of healthy members, and of all running members.
   var falseOfHealthy = 0
   var falseOfAnyone = 0
-  /// A machine goes silent; a process is killed: until the first, until every healthy member knew.
-  var silencedFirst = Spans()
-  var silencedAll = Spans()
-  var killedFirst = Spans()
-  var killedAll = Spans()
+  /// The time until the first and the last healthy member detected a power loss or a killed process.
+  var silencedFirst = Latencies()
+  var silencedAll = Latencies()
+  var killedFirst = Latencies()
+  var killedAll = Latencies()
   var bytes = 0
   var memberSeconds = 0
 
-  static func += (sum: inout Finding, other: Finding) {
+  static func += (sum: inout Measurement, other: Measurement) {
     sum.suspicions += other.suspicions
     sum.falseAmongHealthy += other.falseAmongHealthy
     sum.falseOfHealthy += other.falseOfHealthy
@@ -104,22 +104,22 @@ struct Finding: Sendable {
   }
 }
 
-/// The matrix of the paper (Dadgar, Phillips, Currey, DSN 2018, §V): stressed members × length of their anomalies.
+/// The paper's matrix (Dadgar, Phillips, Currey, DSN 2018, §V): stressed members × pause length.
 public struct Lifeguard {
   public var members = 64
-  /// Virtual, of each run.
+  /// The simulated duration of each run.
   public var seconds = 90
   public var seeds = 1
   var stressed = [1, 4, 16]
   var lengths = [250, 1000, 4000, 16_000]
-  /// How long a stressed member runs between two anomalies: 1, 2, 4… 1,024 ms. After the shortest it stands still
-  /// again before the answer to what it just asked is there.
+  /// A stressed member runs for 1, 2, 4… 1,024 ms between pauses. With the shortest times, it is paused again before
+  /// its pings are acknowledged.
   private let awakeDoublings = 11
 
   public init() {}
 
-  /// - Parameter said: Called with a line after each arm.
-  public func run(_ said: (String) -> Void) -> LifeguardResult {
+  /// - Parameter progress: Called with a summary line after each arm.
+  public func run(_ progress: (String) -> Void) -> LifeguardResult {
     var result = LifeguardResult(self)
     for arm in Arm.allCases {
       for members in stressed {
@@ -128,20 +128,20 @@ public struct Lifeguard {
           for seed in 1...seeds { result.add(run(arm, stress, seed: UInt64(seed)), arm, stress) }
         }
       }
-      said(result.line(arm))
+      progress(result.line(arm))
     }
     return result
   }
 
-  private func run(_ arm: Arm, _ stress: Stress, seed: UInt64) -> Finding {
+  private func run(_ arm: Arm, _ stress: Stress, seed: UInt64) -> Measurement {
     var settings = Settings(
-      members: members, seatsMax: members, isCalm: false, isSealed: false, span: 0, faultEvery: 0,
+      members: members, nodesMax: members, isCalm: false, isSealed: false, span: 0, faultEvery: 0,
       startSpan: 0, isWarm: true, watched: 0, healingMax: 0)
     settings.hasFaults = false
     settings.readsFirst = arm.readsFirst
     settings.swim.mechanisms = arm.mechanisms
     let simulation = MemberSimulation(seed: seed, settings, trace: Trace())
-    simulation.story.begin()
+    simulation.injector.begin()
     let cluster = simulation.cluster
     var random = Random(seed: seed ^ 0x7374_7265_7373)
     simulation.advance(by: 10 * Settings.second)
@@ -149,21 +149,21 @@ public struct Lifeguard {
     processes.shuffle(using: &random)
     for process in processes.prefix(stress.members) {
       process.isStressed = true
-      beset(process, stress, in: simulation, &random)
+      schedulePauses(process, stress, in: simulation, &random)
     }
     let healthy = Array(processes.dropFirst(stress.members))
     let span = Int64(seconds) * Settings.second
-    // A third of the way the machine of one goes silent, at two thirds another's process is killed.
+    // One machine loses power after a third of the run, and another's process is killed after two thirds.
     for (victim, isSilent) in zip(healthy.prefix(2), [true, false]) {
       simulation.advance(by: span / 3)
-      simulation.story.end(victim, isPowerLoss: isSilent, among: healthy)
+      simulation.injector.end(victim, isPowerLoss: isSilent, among: healthy)
     }
     simulation.advance(by: span - 2 * (span / 3))
-    return finding(of: simulation.outcome().counts)
+    return measurement(of: simulation.outcome().counts)
   }
 
-  /// Puts down all the times at which it will stand still.
-  private func beset(
+  /// Schedules all pauses of a process.
+  private func schedulePauses(
     _ process: Process, _ stress: Stress, in simulation: MemberSimulation, _ random: inout Random
   ) {
     let length = Int64(stress.milliseconds) * 1_000_000
@@ -175,18 +175,18 @@ public struct Lifeguard {
     }
   }
 
-  private func finding(of counts: Counts) -> Finding {
-    var finding = Finding()
-    finding.suspicions = counts.suspicionsAmongHealthy
-    finding.falseAmongHealthy = counts.falseDeathsAmongHealthy
-    finding.falseOfHealthy = counts.falseDeathsOfHealthy
-    finding.falseOfAnyone = counts.falseDeaths
-    finding.silencedFirst = counts.firsts[News.Kind.silenced.rawValue]
-    finding.silencedAll = counts.spans[News.Kind.silenced.rawValue]
-    finding.killedFirst = counts.firsts[News.Kind.killed.rawValue]
-    finding.killedAll = counts.spans[News.Kind.killed.rawValue]
-    finding.bytes = counts.bytes
-    finding.memberSeconds = members * (seconds + 10)
-    return finding
+  private func measurement(of counts: Counts) -> Measurement {
+    var measurement = Measurement()
+    measurement.suspicions = counts.suspicionsAmongHealthy
+    measurement.falseAmongHealthy = counts.falseDeathsAmongHealthy
+    measurement.falseOfHealthy = counts.falseDeathsOfHealthy
+    measurement.falseOfAnyone = counts.falseDeaths
+    measurement.silencedFirst = counts.firsts[Propagation.Kind.silenced.rawValue]
+    measurement.silencedAll = counts.spans[Propagation.Kind.silenced.rawValue]
+    measurement.killedFirst = counts.firsts[Propagation.Kind.killed.rawValue]
+    measurement.killedAll = counts.spans[Propagation.Kind.killed.rawValue]
+    measurement.bytes = counts.bytes
+    measurement.memberSeconds = members * (seconds + 10)
+    return measurement
   }
 }

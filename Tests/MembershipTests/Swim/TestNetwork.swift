@@ -1,4 +1,5 @@
-// A few nodes on a network of virtual time: datagrams and streams with a delay, lost, cut, refused, as a seed has it.
+// A small seeded network in simulated time, with delay, loss, partitions and refusals.
+import HeapModule
 import NIOCore
 import Wire
 
@@ -9,8 +10,8 @@ final class TestNetwork {
     let id: MemberID
     let endpoint: Endpoint
     var swim: Swim?
-    /// Counts lives, so that nothing of an earlier one arrives.
-    var life = 0
+    /// Counts restarts, so that deliveries for an earlier process are dropped.
+    var epoch = 0
     var frozenUntil: Instant?
     var waiting: [Delivery] = []
     var events: [(at: Instant, event: Event)] = []
@@ -26,16 +27,16 @@ final class TestNetwork {
   }
 
   private enum Due {
-    case deliver(Delivery, to: Int, life: Int)
+    case deliver(Delivery, to: Int, epoch: Int)
     case wake(Int)
-    case connect(from: Int, life: Int, StreamID, to: Endpoint)
+    case connect(from: Int, epoch: Int, StreamID, to: Endpoint)
     case call(() -> Void)
   }
 
-  /// One end of a stream, and the other.
+  /// One end of a stream.
   private struct End: Hashable {
     let node: Int
-    let life: Int
+    let epoch: Int
     let stream: StreamID
   }
 
@@ -43,20 +44,20 @@ final class TestNetwork {
   private(set) var nodes: [Node] = []
   var configuration = SwimConfiguration()
   var keyring: Keyring?
-  /// Of datagrams that get lost.
+  /// The fraction of datagrams that are lost.
   var loss = 0.0
   var delay = Duration.microseconds(200)
-  /// Whether nothing, not even a datagram, gets from one node to another.
+  /// Whether all traffic from one node to another is blocked.
   var isCut: (Int, Int) -> Bool = { _, _ in false }
   var isCutForDatagrams: (Int, Int) -> Bool = { _, _ in false }
-  /// Sees every datagram that arrives somewhere.
+  /// Observes every datagram that will be delivered.
   var tap: ((ByteBuffer, _ from: Endpoint, _ to: Int) -> Void)?
   private(set) var datagramBytesMaxSeen = 0
   private(set) var datagramsSent = 0
   private(set) var bytesSent = 0
 
   private var random: Random
-  private var heap: [(at: Instant, order: Int, due: Due)] = []
+  private var heap = Heap<Entry>()
   private var order = 0
   private var pairs: [End: End] = [:]
   private var ends: [End] = []
@@ -70,7 +71,7 @@ final class TestNetwork {
 
   // MARK: - Nodes
 
-  /// Starts a node; `index` says its id and, unless told otherwise, its address.
+  /// Starts a node. `index` determines its address and its default ID.
   @discardableResult
   func start(
     _ index: Int, id: MemberID? = nil, peers: [Endpoint] = [], generation: UInt64? = nil,
@@ -88,7 +89,7 @@ final class TestNetwork {
     configuration: SwimConfiguration? = nil
   ) {
     precondition(nodes[index].swim == nil, "it runs")
-    nodes[index].life += 1
+    nodes[index].epoch += 1
     nodes[index].stopped = nil
     var actions: [Action] = []
     let swim = Swim(
@@ -98,10 +99,10 @@ final class TestNetwork {
       label: "test", peers: peers, seed: random.next(), session: random.next(), at: now,
       into: &actions)
     nodes[index].swim = swim
-    carryOut(actions, of: index)
+    execute(actions, of: index)
   }
 
-  /// The process is gone, and the kernel closes its sockets.
+  /// Kills the process, which closes its streams.
   func kill(_ index: Int) {
     nodes[index].swim = nil
     nodes[index].waiting = []
@@ -137,7 +138,7 @@ final class TestNetwork {
     }
   }
 
-  /// Any bytes from anywhere.
+  /// Delivers arbitrary bytes and returns the resulting actions.
   func inject(_ bytes: ByteBuffer, from source: Endpoint, to index: Int) -> [Action] {
     var seen: [Action] = []
     input(index) { swim, now, actions in
@@ -147,12 +148,12 @@ final class TestNetwork {
     return seen
   }
 
-  /// Records that come to it by no packet.
+  /// Adds records without a packet.
   func adopt(_ rumours: [Rumour], on index: Int) {
     input(index) { swim, now, _ in swim.adopt(rumours, at: now) }
   }
 
-  /// Streams from somewhere, which say nothing.
+  /// Opens incoming streams that send nothing.
   func open(_ count: Int, at index: Int) {
     for number in 0..<count {
       take(
@@ -161,7 +162,7 @@ final class TestNetwork {
     }
   }
 
-  /// A stream from somewhere on which that is said, in clear, and nothing after it.
+  /// Opens an incoming stream that sends the messages unencrypted and then stays idle.
   func open(_ number: Int, saying messages: [Message], at index: Int) {
     var envelope = Envelope(keyring: nil, label: "test", session: 99)
     var seal = StreamEnvelope(number: 2, isOpener: true)
@@ -187,15 +188,15 @@ final class TestNetwork {
 
   func run(for duration: Duration) {
     let end = now + duration
-    while let first = heap.first, first.at <= end { step() }
+    while let first = heap.min, first.at <= end { step() }
     now = end
   }
 
-  /// Whether it came true within that time.
+  /// Returns whether the condition became true in time.
   func run(atMost duration: Duration, until condition: () -> Bool) -> Bool {
     let end = now + duration
     while !condition() {
-      guard let first = heap.first, first.at <= end else {
+      guard let first = heap.min, first.at <= end else {
         now = end
         return condition()
       }
@@ -205,19 +206,19 @@ final class TestNetwork {
   }
 
   private func step() {
-    let (at, _, due) = pop()
-    now = max(now, at)
-    switch due {
+    let entry = heap.removeMin()
+    now = max(now, entry.at)
+    switch entry.due {
     case .call(let body): body()
     case .wake(let index):
       guard nodes[index].frozenUntil == nil, let swim = nodes[index].swim,
         let deadline = swim.nextDeadline, deadline <= now
       else { return }
       input(index) { swim, now, actions in swim.advance(to: now, into: &actions) }
-    case .connect(let index, let life, let stream, let endpoint):
-      connect(index, life, stream, to: endpoint)
-    case .deliver(let delivery, let index, let life):
-      guard nodes[index].life == life, nodes[index].swim != nil else { return }
+    case .connect(let index, let epoch, let stream, let endpoint):
+      connect(index, epoch, stream, to: endpoint)
+    case .deliver(let delivery, let index, let epoch):
+      guard nodes[index].epoch == epoch, nodes[index].swim != nil else { return }
       if nodes[index].frozenUntil != nil {
         nodes[index].waiting.append(delivery)
       } else {
@@ -242,27 +243,27 @@ final class TestNetwork {
     guard nodes[index].swim != nil else { return }
     var actions: [Action] = []
     body(&nodes[index].swim!, now, &actions)
-    carryOut(actions, of: index)
+    execute(actions, of: index)
   }
 
   // MARK: - Actions
 
-  private func carryOut(_ actions: [Action], of index: Int) {
+  private func execute(_ actions: [Action], of index: Int) {
     for action in actions {
       switch action {
-      case .send(let bytes, let to): send(bytes, from: index, to: to, isAsking: false)
-      case .sendAsking(let bytes, let to): send(bytes, from: index, to: to, isAsking: true)
+      case .send(let bytes, let to): send(bytes, from: index, to: to, detectsRefusal: false)
+      case .sendAsking(let bytes, let to): send(bytes, from: index, to: to, detectsRefusal: true)
       case .openStream(let stream, let to):
         push(
-          .connect(from: index, life: nodes[index].life, stream, to: to), at: now + delay)
+          .connect(from: index, epoch: nodes[index].epoch, stream, to: to), at: now + delay)
       case .write(let stream, let frame):
-        guard let other = pairs[End(node: index, life: nodes[index].life, stream: stream)]
+        guard let other = pairs[End(node: index, epoch: nodes[index].epoch, stream: stream)]
         else { continue }
         if !isCut(index, other.node) {
           deliver(.stream(.frame(frame.readableBytesView), other.stream), to: other)
         }
       case .closeStream(let stream):
-        let end = End(node: index, life: nodes[index].life, stream: stream)
+        let end = End(node: index, epoch: nodes[index].epoch, stream: stream)
         guard let other = pairs[end] else { continue }
         forget(end)
         deliver(.stream(.closed(.ended), other.stream), to: other)
@@ -283,15 +284,17 @@ final class TestNetwork {
     nodes.lastIndex { $0.endpoint == endpoint && $0.swim != nil }
   }
 
-  private func send(_ bytes: ByteBuffer, from index: Int, to endpoint: Endpoint, isAsking: Bool) {
+  private func send(
+    _ bytes: ByteBuffer, from index: Int, to endpoint: Endpoint, detectsRefusal: Bool
+  ) {
     datagramBytesMaxSeen = max(datagramBytesMaxSeen, bytes.readableBytes)
     datagramsSent += 1
     bytesSent += bytes.readableBytes
     if Double(random.below(1_000_000)) < loss * 1_000_000 { return }
     guard let to = running(at: endpoint) else {
-      if isAsking {
+      if detectsRefusal {
         push(
-          .deliver(.refused(endpoint), to: index, life: nodes[index].life),
+          .deliver(.refused(endpoint), to: index, epoch: nodes[index].epoch),
           at: now + delay * 2)
       }
       return
@@ -301,23 +304,23 @@ final class TestNetwork {
     let wobble = Duration.microseconds(Int64(random.below(100)))
     push(
       .deliver(
-        .datagram(bytes, from: nodes[index].endpoint), to: to, life: nodes[to].life),
+        .datagram(bytes, from: nodes[index].endpoint), to: to, epoch: nodes[to].epoch),
       at: now + delay + wobble)
   }
 
-  private func connect(_ index: Int, _ life: Int, _ stream: StreamID, to endpoint: Endpoint) {
-    let own = End(node: index, life: life, stream: stream)
-    guard nodes[index].life == life, nodes[index].swim != nil else { return }
+  private func connect(_ index: Int, _ epoch: Int, _ stream: StreamID, to endpoint: Endpoint) {
+    let own = End(node: index, epoch: epoch, stream: stream)
+    guard nodes[index].epoch == epoch, nodes[index].swim != nil else { return }
     guard let to = running(at: endpoint) else {
       return deliver(.stream(.closed(.refused), stream), to: own)
     }
     guard !isCut(index, to), !isCut(to, index) else {
       return push(
-        .deliver(.stream(.closed(.timedOut), stream), to: index, life: life),
+        .deliver(.stream(.closed(.timedOut), stream), to: index, epoch: epoch),
         at: now + .seconds(1))
     }
     let other = End(
-      node: to, life: nodes[to].life, stream: StreamID(nodes[to].nextAccepted))
+      node: to, epoch: nodes[to].epoch, stream: StreamID(nodes[to].nextAccepted))
     nodes[to].nextAccepted += 2
     pairs[own] = other
     pairs[other] = own
@@ -333,44 +336,32 @@ final class TestNetwork {
   }
 
   private func deliver(_ delivery: Delivery, to end: End) {
-    push(.deliver(delivery, to: end.node, life: end.life), at: now + delay)
+    push(.deliver(delivery, to: end.node, epoch: end.epoch), at: now + delay)
   }
 
-  // MARK: - The heap
+  // MARK: - Event queue
+
+  private struct Entry: Comparable {
+    let at: Instant
+    let order: Int
+    let due: Due
+
+    static func == (left: Entry, right: Entry) -> Bool { left.order == right.order }
+    static func < (left: Entry, right: Entry) -> Bool {
+      (left.at, left.order) < (right.at, right.order)
+    }
+  }
 
   private func push(_ due: Due, at time: Instant) {
-    heap.append((time, order, due))
+    heap.insert(Entry(at: time, order: order, due: due))
     order += 1
-    var child = heap.count - 1
-    while child > 0, isBefore(child, (child - 1) / 2) {
-      heap.swapAt(child, (child - 1) / 2)
-      child = (child - 1) / 2
-    }
-  }
-
-  private func pop() -> (at: Instant, order: Int, due: Due) {
-    heap.swapAt(0, heap.count - 1)
-    let first = heap.removeLast()
-    var parent = 0
-    while true {
-      var least = parent
-      for child in [2 * parent + 1, 2 * parent + 2]
-      where child < heap.count && isBefore(child, least) { least = child }
-      if least == parent { return first }
-      heap.swapAt(parent, least)
-      parent = least
-    }
-  }
-
-  private func isBefore(_ left: Int, _ right: Int) -> Bool {
-    (heap[left].at, heap[left].order) < (heap[right].at, heap[right].order)
   }
 }
 
-// MARK: - What tests ask
+// MARK: - Queries
 
 extension TestNetwork {
-  /// Nodes 0..<count, each joining through the first, all started within a moment; then left alone for a while.
+  /// Starts `count` nodes at once, joining through node 0, and runs them for `settle`.
   static func cluster(
     of count: Int, seed: UInt64, settle: Duration = .seconds(5),
     prepare: (TestNetwork) -> Void = { _ in }
@@ -390,7 +381,7 @@ extension TestNetwork {
     nodes[observer].swim?.member(nodes[member].id)?.status
   }
 
-  /// Whether every running node, but those that are left out, holds the member for that.
+  /// Whether every running node, except the excluded ones, has this status for the member.
   func all(hold member: Int, _ status: Status, but excluded: Set<Int> = []) -> Bool {
     running.allSatisfy {
       $0 == member || excluded.contains($0) || self.status(of: member, at: $0) == status
@@ -401,14 +392,14 @@ extension TestNetwork {
     Set(running.map { nodes[$0].swim!.viewHash }).count == 1
   }
 
-  /// Whether everybody's last view is of just these.
+  /// Whether the last view of each of these members contains exactly these members.
   func allView(_ members: [Int]) -> Bool {
     let ids = members.map { nodes[$0].id }.sorted()
     return members.allSatisfy { nodes[$0].swim?.view?.members == ids }
   }
 
-  /// What a node told of another, in words.
-  func story(of member: Int, at observer: Int, since: Instant? = nil) -> [String] {
+  /// Returns the names of the events that `observer` emitted about `member`.
+  func eventNames(of member: Int, at observer: Int, since: Instant? = nil) -> [String] {
     let id = nodes[member].id
     return nodes[observer].events.filter { $0.at >= since ?? $0.at }.compactMap {
       switch $0.event {

@@ -1,4 +1,4 @@
-// Reads every shard whole after a restart, so that the model knows what is there and what never will be.
+// A client that reads every shard completely after a restart, which resolves all appends with unknown outcomes.
 import Engine
 import Wire
 
@@ -6,17 +6,17 @@ final class Auditor: Client {
   private var rest: [ShardModel] = []
   private(set) var isDone = false
   private var failures = 0
-  /// Some files are damaged on purpose: saying so is right, anything else wrong.
+  /// Set when files were corrupted on purpose, so that corruption errors are acceptable.
   var expectsDamage = false
 
-  /// Nothing is read yet in the life that begins.
+  /// Prepares for the audit of a new server process.
   func reset() {
     isDone = false
     failures = 0
   }
 
   override func start() {
-    rest = simulation.keeper.streams.flatMap(\.shards)
+    rest = simulation.streamAdmin.streams.flatMap(\.shards)
     next()
   }
 
@@ -47,11 +47,11 @@ final class Auditor: Client {
           self.rest.removeLast()
           self.next()
         case .trimmed(let earliest):
-          // Retention goes on meanwhile.
+          // Retention keeps running during the audit.
           self.model.checkEarliest(earliest, of: shard, since: shard.trimDone)
           self.read(shard, handle, began: earliest, from: earliest)
         case .beyondTail(let tail):
-          self.violate("no hole", "\(shard.label): read to \(from), tail \(tail)")
+          self.violate("no gaps", "\(shard.label): read to \(from), tail \(tail)")
         case .failed(let error): self.failed(error, shard)
         }
       })
@@ -59,12 +59,12 @@ final class Auditor: Client {
 
   private func check(_ chunk: FrameChunk, from: Offset, _ shard: ShardModel) -> Offset {
     if chunk.start > from || chunk.end <= from {
-      violate("no hole", "\(shard.label) from \(from): \(chunk.start)..<\(chunk.end)")
+      violate("no gaps", "\(shard.label) from \(from): \(chunk.start)..<\(chunk.end)")
     }
     var position = from
     chunk.forEachRecord(from: from) { record in
       if record.offset != position {
-        violate("no hole", "\(shard.label): \(record.offset) after \(position)")
+        violate("no gaps", "\(shard.label): \(record.offset) after \(position)")
       }
       model.seen(record, in: shard, by: name)
       position = record.offset + 1
@@ -82,7 +82,7 @@ final class Auditor: Client {
     }
     failures += 1
     if !model.hadFaults || failures > 20 {
-      violate("a fault is answered only to a fault", "\(shard.label): \(error)")
+      violate("errors occur only after injected faults", "\(shard.label): \(error)")
     }
     later(.milliseconds(20)) { self.next() }
   }

@@ -1,4 +1,4 @@
-// A client that reads a shard from some place on, joins the live tail, falls behind, and must see every record once.
+// A client that alternates between catch-up reads and live tailing of a shard, and must see every record exactly once.
 import Engine
 import Wire
 
@@ -6,7 +6,7 @@ final class Follower: Client {
   private var shard: ShardModel?
   private var position = Offset.zero
   private var following: Following?
-  /// Counts the times it joined or left, to know what is meant for an earlier time.
+  /// Incremented on each join and leave, so that events from an earlier live read can be ignored.
   private var joined = 0
   private var isBusy = false
 
@@ -94,7 +94,7 @@ final class Follower: Client {
   private func take(_ chunk: FrameChunk, _ shard: ShardModel) {
     chunk.forEachRecord(from: position) { record in
       if record.offset != position {
-        violate("no hole", "\(shard.label): \(record.offset) after \(position)")
+        violate("no gaps", "\(shard.label): \(record.offset) after \(position)")
         return false
       }
       model.seen(record, in: shard, by: name)
@@ -102,7 +102,7 @@ final class Follower: Client {
       return true
     }
     if position != chunk.end {
-      violate("no hole", "\(shard.label): ended at \(position), not at \(chunk.end)")
+      violate("no gaps", "\(shard.label): ended at \(position), not at \(chunk.end)")
     }
     simulation.happened(.shown)
   }
@@ -113,7 +113,7 @@ final class Follower: Client {
     isBusy = true
     joined += 1
     let ticket = joined
-    // The hand-over is the owner's, and no seam lies before it: this bug is planted in the question.
+    // The switch to live reading has no interface to wrap, so this bug is planted in the request.
     let isCareless = simulation.settings.bug == .gapAtHandover
     life!.engine.follow(
       handle, from: isCareless ? nil : position, on: executor,
@@ -127,7 +127,9 @@ final class Follower: Client {
           self.following = following
         case .behind(let tail):
           if tail <= self.position {
-            self.violate("behind is behind", "\(shard.label): \(self.position), tail \(tail)")
+            self.violate(
+              "only a lagging reader must catch up",
+              "\(shard.label): \(self.position), tail \(tail)")
           }
         case .gone:
           self.model.justify(LogError.gone, of: shard)
@@ -136,19 +138,19 @@ final class Follower: Client {
   }
 
   private func delivered(_ event: Engine.FollowEvent, _ shard: ShardModel, _ ticket: Int) {
-    // What was on its way when it left.
+    // Ignore events that were in flight when the client left.
     guard ticket == joined else { return }
     switch event {
     case .records(let chunk):
       if chunk.start != position {
         violate(
-          "no hole between history and live",
+          "no gap between catch-up and live reads",
           "\(shard.label): is at \(position), is given \(chunk.start)..<\(chunk.end)")
       }
       model.counts.recordsFollowed += chunk.end.distance(from: chunk.start)
       take(chunk, shard)
     case .ended(let isGone):
-      note("is told that \(shard.label) ended")
+      note("learns that \(shard.label) ended")
       following = nil
       model.justify(isGone ? AppendError.gone : .stopping, of: shard)
     }

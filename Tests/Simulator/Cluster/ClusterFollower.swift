@@ -1,12 +1,12 @@
-// A client that reads a shard and follows its tail through one node after another, and must see every record once.
+// A client that reads and tails a shard through random nodes, and must see every record exactly once.
 import Engine
 import Wire
 
 final class ClusterFollower: ClusterClient {
-  /// What a node sends to who follows.
+  /// A message from a node to a live reader.
   private enum Word: Sendable {
     case records(FrameChunk)
-    /// There is something to read first.
+    /// The reader must catch up to this tail first.
     case behind(Offset)
     case ended
   }
@@ -14,7 +14,7 @@ final class ClusterFollower: ClusterClient {
   private let shard: ShardModel
   private var position = Offset.zero
   private var live: PeerStream?
-  /// Counts the times it joined or left, to know what is meant for an earlier time.
+  /// Incremented on each join and leave, so that events from an earlier live read can be ignored.
   private var joined = 0
   private var isReading = false
 
@@ -77,7 +77,7 @@ final class ClusterFollower: ClusterClient {
   private func take(_ chunk: FrameChunk) {
     chunk.forEachRecord(from: position) { record in
       if record.offset != position {
-        violate("no hole", "\(shard.label): \(record.offset) after \(position)")
+        violate("no gaps", "\(shard.label): \(record.offset) after \(position)")
         return false
       }
       model.seen(record, in: shard, by: name)
@@ -85,7 +85,7 @@ final class ClusterFollower: ClusterClient {
       return true
     }
     if position != chunk.end {
-      violate("no hole", "\(shard.label): ended at \(position), not at \(chunk.end)")
+      violate("no gaps", "\(shard.label): ended at \(position), not at \(chunk.end)")
     }
   }
 
@@ -141,13 +141,15 @@ final class ClusterFollower: ClusterClient {
     case .message(.records(let chunk)):
       if chunk.start != position {
         violate(
-          "no hole between history and live",
+          "no gap between catch-up and live reads",
           "\(shard.label): is at \(position), is given \(chunk.start)..<\(chunk.end)")
       }
       model.counts.recordsFollowed += chunk.end.distance(from: chunk.start)
       take(chunk)
     case .message(.behind(let tail)):
-      if tail <= position { violate("behind is behind", "\(shard.label): \(position), \(tail)") }
+      if tail <= position {
+        violate("only a lagging reader must catch up", "\(shard.label): \(position), \(tail)")
+      }
       leave()
     case .message(.ended), .ended: leave()
     }

@@ -1,17 +1,17 @@
-// A node of the simulated cluster, and one run of it: a whole Engine over the replicated logs, up to its crash or stop.
+// A simulated cluster node and its process, which runs a complete Engine on the replicated logs.
 import Engine
 import Wire
 
 final class SimNode {
   let id: NodeID
-  /// It was told to give everything away.
+  /// Whether the node is handing off its shards.
   var isDraining = false
-  /// The others hold it for dead.
+  /// Whether the other nodes consider this one dead.
   var isMissed = false
-  /// Something happens to it that has to end before anything else does.
+  /// Whether a crash, drain or pause is in progress. Only one can be at a time.
   var isInTrouble = false
-  /// nil while it is down.
-  private(set) var life: NodeLife?
+  /// The running process, or nil while the node is down.
+  private(set) var life: NodeProcess?
   private var lifeCount = 0
 
   init(_ name: String) { id = NodeID(name) }
@@ -22,27 +22,27 @@ final class SimNode {
     precondition(life == nil, "\(name) runs already")
     lifeCount += 1
     isDraining = false
-    life = NodeLife(self, number: lifeCount, cluster)
+    life = NodeProcess(self, number: lifeCount, cluster)
   }
 
-  /// The process ends between two instructions.
+  /// Kills the process without a graceful shutdown.
   func end() {
     life?.end()
     life = nil
   }
 }
 
-final class NodeLife {
-  /// The node's name and which of its lives it is.
+final class NodeProcess {
+  /// The node's name and the number of this start.
   let name: String
   private(set) var started: Engine?
-  private(set) var refusal: String?
+  private(set) var startError: String?
   private(set) var isStopped = false
-  /// Nothing that lives elsewhere is open here any more.
+  /// Whether the process has released all shards that now belong to other nodes.
   var hasLetGo = false
-  /// Nothing of it moves.
-  private(set) var standsStill = false
-  /// Who is there, as it was told last.
+  /// Whether all threads of the process are paused.
+  private(set) var isPaused = false
+  /// The member list that the process last received.
   private(set) var view: ClusterView?
   private let logs: SimReplicatedLogs
   private let lanes: [SimExecutor]
@@ -66,7 +66,7 @@ final class NodeLife {
   }
 
   var engine: Engine { started! }
-  /// It takes requests.
+  /// Whether the process accepts requests.
   var isServing: Bool { started != nil && !isStopped }
 
   func pickLoop(_ random: inout Random) -> SimExecutor {
@@ -74,9 +74,9 @@ final class NodeLife {
     return index == lanes.count ? gateway : lanes[index]
   }
 
-  // MARK: Its end and its beginning
+  // MARK: Lifecycle
 
-  /// Opens the store and the Engine as the executable does.
+  /// Opens the store and the Engine in the same way as the executable.
   private func open(_ node: SimNode, _ cluster: SimCluster) {
     let witness = Held(cluster.witness)
     let seen = WatchedLogs(logs, cluster.settings.bug?.inLogs) { [name] subject, payload in
@@ -90,7 +90,7 @@ final class NodeLife {
       do {
         try life.open(result.get(), seen, seed: logSeed, node, cluster)
       } catch {
-        life.refusal = "\(error)"
+        life.startError = "\(error)"
       }
     }
   }
@@ -119,7 +119,7 @@ final class NodeLife {
     ) { result in
       switch result {
       case .success(let engine): life.value.started = engine
-      case .failure(let error): life.value.refusal = "\(error)"
+      case .failure(let error): life.value.startError = "\(error)"
       }
     }
   }
@@ -129,7 +129,7 @@ final class NodeLife {
     gateway.execute { [engine] in engine.apply(view) }
   }
 
-  /// Finishes what it has begun, and ends.
+  /// Begins a graceful shutdown.
   func stop() {
     let life = Held(self)
     gateway.execute {
@@ -138,16 +138,16 @@ final class NodeLife {
     }
   }
 
-  /// Calls `then` once nothing is open here that lives elsewhere.
+  /// Calls `then` once the process has released all shards that belong to other nodes.
   func whenLetGo(_ then: @escaping () -> Void) {
     let then = Held(then)
     engine.whenLetGo(on: gateway) { then.value() }
   }
 
-  /// Every thread stops, or goes on where it was; what comes meanwhile waits.
-  func stand(still standsStill: Bool) {
-    self.standsStill = standsStill
-    for place in places { place.standsStill = standsStill }
+  /// Pauses or resumes every thread. Jobs are queued during the pause.
+  func stand(still isPaused: Bool) {
+    self.isPaused = isPaused
+    for place in places { place.isPaused = isPaused }
   }
 
   func change(_ faults: SimLogFaults) { logs.change(faults) }

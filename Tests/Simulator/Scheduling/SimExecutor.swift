@@ -1,0 +1,71 @@
+// Implements `Executor` on a simulated thread, and `TimeSource` on virtual time.
+import Engine
+import Wire
+
+public final class SimExecutor: Executor {
+  private let held: Held<Place>
+
+  init(_ place: Place) { held = Held(place) }
+
+  var place: Place { held.value }
+
+  public var isCurrent: Bool { place.world.current === place }
+
+  public func execute(_ job: @escaping @Sendable () -> Void) { place.queue(job) }
+
+  @discardableResult
+  public func schedule(
+    after delay: Duration, _ job: @escaping @Sendable () -> Void
+  ) -> ScheduledJob {
+    let (seconds, attoseconds) = delay.components
+    let (whole, overflow) = seconds.multipliedReportingOverflow(by: 1_000_000_000)
+    let nanoseconds = overflow ? Int64.max / 2 : whole + attoseconds / 1_000_000_000
+    let number = place.world.schedule(after: nanoseconds, on: place, job)
+    return ScheduledJob { [held] in held.value.world.cancelTimer(number) }
+  }
+}
+
+/// Virtual time, with a wall clock that may be wrong and may jump.
+public final class SimTime: TimeSource {
+  private final class State {
+    let world: World
+    var skewMilliseconds: Int64 = 0
+    /// The sum of all forward jumps, in milliseconds.
+    var turnedForward: Int64 = 0
+    var highestSkewMilliseconds: Int64 = 0
+    init(_ world: World) { self.world = world }
+  }
+  private let state: Held<State>
+  /// 2026-01-01T00:00:00Z.
+  static let start: Int64 = 1_767_225_600_000
+
+  init(_ world: World) { state = Held(State(world)) }
+
+  public var now: Timestamp {
+    let state = state.value
+    return Timestamp(
+      milliseconds: Self.start + state.world.nanoseconds / 1_000_000 + state.skewMilliseconds)
+  }
+
+  public var monotonic: Duration { .nanoseconds(state.value.world.nanoseconds) }
+
+  /// A time in milliseconds that advances at least as much as the wall clock between any two moments.
+  var age: Int64 { state.value.world.nanoseconds / 1_000_000 + state.value.turnedForward }
+
+  /// How far the wall clock is ahead of the real time, and the largest value that this has had.
+  var skew: (current: Duration, highest: Duration) {
+    (
+      .milliseconds(state.value.skewMilliseconds),
+      .milliseconds(state.value.highestSkewMilliseconds)
+    )
+  }
+
+  /// Moves the wall clock forwards or backwards.
+  func jump(milliseconds: Int64) {
+    state.value.skewMilliseconds += milliseconds
+    state.value.highestSkewMilliseconds = max(
+      state.value.highestSkewMilliseconds, state.value.skewMilliseconds)
+    if milliseconds > 0 { state.value.turnedForward += milliseconds }
+    state.value.world.note("the wall clock jumps by \(milliseconds) ms")
+  }
+}

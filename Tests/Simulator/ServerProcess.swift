@@ -1,0 +1,140 @@
+// One process of the simulated server, from its start to its crash or shutdown, and the machine that it runs on.
+import Engine
+import Wire
+
+final class ServerProcess {
+  let number: Int
+  let disk: DiskState
+  /// One event loop for each WAL lane, followed by one that has no lane.
+  let loops: [SimExecutor]
+  private let opener: SimExecutor
+  private(set) var started: Engine?
+  private(set) var startError: String?
+  private(set) var isStopped = false
+  private let places: Held<Places>
+
+  /// All threads of the process, so that a crash can kill them.
+  private final class Places {
+    var all: [Place] = []
+    let world: World
+    let prefix: String
+    init(_ world: World, prefix: String) {
+      self.world = world
+      self.prefix = prefix
+    }
+    func make(_ name: String, mayBlock: Bool) -> SimExecutor {
+      let place = world.makePlace("\(prefix).\(name)", mayBlock: mayBlock)
+      all.append(place)
+      return SimExecutor(place)
+    }
+  }
+
+  init(_ number: Int, lanes: Int, _ disk: DiskState, _ world: World) {
+    self.number = number
+    self.disk = disk
+    let places = Places(world, prefix: "\(number)")
+    self.places = Held(places)
+    loops =
+      (0..<lanes).map { places.make("lane\($0)", mayBlock: false) }
+      + [places.make("loop", mayBlock: false)]
+    opener = places.make("opener", mayBlock: true)
+  }
+
+  var engine: Engine { started! }
+
+  /// Starts the server in the same way as the executable. Later sets either `started` or `startError`.
+  func open(_ machine: Machine, _ settings: Settings, _ time: SimTime) {
+    let life = Held(self)
+    let machine = Held(machine)
+    opener.execute {
+      do {
+        try life.value.openNow(machine.value, settings, time)
+      } catch {
+        life.value.startError = "\(error)"
+      }
+    }
+  }
+
+  private func openNow(_ machine: Machine, _ settings: Settings, _ time: SimTime) throws {
+    let lanes = Array(loops.dropLast())
+    let real = SimDisk(disk)
+    let files: any Disk = settings.bug.map { SabotagedDisk(real, $0, settings.store) } ?? real
+    var settings = settings
+    settings.store.emergencyReserve = DiskReserve(on: files, fileCount: 6, fileBytes: 64 << 10)
+    var meta: any MetaStore = SimMeta(
+      machine.catalog, disk, on: places.value.make("catalog", mayBlock: true),
+      reserve: settings.store.emergencyReserve)
+    if let bug = settings.bug { meta = SabotagedMeta(meta, bug) }
+    let contents = try CatalogContents.load(meta)
+    let store = try openStore(machine, settings, time, on: files, live: contents.liveShards)
+    let life = Held(self)
+    let clock: any TimeSource = settings.bug.map { SabotagedClock(base: time, bug: $0) } ?? time
+    Engine.open(
+      contents, meta: meta, log: store,
+      time: settings.bug == .leasesNeverEnd ? SabotagedTime(base: time) : clock, lanes: lanes,
+      settings: settings.engine,
+      on: loops[0]
+    ) { result in
+      switch result {
+      case .success(let engine): life.value.started = engine
+      case .failure(let error): life.value.startError = "\(error)"
+      }
+    }
+  }
+
+  private func openStore(
+    _ machine: Machine, _ settings: Settings, _ time: SimTime, on files: any Disk,
+    live: Set<ShardID>
+  ) throws -> any LogStore {
+    let bug = settings.bug
+    let store = try EmbeddedStore.open(
+      options: settings.store,
+      disk: files,
+      lanes: Array(loops.dropLast()),
+      blocking: { self.places.value.make($0, mayBlock: true) }, time: time,
+      checkpoints: { lane in
+        let real = SimCheckpoint(lane: lane, machine.checkpoint(lane), self.disk)
+        return bug.map { SabotagedCheckpoint(real, $0) } ?? real
+      },
+      liveShards: live)
+    disk.note("opened: \(store.report)")
+    return bug.map { SabotagedLog(store, $0) } ?? store
+  }
+
+  func stop() {
+    let life = Held(self)
+    engine.stop(on: loops[loops.count - 1]) { life.value.isStopped = true }
+  }
+
+  /// Kills the process without a graceful shutdown.
+  func end() {
+    disk.isDead = true
+    let doomed = places.value.all
+    places.value.world.kill { place in doomed.contains { $0 === place } }
+    started = nil
+  }
+}
+
+/// The state that survives a restart: the file system, the catalog and the checkpoint databases.
+final class Machine {
+  let medium: SimFileSystem
+  let catalog: MetaRows
+  private var checkpoints: [Int: CheckpointRows] = [:]
+
+  init(seed: UInt64) {
+    medium = SimFileSystem(seed: seed)
+    catalog = MetaRows()
+  }
+
+  /// Creates an independent copy, to corrupt or to use as a backup.
+  init(copying other: Machine) {
+    medium = other.medium.copy()
+    catalog = other.catalog.copy()
+    checkpoints = other.checkpoints.mapValues { $0.copy() }
+  }
+
+  func checkpoint(_ lane: Int) -> CheckpointRows {
+    if checkpoints[lane] == nil { checkpoints[lane] = CheckpointRows() }
+    return checkpoints[lane]!
+  }
+}
