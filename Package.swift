@@ -45,8 +45,6 @@ let package = Package(
       name: "Wire",
       dependencies: [
         "CJansson", "COpenSSL", "CZlib", "CPlatform",
-        .product(name: "DequeModule", package: "swift-collections"),
-        .product(name: "HeapModule", package: "swift-collections"),
         .product(name: "NIOCore", package: "swift-nio"),
       ],
       swiftSettings: hot),
@@ -54,12 +52,18 @@ let package = Package(
       name: "Storage",
       dependencies: [
         "Wire", "CSQLite", "CNats", "CPlatform",
+        .product(name: "DequeModule", package: "swift-collections"),
         .product(name: "NIOCore", package: "swift-nio"),
       ],
       swiftSettings: hot),
     .target(
       name: "Engine",
-      dependencies: ["Wire", "Storage", .product(name: "NIOCore", package: "swift-nio")],
+      dependencies: [
+        "Wire", "Storage",
+        .product(name: "DequeModule", package: "swift-collections"),
+        .product(name: "HeapModule", package: "swift-collections"),
+        .product(name: "NIOCore", package: "swift-nio"),
+      ],
       swiftSettings: house),
     .target(
       name: "IO",
@@ -85,6 +89,7 @@ let package = Package(
       name: "Gateway",
       dependencies: [
         "Wire", "Engine", "IO", "CNghttp2", "COpenSSL", "CDocuments", "CCurl", "CPlatform",
+        .product(name: "DequeModule", package: "swift-collections"),
         .product(name: "NIOCore", package: "swift-nio"),
         .product(name: "NIOPosix", package: "swift-nio"),
         .product(name: "Logging", package: "swift-log"),

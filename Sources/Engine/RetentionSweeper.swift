@@ -2,7 +2,7 @@
 import Storage
 import Wire
 
-/// Each lane has one sweeper, which trims the shards of that lane. A sweep covers the streams and then the connector logs.
+/// Each lane has one sweeper for its shards. A sweep covers the streams and then the connector logs.
 struct RetentionSweeper: Sendable {
   private weak let engine: Engine?
   private let lane: any Executor

@@ -102,9 +102,7 @@ private struct PeerRequestHandler: Sendable {
     case .claimProducer(let id, let epoch):
       owner.claim(
         id, epoch: epoch, on: executor,
-        reply: answer { buffer, batch in
-          buffer.writePeer(optional: batch) { $1.write(into: &$0) }
-        })
+        reply: answer { $0.writePeer(optional: $1) { $1.write(into: &$0) } })
     case .rememberedKeys:
       owner.rememberedKeys(answer { $0.writePeer(list: $1) { $1.write(into: &$0) } })
     case .status: owner.status(answer { $1.write(into: &$0) })

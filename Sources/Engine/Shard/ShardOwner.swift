@@ -505,8 +505,8 @@ extension ShardOwner {
     leaseWaiters.append(then)
   }
 
-  /// Like `whenExclusive`, for callers that only need the latest state. An unresponsive log acknowledges no writes from any
-  /// node, so the local state is then the latest, unless this owner was also stalled.
+  /// Like `whenExclusive`, for callers that only need the latest state. An unresponsive log acknowledges no writes from
+  /// any node, so the local state is then the latest, unless this owner was also stalled.
   private func whenCurrent(_ then: @escaping (AppendError?) -> Void) {
     var waiting: ((AppendError?) -> Void)? = then
     func end(_ error: AppendError?) {
