@@ -316,7 +316,7 @@ bad_options_are_errors(Config) ->
          || {Start, Valid, Changes} <- Cases, {Name, Value} <- Changes],
     ?assertMatch({error, #{option := client}}, millrace:start_producer(p, #{stream => Stream})),
     ?assertMatch({error, #{option := options}}, millrace:start_consumer(c, [])),
-    ok = millrace:start_producer(p, Producer),
+    ok = millrace:start_producer(p, maps:merge(Consumer, Producer)),
     ?assertMatch({error, #{option := notify}}, millrace_producer:append_async(p, #{value => 1}, self())),
     ?assertMatch({error, #{option := timeout}}, millrace_producer:flush(p, -1)),
     ?assertMatch({error, #{code := bad_record}}, millrace_producer:append(p, #{value => 1, header => #{}})),

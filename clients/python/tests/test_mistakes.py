@@ -69,6 +69,12 @@ def test_result_still_describes_the_whole_request(url: str, stream: str) -> None
         (3, 0, 0), (3, 0, 1), (3, 0, 2)]
 
 
+def test_dictionary_keys_are_converted_to_strings_with_a_warning(url: str, stream: str) -> None:
+    with millrace.Client(url) as client, pytest.warns(RuntimeWarning, match="stored as strings"):
+        client.append(stream, {"a": [{1: "one", None: 2}]})
+    assert values(url, stream) == [{"a": [{"1": "one", "null": 2}]}]
+
+
 def test_wrong_arguments_raise_at_the_call(url: str, stream: str) -> None:
     cycle: list[typing.Any] = []
     cycle.append(cycle)
@@ -78,7 +84,7 @@ def test_wrong_arguments_raise_at_the_call(url: str, stream: str) -> None:
 
     with millrace.Client(url) as client, client.new_producer(stream) as producer:
         calls = [
-            lambda: producer.append({"a": [{1: "one"}]}), lambda: producer.append({None: 1}),
+            lambda: producer.append({"a": [{1: 1, "1": 2}]}), lambda: producer.append({None: 1, "null": 2}),
             lambda: producer.append(cycle), lambda: producer.append(nested(510)),
             lambda: producer.append(1, headers={1: "a"}), lambda: producer.append(1, headers="a: b"),
             lambda: producer.append(b"", content_type=7), lambda: producer.flush("1"),

@@ -7,10 +7,12 @@
 -define(MS_MAX, 4294967295).
 
 %% @doc Checks that the required options are present, and that every option is known and valid.
+%% The options of other kinds are ignored, because a program may pass one map to several functions.
 -spec check(client | producer | consumer | reader | append, term()) -> ok | {error, millrace_client:failure()}.
 check(Kind, Options) when is_map(Options) ->
     {Required, Types} = schema(Kind),
-    case {[Name || Name <- maps:keys(Options), not is_map_key(Name, Types)], Required -- maps:keys(Options)} of
+    Known = [Name || Any <- [client, producer, consumer, reader, append], Name <- maps:keys(element(2, schema(Any)))],
+    case {maps:keys(maps:without(Known, Options)), Required -- maps:keys(Options)} of
         {[Unknown | _], _} ->
             failure(Unknown, "unknown ~s option ~0tP; the options are ~0tp",
                     [Kind, Unknown, 5, lists:sort(maps:keys(Types))]);
@@ -18,7 +20,8 @@ check(Kind, Options) when is_map(Options) ->
             failure(Missing, "the ~s option ~s is required and must be ~ts",
                     [Kind, Missing, describe(map_get(Missing, Types))]);
         {[], []} ->
-            Results = [argument(Name, map_get(Name, Types), Value) || {Name, Value} <- maps:to_list(Options)],
+            Own = maps:with(maps:keys(Types), Options),
+            Results = [argument(Name, map_get(Name, Types), Value) || {Name, Value} <- maps:to_list(Own)],
             hd([Result || Result <- Results, Result =/= ok] ++ [ok])
     end;
 check(Kind, _) -> failure(options, "the ~s options must be a map", [Kind]).

@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import json
 import re
+import warnings
 from typing import TYPE_CHECKING, Any, Callable, NamedTuple, Union
 
 from .decoding import Undecodable
@@ -142,7 +143,7 @@ def _json(value: Any, dumps: Dumps | None) -> bytes:
 
 
 def _check_structure(value: Any) -> None:
-    """Rejects excessive nesting, and dictionary keys that JSON would turn into strings."""
+    """Rejects excessive nesting, and checks the keys of every dictionary."""
     level = [value]
     for _ in range(DEPTH_MAX + 1):
         containers = [one for one in level if isinstance(one, (dict, list, tuple))]
@@ -151,12 +152,21 @@ def _check_structure(value: Any) -> None:
         level = []
         for container in containers:
             if isinstance(container, dict):
-                for key in container:
-                    if not isinstance(key, str):
-                        raise TypeError(
-                            f"the dictionary key {key!r} would be read back as a str; convert it with str() first")
+                _check_keys(container)
             level.extend(container.values() if isinstance(container, dict) else container)
     raise ValueError(f"the value is nested more than {DEPTH_MAX} levels deep")
+
+
+def _check_keys(dictionary: dict[Any, Any]) -> None:
+    """Warns about keys that JSON turns into strings, and rejects those that would then hide another key."""
+    converted = [json.dumps(key) for key in dictionary if not isinstance(key, str)]
+    for name in converted:
+        if name in dictionary:
+            raise ValueError(f"two dictionary keys would both be stored as {name!r}; rename one of them")
+    if converted:
+        warnings.warn(
+            "dictionary keys that are not strings are stored as strings; convert them with str() to silence this",
+            RuntimeWarning, stacklevel=1)
 
 
 def decode_new(record: bytes) -> New:
