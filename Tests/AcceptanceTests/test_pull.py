@@ -591,3 +591,17 @@ def test_an_ok_survives_kill_9(fresh):
     while more := pull(server, "s", max_messages=7)["messages"]:
         rest += [m["record"]["value"] for m in more]
     assert sorted(rest) == sorted(set(range(100)) - settled)
+
+
+def test_a_pull_that_its_client_closes_at_once_gets_no_later_record(server, stream, sub):
+    for number in range(5):
+        with socket.create_connection(("127.0.0.1", server.port)) as connection:
+            connection.sendall(
+                f"POST /v1/subscriptions/{sub}:pull HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n"
+                'Content-Length: 14\r\n\r\n{"wait":"20s"}'.encode())
+            time.sleep(0.05)
+        time.sleep(0.05)
+        append(server, stream, number)
+        messages = pull(server, sub, wait="5s")["messages"]
+        assert [(one["record"]["value"], one["delivery"]) for one in messages] == [(number, 1)]
+        ack(server, sub, messages)

@@ -65,7 +65,7 @@ final class PullResponse: SlotListMember {
   private let hub: MessageHub
   private var ticket: PullTicket?
   private var isFinished = false
-  /// A client that half-closes right after its request still gets the messages that are available within this time.
+  /// A client that half-closes this soon after its request still gets the messages that are already available.
   private static let halfCloseGrace = Duration.milliseconds(250)
 
   init(_ request: Request, _ subscription: Subscription, _ query: PullQuery) {
@@ -76,26 +76,30 @@ final class PullResponse: SlotListMember {
   }
 
   func start() {
-    let response = Confined(self, to: request.executor)
     request.exchange.onClose = { [self] in abandon() }
     if query.wait > .zero {
       let clock = request.loop.gateway.clock
       let graceEnd = clock.monotonic + Self.halfCloseGrace
       // A client that stops sending has usually left, and messages leased to it would be stuck until the lease expires.
       request.exchange.onInputEnd = { [self] in
-        let grace = graceEnd - clock.monotonic
-        if grace <= .zero { return end() }
-        request.executor.schedule(after: grace) { response.value.end() }
+        guard clock.monotonic < graceEnd else { return end() }
+        ticket?.cancel()
+        pull(wait: .zero)
       }
       request.staysOpen()
     }
     hub.add(self)
-    ticket = request.engine.pull(
-      subscription, consumer: query.consumer, max: query.recordsMax, bytesMax: query.bytesMax,
-      wait: query.wait, on: request.executor
-    ) { response.value.receive($0) }
+    pull(wait: query.wait)
     // Shutdown began just after the request was admitted.
     if hub.isDraining { end() }
+  }
+
+  private func pull(wait: Duration) {
+    let response = Confined(self, to: request.executor)
+    ticket = request.engine.pull(
+      subscription, consumer: query.consumer, max: query.recordsMax, bytesMax: query.bytesMax,
+      wait: wait, on: request.executor
+    ) { response.value.receive($0) }
   }
 
   private func receive(_ result: Result<Pulled, SubscriptionError>) {
