@@ -114,14 +114,14 @@ once(Client, Request, Options, Tries) ->
         down -> not_running(Client, Tries);
         {error, Failure} when map_get(token_failure, Options) =:= fail -> {fail, Failure, none};
         {error, #{detail := Detail} = Failure} ->
-            _ = [logger:warning("millrace: ~ts; retrying", [Detail], #{domain => [millrace]}) || Tries rem 30 =:= 0],
+            _ = [logger:warning("millrace: ~ts; retrying", [Detail], #{application => millrace}) || Tries rem 30 =:= 0],
             {retry, Failure, backoff(Tries)}
     end.
 
 not_running(Client, Tries) ->
     #{detail := Detail} = Failure = failure(unreachable, "the client ~0tp is not running", [Client], no),
     %% The first attempts can coincide with a restart of the client.
-    _ = [logger:warning("millrace: ~ts; retrying", [Detail], #{domain => [millrace]}) || Tries rem 30 =:= 6],
+    _ = [logger:warning("millrace: ~ts; retrying", [Detail], #{application => millrace}) || Tries rem 30 =:= 6],
     {retry, Failure, backoff(Tries)}.
 
 once(Client, Request, Options, Tries, Token) ->

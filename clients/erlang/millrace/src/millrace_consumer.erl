@@ -91,7 +91,7 @@
 
 -define(JSON, {<<"Content-Type">>, <<"application/json">>}).
 -define(WAIT_MS, 20000).
--define(DOMAIN, #{domain => [millrace]}).
+-define(LOG_METADATA, #{application => millrace}).
 -define(TICK_MS, 250).
 -define(NO_TIME_US, 200).
 -define(AT_ONCE_MAX, 32).
@@ -235,7 +235,7 @@ handle(#{id := {_, Id}} = Message, Function) ->
 %% The value may be a secret.
 failed(Why, #{shard := Shard, offset := Offset, delivery := Delivery}) ->
     logger:error("millrace: the handler failed at offset ~b of shard ~b (delivery ~b) and will be retried: ~0tp",
-                 [Offset, Shard, Delivery, Why], ?DOMAIN),
+                 [Offset, Shard, Delivery, Why], ?LOG_METADATA),
     crash.
 
 %%% Taking messages
@@ -612,7 +612,7 @@ handle_info({'EXIT', Pid, Reason}, #state{busy = Busy, idle = Idle, handler = Fu
     Server = self(),
     case maps:take(Pid, Busy) of
         {{Messages, Progress}, Left} ->
-            logger:error("millrace: a handler exited; its message will be redelivered: ~0tp", [Reason], ?DOMAIN),
+            logger:error("millrace: a handler exited; its message will be redelivered: ~0tp", [Reason], ?LOG_METADATA),
             Fresh = spawn_link(fun() -> work(Server, Function) end),
             Free = State#state{busy = Left, idle = [Fresh | Idle], at_once = 1},
             go_on(assign(lists:foldl(fun({Index, Message}, Next) ->
@@ -665,7 +665,7 @@ complain(#{code := Code} = Failure, #state{problem = Code, facts = Facts} = Stat
     millrace_telemetry:execute([consumer, problem], #{count => 1}, Facts#{error => Failure}),
     State;
 complain(#{code := Code} = Failure, #state{facts = #{subscription := Subscription}} = State) ->
-    logger:warning("millrace: consumer of ~ts: ~ts", [Subscription, millrace:format_error(Failure)], ?DOMAIN),
+    logger:warning("millrace: consumer of ~ts: ~ts", [Subscription, millrace:format_error(Failure)], ?LOG_METADATA),
     complain(Failure, State#state{problem = Code}).
 
 %% Goes on with whatever the last message made possible, and ends when it was told to and nothing is left.

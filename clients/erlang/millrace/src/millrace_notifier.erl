@@ -46,4 +46,4 @@ call(Function, Result) ->
         Class:Reason:Stack -> log("a result callback failed: ~0tp", [{Class, Reason, Stack}])
     end.
 
-log(Format, Arguments) -> logger:error("millrace: " ++ Format, Arguments, #{domain => [millrace]}).
+log(Format, Arguments) -> logger:error("millrace: " ++ Format, Arguments, #{application => millrace}).

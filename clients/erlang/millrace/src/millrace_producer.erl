@@ -457,7 +457,7 @@ log_failure(true, Failure, #state{logged_at = Last, stream = Stream, failed = Fa
     case Last =:= never orelse Now - Last > ?LOG_INTERVAL_MS of
         true ->
             logger:error("millrace: ~b record(s) for the stream ~ts failed: ~ts",
-                         [Failed, Stream, millrace:format_error(Failure)], #{domain => [millrace]}),
+                         [Failed, Stream, millrace:format_error(Failure)], #{application => millrace}),
             State#state{logged_at = Now};
         false -> State
     end;
