@@ -18,6 +18,7 @@ enum Program {
         memory.releasePages()
       }
     }
+    reserveStandardOutput()
     do {
       var command = try Millrace.parseAsRoot()
       if !(command is any AsyncParsableCommand) {
@@ -32,6 +33,16 @@ enum Program {
     // The task is detached, because a task on the main actor would wait for this blocked thread.
     Task.detached { await runAsynchronously() }
     while true { pause() }
+  }
+
+  /// If standard output is closed, the next file or socket would get its descriptor and receive the command's output.
+  /// A read-only placeholder makes such writes fail instead.
+  private static func reserveStandardOutput() {
+    guard fcntl(STDOUT_FILENO, F_GETFD) < 0 else { return }
+    let placeholder = open("/dev/null", O_RDONLY)
+    guard placeholder >= 0, placeholder != STDOUT_FILENO else { return }
+    dup2(placeholder, STDOUT_FILENO)
+    close(placeholder)
   }
 
   /// Parses the arguments again, because a parsed command is not `Sendable`.

@@ -117,6 +117,10 @@ struct TextDecoder {
           scalar = 0x10000 + (scalar - 0xd800) << 10 + (unit(index) - 0xdc00)
         }
       }
+      // A single-byte CRLF decodes to this unassigned code point.
+      if scalar == 0x0a0d, warning == nil {
+        warning = "the input is UTF-16, but a part of it looks like ASCII or UTF-8 and is garbled"
+      }
       append(scalar, to: &output)
       index += 2
     }

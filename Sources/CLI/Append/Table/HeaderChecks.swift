@@ -159,7 +159,10 @@ struct HeaderChecks {
   private var isHeaderData: Bool {
     let shapes = names.map(Shape.init)
     guard !body.isEmpty else { return shapes.contains { ![.label, .empty, .year].contains($0) } }
-    let typed = Self.columnShapes(body).filter { $0.key < names.count && shapes[$0.key] != .empty }
+    let columns = Self.columnShapes(body).filter { $0.key < names.count }
+    let typed = columns.filter { shapes[$0.key] != .empty }
+    // The only cells above numbers, dates and the like are markers for missing values, such as N/A.
+    if typed.isEmpty, columns.contains(where: { !names[$0.key].isEmpty }) { return true }
     guard typed.isEmpty else {
       // Years and dates above numbers are the names of a pivot table's columns.
       let matching = typed.count { shapes[$0] == $1 || (shapes[$0], $1) == (.number, .year) }

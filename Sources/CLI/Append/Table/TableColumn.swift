@@ -100,6 +100,12 @@ struct ColumnSample {
         "\(subject) it has spreadsheet formulas such as \(cell), which are not evaluated", line
       )
     }
+    if let (cell, line) = firstText, cell.trimmingPrefix("-").hasPrefix("."), Double(cell) != nil {
+      return (
+        "\(subject) \"\(cell)\" has no digit before the decimal point; add a zero, or use --text "
+          + "\(column.argument) to confirm", line
+      )
+    }
     let numbers = count(.integer, .decimal, .float, .ambiguous, .formatted)
     guard count(.identifier) == 0, numbers >= max(1, count(.text)) else { return nil }
     if let (cell, line) = firstFormatted, count(.formatted) > 0 || count(.text) == 0 {
