@@ -346,6 +346,6 @@ def test_random_exports_are_read_exactly_and_without_warnings(cli, server, name)
     ("a.csv", b"ada,N/A\nbob,3\ncy,4\n", [], "looks like data"),
     ("a.csv", b"a\n.5\n.25\n", [], "no digit before the decimal point"),
     ("a.log", "one\r\n".encode("utf-16") + b"four\r\n", ["--lines"], "looks like ASCII")])
-def test_doubtful_input_is_named_in_a_warning(cli, stream, name, content, flags, cause):
+def test_ambiguous_input_is_named_in_a_warning(cli, stream, name, content, flags, cause):
     done = append_file(cli, stream, name, content, *flags)
     assert done.error.startswith("warning:") and cause in done.error

@@ -1,6 +1,7 @@
 """`millrace consume`: a command for each message, settled by how it ends."""
 
 import json
+import os
 import pathlib
 import random
 import signal
@@ -214,3 +215,11 @@ def test_each_record_is_worked_on_once_while_the_server_is_killed(fresh, tmp_pat
         key, value = line.split()
         done.setdefault(key, []).append(value)
     assert done == model, f"seed {seed}"
+
+
+def test_records_are_not_acknowledged_if_standard_output_is_closed(server: Server, stream: str, tmp_path: pathlib.Path):
+    server.append(stream, 1)
+    process = Cli(tmp_path, server).start(
+        "consume", stream, "--stream", stream, "--until-empty", preexec_fn=lambda: os.close(1))
+    assert b"cannot write to standard output" in process.communicate(timeout=PATIENCE)[1]
+    assert process.returncode == 1

@@ -150,3 +150,19 @@ def test_a_long_stop_is_not_reported_as_a_certain_clock_error(stepped):
         assert ["stopped for 3 days" in warning for warning in warnings(server.start())] == [True]
     set_offset(6 * 86400)
     assert ["clock is 6 days ahead" in warning for warning in warnings(server)] == [True]
+
+
+def test_a_backward_step_that_is_corrected_during_a_stop_deletes_no_records(stepped):
+    server, set_offset = stepped
+    server.create("kept", {"retention": {"age": "1h"}})
+    server.create("short", {"retention": {"age": "1s"}})
+    server.stop()
+    set_offset(-7200)
+    server.start()
+    for stream in "kept", "short":
+        server.append(stream, "during")
+    server.stop()
+    set_offset(0)
+    assert not warnings(server.start())
+    wait_until_empty(server, "short")
+    assert values(server, "kept") == ["during"]

@@ -97,9 +97,13 @@ struct ClockSteps {
   mutating func resume(from stored: StoredFields) -> Duration? {
     guard let time = Self.time(of: stored) else { return nil }
     let gap = last.wall - time
-    let isStep = gap > Self.downtimeMax || time.isFarAhead(of: last.wall)
+    let entries = (stored["steps"]?.asArray ?? []).suffix(Self.stepsMax)
+    // After a backward step, even a short gap may be its correction rather than downtime.
+    let wasBehind = entries.compactMap { $0["size_ms"]?.asInteger }.reduce(0, &+) < 0
+    let gapMax = wasBehind ? Timestamp.skewMax : Self.downtimeMax
+    let isStep = gap > gapMax || time.isFarAhead(of: last.wall)
     let storedAt = last.monotonic - (isStep ? .zero : max(gap, .zero))
-    steps = (stored["steps"]?.asArray ?? []).suffix(Self.stepsMax).compactMap { step in
+    steps = entries.compactMap { step in
       guard let size = step["size_ms"]?.asInteger, let age = step["age_ms"]?.asInteger else {
         return nil
       }

@@ -164,6 +164,9 @@ struct MigrationJob {
         MILLRACE_STORE='\(location.description)' \\
           millrace serve --data /var/lib/millrace-node --node n1 --listen 127.0.0.1:8420
       """
+    if replicas != Configuration().cluster.storeReplicas {
+      command += " --store-replicas \(replicas)"
+    }
     var remarks = """
       Do not start the old server again: \(directory) is unchanged and will not receive the \
       cluster's writes.
