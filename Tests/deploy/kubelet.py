@@ -14,6 +14,7 @@ import shutil
 import threading
 import time
 import traceback
+from collections.abc import Callable
 from typing import Any
 
 from control_plane import STORAGE_CLASSES, ApiError, ControlPlane
@@ -32,6 +33,7 @@ class PodContext:
     account: pathlib.Path
     secrets: dict[str, dict[str, bytes]]
     api_port: int
+    config_map: Callable[[str], dict[str, str]]
 
 
 @dataclasses.dataclass
@@ -198,8 +200,13 @@ class Kubelet:
         secrets = {
             secret["metadata"]["name"]: {key: base64.b64decode(value) for key, value in secret["data"].items()}
             for secret in self._request("GET", "secrets?fieldSelector=type%3DOpaque")["items"]}
-        context = PodContext(self.folder, account, secrets, self._plane.port)
+        context = PodContext(self.folder, account, secrets, self._plane.port, self._config_map)
         return Pod(context, name, spec, self._substitutions(), self.address(name))
+
+    def _config_map(self, name: str) -> dict[str, str]:
+        """Returns the current data of a ConfigMap, which is empty if the ConfigMap does not exist."""
+        found = self._request("GET", f"configmaps?fieldSelector=metadata.name%3D{name}")["items"]
+        return found[0].get("data", {}) if found else {}
 
     def _substitutions(self) -> list[tuple[str, str]]:
         """Replaces DNS names with loopback addresses, and the chart's ports with free ones."""

@@ -230,6 +230,11 @@ class Pod:
             source = variable.get("valueFrom", {})
             if "fieldRef" in source:
                 value = fields.get(source["fieldRef"]["fieldPath"], "")
+            elif wanted := source.get("configMapKeyRef"):
+                data = self.cluster.config_map(wanted["name"])
+                if wanted.get("optional") and wanted["key"] not in data:
+                    continue
+                value = data[wanted["key"]]
             elif "secretKeyRef" in source:
                 wanted = source["secretKeyRef"]
                 value = self.cluster.secrets[wanted["name"]][wanted["key"]].decode()

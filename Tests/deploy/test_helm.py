@@ -259,7 +259,8 @@ def test_a_server_keeps_its_keys_and_records(cluster: Kubernetes) -> None:
     volume = cluster.folder / "shop-millrace-backups"
     volume.mkdir()
     (volume / "millrace-20260101T031700Z.tar").touch()
-    job = Pod(cluster, "backup", pod_spec(found, "CronJob", "shop-millrace-backup"), texts).start()
+    job = Pod(cluster, "shop-millrace-backup-29453957-x7k2p", pod_spec(found, "CronJob", "shop-millrace-backup"), texts)
+    job.start()
     assert job.wait() == 0, job.said()
     [taken] = volume.iterdir()
     backup = taken.read_bytes()

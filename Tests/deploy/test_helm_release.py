@@ -94,6 +94,43 @@ def test_a_restore_is_not_repeated_by_a_rollback_or_a_reinstall(release):
     assert release.read() == [1]
 
 
+def test_a_rollback_to_a_failed_revision_does_not_restore(release):
+    release.install("backup.enabled=true", "backup.keep=1", "persistence.storageClass=fixed")
+    release.append(1)
+    backup = release.back_up()
+    release.append(2)
+    # Revision 2 fails in a hook. Revision 3 fails after its hooks, when Kubernetes rejects the StatefulSet.
+    release.upgrade(f"backup.restore={backup}", "persistence.size=40Gi", fails=True)
+    release.upgrade(f"backup.restore={backup}", "backup.restoreId=1", "extraVolumeMounts[0].name=absent", fails=True)
+    assert f"{FULLNAME}-restore-permit" in release.get("configmaps")
+    release.helm("rollback", NAME, "2", "--no-hooks")
+    release.wait_ready()
+    assert release.read() == [1, 2]
+    release.rollback(2)
+    assert not release.get("configmaps")
+    assert "did NOT restore" in release.upgrade("persistence.size=20Gi")
+    assert release.read() == [1, 2]
+
+    # The manual backup must not delete the one to restore, although backup.keep is 1.
+    assert release.back_up() != backup
+    release.upgrade("backup.restoreId=2")
+    assert release.read() == [1]
+    assert not release.get("configmaps")
+    release.append(3)
+    release.rollback(2)
+    assert release.read() == [1, 3]
+
+
+def test_an_upgrade_that_omits_an_existing_claim_is_rejected(release):
+    for name in ("mine", "archive"):
+        release.plane.request("POST", f"/api/v1/namespaces/{release.namespace}/persistentvolumeclaims", {
+            "metadata": {"name": name},
+            "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "20Gi"}}}})
+    release.install("persistence.existingClaim=mine", "backup.enabled=true", "backup.existingClaim=archive")
+    assert_rejected(release, "persistence.existingClaim=", "Set persistence.existingClaim=mine")
+    assert_rejected(release, "backup.existingClaim=", "Set backup.existingClaim=archive")
+
+
 def test_values_reused_after_a_failed_upgrade_do_not_restore_again(release):
     backup = install_with_backup(release)
     release.upgrade(f"backup.restore={backup}")

@@ -101,7 +101,8 @@ backup:
   enabled: false
   # A cron expression, in the time zone of the Kubernetes controller manager (usually UTC).
   schedule: "17 3 * * *"
-  # The number of backups to keep. The volume needs space for one more while a backup is running.
+  # The number of backups that a scheduled backup keeps. A manual backup deletes none. The volume needs space for one
+  # more while a backup is running, and for the manual backups since the last scheduled one.
   keep: 7
   size: 100Gi
   storageClass: ""

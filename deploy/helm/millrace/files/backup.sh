@@ -1,4 +1,4 @@
-# Takes a backup of the running server, and lets the oldest go.
+# Backs up the running server. A scheduled run also deletes the oldest backups.
 umask 077
 : >/run/millrace/authorization
 [ ! -f /etc/millrace/keys/admin-token ] ||
@@ -10,6 +10,10 @@ curl -sSfk --connect-timeout 10 --speed-limit 1 --speed-time 300 --retry 5 --ret
 sync unfinished
 name="millrace-$(date -u +%Y%m%dT%H%M%SZ).tar"
 mv unfinished "$name"
-# Names sort as their times do.
-ls -r millrace-*.tar | tail -n "+$((KEEP + 1))" | xargs -r rm
+# A manual run deletes nothing, because the user may be about to restore the oldest backup. Kubernetes names a scheduled
+# pod CRONJOB-MINUTES-SUFFIX, with the minutes since 1970.
+if echo "$POD" | grep -qxE "$CRONJOB-[0-9]{8}-[a-z0-9]{5}"; then
+  # Names sort as their times do.
+  ls -r millrace-*.tar | tail -n "+$((KEEP + 1))" | xargs -r rm
+fi
 ls -l

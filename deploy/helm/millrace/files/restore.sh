@@ -1,6 +1,6 @@
 # shellcheck shell=sh
 # Defines restore_if_requested for start.sh. The state is on the data volume, so it survives every Helm revision:
-#   restores          the settled requests, one per line: "restored|withdrawn BACKUP REQUEST"
+#   restores          the settled requests, one per line: "restored|withdrawn|skipped BACKUP REQUEST"
 #   restore.pending   "BACKUP REQUEST" of the request that was attempted last and has not succeeded
 #   restore.staging   an incomplete restore
 #   restore.ready     a complete restore that has not replaced the data yet
@@ -44,10 +44,11 @@ commit() {
 
 # See templates/restore.yaml for the forms of a request.
 is_settled() {
-  grep -qsxF -e "restored $request" -e "withdrawn $request" /data/restores && return
+  grep -qsxF -e "restored $request" -e "withdrawn $request" -e "skipped $request" /data/restores && return
   case ${request#* } in
     - | revision-*-unless-restored)
-      grep -qsF "restored $RESTORE " /data/restores || grep -qsxF "$RESTORE" /data/restored-from ;;
+      grep -qsF -e "restored $RESTORE " -e "skipped $RESTORE " /data/restores ||
+        grep -qsxF "$RESTORE" /data/restored-from ;;
     *) return 1 ;;
   esac
 }
@@ -67,8 +68,13 @@ restore_if_requested() {
     rm /data/restore.pending
   fi
 
-  if [ -n "${RESTORE:-}" ] && is_settled; then
-    echo "Not restoring $RESTORE, because this request was already completed or withdrawn."
+  if [ -n "${RESTORE_NEEDS_PERMIT:-}" ] && [ "${RESTORE_PERMIT:-}" != "$request" ]; then
+    echo "Not restoring $RESTORE, because no install or upgrade is requesting it. A rollback never restores."
+    # Helm can reuse the values of this revision later, which must not count as a new request.
+    grep -qsxF "restored $request" /data/restores || settle "skipped $request" ||
+      echo 'Cannot record the skipped restore request.' >&2
+  elif [ -n "${RESTORE:-}" ] && is_settled; then
+    echo "Not restoring $RESTORE, because this request was already completed, withdrawn or skipped."
   elif [ -n "${RESTORE:-}" ]; then
     if [ -f /data/restore.tar ]; then
       echo 'Ignoring the uploaded restore.tar, because backup.restore is set. It is now named restore.refused.' >&2

@@ -51,6 +51,25 @@
 {{- else if and (eq .metadata.name $fullname) (ne $name (include "millrace.name" $)) }}
 {{- fail (printf "nameOverride cannot change the name from %s to %s, because a StatefulSet's selector is immutable. Restore the previous value" $name (include "millrace.name" $)) }}
 {{- end }}
+{{- include "millrace.checkClaim" (dict "root" $ "path" "persistence" "volume" "data" "pod" .spec.template.spec) }}
+{{- end }}
+{{- end }}
+{{- if .Values.backup.enabled }}
+{{- with lookup "batch/v1" "CronJob" .Release.Namespace (print $fullname "-backup") }}
+{{- include "millrace.checkClaim" (dict "root" $ "path" "backup" "volume" "backups" "pod" .spec.jobTemplate.spec.template.spec) }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* Rejects an upgrade that omits the existingClaim in use: (dict "root" $ "path" "persistence" "volume" "data" "pod" SPEC). */}}
+{{- define "millrace.checkClaim" -}}
+{{- $own := printf "%s-%s" (include "millrace.fullname" .root) .volume }}
+{{- if not (get .root.Values .path).existingClaim }}
+{{- range .pod.volumes }}
+{{- $claim := dig "persistentVolumeClaim" "claimName" $own . }}
+{{- if and (eq .name $.volume) (ne $claim $own) (lookup "v1" "PersistentVolumeClaim" $.root.Release.Namespace $claim) }}
+{{- fail (printf "%s.existingClaim is not set, so this upgrade would switch from the PersistentVolumeClaim %s to %s and leave the %s behind. Set %s.existingClaim=%s, or set it to the claim that you want to switch to" $.path $claim $own $.volume $.path $claim) }}
+{{- end }}
 {{- end }}
 {{- end }}
 {{- end }}

@@ -33,6 +33,8 @@ spec:
               env:
                 - {name: SERVER, value: "{{ include "millrace.scheme" $ }}://{{ $fullname }}:{{ $.Values.service.port }}"}
                 - {name: KEEP, value: {{ .keep | quote }}}
+                - {name: CRONJOB, value: {{ $fullname }}-backup}
+                - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
               volumeMounts:
                 - {name: backups, mountPath: /backups}
                 - {name: run, mountPath: /run/millrace}

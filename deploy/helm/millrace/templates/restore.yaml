@@ -1,18 +1,15 @@
 {{- /* Identifies the restore request, which files/restore.sh carries out at most once. A rollback reuses the stored
 manifest and therefore the identifier. An upgrade creates a new identifier only if it changes backup.restore.
 
-An empty identifier, or one that ends in "-unless-restored", restores only a backup that was never restored. The chart uses
-those when it cannot tell a new request from a leftover value: on an install, without a connection to the cluster, and
-after a failed revision, when Helm reuses the values of an older one. */}}
+An empty identifier, or one that ends in "-unless-restored", restores only a backup that was never restored or skipped. The
+chart uses those when it cannot tell a new request from a leftover value: on an install, without a connection to the
+cluster, and after a failed revision, when Helm reuses the values of an older one. */}}
 {{- define "millrace.restoreRequest" -}}
 {{- $set := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "millrace.fullname" .) }}
 {{- if .Values.backup.restoreId }}
 {{- print "id-" (include "millrace.text" .Values.backup.restoreId) }}
 {{- else if $set }}
-{{- $env := dict }}
-{{- range $set.spec.template.spec.containers }}
-{{- if eq .name "millrace" }}{{ range .env }}{{ $_ := set $env .name (default "" .value) }}{{ end }}{{ end }}
-{{- end }}
+{{- $env := include "millrace.liveEnv" . | fromJson }}
 {{- if eq (get $env "RESTORE") .Values.backup.restore }}
 {{- get $env "RESTORE_REQUEST" }}
 {{- else }}
@@ -22,6 +19,59 @@ after a failed revision, when Helm reuses the values of an older one. */}}
 {{- if ne (dig "metadata" "labels" "status" "" $previous) "deployed" }}-unless-restored{{ end }}
 {{- end }}
 {{- end }}
+{{- end }}
+
+{{- /* Nonempty if this install or upgrade permits the request: it is new, or a failed upgrade left its permit for a retry.
+A request that is in the StatefulSet without a permit was completed, or was put there by a rollback. */}}
+{{- define "millrace.restorePermit" -}}
+{{- if .Values.backup.restore }}
+{{- $request := printf "%s %s" .Values.backup.restore (default "-" (include "millrace.restoreRequest" .)) }}
+{{- $env := include "millrace.liveEnv" . | fromJson }}
+{{- $live := printf "%s %s" (get $env "RESTORE") (default "-" (get $env "RESTORE_REQUEST")) }}
+{{- if or (ne $request $live) (eq $request (include "millrace.livePermit" .)) }}{{ $request }}{{ end }}
+{{- end }}
+{{- end }}
+
+{{- define "millrace.livePermit" -}}
+{{- $name := printf "%s-restore-permit" (include "millrace.fullname" .) }}
+{{- dig "data" "request" "" (lookup "v1" "ConfigMap" .Release.Namespace $name) }}
+{{- end }}
+
+{{- /* The environment of the server in the current StatefulSet, as a JSON object. */}}
+{{- define "millrace.liveEnv" -}}
+{{- $env := dict }}
+{{- $set := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "millrace.fullname" .) }}
+{{- range dig "spec" "template" "spec" "containers" list $set }}
+{{- if eq .name "millrace" }}{{ range .env }}{{ $_ := set $env .name (default "" .value) }}{{ end }}{{ end }}
+{{- end }}
+{{- toJson $env }}
+{{- end }}
+
+{{- /* The server restores only while the ConfigMap `restore-permit` names its request. Only the last hook before an install
+or upgrade creates the permit, so no stored manifest can start a restore (docs/decisions/020-helm-state.md). */}}
+{{- if and (include "millrace.isConnected" .) (not .Values.cluster.enabled) }}
+{{- $permit := include "millrace.restorePermit" . }}
+{{- $revokeOn := "pre-rollback,pre-delete,post-install,post-upgrade" }}
+{{- if not $permit }}
+{{- $revokeOn = print $revokeOn ",pre-install,pre-upgrade" }}
+{{- else if ne $permit (include "millrace.livePermit" .) }}
+{{- /* An existing permit is not recreated, because a server that restarted in between would skip the restore. */}}
+{{- $grant := dict "helm.sh/hook" "pre-install,pre-upgrade" "helm.sh/hook-weight" "10" "helm.sh/hook-delete-policy" "before-hook-creation" }}
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  {{- include "millrace.metadata" (dict "root" . "suffix" "-restore-permit" "annotations" $grant) | nindent 2 }}
+data:
+  request: {{ $permit | quote }}
+---
+{{- end }}
+{{- /* Helm replaces the permit with this empty ConfigMap, and then deletes that too. */}}
+{{- $revoke := dict "helm.sh/hook" $revokeOn "helm.sh/hook-weight" "10" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  {{- include "millrace.metadata" (dict "root" . "suffix" "-restore-permit" "annotations" $revoke) | nindent 2 }}
+---
 {{- end }}
 
 {{- /* This hook makes Helm wait for the restore and fail if it fails, even without --wait. */}}

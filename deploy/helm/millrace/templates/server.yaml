@@ -63,6 +63,11 @@ spec:
             {{- if $restore }}
             - {name: RESTORE, value: {{ $restore | quote }}}
             - {name: RESTORE_REQUEST, value: {{ include "millrace.restoreRequest" . | quote }}}
+            {{- if include "millrace.isConnected" . }}
+            - {name: RESTORE_NEEDS_PERMIT, value: "true"}
+            - name: RESTORE_PERMIT
+              valueFrom: {configMapKeyRef: {name: {{ $fullname }}-restore-permit, key: request, optional: true}}
+            {{- end }}
             {{- end }}
             {{- if $cluster }}
             - {name: MILLRACE_NODE, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
