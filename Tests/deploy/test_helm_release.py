@@ -94,6 +94,10 @@ def test_a_restore_is_not_repeated_by_a_rollback_or_a_reinstall(release):
     assert release.read() == [1]
 
 
+def permit(release):
+    return release.get("configmaps")[f"{FULLNAME}-restore-permit"]["data"]["request"]
+
+
 def test_a_rollback_to_a_failed_revision_does_not_restore(release):
     release.install("backup.enabled=true", "backup.keep=1", "persistence.storageClass=fixed")
     release.append(1)
@@ -102,12 +106,12 @@ def test_a_rollback_to_a_failed_revision_does_not_restore(release):
     # Revision 2 fails in a hook. Revision 3 fails after its hooks, when Kubernetes rejects the StatefulSet.
     release.upgrade(f"backup.restore={backup}", "persistence.size=40Gi", fails=True)
     release.upgrade(f"backup.restore={backup}", "backup.restoreId=1", "extraVolumeMounts[0].name=absent", fails=True)
-    assert f"{FULLNAME}-restore-permit" in release.get("configmaps")
+    assert permit(release).startswith(backup)
     release.helm("rollback", NAME, "2", "--no-hooks")
     release.wait_ready()
     assert release.read() == [1, 2]
     release.rollback(2)
-    assert not release.get("configmaps")
+    assert permit(release) == "none"
     assert "did NOT restore" in release.upgrade("persistence.size=20Gi")
     assert release.read() == [1, 2]
 
@@ -115,10 +119,12 @@ def test_a_rollback_to_a_failed_revision_does_not_restore(release):
     assert release.back_up() != backup
     release.upgrade("backup.restoreId=2")
     assert release.read() == [1]
-    assert not release.get("configmaps")
+    assert permit(release) == "none"
     release.append(3)
     release.rollback(2)
     assert release.read() == [1, 3]
+    release.helm("uninstall", NAME)
+    assert not release.get("configmaps")
 
 
 def test_an_upgrade_that_omits_an_existing_claim_is_rejected(release):

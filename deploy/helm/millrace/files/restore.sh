@@ -68,7 +68,7 @@ restore_if_requested() {
     rm /data/restore.pending
   fi
 
-  if [ -n "${RESTORE_NEEDS_PERMIT:-}" ] && [ "${RESTORE_PERMIT:-}" != "$request" ]; then
+  if [ -n "${RESTORE_PERMIT:-}" ] && [ "$RESTORE_PERMIT" != "$request" ]; then
     echo "Not restoring $RESTORE, because no install or upgrade is requesting it. A rollback never restores."
     # Helm can reuse the values of this revision later, which must not count as a new request.
     grep -qsxF "restored $request" /data/restores || settle "skipped $request" ||

@@ -48,10 +48,10 @@ A request that is in the StatefulSet without a permit was completed, or was put 
 {{- end }}
 
 {{- /* The server restores only while the ConfigMap `restore-permit` names its request. Only the last hook before an install
-or upgrade creates the permit, so no stored manifest can start a restore (docs/decisions/020-helm-state.md). */}}
+or upgrade grants the permit, so no stored manifest can start a restore (docs/decisions/020-helm-state.md). */}}
 {{- if and (include "millrace.isConnected" .) (not .Values.cluster.enabled) }}
 {{- $permit := include "millrace.restorePermit" . }}
-{{- $revokeOn := "pre-rollback,pre-delete,post-install,post-upgrade" }}
+{{- $revokeOn := "pre-rollback,post-install,post-upgrade" }}
 {{- if not $permit }}
 {{- $revokeOn = print $revokeOn ",pre-install,pre-upgrade" }}
 {{- else if ne $permit (include "millrace.livePermit" .) }}
@@ -65,12 +65,20 @@ data:
   request: {{ $permit | quote }}
 ---
 {{- end }}
-{{- /* Helm replaces the permit with this empty ConfigMap, and then deletes that too. */}}
-{{- $revoke := dict "helm.sh/hook" $revokeOn "helm.sh/hook-weight" "10" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
+{{- $revoke := dict "helm.sh/hook" $revokeOn "helm.sh/hook-weight" "10" "helm.sh/hook-delete-policy" "before-hook-creation" }}
 apiVersion: v1
 kind: ConfigMap
 metadata:
   {{- include "millrace.metadata" (dict "root" . "suffix" "-restore-permit" "annotations" $revoke) | nindent 2 }}
+data:
+  request: none
+---
+{{- /* An uninstall does not delete hooks, so this one replaces the permit and then deletes itself. */}}
+{{- $remove := dict "helm.sh/hook" "post-delete" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  {{- include "millrace.metadata" (dict "root" . "suffix" "-restore-permit" "annotations" $remove) | nindent 2 }}
 ---
 {{- end }}
 

@@ -64,7 +64,6 @@ spec:
             - {name: RESTORE, value: {{ $restore | quote }}}
             - {name: RESTORE_REQUEST, value: {{ include "millrace.restoreRequest" . | quote }}}
             {{- if include "millrace.isConnected" . }}
-            - {name: RESTORE_NEEDS_PERMIT, value: "true"}
             - name: RESTORE_PERMIT
               valueFrom: {configMapKeyRef: {name: {{ $fullname }}-restore-permit, key: request, optional: true}}
             {{- end }}
