@@ -63,6 +63,10 @@ spec:
             {{- if $restore }}
             - {name: RESTORE, value: {{ $restore | quote }}}
             - {name: RESTORE_REQUEST, value: {{ include "millrace.restoreRequest" . | quote }}}
+            {{- if include "millrace.isConnected" . }}
+            - name: RESTORE_PERMIT
+              valueFrom: {configMapKeyRef: {name: {{ $fullname }}-restore-permit, key: request, optional: true}}
+            {{- end }}
             {{- end }}
             {{- if $cluster }}
             - {name: MILLRACE_NODE, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
