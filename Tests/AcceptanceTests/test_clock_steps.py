@@ -67,7 +67,7 @@ def check_time_reads(server, stream):
 
 
 def wait_until_empty(server, stream):
-    until(lambda: server.read_all(stream) == [])
+    until(lambda: server.read(stream).json.get("records") == [])
 
 
 @pytest.mark.parametrize("restart", [False, True])

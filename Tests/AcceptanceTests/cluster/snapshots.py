@@ -52,7 +52,13 @@ class Line:
             time.sleep(0.05)
 
     def call(self, request: str, fields: dict[str, Any]) -> dict[str, Any]:
-        answer: dict[str, Any] = json.loads(self.ask(f"$JS.API.STREAM.{request}", json.dumps(fields).encode()))
+        deadline = time.monotonic() + 60
+        while True:
+            answer: dict[str, Any] = json.loads(self.ask(f"$JS.API.STREAM.{request}", json.dumps(fields).encode()))
+            # Just after the servers start, the leader may still consider a peer offline (error 10005).
+            if answer.get("error", {}).get("err_code") != 10005 or time.monotonic() > deadline:
+                break
+            time.sleep(0.1)
         assert "error" not in answer, answer
         return answer
 

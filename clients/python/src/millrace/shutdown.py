@@ -172,6 +172,9 @@ def _exit_child() -> None:
 
 
 def _terminate_child(number: int, _: object) -> None:
+    if is_exiting:
+        # The final flush is running, and may hold a lock that a second flush would need. The process exits after it.
+        return
     signal.signal(number, signal.SIG_DFL)
     try:
         _finish()
