@@ -93,11 +93,12 @@ with client.new_producer(stream, linger=60) as producer:
         child.start()
         child.join()
         assert child.exitcode == status, child.exitcode
-    with context.Pool(2) as pool:
-        pool.map(append, ["pool"] * 4)
+    for _ in range(10):  # The pool's SIGTERM races with its workers' own exit.
+        with context.Pool(2) as pool:
+            pool.map(append, ["pool"] * 4)
 """)
     assert done.returncode == 0, done.stderr
-    assert values(url, stream) == ["fork", "parent", *["pool"] * 4, "process"]
+    assert values(url, stream) == ["fork", "parent", *["pool"] * 40, "process"]
 
 
 def test_a_signal_handler_can_flush_while_the_program_appends(run: Run, url: str, stream: str) -> None:

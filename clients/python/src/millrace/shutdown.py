@@ -10,6 +10,7 @@ import os
 import signal
 import sys
 import threading
+import time
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
@@ -30,6 +31,7 @@ is_exiting = False
 """Whether the final flush has started. A record that is appended later must be flushed by its caller."""
 _unreported: set[FailureLog] = set()
 _hooked_process = 0
+_has_wakeup_pipe = False
 
 
 class FailureLog:
@@ -88,7 +90,38 @@ def hook_child_process() -> None:
         util.register_after_fork(hook_child_process, _hook_child_process_again)
     # Leaving `with Pool()` terminates the workers.
     if threading.current_thread() is threading.main_thread() and signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
+        _watch_for_termination()
         signal.signal(signal.SIGTERM, _terminate_child)
+
+
+def _watch_for_termination() -> None:
+    """Repeats SIGTERM until its handler runs.
+
+    Python misses a signal that arrives just before the main thread blocks on a lock. A pool worker would then wait
+    forever for its next task, and its parent for the worker.
+    """
+    global _has_wakeup_pipe
+    if sys.platform == "win32":
+        return
+    reading, writing = os.pipe()
+    os.set_blocking(writing, False)
+    previous = signal.set_wakeup_fd(writing, warn_on_full_buffer=False)
+    if previous != -1:  # An event loop already wakes the main thread.
+        signal.set_wakeup_fd(previous)
+        os.close(reading)
+        os.close(writing)
+        return
+    _has_wakeup_pipe = True
+    main_thread = threading.get_ident()
+
+    def watch() -> None:
+        while True:
+            if signal.SIGTERM in os.read(reading, 256) and signal.getsignal(signal.SIGTERM) is _terminate_child:
+                time.sleep(0.1)
+                if not is_exiting:
+                    signal.pthread_kill(main_thread, signal.SIGTERM)
+
+    threading.Thread(target=watch, name="millrace-termination", daemon=True).start()
 
 
 def _hook_child_process_again(_: object) -> None:
@@ -175,16 +208,22 @@ def _terminate_child(number: int, _: object) -> None:
     if is_exiting:
         # The final flush is running, and may hold a lock that a second flush would need. The process exits after it.
         return
-    signal.signal(number, signal.SIG_DFL)
     try:
         _finish()
     finally:
+        signal.signal(number, signal.SIG_DFL)
         os.kill(os.getpid(), number)
 
 
 def _reset_after_fork() -> None:
-    global is_exiting
+    global is_exiting, _has_wakeup_pipe
     is_exiting = False
+    if _has_wakeup_pipe:
+        # This process's signals must not reach the parent's watcher.
+        _has_wakeup_pipe = False
+        signal.set_wakeup_fd(-1)
+        if signal.getsignal(signal.SIGTERM) is _terminate_child:
+            signal.signal(signal.SIGTERM, signal.SIG_DFL)
 
 
 if hasattr(os, "register_at_fork"):
