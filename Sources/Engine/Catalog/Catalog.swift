@@ -198,7 +198,7 @@ extension Catalog {
     streams.entry(named: name).flatMap { $0.incarnation == incarnation ? $0 : nil }
   }
 
-  /// Loads every change that was made before this call. Calls `then` on `executor`, with an error if that failed.
+  /// Loads every change committed before this call. Calls `then` on `executor`, with an error if that failed.
   func catchUp(
     on executor: any Executor, then: @escaping @Sendable (CatalogError?) -> Void
   ) {

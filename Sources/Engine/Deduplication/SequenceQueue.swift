@@ -42,7 +42,7 @@ public enum SpreadNote {
   }
 }
 
-/// For each of its shards, a request is told which request preceded it there, and that shard holds it until the
+/// A request carries the number of its predecessor in each of its shards, and each shard holds it until that
 /// predecessor has arrived. Requests can thus be in flight concurrently and still be stored in sequence order.
 struct SequenceQueue {
   private struct Known {

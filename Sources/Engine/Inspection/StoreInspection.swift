@@ -33,7 +33,7 @@ public struct StoreFinding: Sendable, Equatable {
     StoreFinding(severity: .note, file: file, position: nil, what: what)
   }
 
-  /// Returns nil if `mended` is empty.
+  /// Returns nil if no records were repaired.
   static func note(_ file: String, mended: [RecordLoss]) -> StoreFinding? {
     guard !mended.isEmpty else { return nil }
     return StoreFinding(

@@ -94,7 +94,7 @@ public struct LogDamage: Sendable, Equatable {
   }
 }
 
-/// A range of one shard's records that is lost to corruption or, in `RecoveryReport.mended`, was repaired.
+/// A range of one shard's records that was lost to corruption, or that recovery repaired.
 public struct RecordLoss: Sendable, Equatable {
   public var shard: ShardID
   /// For a loss, from the shard's tail after truncation to the last recognizable record.

@@ -1,4 +1,4 @@
-// In-memory replicated logs that stand in for a JetStream cluster and apply requests one at a time.
+// In-memory replicated logs that simulate a JetStream cluster and apply requests one at a time.
 import Engine
 import NIOCore
 import Wire
