@@ -50,7 +50,7 @@ extension CatalogError: CustomStringConvertible {
   }
 }
 
-extension CatalogDamage: CustomStringConvertible {
+extension CatalogLoadError: CustomStringConvertible {
   public var description: String {
     switch self {
     case .store(let error): error.description

@@ -15,7 +15,7 @@ public final class EventLoopExecutor: Executor {
   private static let pause = TimeAmount.microseconds(100)
 
   public let eventLoop: any EventLoop
-  private let watch: LoopWatch?
+  private let watch: StallMonitor?
   private let jobs = Mutex(Jobs())
   /// The address of the C string that the running job passed to `note`, or 0.
   private let currentWork = Atomic<UInt>(0)
@@ -25,7 +25,7 @@ public final class EventLoopExecutor: Executor {
     watch = nil
   }
 
-  public init(_ eventLoop: any EventLoop, watch: LoopWatch) {
+  public init(_ eventLoop: any EventLoop, watch: StallMonitor) {
     self.eventLoop = eventLoop
     self.watch = watch
   }
@@ -43,10 +43,10 @@ public final class EventLoopExecutor: Executor {
   }
 
   private func runJobs() {
-    let start = LoopWatch.now
+    let start = StallMonitor.now
     while let job = nextJob() {
       runTimed(job)
-      if LoopWatch.now - start >= Self.sliceMilliseconds {
+      if StallMonitor.now - start >= Self.sliceMilliseconds {
         _ = eventLoop.scheduleTask(in: Self.pause) { [self] in runJobs() }
         return
       }
@@ -75,7 +75,7 @@ public final class EventLoopExecutor: Executor {
   private func runTimed(_ job: () -> Void) {
     guard let watch else { return job() }
     currentWork.store(0, ordering: .relaxed)
-    let start = LoopWatch.now
+    let start = StallMonitor.now
     job()
     watch.ended(work, since: start)
   }

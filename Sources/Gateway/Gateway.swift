@@ -33,12 +33,12 @@ public final class Gateway: Sendable {
   private let earlyMetrics: LoopMetrics
   /// Supplies additional samples for `/metrics`, such as process metrics.
   let otherMetrics: @Sendable () -> [MetricSample]
-  let loopWatch: LoopWatch
+  let loopWatch: StallMonitor
 
   /// - Parameter loopWatch: The same instance that the event loops' executors use.
   public init(
     engine: Engine, configuration: GatewayConfiguration, clock: any TimeSource, logger: Logger,
-    loopWatch: LoopWatch = LoopWatch(), otherMetrics: @escaping @Sendable () -> [MetricSample]
+    loopWatch: StallMonitor = StallMonitor(), otherMetrics: @escaping @Sendable () -> [MetricSample]
   ) {
     self.loopWatch = loopWatch
     self.engine = engine
@@ -135,7 +135,7 @@ public final class Gateway: Sendable {
   /// - Returns: The error response, or nil to continue. The checks run again when the request is handled.
   public func admit(
     _ head: RequestHead, contentLength: Int?, origin: () -> RequestOrigin
-  ) -> Answer? {
+  ) -> BufferedResponse? {
     // Rejecting early saves nothing if there is no body.
     if contentLength == 0 { return nil }
     let headInfo = headInfo(of: head)

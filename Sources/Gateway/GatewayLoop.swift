@@ -106,7 +106,7 @@ public final class GatewayLoop {
     {
       throw Problem.stopping
     }
-    let start = LoopWatch.now
+    let start = StallMonitor.now
     defer { gateway.loopWatch.ended(route.operation, since: start) }
     try serve(request, by: route)
   }

@@ -92,8 +92,8 @@ public struct Problem: Error, Sendable {
     buffer.writeString("}")
   }
 
-  public func answer(requestID: String) -> Answer {
-    Answer(status, responseHeaders, document(requestID: requestID))
+  public func answer(requestID: String) -> BufferedResponse {
+    BufferedResponse(status, responseHeaders, document(requestID: requestID))
   }
 
   public func document(requestID: String) -> ByteBuffer {

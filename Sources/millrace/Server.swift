@@ -43,7 +43,7 @@ final class Server: Sendable {
     self.logger = logger
     let descriptors = DescriptorBudget(configuration)
     descriptors.warnIfTooLow(logger)
-    let loopWatch = LoopWatch { logger.notice("\($0)") }
+    let loopWatch = StallMonitor { logger.notice("\($0)") }
     group = MultiThreadedEventLoopGroup(
       numberOfThreads: configuration.loops ?? Cores.allowed, metricsDelegate: loopWatch)
     let lanes = group.makeIterator().map { EventLoopExecutor($0, watch: loopWatch) }

@@ -72,7 +72,7 @@ extension StartFailure {
         """)
   }
 
-  init(_ damage: CatalogDamage, data: String) {
+  init(_ damage: CatalogLoadError, data: String) {
     reason = "cannot read the catalog in \(data): \(damage)"
     hint = Self.restore(data)
   }

@@ -14,7 +14,7 @@ final class StorageEventLogger: Sendable {
     self.data = data
   }
 
-  func write(_ event: StoreNews) {
+  func write(_ event: StoreEvent) {
     switch event {
     case .checkpoints(let event): write(event)
     case .commitFailed(let lane, let error):

@@ -29,7 +29,7 @@ private final class Told: Sendable {
       addresses: { [self] addresses in state.withLock { $0.addresses = addresses } },
       keys: { [self] keys in state.withLock { $0.keys = keys } },
       superseded: { [self] in state.withLock { $0.isSuperseded = true } },
-      homes: { ShardHomes() },
+      homes: { ShardOwnership() },
       setDraining: { node, isDraining, executor, reply in
         setDraining(node, isDraining)
         executor.execute { reply(.success(())) }

@@ -31,7 +31,7 @@ struct EventLoopExecutorTests {
     async throws
   {
     let group = MultiThreadedEventLoopGroup(numberOfThreads: 1)
-    let chain = Chain(on: EventLoopExecutor(group.next(), watch: LoopWatch()))
+    let chain = Chain(on: EventLoopExecutor(group.next(), watch: StallMonitor()))
     let server = try await ServerBootstrap(group: group)
       .childChannelInitializer { channel in
         chain.hasCome.store(true, ordering: .releasing)

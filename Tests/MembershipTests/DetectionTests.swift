@@ -67,12 +67,12 @@ import Wire
   @Test(arguments: UInt64(1)...20)
   func `probes every member once per round, in a new order each round`(seed: UInt64) {
     var random = Random(seed: seed)
-    let roster = `A member list`.roster(of: 40)
+    let memberList = `A member list`.memberList(of: 40)
     var schedule = ProbeSchedule()
     var rounds: [[String]] = []
     for _ in 0..<5 {
       rounds.append(
-        (0..<40).compactMap { _ in schedule.next(in: roster, random: &random)?.id.text })
+        (0..<40).compactMap { _ in schedule.next(in: memberList, random: &random)?.id.text })
     }
     let everyone = (0..<40).map { "n\($0)" }.sorted()
     #expect(rounds.allSatisfy { $0.sorted() == everyone })
@@ -82,36 +82,36 @@ import Wire
   @Test(arguments: UInt64(1)...20)
   func `probes new members within the bound and skips departed ones`(seed: UInt64) {
     var random = Random(seed: seed)
-    var roster = `A member list`.roster(of: 20)
+    var memberList = `A member list`.memberList(of: 20)
     var schedule = ProbeSchedule()
     var lastProbed: [MemberID: Int] = [:]
     var joinedAt: [MemberID: Int] = [:]
-    for member in roster.others(.present) { joinedAt[member.id] = 0 }
+    for member in memberList.others(.present) { joinedAt[member.id] = 0 }
     for step in 1...2000 {
       let now = seconds(Double(step))
       let id = "n\(random.below(25))".id
-      let known = roster[id]
+      let known = memberList[id]
       switch random.below(30) {
       case 0 where known?.status.isPresent == true:
-        _ = roster.merge(
-          Rumour(id: id, claim: known!.claim.with(.dead), profile: known!.profile), at: now)
-        schedule.remove(id, in: roster)
+        _ = memberList.merge(
+          GossipUpdate(id: id, claim: known!.claim.with(.dead), profile: known!.profile), at: now)
+        schedule.remove(id, in: memberList)
         joinedAt[id] = nil
       case 1 where known?.status.isPresent != true:
         let claim = Claim(
           generation: (known?.claim.generation ?? 0) + 1, incarnation: 0, status: .alive)
-        _ = roster.merge(Rumour(id: id, claim: claim, profile: profile(of: id)), at: now)
-        schedule.insert(id, in: roster, random: &random)
+        _ = memberList.merge(GossipUpdate(id: id, claim: claim, profile: profile(of: id)), at: now)
+        schedule.insert(id, in: memberList, random: &random)
         joinedAt[id] = step
         lastProbed[id] = nil
       default: break
       }
-      if let probed = schedule.next(in: roster, random: &random) {
+      if let probed = schedule.next(in: memberList, random: &random) {
         #expect(probed.status.isPresent && probed.id != "own".id)
         lastProbed[probed.id] = step
       }
       // SWIM §4.3: 2N − 1 periods at most, N of them here up to 25.
-      for member in roster.others(.present) {
+      for member in memberList.others(.present) {
         #expect(step - max(lastProbed[member.id] ?? 0, joinedAt[member.id]!) <= 2 * 25 - 1)
       }
     }
@@ -121,12 +121,12 @@ import Wire
     var random = Random(seed: 5)
     var positions = [Int](repeating: 0, count: 10)
     for _ in 0..<5000 {
-      var roster = `A member list`.roster(of: 10)
+      var memberList = `A member list`.memberList(of: 10)
       var schedule = ProbeSchedule()
-      _ = schedule.next(in: roster, random: &random)
-      _ = roster.merge(member("late").rumour(at: seconds(0)), at: seconds(0))
-      schedule.insert("late".id, in: roster, random: &random)
-      let order = (0..<10).map { _ in schedule.next(in: roster, random: &random)!.id.text }
+      _ = schedule.next(in: memberList, random: &random)
+      _ = memberList.merge(member("late").rumour(at: seconds(0)), at: seconds(0))
+      schedule.insert("late".id, in: memberList, random: &random)
+      let order = (0..<10).map { _ in schedule.next(in: memberList, random: &random)!.id.text }
       positions[order.firstIndex(of: "late")!] += 1
     }
     #expect(positions.allSatisfy { 400...600 ~= $0 })
@@ -135,7 +135,7 @@ import Wire
   @Test func `is empty for a single node`() {
     var random = Random(seed: 5)
     var schedule = ProbeSchedule()
-    #expect(schedule.next(in: Roster(own: member("own")), random: &random) == nil)
+    #expect(schedule.next(in: MemberList(own: member("own")), random: &random) == nil)
   }
 }
 
@@ -231,14 +231,14 @@ import Wire
 
 @Suite struct `Neighbour selection` {
   /// Returns each member's complete member list, built in a random order.
-  func rosters(_ count: Int, _ random: inout Random, dead: Set<Int> = []) -> [Roster] {
+  func rosters(_ count: Int, _ random: inout Random, dead: Set<Int> = []) -> [MemberList] {
     (0..<count).map { own in
-      var roster = Roster(own: member("n\(own)"))
+      var memberList = MemberList(own: member("n\(own)"))
       for other in (0..<count).shuffled(using: &random) where other != own {
         let status: Status = dead.contains(other) ? .dead : .alive
-        _ = roster.merge(member("n\(other)", status).rumour(at: seconds(0)), at: seconds(0))
+        _ = memberList.merge(member("n\(other)", status).rumour(at: seconds(0)), at: seconds(0))
       }
-      return roster
+      return memberList
     }
   }
 
@@ -249,9 +249,9 @@ import Wire
     var watchers: [String: Int] = [:]
     let ring = rosters.map(\.own).filter { !["n3", "n4"].contains($0.id.text) }.map(\.id)
       .sorted { $0.place < $1.place }
-    for roster in rosters where ring.contains(roster.own.id) {
-      let next = Successors.next(3, among: roster)
-      let position = ring.firstIndex(of: roster.own.id)!
+    for memberList in rosters where ring.contains(memberList.own.id) {
+      let next = Successors.next(3, among: memberList)
+      let position = ring.firstIndex(of: memberList.own.id)!
       #expect(next.map(\.id) == (1...3).map { ring[(position + $0) % ring.count] })
       for member in next { watchers[member.id.text, default: 0] += 1 }
     }
@@ -262,8 +262,8 @@ import Wire
   @Test func `uses all other members in a small cluster`() {
     var random = Random(seed: 1)
     for count in 1...4 {
-      for roster in rosters(count, &random) {
-        #expect(Successors.next(3, among: roster).count == count - 1)
+      for memberList in rosters(count, &random) {
+        #expect(Successors.next(3, among: memberList).count == count - 1)
       }
     }
   }
@@ -276,8 +276,8 @@ import Wire
     let rosters = rosters(30, &random, dead: [1, 2])
     var chosen: Set<MemberID> = []
     for suspect in 3..<30 {
-      let choices = rosters.filter { $0.own.status == .alive }.map { roster in
-        Successors.confirmers(of: roster["n\(suspect)".id]!, 5, among: roster).map(\.id)
+      let choices = rosters.filter { $0.own.status == .alive }.map { memberList in
+        Successors.confirmers(of: memberList["n\(suspect)".id]!, 5, among: memberList).map(\.id)
       }
       // n1 and n2 consider themselves alive, so only the other nodes must agree.
       let others = choices.dropFirst(3).map { $0 }
@@ -290,13 +290,13 @@ import Wire
   }
 
   @Test func `picks different confirmers for each incarnation`() {
-    let roster = `A member list`.roster(of: 30)
+    let memberList = `A member list`.memberList(of: 30)
     let sets = (0..<10).map { incarnation in
-      Set(Successors.confirmers(of: member("n1", incarnation: incarnation), 5, among: roster))
+      Set(Successors.confirmers(of: member("n1", incarnation: incarnation), 5, among: memberList))
     }
     #expect(Set(sets).count > 5)
     // The member's current status does not affect the selection.
-    let one = Successors.confirmers(of: member("n1"), 5, among: roster)
-    #expect(Successors.confirmers(of: member("n1", .suspect), 5, among: roster) == one)
+    let one = Successors.confirmers(of: member("n1"), 5, among: memberList)
+    #expect(Successors.confirmers(of: member("n1", .suspect), 5, among: memberList) == one)
   }
 }

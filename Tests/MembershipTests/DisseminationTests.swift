@@ -6,7 +6,7 @@ import Wire
 
 @Suite struct `The gossip queue` {
   /// A readable stand-in for the real encoding.
-  static func encoded(_ rumour: Rumour, bytes: Int = 40) -> [UInt8] {
+  static func encoded(_ rumour: GossipUpdate, bytes: Int = 40) -> [UInt8] {
     let text = "\(rumour.id) \(rumour.claim)" + (rumour.accuser.map { " \($0)" } ?? "")
     return Array(text.utf8) + [UInt8](repeating: 0, count: max(0, bytes - text.utf8.count))
   }
@@ -15,7 +15,7 @@ import Wire
     String(decoding: bytes.prefix { $0 != 0 }, as: UTF8.self)
   }
 
-  static func queue(members: Int, _ rumours: [Rumour]) -> Dissemination {
+  static func queue(members: Int, _ rumours: [GossipUpdate]) -> Dissemination {
     var queue = Dissemination(members: members)
     for rumour in rumours { queue.enqueue(rumour, encoded: encoded(rumour)) }
     return queue
@@ -30,11 +30,12 @@ import Wire
     return packet.map { text($0) }
   }
 
-  static func alive(_ name: String, incarnation: UInt32 = 0) -> Rumour {
+  static func alive(_ name: String, incarnation: UInt32 = 0) -> GossipUpdate {
     member(name, incarnation: incarnation).rumour(at: seconds(0))
   }
 
-  static func suspicion(_ name: String, by accuser: String, isRefused: Bool = false) -> Rumour {
+  static func suspicion(_ name: String, by accuser: String, isRefused: Bool = false) -> GossipUpdate
+  {
     member(name).suspicion(by: accuser.id, isRefused: isRefused)
   }
 
@@ -185,12 +186,12 @@ import Wire
     #expect(!sent.isEmpty)
   }
 
-  static func any(_ random: inout Random) -> Rumour {
+  static func any(_ random: inout Random) -> GossipUpdate {
     let id = "n\(random.below(8))".id
     let claim = Claim(
       generation: 1, incarnation: UInt32(random.below(6)), status: Status.allCases[random.below(4)])
     let isSuspect = claim.status == .suspect
-    return Rumour(
+    return GossipUpdate(
       id: id, claim: claim, profile: profile(of: id),
       accuser: isSuspect ? "a\(random.below(7))".id : nil, isRefused: isSuspect && random.oneIn(3))
   }

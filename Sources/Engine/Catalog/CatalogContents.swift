@@ -3,7 +3,7 @@ import Storage
 import Wire
 
 /// The reason that the catalog could not be loaded: a store failure or a corrupt document.
-public enum CatalogDamage: Error, Sendable {
+public enum CatalogLoadError: Error, Sendable {
   case store(MetaError)
   /// A document that this version cannot read.
   case document(key: String, reason: String)
@@ -41,13 +41,13 @@ public struct CatalogContents: Sendable {
   ]
 
   /// Reads every document. Blocks the calling thread.
-  public static func load(_ meta: any MetaStore) throws(CatalogDamage) -> CatalogContents {
+  public static func load(_ meta: any MetaStore) throws(CatalogLoadError) -> CatalogContents {
     try load { bucket throws(MetaError) in try meta.list(bucket) }
   }
 
   static func load(
     _ list: (String) throws(MetaError) -> [MetaRecord]
-  ) throws(CatalogDamage) -> CatalogContents {
+  ) throws(CatalogLoadError) -> CatalogContents {
     var contents = CatalogContents()
     contents.streams = try documents(list)
     contents.subscriptions = try documents(list)
@@ -76,7 +76,7 @@ public struct CatalogContents: Sendable {
 
   private static func documents<Document: DirectoryDocument>(
     _ list: (String) throws(MetaError) -> [MetaRecord]
-  ) throws(CatalogDamage) -> [(document: Document, revision: Revision)] {
+  ) throws(CatalogLoadError) -> [(document: Document, revision: Revision)] {
     let records: [MetaRecord]
     do {
       records = try list(Document.bucket)

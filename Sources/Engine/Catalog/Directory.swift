@@ -13,7 +13,7 @@ protocol DirectoryDocument: Sendable, Equatable {
   /// Distinguishes this entry from all earlier and later ones with the same name.
   var incarnation: UInt64 { get }
   var encoded: [UInt8] { get }
-  init(name: String, decoding bytes: [UInt8]) throws(CatalogDamage)
+  init(name: String, decoding bytes: [UInt8]) throws(CatalogLoadError)
 }
 
 /// The in-memory form of a catalog entry. It is immutable, so each change creates a new object.

@@ -39,7 +39,7 @@ extension Limits {
   }
 
   /// Ignores the kinds of limits that only a later version knows.
-  init(in reader: StoredFields) throws(CatalogDamage) {
+  init(in reader: StoredFields) throws(CatalogLoadError) {
     self = [:]
     guard let stored = reader["limits"], !stored.isNull else { return }
     guard case .object(let members) = stored else { throw reader.damage("limits") }

@@ -46,7 +46,7 @@ struct StoredStream: DirectoryDocument {
     return Array(document.text().utf8)
   }
 
-  init(name: String, decoding bytes: [UInt8]) throws(CatalogDamage) {
+  init(name: String, decoding bytes: [UInt8]) throws(CatalogLoadError) {
     let reader = try StoredFields(name: name, parsing: bytes)
     self.name = name
     createdAt = Timestamp(milliseconds: try reader.integer("created_at"))
@@ -183,7 +183,7 @@ struct StoredSubscription: DirectoryDocument {
 }
 
 extension StoredSubscription {
-  init(name: String, decoding bytes: [UInt8]) throws(CatalogDamage) {
+  init(name: String, decoding bytes: [UInt8]) throws(CatalogLoadError) {
     let reader = try StoredFields(name: name, parsing: bytes)
     self.name = name
     createdAt = Timestamp(milliseconds: try reader.integer("created_at"))
@@ -219,7 +219,7 @@ extension StoredSubscription {
     }
   }
 
-  private static func webhook(_ reader: StoredFields) throws(CatalogDamage) -> WebhookSpec {
+  private static func webhook(_ reader: StoredFields) throws(CatalogLoadError) -> WebhookSpec {
     var secrets: [WebhookSecret] = []
     for secret in try reader.array("secrets", { StoredFields(name: reader.name, value: $0) }) {
       guard let key = SigningSecret(try secret.text("secret")) else {
@@ -314,7 +314,7 @@ struct StoredConnector: DirectoryDocument {
     self.log = log
   }
 
-  init(name: String, decoding bytes: [UInt8]) throws(CatalogDamage) {
+  init(name: String, decoding bytes: [UInt8]) throws(CatalogLoadError) {
     let reader = try StoredFields(name: name, parsing: bytes)
     self.name = name
     createdAt = Timestamp(milliseconds: try reader.integer("created_at"))
@@ -347,21 +347,21 @@ struct StoredFields {
 
   subscript(field: String) -> JSONValue? { value[field] }
 
-  func damage(_ field: String) -> CatalogDamage {
+  func damage(_ field: String) -> CatalogLoadError {
     .document(key: name, reason: "the field \(field) is missing or invalid")
   }
 
-  func text(_ field: String) throws(CatalogDamage) -> String {
+  func text(_ field: String) throws(CatalogLoadError) -> String {
     guard let text = value[field]?.asString else { throw damage(field) }
     return text
   }
 
-  func integer(_ field: String) throws(CatalogDamage) -> Int64 {
+  func integer(_ field: String) throws(CatalogLoadError) -> Int64 {
     guard let number = value[field]?.asInteger else { throw damage(field) }
     return number
   }
 
-  func unsigned(_ field: String) throws(CatalogDamage) -> UInt64 {
+  func unsigned(_ field: String) throws(CatalogLoadError) -> UInt64 {
     guard let number = UInt64(try text(field)) else { throw damage(field) }
     return number
   }
@@ -369,7 +369,7 @@ struct StoredFields {
   /// Returns nil if the field is absent or null. An unreadable value throws.
   func optional<Value>(
     _ field: String, _ read: (JSONValue) -> Value?
-  ) throws(CatalogDamage) -> Value? {
+  ) throws(CatalogLoadError) -> Value? {
     guard let stored = value[field], !stored.isNull else { return nil }
     guard let read = read(stored) else { throw damage(field) }
     return read
@@ -377,7 +377,7 @@ struct StoredFields {
 
   func array<Element>(
     _ field: String, _ read: (JSONValue) -> Element?
-  ) throws(CatalogDamage) -> [Element] {
+  ) throws(CatalogLoadError) -> [Element] {
     guard let values = value[field]?.asArray else { throw damage(field) }
     let elements = values.compactMap(read)
     guard elements.count == values.count else { throw damage(field) }
@@ -385,7 +385,7 @@ struct StoredFields {
   }
 
   /// Reads an object whose values are strings.
-  func texts(_ field: String) throws(CatalogDamage) -> [String: String] {
+  func texts(_ field: String) throws(CatalogLoadError) -> [String: String] {
     guard let members = value[field]?.asObject else { throw damage(field) }
     var texts: [String: String] = [:]
     for (name, value) in members {
@@ -395,13 +395,13 @@ struct StoredFields {
     return texts
   }
 
-  func durations(_ field: String) throws(CatalogDamage) -> [Duration] {
+  func durations(_ field: String) throws(CatalogLoadError) -> [Duration] {
     try array(field) { $0.asInteger.map { .milliseconds($0) } }
   }
 }
 
 extension StoredFields {
-  init(name: String, parsing bytes: [UInt8]) throws(CatalogDamage) {
+  init(name: String, parsing bytes: [UInt8]) throws(CatalogLoadError) {
     self.name = name
     do {
       value = try bytes.withUnsafeBytes { raw throws(JSONFault) in try JSONValue.parse(raw) }

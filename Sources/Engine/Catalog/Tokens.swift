@@ -156,7 +156,7 @@ struct StoredToken: DirectoryDocument {
     self.createdAt = createdAt
   }
 
-  init(name: String, decoding bytes: [UInt8]) throws(CatalogDamage) {
+  init(name: String, decoding bytes: [UInt8]) throws(CatalogLoadError) {
     let reader = try StoredFields(name: name, parsing: bytes)
     self.name = name
     incarnation = try reader.unsigned("incarnation")
@@ -394,7 +394,7 @@ public struct TokenSeed: Sendable {
       createdAt: createdAt)
   }
 
-  public init(name: String, decoding bytes: [UInt8]) throws(CatalogDamage) {
+  public init(name: String, decoding bytes: [UInt8]) throws(CatalogLoadError) {
     document = try StoredToken(name: name, decoding: bytes)
   }
 

@@ -30,9 +30,6 @@ public struct ClusterConfiguration: Sendable {
   }
 }
 
-@available(*, deprecated, renamed: "ClusterConfiguration")
-public typealias ClusterSeat = ClusterConfiguration
-
 final class Cluster: Sendable {
   private struct State {
     var quorum = QuorumCheck()

@@ -134,7 +134,7 @@ public final class StoreInspector {
   // MARK: Loading
 
   func loadCatalog(_ findings: inout [StoreFinding]) -> CatalogContents? {
-    do throws(CatalogDamage) {
+    do throws(CatalogLoadError) {
       return try CatalogContents.load { bucket throws(MetaError) in
         try SQLiteMeta.list(bucket, at: try databasePath(DatabaseCopies.catalog))
       }

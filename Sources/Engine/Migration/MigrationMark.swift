@@ -32,7 +32,7 @@ public struct MigrationMark: Sendable, Equatable {
     self.isFinished = isFinished
   }
 
-  init(_ record: MetaRecord) throws(CatalogDamage) {
+  init(_ record: MetaRecord) throws(CatalogLoadError) {
     let reader = try StoredFields(name: record.key, parsing: record.value)
     source = try reader.text("source")
     origin = try reader.text("origin")
@@ -45,17 +45,17 @@ public struct MigrationMark: Sendable, Equatable {
   /// epoch before this call, so that a migration that starts later sees the epoch and fails.
   public static func unfinished(
     in meta: any MetaStore, on executor: any Executor,
-    reply: @escaping @Sendable (Result<MigrationMark?, CatalogDamage>) -> Void
+    reply: @escaping @Sendable (Result<MigrationMark?, CatalogLoadError>) -> Void
   ) {
     meta.get(bucket, key, on: executor) { result in
       reply(
-        result.mapError(CatalogDamage.store).flatMap { record in
-          Result { () throws(CatalogDamage) in try record.map(MigrationMark.read) ?? nil }
+        result.mapError(CatalogLoadError.store).flatMap { record in
+          Result { () throws(CatalogLoadError) in try record.map(MigrationMark.read) ?? nil }
         })
     }
   }
 
-  private static func read(_ record: MetaRecord) throws(CatalogDamage) -> MigrationMark? {
+  private static func read(_ record: MetaRecord) throws(CatalogLoadError) -> MigrationMark? {
     let mark = try MigrationMark(record)
     return mark.isFinished ? nil : mark
   }

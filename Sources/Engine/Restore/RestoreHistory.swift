@@ -84,7 +84,7 @@ public struct RestoreHistory: Sendable, Equatable {
     document = .object(object)
   }
 
-  init(in stream: StoredFields, shardCount: Int) throws(CatalogDamage) {
+  init(in stream: StoredFields, shardCount: Int) throws(CatalogLoadError) {
     guard stream["restores"] != nil else { return }
     for fields in try stream.array("restores", { StoredFields(name: stream.name, value: $0) }) {
       let tails = try fields.array("tails") { $0.asString.flatMap(UInt64.init).map { Offset($0) } }

@@ -60,7 +60,7 @@ public struct Attachment: Sendable {
     case credit(Int, newFirst: Bool)
     case more(Int)
     case settle(
-      LeaseID, UnitVerdict, reply: @Sendable (Result<SettleStatus, SubscriptionError>) -> Void)
+      LeaseID, DeliveryOutcome, reply: @Sendable (Result<SettleStatus, SubscriptionError>) -> Void)
     case close
   }
   let send: @Sendable (Command) -> Void
@@ -78,7 +78,7 @@ public struct Attachment: Sendable {
   /// Settles a whole delivery. Replies on the consumer's executor after the commit, or with `.stale` if the consumer no
   /// longer holds the lease.
   public func settle(
-    _ lease: LeaseID, _ verdict: UnitVerdict,
+    _ lease: LeaseID, _ verdict: DeliveryOutcome,
     reply: @escaping @Sendable (Result<SettleStatus, SubscriptionError>) -> Void = { _ in }
   ) {
     send(.settle(lease, verdict, reply: reply))

@@ -76,7 +76,7 @@ public enum SettleStatus: String, Sendable {
 }
 
 /// The outcome of a whole delivery, such as one webhook request. A unit is a batch of records that is retried as one.
-public enum UnitVerdict: Sendable, Equatable {
+public enum DeliveryOutcome: Sendable, Equatable {
   case delivered
   /// Redelivers the same records. If the attempt does not count as a failure, it does not count as a delivery either.
   case retry(after: Duration, countsAsFailure: Bool)

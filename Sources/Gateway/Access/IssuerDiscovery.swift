@@ -7,9 +7,9 @@ package struct IssuerDiscovery: Sendable {
   let target: OutboundTarget
 
   /// - Throws: If `issuer` is not a URL that keys may be fetched from.
-  package init(issuer: String) throws(OutboundURLFault) {
+  package init(issuer: String) throws(OutboundURLError) {
     guard !issuer.contains("?") else {
-      throw OutboundURLFault(reason: "the URL must not have a query string")
+      throw OutboundURLError(reason: "the URL must not have a query string")
     }
     self.issuer = issuer
     let base = issuer.hasSuffix("/") ? String(issuer.dropLast()) : issuer
@@ -28,7 +28,7 @@ package struct IssuerDiscovery: Sendable {
       throw SignatureKeyFault(reason: "the discovery document has no jwks_uri")
     }
     let keySet: OutboundTarget
-    do throws(OutboundURLFault) {
+    do throws(OutboundURLError) {
       keySet = try KeyFetcher.target(url: url)
     } catch {
       throw SignatureKeyFault(reason: "the discovery document's jwks_uri is invalid: \(error)")

@@ -77,14 +77,14 @@ public final class KeyFetcher: Sendable {
   private static let thisMachine = ["127.0.0.0/8", "::1/128"].compactMap { AddressRange($0) }
 
   /// Validates a key set URL. It must use https or loopback, because an attacker who can replace keys can forge tokens.
-  public static func target(url: String) throws(OutboundURLFault) -> OutboundTarget {
+  public static func target(url: String) throws(OutboundURLError) -> OutboundTarget {
     let target = try OutboundTarget(url: url)
     if target.isTLS { return target }
     let isHere =
       IPAddress(target.host).map { address in thisMachine.contains { $0.contains(address) } }
       ?? (target.host.lowercased() == "localhost")
     guard isHere else {
-      throw OutboundURLFault(reason: "the URL uses http, so the keys could be modified in transit")
+      throw OutboundURLError(reason: "the URL uses http, so the keys could be modified in transit")
     }
     return target
   }

@@ -135,7 +135,7 @@ final class PageReader: HistoryConsumer {
     let isForLines = plan.query.format == .raw(.newline)
     let filter = plan.query.filter
     var isOpaque = false
-    let start = LoopWatch.now
+    let start = StallMonitor.now
     var mustYield = false
     var offset = history.scan.offsets[slot]
     let first = offset
@@ -161,7 +161,7 @@ final class PageReader: HistoryConsumer {
       isQuantumUsed =
         quantumRecords >= page.quantumRecordsMax || quantumBytes >= page.quantumBytesMax
       // Yield to other work on the event loop. The remainder of the chunk is read again from the cache.
-      mustYield = offset.rawValue & 31 == 0 && LoopWatch.now - start > Self.yieldAfter
+      mustYield = offset.rawValue & 31 == 0 && StallMonitor.now - start > Self.yieldAfter
       return true
     }
     scannedBytes +=

@@ -76,7 +76,7 @@ final class HTTP1Session: HTTPSession {
     isProcessing = true
     var isYielding = false
     defer { isProcessing = isYielding }
-    let (start, heads) = (LoopWatch.now, loop.http1HeaderCache)
+    let (start, heads) = (StallMonitor.now, loop.http1HeaderCache)
     parsing: while !isInputOver, mayTakeMore {
       var position = 0
       let event = inbound.withUnsafeReadableBytes {
@@ -99,7 +99,7 @@ final class HTTP1Session: HTTPSession {
       case .end:
         inbound.moveReaderIndex(forwardBy: position)
         requestComplete()
-        if inbound.readableBytes > 0, LoopWatch.now - start > Self.timeSliceMilliseconds {
+        if inbound.readableBytes > 0, StallMonitor.now - start > Self.timeSliceMilliseconds {
           isYielding = true
           break parsing
         }
@@ -200,7 +200,9 @@ final class HTTP1Session: HTTPSession {
 
   /// Responds before the body has arrived. A short body is skipped. A long body or one of unknown length closes the
   /// connection.
-  private func respondEarly(_ exchange: HTTP1Exchange, _ response: Answer, _ head: HTTP1Head) {
+  private func respondEarly(
+    _ exchange: HTTP1Exchange, _ response: BufferedResponse, _ head: HTTP1Head
+  ) {
     exchange.hasRespondedEarly = true
     switch head.framing {
     case .none: break

@@ -22,16 +22,17 @@ public final class HTTPServer: Sendable {
     /// Called when a head is complete. `contentLength` is nil if the length is unknown. A returned response is sent
     /// without reading the body, and without sending `100 Continue`.
     public var admit:
-      @Sendable (RequestHead, _ contentLength: Int?, _ origin: () -> RequestOrigin) -> Answer? = {
-        _, _, _ in nil
-      }
+      @Sendable (RequestHead, _ contentLength: Int?, _ origin: () -> RequestOrigin) ->
+        BufferedResponse? = {
+          _, _, _ in nil
+        }
     /// Decides whether a response may be large. Such requests are rejected while unread responses use too much memory.
     public var isBulk: @Sendable (RequestHead) -> Bool = { $0.method == "GET" }
     /// Decides whether the handler gets the exchange as soon as the head is complete, and reads the body while it
     /// arrives.
     public var takesOpenBody: @Sendable (RequestHead) -> Bool = { _ in false }
     /// Builds the response for a request that the transport rejects.
-    public var render: @Sendable (TransportProblem, _ requestID: String) -> Answer = {
+    public var render: @Sendable (TransportProblem, _ requestID: String) -> BufferedResponse = {
       Problem($0).answer(requestID: $1)
     }
     /// Called after each response. Nil disables the access log.

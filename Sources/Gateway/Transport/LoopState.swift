@@ -19,10 +19,10 @@ public struct AccessRecord: Sendable {
 
 /// The callbacks from `HTTPServer.Configuration`, which all event loops share.
 struct TransportHooks: Sendable {
-  var admit: @Sendable (RequestHead, Int?, () -> RequestOrigin) -> Answer?
+  var admit: @Sendable (RequestHead, Int?, () -> RequestOrigin) -> BufferedResponse?
   var isBulk: @Sendable (RequestHead) -> Bool
   var takesOpenBody: @Sendable (RequestHead) -> Bool = { _ in false }
-  var render: @Sendable (TransportProblem, String) -> Answer
+  var render: @Sendable (TransportProblem, String) -> BufferedResponse
   var accessLog: (@Sendable (AccessRecord) -> Void)?
 }
 

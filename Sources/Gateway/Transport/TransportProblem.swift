@@ -2,7 +2,7 @@
 import NIOCore
 
 /// A complete HTTP response.
-public struct Answer: Sendable {
+public struct BufferedResponse: Sendable {
   public var status: Int
   public var headers: Headers
   public var body: ByteBuffer?

@@ -97,7 +97,7 @@ struct AttemptResult: Sendable {
   }
 
   /// Adds this attempt's error to the reason of an `exhausted` verdict.
-  func explained(_ verdict: UnitVerdict) -> UnitVerdict {
+  func explained(_ verdict: DeliveryOutcome) -> DeliveryOutcome {
     guard case .exhausted(let reason) = verdict, let error else { return verdict }
     return .exhausted(reason: "\(reason); last error: \(error)")
   }

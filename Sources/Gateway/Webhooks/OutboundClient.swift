@@ -43,7 +43,7 @@ public final class OutboundClient: Sendable {
   }
 
   /// The client's current metrics.
-  public var figures: OutboundFigures { inbox.figures.withLock { $0 } }
+  public var figures: OutboundMetrics { inbox.figures.withLock { $0 } }
 
   /// Fails all current and future requests with `.stopped`, closes every connection, and ends the thread. This blocks
   /// for a few milliseconds, and must not be called on the client's own thread.
@@ -69,7 +69,7 @@ public struct OutboundTicket: Sendable {
 }
 
 /// The client's metrics: gauges, and counters since it started.
-public struct OutboundFigures: Sendable, Equatable {
+public struct OutboundMetrics: Sendable, Equatable {
   public var inFlight = 0
   public var waiting = 0
   public var requests: UInt64 = 0
@@ -133,7 +133,7 @@ final class OutboundInbox: Sendable {
   }
 
   private let state = Mutex(State())
-  let figures = Mutex(OutboundFigures())
+  let figures = Mutex(OutboundMetrics())
   /// Becomes readable when the thread must check the queue.
   let wakeUp: CInt
 

@@ -16,8 +16,8 @@ final class OutboundLoop {
   private var idle: [OutboundTransfer] = []
   private var commands: [OutboundInbox.Command] = []
   private var outbox: [ObjectIdentifier: Replies] = [:]
-  private var figures = OutboundFigures()
-  private var publishedMetrics = OutboundFigures()
+  private var figures = OutboundMetrics()
+  private var publishedMetrics = OutboundMetrics()
   /// When libcurl must be called even if no socket is ready.
   private var timer: Duration?
 

@@ -3,7 +3,7 @@ import CCurl
 import Wire
 
 /// Why a URL is unusable. The message quotes at most the URL's host or scheme.
-public struct OutboundURLFault: Error, Sendable, Equatable, CustomStringConvertible {
+public struct OutboundURLError: Error, Sendable, Equatable, CustomStringConvertible {
   public var reason: String
   public var description: String { reason }
 }
@@ -21,12 +21,12 @@ public struct OutboundTarget: Sendable, Hashable {
   public static let bytesMax = 2048
 
   /// - Throws: an error that explains why the URL is invalid.
-  public init(url text: String) throws(OutboundURLFault) {
+  public init(url text: String) throws(OutboundURLError) {
     guard text.utf8.count <= Self.bytesMax else {
-      throw OutboundURLFault(reason: "the URL is longer than \(Self.bytesMax) bytes")
+      throw OutboundURLError(reason: "the URL is longer than \(Self.bytesMax) bytes")
     }
     guard text.utf8.allSatisfy({ $0 > 32 && $0 < 127 }) else {
-      throw OutboundURLFault(
+      throw OutboundURLError(
         reason:
           "the URL contains a space or a non-ASCII character; use Punycode (xn--…) in the host "
           + "name and percent-encoding (%XX) elsewhere")
@@ -34,28 +34,28 @@ public struct OutboundTarget: Sendable, Hashable {
     let parsed = ParsedURL()
     let result = parsed.set(text)
     if result == CURLUE_USER_NOT_ALLOWED {
-      throw OutboundURLFault(
+      throw OutboundURLError(
         reason:
           "the URL contains a user name or password; send credentials in a header instead, such as "
           + "{\"Authorization\": …}")
     }
     guard result == CURLUE_OK else {
-      throw OutboundURLFault(reason: "the value must be an http or https URL with a host")
+      throw OutboundURLError(reason: "the value must be an http or https URL with a host")
     }
     guard let scheme = parsed.part(CURLUPART_SCHEME), scheme == "http" || scheme == "https" else {
-      throw OutboundURLFault(reason: "the URL scheme must be http or https")
+      throw OutboundURLError(reason: "the URL scheme must be http or https")
     }
     // libcurl accepts up to three slashes, where other parsers see a path without a host.
     guard text.dropFirst(scheme.count).hasPrefix("://"),
       !text.dropFirst(scheme.count + 3).hasPrefix("/")
-    else { throw OutboundURLFault(reason: "the URL has no host") }
+    else { throw OutboundURLError(reason: "the URL has no host") }
     guard parsed.part(CURLUPART_FRAGMENT) == nil, !text.contains("#") else {
-      throw OutboundURLFault(reason: "the URL must not have a fragment (#…)")
+      throw OutboundURLError(reason: "the URL must not have a fragment (#…)")
     }
     guard let host = parsed.part(CURLUPART_HOST), !host.isEmpty,
       let port = parsed.part(CURLUPART_PORT, CURLU_DEFAULT_PORT),
       let url = parsed.part(CURLUPART_URL)
-    else { throw OutboundURLFault(reason: "the URL has no host") }
+    else { throw OutboundURLError(reason: "the URL has no host") }
     self.url = url
     isTLS = scheme == "https"
     origin = "\(scheme)://\(host.lowercased()):\(port)"
@@ -69,11 +69,11 @@ public struct OutboundTarget: Sendable, Hashable {
 extension EgressPolicy {
   /// Rejects a URL that can never be used: an invalid one, a blocked IP address, or a blocked localhost name. Other
   /// names are checked on each connection.
-  public func check(url: String) throws(OutboundURLFault) {
+  public func check(url: String) throws(OutboundURLError) {
     let target = try OutboundTarget(url: url)
     if let address = IPAddress(target.host) {
       guard let kind = refusal(of: address) else { return }
-      throw OutboundURLFault(reason: EgressPolicy.message(for: address, kind))
+      throw OutboundURLError(reason: EgressPolicy.message(for: address, kind))
     }
     // libcurl resolves these names to loopback without DNS (RFC 6761 §6.3).
     var name = target.host.lowercased()
@@ -81,7 +81,7 @@ extension EgressPolicy {
     guard name == "localhost" || name.hasSuffix(".localhost") else { return }
     let loopback = [IPAddress(ipv4: 0x7F00_0001), IPAddress(high: 0, low: 1)]
     guard loopback.allSatisfy({ refusal(of: $0) != nil }) else { return }
-    throw OutboundURLFault(
+    throw OutboundURLError(
       reason: "\(target.host) refers to the local machine and is blocked; \(Self.allowHint)")
   }
 }

@@ -50,7 +50,7 @@ struct WebhookCore: Sendable {
   }
 
   struct Decision: Sendable, Equatable {
-    var verdict: UnitVerdict
+    var verdict: DeliveryOutcome
     /// The reason to disable the subscription, or nil if it continues.
     var disable: String?
     /// Whether this result opened or closed the circuit.
@@ -178,7 +178,7 @@ struct WebhookCore: Sendable {
       if closed { concurrency.restart() }
       // Split a rejected batch, so that its valid records do not wait for the invalid one.
       let verdict =
-        payload.records > 1 ? UnitVerdict.split : next(payload, result, random: &random)
+        payload.records > 1 ? DeliveryOutcome.split : next(payload, result, random: &random)
       return Decision(verdict: verdict, disable: disabling(now), circuitChanged: closed)
     case .failed: return failed(attempt, payload, result, now: now, random: &random)
     }
@@ -214,7 +214,7 @@ struct WebhookCore: Sendable {
     return now - succeededAt < waited * 0.8
   }
 
-  private func next(_ payload: Payload, _ result: Result, random: inout Random) -> UnitVerdict {
+  private func next(_ payload: Payload, _ result: Result, random: inout Random) -> DeliveryOutcome {
     let failures = payload.delivery
     guard failures <= policy.retry.count else {
       return payload.records > 1 ? .split : .exhausted(reason: Self.exhausted)

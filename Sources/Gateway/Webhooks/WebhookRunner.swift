@@ -65,7 +65,7 @@ final class WebhookRunner {
       let stream = services.engine.source(of: subscription)
     else { return retire() }
     let setup: WebhookSetup
-    do throws(OutboundURLFault) {
+    do throws(OutboundURLError) {
       setup = try WebhookSetup(webhook, subscription, stream)
     } catch {
       // The URL was valid when it was stored, but a later version may be stricter.
@@ -273,7 +273,7 @@ final class WebhookRunner {
     pump()
   }
 
-  private func settle(_ lease: LeaseID, _ verdict: UnitVerdict) {
+  private func settle(_ lease: LeaseID, _ verdict: DeliveryOutcome) {
     switch link {
     // If the settlement is stale or cannot be stored, the owner has restarted and will redeliver the records.
     case .joined(let attachment), .leaving(let attachment): attachment.settle(lease, verdict)

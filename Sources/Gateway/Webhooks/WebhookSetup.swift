@@ -17,7 +17,7 @@ struct WebhookSetup: Sendable {
   /// - Throws: if the webhook's URL is invalid.
   init(
     _ webhook: WebhookSpec, _ subscription: Subscription, _ stream: Stream
-  ) throws(OutboundURLFault) {
+  ) throws(OutboundURLError) {
     target = try OutboundTarget(url: webhook.url)
     self.webhook = webhook
     messages = WebhookMessageWriter(

@@ -10,28 +10,30 @@ public struct ProbeSchedule: Sendable {
   public init() {}
 
   /// Returns the next present member, or nil if the local member is alone.
-  public mutating func next(in roster: Roster, random: inout Random) -> Member? {
+  public mutating func next(in memberList: MemberList, random: inout Random) -> Member? {
     if remaining.isEmpty {
-      remaining = roster.slots(.present)
+      remaining = memberList.slots(.present)
       remaining.shuffle(using: &random)
     }
     guard let slot = remaining.popLast() else { return nil }
-    guard let member = roster.member(inSlot: Int(slot)), member.status.isPresent else {
+    guard let member = memberList.member(inSlot: Int(slot)), member.status.isPresent else {
       preconditionFailure("`remove` must delete departed members from the probe order")
     }
     return member
   }
 
   /// Inserts a member at a random position in the current round. Call this when a member becomes present.
-  public mutating func insert(_ id: MemberID, in roster: Roster, random: inout Random) {
-    guard let slot = roster.slot(of: id) else { preconditionFailure("\(id) is not in the roster") }
+  public mutating func insert(_ id: MemberID, in memberList: MemberList, random: inout Random) {
+    guard let slot = memberList.slot(of: id) else {
+      preconditionFailure("\(id) is not in the roster")
+    }
     remaining.append(Int32(slot))
     remaining.swapAt(remaining.count - 1, random.below(remaining.count))
   }
 
   /// Removes a member that died or left. Call this while the member list still has its record.
-  public mutating func remove(_ id: MemberID, in roster: Roster) {
-    guard let slot = roster.slot(of: id), let index = remaining.firstIndex(of: Int32(slot))
+  public mutating func remove(_ id: MemberID, in memberList: MemberList) {
+    guard let slot = memberList.slot(of: id), let index = remaining.firstIndex(of: Int32(slot))
     else { return }
     remaining.remove(at: index)
   }

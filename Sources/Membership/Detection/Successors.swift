@@ -7,26 +7,26 @@ public enum Successors {
   public static let lifelines = 3
 
   /// Returns the `count` present members that follow the local member on the ring.
-  public static func next(_ count: Int, among roster: Roster) -> [Member] {
-    let own = roster.own.id.place
-    return best(count, of: roster.slots(.present), in: roster) { $0 &- own }
+  public static func next(_ count: Int, among memberList: MemberList) -> [Member] {
+    let own = memberList.own.id.place
+    return best(count, of: memberList.slots(.present), in: memberList) { $0 &- own }
   }
 
   /// Returns the present member that precedes the local member on the ring.
-  public static func previous(among roster: Roster) -> Member? {
-    let own = roster.own.id.place
-    return best(1, of: roster.slots(.present), in: roster) { own &- $0 }.first
+  public static func previous(among memberList: MemberList) -> Member? {
+    let own = memberList.own.id.place
+    return best(1, of: memberList.slots(.present), in: memberList) { own &- $0 }.first
   }
 
   /// Returns the `count` present members that probe a suspect immediately, which may include the local member. They are
   /// selected by rendezvous hashing (Thaler, Ravishankar, 1998) on the suspect and its claim, so they vary by
   /// suspicion.
   public static func confirmers(
-    of suspect: Member, _ count: Int, among roster: Roster
+    of suspect: Member, _ count: Int, among memberList: MemberList
   ) -> [Member] {
     let salt = ViewDigest.hash(idHash: suspect.id.place, claim: suspect.claim.with(.suspect))
-    let own: [Int32] = roster.own.status.isPresent ? [Roster.ownSlot] : []
-    return best(count, of: roster.slots(.present) + own, in: roster, except: suspect.id) {
+    let own: [Int32] = memberList.own.status.isPresent ? [MemberList.ownSlot] : []
+    return best(count, of: memberList.slots(.present) + own, in: memberList, except: suspect.id) {
       ViewDigest.mixed($0, salt)
     }
   }
@@ -34,16 +34,16 @@ public enum Successors {
   /// Returns the `count` members with the lowest scores, in ascending order. It copies only the records of candidates,
   /// because every node runs this for every suspicion.
   private static func best(
-    _ count: Int, of slots: [Int32], in roster: Roster, except: MemberID? = nil,
+    _ count: Int, of slots: [Int32], in memberList: MemberList, except: MemberID? = nil,
     by score: (UInt64) -> UInt64
   ) -> [Member] {
     guard count > 0 else { return [] }
     var scores: [UInt64] = []
     var chosen: [Member] = []
     for slot in slots {
-      let found = score(roster.ringPosition(inSlot: Int(slot)))
+      let found = score(memberList.ringPosition(inSlot: Int(slot)))
       if scores.count == count, found > scores[count - 1] { continue }
-      guard let member = roster.member(inSlot: Int(slot)), member.id != except else { continue }
+      guard let member = memberList.member(inSlot: Int(slot)), member.id != except else { continue }
       var position = scores.count
       // Ties are ordered by ID.
       while position > 0,

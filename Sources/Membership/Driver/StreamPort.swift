@@ -23,9 +23,6 @@ public struct StreamPortLimits: Sendable {
   public init() {}
 }
 
-@available(*, deprecated, renamed: "StreamPortLimits")
-public typealias StreamLimits = StreamPortLimits
-
 /// For each stream, emits `accepted` or `connected`, then its frames, then `closed` once. A stream that the owner
 /// closes emits no further events. Confined to its event loop.
 final class StreamPort {

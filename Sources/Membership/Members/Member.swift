@@ -37,20 +37,20 @@ public struct Member: Hashable, Sendable {
   public var endpoint: Endpoint { profile.endpoint }
 
   /// Returns the gossip update for this record. Use `suspicion(by:isRefused:)` to include an accuser.
-  public func rumour(at now: Instant) -> Rumour {
-    Rumour(
+  public func rumour(at now: Instant) -> GossipUpdate {
+    GossipUpdate(
       id: id, claim: claim, profile: profile,
-      ageSeconds: status.isPresent ? 0 : Rumour.seconds(since: since, at: now))
+      ageSeconds: status.isPresent ? 0 : GossipUpdate.seconds(since: since, at: now))
   }
 
-  public func suspicion(by accuser: MemberID, isRefused: Bool) -> Rumour {
-    Rumour(
+  public func suspicion(by accuser: MemberID, isRefused: Bool) -> GossipUpdate {
+    GossipUpdate(
       id: id, claim: claim.with(.suspect), profile: profile, accuser: accuser, isRefused: isRefused)
   }
 }
 
 /// A gossip update: a claim about one member. It includes the full profile, so the receiver needs no prior record.
-public struct Rumour: Hashable, Sendable {
+public struct GossipUpdate: Hashable, Sendable {
   public let id: MemberID
   public var claim: Claim
   public var profile: Profile

@@ -181,11 +181,11 @@ public enum Codec {
     case .offer: .offer(try offer(&reader))
     case .answer:
       .answer(
-        Answer(
+        SyncResponse(
           from: try reader.member(), generation: try reader.generation(),
           differing: BucketSet(bytes: Array(try reader.bytes(BucketSet.byteCount, .buckets))),
           isLast: try reader.flag(.mark)))
-    case .rest: .rest(Rest(from: try reader.member(), isLast: try reader.flag(.mark)))
+    case .rest: .rest(SyncRecords(from: try reader.member(), isLast: try reader.flag(.mark)))
     }
   }
 
@@ -243,7 +243,7 @@ extension Codec {
     + (1 + MemberID.bytesMax)
 
   /// Encodes the accuser and refusal flag only for suspects, and the age only for dead and left members.
-  public static func encode(_ rumour: Rumour) -> [UInt8] {
+  public static func encode(_ rumour: GossipUpdate) -> [UInt8] {
     let status = rumour.claim.status
     let accuser = status == .suspect ? rumour.accuser : nil
     var flags = status.rawValue
@@ -265,7 +265,7 @@ extension Codec {
     return Array(buffer.readableBytesView)
   }
 
-  static func rumour(_ reader: inout PacketReader) throws(PacketError) -> Rumour {
+  static func rumour(_ reader: inout PacketReader) throws(PacketError) -> GossipUpdate {
     let start = reader.position
     let flags = try reader.byte(.status)
     guard flags & ~UpdateFlags.all == 0, let status = Status(rawValue: flags & UpdateFlags.status),
@@ -277,7 +277,7 @@ extension Codec {
     let endpoint = try reader.endpoint(isIPv6: flags & UpdateFlags.ipv6 != 0)
     let metadata = try metadata(&reader)
     let keys = try keys(&reader)
-    return Rumour(
+    return GossipUpdate(
       id: id, claim: Claim(generation: generation, incarnation: incarnation, status: status),
       profile: Profile(endpoint: endpoint, metadata: metadata, keys: keys),
       accuser: flags & UpdateFlags.accuser != 0 ? try reader.member(.accuser) : nil,

@@ -3,9 +3,9 @@
 /// A message with its piggybacked gossip updates.
 public struct Packet: Hashable, Sendable {
   public var message: Message
-  public var rumours: [Rumour]
+  public var rumours: [GossipUpdate]
 
-  public init(message: Message, rumours: [Rumour] = []) {
+  public init(message: Message, rumours: [GossipUpdate] = []) {
     self.message = message
     self.rumours = rumours
   }
@@ -29,9 +29,9 @@ public enum Message: Hashable, Sendable {
   /// Step 1 of a state sync: the opener's digest, as 256 bucket hashes.
   case offer(Offer)
   /// Step 2: the acceptor's records in the buckets that differ. It may span several frames.
-  case answer(Answer)
+  case answer(SyncResponse)
   /// Step 3: the opener's newer records in those buckets. It may span several frames.
-  case rest(Rest)
+  case rest(SyncRecords)
 }
 
 /// The first byte of a message.
@@ -175,7 +175,7 @@ public struct Offer: Hashable, Sendable {
   }
 }
 
-public struct Answer: Hashable, Sendable {
+public struct SyncResponse: Hashable, Sendable {
   public var from: MemberID
   public var generation: UInt64
   /// The buckets in which the two digests differ. Every frame of the response repeats them.
@@ -190,7 +190,7 @@ public struct Answer: Hashable, Sendable {
   }
 }
 
-public struct Rest: Hashable, Sendable {
+public struct SyncRecords: Hashable, Sendable {
   public var from: MemberID
   public var isLast: Bool
 

@@ -29,12 +29,13 @@ struct ContactList: Sendable {
   }
 
   /// A full list evicts its oldest unused contact. Those accumulate when a host name resolves to changing addresses.
-  mutating func add(_ endpoint: Endpoint, isOriginal: Bool, roster: Roster, at now: Instant) {
+  mutating func add(_ endpoint: Endpoint, isOriginal: Bool, memberList: MemberList, at now: Instant)
+  {
     guard index(of: endpoint) == nil else { return }
     if contacts.count == Self.countMax {
       let unused = contacts.firstIndex {
         !$0.isOriginal && !$0.isInProgress
-          && roster.member(at: $0.endpoint)?.status.isPresent != true
+          && memberList.member(at: $0.endpoint)?.status.isPresent != true
       }
       guard let unused else { return }
       contacts.remove(at: unused)

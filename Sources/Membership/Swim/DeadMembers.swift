@@ -6,8 +6,8 @@ extension Swim {
 
   /// Pings with probability 1/N, so that the whole cluster pings about one dead member per period.
   mutating func pingDeadMember() {
-    guard roster.count(.dead) > 0, random.oneIn(max(1, roster.presentCount)),
-      let member = roster.draw(1, from: .dead, random: &random).first
+    guard memberList.count(.dead) > 0, random.oneIn(max(1, memberList.presentCount)),
+      let member = memberList.draw(1, from: .dead, random: &random).first
     else { return }
     counters.probesOfTheDead += 1
     sendUntrackedPing(member, first: [encoded(member)])
@@ -24,9 +24,9 @@ extension Swim {
   }
 
   mutating func removeExpiredMembers() {
-    let forgotten = roster.expire(at: clock)
+    let forgotten = memberList.expire(at: clock)
     for member in forgotten { dissemination.remove(member.id) }
     if !forgotten.isEmpty { digestChangedAt = now }
-    if roster.nextExpiry != nil { timers[.expiry] = now + Self.expiryInterval }
+    if memberList.nextExpiry != nil { timers[.expiry] = now + Self.expiryInterval }
   }
 }

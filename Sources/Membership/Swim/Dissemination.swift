@@ -12,7 +12,7 @@ public struct Dissemination: Sendable {
   private static let sendsMax = 63
 
   private struct Entry: Sendable {
-    let rumour: Rumour
+    let update: GossipUpdate
     let encoded: [UInt8]
     var sends = 0
     var previous: Int32 = -1
@@ -56,20 +56,20 @@ public struct Dissemination: Sendable {
 
   /// Adds an update and removes older claims about the same member. Does nothing if the same or a newer claim is
   /// queued. Suspicions from up to `accusersMax` different accusers are queued separately.
-  public mutating func enqueue(_ rumour: Rumour, encoded: [UInt8]) {
+  public mutating func enqueue(_ update: GossipUpdate, encoded: [UInt8]) {
     var older: [Int] = []
     var accusers = 0
-    var cursor = byID.start(rumour.id.place)
-    while let slot = byID.next(rumour.id.place, &cursor) {
-      guard let known = entries[slot]?.rumour, known.id == rumour.id else { continue }
-      if known.claim > rumour.claim { return }
-      if known.claim < rumour.claim {
+    var cursor = byID.start(update.id.place)
+    while let slot = byID.next(update.id.place, &cursor) {
+      guard let known = entries[slot]?.update, known.id == update.id else { continue }
+      if known.claim > update.claim { return }
+      if known.claim < update.claim {
         older.append(slot)
       } else if known.claim.status != .suspect {
         return
-      } else if known.accuser != rumour.accuser {
+      } else if known.accuser != update.accuser {
         accusers += 1
-      } else if known.isRefused || !rumour.isRefused {
+      } else if known.isRefused || !update.isRefused {
         return
       } else {
         older.append(slot)
@@ -80,7 +80,7 @@ public struct Dissemination: Sendable {
     if count == Self.entriesMax {
       remove(Int(heads[63 - occupied.leadingZeroBitCount]))
     }
-    insert(Entry(rumour: rumour, encoded: encoded))
+    insert(Entry(update: update, encoded: encoded))
   }
 
   /// Appends updates of at most `bytesMax` bytes in total and counts them as sent. Updates about the receiver come
@@ -94,7 +94,7 @@ public struct Dissemination: Sendable {
     if let receiver {
       var cursor = byID.start(receiver.place)
       while let slot = byID.next(receiver.place, &cursor) {
-        guard let entry = entries[slot], entry.rumour.id == receiver,
+        guard let entry = entries[slot], entry.update.id == receiver,
           entry.encoded.count <= capacity
         else { continue }
         pick(slot, capacity: &capacity, into: &packet)
@@ -125,7 +125,7 @@ public struct Dissemination: Sendable {
     var found: [Int] = []
     var cursor = byID.start(id.place)
     while let slot = byID.next(id.place, &cursor) {
-      if entries[slot]?.rumour.id == id { found.append(slot) }
+      if entries[slot]?.update.id == id { found.append(slot) }
     }
     for slot in found { remove(slot) }
   }
@@ -160,7 +160,7 @@ public struct Dissemination: Sendable {
       slot = entries.count
       entries.append(entry)
     }
-    byID.insert(entry.rumour.id.place, slot: slot)
+    byID.insert(entry.update.id.place, slot: slot)
     link(slot)
   }
 
@@ -170,7 +170,7 @@ public struct Dissemination: Sendable {
   }
 
   private mutating func release(_ slot: Int) {
-    byID.remove(entries[slot]!.rumour.id.place, slot: slot)
+    byID.remove(entries[slot]!.update.id.place, slot: slot)
     entries[slot] = nil
     free.append(Int32(slot))
   }

@@ -7,7 +7,7 @@ extension Swim {
   /// A short delay that combines simultaneous deaths into one round.
   private static let urgentInterval = Duration.milliseconds(20)
 
-  private var hasPeers: Bool { !roster.others(.present).isEmpty }
+  private var hasPeers: Bool { !memberList.others(.present).isEmpty }
 
   /// Starts a round immediately if the last one is long enough ago, and otherwise schedules it.
   mutating func gossipIfNew() {
@@ -27,7 +27,7 @@ extension Swim {
     lastGossipAt = now
     let fanout = hasUrgentUpdate ? Self.urgentFanout : configuration.gossipFanout
     hasUrgentUpdate = false
-    let recipients = roster.draw(
+    let recipients = memberList.draw(
       max(fanout, configuration.gossipFanout), from: .present, random: &random)
     for recipient in recipients where !dissemination.isEmpty {
       sendDatagram(.gossip(Gossip(from: id)), to: recipient.endpoint, for: recipient.id)

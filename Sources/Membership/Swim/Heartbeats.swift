@@ -17,12 +17,12 @@ extension Swim {
   /// Updates the neighbours after the ring has changed.
   mutating func updateHeartbeatPeers() {
     guard has(.watch), departure == nil else { return }
-    let successor = Successors.next(1, among: roster).first
+    let successor = Successors.next(1, among: memberList).first
     if heartbeat.successor != successor?.id || timers[.heartbeatTimeout] == nil {
       heartbeat.successor = successor?.id
       timers[.heartbeatTimeout] = successor.map { _ in now + Heartbeat.silenceMax }
     }
-    let predecessor = Successors.previous(among: roster)
+    let predecessor = Successors.previous(among: memberList)
     let isOther = heartbeat.predecessor?.id != predecessor?.id
     heartbeat.predecessor = predecessor
     if isOther || timers[.sendHeartbeat] == nil {
@@ -49,7 +49,7 @@ extension Swim {
   }
 
   mutating func probeSuccessor() {
-    guard departure == nil, let id = heartbeat.successor, let successor = roster[id],
+    guard departure == nil, let id = heartbeat.successor, let successor = memberList[id],
       successor.status.isPresent
     else { return }
     timers[.heartbeatTimeout] = now + Heartbeat.silenceMax * timeoutMultiplier

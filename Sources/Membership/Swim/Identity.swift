@@ -11,7 +11,7 @@ struct IDConflict: Sendable {
   var pingsSent = 0
 }
 
-extension Rumour {
+extension GossipUpdate {
   /// Whether the update has the member's ID and claim but a different address.
   func isDuplicate(of member: Member) -> Bool {
     id == member.id && claim == member.claim && profile.endpoint != member.endpoint
@@ -21,34 +21,34 @@ extension Rumour {
 extension Swim {
   /// - Returns: Whether the sender needs this node's current record. False if the node cannot override the update,
   ///   because the two would otherwise correct each other forever.
-  mutating func handleOwnRumour(_ rumour: Rumour, from source: Endpoint?) -> Bool {
-    let reported = rumour.claim
+  mutating func handleOwnUpdate(_ update: GossipUpdate, from source: Endpoint?) -> Bool {
+    let reported = update.claim
     guard departure == nil else { return reported < claim }
     if reported.generation < claim.generation { return true }
     if reported.generation > claim.generation {
-      if !reported.status.isPresent || rumour.profile.endpoint == own.endpoint {
+      if !reported.status.isPresent || update.profile.endpoint == own.endpoint {
         // The update is from an earlier run of this node, whose wall clock was ahead.
         return advanceGeneration(reported)
       }
-      checkConflict(reported, at: rumour.profile.endpoint)
+      checkConflict(reported, at: update.profile.endpoint)
       return true
     }
     if reported.incarnation < claim.incarnation { return reported.status != .alive }
-    if reported == claim, rumour.profile == own.profile { return false }
-    if reported.status == .alive, rumour.profile.endpoint != own.endpoint {
+    if reported == claim, update.profile == own.profile { return false }
+    if reported.status == .alive, update.profile.endpoint != own.endpoint {
       // Two processes with this ID started in the same millisecond. A random increment breaks the tie.
       return advanceGeneration(reported, by: 1 + UInt64(random.below(16)))
     }
-    return refute(rumour, from: source)
+    return refute(update, from: source)
   }
 
-  private mutating func refute(_ rumour: Rumour, from source: Endpoint?) -> Bool {
-    guard rumour.claim.incarnation < .max else { return advanceGeneration(rumour.claim) }
+  private mutating func refute(_ update: GossipUpdate, from source: Endpoint?) -> Bool {
+    guard update.claim.incarnation < .max else { return advanceGeneration(update.claim) }
     counters.refutations += 1
-    if rumour.claim.status != .alive { health.note(.refuted) }
-    setOwn { $0.claim.incarnation = rumour.claim.incarnation + 1 }
+    if update.claim.status != .alive { health.note(.refuted) }
+    setOwn { $0.claim.incarnation = update.claim.incarnation + 1 }
     // The sender gets the refutation in the response, so only a different accuser needs a separate packet.
-    if let accuser = rumour.accuser.flatMap({ roster[$0] }), accuser.endpoint != source {
+    if let accuser = update.accuser.flatMap({ memberList[$0] }), accuser.endpoint != source {
       sendDatagram(
         .gossip(Gossip(from: id)), to: accuser.endpoint, for: accuser.id,
         first: [encoded(own)])
@@ -111,14 +111,14 @@ extension Swim {
   mutating func setOwn(_ change: (inout Member) -> Void) {
     var own = own
     change(&own)
-    roster.updateOwn(own)
+    memberList.updateOwn(own)
     digestChangedAt = now
     announceSelf()
   }
 
   mutating func announceSelf() {
-    let rumour = own.rumour(at: clock)
-    dissemination.enqueue(rumour, encoded: Codec.encode(rumour))
+    let update = own.rumour(at: clock)
+    dissemination.enqueue(update, encoded: Codec.encode(update))
   }
 
   mutating func updateProfile(_ change: (inout Profile) -> Void) {

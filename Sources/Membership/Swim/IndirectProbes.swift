@@ -24,7 +24,7 @@ extension Swim {
       return counters.refused[.unexpected] += 1
     }
     // Without encryption anyone can send a request, so ping only known members.
-    guard isSealed || roster.member(at: request.endpoint) != nil else {
+    guard isSealed || memberList.member(at: request.endpoint) != nil else {
       return counters.refused[.unexpected] += 1
     }
     guard relays.count < Relay.countMax else { return counters.refused[.limit] += 1 }
@@ -38,7 +38,7 @@ extension Swim {
     timers.add(.relay(nextRelay), at: now + remaining * 4 / 5)
     let ping = Ping(
       sequence: nextRelay | Relay.sequenceBit, from: id, generation: claim.generation,
-      target: request.target, targetGeneration: roster[request.target]?.claim.generation ?? 0,
+      target: request.target, targetGeneration: memberList[request.target]?.claim.generation ?? 0,
       view: viewMark)
     sendDatagram(
       .ping(ping), to: request.endpoint, for: request.target,

@@ -3,7 +3,7 @@
 extension Swim {
   mutating func addContacts(_ endpoints: [Endpoint], areOriginal: Bool = false) {
     for endpoint in endpoints where endpoint.isUnicast && endpoint != own.endpoint {
-      contacts.add(endpoint, isOriginal: areOriginal, roster: roster, at: now)
+      contacts.add(endpoint, isOriginal: areOriginal, memberList: memberList, at: now)
     }
     contactPeers()
   }
@@ -12,7 +12,7 @@ extension Swim {
   mutating func contactPeers() {
     guard departure == nil else { return }
     while let (endpoint, dueAt) = contacts.next, dueAt <= now {
-      if roster.member(at: endpoint)?.status.isPresent == true {
+      if memberList.member(at: endpoint)?.status.isPresent == true {
         contacts.finish(endpoint, succeeded: true, at: now)
       } else if open(.contact, to: endpoint) != nil {
         contacts.startAttempt(endpoint)
@@ -48,6 +48,8 @@ extension Swim {
   mutating func recheckJoin() {
     guard hasJustJoined, departure == nil, let joinedThrough else { return }
     timers[.recheckJoin] = now + Self.recheckInterval
-    if let member = roster.member(at: joinedThrough), member.id != id { sendUntrackedPing(member) }
+    if let member = memberList.member(at: joinedThrough), member.id != id {
+      sendUntrackedPing(member)
+    }
   }
 }

@@ -44,13 +44,13 @@ extension Swim {
   /// Announces the leave to up to 64 members in the first round, and to three in each later round.
   mutating func continueDeparture() {
     guard let departure else { return }
-    let others = roster.others(.present).count
+    let others = memberList.others(.present).count
     let isAcknowledged =
       others == 0
       ? !mayBeKnown : departure.acknowledged.count >= min(Departure.acknowledgements, others)
     if isAcknowledged || now >= departure.startedAt + Departure.timeout { return stop(.left) }
     let count = now == departure.startedAt ? Departure.firstRoundFanout : Departure.acknowledgements
-    let recipients = roster.draw(count, from: .present, random: &random)
+    let recipients = memberList.draw(count, from: .present, random: &random)
     for member in recipients {
       let ping = Ping(
         sequence: departure.sequence, from: id, generation: claim.generation,
@@ -68,9 +68,9 @@ extension Swim {
   /// - Returns: Whether the ack belongs to the leave announcement.
   mutating func handleDepartureAck(_ ack: Ack) -> Bool {
     guard let departure, ack.sequence == departure.sequence else { return false }
-    if !departure.acknowledged.contains(ack.from), roster[ack.from] != nil {
+    if !departure.acknowledged.contains(ack.from), memberList[ack.from] != nil {
       self.departure!.acknowledged.append(ack.from)
-      let others = roster.others(.present).count
+      let others = memberList.others(.present).count
       if self.departure!.acknowledged.count >= min(Departure.acknowledgements, others) {
         stop(.left)
       }

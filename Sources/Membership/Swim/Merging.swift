@@ -5,25 +5,25 @@ extension Swim {
   /// - Parameters:
   ///   - inSync: Whether the update arrived in a state sync, in which case it may be old.
   ///   - isFirstHand: Whether the member sent the update about itself.
-  mutating func merge(_ rumour: Rumour, inSync: Bool = false, isFirstHand: Bool = false) {
-    let known = roster[rumour.id]
-    if inSync, rumour.claim.status == .dead, let known, known.status == .alive,
-      known.claim == rumour.claim.with(.alive)
+  mutating func merge(_ update: GossipUpdate, inSync: Bool = false, isFirstHand: Bool = false) {
+    let known = memberList[update.id]
+    if inSync, update.claim.status == .dead, let known, known.status == .alive,
+      known.claim == update.claim.with(.alive)
     {
       // After a partition heals, each side considers the other dead. Instead of accepting that, notify the member so
       // that it can refute, and probe it. If it has really failed, it becomes suspect and the next sync is accepted.
-      notify(known, of: rumour)
+      notify(known, of: update)
       return probeUrgently(known.id)
     }
-    let refusedBefore = roster.refusedCount
-    if let change = roster.merge(rumour, at: clock) {
+    let refusedBefore = memberList.refusedCount
+    if let change = memberList.merge(update, at: clock) {
       // The cluster already knows the records that a joiner receives. `recheckJoin` covers simultaneous joins.
-      apply(change, rumour, shouldGossip: !inSync || joinedAt != nil || !has(.antiEntropy))
+      apply(change, update, shouldGossip: !inSync || joinedAt != nil || !has(.antiEntropy))
       syncIfReturned(change, isFirstHand: isFirstHand)
-    } else if roster.refusedCount != refusedBefore {
+    } else if memberList.refusedCount != refusedBefore {
       counters.refused[.limit] += 1
-    } else if rumour.claim.status == .suspect, rumour.claim == known?.claim {
-      confirm(rumour)
+    } else if update.claim.status == .suspect, update.claim == known?.claim {
+      confirm(update)
     }
   }
 
@@ -31,7 +31,7 @@ extension Swim {
   ///   - silentSince: When the member stopped responding, if this node is the accuser.
   ///   - shouldGossip: Whether to queue the update for other members.
   mutating func apply(
-    _ change: Roster.Change, _ rumour: Rumour, silentSince: Instant? = nil,
+    _ change: MemberList.Change, _ update: GossipUpdate, silentSince: Instant? = nil,
     shouldGossip: Bool = true
   ) {
     let (before, after) = (change.before, change.after)
@@ -42,11 +42,11 @@ extension Swim {
 
     if isPresent != wasPresent {
       if isPresent {
-        schedule.insert(after.id, in: roster, random: &random)
+        schedule.insert(after.id, in: memberList, random: &random)
       } else {
-        schedule.remove(after.id, in: roster)
+        schedule.remove(after.id, in: memberList)
       }
-      dissemination.setLimit(members: roster.presentCount)
+      dissemination.setLimit(members: memberList.presentCount)
     }
     if !isPresent, timers[.expiry] == nil { timers[.expiry] = now + Self.expiryInterval }
     if isPresent != wasPresent || isNewGeneration || before?.endpoint != after.endpoint {
@@ -55,31 +55,31 @@ extension Swim {
     }
     if isPresent != wasPresent || isPresent && isNewGeneration { stable.changed(at: now) }
 
-    emit(change, accuser: rumour.accuser)
+    emit(change, accuser: update.accuser)
     endProbe(outdatedBy: after)
-    if shouldGossip { dissemination.enqueue(rumour, encoded: Codec.encode(rumour)) }
+    if shouldGossip { dissemination.enqueue(update, encoded: Codec.encode(update)) }
     if after.status == .suspect {
-      suspect(after, rumour, silentSince: silentSince ?? silenceBegan(rumour))
+      suspect(after, update, silentSince: silentSince ?? silenceBegan(update))
     } else {
       suspicions[after.id] = nil
     }
-    stable.suspects(count: roster.count(.suspect))
+    stable.suspects(count: memberList.count(.suspect))
     if !isPresent { closeStreams(with: after.id) }
     if after.status == .dead, wasPresent { hasUrgentUpdate = true }
   }
 
   /// Syncs with a member that was considered dead, because both sides may have missed other updates. A node syncs if it
   /// heard from the member directly. About three of the other nodes do so as well.
-  private mutating func syncIfReturned(_ change: Roster.Change, isFirstHand: Bool) {
+  private mutating func syncIfReturned(_ change: MemberList.Change, isFirstHand: Bool) {
     guard let before = change.before, !before.status.isPresent, change.after.status.isPresent,
       before.claim.generation == change.after.claim.generation,
-      isFirstHand || random.below(max(1, roster.presentCount)) < 3
+      isFirstHand || random.below(max(1, memberList.presentCount)) < 3
     else { return }
     startSync(with: change.after)
   }
 
   /// Emits events in the order that `Event` documents, even if this node missed intermediate states.
-  private mutating func emit(_ change: Roster.Change, accuser: MemberID?) {
+  private mutating func emit(_ change: MemberList.Change, accuser: MemberID?) {
     let after = change.after
     let before = change.before.flatMap { $0.status.isPresent ? $0 : nil }
     guard after.status.isPresent else {

@@ -21,7 +21,7 @@ extension Swim {
 
   private mutating func adjustLifelines() {
     guard has(.lifelines), departure == nil else { return }
-    var wanted = Successors.next(Successors.lifelines, among: roster)
+    var wanted = Successors.next(Successors.lifelines, among: memberList)
     for id in streams.ids(where: { if case .lifeline = $0.role { true } else { false } }) {
       guard let stream = streams[id], case .lifeline(let member, let generation) = stream.role
       else { continue }
@@ -45,7 +45,7 @@ extension Swim {
   mutating func handleLifelineEnd(
     of id: MemberID, _ generation: UInt64, _ end: StreamEnd, wasConnected: Bool
   ) {
-    guard let member = roster[id], member.status.isPresent,
+    guard let member = memberList[id], member.status.isPresent,
       member.claim.generation == generation
     else { return }
     counters.lifelinesLost += 1

@@ -11,7 +11,7 @@ extension Swim {
   mutating func beginPeriod() {
     timers[.period] = now + probePeriod * timeoutMultiplier
     guard departure == nil else { return }
-    if let target = schedule.next(in: roster, random: &random),
+    if let target = schedule.next(in: memberList, random: &random),
       probes.number(for: target.id) == nil, !probes.isFull
     {
       probe(target, isUrgent: false)
@@ -21,7 +21,7 @@ extension Swim {
 
   /// Probes a member over both UDP and TCP immediately, because there is evidence of a failure.
   mutating func probeUrgently(_ id: MemberID) {
-    guard departure == nil, id != self.id, let member = roster[id], member.status.isPresent
+    guard departure == nil, id != self.id, let member = memberList[id], member.status.isPresent
     else { return }
     if let number = probes.number(for: id) {
       guard !probes[number]!.isUrgent else { return }
@@ -73,7 +73,7 @@ extension Swim {
   /// Returns the suspicion about `target`, if any. Every ping includes it so that the target can refute (Lifeguard
   /// §IV-C).
   func accusation(of target: MemberID) -> [[UInt8]] {
-    guard has(.buddy), let member = roster[target], member.status == .suspect else { return [] }
+    guard has(.buddy), let member = memberList[target], member.status == .suspect else { return [] }
     return [encoded(member)]
   }
 
@@ -107,7 +107,7 @@ extension Swim {
 
   private mutating func requestIndirectPings(_ number: UInt32) {
     guard let probe = probes[number] else { return }
-    let helpers = roster.draw(
+    let helpers = memberList.draw(
       configuration.helpers, from: .present, except: probe.target, random: &random)
     probes.update(number) {
       $0.hasRequestedIndirectPings = true
@@ -191,7 +191,7 @@ extension Swim {
   private mutating func failProbe(_ number: UInt32) {
     guard let probe = probes[number] else { return }
     endProbe(number)
-    guard let member = roster[probe.target], member.status.isPresent,
+    guard let member = memberList[probe.target], member.status.isPresent,
       member.claim.generation == probe.claim.generation
     else { return }
     counters.probesFailed += 1

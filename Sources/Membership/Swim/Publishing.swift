@@ -8,7 +8,7 @@ extension Swim {
 
   mutating func publishView() {
     guard departure == nil else { return }
-    let present = roster.members.lazy.filter { $0.status.isPresent }
+    let present = memberList.members.lazy.filter { $0.status.isPresent }
     let members = present.map { (id: $0.id, generation: $0.claim.generation) }
     guard let view = stable.publish(members, at: now) else { return }
     self.view = view
@@ -19,8 +19,8 @@ extension Swim {
   mutating func persist() {
     timers[.snapshot] = nil
     var peers: [Snapshot.Peer] = []
-    for kind in [Roster.Kind.present, .dead, .left] {
-      for member in roster.others(kind) where peers.count < Snapshot.peersMax {
+    for kind in [MemberList.Kind.present, .dead, .left] {
+      for member in memberList.others(kind) where peers.count < Snapshot.peersMax {
         if kind != .present, clock - member.since > Self.departedPeerAgeMax { continue }
         peers.append(Snapshot.Peer(id: member.id, endpoint: member.endpoint))
       }

@@ -48,15 +48,15 @@ extension Swim {
   ///   - sender: The sending member, if known.
   /// - Returns: Whether the sender has an outdated record of this node.
   mutating func merge(
-    _ rumours: [Rumour], from source: Endpoint?, sender: MemberID? = nil, inSync: Bool = false
+    _ rumours: [GossipUpdate], from source: Endpoint?, sender: MemberID? = nil, inSync: Bool = false
   ) -> Bool {
     var isSenderOutdated = false
-    for rumour in rumours where !isStopped {
+    for update in rumours where !isStopped {
       counters.rumoursReceived += 1
-      if rumour.id == id {
-        if handleOwnRumour(rumour, from: source) { isSenderOutdated = true }
+      if update.id == id {
+        if handleOwnUpdate(update, from: source) { isSenderOutdated = true }
       } else {
-        merge(rumour, inSync: inSync, isFirstHand: rumour.id == sender)
+        merge(update, inSync: inSync, isFirstHand: update.id == sender)
       }
     }
     return isSenderOutdated
@@ -83,7 +83,7 @@ extension Swim {
     if isSenderOutdated || ping.targetGeneration != 0 && ping.targetGeneration < claim.generation {
       corrections.append(encoded(own))
     }
-    if let sender = roster[ping.from], ping.from != id, sender.status != .alive,
+    if let sender = memberList[ping.from], ping.from != id, sender.status != .alive,
       sender.claim.generation == ping.generation, has(.buddy) || sender.status != .suspect
     {
       corrections.append(encoded(sender))
@@ -98,7 +98,7 @@ extension Swim {
   ) {
     var corrections: [[UInt8]] = []
     if isSenderOutdated { corrections.append(encoded(own)) }
-    if let member = roster[sender], sender != id, !member.status.isPresent {
+    if let member = memberList[sender], sender != id, !member.status.isPresent {
       corrections.append(encoded(member))
     }
     guard !corrections.isEmpty else { return }

@@ -20,16 +20,16 @@ extension Swim {
     let overhead = Codec.datagramBytesMax - envelope.datagramBodyBytesMax
     var capacity = min(bytesMax, Codec.datagramBytesMax) - overhead - scratch.readableBytes
     guard capacity >= 0 else { return counters.refused[.unexpected] += 1 }
-    for rumour in first where rumour.count <= capacity {
-      scratch.writeBytes(rumour)
-      capacity -= rumour.count
+    for update in first where update.count <= capacity {
+      scratch.writeBytes(update)
+      capacity -= update.count
       counters.rumoursSent += 1
     }
     if includesGossip, capacity > 0, !dissemination.isEmpty {
       picks.removeAll(keepingCapacity: true)
       dissemination.select(bytesMax: capacity, for: has(.buddy) ? receiver : nil, into: &picks)
-      for rumour in picks where !first.contains(rumour) {
-        scratch.writeBytes(rumour)
+      for update in picks where !first.contains(update) {
+        scratch.writeBytes(update)
         counters.rumoursSent += 1
       }
     }
@@ -66,7 +66,7 @@ extension Swim {
   /// The digest of the member list and its age, which every ping and ack carries.
   var viewMark: ViewMark {
     let tenths = (now - digestChangedAt).nanoseconds / 100_000_000
-    return ViewMark(hash: roster.digest.hash, settled: UInt8(clamping: tenths))
+    return ViewMark(hash: memberList.digest.hash, settled: UInt8(clamping: tenths))
   }
 
   /// Whether packets are authenticated, so that only members can send valid ones.
@@ -74,7 +74,7 @@ extension Swim {
 
   /// Without encryption, source addresses can be forged. Responses to untrusted sources must be no larger than the
   /// request, to prevent amplification attacks.
-  func isTrusted(_ source: Endpoint) -> Bool { isSealed || roster.member(at: source) != nil }
+  func isTrusted(_ source: Endpoint) -> Bool { isSealed || memberList.member(at: source) != nil }
 }
 
 extension Message {

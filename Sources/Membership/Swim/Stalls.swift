@@ -44,6 +44,6 @@ extension Swim {
     counters.stalls += 1
     health.note(.stalled)
     guard lost > Self.longPause, departure == nil else { return }
-    for member in roster.draw(3, from: .present, random: &random) { sendUntrackedPing(member) }
+    for member in memberList.draw(3, from: .present, random: &random) { sendUntrackedPing(member) }
   }
 }

@@ -6,17 +6,17 @@ extension Swim {
   /// The minimum time between two syncs that this node starts.
   private static let syncIntervalMin = Duration.milliseconds(250)
   /// The bytes of updates per frame, which leaves space for the message and the envelope.
-  private static let frameRumoursBytesMax = 60 * 1024
+  private static let frameUpdatesBytesMax = 60 * 1024
 
   /// Starts a sync if the peer's digest differs from the local one and both have been stable.
   mutating func syncIfDiverged(_ viewMark: ViewMark, of peer: MemberID) {
-    guard viewMark.hash != roster.digest.hash, has(.antiEntropy), peer != id else { return }
+    guard viewMark.hash != memberList.digest.hash, has(.antiEntropy), peer != id else { return }
     // A node that has just joined may have missed updates during its join, so it does not wait.
     let settledMin = hasJustJoined ? Duration.zero : Self.settledMin
     guard Duration.milliseconds(Int64(viewMark.settled) * 100) >= settledMin,
       now - digestChangedAt >= settledMin,
       lastSyncAt.map({ now - $0 >= settledMin }) ?? true,
-      let member = roster[peer], member.status.isPresent
+      let member = memberList[peer], member.status.isPresent
     else { return }
     startSync(with: member)
   }
@@ -34,45 +34,46 @@ extension Swim {
   mutating func sendOffer(on stream: StreamID) {
     let isJoin = streams[stream]?.role == .contact
     let offer = Offer(
-      from: id, generation: claim.generation, isJoin: isJoin, buckets: roster.digest.buckets)
+      from: id, generation: claim.generation, isJoin: isJoin, buckets: memberList.digest.buckets)
     write(.offer(offer), rumours: [encoded(own)], on: stream)
   }
 
-  mutating func respond(to offer: Offer, _ rumours: [Rumour], on stream: StreamID) {
+  mutating func respond(to offer: Offer, _ rumours: [GossipUpdate], on stream: StreamID) {
     if offer.from == id, rumours.contains(own.rumour(at: clock)) {
       // The join addresses include this node's own address.
       counters.refused[.own] += 1
       return close(stream)
     }
     _ = merge(rumours, from: nil, inSync: true)
-    var buckets = BucketSet(differing: offer.buckets, roster.digest.buckets)
-    if let known = roster[offer.from], rumours.contains(where: { $0.isDuplicate(of: known) }) {
+    var buckets = BucketSet(differing: offer.buckets, memberList.digest.buckets)
+    if let known = memberList[offer.from], rumours.contains(where: { $0.isDuplicate(of: known) }) {
       // Digests omit addresses, so they cannot distinguish two processes with the same ID and generation.
       buckets.insert(ViewDigest.bucket(of: offer.from))
     }
     streams.update(stream) { $0.role = .answering }
     let records = records(in: buckets) { _ in true }
     for (index, part) in records.enumerated() {
-      let answer = Answer(
+      let answer = SyncResponse(
         from: id, generation: claim.generation, differing: buckets,
         isLast: index == records.count - 1)
       write(.answer(answer), rumours: part, on: stream)
     }
   }
 
-  mutating func handle(_ answer: Answer, _ rumours: [Rumour], on stream: StreamID) {
+  mutating func handle(_ answer: SyncResponse, _ rumours: [GossipUpdate], on stream: StreamID) {
     _ = merge(rumours, from: nil, inSync: true)
     // Track only members that have a record, so that an endless response cannot exhaust memory.
-    let claims = rumours.filter { roster[$0.id] != nil }
+    let claims = rumours.filter { memberList[$0.id] != nil }
     streams.update(stream) { stream in
-      for rumour in claims { stream.peerClaims[rumour.id] = rumour.claim }
+      for update in claims { stream.peerClaims[update.id] = update.claim }
     }
     guard answer.isLast, !isStopped, let sync = streams[stream] else { return }
     let rest = records(in: answer.differing) { member in
       sync.peerClaims[member.id].map { $0 < member.claim } ?? true
     }
     for (index, part) in rest.enumerated() {
-      write(.rest(Rest(from: id, isLast: index == rest.count - 1)), rumours: part, on: stream)
+      write(
+        .rest(SyncRecords(from: id, isLast: index == rest.count - 1)), rumours: part, on: stream)
     }
     counters.syncs += 1
     // The peer closes the stream after the last frame.
@@ -90,16 +91,16 @@ extension Swim {
   ) -> [[[UInt8]]] {
     var parts: [[[UInt8]]] = [[]]
     var bytes = 0
-    for member in roster.members
+    for member in memberList.members
     where buckets.contains(ViewDigest.bucket(of: member.id)) && isWanted(member) {
-      if !member.status.isPresent, clock - member.since >= Roster.memory { continue }
-      let rumour = encoded(member)
-      if bytes + rumour.count > Self.frameRumoursBytesMax {
+      if !member.status.isPresent, clock - member.since >= MemberList.memory { continue }
+      let update = encoded(member)
+      if bytes + update.count > Self.frameUpdatesBytesMax {
         parts.append([])
         bytes = 0
       }
-      parts[parts.count - 1].append(rumour)
-      bytes += rumour.count
+      parts[parts.count - 1].append(update)
+      bytes += update.count
     }
     return parts
   }

@@ -145,7 +145,7 @@ extension Swim {
   mutating func expire(_ id: StreamID) {
     guard let stream = streams[id], let dueAt = stream.dueAt else { return }
     guard dueAt <= now else { return timers.add(.stream(id), at: dueAt) }
-    if case .held(let member, _) = stream.role, roster[member]?.status.isPresent == true {
+    if case .held(let member, _) = stream.role, memberList[member]?.status.isPresent == true {
       return streams.update(id) { $0.dueAt = nil }
     }
     close(id)

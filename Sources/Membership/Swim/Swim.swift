@@ -9,7 +9,7 @@ import Wire
 /// process was stalled (`StallClock`) and is used for all timeouts.
 ///
 /// The protocol's parts are extensions, because each of them reads the member list, sets timers and sends packets in
-/// one ordered list of actions. State with rules of its own is in separate types, such as `Roster` and `ProbeTable`.
+/// one ordered list of actions. State with rules of its own is in separate types, such as `MemberList` and `ProbeTable`.
 ///
 /// Invariants, which hold after every input until the node stops:
 /// - The local member is alive, or it has left and is announcing that. It is never suspect or dead.
@@ -27,7 +27,7 @@ public struct Swim: Sendable {
   public internal(set) var view: View?
 
   // Membership state.
-  var roster: Roster
+  var memberList: MemberList
   var schedule = ProbeSchedule()
   var suspicions: [MemberID: Suspicion] = [:]
   var dissemination: Dissemination
@@ -94,7 +94,7 @@ public struct Swim: Sendable {
     profile.keys = keyring?.ids ?? []
     let generation = min(generation, Codec.generationMax)
     let claim = Claim(generation: generation, incarnation: 0, status: .alive)
-    roster = Roster(own: Member(id: id, claim: claim, profile: profile, since: now))
+    memberList = MemberList(own: Member(id: id, claim: claim, profile: profile, since: now))
     dissemination = Dissemination(members: 1)
     let others = peers.filter { $0 != profile.endpoint }
     stable = StableView(isJoining: configuration.awaitsPeers || !others.isEmpty, at: now)
@@ -238,14 +238,14 @@ public struct Swim: Sendable {
   private func checkInvariants() {
     precondition(
       claim.status == (departure == nil ? .alive : .left), "the local member is \(claim)")
-    precondition(suspicions.count == roster.count(.suspect), "a suspect has no suspicion")
+    precondition(suspicions.count == memberList.count(.suspect), "a suspect has no suspicion")
     for suspect in suspicions.keys {
-      precondition(roster[suspect]?.status == .suspect, "\(suspect) is not suspect")
+      precondition(memberList[suspect]?.status == .suspect, "\(suspect) is not suspect")
       precondition(
         departure != nil || timers.isScheduled(.suspicion(suspect)), "a suspicion has no timer")
     }
     for number in probes.numbers {
-      guard let probe = probes[number], let target = roster[probe.target], target.id != id,
+      guard let probe = probes[number], let target = memberList[probe.target], target.id != id,
         target.status.isPresent, target.claim.generation == probe.claim.generation
       else { preconditionFailure("probe \(number) has no valid target") }
       precondition(probes.number(for: target.id) == number, "\(target.id) has two probes")
@@ -260,7 +260,7 @@ public struct Swim: Sendable {
       contacts.attemptCount == streams.ids(where: { $0.role == .contact }).count,
       "join attempts and their streams do not match")
     precondition(
-      roster.count <= Roster.membersMax && dissemination.count <= Dissemination.entriesMax
+      memberList.count <= MemberList.membersMax && dissemination.count <= Dissemination.entriesMax
         && probes.count <= ProbeTable.countMax && relays.count <= Relay.countMax
         && streams.acceptedCount <= Stream.acceptedMax, "a table exceeds its limit")
   }
@@ -271,18 +271,18 @@ public struct Swim: Sendable {
 // MARK: - Queries
 
 extension Swim {
-  public var id: MemberID { roster.own.id }
+  public var id: MemberID { memberList.own.id }
   /// The local member's record.
-  public var own: Member { roster.own }
-  public var claim: Claim { roster.own.claim }
+  public var own: Member { memberList.own }
+  public var claim: Claim { memberList.own.claim }
   /// All records, including dead and left members, starting with the local member.
-  public var members: some Sequence<Member> { roster.members }
-  public var memberCount: Int { roster.count }
-  public func count(_ status: Status) -> Int { roster.count(status) }
+  public var members: some Sequence<Member> { memberList.members }
+  public var memberCount: Int { memberList.count }
+  public func count(_ status: Status) -> Int { memberList.count(status) }
   /// Returns the record for `id`, which may be the local member, in O(1).
-  public func member(_ id: MemberID) -> Member? { roster[id] }
+  public func member(_ id: MemberID) -> Member? { memberList[id] }
   /// The digest of all records. Nodes with equal records have equal hashes.
-  public var viewHash: UInt64 { roster.digest.hash }
+  public var viewHash: UInt64 { memberList.digest.hash }
   /// From 0 (healthy) to 8.
   public var localHealthScore: Int { health.score }
   /// The smoothed round-trip time of direct pings, or nil before the first ack.
@@ -294,14 +294,14 @@ extension Swim {
   package var timerCount: Int { timers.count }
 
   /// Preloads records without events or gossip and marks the node as joined. Only simulations use this.
-  package mutating func adopt(_ rumours: [Rumour], at time: Instant) {
-    for rumour in rumours where roster[rumour.id] == nil {
-      guard let change = roster.merge(rumour, at: time) else { continue }
+  package mutating func adopt(_ rumours: [GossipUpdate], at time: Instant) {
+    for update in rumours where memberList[update.id] == nil {
+      guard let change = memberList.merge(update, at: time) else { continue }
       if change.after.status.isPresent {
-        schedule.insert(rumour.id, in: roster, random: &random)
+        schedule.insert(update.id, in: memberList, random: &random)
       }
     }
-    dissemination = Dissemination(members: roster.presentCount)
+    dissemination = Dissemination(members: memberList.presentCount)
     digestChangedAt = now
     joinedAt = now - Self.settledMin * 2
     stable.joined()

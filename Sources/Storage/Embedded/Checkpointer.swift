@@ -108,7 +108,7 @@ package final class Checkpointer: Sendable {
       change: CheckpointChange(), written: [], stamped: [], freeBytes: .max)
     let touched = plan.shards.count { !$0.entries.isEmpty || !$0.removed.isEmpty }
     let syncsAll = touched + plan.removedShards.count > options.syncsEachMax
-    var barrier: (any DiskWitness)?
+    var barrier: (any SyncBarrier)?
     var unsynced = Unsynced(files: syncsAll ? nil : [])
     defer { for file in unsynced.files ?? [] { file.close() } }
     do {

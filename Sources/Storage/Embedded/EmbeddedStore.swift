@@ -25,7 +25,7 @@ public final class EmbeddedStore: LogStore {
     options: StoreOptions, disk: any Disk, lanes: [any Executor],
     blocking: (String) -> any Executor, time: any TimeSource,
     checkpoints: (Int) throws(MetaError) -> any CheckpointStore, liveShards: Set<ShardID>?,
-    news: @escaping @Sendable (StoreNews) -> Void = { _ in }
+    news: @escaping @Sendable (StoreEvent) -> Void = { _ in }
   ) throws(StoreOpenError) -> EmbeddedStore {
     precondition(!lanes.isEmpty, "a store has a lane")
     options.check()

@@ -24,7 +24,7 @@ final class Lane {
     var reserveBytes: Int
     var corruption: CorruptionLog
     /// Called on the lane's executor.
-    var notify: @Sendable (StoreNews) -> Void
+    var notify: @Sendable (StoreEvent) -> Void
   }
 
   private enum Phase {

@@ -198,7 +198,7 @@ public final class PosixDisk: Disk {
     guard fsync(descriptor) == 0 else { throw DiskError("fsync", path, errno) }
   }
 
-  public func witness() throws(DiskError) -> any DiskWitness {
+  public func witness() throws(DiskError) -> any SyncBarrier {
     PosixSyncBarrier(descriptor: try Self.openDirectory("", below: root))
   }
 
@@ -344,7 +344,7 @@ private final class PosixFile: DiskFile {
 
 /// Has its own descriptor, because Linux reports a write error once per open file (errseq_t, for `syncfs` since 5.8).
 /// With a shared descriptor, only the first lane would see the error.
-private final class PosixSyncBarrier: DiskWitness {
+private final class PosixSyncBarrier: SyncBarrier {
   private let descriptor: CInt
 
   init(descriptor: CInt) { self.descriptor = descriptor }

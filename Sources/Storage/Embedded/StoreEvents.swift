@@ -2,7 +2,7 @@
 import Wire
 
 /// An event that the store reports to the operator.
-public enum StoreNews: Sendable, Equatable {
+public enum StoreEvent: Sendable, Equatable {
   case checkpoints(CheckpointNews)
   /// A write or sync failed, and the affected appends were notified. Reported at most once a minute.
   case commitFailed(lane: Int, LogError)

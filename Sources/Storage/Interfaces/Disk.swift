@@ -18,12 +18,12 @@ public protocol Disk: AnyObject, Sendable {
   /// Makes creations, renames and removals in a directory durable.
   func syncDirectory(_ path: String) throws(DiskError)
   /// Returns a sync barrier for all writes from now on, for checkpoints that write thousands of files.
-  func witness() throws(DiskError) -> any DiskWitness
+  func witness() throws(DiskError) -> any SyncBarrier
   func freeBytes() throws(DiskError) -> Int
 }
 
 /// A sync barrier for a whole file system, which also reports the write errors since its creation.
-public protocol DiskWitness: AnyObject, Sendable {
+public protocol SyncBarrier: AnyObject, Sendable {
   /// Makes all writes durable (`syncfs`). Throws if any write since the barrier's creation failed, even if that error
   /// was already reported elsewhere, because the kernel has marked the affected pages clean.
   func syncAll() throws(DiskError)

@@ -27,7 +27,7 @@ final class ClusterLifecycle {
   private var viewChanges = 0
   private var settled: ClusterView?
   private var addresses: [NodeID: PeerAddress] = [:]
-  private var homes: ShardHomes?
+  private var homes: ShardOwnership?
   private var left: [() -> Void] = []
   /// For how many seconds the store's reachability has differed from what this node announces.
   private var secondsOfStoreMismatch = 0
@@ -210,7 +210,7 @@ final class ClusterLifecycle {
     guard now != homes else { return }
     let before = homes
     homes = now
-    func add(_ node: NodeID?, _ counts: ShardHomes.Counts) {
+    func add(_ node: NodeID?, _ counts: ShardOwnership.Counts) {
       events.add(
         "ownership", node,
         [
@@ -221,7 +221,7 @@ final class ClusterLifecycle {
     }
     let nodes = Set(now.nodes.keys).union(before.map { Set($0.nodes.keys) } ?? [])
     for node in nodes.sorted() where now[node] != before?[node] { add(node, now[node]) }
-    if now.nowhere != before?.nowhere ?? ShardHomes.Counts() { add(nil, now.nowhere) }
+    if now.nowhere != before?.nowhere ?? ShardOwnership.Counts() { add(nil, now.nowhere) }
   }
 
   // MARK: Draining and leaving

@@ -23,7 +23,7 @@ struct ClusterHooks: Sendable {
   /// Returns whether this node's writes to the store are failing.
   var isStoreAway: @Sendable () -> Bool = { false }
   /// Returns the current ownership of shards, subscriptions and connectors.
-  var homes: @Sendable () -> ShardHomes
+  var homes: @Sendable () -> ShardOwnership
   /// Asks another node to start or stop draining.
   var setDraining: @Sendable (NodeID, _ isDraining: Bool, any Executor, @escaping Reply) -> Void
 }

@@ -18,7 +18,7 @@ struct SignedTokenSettings: Sendable, Equatable {
       "URL of an identity provider's JWK set (JWKS). The keys are refreshed periodically.",
       \.signed.keysURL,
       read: { text throws(Setting.Rejection) in
-        do throws(OutboundURLFault) {
+        do throws(OutboundURLError) {
           _ = try KeyFetcher.target(url: text)
         } catch {
           throw Setting.Rejection(
@@ -98,7 +98,7 @@ extension SignedTokenSettings {
   }
 
   /// Returns nil if the issuer has keys from another source.
-  fileprivate func discovery() throws(OutboundURLFault) -> IssuerDiscovery? {
+  fileprivate func discovery() throws(OutboundURLError) -> IssuerDiscovery? {
     guard let issuer, !hasKeySource else { return nil }
     return try IssuerDiscovery(issuer: issuer)
   }
@@ -148,7 +148,7 @@ extension SignedTokenSettings {
         "an issuer is required, because a provider can use the same keys for many issuers",
         "Set --jwt-issuer to the expected `iss` value.")
     }
-    do throws(OutboundURLFault) {
+    do throws(OutboundURLError) {
       _ = try discovery()
     } catch {
       reject(

@@ -362,7 +362,7 @@ struct StoredSubscriptionTests {
       try StoredSubscription(name: "s", decoding: Array(later.utf8)) == Self.stored[1].0)
     for field in ["journal", "stream", "start_places", "ordering", "backoff_ms", "state"] {
       let without = text.replacing("\"\(field)\":", with: "\"x\(field)\":")
-      #expect(throws: CatalogDamage.self, "\(field)") {
+      #expect(throws: CatalogLoadError.self, "\(field)") {
         try StoredSubscription(name: "s", decoding: Array(without.utf8))
       }
     }

@@ -210,7 +210,7 @@ struct ConnectorTests {
     #expect(try StoredConnector(name: "items", decoding: Array(text.utf8)) == document)
     for field in ["created_at", "journal", "log", "streams", "settings", "incarnation"] {
       let without = text.replacing("\"\(field)\":", with: "\"x\(field)\":")
-      #expect(throws: CatalogDamage.self, "\(field)") {
+      #expect(throws: CatalogLoadError.self, "\(field)") {
         try StoredConnector(name: "items", decoding: Array(without.utf8))
       }
     }

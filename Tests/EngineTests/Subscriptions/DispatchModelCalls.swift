@@ -273,7 +273,7 @@ extension DispatchModel {
     return lease
   }
 
-  mutating func settle(lease serial: UInt64, _ verdict: UnitVerdict) -> Bool {
+  mutating func settle(lease serial: UInt64, _ verdict: DeliveryOutcome) -> Bool {
     guard let lease = lease(serial) else { return false }
     let members = positions { isOfLease($0, lease) }
     let batch = leases[lease].batch

@@ -278,7 +278,7 @@ struct DispatchSchedule {
   mutating func settleLease() throws {
     guard !leases.isEmpty else { return }
     let lease = leases[random.below(leases.count)]
-    let verdict: UnitVerdict =
+    let verdict: DeliveryOutcome =
       switch random.below(6) {
       case 0, 1: .delivered
       case 2, 3:

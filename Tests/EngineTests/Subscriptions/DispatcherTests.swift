@@ -52,7 +52,7 @@ final class DispatcherHarness {
 
   func settle(_ request: Settlement) -> [SettleStatus] { core.settle(request, now: now) }
 
-  func settle(_ lease: DispatchLease, _ verdict: UnitVerdict) -> Bool {
+  func settle(_ lease: DispatchLease, _ verdict: DeliveryOutcome) -> Bool {
     core.settleLease(lease.serial, verdict, now: now)
   }
 

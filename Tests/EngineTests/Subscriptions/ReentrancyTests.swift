@@ -32,7 +32,9 @@ struct ReentrancyTests {
   }
 
   /// Settles the first lease, and returns the result of acknowledging the second from inside that reply.
-  private func acknowledge(after verdict: UnitVerdict) -> Result<SettleStatus, SubscriptionError>? {
+  private func acknowledge(after verdict: DeliveryOutcome) -> Result<
+    SettleStatus, SubscriptionError
+  >? {
     let result = Box<Result<SettleStatus, SubscriptionError>>()
     bench.turns.on(subscription.journal.executor) { [attachment, leases] in
       attachment.settle(leases[0], verdict) { _ in

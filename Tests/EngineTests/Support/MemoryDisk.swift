@@ -126,11 +126,11 @@ final class MemoryDisk: Disk {
   }
 
   func syncDirectory(_ path: String) throws(DiskError) { try check("syncDirectory", path) }
-  func witness() throws(DiskError) -> any DiskWitness { MemoryWitness(disk: self) }
+  func witness() throws(DiskError) -> any SyncBarrier { MemoryWitness(disk: self) }
   func freeBytes() throws(DiskError) -> Int { state.withLock { $0.freeBytes } }
 }
 
-private final class MemoryWitness: DiskWitness {
+private final class MemoryWitness: SyncBarrier {
   private let disk: MemoryDisk
   init(disk: MemoryDisk) { self.disk = disk }
   func syncAll() throws(DiskError) { try disk.check("syncAll", "") }

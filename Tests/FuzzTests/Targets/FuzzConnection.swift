@@ -17,7 +17,7 @@ final class FuzzConnection {
 
   init(limits: TransportLimits) {
     let hooks = TransportHooks(
-      admit: { head, _, _ in head.path == "/no" ? Answer(415) : nil },
+      admit: { head, _, _ in head.path == "/no" ? BufferedResponse(415) : nil },
       isBulk: { _ in false }, render: { Problem($0).answer(requestID: $1) }, accessLog: nil)
     state = LoopState(
       eventLoop: loop, index: 0, totals: TransportTotals(loops: 1), limits: limits, hooks: hooks,

@@ -43,19 +43,19 @@ extension Trial {
       var differing = BucketSet()
       for bucket in 0..<256 where script.byte() % 2 == 0 { differing.insert(bucket) }
       return .answer(
-        Answer(
+        SyncResponse(
           from: from, generation: generation, differing: differing,
           isLast: script.byte() % 4 != 0))
-    default: return .rest(Rest(from: from, isLast: script.byte() % 4 != 0))
+    default: return .rest(SyncRecords(from: from, isLast: script.byte() % 4 != 0))
     }
   }
 
-  mutating func rumour() -> Rumour {
+  mutating func rumour() -> GossipUpdate {
     let (id, status) = (member(), Status.allCases[script.byte() % 4])
     let incarnations: [UInt32] = [0, 1, 2, 3, .max - 1, .max]
     let load = [(name: "load", value: String(script.byte() % 3))]
     let isSuspect = status == .suspect
-    return Rumour(
+    return GossipUpdate(
       id: id,
       claim: Claim(
         generation: generation(), incarnation: script.element(of: incarnations), status: status),

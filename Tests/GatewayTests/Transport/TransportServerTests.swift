@@ -187,7 +187,7 @@ func `a body arrives intact with either framing`(count: Int) async throws {
   try await withServer(configure: { configuration in
     configuration.admit = { head, length, _ in
       head.headers["content-type"] == "text/html"
-        ? Answer(415, Headers([("x-length", "\(length ?? -1)")])) : nil
+        ? BufferedResponse(415, Headers([("x-length", "\(length ?? -1)")])) : nil
     }
   }) { server in
     let client = try Client(port: server.port)

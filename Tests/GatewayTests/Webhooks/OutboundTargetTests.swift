@@ -30,7 +30,7 @@ import Testing
     "http://b\u{fc}cher.example/", "http://" + String(repeating: "a", count: 2048),
   ])
   func `an invalid URL is rejected`(url: String) {
-    #expect(throws: OutboundURLFault.self) { try OutboundTarget(url: url) }
+    #expect(throws: OutboundURLError.self) { try OutboundTarget(url: url) }
   }
 
   @Test func `a URL error does not contain the URL's secrets`() {
@@ -53,7 +53,7 @@ import Testing
   ])
   func `a non-public IP address is rejected early with a hint`(url: String) throws {
     let fault = try #require(
-      throws: OutboundURLFault.self
+      throws: OutboundURLError.self
     ) { try EgressPolicy().check(url: url) }
     #expect(fault.reason.contains("--webhook-allow"))
   }
@@ -69,6 +69,6 @@ import Testing
     for url in ["http://127.0.0.1:1/", "http://2130706433/", "http://localhost/"] {
       #expect(throws: Never.self) { try policy.check(url: url) }
     }
-    #expect(throws: OutboundURLFault.self) { try policy.check(url: "http://[::1]/") }
+    #expect(throws: OutboundURLError.self) { try policy.check(url: "http://[::1]/") }
   }
 }

@@ -61,7 +61,7 @@ final class BugInjector {
 
   // MARK: Faulty member list
 
-  private func observe(_ rumour: Rumour) {
+  private func observe(_ rumour: GossipUpdate) {
     guard let held = claims[rumour.id] else {
       claims[rumour.id] = rumour.claim
       return

@@ -35,7 +35,9 @@ struct PacketRewriter {
   }
 
   /// Maps the packet's gossip updates. Bytes that are not a valid unencrypted packet are returned unchanged.
-  mutating func rewritten(_ bytes: ByteBuffer, _ change: (Rumour) -> Rumour?) -> ByteBuffer {
+  mutating func rewritten(_ bytes: ByteBuffer, _ change: (GossipUpdate) -> GossipUpdate?)
+    -> ByteBuffer
+  {
     guard let (packet, carrier) = opened(bytes), !packet.rumours.isEmpty else { return bytes }
     let rumours = packet.rumours.compactMap(change)
     guard rumours != packet.rumours else { return bytes }
@@ -43,7 +45,7 @@ struct PacketRewriter {
   }
 
   private mutating func sealed(
-    _ message: Message, _ rumours: [Rumour], _ carrier: Carrier
+    _ message: Message, _ rumours: [GossipUpdate], _ carrier: Carrier
   ) -> ByteBuffer {
     var body = ByteBuffer()
     Codec.encode(message, rumours: rumours.map { Codec.encode($0) }, into: &body)

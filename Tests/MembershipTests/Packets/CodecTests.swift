@@ -113,7 +113,7 @@ import Wire
     let pairs = [
       ("a", String(repeating: "x", count: 251)), ("b", String(repeating: "y", count: 253)),
     ]
-    let rumour = Rumour(
+    let rumour = GossipUpdate(
       id: name,
       claim: Claim(generation: Codec.generationMax, incarnation: .max, status: .suspect),
       profile: Profile(

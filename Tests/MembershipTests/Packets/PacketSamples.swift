@@ -41,10 +41,10 @@ func encoded(_ packet: Packet) -> ByteBuffer {
 
 /// The contents of the golden files, by name. Golden/encode.py has the same values.
 enum GoldenSamples {
-  static let alive = Rumour(
+  static let alive = GossipUpdate(
     id: id("n1"), claim: Claim(generation: 1_767_225_600_000, incarnation: 0, status: .alive),
     profile: Profile(endpoint: endpoint("127.0.0.1:7001")))
-  static let suspect = Rumour(
+  static let suspect = GossipUpdate(
     id: id("node-2.example"),
     claim: Claim(generation: 1_767_225_600_123, incarnation: .max, status: .suspect),
     profile: Profile(
@@ -52,13 +52,13 @@ enum GoldenSamples {
       metadata: metadata(["zone": "b", "gateway": "10.0.0.7:8420"]),
       keys: [KeyID(0x0bad_c0de), KeyID(1)]),
     accuser: id("n1"), isRefused: true)
-  static let unaccused = Rumour(
+  static let unaccused = GossipUpdate(
     id: id("n3"), claim: Claim(generation: 128, incarnation: 127, status: .suspect),
     profile: Profile(endpoint: endpoint("10.0.0.3:1")))
-  static let dead = Rumour(
+  static let dead = GossipUpdate(
     id: id("n4"), claim: Claim(generation: Codec.generationMax, incarnation: 1, status: .dead),
     profile: Profile(endpoint: endpoint("10.0.0.4:7000")), ageSeconds: 3600)
-  static let left = Rumour(
+  static let left = GossipUpdate(
     id: id("n5"), claim: Claim(generation: 1, incarnation: 0, status: .left),
     profile: Profile(endpoint: endpoint("[::1]:7000"), metadata: metadata(["load": ""])))
 
@@ -96,7 +96,8 @@ enum GoldenSamples {
         rumours: [alive])
     ),
     (
-      "rest", Packet(message: .rest(Rest(from: id("n1"), isLast: true)), rumours: [unaccused])
+      "rest",
+      Packet(message: .rest(SyncRecords(from: id("n1"), isLast: true)), rumours: [unaccused])
     ),
     ("ping-frame", Packet(message: ping)),
   ]
@@ -105,7 +106,7 @@ enum GoldenSamples {
       "answer",
       Packet(
         message: .answer(
-          Answer(
+          SyncResponse(
             from: id("n2"), generation: 1_767_225_600_001, differing: differing, isLast: false)),
         rumours: [dead, left])
     ),
@@ -180,14 +181,14 @@ extension Random {
     }
   }
 
-  mutating func rumour() -> Rumour {
+  mutating func rumour() -> GossipUpdate {
     let status = element(of: Status.allCases)
     let pairs = (0..<below(4)).map {
       (name: "k\($0)", value: String(repeating: "é", count: below(40)))
     }
     guard let metadata = try? Metadata(pairs: pairs) else { preconditionFailure("small metadata") }
     let isSuspect = status == .suspect
-    return Rumour(
+    return GossipUpdate(
       id: memberID(),
       claim: Claim(
         generation: anySize() & Codec.generationMax,
@@ -227,8 +228,8 @@ extension Random {
       var differing = BucketSet()
       for _ in 0..<below(20) { differing.insert(below(ViewDigest.bucketCount)) }
       return .answer(
-        Answer(from: from, generation: generation, differing: differing, isLast: oneIn(2)))
-    default: return .rest(Rest(from: from, isLast: oneIn(2)))
+        SyncResponse(from: from, generation: generation, differing: differing, isLast: oneIn(2)))
+    default: return .rest(SyncRecords(from: from, isLast: oneIn(2)))
     }
   }
 

@@ -92,14 +92,14 @@ import Wire
       if isSealed { $0.keyring = Keyring([MemberKey(bytes: [UInt8](repeating: 7, count: 32))!]) }
     }
     var later = Envelope(keyring: network.keyring, label: "test", session: 97)
-    func receive(_ message: Message, _ rumours: [Rumour], from source: Endpoint) {
+    func receive(_ message: Message, _ rumours: [GossipUpdate], from source: Endpoint) {
       var body = ByteBuffer()
       Codec.encode(message, rumours: rumours.map { Codec.encode($0) }, into: &body)
       _ = network.inject(later.seal(body), from: source, to: 1)
     }
     var claim = network.swim(1).claim
     claim.generation += 5
-    let rumour = Rumour(
+    let rumour = GossipUpdate(
       id: TestNetwork.id(1), claim: claim, profile: Profile(endpoint: TestNetwork.endpoint(20)))
     receive(.gossip(Gossip(from: TestNetwork.id(0))), [rumour], from: TestNetwork.endpoint(0))
     let idConflict = try #require(network.swim(1).idConflict)
@@ -171,7 +171,7 @@ import Wire
 extension TestNetwork {
   /// Sends a message to a node, and returns the request and the datagrams that the node sent back.
   func exchange(
-    _ message: Message, rumours: [Rumour] = [], from source: Endpoint, with index: Int
+    _ message: Message, rumours: [GossipUpdate] = [], from source: Endpoint, with index: Int
   ) -> (request: ByteBuffer, responses: [ByteBuffer]) {
     var envelope = Envelope(keyring: keyring, label: "test", session: 99)
     var body = ByteBuffer()

@@ -34,7 +34,7 @@ import Wire
 
   @Test func `an irrefutable claim does not cause endless corrections`() {
     let network = TestNetwork.cluster(of: 2, seed: 104)
-    let last = Rumour(
+    let last = GossipUpdate(
       id: TestNetwork.id(1),
       claim: Claim(generation: Codec.generationMax, incarnation: .max, status: .dead),
       profile: Profile(endpoint: TestNetwork.endpoint(1)))
@@ -75,11 +75,11 @@ import Wire
     swim.stream(.connected, stream, at: now, into: &actions)
     // These records have expired, so the node does not store them.
     let rumours = (0..<100).map {
-      Rumour(
+      GossipUpdate(
         id: TestNetwork.id($0 + 1), claim: Claim(generation: 1, incarnation: 0, status: .dead),
         profile: Profile(endpoint: TestNetwork.endpoint($0 + 1)), ageSeconds: 73 * 3600)
     }
-    let answer = Answer(
+    let answer = SyncResponse(
       from: TestNetwork.id(1), generation: 1, differing: BucketSet(), isLast: false)
     var body = ByteBuffer()
     Codec.encode(.answer(answer), rumours: rumours.map { Codec.encode($0) }, into: &body)
@@ -104,7 +104,7 @@ import Wire
   }
 
   @Test func `a full sync of the largest cluster fits the write buffer`() {
-    #expect(StreamPortLimits().unsentBytesMax > Roster.membersMax * Codec.rumourBytesMax)
+    #expect(StreamPortLimits().unsentBytesMax > MemberList.membersMax * Codec.rumourBytesMax)
   }
 
   @Test func `a node that leaves early saves its peers`() {

@@ -89,7 +89,7 @@ import Wire
         $0.configuration.mechanisms = mechanisms
       }
       // Only one node has this record, and it is not gossiped.
-      let outsider = Rumour(
+      let outsider = GossipUpdate(
         id: TestNetwork.id(9), claim: Claim(generation: 5, incarnation: 0, status: .left),
         profile: Profile(endpoint: TestNetwork.endpoint(9)))
       network.adopt([outsider], on: 2)

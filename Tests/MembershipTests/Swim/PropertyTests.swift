@@ -59,7 +59,7 @@ import Wire
 
   /// Connects or closes an outgoing stream, or sends an offer on an incoming one.
   private static func streams(
-    _ node: inout SingleNode, _ rumours: [Rumour], _ from: MemberID, _ random: inout Random
+    _ node: inout SingleNode, _ rumours: [GossipUpdate], _ from: MemberID, _ random: inout Random
   ) {
     let ends: [StreamEnd] = [.refused, .reset, .ended, .timedOut, .unreachable]
     let own = StreamID(UInt64(random.below(100)) * 2)
@@ -162,7 +162,7 @@ import Wire
     let speaker = MemberID("speaker")!
     let source = Endpoint("10.0.0.99:7000")!
     let profile = Profile(endpoint: source)
-    let alive = Rumour(
+    let alive = GossipUpdate(
       id: speaker, claim: Claim(generation: 99, incarnation: 0, status: .alive), profile: profile)
     for _ in 0..<150 {
       let rumour = SingleNode.rumour(about: SingleNode.names[random.below(6)], &random)
@@ -182,10 +182,10 @@ import Wire
     let id = SingleNode.names[0]
     let endpoint = SingleNode.profile(id, 3, 0).endpoint
     for second in 0..<UInt32(1000) {
-      let alive = Rumour(
+      let alive = GossipUpdate(
         id: id, claim: Claim(generation: 3, incarnation: second, status: .alive),
         profile: Profile(endpoint: endpoint))
-      let suspect = Rumour(
+      let suspect = GossipUpdate(
         id: id, claim: alive.claim.with(.suspect), profile: alive.profile,
         accuser: SingleNode.names[1])
       node.receive(.gossip(Gossip(from: id)), [alive, suspect], from: endpoint)

@@ -36,12 +36,12 @@ struct SingleNode {
     return Profile(endpoint: Endpoint(ipv4: 0x0a00_0000 + host, port: 7000)!, metadata: metadata)
   }
 
-  static func rumour(about id: MemberID, _ random: inout Random) -> Rumour {
+  static func rumour(about id: MemberID, _ random: inout Random) -> GossipUpdate {
     let generation = UInt64(3 + random.below(5))
     let incarnation = UInt32(random.below(5))
     let status = Status.allCases[random.below(4)]
     let isAccused = status == .suspect && !random.oneIn(4)
-    return Rumour(
+    return GossipUpdate(
       id: id, claim: Claim(generation: generation, incarnation: incarnation, status: status),
       profile: profile(id, generation, incarnation),
       accuser: isAccused ? names[random.below(6)] : nil, isRefused: isAccused && random.oneIn(2),
@@ -58,7 +58,7 @@ struct SingleNode {
     now = end
   }
 
-  mutating func receive(_ message: Message, _ rumours: [Rumour] = [], from source: Endpoint) {
+  mutating func receive(_ message: Message, _ rumours: [GossipUpdate] = [], from source: Endpoint) {
     receive(datagram(message, rumours), from: source)
   }
 
@@ -68,11 +68,11 @@ struct SingleNode {
     }
   }
 
-  mutating func datagram(_ message: Message, _ rumours: [Rumour] = []) -> ByteBuffer {
+  mutating func datagram(_ message: Message, _ rumours: [GossipUpdate] = []) -> ByteBuffer {
     others.seal(body(message, rumours))
   }
 
-  func body(_ message: Message, _ rumours: [Rumour]) -> ByteBuffer {
+  func body(_ message: Message, _ rumours: [GossipUpdate]) -> ByteBuffer {
     var body = ByteBuffer()
     Codec.encode(message, rumours: rumours.map { Codec.encode($0) }, into: &body)
     return body

@@ -149,7 +149,7 @@ final class TestNetwork {
   }
 
   /// Adds records without a packet.
-  func adopt(_ rumours: [Rumour], on index: Int) {
+  func adopt(_ rumours: [GossipUpdate], on index: Int) {
     input(index) { swim, now, _ in swim.adopt(rumours, at: now) }
   }
 

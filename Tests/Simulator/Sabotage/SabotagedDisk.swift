@@ -27,18 +27,18 @@ final class SabotagedDisk: Disk {
     if bug != .namesNotSynced { try base.syncDirectory(path) }
   }
 
-  func witness() throws(DiskError) -> any DiskWitness {
+  func witness() throws(DiskError) -> any SyncBarrier {
     SabotagedWitness(try base.witness(), bug)
   }
 
   func freeBytes() throws(DiskError) -> Int { try base.freeBytes() }
 }
 
-private final class SabotagedWitness: DiskWitness {
-  private let base: any DiskWitness
+private final class SabotagedWitness: SyncBarrier {
+  private let base: any SyncBarrier
   private let bug: PlantedBug
 
-  init(_ base: any DiskWitness, _ bug: PlantedBug) {
+  init(_ base: any SyncBarrier, _ bug: PlantedBug) {
     self.base = base
     self.bug = bug
   }

@@ -67,7 +67,7 @@ public final class SimDisk: Disk {
     state.medium.syncNames(in: path)
   }
 
-  public func witness() throws(DiskError) -> any DiskWitness {
+  public func witness() throws(DiskError) -> any SyncBarrier {
     let state = state.value
     try state.begin("witness", "", faults: state.faultRates.nameFaults)
     return SimWitness(state)
@@ -80,7 +80,7 @@ public final class SimDisk: Disk {
   }
 }
 
-final class SimWitness: DiskWitness {
+final class SimWitness: SyncBarrier {
   private final class Heard {
     var failures: Int
     init(_ failures: Int) { self.failures = failures }

@@ -138,7 +138,7 @@ final class WebhookConsumer: Client {
       })
   }
 
-  private func drawVerdict() -> UnitVerdict {
+  private func drawVerdict() -> DeliveryOutcome {
     switch isWindingDown ? 0 : random.below(20) {
     case 0..<13: .delivered
     case 13...16:
@@ -149,7 +149,7 @@ final class WebhookConsumer: Client {
   }
 
   private func heard(
-    _ result: Result<SettleStatus, SubscriptionError>, _ verdict: UnitVerdict, _ ids: [AckID],
+    _ result: Result<SettleStatus, SubscriptionError>, _ verdict: DeliveryOutcome, _ ids: [AckID],
     _ subscription: SubscriptionModel, _ asked: SubscriptionModel.Asked, _ reason: String?
   ) {
     var end = SubscriptionModel.SettleEnd.refused

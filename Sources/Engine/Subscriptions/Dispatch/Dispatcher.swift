@@ -342,7 +342,7 @@ struct Dispatcher {
   }
 
   /// Settles all records that a lease still holds. Returns false if the lease has ended.
-  mutating func settleLease(_ serial: UInt64, _ verdict: UnitVerdict, now: Instants) -> Bool {
+  mutating func settleLease(_ serial: UInt64, _ verdict: DeliveryOutcome, now: Instants) -> Bool {
     guard let lease = leases.index(of: serial) else { return false }
     switch (verdict, leases[lease].batch) {
     case (.delivered, let batch):

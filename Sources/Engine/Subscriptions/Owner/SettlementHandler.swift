@@ -74,7 +74,9 @@ final class SettlementHandler {
   }
 
   /// Settles a whole delivery of a push consumer, and replies with one status.
-  func settle(_ lease: LeaseID, _ verdict: UnitVerdict, reply: SubscriptionReply<[SettleStatus]>) {
+  func settle(
+    _ lease: LeaseID, _ verdict: DeliveryOutcome, reply: SubscriptionReply<[SettleStatus]>
+  ) {
     owner.whenActive(orFail: reply) { [owner] active in
       let session = active.session
       let count = session.dispatcher.recordCount(ofLease: lease.serial)

@@ -8,7 +8,7 @@ enum ClusterHandlers {
   static func get(_ request: Request) throws(Problem) {
     _ = try request.query([])
     let report = request.loop.gateway.cluster.report
-    let ownership = ShardHomes(request.engine, here: report.node)
+    let ownership = ShardOwnership(request.engine, here: report.node)
     request.respond([
       "id": report.name.map(JSONValue.string) ?? .null,
       "store": .string(report.store.rawValue),
@@ -36,14 +36,14 @@ enum ClusterHandlers {
   static func nodes(_ request: Request) throws(Problem) {
     let page = try Page(try request.query(["page_size", "page_token"]))
     let report = request.loop.gateway.cluster.report
-    let ownership = ShardHomes(request.engine, here: report.node)
+    let ownership = ShardOwnership(request.engine, here: report.node)
     let found = report.nodes.filter { node in page.after.map { node.id.text > $0 } ?? true }
     let listed = found.prefix(page.size)
     let next = found.count > page.size ? listed.last?.id.text : nil
     request.respond(page, listed, next: next) { document(of: $0, ownership) }
   }
 
-  private static func document(of counts: ShardHomes.Counts) -> JSONObject {
+  private static func document(of counts: ShardOwnership.Counts) -> JSONObject {
     [
       "shards": .int(counts.shards),
       "subscriptions": .int(counts.subscriptions),
@@ -51,7 +51,7 @@ enum ClusterHandlers {
     ]
   }
 
-  private static func document(of node: NodeReport, _ ownership: ShardHomes) -> JSONObject {
+  private static func document(of node: NodeReport, _ ownership: ShardOwnership) -> JSONObject {
     var document: JSONObject = [
       "id": .string(node.id.text), "status": .string(node.status.rawValue),
       "draining": .bool(node.isDraining), "reaches_store": .bool(node.reachesStore),
@@ -88,7 +88,7 @@ enum ClusterHandlers {
       if listed.status == .alive || listed.status == .leaving {
         listed.status = isDraining ? .leaving : .alive
       }
-      request.respond(document(of: listed, ShardHomes(request.engine, here: report.node)))
+      request.respond(document(of: listed, ShardOwnership(request.engine, here: report.node)))
     }
   }
 

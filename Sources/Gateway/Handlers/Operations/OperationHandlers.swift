@@ -57,8 +57,8 @@ enum OperationHandlers {
   /// Always returns every series, even with the value zero, so that alert rules have data from the start.
   private static func clusterSamples(_ gateway: Gateway) -> [MetricSample] {
     let report = gateway.cluster.report
-    let ownership = ShardHomes(gateway.engine, here: report.node)
-    func kinds(_ name: String, _ help: String, _ counts: ShardHomes.Counts) -> [MetricSample] {
+    let ownership = ShardOwnership(gateway.engine, here: report.node)
+    func kinds(_ name: String, _ help: String, _ counts: ShardOwnership.Counts) -> [MetricSample] {
       [
         ("shard", counts.shards), ("subscription", counts.subscriptions),
         ("connector", counts.connectors),

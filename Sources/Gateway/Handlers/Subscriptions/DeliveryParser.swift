@@ -29,7 +29,7 @@ enum DeliveryParser {
   ) throws(Problem) -> WebhookFields {
     var fields = WebhookFields()
     if let url = try object.text("url") {
-      do throws(OutboundURLFault) {
+      do throws(OutboundURLError) {
         try policy.check(url: url)
       } catch {
         throw JSONFields.badValue("/delivery/url", "\(error.reason).")

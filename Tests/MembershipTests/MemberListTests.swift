@@ -8,68 +8,68 @@ import Wire
   static let names = (0..<30).map { "n\($0)" }
 
   /// Returns a random update about one of a few members.
-  static func rumour(_ random: inout Random) -> Rumour {
+  static func rumour(_ random: inout Random) -> GossipUpdate {
     let id = MemberID(names[random.below(12)])!
     let claim = `Claim precedence`.any(&random)
     let host =
       UInt32(random.oneIn(2) ? 1 : id.place % 100 + claim.generation * 1000) + claim.incarnation
-    return Rumour(
+    return GossipUpdate(
       id: id, claim: claim,
       profile: Profile(endpoint: Endpoint(ipv4: 0x0a00_0001 + host, port: 7000)!),
       ageSeconds: claim.status.isPresent ? 0 : UInt32(random.below(100)))
   }
 
-  static func roster(of count: Int) -> Roster {
-    var roster = Roster(own: member("own"))
+  static func memberList(of count: Int) -> MemberList {
+    var memberList = MemberList(own: member("own"))
     for number in 0..<count {
-      _ = roster.merge(member("n\(number)").rumour(at: seconds(0)), at: seconds(0))
+      _ = memberList.merge(member("n\(number)").rumour(at: seconds(0)), at: seconds(0))
     }
-    return roster
+    return memberList
   }
 
   @Test func `contains the local member and reports the change from each update`() {
-    var roster = Roster(own: member("own"))
-    let joined = roster.merge(member("n1").rumour(at: seconds(3)), at: seconds(3))
+    var memberList = MemberList(own: member("own"))
+    let joined = memberList.merge(member("n1").rumour(at: seconds(3)), at: seconds(3))
     #expect(joined?.before == nil)
     #expect(joined?.after == member("n1", since: seconds(3)))
-    #expect(roster.merge(member("n1").rumour(at: seconds(4)), at: seconds(4)) == nil)
+    #expect(memberList.merge(member("n1").rumour(at: seconds(4)), at: seconds(4)) == nil)
 
-    let suspected = roster.merge(member("n1", .suspect).rumour(at: seconds(5)), at: seconds(5))
+    let suspected = memberList.merge(member("n1", .suspect).rumour(at: seconds(5)), at: seconds(5))
     #expect(suspected?.before == member("n1", since: seconds(3)))
     #expect(suspected?.after == member("n1", .suspect, since: seconds(5)))
-    #expect(roster.merge(member("n1", .alive).rumour(at: seconds(6)), at: seconds(6)) == nil)
-    #expect(roster.members.map(\.id.text) == ["own", "n1"])
-    #expect(roster.presentCount == 2)
-    #expect(roster.count(.suspect) == 1)
+    #expect(memberList.merge(member("n1", .alive).rumour(at: seconds(6)), at: seconds(6)) == nil)
+    #expect(memberList.members.map(\.id.text) == ["own", "n1"])
+    #expect(memberList.presentCount == 2)
+    #expect(memberList.count(.suspect) == 1)
   }
 
   @Test func `ignores updates about the local member`() {
     var random = Random(seed: 1)
-    var roster = Roster(own: member("own"))
+    var memberList = MemberList(own: member("own"))
     #expect(
-      roster.merge(member("own", .dead, generation: 9).rumour(at: seconds(1)), at: seconds(1))
+      memberList.merge(member("own", .dead, generation: 9).rumour(at: seconds(1)), at: seconds(1))
         == nil)
-    #expect(roster.own == member("own"))
-    roster.updateOwn(member("own", .left, generation: 9))
-    #expect(roster["own".id] == member("own", .left, generation: 9))
-    #expect(roster.presentCount == 0)
-    #expect(roster.draw(5, from: .left, random: &random).isEmpty)
+    #expect(memberList.own == member("own"))
+    memberList.updateOwn(member("own", .left, generation: 9))
+    #expect(memberList["own".id] == member("own", .left, generation: 9))
+    #expect(memberList.presentCount == 0)
+    #expect(memberList.draw(5, from: .left, random: &random).isEmpty)
   }
 
   @Test func `tracks when each status began`() {
-    var roster = Roster(own: member("own"))
+    var memberList = MemberList(own: member("own"))
     for (incarnation, status, at, since) in [
       (1, Status.alive, 10.0, 10.0), (2, .alive, 20, 10), (2, .suspect, 30, 30),
       (3, .alive, 40, 40),
     ] as [(UInt32, Status, Double, Double)] {
       let rumour = member("n1", status, incarnation: incarnation).rumour(at: seconds(at))
-      #expect(roster.merge(rumour, at: seconds(at))?.after.since == seconds(since))
+      #expect(memberList.merge(rumour, at: seconds(at))?.after.since == seconds(since))
     }
     // A new generation resets `since`.
     let reborn = member("n1", generation: 2).rumour(at: seconds(50))
-    #expect(roster.merge(reborn, at: seconds(50))?.after.since == seconds(50))
+    #expect(memberList.merge(reborn, at: seconds(50))?.after.since == seconds(50))
     let gone = member("n1", .dead, generation: 2, since: seconds(0)).rumour(at: seconds(45))
-    #expect(roster.merge(gone, at: seconds(100))?.after.since == seconds(55))
+    #expect(memberList.merge(gone, at: seconds(100))?.after.since == seconds(55))
   }
 
   @Test(arguments: UInt64(1)...60)
@@ -77,7 +77,7 @@ import Wire
     var random = Random(seed: seed)
     let rumours = (0..<60).map { _ in Self.rumour(&random) }
     let repeated = rumours + (0..<30).map { _ in rumours[random.below(60)] }
-    var (one, two) = (Roster(own: member("own")), Roster(own: member("own")))
+    var (one, two) = (MemberList(own: member("own")), MemberList(own: member("own")))
     for rumour in rumours { _ = one.merge(rumour, at: seconds(500)) }
     for rumour in repeated.shuffled(using: &random) { _ = two.merge(rumour, at: seconds(500)) }
     #expect(one.digest == two.digest)
@@ -97,80 +97,83 @@ import Wire
   @Test(arguments: UInt64(1)...30)
   func `matches a model under random operations`(seed: UInt64) {
     var random = Random(seed: seed)
-    var roster = Roster(own: member("own"))
-    var model: [MemberID: Member] = ["own".id: roster.own]
+    var memberList = MemberList(own: member("own"))
+    var model: [MemberID: Member] = ["own".id: memberList.own]
     for step in 0..<300 {
       let now = seconds(Double(step) * (random.oneIn(20) ? 900 : 10))
       let rumour = Self.rumour(&random)
-      if let change = roster.merge(rumour, at: now) {
+      if let change = memberList.merge(rumour, at: now) {
         #expect(change.before == model[rumour.id])
         #expect(change.after.claim == rumour.claim)
         model[rumour.id] = change.after
-      } else if let known = roster[rumour.id] {
+      } else if let known = memberList[rumour.id] {
         model[rumour.id] = known
       }
       if random.oneIn(10) {
-        let later = now + Roster.memory - .seconds(random.below(2000))
-        let forgotten = roster.expire(at: later)
-        let due = model.values.filter { !$0.status.isPresent && $0.since <= later - Roster.memory }
+        let later = now + MemberList.memory - .seconds(random.below(2000))
+        let forgotten = memberList.expire(at: later)
+        let due = model.values.filter {
+          !$0.status.isPresent && $0.since <= later - MemberList.memory
+        }
         #expect(Set(forgotten) == Set(due))
         for member in due { model[member.id] = nil }
       }
-      #expect(Set(roster.members) == Set(model.values))
+      #expect(Set(memberList.members) == Set(model.values))
       for status in Status.allCases {
-        #expect(roster.count(status) == model.values.count { $0.status == status })
+        #expect(memberList.count(status) == model.values.count { $0.status == status })
       }
       let others = model.values.filter { $0.id != "own".id }
-      #expect(Set(roster.others(.present)) == Set(others.filter(\.status.isPresent)))
-      #expect(Set(roster.others(.dead)) == Set(others.filter { $0.status == .dead }))
-      #expect(Set(roster.others(.left)) == Set(others.filter { $0.status == .left }))
+      #expect(Set(memberList.others(.present)) == Set(others.filter(\.status.isPresent)))
+      #expect(Set(memberList.others(.dead)) == Set(others.filter { $0.status == .dead }))
+      #expect(Set(memberList.others(.left)) == Set(others.filter { $0.status == .left }))
       let position = rumour.profile.endpoint
       let reached = model.values.filter { $0.endpoint == position }
-      let found = roster.member(at: position)
+      let found = memberList.member(at: position)
       #expect((found == nil) == reached.isEmpty)
       if let found {
         #expect(reached.contains(found))
         #expect(found.status.isPresent || reached.allSatisfy { !$0.status.isPresent })
       }
     }
-    var fresh = Roster(own: member("own"))
-    for member in roster.others(.present) {
+    var fresh = MemberList(own: member("own"))
+    for member in memberList.others(.present) {
       _ = fresh.merge(member.rumour(at: seconds(0)), at: seconds(0))
     }
-    for kind in [Roster.Kind.dead, .left] {
-      for member in roster.others(kind) {
+    for kind in [MemberList.Kind.dead, .left] {
+      for member in memberList.others(kind) {
         _ = fresh.merge(member.rumour(at: member.since), at: member.since)
       }
     }
-    #expect(fresh.digest == roster.digest)
+    #expect(fresh.digest == memberList.digest)
   }
 
   @Test func `changes one digest bucket when a record changes`() {
-    let roster = Self.roster(of: 200)
-    for member in Array(roster.others(.present)) {
-      var other = roster
+    let memberList = Self.memberList(of: 200)
+    for member in Array(memberList.others(.present)) {
+      var other = memberList
       let claim = member.claim.with(.suspect)
-      _ = other.merge(Rumour(id: member.id, claim: claim, profile: member.profile), at: seconds(1))
-      #expect(other.digest.hash != roster.digest.hash)
+      _ = other.merge(
+        GossipUpdate(id: member.id, claim: claim, profile: member.profile), at: seconds(1))
+      #expect(other.digest.hash != memberList.digest.hash)
       let differing = (0..<ViewDigest.bucketCount).filter {
-        other.digest.buckets[$0] != roster.digest.buckets[$0]
+        other.digest.buckets[$0] != memberList.digest.buckets[$0]
       }
       #expect(differing == [ViewDigest.bucket(of: member.id)])
     }
   }
 
   @Test func `has the same digest on every machine and in every version`() {
-    var roster = Roster(own: member("n1", generation: 1_700_000_000_000, incarnation: 2))
-    _ = roster.merge(member("n2", .left, generation: 3).rumour(at: seconds(0)), at: seconds(0))
-    #expect(roster.digest.hash == 0xedd47259e1f6f9e0)
+    var memberList = MemberList(own: member("n1", generation: 1_700_000_000_000, incarnation: 2))
+    _ = memberList.merge(member("n2", .left, generation: 3).rumour(at: seconds(0)), at: seconds(0))
+    #expect(memberList.digest.hash == 0xedd47259e1f6f9e0)
   }
 
   @Test func `samples distinct members uniformly and skips the excluded one`() {
     var random = Random(seed: 7)
-    let roster = Self.roster(of: 10)
+    let memberList = Self.memberList(of: 10)
     var drawn: [MemberID: Int] = [:]
     for _ in 0..<9000 {
-      let three = roster.draw(3, from: .present, except: "n4".id, random: &random)
+      let three = memberList.draw(3, from: .present, except: "n4".id, random: &random)
       #expect(Set(three.map(\.id)).count == 3)
       for member in three { drawn[member.id, default: 0] += 1 }
     }
@@ -182,68 +185,69 @@ import Wire
 
   @Test func `samples at most the available members`() {
     var random = Random(seed: 7)
-    let roster = Self.roster(of: 2)
-    #expect(Set(roster.draw(9, from: .present, random: &random).map(\.id.text)) == ["n0", "n1"])
+    let memberList = Self.memberList(of: 2)
     #expect(
-      roster.draw(9, from: .present, except: "n0".id, random: &random).map(\.id.text) == ["n1"])
-    #expect(roster.draw(1, from: .dead, random: &random).isEmpty)
-    #expect(roster.draw(0, from: .present, random: &random).isEmpty)
+      Set(memberList.draw(9, from: .present, random: &random).map(\.id.text)) == ["n0", "n1"])
+    #expect(
+      memberList.draw(9, from: .present, except: "n0".id, random: &random).map(\.id.text) == ["n1"])
+    #expect(memberList.draw(1, from: .dead, random: &random).isEmpty)
+    #expect(memberList.draw(0, from: .present, random: &random).isEmpty)
   }
 
   @Test
   func `retains departed members for 72 hours and ignores older updates`() {
-    var roster = Roster(own: member("own"))
+    var memberList = MemberList(own: member("own"))
     let hour = 3600.0
     let dead = member("n1", .dead, since: seconds(0)).rumour(at: seconds(70 * hour))
-    #expect(roster.merge(dead, at: seconds(1000 * hour)) != nil)
-    #expect(roster.nextExpiry == seconds(1002 * hour))
-    #expect(roster.expire(at: seconds(1002 * hour - 1)).isEmpty)
-    #expect(roster.expire(at: seconds(1002 * hour)).map(\.id.text) == ["n1"])
-    #expect(roster.count == 1)
-    #expect(roster.nextExpiry == nil)
-    #expect(roster.digest == Roster(own: member("own")).digest)
+    #expect(memberList.merge(dead, at: seconds(1000 * hour)) != nil)
+    #expect(memberList.nextExpiry == seconds(1002 * hour))
+    #expect(memberList.expire(at: seconds(1002 * hour - 1)).isEmpty)
+    #expect(memberList.expire(at: seconds(1002 * hour)).map(\.id.text) == ["n1"])
+    #expect(memberList.count == 1)
+    #expect(memberList.nextExpiry == nil)
+    #expect(memberList.digest == MemberList(own: member("own")).digest)
 
     let old = member("n1", .left, since: seconds(0)).rumour(at: seconds(72 * hour))
-    #expect(roster.merge(old, at: seconds(1003 * hour)) == nil)
-    #expect(roster.count == 1)
+    #expect(memberList.merge(old, at: seconds(1003 * hour)) == nil)
+    #expect(memberList.count == 1)
   }
 
   @Test func `keeps the oldest reported age of a departed member`() {
-    var roster = Roster(own: member("own"))
+    var memberList = MemberList(own: member("own"))
     let dead = member("n1", .dead, since: seconds(0))
-    _ = roster.merge(dead.rumour(at: seconds(10)), at: seconds(500))
-    #expect(roster.merge(dead.rumour(at: seconds(12)), at: seconds(500)) == nil)
-    #expect(roster["n1".id]?.since == seconds(488))
-    #expect(roster.merge(dead.rumour(at: seconds(5)), at: seconds(500)) == nil)
-    #expect(roster["n1".id]?.since == seconds(488))
-    #expect(roster.nextExpiry == seconds(488) + Roster.memory)
+    _ = memberList.merge(dead.rumour(at: seconds(10)), at: seconds(500))
+    #expect(memberList.merge(dead.rumour(at: seconds(12)), at: seconds(500)) == nil)
+    #expect(memberList["n1".id]?.since == seconds(488))
+    #expect(memberList.merge(dead.rumour(at: seconds(5)), at: seconds(500)) == nil)
+    #expect(memberList["n1".id]?.since == seconds(488))
+    #expect(memberList.nextExpiry == seconds(488) + MemberList.memory)
   }
 
   @Test func `holds 20,000 members and counts rejections`() {
-    var roster = Self.roster(of: Roster.membersMax - 1)
-    #expect(roster.merge(member("last").rumour(at: seconds(0)), at: seconds(0)) == nil)
-    #expect(roster.count == Roster.membersMax)
-    #expect(roster.refusedCount == 1)
+    var memberList = Self.memberList(of: MemberList.membersMax - 1)
+    #expect(memberList.merge(member("last").rumour(at: seconds(0)), at: seconds(0)) == nil)
+    #expect(memberList.count == MemberList.membersMax)
+    #expect(memberList.refusedCount == 1)
     // Updates about known members are still accepted.
-    #expect(roster.merge(member("n5", .dead).rumour(at: seconds(0)), at: seconds(0)) != nil)
+    #expect(memberList.merge(member("n5", .dead).rumour(at: seconds(0)), at: seconds(0)) != nil)
   }
 
   @Test func `evicts the oldest departed members when full`() {
-    var roster = Self.roster(of: Roster.membersMax - 1)
+    var memberList = Self.memberList(of: MemberList.membersMax - 1)
     for number in 0..<32 {
       let status: Status = number % 2 == 0 ? .dead : .left
       let gone = member("n\(number)", status).rumour(at: seconds(0))
-      #expect(roster.merge(gone, at: seconds(Double(100 - number))) != nil)
+      #expect(memberList.merge(gone, at: seconds(Double(100 - number))) != nil)
     }
-    #expect(roster.merge(member("dead", .dead).rumour(at: seconds(0)), at: seconds(200)) == nil)
-    #expect(roster.merge(member("new").rumour(at: seconds(0)), at: seconds(200)) != nil)
+    #expect(memberList.merge(member("dead", .dead).rumour(at: seconds(0)), at: seconds(200)) == nil)
+    #expect(memberList.merge(member("new").rumour(at: seconds(0)), at: seconds(200)) != nil)
     // Three of the 32 records are evicted.
-    #expect(["n31", "n30", "n29"].allSatisfy { roster[$0.id] == nil })
-    #expect(roster["n28".id]?.status == .dead)
-    #expect(roster["new".id]?.status == .alive)
-    #expect(roster.count == Roster.membersMax - 2)
-    #expect(roster.count(.dead) + roster.count(.left) == 29)
-    #expect(roster.refusedCount == 1)
+    #expect(["n31", "n30", "n29"].allSatisfy { memberList[$0.id] == nil })
+    #expect(memberList["n28".id]?.status == .dead)
+    #expect(memberList["new".id]?.status == .alive)
+    #expect(memberList.count == MemberList.membersMax - 2)
+    #expect(memberList.count(.dead) + memberList.count(.left) == 29)
+    #expect(memberList.refusedCount == 1)
   }
 
   @Test func `uses at most 120 bytes per record`() {

@@ -2,7 +2,7 @@
 import Engine
 import Wire
 
-public struct ShardHomes: Sendable, Equatable {
+public struct ShardOwnership: Sendable, Equatable {
   public struct Counts: Sendable, Equatable {
     /// The shards of streams, not counting journals.
     public var shards = 0

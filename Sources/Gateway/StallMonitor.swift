@@ -7,7 +7,7 @@ import Synchronization
 
 /// Callers read the clock before and after their work, and only slow work takes the lock. The coarse clock costs 5 ns
 /// per read, and its resolution is added to the stall threshold.
-public final class LoopWatch: NIOEventLoopMetricsDelegate {
+public final class StallMonitor: NIOEventLoopMetricsDelegate {
   private struct Stall {
     var count = 0
     var longest: Int64 = 0

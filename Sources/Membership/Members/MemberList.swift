@@ -3,7 +3,7 @@ import Wire
 
 /// A node's member list. Only expiry and eviction take time proportional to the number of members, so the cost of a
 /// packet does not depend on the cluster size. A record uses about 120 bytes.
-public struct Roster: Sendable {
+public struct MemberList: Sendable {
   /// Bounds memory use. At the limit, a new member evicts the oldest dead or left records. If there are none, the new
   /// member is rejected.
   public static let membersMax = 20_000
@@ -83,7 +83,7 @@ public struct Roster: Sendable {
 
   /// Applies an update if it overrides the current record. Returns nil if the update is stale, is about the local
   /// member or is older than the retention period, or if the list is full.
-  public mutating func merge(_ rumour: Rumour, at now: Instant) -> Change? {
+  public mutating func merge(_ rumour: GossipUpdate, at now: Instant) -> Change? {
     let status = rumour.claim.status
     let age = status.isPresent ? .zero : Duration.seconds(Int64(rumour.ageSeconds))
     guard age < Self.memory else { return nil }
@@ -174,7 +174,7 @@ public struct Roster: Sendable {
 
 // MARK: - Slots
 
-extension Roster {
+extension MemberList {
   func slot(of id: MemberID) -> Int? {
     var cursor = byID.start(id.place)
     while let slot = byID.next(id.place, &cursor) {

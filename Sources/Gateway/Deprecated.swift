@@ -1,0 +1,12 @@
+// The earlier names of renamed public types.
+
+@available(*, deprecated, renamed: "BufferedResponse")
+public typealias Answer = BufferedResponse
+@available(*, deprecated, renamed: "StallMonitor")
+public typealias LoopWatch = StallMonitor
+@available(*, deprecated, renamed: "OutboundMetrics")
+public typealias OutboundFigures = OutboundMetrics
+@available(*, deprecated, renamed: "OutboundURLError")
+public typealias OutboundURLFault = OutboundURLError
+@available(*, deprecated, renamed: "ShardOwnership")
+public typealias ShardHomes = ShardOwnership
