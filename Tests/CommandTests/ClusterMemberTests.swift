@@ -12,7 +12,7 @@ import Wire
 @testable import millrace
 
 /// Records what one node publishes through its hooks.
-private final class Told: Sendable {
+private final class Observed: Sendable {
   struct State {
     var view: ClusterView?
     var addresses: [NodeID: PeerAddress] = [:]
@@ -47,7 +47,7 @@ private final class Told: Sendable {
 
 private final class Node {
   let member: ClusterMember
-  let told = Told()
+  let observed = Observed()
   let configuration: Configuration
 
   init(
@@ -69,7 +69,7 @@ private final class Node {
   }
 
   func join(_ setDraining: @escaping @Sendable (NodeID, Bool) -> Void = { _, _ in }) async throws {
-    try await member.join(configuration, port: 8000, hooks: told.hooks(setDraining))
+    try await member.join(configuration, port: 8000, hooks: observed.hooks(setDraining))
   }
 
   /// Returns the error, or nil on success.
@@ -128,9 +128,9 @@ private func withFolder(_ body: (String) async throws -> Void) async throws {
           asked.withLock { $0.append("\(node) \(isDraining)") }
         }
       }
-      await soon("all see all") { nodes.allSatisfy { $0.told.nodes == "n1 n2 n3" } }
+      await soon("all see all") { nodes.allSatisfy { $0.observed.nodes == "n1 n2 n3" } }
       #expect(
-        nodes[0].told.state.withLock { $0.addresses.mapValues(\.description) }
+        nodes[0].observed.state.withLock { $0.addresses.mapValues(\.description) }
           == [NodeID("n2"): "http://127.0.0.1:8000", NodeID("n3"): "http://127.0.0.1:8000"])
       await soon("all show one view") {
         Set(nodes.map { $0.member.report.view?.id }).count == 1
@@ -138,11 +138,11 @@ private func withFolder(_ body: (String) async throws -> Void) async throws {
 
       #expect(await nodes[1].setDraining(true, of: "n2") == nil)
       await soon("all know that n2 drains") {
-        nodes.allSatisfy { $0.told.nodes == "n1 (n2) n3" }
+        nodes.allSatisfy { $0.observed.nodes == "n1 (n2) n3" }
       }
       #expect(nodes[2].member.report[NodeID("n2")]?.status == .leaving)
       #expect(await nodes[1].setDraining(false, of: "n2") == nil)
-      await soon("n2 is back") { nodes.allSatisfy { $0.told.nodes == "n1 n2 n3" } }
+      await soon("n2 is back") { nodes.allSatisfy { $0.observed.nodes == "n1 n2 n3" } }
 
       // A request to drain another node is forwarded to that node.
       #expect(await nodes[0].setDraining(true, of: "n3") == nil)
@@ -151,14 +151,14 @@ private func withFolder(_ body: (String) async throws -> Void) async throws {
 
       #expect(await nodes[2].member.handOver(within: .seconds(60)) { $0.execute($1) })
       await nodes[2].member.leave()
-      await soon("two are left") { nodes[..<2].allSatisfy { $0.told.nodes == "n1 n2" } }
+      await soon("two are left") { nodes[..<2].allSatisfy { $0.observed.nodes == "n1 n2" } }
       #expect(nodes[0].member.report[NodeID("n3")]?.status == .left)
       #expect(await nodes[0].setDraining(true, of: "n3") == .notThere)
       let names = nodes[0].member.events!.all.map(\.name)
       #expect(names.contains("joined") && names.contains("draining") && names.contains("left"))
 
       await nodes[1].member.leave()
-      await soon("one is left") { nodes[0].told.nodes == "n1" }
+      await soon("one is left") { nodes[0].observed.nodes == "n1" }
       #expect(await nodes[0].setDraining(true, of: "n1") == .noHeir)
       await nodes[0].member.leave()
     }
@@ -171,13 +171,13 @@ private func withFolder(_ body: (String) async throws -> Void) async throws {
       try await first.join()
       let other = try Node("n2", in: folder, join: [ports[0]], port: ports[1])
       try await other.join()
-      await soon("they see each other") { first.told.nodes == "n1 n2" }
+      await soon("they see each other") { first.observed.nodes == "n1 n2" }
       let second = try Node("n1", in: folder, directory: "again", join: [ports[1]], port: ports[2])
       try await second.join()
       await soon("the older process is superseded") {
-        first.told.state.withLock { $0.isSuperseded }
+        first.observed.state.withLock { $0.isSuperseded }
       }
-      #expect(!second.told.state.withLock { $0.isSuperseded })
+      #expect(!second.observed.state.withLock { $0.isSuperseded })
       await first.member.leave()
       await second.member.leave()
       await other.member.leave()
@@ -195,7 +195,7 @@ private func withFolder(_ body: (String) async throws -> Void) async throws {
       try await node.join()
       try file.write(Keyring([new, old])!)
       await soon("the new key is known") {
-        node.told.state.withLock { $0.keys } == Keyring([new, old])!.secrets
+        node.observed.state.withLock { $0.keys } == Keyring([new, old])!.secrets
       }
       await node.member.leave()
     }

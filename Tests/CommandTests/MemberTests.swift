@@ -111,15 +111,15 @@ private let noon = Timestamp(milliseconds: 1_767_268_800_123)
   }
 
   @Test func `each event is one JSON object on its own line`() {
-    let facts =
+    let fields =
       #""member":"n4","at":"2026-01-01T12:00:00.123Z","generation":1795639390454,"#
       + #""incarnation":2,"address":"127.0.0.1:7004","metadata":{"zone":"b\""}"#
-    #expect(text(.joined(member)) == #"{"event":"joined",\#(facts)}"# + "\n")
-    #expect(text(.died(member)) == #"{"event":"died",\#(facts)}"# + "\n")
+    #expect(text(.joined(member)) == #"{"event":"joined",\#(fields)}"# + "\n")
+    #expect(text(.died(member)) == #"{"event":"died",\#(fields)}"# + "\n")
     #expect(
-      text(.suspected(member, by: MemberID("n2"))) == #"{"event":"suspected",\#(facts),"by":"n2"}"#
+      text(.suspected(member, by: MemberID("n2"))) == #"{"event":"suspected",\#(fields),"by":"n2"}"#
         + "\n")
-    #expect(text(.suspected(member, by: nil)) == #"{"event":"suspected",\#(facts)}"# + "\n")
+    #expect(text(.suspected(member, by: nil)) == #"{"event":"suspected",\#(fields)}"# + "\n")
   }
 
   @Test func `a view has a sixteen-digit ID and its members`() throws {

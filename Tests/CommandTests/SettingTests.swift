@@ -145,14 +145,14 @@ private func errors(_ make: () throws -> Configuration) -> [SettingError] {
   }
 
   @Test func `an unknown command is reported with the closest match at any depth`() {
-    func complaint(_ words: String...) -> String? {
+    func errorText(_ words: String...) -> String? {
       Suggestion.complaint(about: words, of: Millrace.self).map { "\($0)" }
     }
-    #expect(complaint("serv")?.contains("Did you mean 'serve'?") == true)
-    #expect(complaint("member", "keys", "lst", "--x")?.contains("Did you mean 'list'?") == true)
-    #expect(complaint("cluster", "zzz")?.contains("status, drain, resume") == true)
-    #expect(complaint("serve", "x") == nil && complaint("--version") == nil && complaint() == nil)
-    #expect(complaint("help", "serv") == nil)
+    #expect(errorText("serv")?.contains("Did you mean 'serve'?") == true)
+    #expect(errorText("member", "keys", "lst", "--x")?.contains("Did you mean 'list'?") == true)
+    #expect(errorText("cluster", "zzz")?.contains("status, drain, resume") == true)
+    #expect(errorText("serve", "x") == nil && errorText("--version") == nil && errorText() == nil)
+    #expect(errorText("help", "serv") == nil)
   }
 
   @Test func `help does not wrap example lines`() {

@@ -32,16 +32,16 @@ struct FollowersTests {
   }
 
   @Test func `many followers receive events in order and in bounded jobs, until they cancel`() {
-    let turns = Turns()
-    let executor = turns.executor("shard")
+    let scheduler = TestScheduler()
+    let executor = scheduler.executor("shard")
     let followers = Followers(on: executor, Mailboxes([executor]))
     let received = EventLog()
-    let leave = turns.asCurrent(executor) {
+    let leave = scheduler.asCurrent(executor) {
       (0..<300).map { follower in
         followers.add(on: executor, deliver: { received.record($0, follower) })
       }
     }
-    turns.asCurrent(executor) {
+    scheduler.asCurrent(executor) {
       followers.publish(.records(chunk(at: 0)))
       followers.publish(.records(chunk(at: 1)))
       _ = followers.add(on: executor, deliver: { received.record($0, 300) })
@@ -50,11 +50,11 @@ struct FollowersTests {
     #expect(received.count == 0)
     var jobs = 0
     var before = 0
-    while turns.run(jobsMax: 1) == 1 {
+    while scheduler.run(jobsMax: 1) == 1 {
       #expect(received.count - before <= Followers.perJobMax)
       before = received.count
       jobs += 1
-      if jobs == 1 { turns.asCurrent(executor) { followers.end(gone: true) } }
+      if jobs == 1 { scheduler.asCurrent(executor) { followers.end(gone: true) } }
     }
     #expect((0..<299).allSatisfy { received[$0] == [1, 2, -1] })
     #expect(received[299] == [])
@@ -63,11 +63,11 @@ struct FollowersTests {
   }
 
   @Test func `a small number of followers receive events synchronously`() {
-    let turns = Turns()
-    let executor = turns.executor("shard")
+    let scheduler = TestScheduler()
+    let executor = scheduler.executor("shard")
     let followers = Followers(on: executor, Mailboxes([executor]))
     let received = EventLog()
-    turns.asCurrent(executor) {
+    scheduler.asCurrent(executor) {
       for follower in 0..<2 {
         _ = followers.add(on: executor, deliver: { received.record($0, follower) })
       }

@@ -12,15 +12,15 @@ struct ShardOwnerTests {
     return builder.finish()
   }
 
-  private func owner(on bench: StoreBench) -> (ShardOwner, TurnExecutor) {
-    let executor = bench.executor(of: 1)
+  private func owner(on fixture: StoreFixture) -> (ShardOwner, TestExecutor) {
+    let executor = fixture.executor(of: 1)
     let shard = Shard(
       id: ShardID(1), index: 0, shardCount: 1, executor: executor,
       summary: ShardSummary(earliest: .zero, tail: .zero, bytes: 0))
     let owner = ShardOwner(
       shard,
       OwnerServices(
-        log: bench.store, time: bench.turns.time, epoch: Epoch(1), limits: ShardLimits(),
+        log: fixture.store, time: fixture.scheduler.time, epoch: Epoch(1), limits: ShardLimits(),
         mailboxes: Mailboxes([executor]), meters: Meters(), cluster: nil))
     return (owner, executor)
   }
@@ -29,27 +29,27 @@ struct ShardOwnerTests {
   func `a duplicate succeeds with its original batch even if a later batch fails`()
     throws
   {
-    let bench = try StoreBench.opened()
-    let (owner, executor) = owner(on: bench)
+    let fixture = try StoreFixture.opened()
+    let (owner, executor) = owner(on: fixture)
     let (first, second, repeated) = (
       Box<Result<Appended, AppendError>>(), Box<Result<Appended, AppendError>>(),
       Box<Result<Appended, AppendError>>()
     )
     // The first commit succeeds, and the second one fails.
-    bench.turns.on(executor) { owner.trim(before: .zero, on: executor) { _ in } }
+    fixture.scheduler.on(executor) { owner.trim(before: .zero, on: executor) { _ in } }
     let commits = Countdown(1)
-    bench.disk.setFault { operation, path in
+    fixture.disk.setFault { operation, path in
       operation == "write" && path.contains("wal") && commits.isOver() ? .full : nil
     }
-    bench.turns.asCurrent(executor) {
+    fixture.scheduler.asCurrent(executor) {
       owner.append(draft("1", .producer("p", 1)), if: .none, on: executor) { first.set($0) }
     }
-    bench.turns.run(jobsMax: 1)  // Runs the flush, which puts the first group in flight.
-    bench.turns.asCurrent(executor) {
+    fixture.scheduler.run(jobsMax: 1)  // Runs the flush, which puts the first group in flight.
+    fixture.scheduler.asCurrent(executor) {
       owner.append(draft("2"), if: .none, on: executor) { second.set($0) }
       owner.append(draft("1", .producer("p", 1)), if: .none, on: executor) { repeated.set($0) }
     }
-    bench.turns.run()
+    fixture.scheduler.run()
     #expect(try first.value?.get() == Appended(offsets: Offset(0)..<Offset(1), isDuplicate: false))
     #expect(throws: AppendError.diskFull) { try second.value?.get() }
     #expect(
@@ -60,23 +60,23 @@ struct ShardOwnerTests {
   @Test(arguments: [false, true]) func `a claim waits for the producer's staged batch`(
     diskFails: Bool
   ) throws {
-    let bench = try StoreBench.opened()
-    let (owner, executor) = owner(on: bench)
+    let fixture = try StoreFixture.opened()
+    let (owner, executor) = owner(on: fixture)
     let claimed = Box<Result<ProducerPlace?, AppendError>>()
     let late = Box<Result<Appended, AppendError>>()
-    bench.turns.on(executor) {
+    fixture.scheduler.on(executor) {
       owner.append(draft("1", .producer("p", 1)), if: .none, on: executor) { _ in }
     }
     if diskFails {
-      bench.disk.setFault { $0 == "write" && $1.contains("wal") ? .full : nil }
+      fixture.disk.setFault { $0 == "write" && $1.contains("wal") ? .full : nil }
     }
-    bench.turns.asCurrent(executor) {
+    fixture.scheduler.asCurrent(executor) {
       owner.append(draft("2", .producer("p", 2)), if: .none, on: executor) { _ in }
       owner.claim("p", epoch: 2, on: executor) { claimed.set($0) }
       owner.append(draft("3", .producer("p", 3)), if: .none, on: executor) { late.set($0) }
     }
     #expect(claimed.value == nil)
-    bench.turns.run()
+    fixture.scheduler.run()
     let offset = Offset(diskFails ? 0 : 1)
     let place = ProducerPlace(
       epoch: 1, sequence: diskFails ? 1 : 2, offsets: offset..<(offset + 1))
@@ -86,37 +86,37 @@ struct ShardOwnerTests {
 
   /// A failed sync leaves the batch on disk. Unless the claim erases it, it would reappear after a crash.
   @Test func `a claim resolves a batch whose outcome is unknown`() throws {
-    let bench = try StoreBench.opened()
-    let (owner, executor) = owner(on: bench)
+    let fixture = try StoreFixture.opened()
+    let (owner, executor) = owner(on: fixture)
     let claimed = Box<Result<ProducerPlace?, AppendError>>()
-    bench.turns.on(executor) {
+    fixture.scheduler.on(executor) {
       owner.append(draft("1", .producer("p", 1)), if: .none, on: executor) { _ in }
     }
-    bench.disk.setFault { $0 == "sync" && $1.contains("wal") ? .inputOutput : nil }
-    bench.turns.on(executor) {
+    fixture.disk.setFault { $0 == "sync" && $1.contains("wal") ? .inputOutput : nil }
+    fixture.scheduler.on(executor) {
       owner.append(draft("2", .producer("p", 2)), if: .none, on: executor) { _ in }
     }
-    bench.disk.setFault(nil)
-    let before = bench.crashed()
+    fixture.disk.setFault(nil)
+    let before = fixture.crashed()
     try before.open()
     #expect(before.values(1) == ["1", "2"])
 
-    bench.turns.advance(by: .seconds(30))
-    bench.turns.on(executor) { owner.claim("p", epoch: 2, on: executor) { claimed.set($0) } }
+    fixture.scheduler.advance(by: .seconds(30))
+    fixture.scheduler.on(executor) { owner.claim("p", epoch: 2, on: executor) { claimed.set($0) } }
     #expect(try claimed.value?.get()?.sequence == 1)
-    let after = bench.crashed()
+    let after = fixture.crashed()
     try after.open()
     #expect(after.values(1) == ["1"])
   }
 
   @Test func `claims on a deleted shard fail instead of waiting`() throws {
-    let bench = try StoreBench.opened()
-    let (owner, executor) = owner(on: bench)
+    let fixture = try StoreFixture.opened()
+    let (owner, executor) = owner(on: fixture)
     let (staged, later) = (
       Box<Result<ProducerPlace?, AppendError>>(), Box<Result<ProducerPlace?, AppendError>>()
     )
-    bench.turns.on(executor) { owner.claim("p", epoch: 1, on: executor) { _ in } }
-    bench.turns.on(executor) {
+    fixture.scheduler.on(executor) { owner.claim("p", epoch: 1, on: executor) { _ in } }
+    fixture.scheduler.on(executor) {
       owner.append(draft("1", .producer("p", 1)), if: .none, on: executor) { _ in }
       owner.claim("p", epoch: 1, on: executor) { staged.set($0) }
       owner.end(.gone)
@@ -127,20 +127,20 @@ struct ShardOwnerTests {
   }
 
   @Test func `a queued job runs after those that other loops posted earlier`() {
-    let turns = Turns()
-    let (here, there) = (turns.executor("here"), turns.executor("there"))
+    let scheduler = TestScheduler()
+    let (here, there) = (scheduler.executor("here"), scheduler.executor("there"))
     let mailboxes = Mailboxes([here, there])
-    let heard = Box<[String]>()
-    heard.set([])
+    let received = Box<[String]>()
+    received.set([])
     func say(_ messageType: String) -> @Sendable () -> Void {
-      { heard.set(heard.value! + [messageType]) }
+      { received.set(received.value! + [messageType]) }
     }
-    turns.asCurrent(there) { mailboxes.queue(to: here, say("settled there")) }
-    turns.asCurrent(here) { mailboxes.queue(to: here, say("claimed here")) }
-    #expect(heard.value == [])
-    turns.run()
-    #expect(heard.value == ["settled there", "claimed here"])
-    turns.asCurrent(here) { mailboxes.queue(to: here, say("at once")) }
-    #expect(heard.value?.last == "at once")
+    scheduler.asCurrent(there) { mailboxes.queue(to: here, say("settled there")) }
+    scheduler.asCurrent(here) { mailboxes.queue(to: here, say("claimed here")) }
+    #expect(received.value == [])
+    scheduler.run()
+    #expect(received.value == ["settled there", "claimed here"])
+    scheduler.asCurrent(here) { mailboxes.queue(to: here, say("at once")) }
+    #expect(received.value?.last == "at once")
   }
 }

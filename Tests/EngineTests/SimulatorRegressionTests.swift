@@ -33,42 +33,42 @@ import Wire
 
   /// Cluster seed 151: a former owner relied on an old confirmation and rejected an append based on its stale tail.
   @Test func `an owner is not confirmed by a trim that was sent before its request`() throws {
-    let bench = try EngineBench()
-    let shard = try bench.stream("s").shards[0]
-    try bench.append(["1"], to: "s")
+    let fixture = try EngineFixture()
+    let shard = try fixture.stream("s").shards[0]
+    try fixture.append(["1"], to: "s")
     func confirm() -> Box<Bool> {
       let isConfirmed = Box<Bool>()
-      bench.turns.asCurrent(shard.executor as? TurnExecutor) {
-        let owner = bench.engine.owner(of: shard)
+      fixture.scheduler.asCurrent(shard.executor as? TestExecutor) {
+        let owner = fixture.engine.owner(of: shard)
         owner.confirm(owner.epoch) { isConfirmed.set($0 == nil) }
       }
       return isConfirmed
     }
-    bench.disk.forgetOperations()
+    fixture.disk.forgetOperations()
     let first = confirm()
-    while !bench.disk.operations.contains(where: { $0.hasPrefix("sync lanes") }) {
-      try #require(bench.turns.run(jobsMax: 1) == 1)
+    while !fixture.disk.operations.contains(where: { $0.hasPrefix("sync lanes") }) {
+      try #require(fixture.scheduler.run(jobsMax: 1) == 1)
     }
     try #require(first.value == nil)
-    bench.disk.setFault { operation, _ in operation == "write" ? .full : nil }
+    fixture.disk.setFault { operation, _ in operation == "write" ? .full : nil }
     let second = confirm()
-    bench.turns.run()
+    fixture.scheduler.run()
     #expect(first.value == true)
     #expect(second.value == false)
   }
 
   /// Seed 1018: after a crash, the ID of a delivery cursor that had delivered records was reused for another shard.
   @Test func `a replay whose journal write failed delivers nothing`() throws {
-    let bench = try EngineBench()
-    try bench.stream("s")
-    let subscription = try bench.subscription("sub", "s")
-    try bench.append(["1", "2"], to: "s")
-    try bench.ack("sub", [try bench.pull("sub")[0]])
-    let waiting = try bench.beginPull("sub")
-    bench.disk.setFault { operation, _ in operation == "write" ? .full : nil }
-    let result: Result<[SubscriptionStatus.Replay], SubscriptionError> = try bench.call {
-      bench.engine.replay(
-        subscription, ReplayRequest(from: .earliest, to: .tail, only: .all), on: bench.client,
+    let fixture = try EngineFixture()
+    try fixture.stream("s")
+    let subscription = try fixture.subscription("sub", "s")
+    try fixture.append(["1", "2"], to: "s")
+    try fixture.ack("sub", [try fixture.pull("sub")[0]])
+    let waiting = try fixture.beginPull("sub")
+    fixture.disk.setFault { operation, _ in operation == "write" ? .full : nil }
+    let result: Result<[SubscriptionStatus.Replay], SubscriptionError> = try fixture.call {
+      fixture.engine.replay(
+        subscription, ReplayRequest(from: .earliest, to: .tail, only: .all), on: fixture.client,
         reply: $0)
     }
     #expect(throws: SubscriptionError.self) { try result.get() }

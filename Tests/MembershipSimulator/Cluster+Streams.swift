@@ -26,11 +26,11 @@ extension Cluster {
   func connectArrived(_ connection: Connection) {
     let opener = connection.ends[0].process
     let host = hosts[connection.hosts.acceptor]
-    let isHeard =
+    let isReachable =
       !partitions.areCut(from: connection.hosts.acceptor, to: opener.host, isStream: true)
       && !conditions.loses(&random)
     let isFull = (host.process?.backlogStreams ?? 0) >= Process.backlogStreamsMax
-    guard !host.isOff, isHeard, !isFull else {
+    guard !host.isOff, isReachable, !isFull else {
       return world.add(
         .connectFailed(connection, .timedOut), after: Connection.connectTimeout)
     }
@@ -96,7 +96,7 @@ extension Cluster {
     connection.lines[side].isArmed = true
     var delay = conditions.drawDelay(&random)
     var resend = Connection.resendFirst
-    while conditions.loses(&random) && resend < Connection.resendMost {
+    while conditions.loses(&random) && resend < Connection.resendMax {
       delay += resend
       resend *= 2
     }
@@ -134,7 +134,7 @@ extension Cluster {
       return close(connection, side, .timedOut)
     }
     let after = connection.lines[side].resendAfter
-    connection.lines[side].resendAfter = min(2 * after, Connection.resendMost)
+    connection.lines[side].resendAfter = min(2 * after, Connection.resendMax)
     connection.lines[side].isArmed = true
     world.add(.line(connection, side), after: after)
   }

@@ -15,7 +15,7 @@ final class Cluster {
   /// The maximum lateness of a timer on an idle machine, in nanoseconds.
   private static let timerSlack = 1_000_000
   /// Datagrams that would wait longer are dropped, as by a full socket buffer.
-  private static let lagMost = 3 * Settings.second
+  private static let lagMax = 3 * Settings.second
   private static let timersForgottenAfter = 20 * Settings.second
   /// More steps than this at one instant indicate a livelock.
   private static let stepsInMomentMax = 10_000
@@ -78,8 +78,8 @@ final class Cluster {
   ) -> Process {
     precondition(hosts[node.host].process == nil, "host \(node.host) is in use")
     hosts[node.host].isOff = false
-    var made: [Action] = []
-    let swim = make(node.clock.instant(at: world.now), &made)
+    var initialActions: [Action] = []
+    let swim = make(node.clock.instant(at: world.now), &initialActions)
     let process = Process(
       number: processes.count, member: member, host: node.host,
       endpoint: hosts[node.host].endpoint, clock: node.clock, startedAt: world.now, swim: swim)
@@ -89,7 +89,7 @@ final class Cluster {
     hosts[node.host].process = process
     node.process = process
     world.note("start \(checker.name(process)) at \(process.endpoint) \(swim.claim)")
-    execute(process, &made)
+    execute(process, &initialActions)
     return process
   }
 
@@ -179,7 +179,7 @@ final class Cluster {
     if process.isFrozen { return process.queue(input) }
     guard process.lag > 0 || process.busyUntil > world.now else { return take(input, process) }
     let lag = process.lag > 0 ? Int64(random.below(Int(process.lag))) : 0
-    if case .datagram = input, process.busyUntil - world.now > Self.lagMost { return }
+    if case .datagram = input, process.busyUntil - world.now > Self.lagMax { return }
     process.busyUntil = max(process.busyUntil, world.now) + lag
     world.add(.input(process, input), after: process.busyUntil - world.now)
   }
@@ -346,9 +346,10 @@ final class Cluster {
 
   private func forgeAck(_ bytes: ByteBuffer, _ process: Process, to: Int) {
     guard let node = checker.nodes.first(where: { $0.host == to }), let issued = node.issued,
-      let answer = forger.acknowledgement(of: bytes, generation: issued.generation)
+      let forgedAck = forger.acknowledgement(of: bytes, generation: issued.generation)
     else { return }
-    world.add(.datagram(answer, from: to, to: process.host), after: conditions.drawDelay(&random))
+    world.add(
+      .datagram(forgedAck, from: to, to: process.host), after: conditions.drawDelay(&random))
   }
 
   private func capture(_ bytes: ByteBuffer, from: Int, to: Int) {

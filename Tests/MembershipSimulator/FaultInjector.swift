@@ -298,7 +298,7 @@ final class FaultInjector {
   private func cutPath() {
     guard let from = pick(awake), let to = pick(awake), from !== to else { return }
     switch random.below(4) {
-    case 0: cluster.partitions.deafen(from.host)
+    case 0: cluster.partitions.blockInbound(from.host)
     case 1: cluster.partitions.silence(from.host)
     default: cluster.partitions.cut(from: from.host, to: to.host)
     }

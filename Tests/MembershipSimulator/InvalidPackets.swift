@@ -75,7 +75,8 @@ extension Cluster {
         "\(checker.name(process)) was \(before), is \(after) after \(bytes.readableBytes) bytes")
     } else if let action = actions.first {
       world.violate(
-        Self.invariant, "\(checker.name(process)) answers \(bytes.readableBytes) bytes: \(action)")
+        Self.invariant,
+        "\(checker.name(process)) responds to \(bytes.readableBytes) bytes: \(action)")
     }
   }
 

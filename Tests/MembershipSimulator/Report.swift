@@ -22,7 +22,7 @@ public struct Outcome: Sendable {
       seed \(seed): VIOLATION after \(violation.seconds) s: \(violation.invariant)
         \(violation.detail)
         \(trace), \(counts)
-        again: make member-sim SEED=\(seed) VERBOSE=1\(bug.map { " BUG=\($0)" } ?? "")
+        to reproduce: make member-sim SEED=\(seed) VERBOSE=1\(bug.map { " BUG=\($0)" } ?? "")
       """
   }
 }
@@ -49,7 +49,7 @@ public struct Counts: Sendable, CustomStringConvertible {
   public var datagrams = 0
   public var bytes = 0
   /// The peak rate of a single process.
-  public var datagramsInSecondMost = 0
+  public var datagramsPerSecondMax = 0
   /// The highest idle traffic per process, in bytes per second.
   public var idleBytes = 0
   /// The time from the last fault until all views are equal.
@@ -64,15 +64,16 @@ public struct Counts: Sendable, CustomStringConvertible {
     for process in processes {
       datagrams += process.traffic.datagrams
       bytes += process.traffic.bytes
-      datagramsInSecondMost = max(datagramsInSecondMost, process.traffic.datagramsInSecondMost)
+      datagramsPerSecondMax = max(datagramsPerSecondMax, process.traffic.datagramsPerSecondMax)
     }
   }
 
   public var description: String {
     var text =
       "\(starts) starts, \(crashes) crashes, \(leaves) leaves, \(suspicions) suspicions, "
-      + "\(deaths) deaths told, \(falseDeaths) false, \(superseded) superseded, \(views) views, "
-      + "\(attacks) attacks, \(datagrams) datagrams, at most \(datagramsInSecondMost) a second, "
+      + "\(deaths) deaths reported, \(falseDeaths) false, \(superseded) superseded, "
+      + "\(views) views, \(attacks) attacks, "
+      + "\(datagrams) datagrams, at most \(datagramsPerSecondMax) a second, "
       + "\(streamsOpened) streams, \(bytes / 1000) KB, idle \(idleBytes) B/s"
     for kind in Propagation.Kind.allCases where spans[kind.rawValue].count > 0 {
       text += "; \(kind) \(Self.text(spans[kind.rawValue]))"
@@ -93,7 +94,7 @@ public struct Counts: Sendable, CustomStringConvertible {
       \.falseDeathsAmongHealthy, \.leavesSeenAsDeaths, \.superseded, \.views, \.attacks,
       \.streamsOpened, \.datagrams, \.bytes,
     ] { sum[keyPath: part] += other[keyPath: part] }
-    sum.datagramsInSecondMost = max(sum.datagramsInSecondMost, other.datagramsInSecondMost)
+    sum.datagramsPerSecondMax = max(sum.datagramsPerSecondMax, other.datagramsPerSecondMax)
     sum.idleBytes = max(sum.idleBytes, other.idleBytes)
     sum.healing += other.healing
     for index in sum.spans.indices {

@@ -28,7 +28,7 @@ public struct Settings: Sendable {
   public var swim = SwimConfiguration()
   public var bug: PlantedBug?
 
-  let rumoursMax = 4096
+  let updatesMax = 4096
   let streamsMax = 600
 
   static let second: Int64 = 1_000_000_000

@@ -177,7 +177,7 @@ public final class MemberSimulation {
       guard let view = process.swim.view, view.members.count == running.count else {
         world.violate(
           "views match the running processes",
-          "\(checker.name(process)) says \(process.swim.view?.members.count ?? 0), "
+          "\(checker.name(process)) reports \(process.swim.view?.members.count ?? 0), "
             + "\(running.count) run")
         return
       }

@@ -28,7 +28,9 @@ struct Main {
   private mutating func parse(_ arguments: ArraySlice<String>) {
     var rest = arguments
     func value<Value>(_ name: String, _ make: (String) -> Value?) -> Value {
-      guard let text = rest.popFirst(), let value = make(text) else { Self.fail("\(name) what?") }
+      guard let text = rest.popFirst(), let value = make(text) else {
+        Self.fail("\(name) requires a valid value")
+      }
       return value
     }
     while let argument = rest.popFirst() {

@@ -9,7 +9,7 @@ import Testing
   func `violates no invariant`(seed: UInt64) {
     TrapReport.install()
     let outcome = ClusterSimulation(seed: seed, trace: Trace())
-      .run(turns: ClusterSimulation.turnsInTests)
+      .run(steps: ClusterSimulation.stepsInTests)
     #expect(outcome.violation == nil, "\(outcome.report)")
     #expect(outcome.counts.acknowledged > 0, "\(outcome.report)")
   }
@@ -17,7 +17,7 @@ import Testing
   @Test(.long) func `produces identical traces for the same seed`() {
     let traces = (0..<2).map { _ in
       let trace = Trace(keepsText: true)
-      _ = ClusterSimulation(seed: 3, trace: trace).run(turns: ClusterSimulation.turnsInTests)
+      _ = ClusterSimulation(seed: 3, trace: trace).run(steps: ClusterSimulation.stepsInTests)
       return trace.text
     }
     #expect(traces[0].count > 10_000)
@@ -30,7 +30,7 @@ import Testing
     await #expect(processExitsWith: .failure) { [bug] in
       for seed in 1...20 as ClosedRange<UInt64> {
         let outcome = ClusterSimulation(seed: seed, trace: Trace(), bug: bug)
-          .run(turns: ClusterSimulation.turnsInTests)
+          .run(steps: ClusterSimulation.stepsInTests)
         if outcome.violation != nil { exit(EXIT_FAILURE) }
       }
     }

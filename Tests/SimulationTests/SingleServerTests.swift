@@ -10,7 +10,7 @@ import Testing
   @Test(arguments: seeds(6, from: 1))
   func `finds no invariant violation`(seed: UInt64) {
     TrapReport.install()
-    let outcome = Simulation(seed: seed, trace: Trace()).run(turns: Simulation.turnsInTests)
+    let outcome = Simulation(seed: seed, trace: Trace()).run(steps: Simulation.stepsInTests)
     #expect(outcome.violation == nil, "\(outcome.report)")
     // An idle run would also find no violation, so check that work was done.
     #expect(outcome.counts.acknowledged > 0 && outcome.counts.crashes > 1, "\(outcome.report)")
@@ -19,7 +19,7 @@ import Testing
   @Test(.long) func `produces identical traces for the same seed`() {
     let traces = (0..<2).map { _ in
       let trace = Trace(keepsText: true)
-      _ = Simulation(seed: 7, trace: trace).run(turns: Simulation.turnsInTests)
+      _ = Simulation(seed: 7, trace: trace).run(steps: Simulation.stepsInTests)
       return trace.text
     }
     #expect(traces[0].count > 10_000)
@@ -30,7 +30,7 @@ import Testing
   func `finds that corruption is reported or harmless`(seed: UInt64) {
     TrapReport.install()
     let outcome = Simulation(seed: seed, trace: Trace())
-      .runDamaging(turns: Simulation.turnsInTests / 2, trials: 10)
+      .runWithCorruption(steps: Simulation.stepsInTests / 2, trials: 10)
     #expect(outcome.violation == nil, "\(outcome.report)")
   }
 }

@@ -17,10 +17,10 @@ final class OperationalScenarios {
   private var settings: Settings
   private var random: Random
   private var machine: Machine
-  private var life: ServerProcess!
-  private var lifeCount = 1000
+  private var process: ServerProcess!
+  private var startCount = 1000
 
-  private var engine: Engine { life.engine }
+  private var engine: Engine { process.engine }
   private var stream: Stream { engine.stream(named: "s")! }
   private var shard: Shard { stream.shards[0] }
 
@@ -42,7 +42,7 @@ final class OperationalScenarios {
       try stepClock()
       try restoreBackup()
     } catch {}
-    life.end()
+    process.end()
   }
 
   // MARK: Scenarios
@@ -179,18 +179,18 @@ final class OperationalScenarios {
   // MARK: The server
 
   private func start() throws {
-    lifeCount += 1
+    startCount += 1
     if settings.bug != .ackIDsReused {
       settings.engine.ackNonce = UInt32(truncatingIfNeeded: random.next())
     }
-    life = ServerProcess(lifeCount, lanes: 1, DiskState(machine.medium, injector, world), world)
-    life.open(machine, settings, time)
-    try advance { life.started != nil || life.startError != nil }
-    try expect(life.started != nil, "the store opens after any crash", life.startError ?? "")
+    process = ServerProcess(startCount, lanes: 1, DiskState(machine.medium, injector, world), world)
+    process.open(machine, settings, time)
+    try advance { process.started != nil || process.startError != nil }
+    try expect(process.started != nil, "the store opens after any crash", process.startError ?? "")
   }
 
   private func crash() {
-    life.end()
+    process.end()
     machine.medium.crash(SimFileSystem.CrashSurvival.draw(&random))
   }
 
@@ -202,7 +202,7 @@ final class OperationalScenarios {
   private func call<Value: Sendable>(
     _ body: @escaping @Sendable (Engine, any Executor, @escaping @Sendable (Value) -> Void) -> Void
   ) throws -> Value {
-    let (slot, engine, executor) = (Held(Slot<Value>()), engine, life.loops.last!)
+    let (slot, engine, executor) = (Held(Slot<Value>()), engine, process.loops.last!)
     executor.execute { body(engine, executor) { slot.value.value = .some($0) } }
     try advance { slot.value.value != nil }
     return slot.value.value!
@@ -215,9 +215,10 @@ final class OperationalScenarios {
   }
 
   private func advance(until isOver: () -> Bool) throws {
-    let lastTurn = world.turns + 100_000
+    let lastStep = world.steps + 100_000
     while !isOver() {
-      try expect(world.turns < lastTurn && world.turn(), "everything completes", "an accident")
+      try expect(
+        world.steps < lastStep && world.step(), "everything completes", "an operational scenario")
     }
   }
 

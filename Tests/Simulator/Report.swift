@@ -5,7 +5,7 @@ public struct Outcome: Sendable {
   /// The `make sim` arguments other than the seed that reproduce the run, each preceded by a space.
   public var options: String
   public var violation: Violation?
-  public var turns: Int
+  public var steps: Int
   public var traceHash: UInt64
   public var traceLines: Int
   /// The last lines of the trace, for debugging a violation.
@@ -14,13 +14,13 @@ public struct Outcome: Sendable {
 
   public var report: String {
     let trace = "trace \(String(traceHash, radix: 16)) of \(traceLines) lines"
-    guard let violation else { return "seed \(seed): ok, \(turns) turns, \(trace), \(counts)" }
+    guard let violation else { return "seed \(seed): ok, \(steps) steps, \(trace), \(counts)" }
     return """
       \(lastLines.joined(separator: "\n"))
-      seed \(seed): VIOLATION at turn \(violation.turn): \(violation.invariant)
+      seed \(seed): VIOLATION at step \(violation.step): \(violation.invariant)
         \(violation.detail)
         \(trace), \(counts)
-        again: make sim SEED=\(seed)\(options)
+        to reproduce: make sim SEED=\(seed)\(options)
       """
   }
 }
@@ -34,11 +34,11 @@ public struct Counts: Sendable, CustomStringConvertible {
   public var undecided = 0
   public var recordsRead = 0
   public var recordsFollowed = 0
-  public var handovers = 0
+  public var liveSwitches = 0
   public var trims = 0
   public var finds = 0
   public var crashes = 0
-  public var opensRefused = 0
+  public var opensFailed = 0
   public var streamsDeleted = 0
   public var subscriptions = 0
   /// Records delivered to consumers, and how many of those were redeliveries.
@@ -48,24 +48,24 @@ public struct Counts: Sendable, CustomStringConvertible {
   public var stale = 0
   /// Cancelled pulls, deliveries returned because their response was lost, and closed connections.
   public var cancelled = 0
-  public var givenBack = 0
+  public var returned = 0
   public var closed = 0
   /// Webhook delivery attempts.
   public var attempts = 0
   public var deadLetters = 0
   public var seeks = 0
   public var replays = 0
-  public var looks = 0
+  public var statusChecks = 0
   /// Connector runs that started, and records that were committed together with their state.
   public var runs = 0
   public var committed = 0
-  public var damagedOpened = 0
-  public var damagedRefused = 0
+  public var corruptOpened = 0
+  public var corruptRejected = 0
   /// Cluster events: drains, pauses, partitions, lost responses, and notifications of shard moves.
   public var drains = 0
   public var pauses = 0
   public var cuts = 0
-  public var unheard = 0
+  public var responsesLost = 0
   public var moves = 0
   public init() {}
 
@@ -73,24 +73,24 @@ public struct Counts: Sendable, CustomStringConvertible {
     var text =
       "\(acknowledged) appends acknowledged, \(duplicates) duplicates, \(refused) rejected, "
       + "\(undecided) unknown; \(recordsRead) records read, \(recordsFollowed) followed after "
-      + "\(handovers) hand-overs; \(trims) trims, \(finds) searches, "
-      + "\(streamsDeleted) streams deleted; \(crashes) crashes, \(opensRefused) failed starts"
+      + "\(liveSwitches) switches to the live tail; \(trims) trims, \(finds) searches, "
+      + "\(streamsDeleted) streams deleted; \(crashes) crashes, \(opensFailed) failed starts"
     if subscriptions > 0 {
       text +=
         "; \(subscriptions) subscriptions, \(delivered) records delivered, "
         + "\(redelivered) redelivered, "
         + "\(attempts) attempts, \(settled) settled, \(stale) stale, \(cancelled) pulls cancelled, "
-        + "\(givenBack) given back, \(closed) closed, \(deadLetters) dead letters, "
-        + "\(seeks) seeks, \(replays) replays, \(looks) status checks"
+        + "\(returned) returned, \(closed) closed, \(deadLetters) dead letters, "
+        + "\(seeks) seeks, \(replays) replays, \(statusChecks) status checks"
     }
     if runs > 0 { text += "; \(runs) runs of connectors, \(committed) records committed" }
-    if damagedOpened + damagedRefused > 0 {
-      text += "; corrupt stores: \(damagedOpened) opened, \(damagedRefused) rejected"
+    if corruptOpened + corruptRejected > 0 {
+      text += "; corrupt stores: \(corruptOpened) opened, \(corruptRejected) rejected"
     }
-    if drains + pauses + cuts + unheard > 0 {
+    if drains + pauses + cuts + responsesLost > 0 {
       text +=
         "; \(drains) nodes drained, \(pauses) paused, \(cuts) partitions, "
-        + "\(unheard) responses lost, "
+        + "\(responsesLost) responses lost, "
         + "\(moves) shard move notifications"
     }
     return text
@@ -99,10 +99,10 @@ public struct Counts: Sendable, CustomStringConvertible {
   public static func += (sum: inout Counts, other: Counts) {
     for part: WritableKeyPath<Counts, Int> in [
       \.acknowledged, \.duplicates, \.refused, \.undecided, \.recordsRead, \.recordsFollowed,
-      \.handovers, \.trims, \.finds, \.crashes, \.opensRefused, \.streamsDeleted,
-      \.subscriptions, \.delivered, \.redelivered, \.settled, \.stale, \.cancelled, \.givenBack,
-      \.closed, \.attempts, \.deadLetters, \.seeks, \.replays, \.looks, \.runs, \.committed,
-      \.damagedOpened, \.damagedRefused, \.drains, \.pauses, \.cuts, \.unheard,
+      \.liveSwitches, \.trims, \.finds, \.crashes, \.opensFailed, \.streamsDeleted,
+      \.subscriptions, \.delivered, \.redelivered, \.settled, \.stale, \.cancelled, \.returned,
+      \.closed, \.attempts, \.deadLetters, \.seeks, \.replays, \.statusChecks, \.runs, \.committed,
+      \.corruptOpened, \.corruptRejected, \.drains, \.pauses, \.cuts, \.responsesLost,
       \.moves,
     ] { sum[keyPath: part] += other[keyPath: part] }
   }

@@ -7,7 +7,7 @@ public struct SeedProgress<Totals: CustomStringConvertible> {
   private static var interval: Duration { .seconds(5) }
   private let count: UInt64
   private let began = SystemTime().monotonic
-  private var said = SystemTime().monotonic
+  private var reportedAt = SystemTime().monotonic
   private var done: UInt64 = 0
   private var totals: Totals
 
@@ -20,8 +20,8 @@ public struct SeedProgress<Totals: CustomStringConvertible> {
   public mutating func add(_ change: (inout Totals) -> Void) {
     done += 1
     change(&totals)
-    guard count > 1, SystemTime().monotonic - said >= Self.interval else { return }
-    said = SystemTime().monotonic
+    guard count > 1, SystemTime().monotonic - reportedAt >= Self.interval else { return }
+    reportedAt = SystemTime().monotonic
     print("\(done) of \(count) seeds, \(seconds) s: \(totals)")
     fflush(nil)
   }

@@ -11,11 +11,11 @@ final class ServerProcess {
   private(set) var started: Engine?
   private(set) var startError: String?
   private(set) var isStopped = false
-  private let places: Held<Places>
+  private let threads: Held<ThreadGroup>
 
   /// All threads of the process, so that a crash can kill them.
-  private final class Places {
-    var all: [Place] = []
+  private final class ThreadGroup {
+    var all: [SimThread] = []
     let world: World
     let prefix: String
     init(_ world: World, prefix: String) {
@@ -23,34 +23,34 @@ final class ServerProcess {
       self.prefix = prefix
     }
     func make(_ name: String, mayBlock: Bool) -> SimExecutor {
-      let place = world.makePlace("\(prefix).\(name)", mayBlock: mayBlock)
-      all.append(place)
-      return SimExecutor(place)
+      let thread = world.makeThread("\(prefix).\(name)", mayBlock: mayBlock)
+      all.append(thread)
+      return SimExecutor(thread)
     }
   }
 
   init(_ number: Int, lanes: Int, _ disk: DiskState, _ world: World) {
     self.number = number
     self.disk = disk
-    let places = Places(world, prefix: "\(number)")
-    self.places = Held(places)
+    let threads = ThreadGroup(world, prefix: "\(number)")
+    self.threads = Held(threads)
     loops =
-      (0..<lanes).map { places.make("lane\($0)", mayBlock: false) }
-      + [places.make("loop", mayBlock: false)]
-    opener = places.make("opener", mayBlock: true)
+      (0..<lanes).map { threads.make("lane\($0)", mayBlock: false) }
+      + [threads.make("loop", mayBlock: false)]
+    opener = threads.make("opener", mayBlock: true)
   }
 
   var engine: Engine { started! }
 
   /// Starts the server in the same way as the executable. Later sets either `started` or `startError`.
   func open(_ machine: Machine, _ settings: Settings, _ time: SimTime) {
-    let life = Held(self)
+    let process = Held(self)
     let machine = Held(machine)
     opener.execute {
       do {
-        try life.value.openNow(machine.value, settings, time)
+        try process.value.openNow(machine.value, settings, time)
       } catch {
-        life.value.startError = "\(error)"
+        process.value.startError = "\(error)"
       }
     }
   }
@@ -58,26 +58,26 @@ final class ServerProcess {
   private func openNow(_ machine: Machine, _ settings: Settings, _ time: SimTime) throws {
     let lanes = Array(loops.dropLast())
     let real = SimDisk(disk)
-    let files: any Disk = settings.bug.map { SabotagedDisk(real, $0, settings.store) } ?? real
+    let files: any Disk = settings.bug.map { BuggyDisk(real, $0, settings.store) } ?? real
     var settings = settings
     settings.store.emergencyReserve = DiskReserve(on: files, fileCount: 6, fileBytes: 64 << 10)
     var meta: any MetaStore = SimMeta(
-      machine.catalog, disk, on: places.value.make("catalog", mayBlock: true),
+      machine.catalog, disk, on: threads.value.make("catalog", mayBlock: true),
       reserve: settings.store.emergencyReserve)
-    if let bug = settings.bug { meta = SabotagedMeta(meta, bug) }
+    if let bug = settings.bug { meta = BuggyMeta(meta, bug) }
     let contents = try CatalogContents.load(meta)
     let store = try openStore(machine, settings, time, on: files, live: contents.liveShards)
-    let life = Held(self)
-    let clock: any TimeSource = settings.bug.map { SabotagedClock(base: time, bug: $0) } ?? time
+    let process = Held(self)
+    let clock: any TimeSource = settings.bug.map { BuggyClock(base: time, bug: $0) } ?? time
     Engine.open(
       contents, meta: meta, log: store,
-      time: settings.bug == .leasesNeverEnd ? SabotagedTime(base: time) : clock, lanes: lanes,
+      time: settings.bug == .leasesNeverEnd ? BuggyTime(base: time) : clock, lanes: lanes,
       settings: settings.engine,
       on: loops[0]
     ) { result in
       switch result {
-      case .success(let engine): life.value.started = engine
-      case .failure(let error): life.value.startError = "\(error)"
+      case .success(let engine): process.value.started = engine
+      case .failure(let error): process.value.startError = "\(error)"
       }
     }
   }
@@ -91,26 +91,26 @@ final class ServerProcess {
       options: settings.store,
       disk: files,
       lanes: Array(loops.dropLast()),
-      blocking: { self.places.value.make($0, mayBlock: true) }, time: time,
+      blocking: { self.threads.value.make($0, mayBlock: true) }, time: time,
       checkpoints: { lane in
         let real = SimCheckpoint(lane: lane, machine.checkpoint(lane), self.disk)
-        return bug.map { SabotagedCheckpoint(real, $0) } ?? real
+        return bug.map { BuggyCheckpoint(real, $0) } ?? real
       },
       liveShards: live)
     disk.note("opened: \(store.report)")
-    return bug.map { SabotagedLog(store, $0) } ?? store
+    return bug.map { BuggyLog(store, $0) } ?? store
   }
 
   func stop() {
-    let life = Held(self)
-    engine.stop(on: loops[loops.count - 1]) { life.value.isStopped = true }
+    let process = Held(self)
+    engine.stop(on: loops[loops.count - 1]) { process.value.isStopped = true }
   }
 
   /// Kills the process without a graceful shutdown.
   func end() {
     disk.isDead = true
-    let doomed = places.value.all
-    places.value.world.kill { place in doomed.contains { $0 === place } }
+    let victims = threads.value.all
+    threads.value.world.kill { thread in victims.contains { $0 === thread } }
     started = nil
   }
 }

@@ -67,7 +67,7 @@ struct Settings {
       hasClockJumps: random.oneIn(2))
   }
 
-  /// Adds connectors, and reduces the other clients because a connector run takes many turns to start.
+  /// Adds connectors, and reduces the other clients because a connector run takes many steps to start.
   mutating func addConnectors(_ random: inout Random) {
     connectorStreams = (0...random.below(3)).map { "io\($0)" }
     connectorShards = 1 + random.below(2)

@@ -4,9 +4,9 @@ import Wire
 
 public final class Simulation {
   /// The default run length, which covers several restarts and takes at most about a second.
-  public static let turnsUsual = 6_000
+  public static let stepsDefault = 6_000
   /// The shorter run length used by unit tests.
-  public static let turnsInTests = 2_500
+  public static let stepsInTests = 2_500
   /// Seeds that are a multiple of this number test connectors.
   private static let connectorsEvery: UInt64 = 4
 
@@ -28,15 +28,15 @@ public final class Simulation {
   private var clients: [Client] = []
   private var auditor: Auditor!
   private let director: SimExecutor
-  private var lifeCount = 0
+  private var startCount = 0
   private var crash = Crash.never
   private var isCrashDue = false
 
   /// The trigger of the next power loss.
   private enum Crash {
     case never
-    /// After this many turns of client activity.
-    case turns(Int)
+    /// After this many steps of client activity.
+    case steps(Int)
     /// After this many disk operations.
     case operations(Int)
     /// This many disk operations after the first failed sync, while the data of that sync is missing from the disk.
@@ -46,9 +46,9 @@ public final class Simulation {
     /// Right after this many chunks were delivered to readers.
     case shown(Int)
     /// Right after this many dead letters were read, when the journal may not have recorded them yet.
-    case buried(Int)
+    case deadLettered(Int)
     /// Right after a seek succeeded. It must already be journaled, although nothing has been redelivered.
-    case sought
+    case seeked
     /// Right after the first connector commit that follows an append with an unknown outcome.
     case resumed
 
@@ -60,10 +60,10 @@ public final class Simulation {
     }
   }
 
-  enum Happening { case acknowledged, shown, buried, sought, resumed }
+  enum CrashTrigger { case acknowledged, shown, deadLettered, seeked, resumed }
 
   /// Whether the next crash waits for a seek. Seeks are rare, so the client then seeks back over settled records.
-  var awaitsSeek: Bool { if case .sought = crash { true } else { false } }
+  var awaitsSeek: Bool { if case .seeked = crash { true } else { false } }
 
   /// - Parameter bug: A bug to plant, to prove that the simulation detects it.
   public init(seed: UInt64, trace: Trace, bug: PlantedBug? = nil) {
@@ -80,7 +80,7 @@ public final class Simulation {
       world, injector, time, keysKept: settings.engine.shardLimits.idempotencyKept,
       clockNeverJumps: !settings.hasClockJumps)
     machine = Machine(seed: seed)
-    director = SimExecutor(world.makePlace("weather", mayBlock: false))
+    director = SimExecutor(world.makeThread("faults", mayBlock: false))
     makeClients()
   }
 
@@ -139,7 +139,7 @@ public final class Simulation {
     return shards.isEmpty ? nil : shards[random.below(shards.count)]
   }
 
-  func happened(_ happening: Happening) {
+  func occurred(_ happening: CrashTrigger) {
     switch (crash, happening) {
     case (.acknowledged(let left), .acknowledged):
       crash = .acknowledged(left - 1)
@@ -147,25 +147,25 @@ public final class Simulation {
     case (.shown(let left), .shown):
       crash = .shown(left - 1)
       if left <= 1 { isCrashDue = true }
-    case (.buried(let left), .buried):
-      crash = .buried(left - 1)
+    case (.deadLettered(let left), .deadLettered):
+      crash = .deadLettered(left - 1)
       if left <= 1 { isCrashDue = true }
-    case (.sought, .sought), (.resumed, .resumed): isCrashDue = true
+    case (.seeked, .seeked), (.resumed, .resumed): isCrashDue = true
     default: break
     }
   }
 
   // MARK: Running
 
-  /// Runs clients and faults for about `turns` turns. Then stops the faults, and checks that every operation completes.
-  public func run(turns: Int) -> Outcome {
+  /// Runs clients and faults for about `steps` steps. Then stops the faults, and checks that every operation completes.
+  public func run(steps: Int) -> Outcome {
     world.note("seed \(seed)")
-    scheduleWeather()
-    let turnsMax = 400 + turns / 5
-    while world.turns < turns && world.violation == nil { live(turnsMax, drawCrash(turnsMax)) }
+    scheduleRateChange()
+    let stepsMax = 400 + steps / 5
+    while world.steps < steps && world.violation == nil { live(stepsMax, drawCrash(stepsMax)) }
     // A crash right after a seek is rare, so one extra process is dedicated to it.
     if subscriptionAdmin != nil, settings.hasSeeks, world.violation == nil {
-      live(2 * turnsMax, .sought)
+      live(2 * stepsMax, .seeked)
     }
     if settings.hasFaults, world.violation == nil { liveOnFullDisk() }
     if world.violation == nil { finish() }
@@ -176,7 +176,7 @@ public final class Simulation {
   private func makeOutcome() -> Outcome {
     let outcome = Outcome(
       seed: seed, options: settings.bug.map { " BUG=\($0)" } ?? "", violation: world.violation,
-      turns: world.turns,
+      steps: world.steps,
       traceHash: world.trace.hash, traceLines: world.trace.lineCount,
       lastLines: world.trace.lastLines, counts: model.counts)
     world.kill { _ in true }
@@ -184,29 +184,29 @@ public final class Simulation {
   }
 
   /// Runs one server process with faults, until it crashes or shuts down.
-  private func live(_ turnsMax: Int, _ end: Crash) {
+  private func live(_ stepsMax: Int, _ end: Crash) {
     crash = end
-    guard let life = open() else { return }
+    guard let process = open() else { return }
     // A failed start resets the trigger, so set it again.
-    if case .sought = end { crash = end }
+    if case .seeked = end { crash = end }
     let isStopped = random.oneIn(5)
     if end.takesFailedSync {
       injector.change(FaultRates(syncFaults: 2 + random.below(12), only: "lanes"), world)
     } else if settings.hasFaults && random.oneIn(2) {
-      injector.change(drawWeather(), world)
+      injector.change(drawFaultRates(), world)
     }
-    let lastTurn = world.turns + 200 + random.below(turnsMax)
-    advance { self.world.turns >= lastTurn }
+    let lastStep = world.steps + 200 + random.below(stepsMax)
+    advance { self.world.steps >= lastStep }
     if isStopped && !isCrashDue && world.violation == nil {
       injector.change(.fair, world)
-      stopServer(life)
-      let maxWait = world.turns + 50_000
-      advance { life.isStopped || self.world.turns >= maxWait }
+      stopServer(process)
+      let maxWait = world.steps + 50_000
+      advance { process.isStopped || self.world.steps >= maxWait }
     }
-    self.end(life)
+    self.end(process)
   }
 
-  private func drawCrash(_ turnsMax: Int) -> Crash {
+  private func drawCrash(_ stepsMax: Int) -> Crash {
     var kinds = [0, 1, 2, 3, 4]
     if settings.hasFaults { kinds.append(5) }
     if settings.hasFaults, !settings.connectorStreams.isEmpty { kinds += [8, 8] }
@@ -214,18 +214,18 @@ public final class Simulation {
     if subscriptionAdmin != nil, settings.hasSeeks { kinds.append(7) }
     switch kinds[random.below(kinds.count)] {
     case 0: return .operations(random.below(40))
-    case 1: return .operations(random.below(turnsMax / 8))
-    case 2: return .acknowledged(1 + random.below(turnsMax / 40))
-    case 3: return .shown(1 + random.below(turnsMax / 40))
+    case 1: return .operations(random.below(stepsMax / 8))
+    case 2: return .acknowledged(1 + random.below(stepsMax / 40))
+    case 3: return .shown(1 + random.below(stepsMax / 40))
     case 5: return .failedSync(random.below(8))
-    case 6: return .buried(1 + random.below(3))
-    case 7: return .sought
+    case 6: return .deadLettered(1 + random.below(3))
+    case 7: return .seeked
     case 8: return .resumed
     default: return .never
     }
   }
 
-  private func drawWeather() -> FaultRates {
+  private func drawFaultRates() -> FaultRates {
     FaultRates.draw(&random, usedBytes: machine.medium.usedBytes(open: []))
   }
 
@@ -233,79 +233,80 @@ public final class Simulation {
   /// a violation.
   private func open() -> ServerProcess? {
     for attempt in 0... {
-      lifeCount += 1
-      model.life = lifeCount
+      startCount += 1
+      model.process = startCount
       model.isStopping = false
       // Active faults count from the start, because low disk space affects the store before any fault is injected.
       model.faultsBefore = injector.faultCount - (injector.faultRates.isFair ? 0 : 1)
       if !settings.hasFaults || attempt > 2 { injector.change(.fair, world) }
       let disk = DiskState(machine.medium, injector, world)
       let lanes = 1 + random.below(settings.lanesMax)
-      let life = ServerProcess(lifeCount, lanes: lanes, disk, world)
-      world.note("process \(lifeCount) with \(lanes) lanes")
+      let process = ServerProcess(startCount, lanes: lanes, disk, world)
+      world.note("process \(startCount) with \(lanes) lanes")
       disk.onLastOperation = { [unowned self] in isCrashDue = true }
       switch crash {
       case .operations(let count): disk.operationsLeft = count
       case .failedSync(let count): disk.operationsAfterFailedSync = count
       default: break
       }
-      life.open(machine, settings, time)
-      let maxWait = world.turns + 100_000
-      advance { life.started != nil || life.startError != nil || self.world.turns > maxWait }
+      process.open(machine, settings, time)
+      let maxWait = world.steps + 100_000
+      advance { process.started != nil || process.startError != nil || self.world.steps > maxWait }
       if world.violation != nil || isCrashDue {
-        end(life)
+        end(process)
         return nil
       }
-      if life.started != nil {
-        audit(life)
+      if process.started != nil {
+        audit(process)
         if world.violation == nil && !isCrashDue {
-          for client in clients { client.begin(life) }
-          return life
+          for client in clients { client.begin(process) }
+          return process
         }
-        end(life)
+        end(process)
         return nil
       }
-      model.counts.opensRefused += 1
+      model.counts.opensFailed += 1
       if !model.hadFaults {
-        world.violate("the store opens after any crash", life.startError ?? "it never came back")
+        world.violate(
+          "the store opens after any crash", process.startError ?? "it did not finish starting")
         return nil
       }
-      world.note("did not open: \(life.startError ?? "no answer")")
-      end(life)
+      world.note("did not open: \(process.startError ?? "no response")")
+      end(process)
     }
     return nil
   }
 
-  private func audit(_ life: ServerProcess) {
+  private func audit(_ process: ServerProcess) {
     injector.change(.fair, world)
-    streamAdmin.compare(life.engine)
-    subscriptionAdmin?.compare(life.engine)
+    streamAdmin.compare(process.engine)
+    subscriptionAdmin?.compare(process.engine)
     auditor.reset()
-    auditor.begin(life)
-    let maxWait = world.turns + 200_000
-    advance { self.auditor.isDone || self.world.turns > maxWait }
+    auditor.begin(process)
+    let maxWait = world.steps + 200_000
+    advance { self.auditor.isDone || self.world.steps > maxWait }
     if !auditor.isDone && !isCrashDue && world.violation == nil {
       world.violate("everything completes", auditor.waitsFor)
     }
     auditor.end()
   }
 
-  private func end(_ life: ServerProcess) {
+  private func end(_ process: ServerProcess) {
     let survival = SimFileSystem.CrashSurvival.draw(&random)
     world.note("power loss: \(survival)")
     isCrashDue = false
     crash = .never
-    life.end()
+    process.end()
     for client in clients { client.end() }
     auditor.end()
     model.crashed()
     machine.medium.crash(survival)
   }
 
-  /// Runs turns until `isOver` returns true, a crash is due, or an invariant is violated.
+  /// Runs steps until `isOver` returns true, a crash is due, or an invariant is violated.
   private func advance(until isOver: () -> Bool) {
     while world.violation == nil && !isCrashDue && !isOver() {
-      guard world.turn() else {
+      guard world.step() else {
         if !isOver() { world.violate("everything completes", "nothing is left to wait for") }
         return
       }
@@ -321,34 +322,36 @@ public final class Simulation {
     injector.hold(.fair, world)
     defer { injector.hold(nil, world) }
     crash = .never
-    guard let life = open() else { return }
-    runFor(turns: 100 + random.below(300))
-    fillDisk(open: life.disk.open.map(\.file))
-    runFor(turns: random.below(300))
+    guard let process = open() else { return }
+    runFor(steps: 100 + random.below(300))
+    fillDisk(open: process.disk.open.map(\.file))
+    runFor(steps: random.below(300))
     let reclaimer = SpaceReclaimer("reclaimer", self, seed: random.next(), medium: machine.medium)
-    reclaimer.begin(life)
-    let maxWait = world.turns + 100_000
-    advance { reclaimer.isSettled || self.world.turns > maxWait }
+    reclaimer.begin(process)
+    let maxWait = world.steps + 100_000
+    advance { reclaimer.isSettled || self.world.steps > maxWait }
     if !reclaimer.isSettled { world.violate(SpaceReclaimer.invariant, reclaimer.waitsFor) }
-    end(life)
+    end(process)
     // The second restart finds the spare log file used by the first.
-    for _ in 0..<2 where world.violation == nil { restartOnFullDisk(lanes: life.loops.count - 1) }
+    for _ in 0..<2 where world.violation == nil {
+      restartOnFullDisk(lanes: process.loops.count - 1)
+    }
   }
 
   private func restartOnFullDisk(lanes: Int) {
     fillDisk(open: [])
-    lifeCount += 1
-    model.life = lifeCount
-    let life = ServerProcess(
-      lifeCount, lanes: lanes, DiskState(machine.medium, injector, world), world)
-    life.open(machine, settings, time)
-    let maxWait = world.turns + 100_000
-    advance { life.started != nil || life.startError != nil || self.world.turns > maxWait }
-    if life.started == nil {
+    startCount += 1
+    model.process = startCount
+    let process = ServerProcess(
+      startCount, lanes: lanes, DiskState(machine.medium, injector, world), world)
+    process.open(machine, settings, time)
+    let maxWait = world.steps + 100_000
+    advance { process.started != nil || process.startError != nil || self.world.steps > maxWait }
+    if process.started == nil {
       world.violate(
-        "the store opens on a full disk", life.startError ?? "it did not finish opening")
+        "the store opens on a full disk", process.startError ?? "it did not finish opening")
     }
-    end(life)
+    end(process)
   }
 
   private func fillDisk(open files: [SimFileSystem.File]) {
@@ -356,9 +359,9 @@ public final class Simulation {
       FaultRates(capacity: machine.medium.usedBytes(open: files), isFilled: true), world)
   }
 
-  private func runFor(turns: Int) {
-    let end = world.turns + turns
-    advance { self.world.turns >= end }
+  private func runFor(steps: Int) {
+    let end = world.steps + steps
+    advance { self.world.steps >= end }
   }
 
   // MARK: Liveness
@@ -367,67 +370,67 @@ public final class Simulation {
   private func finish() {
     injector.change(.fair, world)
     crash = .never
-    guard let life = open() else { return }
-    let end = world.turns + 1000
-    advance { self.world.turns >= end }
+    guard let process = open() else { return }
+    let end = world.steps + 1000
+    advance { self.world.steps >= end }
     // Inject faults and then stop them, to check that the server recovers without a restart.
     if settings.hasFaults {
-      injector.change(drawWeather(), world)
-      let end = world.turns + 1500
-      advance { self.world.turns >= end }
+      injector.change(drawFaultRates(), world)
+      let end = world.steps + 1500
+      advance { self.world.steps >= end }
       injector.change(.fair, world)
     }
     isWindingDown = true
     world.note("winding down")
-    let maxWait = world.turns + 300_000
-    advance { self.clients.allSatisfy(\.isSettled) || self.world.turns > maxWait }
+    let maxWait = world.steps + 300_000
+    advance { self.clients.allSatisfy(\.isSettled) || self.world.steps > maxWait }
     for client in clients where !client.isSettled {
       world.violate("everything completes", "\(client.name) waits for \(client.waitsFor)")
     }
     // The server only checks periodically whether the disk has space again.
-    advance { life.engine.unready == nil || self.world.turns > maxWait }
-    if let reason = life.engine.unready {
+    advance { process.engine.unready == nil || self.world.steps > maxWait }
+    if let reason = process.engine.unready {
       world.violate("everything completes", "not ready: \(reason)")
     }
-    stop(life)
+    stop(process)
     guard world.violation == nil, let last = open() else { return }
     stop(last)
   }
 
-  private func stop(_ life: ServerProcess) {
+  private func stop(_ process: ServerProcess) {
     guard world.violation == nil else { return }
-    stopServer(life)
-    let maxWait = world.turns + 100_000
-    advance { life.isStopped || self.world.turns > maxWait }
-    if !life.isStopped { world.violate("everything completes", "the stop") }
+    stopServer(process)
+    let maxWait = world.steps + 100_000
+    advance { process.isStopped || self.world.steps > maxWait }
+    if !process.isStopped { world.violate("everything completes", "the stop") }
     // Reads that were in flight may finish after the shutdown.
-    let last = world.turns + 2_000
-    advance { life.disk.open.isEmpty || self.world.turns > last }
-    if !life.disk.open.isEmpty {
-      world.violate("a shutdown closes all files", "\(life.disk.open.map(\.path))")
+    let last = world.steps + 2_000
+    advance { process.disk.open.isEmpty || self.world.steps > last }
+    if !process.disk.open.isEmpty {
+      world.violate("a shutdown closes all files", "\(process.disk.open.map(\.path))")
     }
-    end(life)
+    end(process)
   }
 
-  private func stopServer(_ life: ServerProcess) {
-    world.note("the server is told to stop")
+  private func stopServer(_ process: ServerProcess) {
+    world.note("requests a shutdown")
     model.isStopping = true
-    life.stop()
+    process.stop()
   }
 
   // MARK: Corruption
 
   /// Calls `run`, and then `trials` times flips a bit or truncates a file in a copy of the stored data. Checks that the
   /// server either reports the corruption or returns correct data.
-  public func runDamaging(turns: Int, trials: Int) -> Outcome {
-    let outcome = run(turns: turns)
+  public func runWithCorruption(steps: Int, trials: Int) -> Outcome {
+    let outcome = run(steps: steps)
     guard outcome.violation == nil else { return outcome }
     let sound = machine
-    auditor.expectsDamage = true
+    auditor.expectsCorruption = true
     for _ in 0..<trials where world.violation == nil {
       machine = Machine(copying: sound)
       damage(machine.medium)
-      openDamaged()
+      openCorrupted()
     }
     machine = sound
     return makeOutcome()
@@ -449,42 +452,42 @@ public final class Simulation {
     }
   }
 
-  private func openDamaged() {
-    lifeCount += 1
-    model.life = lifeCount
+  private func openCorrupted() {
+    startCount += 1
+    model.process = startCount
     model.isStopping = false
     let disk = DiskState(machine.medium, injector, world)
-    let life = ServerProcess(lifeCount, lanes: 1 + random.below(settings.lanesMax), disk, world)
-    life.open(machine, settings, time)
-    advance { life.started != nil || life.startError != nil }
-    if life.started != nil {
-      audit(life)
-      model.counts.damagedOpened += 1
+    let process = ServerProcess(startCount, lanes: 1 + random.below(settings.lanesMax), disk, world)
+    process.open(machine, settings, time)
+    advance { process.started != nil || process.startError != nil }
+    if process.started != nil {
+      audit(process)
+      model.counts.corruptOpened += 1
     } else {
-      world.note("did not open: \(life.startError ?? "")")
-      if life.startError?.contains("file") != true {
-        world.violate("corruption errors name the file", life.startError ?? "nothing")
+      world.note("did not open: \(process.startError ?? "")")
+      if process.startError?.contains("file") != true {
+        world.violate("corruption errors name the file", process.startError ?? "nothing")
       }
-      model.counts.damagedRefused += 1
+      model.counts.corruptRejected += 1
     }
-    end(life)
+    end(process)
   }
 
   // MARK: Fault schedule
 
-  private func scheduleWeather() {
+  private func scheduleRateChange() {
     let simulation = Held(self)
     director.schedule(after: .milliseconds(5 + random.below(80))) {
-      simulation.value.changeWeather()
+      simulation.value.changeFaultRates()
     }
   }
 
-  private func changeWeather() {
-    scheduleWeather()
+  private func changeFaultRates() {
+    scheduleRateChange()
     if settings.hasClockJumps && random.oneIn(4) {
       time.jump(milliseconds: Int64(random.below(4000)) - 2000)
     }
-    guard settings.hasFaults, !isWindingDown, auditor.life == nil else { return }
-    injector.change(random.oneIn(2) ? .fair : drawWeather(), world)
+    guard settings.hasFaults, !isWindingDown, auditor.process == nil else { return }
+    injector.change(random.oneIn(2) ? .fair : drawFaultRates(), world)
   }
 }

@@ -8,7 +8,7 @@ struct Main {
   private var seed: UInt64 = 42
   private var count: UInt64 = 1
   /// The length of each run, or nil for the default.
-  private var turns: Int?
+  private var steps: Int?
   private var trials = 0
   private var isCluster = false
   private var bug: String?
@@ -25,14 +25,16 @@ struct Main {
   private mutating func parse(_ arguments: ArraySlice<String>) {
     var rest = arguments
     func value<Value>(_ name: String, _ make: (String) -> Value?) -> Value {
-      guard let text = rest.popFirst(), let value = make(text) else { Self.fail("\(name) what?") }
+      guard let text = rest.popFirst(), let value = make(text) else {
+        Self.fail("\(name) requires a valid value")
+      }
       return value
     }
     while let argument = rest.popFirst() {
       switch argument {
       case "--seed": seed = value(argument) { UInt64($0) }
       case "--seeds": count = value(argument) { UInt64($0) }
-      case "--turns": turns = value(argument) { Int($0) }
+      case "--turns": steps = value(argument) { Int($0) }
       case "--damage": trials = value(argument) { Int($0) }
       case "--cluster": isCluster = true
       case "--bug": bug = value(argument) { $0 }
@@ -57,14 +59,14 @@ struct Main {
 
   private func play(_ seed: UInt64) -> Outcome {
     let simulation = Simulation(seed: seed, trace: Trace(echoes: isVerbose), bug: planted())
-    let turns = turns ?? Simulation.turnsUsual
+    let steps = steps ?? Simulation.stepsDefault
     return trials > 0
-      ? simulation.runDamaging(turns: turns, trials: trials) : simulation.run(turns: turns)
+      ? simulation.runWithCorruption(steps: steps, trials: trials) : simulation.run(steps: steps)
   }
 
   private func playCluster(_ seed: UInt64) -> Outcome {
     ClusterSimulation(seed: seed, trace: Trace(echoes: isVerbose), bug: planted())
-      .run(turns: turns ?? ClusterSimulation.turnsUsual)
+      .run(steps: steps ?? ClusterSimulation.stepsDefault)
   }
 
   private func planted<Bug: RawRepresentable<String>>() -> Bug? {

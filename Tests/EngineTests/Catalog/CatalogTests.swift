@@ -8,20 +8,20 @@ import Wire
 private let key = SigningSecret("whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw")!
 
 /// A catalog on an in-memory log store and metadata store.
-private final class CatalogBench {
-  let bench: StoreBench
+private final class CatalogFixture {
+  let fixture: StoreFixture
   let meta = MemoryMeta()
-  let executor: TurnExecutor
+  let executor: TestExecutor
   let catalog: Catalog
   let changes = Box<[String]>()
 
   init(_ limits: CatalogLimits = CatalogLimits()) throws {
-    bench = try StoreBench.opened(lanes: 2)
-    executor = bench.turns.executor("caller")
+    fixture = try StoreFixture.opened(lanes: 2)
+    executor = fixture.scheduler.executor("caller")
     changes.set([])
     catalog = Catalog(
-      try CatalogContents.load(meta), meta: meta, maker: ShardFactory(log: bench.store),
-      index: nil, time: bench.turns.time, limits: limits, streamRemoved: { _ in },
+      try CatalogContents.load(meta), meta: meta, maker: ShardFactory(log: fixture.store),
+      index: nil, time: fixture.scheduler.time, limits: limits, streamRemoved: { _ in },
       subscriptionChanged: { [changes] before, now in
         let word = before == nil ? "created" : now == nil ? "deleted" : "changed"
         changes.set((changes.value ?? []) + ["\(word) \((now ?? before)!.name)"])
@@ -33,11 +33,11 @@ private final class CatalogBench {
     _ call: (@escaping Catalog.Reply<Value>) -> Void
   ) -> Box<Result<Value, CatalogError>> {
     let answer = Box<Result<Value, CatalogError>>()
-    bench.turns.on(executor) { call { answer.set($0) } }
+    fixture.scheduler.on(executor) { call { answer.set($0) } }
     return answer
   }
 
-  func release() { bench.turns.on(executor) { meta.release() } }
+  func release() { fixture.scheduler.on(executor) { meta.release() } }
 
   func makeStream(_ name: String, shards: Int = 1) throws -> Stream {
     var fields = StreamFields()
@@ -98,42 +98,42 @@ extension Box where Value == Result<Void, CatalogError> {
 
 struct CatalogTests {
   @Test func `changes of one name are serialized, and each sees the previous result`() throws {
-    let bench = try CatalogBench()
-    _ = try bench.makeStream("orders")
-    bench.meta.plan("subscriptions", .isHeld)
-    let first = bench.beginSubscription("s", "orders")
-    let second = bench.beginSubscription("s", "orders")
-    let other = bench.beginSubscription("t", "orders")
+    let fixture = try CatalogFixture()
+    _ = try fixture.makeStream("orders")
+    fixture.meta.plan("subscriptions", .isHeld)
+    let first = fixture.beginSubscription("s", "orders")
+    let second = fixture.beginSubscription("s", "orders")
+    let other = fixture.beginSubscription("t", "orders")
     #expect((first.word, second.word, other.word) == ("pending", "pending", "created"))
-    bench.release()
+    fixture.release()
     #expect((first.word, second.word) == ("created", "exists"))
-    #expect(bench.changes.value == ["created t", "created s"])
+    #expect(fixture.changes.value == ["created t", "created s"])
   }
 
   @Test func `catching up loads another node's stream even after an earlier reload failed`()
     throws
   {
-    let bench = try CatalogBench()
-    let known = try bench.makeStream("known").document
+    let fixture = try CatalogFixture()
+    let known = try fixture.makeStream("known").document
     let others = StoredStream(
       name: "other", spec: known.spec, createdAt: known.createdAt, shards: [ShardID(99)])
-    let (catalog, executor, bucket) = (bench.catalog, bench.executor, StoredStream.bucket)
+    let (catalog, executor, bucket) = (fixture.catalog, fixture.executor, StoredStream.bucket)
     func ask() -> Box<CatalogError?> {
       let answer = Box<CatalogError?>()
-      bench.bench.turns.on(executor) { catalog.catchUp(on: executor) { answer.set($0) } }
+      fixture.fixture.scheduler.on(executor) { catalog.catchUp(on: executor) { answer.set($0) } }
       return answer
     }
-    bench.bench.turns.on(executor) {
-      bench.meta.put(bucket, "other", others.encoded, if: .absent, on: executor) { _ in }
+    fixture.fixture.scheduler.on(executor) {
+      fixture.meta.put(bucket, "other", others.encoded, if: .absent, on: executor) { _ in }
     }
-    bench.meta.setUnreadable(true)
-    bench.bench.turns.on(executor) {
+    fixture.meta.setUnreadable(true)
+    fixture.fixture.scheduler.on(executor) {
       let news = MetaChange(key: "other", value: others.encoded, revision: Revision(1000))
       catalog.streams.handleChange(news, on: executor)
     }
     #expect(ask().value == .some(.unreadable(.failed("unreadable"))))
     #expect(catalog.streams.entry(named: "other") == nil)
-    bench.meta.setUnreadable(false)
+    fixture.meta.setUnreadable(false)
     #expect(ask().value == .some(nil))
     #expect(catalog.streams.entry(named: "other")?.document == others)
   }
@@ -150,12 +150,12 @@ struct CatalogTests {
   }
 
   @Test func `a stream that another node creates and immediately deletes is not cached`() throws {
-    let bench = try CatalogBench()
-    let known = try bench.makeStream("known").document
+    let fixture = try CatalogFixture()
+    let known = try fixture.makeStream("known").document
     let brief = StoredStream(
       name: "brief", spec: known.spec, createdAt: known.createdAt, shards: [ShardID(99)])
-    let (meta, streams, executor) = (bench.meta, bench.catalog.streams, bench.executor)
-    bench.bench.turns.on(executor) {
+    let (meta, streams, executor) = (fixture.meta, fixture.catalog.streams, fixture.executor)
+    fixture.fixture.scheduler.on(executor) {
       let bucket = StoredStream.bucket
       meta.put(bucket, "brief", brief.encoded, if: .absent, on: executor) { _ in }
       let made = MetaChange(key: "brief", value: brief.encoded, revision: Revision(1000))
@@ -169,104 +169,105 @@ struct CatalogTests {
   }
 
   @Test func `a stream cannot be deleted while a subscription to it is being created`() throws {
-    let bench = try CatalogBench()
-    _ = try bench.makeStream("orders")
-    _ = try bench.makeStream("dead")
-    bench.meta.plan("subscriptions", .isHeld)
-    let made = bench.beginSubscription("s", "orders") { $0.deadLetter = .set("dead") }
+    let fixture = try CatalogFixture()
+    _ = try fixture.makeStream("orders")
+    _ = try fixture.makeStream("dead")
+    fixture.meta.plan("subscriptions", .isHeld)
+    let made = fixture.beginSubscription("s", "orders") { $0.deadLetter = .set("dead") }
     for stream in ["orders", "dead"] {
-      #expect(bench.beginDeletion(of: stream).word == "used by [\"s\"]")
+      #expect(fixture.beginDeletion(of: stream).word == "used by [\"s\"]")
     }
-    bench.release()
+    fixture.release()
     #expect(made.word == "created")
-    #expect(bench.beginDeletion(of: "dead").word == "used by [\"s\"]")
+    #expect(fixture.beginDeletion(of: "dead").word == "used by [\"s\"]")
   }
 
   @Test func `a stream that is being deleted rejects new subscriptions`() throws {
-    let bench = try CatalogBench()
-    _ = try bench.makeStream("orders")
-    bench.meta.plan("streams", .isHeld)
-    let deleted = bench.beginDeletion(of: "orders")
-    let made = bench.beginSubscription("s", "orders")
+    let fixture = try CatalogFixture()
+    _ = try fixture.makeStream("orders")
+    fixture.meta.plan("streams", .isHeld)
+    let deleted = fixture.beginDeletion(of: "orders")
+    let made = fixture.beginSubscription("s", "orders")
     #expect((deleted.word, made.word) == ("pending", "pending"))
-    bench.release()
+    fixture.release()
     #expect(deleted.word == "done")
     #expect(made.word == "\(CatalogError.noStream("orders", field: "stream"))")
   }
 
   @Test(arguments: [false, true])
   func `a failed subscription releases its claim on the stream`(isUndecided: Bool) throws {
-    let bench = try CatalogBench()
-    _ = try bench.makeStream("orders")
-    bench.meta.plan("subscriptions", isUndecided ? .isUndecided(kept: false) : .fails)
-    let made = bench.beginSubscription("s", "orders")
+    let fixture = try CatalogFixture()
+    _ = try fixture.makeStream("orders")
+    fixture.meta.plan("subscriptions", isUndecided ? .isUndecided(kept: false) : .fails)
+    let made = fixture.beginSubscription("s", "orders")
     guard case .failure(.failed("planned", applied: .no)) = made.value else {
       Issue.record("\(made.word)")
       return
     }
-    #expect(bench.catalog.subscriptions.entry(named: "s") == nil)
-    #expect(bench.beginDeletion(of: "orders").word == "done")
+    #expect(fixture.catalog.subscriptions.entry(named: "s") == nil)
+    #expect(fixture.beginDeletion(of: "orders").word == "done")
   }
 
   @Test func `a write with an unknown outcome becomes visible once the store is readable`() throws {
-    let bench = try CatalogBench()
-    _ = try bench.makeStream("orders")
-    bench.meta.plan("subscriptions", .isUndecided(kept: true))
-    #expect(bench.beginSubscription("kept", "orders").word == "created")
+    let fixture = try CatalogFixture()
+    _ = try fixture.makeStream("orders")
+    fixture.meta.plan("subscriptions", .isUndecided(kept: true))
+    #expect(fixture.beginSubscription("kept", "orders").word == "created")
 
-    bench.meta.plan("subscriptions", .isUndecided(kept: true))
-    bench.meta.setUnreadable(true)
-    let made = bench.beginSubscription("s", "orders")
+    fixture.meta.plan("subscriptions", .isUndecided(kept: true))
+    fixture.meta.setUnreadable(true)
+    let made = fixture.beginSubscription("s", "orders")
     guard case .failure(.failed(_, applied: .maybe)) = made.value else {
       Issue.record("\(made.word)")
       return
     }
-    #expect(bench.catalog.subscriptions.entry(named: "s") == nil)
-    bench.meta.setUnreadable(false)
-    #expect(bench.beginSubscription("s", "orders").word == "exists")
-    #expect(bench.changes.value == ["created kept", "created s"])
-    #expect(bench.beginDeletion(of: "orders").word == "used by [\"kept\", \"s\"]")
+    #expect(fixture.catalog.subscriptions.entry(named: "s") == nil)
+    fixture.meta.setUnreadable(false)
+    #expect(fixture.beginSubscription("s", "orders").word == "exists")
+    #expect(fixture.changes.value == ["created kept", "created s"])
+    #expect(fixture.beginDeletion(of: "orders").word == "used by [\"kept\", \"s\"]")
   }
 
   @Test func `shard IDs stay unique after a counter write with an unknown outcome`() throws {
-    let bench = try CatalogBench()
-    bench.meta.plan("counters", .isUndecided(kept: true))
-    #expect(throws: CatalogError.self) { try bench.makeStream("a") }
+    let fixture = try CatalogFixture()
+    fixture.meta.plan("counters", .isUndecided(kept: true))
+    #expect(throws: CatalogError.self) { try fixture.makeStream("a") }
     var given: Set<ShardID> = []
     for number in 0..<3 {
-      let stream = try bench.makeStream("s\(number)", shards: 600)
+      let stream = try fixture.makeStream("s\(number)", shards: 600)
       for shard in stream.shards { #expect(given.insert(shard.id).inserted) }
     }
-    let contents = try CatalogContents.load(bench.meta)
+    let contents = try CatalogContents.load(fixture.meta)
     #expect(given.allSatisfy { $0 < contents.shardsBelow })
   }
 
   @Test func `the subscription limit is enforced`() throws {
     var limits = CatalogLimits()
     limits.subscriptionsMax = 2
-    let bench = try CatalogBench(limits)
-    _ = try bench.makeStream("orders")
-    #expect(bench.beginSubscription("a", "orders").word == "created")
-    #expect(bench.beginSubscription("b", "orders").word == "created")
-    guard case .failure(.limit) = bench.beginSubscription("c", "orders").value else {
+    let fixture = try CatalogFixture(limits)
+    _ = try fixture.makeStream("orders")
+    #expect(fixture.beginSubscription("a", "orders").word == "created")
+    #expect(fixture.beginSubscription("b", "orders").word == "created")
+    guard case .failure(.limit) = fixture.beginSubscription("c", "orders").value else {
       Issue.record("a third subscription was created")
       return
     }
-    #expect(bench.beginSubscription("b", "orders").word == "exists")
+    #expect(fixture.beginSubscription("b", "orders").word == "exists")
   }
 
   @Test func `a restart finds subscriptions, and their journals are live shards`() throws {
-    let bench = try CatalogBench()
-    let stream = try bench.makeStream("orders", shards: 2)
-    #expect(bench.beginSubscription("s", "orders").word == "created")
-    let made = try #require(bench.catalog.subscriptions.entry(named: "s"))
-    let contents = try CatalogContents.load(bench.meta)
+    let fixture = try CatalogFixture()
+    let stream = try fixture.makeStream("orders", shards: 2)
+    #expect(fixture.beginSubscription("s", "orders").word == "created")
+    let made = try #require(fixture.catalog.subscriptions.entry(named: "s"))
+    let contents = try CatalogContents.load(fixture.meta)
     #expect(contents.liveShards == Set(stream.shards.map(\.id) + [made.journal.id]))
     #expect(contents.shardNames[made.journal.id] == .journal(subscription: "s"))
     #expect(contents.shardNames[stream.shards[1].id] == .shard(stream: "orders", index: 1))
     let catalog = Catalog(
-      contents, meta: bench.meta, maker: ShardFactory(log: bench.bench.store),
-      index: nil, time: bench.bench.turns.time, limits: CatalogLimits(), streamRemoved: { _ in },
+      contents, meta: fixture.meta, maker: ShardFactory(log: fixture.fixture.store),
+      index: nil, time: fixture.fixture.scheduler.time, limits: CatalogLimits(),
+      streamRemoved: { _ in },
       subscriptionChanged: { _, _ in Issue.record("nothing changed") },
       connectorChanged: { _, _ in })
     let found = try #require(catalog.subscriptions.entry(named: "s"))

@@ -44,7 +44,8 @@ import Wire
 
   @Test func `a pinned shard stays on its node while that node is a member`() {
     let shard = Shard(
-      id: ShardID(7), index: 0, shardCount: 1, executor: TurnExecutor(name: "lane", turns: Turns()),
+      id: ShardID(7), index: 0, shardCount: 1,
+      executor: TestExecutor(name: "lane", scheduler: TestScheduler()),
       summary: ShardSummary(earliest: .zero, tail: .zero, bytes: 0))
     let names = ["a", "b", "c"].map { NodeID($0) }
     let free = PlacementMap(serial: 1, nodes: names).node(of: shard)!

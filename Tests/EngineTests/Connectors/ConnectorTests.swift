@@ -5,7 +5,7 @@ import Wire
 
 @testable import Engine
 
-extension EngineBench {
+extension EngineFixture {
   /// Creates the connector, or returns the existing one.
   fileprivate func connector(
     _ name: String, _ streams: [String], settings: JSONValue = ["type": "source-test"]
@@ -71,18 +71,18 @@ extension ConnectorDraft {
 
 struct ConnectorTests {
   @Test func `a connector and its records survive a crash`() throws {
-    let bench = try EngineBench()
-    let stream = try bench.stream("users")
-    let made = try bench.connector("items", ["users", "users"])
+    let fixture = try EngineFixture()
+    let stream = try fixture.stream("users")
+    let made = try fixture.connector("items", ["users", "users"])
     #expect(made.spec.streams == [.init(name: "users", incarnation: stream.incarnation)])
-    try bench.append("1", to: made.journal)
-    try bench.append("\"started\"", to: made.log.shards[0])
+    try fixture.append("1", to: made.journal)
+    try fixture.append("\"started\"", to: made.log.shards[0])
 
-    let later = try bench.crashed()
+    let later = try fixture.crashed()
     let found = try #require(later.engine.connector(named: "items"))
     #expect(found.document == made.document && found.version == made.version)
-    #expect(later.bench.values(found.journal.id.rawValue) == ["1"])
-    #expect(later.bench.values(found.log.shards[0].id.rawValue) == ["\"started\""])
+    #expect(later.fixture.values(found.journal.id.rawValue) == ["1"])
+    #expect(later.fixture.values(found.log.shards[0].id.rawValue) == ["\"started\""])
     #expect(later.engine.connectors(prefix: "it", after: nil, limit: 9).map(\.name) == ["items"])
     #expect(later.engine.streams(prefix: "", after: nil, limit: 9).map(\.name) == ["users"])
     #expect(throws: CatalogError.existsDifferently(fields: ["settings"])) {
@@ -94,82 +94,84 @@ struct ConnectorTests {
   }
 
   @Test func `a stream that a connector uses can be deleted only by force`() throws {
-    let bench = try EngineBench()
-    try bench.stream("users")
-    try bench.subscription("s", "users")
+    let fixture = try EngineFixture()
+    try fixture.stream("users")
+    try fixture.subscription("s", "users")
     #expect(throws: CatalogError.noStream("orders", field: "streams.1.stream")) {
-      try bench.connector("items", ["users", "orders"])
+      try fixture.connector("items", ["users", "orders"])
     }
-    let connector = try bench.connector("items", ["users"])
+    let connector = try fixture.connector("items", ["users"])
     let users = CatalogError.inUse(
       subscriptions: StreamUsers(["s"]), connectors: StreamUsers(["items"]))
-    #expect(throws: users) { try bench.deleteStream("users") }
-    try bench.deleteStream("users", force: true)
-    #expect(bench.engine.stream(of: connector.spec.streams[0]) == nil)
+    #expect(throws: users) { try fixture.deleteStream("users") }
+    try fixture.deleteStream("users", force: true)
+    #expect(fixture.engine.stream(of: connector.spec.streams[0]) == nil)
   }
 
   @Test func `a connector stays bound to a stream's incarnation when the name is reused`() throws {
-    let bench = try EngineBench()
-    try bench.stream("users")
-    let connector = try bench.connector("items", ["users"])
-    try bench.deleteStream("users", force: true)
-    let second = try bench.stream("users")
-    let orders = try bench.stream("orders")
-    let changed = try bench.change(connector, ["orders", "users"])
+    let fixture = try EngineFixture()
+    try fixture.stream("users")
+    let connector = try fixture.connector("items", ["users"])
+    try fixture.deleteStream("users", force: true)
+    let second = try fixture.stream("users")
+    let orders = try fixture.stream("orders")
+    let changed = try fixture.change(connector, ["orders", "users"])
     #expect(
       changed.spec.streams == [
         .init(name: "orders", incarnation: orders.incarnation), connector.spec.streams[0],
       ])
     #expect(changed.journal === connector.journal && changed.log === connector.log)
-    #expect(bench.engine.stream(of: changed.spec.streams[0]) === orders)
-    #expect(bench.engine.stream(of: changed.spec.streams[1]) == nil)
+    #expect(fixture.engine.stream(of: changed.spec.streams[0]) === orders)
+    #expect(fixture.engine.stream(of: changed.spec.streams[1]) == nil)
     // The connector does not use the recreated stream, so that stream can be deleted.
-    try bench.deleteStream("users")
+    try fixture.deleteStream("users")
     #expect(second.shards[0].isRemoved)
     #expect(throws: CatalogError.noStream("more", field: "streams.0.stream")) {
-      try bench.change(connector, ["more"])
+      try fixture.change(connector, ["more"])
     }
     // A stream that the connector no longer uses can be deleted.
-    _ = try bench.change(connector, [])
-    try bench.deleteStream("orders")
-    #expect(throws: CatalogError.notFound) { try bench.change(connector, [], incarnation: 1 << 40) }
+    _ = try fixture.change(connector, [])
+    try fixture.deleteStream("orders")
+    #expect(throws: CatalogError.notFound) {
+      try fixture.change(connector, [], incarnation: 1 << 40)
+    }
   }
 
   @Test func `deleting a connector deletes its shards`() throws {
-    let bench = try EngineBench()
-    let connector = try bench.connector("items", [])
-    try bench.append("1", to: connector.log.shards[0])
+    let fixture = try EngineFixture()
+    let connector = try fixture.connector("items", [])
+    try fixture.append("1", to: connector.log.shards[0])
     let events = Box<Bool>()
-    let joined: Engine.FollowOutcome = try bench.call {
-      bench.engine.follow(
-        connector.log.shards[0], from: nil, on: bench.client,
+    let joined: Engine.FollowOutcome = try fixture.call {
+      fixture.engine.follow(
+        connector.log.shards[0], from: nil, on: fixture.client,
         deliver: { if case .ended(let gone) = $0 { events.set(gone) } }, reply: $0)
     }
     guard case .following = joined else {
       Issue.record("\(joined)")
       return
     }
-    let heard = Box<[String]>()
-    heard.set([])
-    bench.engine.watchConnectors { before, now in
-      heard.set(heard.value! + ["\(before?.name ?? "nil") \(now?.name ?? "nil")"])
+    let received = Box<[String]>()
+    received.set([])
+    fixture.engine.watchConnectors { before, now in
+      received.set(received.value! + ["\(before?.name ?? "nil") \(now?.name ?? "nil")"])
     }
-    try bench.deleteConnector("items")
+    try fixture.deleteConnector("items")
     #expect(events.value == true)
     for shard in connector.shards {
-      #expect(throws: AppendError.gone) { try bench.append("2", to: shard) }
+      #expect(throws: AppendError.gone) { try fixture.append("2", to: shard) }
     }
-    let again = try bench.connector("items", [])
+    let again = try fixture.connector("items", [])
     #expect(again.incarnation != connector.incarnation && again.log.shards[0].tail == .zero)
-    #expect(heard.value == ["items nil", "nil items"])
-    #expect(throws: CatalogError.notFound) { try bench.deleteConnector("other") }
+    #expect(received.value == ["items nil", "nil items"])
+    #expect(throws: CatalogError.notFound) { try fixture.deleteConnector("other") }
   }
 
   @Test func `run epochs always increase, even across restarts`() throws {
-    let bench = try EngineBench()
-    let connector = try bench.connector("items", [])
+    let fixture = try EngineFixture()
+    let connector = try fixture.connector("items", [])
     var epochs: [UInt64] = []
-    for life in [bench, try bench.crashed()] {
+    for life in [fixture, try fixture.crashed()] {
       for _ in 0..<3 {
         guard case .granted(let epoch) = try life.grantRun(of: connector) else {
           Issue.record("the run was rejected")
@@ -179,20 +181,20 @@ struct ConnectorTests {
       }
     }
     #expect(epochs == epochs.sorted() && Set(epochs).count == 6)
-    try bench.deleteConnector("items")
+    try fixture.deleteConnector("items")
     #expect(
-      try bench.grantRun(of: connector) == .refused(reason: "the connector was deleted"))
+      try fixture.grantRun(of: connector) == .refused(reason: "the connector was deleted"))
   }
 
   @Test func `log lines expire after a week, but checkpoints do not`() throws {
     var settings = EngineSettings()
     settings.retentionInterval = .seconds(86_400)
-    let bench = try EngineBench(settings: settings)
-    let connector = try bench.connector("items", [])
-    for shard in connector.shards { try bench.append("1", to: shard) }
-    bench.turns.advance(by: .seconds(6 * 86_400))
+    let fixture = try EngineFixture(settings: settings)
+    let connector = try fixture.connector("items", [])
+    for shard in connector.shards { try fixture.append("1", to: shard) }
+    fixture.scheduler.advance(by: .seconds(6 * 86_400))
     #expect(connector.log.shards[0].earliest == .zero)
-    bench.turns.advance(by: .seconds(3 * 86_400))
+    fixture.scheduler.advance(by: .seconds(3 * 86_400))
     #expect(connector.log.shards[0].earliest == Offset(1))
     #expect(connector.journal.earliest == .zero)
   }

@@ -72,7 +72,7 @@ import Wire
       let (shard, _) = try await Session.open(store, 1)
       await shard.appendEach((0..<200).map { "\($0)" })
       var next = Offset.zero
-      for word in await shard.on({ $0.heard }) {
+      for word in await shard.on({ $0.received }) {
         guard case .committed(let offsets) = word else {
           Issue.record("\(word)")
           continue
@@ -160,7 +160,7 @@ import Wire
       await former.append(["1"])
       let (owner, recovery) = try await Session.open(store, 4, epoch: 2)
       #expect(recovery.summary.tail == Offset(1))
-      #expect(await former.on { $0.heard.last } == .undecided(.fenced(by: Epoch(2))))
+      #expect(await former.on { $0.received.last } == .undecided(.fenced(by: Epoch(2))))
       await former.on { $0.append(["\"too late\""]) }
       #expect(await owner.append(["2"]) == nil)
       #expect(try await owner.values(from: 0) == ["1", "2"])
@@ -175,7 +175,7 @@ import Wire
       #expect(await shard.trim(before: 40) == nil)
       #expect(await shard.read(from: 39).name == "trimmed up to 40")
       #expect(try await shard.values(from: 40) == (40..<100).map { "\($0)" })
-      guard case .trimmed(Offset(40), let bytes) = await shard.on({ $0.heard.last }) else {
+      guard case .trimmed(Offset(40), let bytes) = await shard.on({ $0.received.last }) else {
         Issue.record("the trim was not reported")
         return first
       }

@@ -6,14 +6,15 @@ import Testing
 
 @Suite struct `Checkpoint priority` {
   @Test func `only checkpoints of few shards run at low priority`() throws {
-    let bench = StoreBench()
-    try bench.open { $0.walFileBytes = 1 << 20 }
-    let owners = try (1...100).map { try bench.owner($0) }
-    for (count, gaveWay) in [(100, 0), (3, 1), (100, 0)] {
-      for owner in owners.prefix(count) { #expect(bench.append(owner, ["1"]) == nil) }
-      let before = bench.turns.gaveWay.load(ordering: .relaxed)
-      bench.makeCheckpoint()
-      #expect(bench.turns.gaveWay.load(ordering: .relaxed) == before + gaveWay)
+    let fixture = StoreFixture()
+    try fixture.open { $0.walFileBytes = 1 << 20 }
+    let owners = try (1...100).map { try fixture.owner($0) }
+    for (count, lowPriorityJobs) in [(100, 0), (3, 1), (100, 0)] {
+      for owner in owners.prefix(count) { #expect(fixture.append(owner, ["1"]) == nil) }
+      let before = fixture.scheduler.lowPriorityJobs.load(ordering: .relaxed)
+      fixture.makeCheckpoint()
+      #expect(
+        fixture.scheduler.lowPriorityJobs.load(ordering: .relaxed) == before + lowPriorityJobs)
     }
   }
 

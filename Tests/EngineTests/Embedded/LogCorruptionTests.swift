@@ -10,25 +10,25 @@ import Wire
   }
 
   /// Creates two shards with interleaved appends, of which only the first few are in segments.
-  private func filled() throws -> (StoreBench, [UInt64: [String]]) {
-    let bench = try StoreBench.opened()
+  private func filled() throws -> (StoreFixture, [UInt64: [String]]) {
+    let fixture = try StoreFixture.opened()
     var written: [UInt64: [String]] = [1: [], 2: []]
-    let owners = [try bench.owner(1), try bench.owner(2)]
+    let owners = [try fixture.owner(1), try fixture.owner(2)]
     for number in 0..<14 {
       for owner in owners {
         let shard = owner.shard.rawValue
         let batch = [value(shard, number), "\(number)"]
-        #expect(bench.append(owner, batch) == nil)
+        #expect(fixture.append(owner, batch) == nil)
         written[shard]! += batch
       }
-      if number == 3 { bench.makeCheckpoint() }
+      if number == 3 { fixture.makeCheckpoint() }
     }
-    return (bench, written)
+    return (fixture, written)
   }
 
-  private func damages(_ bench: StoreBench) -> [LogDamage] {
+  private func damages(_ fixture: StoreFixture) -> [LogDamage] {
     do throws(StoreOpenError) {
-      try bench.open()
+      try fixture.open()
       return []
     } catch {
       if case .damaged(let damages) = error { return damages }
@@ -38,18 +38,19 @@ import Wire
   }
 
   @Test func `truncation drops exactly the reported records and is durable`() throws {
-    let (bench, written) = try filled()
+    let (fixture, written) = try filled()
     var cuts = 0
-    for path in bench.disk.logs() {
-      for position in stride(from: 3, to: bench.disk.bytes(of: path).count, by: isLong ? 97 : 397) {
-        let crashed = bench.crashed()
+    for path in fixture.disk.logs() {
+      for position in stride(from: 3, to: fixture.disk.bytes(of: path).count, by: isLong ? 97 : 397)
+      {
+        let crashed = fixture.crashed()
         crashed.disk.spoil(path, at: position)
         let reported = damages(crashed)
         guard let damage = reported.first else { continue }
         cuts += 1
-        let untouched = bench.crashed()
+        let untouched = fixture.crashed()
         untouched.disk.spoil(path, at: position)
-        for path in bench.disk.paths(below: "") {
+        for path in fixture.disk.paths(below: "") {
           let (one, other) = (crashed.disk.bytes(of: path), untouched.disk.bytes(of: path))
           #expect(one == other, "a failed startup changes nothing: \(path)")
         }
@@ -74,13 +75,14 @@ import Wire
   }
 
   /// Checks that after a truncation, new records reuse the lost offsets and the lost records never reappear.
-  private func checkAppendsAfterTruncation(_ bench: StoreBench, _ reported: [LogDamage]) throws {
-    let before = [bench.values(1), bench.values(2)]
-    let (one, other) = (try bench.owner(1, epoch: 2), try bench.owner(2, epoch: 2))
-    #expect(bench.append(one, ["\"new\""]) == nil)
-    bench.makeCheckpoint()
-    for number in 0..<4 { #expect(bench.append(other, ["\(number)"]) == nil) }
-    let crashed = bench.crashed()
+  private func checkAppendsAfterTruncation(_ fixture: StoreFixture, _ reported: [LogDamage]) throws
+  {
+    let before = [fixture.values(1), fixture.values(2)]
+    let (one, other) = (try fixture.owner(1, epoch: 2), try fixture.owner(2, epoch: 2))
+    #expect(fixture.append(one, ["\"new\""]) == nil)
+    fixture.makeCheckpoint()
+    for number in 0..<4 { #expect(fixture.append(other, ["\(number)"]) == nil) }
+    let crashed = fixture.crashed()
     try crashed.open()
     #expect(crashed.store.report.dropped == [])
     #expect(crashed.values(1) == before[0] + ["\"new\""])
@@ -88,11 +90,11 @@ import Wire
   }
 
   @Test func `a log file with a zeroed first block is reported and can be truncated`() throws {
-    let (bench, written) = try filled()
-    let paths = bench.disk.logs()
+    let (fixture, written) = try filled()
+    let paths = fixture.disk.logs()
     var found = 0
     for path in paths {
-      let crashed = bench.crashed()
+      let crashed = fixture.crashed()
       crashed.disk.replace(
         path, with: [UInt8](repeating: 0, count: 512) + crashed.disk.bytes(of: path)[512...])
       guard let damage = damages(crashed).first else { continue }
@@ -108,11 +110,11 @@ import Wire
   }
 
   @Test func `stale segments do not corrupt the records written after a truncation`() throws {
-    let (bench, _) = try filled()
+    let (fixture, _) = try filled()
     // A checkpoint writes all segments, and the process crashes before it is recorded.
-    bench.checkpoint(of: 0).setFailure(.failed("killed"))
-    bench.makeCheckpoint()
-    let crashed = bench.crashed()
+    fixture.checkpoint(of: 0).setFailure(.failed("killed"))
+    fixture.makeCheckpoint()
+    let crashed = fixture.crashed()
     crashed.checkpoint(of: 0).setFailure(nil)
     let log = try #require(
       crashed.disk.logs().first {
@@ -134,20 +136,21 @@ import Wire
     }
   }
 
-  private func corrupted(_ bench: StoreBench, _ path: String, at position: Int) -> StoreBench {
-    let copy = bench.crashed()
+  private func corrupted(_ fixture: StoreFixture, _ path: String, at position: Int) -> StoreFixture
+  {
+    let copy = fixture.crashed()
     copy.disk.spoil(path, at: position)
     return copy
   }
 
   @Test func `corruption in two lanes is reported and truncated in both`() throws {
-    let bench = StoreBench()
-    try bench.open(lanes: 2)
+    let fixture = StoreFixture()
+    try fixture.open(lanes: 2)
     for shard in [4, 5] as [UInt64] {
-      let owner = try bench.owner(shard)
-      for number in 0..<5 { bench.append(owner, [value(shard, number)]) }
+      let owner = try fixture.owner(shard)
+      for number in 0..<5 { fixture.append(owner, [value(shard, number)]) }
     }
-    let crashed = bench.crashed()
+    let crashed = fixture.crashed()
     for lane in [0, 1] {
       let path = try #require(
         crashed.disk.logs(of: lane).first {

@@ -11,20 +11,21 @@ import Wire
   }
 
   /// Returns a store whose log files have been reused several times, its owner and the appended values.
-  private func benchWithReusedFiles(_ frames: Int = 60) throws -> (StoreBench, Owner, [String]) {
-    let bench = try StoreBench.opened()
-    let owner = try bench.owner(1)
+  private func fixtureWithReusedFiles(_ frames: Int = 60) throws -> (StoreFixture, Owner, [String])
+  {
+    let fixture = try StoreFixture.opened()
+    let owner = try fixture.owner(1)
     var written: [String] = []
     for number in 0..<frames {
       written.append(value(number))
-      #expect(bench.append(owner, [written.last!]) == nil)
+      #expect(fixture.append(owner, [written.last!]) == nil)
     }
-    return (bench, owner, written)
+    return (fixture, owner, written)
   }
 
-  private func logs(_ bench: StoreBench) -> [String: [UInt8]] {
+  private func logs(_ fixture: StoreFixture) -> [String: [UInt8]] {
     Dictionary(
-      uniqueKeysWithValues: bench.disk.logs(of: 0).map { ($0, bench.disk.bytes(of: $0)) }
+      uniqueKeysWithValues: fixture.disk.logs(of: 0).map { ($0, fixture.disk.bytes(of: $0)) }
     )
   }
 
@@ -42,27 +43,27 @@ import Wire
 
   @Test(arguments: [0, 13, 29, 60])
   func `a last group torn at any byte is the only group dropped`(frames: Int) throws {
-    let (bench, owner, written) = try benchWithReusedFiles(frames)
-    let before = logs(bench)
-    #expect(bench.append(owner, ["\"a\"", value(frames)]) == nil)
-    let after = logs(bench)
+    let (fixture, owner, written) = try fixtureWithReusedFiles(frames)
+    let before = logs(fixture)
+    #expect(fixture.append(owner, ["\"a\"", value(frames)]) == nil)
+    let after = logs(fixture)
     let (path, range) = try difference(before, after)
     for cut in stride(from: range.lowerBound, to: range.upperBound, by: isLong ? 1 : 7) {
-      let crashed = bench.crashed()
+      let crashed = fixture.crashed()
       crashed.disk.replace(path, with: Array(after[path]![..<cut] + before[path]![cut...]))
       try crashed.open()
       #expect(crashed.values(1) == written, "cut at \(cut)")
     }
-    let intact = bench.crashed()
+    let intact = fixture.crashed()
     try intact.open()
     #expect(intact.values(1) == written + ["\"a\"", value(frames)])
   }
 
   @Test func `sectors of a torn group may reach the disk in any order`() throws {
-    let (bench, owner, written) = try benchWithReusedFiles()
-    let before = logs(bench)
-    #expect(bench.append(owner, (0..<8).map { value($0) }) == nil)
-    let after = logs(bench)
+    let (fixture, owner, written) = try fixtureWithReusedFiles()
+    let before = logs(fixture)
+    #expect(fixture.append(owner, (0..<8).map { value($0) }) == nil)
+    let after = logs(fixture)
     let (path, range) = try difference(before, after)
     let sectors = Array(stride(from: range.lowerBound, to: range.upperBound, by: 512))
     #expect(sectors.count >= 4)
@@ -71,7 +72,7 @@ import Wire
       for (index, start) in sectors.enumerated() where missing >> index & 1 == 1 {
         bytes.replaceSubrange(start..<(start + 512), with: before[path]![start..<(start + 512)])
       }
-      let crashed = bench.crashed()
+      let crashed = fixture.crashed()
       crashed.disk.replace(path, with: bytes)
       try crashed.open()
       #expect(crashed.values(1) == written, "without sectors \(missing)")
@@ -79,29 +80,29 @@ import Wire
   }
 
   @Test func `a stale frame in a reused file is never recovered`() throws {
-    let bench = try StoreBench.opened()
+    let fixture = try StoreFixture.opened()
     var written: [UInt64: [String]] = [:]
-    let owners = try (1...3).map { try bench.owner($0) }
+    let owners = try (1...3).map { try fixture.owner($0) }
     var random = Random(seed: 11)
     for number in 0..<250 {
       let owner = owners[Int(random.next() % 3)]
       let size = Int(random.next() % 900)
       let record = "\"\(number) " + String(repeating: "y", count: size) + "\""
-      #expect(bench.append(owner, [record]) == nil)
+      #expect(fixture.append(owner, [record]) == nil)
       written[owner.shard.rawValue, default: []].append(record)
-      if random.next() % 9 == 0 { bench.makeCheckpoint() }
+      if random.next() % 9 == 0 { fixture.makeCheckpoint() }
       guard number % 3 == 0 else { continue }
-      let crashed = bench.crashed()
+      let crashed = fixture.crashed()
       try crashed.open()
       for (shard, records) in written { #expect(crashed.values(shard) == records) }
     }
-    let used = bench.disk.logs().count
-    #expect(used <= StoreBench.options.walFilesPerLane, "the files were recycled, not added to")
+    let used = fixture.disk.logs().count
+    #expect(used <= StoreFixture.options.walFilesPerLane, "the files were recycled, not added to")
   }
 
   @Test func `reopening a store repeatedly without appends does not change its records`() throws {
-    let (bench, _, written) = try benchWithReusedFiles(33)
-    var last = bench
+    let (fixture, _, written) = try fixtureWithReusedFiles(33)
+    var last = fixture
     for _ in 0..<8 {
       last = last.crashed()
       try last.open()
@@ -110,13 +111,13 @@ import Wire
   }
 
   @Test func `a flipped bit in the log never causes wrong records to be read`() throws {
-    let (bench, _, written) = try benchWithReusedFiles(9)
-    let log = logs(bench)
+    let (fixture, _, written) = try fixtureWithReusedFiles(9)
+    let log = logs(fixture)
     var rejected = 0
     var shortened = 0
     for (path, bytes) in log.sorted(by: { $0.key < $1.key }) {
       for position in stride(from: 0, to: bytes.count, by: 5) {
-        let crashed = bench.crashed()
+        let crashed = fixture.crashed()
         crashed.disk.spoil(path, at: position, by: 1 << (position / 5 % 8))
         do throws(StoreOpenError) {
           try crashed.open()
@@ -139,8 +140,8 @@ import Wire
   }
 
   @Test func `recovery rewrites the last group instead of trusting the page cache`() throws {
-    let (bench, _, written) = try benchWithReusedFiles(5)
-    let crashed = bench.crashed()
+    let (fixture, _, written) = try fixtureWithReusedFiles(5)
+    let crashed = fixture.crashed()
     crashed.disk.forgetOperations()
     let before = logs(crashed)
     try crashed.open()
@@ -155,15 +156,15 @@ import Wire
   }
 
   /// Returns a store that crashed with a full log because its checkpoints failed, and the acknowledged values.
-  private func stuckBench() throws -> (StoreBench, [String]) {
-    let bench = try StoreBench.opened()
-    let owner = try bench.owner(1)
-    bench.disk.setFault(failSegmentWrites)
+  private func stuckFixture() throws -> (StoreFixture, [String]) {
+    let fixture = try StoreFixture.opened()
+    let owner = try fixture.owner(1)
+    fixture.disk.setFault(failSegmentWrites)
     var written: [String] = []
-    while bench.room(1) > 0, bench.append(owner, [value(written.count)]) == nil {
+    while fixture.room(1) > 0, fixture.append(owner, [value(written.count)]) == nil {
       written.append(value(written.count))
     }
-    return (bench.crashed(), written)
+    return (fixture.crashed(), written)
   }
 
   private let failSegmentWrites: MemoryDisk.Fault = { operation, path in
@@ -171,36 +172,36 @@ import Wire
   }
 
   @Test func `startup with a full log does not wait for a checkpoint`() throws {
-    let (bench, written) = try stuckBench()
-    let files = { bench.disk.logs(of: 0).count }
-    #expect(files() == StoreBench.options.walFilesPerLane)
-    bench.disk.setFault(failSegmentWrites)
-    try bench.open()
-    let owner = try bench.owner(1, epoch: 2)
-    #expect(bench.append(owner, ["\"at once\""]) == nil)
-    #expect(bench.values(1) == written + ["\"at once\""])
-    let again = bench.crashed()
+    let (fixture, written) = try stuckFixture()
+    let files = { fixture.disk.logs(of: 0).count }
+    #expect(files() == StoreFixture.options.walFilesPerLane)
+    fixture.disk.setFault(failSegmentWrites)
+    try fixture.open()
+    let owner = try fixture.owner(1, epoch: 2)
+    #expect(fixture.append(owner, ["\"at once\""]) == nil)
+    #expect(fixture.values(1) == written + ["\"at once\""])
+    let again = fixture.crashed()
     try again.open()
     #expect(again.values(1) == written + ["\"at once\""])
 
-    bench.disk.setFault(nil)
-    bench.turns.advance(by: .seconds(5))
-    for number in 0..<60 { #expect(bench.append(owner, [value(number)]) == nil) }
-    bench.makeCheckpoint()
-    #expect(files() <= StoreBench.options.walFilesPerLane, "the one beyond the limit is gone")
+    fixture.disk.setFault(nil)
+    fixture.scheduler.advance(by: .seconds(5))
+    for number in 0..<60 { #expect(fixture.append(owner, [value(number)]) == nil) }
+    fixture.makeCheckpoint()
+    #expect(files() <= StoreFixture.options.walFilesPerLane, "the one beyond the limit is gone")
   }
 
   @Test func `startup with a full log and a full disk runs a checkpoint first`() throws {
-    let (bench, written) = try stuckBench()
-    bench.disk.setFault { operation, _ in operation == "prewrite" ? .full : nil }
-    try bench.open()
-    #expect(bench.values(1) == written)
-    #expect(bench.store.report.replayedFrames > 0)
+    let (fixture, written) = try stuckFixture()
+    fixture.disk.setFault { operation, _ in operation == "prewrite" ? .full : nil }
+    try fixture.open()
+    #expect(fixture.values(1) == written)
+    #expect(fixture.store.report.replayedFrames > 0)
   }
 
   @Test func `recovery syncs directories before it writes anything`() throws {
-    let (bench, _, _) = try benchWithReusedFiles(5)
-    let crashed = bench.crashed()
+    let (fixture, _, _) = try fixtureWithReusedFiles(5)
+    let crashed = fixture.crashed()
     crashed.disk.forgetOperations()
     try crashed.open()
     let operations = crashed.disk.operations
@@ -212,9 +213,9 @@ import Wire
   }
 
   @Test func `a failure at any step of startup loses nothing`() throws {
-    let (bench, _, written) = try benchWithReusedFiles(9)
+    let (fixture, _, written) = try fixtureWithReusedFiles(9)
     for number in 0... {
-      let crashed = bench.crashed()
+      let crashed = fixture.crashed()
       let countdown = Countdown(number)
       crashed.disk.setFault { _, _ in countdown.isOver() ? .inputOutput : nil }
       try? crashed.open()
@@ -229,8 +230,8 @@ import Wire
   }
 
   @Test func `checkpoints older than the log are rejected, even if truncation is allowed`() throws {
-    let (bench, _, _) = try benchWithReusedFiles()
-    let crashed = StoreBench(disk: bench.disk.copy())
+    let (fixture, _, _) = try fixtureWithReusedFiles()
+    let crashed = StoreFixture(disk: fixture.disk.copy())
     #expect {
       try crashed.open { $0.truncatesDamaged = true }
     } throws: { error in
@@ -240,10 +241,10 @@ import Wire
   }
 
   @Test func `a catalog that never allocated a stored shard is rejected`() throws {
-    let (bench, _, written) = try benchWithReusedFiles(9)
+    let (fixture, _, written) = try fixtureWithReusedFiles(9)
     for isCheckpointed in [false, true] {
-      if isCheckpointed { bench.makeCheckpoint() }
-      let crashed = bench.crashed()
+      if isCheckpointed { fixture.makeCheckpoint() }
+      let crashed = fixture.crashed()
       #expect {
         try crashed.open(liveShards: isCheckpointed ? [] : [ShardID(1)]) {
           $0.shardsBelow = ShardID(1)
@@ -257,9 +258,9 @@ import Wire
   }
 
   @Test func `records of deleted streams are removed at startup`() throws {
-    let (bench, _, _) = try benchWithReusedFiles()
-    bench.makeCheckpoint()
-    let crashed = bench.crashed()
+    let (fixture, _, _) = try fixtureWithReusedFiles()
+    fixture.makeCheckpoint()
+    let crashed = fixture.crashed()
     try crashed.open(liveShards: []) { $0.shardsBelow = ShardID(2) }
     #expect(crashed.store.report.removedShards == [ShardID(1)])
     crashed.makeCheckpoint()

@@ -8,19 +8,19 @@ import Wire
 
 @Suite struct `Checking segments` {
   /// Creates a segment with three records per batch, and returns the position of each batch.
-  private func filled() throws -> (StoreBench, SegmentCheckpoint, starts: [Int]) {
-    let bench = StoreBench()
-    try bench.open { $0.segmentBytes = 1 << 20 }
-    let owner = try bench.owner(1)
+  private func filled() throws -> (StoreFixture, SegmentCheckpoint, starts: [Int]) {
+    let fixture = StoreFixture()
+    try fixture.open { $0.segmentBytes = 1 << 20 }
+    let owner = try fixture.owner(1)
     for number in 0..<20 {
       let pad = String(repeating: "s", count: number % 5 * 40)
-      #expect(bench.append(owner, ["\"\(number)a\(pad)\"", "\"b\"", "\(number)"]) == nil)
+      #expect(fixture.append(owner, ["\"\(number)a\(pad)\"", "\"b\"", "\(number)"]) == nil)
     }
-    bench.makeCheckpoint()
-    let segments = try bench.checkpoint(of: 0).load().segments
+    fixture.makeCheckpoint()
+    let segments = try fixture.checkpoint(of: 0).load().segments
     #expect(segments.count == 1)
     let segment = try #require(segments.first)
-    let bytes = bench.disk.bytes(of: SegmentFiles.records(segment.shard, segment.baseOffset))
+    let bytes = fixture.disk.bytes(of: SegmentFiles.records(segment.shard, segment.baseOffset))
     var starts: [Int] = []
     var bytePosition = 0
     while bytePosition < segment.bytes {
@@ -30,7 +30,7 @@ import Wire
       }
     }
     #expect(starts.count == 20)
-    return (bench, segment, starts)
+    return (fixture, segment, starts)
   }
 
   private func checked(_ disk: MemoryDisk, _ segment: SegmentCheckpoint) throws -> SegmentCheck {
@@ -44,16 +44,16 @@ import Wire
   }
 
   @Test func `an intact segment has no corruption, and all of its records are counted`() throws {
-    let (bench, segment, _) = try filled()
-    let check = try checked(bench.disk, segment)
+    let (fixture, segment, _) = try filled()
+    let check = try checked(fixture.disk, segment)
     #expect(check.damages.isEmpty && check.frames == 20 && check.records == 60)
   }
 
   @Test func `a flipped bit loses only the batch that contains it`() throws {
-    let (bench, segment, starts) = try filled()
+    let (fixture, segment, starts) = try filled()
     let path = SegmentFiles.records(segment.shard, segment.baseOffset)
     for position in stride(from: 0, to: segment.bytes, by: isLong ? 1 : 19) {
-      let disk = bench.disk.copy()
+      let disk = fixture.disk.copy()
       disk.spoil(path, at: position, by: 1 << (position % 8))
       let check = try checked(disk, segment)
       let batch = starts.lastIndex { $0 <= position }!
@@ -66,24 +66,24 @@ import Wire
   }
 
   @Test func `each of several corruptions is reported`() throws {
-    let (bench, segment, starts) = try filled()
+    let (fixture, segment, starts) = try filled()
     let path = SegmentFiles.records(segment.shard, segment.baseOffset)
     // Corrupt one header, one payload and two consecutive headers.
     for start in [starts[2] + 10, starts[7] + 80, starts[11] + 1, starts[12] + 1] {
-      bench.disk.spoil(path, at: start)
+      fixture.disk.spoil(path, at: start)
     }
-    let check = try checked(bench.disk, segment)
+    let check = try checked(fixture.disk, segment)
     #expect(check.damages.map(\.position) == [starts[2], starts[7], starts[11]])
     let lost: [Range<UInt64>] = [6..<9, 21..<24, 33..<39]
     #expect(check.damages.map { $0.lost.lowerBound.rawValue..<$0.lost.upperBound.rawValue } == lost)
   }
 
   @Test func `a file truncated at any byte loses the records after that byte`() throws {
-    let (bench, segment, starts) = try filled()
+    let (fixture, segment, starts) = try filled()
     let path = SegmentFiles.records(segment.shard, segment.baseOffset)
-    let bytes = bench.disk.bytes(of: path)
+    let bytes = fixture.disk.bytes(of: path)
     for size in stride(from: 0, to: segment.bytes, by: isLong ? 13 : 101) {
-      let disk = bench.disk.copy()
+      let disk = fixture.disk.copy()
       disk.replace(path, with: Array(bytes[..<size]))
       let check = try checked(disk, segment)
       #expect(check.damages.last?.lost.upperBound == segment.endOffset)

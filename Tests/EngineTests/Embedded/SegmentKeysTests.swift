@@ -12,7 +12,7 @@ import Wire
 
   /// Appends a batch of records with random keys or none, and returns the keys in offset order.
   private func append(
-    _ bench: StoreBench, _ owner: Confined<Owner>, _ random: inout Random
+    _ fixture: StoreFixture, _ owner: Confined<Owner>, _ random: inout Random
   ) -> [String?] {
     var builder = FrameBuilder(extras: .none, valuesBytesHint: 64)
     let keys = (0...random.below(4)).map { _ in
@@ -30,21 +30,21 @@ import Wire
       }
     }
     let draft = builder.finish()
-    bench.turns.on(owner.executor) { owner.value.append(draft) }
+    fixture.scheduler.on(owner.executor) { owner.value.append(draft) }
     return keys
   }
 
   /// Reads the shard by key. Returns the matching offsets and the number of records that were read.
   private func find(
-    _ key: String, _ bench: StoreBench, tail: Offset
+    _ key: String, _ fixture: StoreFixture, tail: Offset
   ) throws -> (found: [Offset], read: Int) {
-    let executor = bench.executor(of: 1)
+    let executor = fixture.executor(of: 1)
     let (digest, bytes) = (KeyDigest(Array(key.utf8)), Array(key.utf8))
     var (found, read, offset): ([Offset], Int, Offset) = ([], 0, .zero)
     while offset < tail {
       let reply = Box<KeyRun>()
-      bench.turns.on(executor) {
-        bench.store.seek(digest, in: ShardID(1), from: offset, on: executor) { reply.set($0) }
+      fixture.scheduler.on(executor) {
+        fixture.store.seek(digest, in: ShardID(1), from: offset, on: executor) { reply.set($0) }
       }
       let run = try #require(reply.value)
       #expect(run.offsets.lowerBound >= offset)
@@ -53,8 +53,10 @@ import Wire
       offset = max(offset, run.offsets.lowerBound)
       while run.offsets.contains(offset), offset < tail {
         let outcome = Box<ReadOutcome>()
-        bench.turns.on(executor) {
-          bench.store.read(ShardID(1), from: offset, bytesMax: 1, on: executor) { outcome.set($0) }
+        fixture.scheduler.on(executor) {
+          fixture.store.read(ShardID(1), from: offset, bytesMax: 1, on: executor) {
+            outcome.set($0)
+          }
         }
         guard case .frames(let chunk)? = outcome.value else {
           Issue.record("\(String(describing: outcome.value)) at \(offset)")
@@ -73,40 +75,40 @@ import Wire
 
   @Test(arguments: seeds()) func `a read by key skips no matching record`(seed: UInt64) throws {
     var random = Random(seed: seed)
-    var bench = try StoreBench.opened()
+    var fixture = try StoreFixture.opened()
     var keys: [String?] = []
     for epoch in 1...3 {
       let owner = Confined(
-        try bench.owner(1, epoch: UInt64(epoch)), to: bench.executor(of: 1))
+        try fixture.owner(1, epoch: UInt64(epoch)), to: fixture.executor(of: 1))
       for _ in 0..<60 {
-        keys += append(bench, owner, &random)
-        if random.below(12) == 0 { bench.makeCheckpoint() }
+        keys += append(fixture, owner, &random)
+        if random.below(12) == 0 { fixture.makeCheckpoint() }
       }
-      if random.below(2) == 0 { bench.makeCheckpoint() }
-      for path in bench.disk.paths(below: "shards/") where path.hasSuffix(".keys") {
-        let size = bench.disk.bytes(of: path).count
+      if random.below(2) == 0 { fixture.makeCheckpoint() }
+      for path in fixture.disk.paths(below: "shards/") where path.hasSuffix(".keys") {
+        let size = fixture.disk.bytes(of: path).count
         if random.below(8) == 0, size > 0 {
-          bench.disk.spoil(path, at: random.below(size), by: 1 << UInt8(random.below(8)))
+          fixture.disk.spoil(path, at: random.below(size), by: 1 << UInt8(random.below(8)))
         }
       }
       for key in Self.keys {
         let wanted = keys.indices.filter { keys[$0] == key }.map { Offset(UInt64($0)) }
-        let (found, _) = try find(key, bench, tail: Offset(UInt64(keys.count)))
+        let (found, _) = try find(key, fixture, tail: Offset(UInt64(keys.count)))
         #expect(found == wanted, "\(key) in epoch \(epoch)")
       }
-      bench = bench.crashed()
-      try bench.open()
+      fixture = fixture.crashed()
+      try fixture.open()
     }
   }
 
   @Test func `runs that cannot contain the key are not read`() throws {
-    let bench = try StoreBench.opened()
-    let owner = Confined(try bench.owner(1), to: bench.executor(of: 1))
+    let fixture = try StoreFixture.opened()
+    let owner = Confined(try fixture.owner(1), to: fixture.executor(of: 1))
     var random = Random(seed: 3)
     var count = 0
-    while count < 400 { count += append(bench, owner, &random).count }
-    bench.makeCheckpoint()
-    let (found, read) = try find("absent key", bench, tail: Offset(UInt64(count)))
+    while count < 400 { count += append(fixture, owner, &random).count }
+    fixture.makeCheckpoint()
+    let (found, read) = try find("absent key", fixture, tail: Offset(UInt64(count)))
     #expect(found.isEmpty && read < count / 10, "\(read) of \(count)")
   }
 }

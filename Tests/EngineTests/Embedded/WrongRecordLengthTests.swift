@@ -14,12 +14,12 @@ import Wire
   }
 
   /// Builds the owner's next frame.
-  private func frame(_ values: [String], _ owner: Owner, _ bench: StoreBench) -> Frame {
+  private func frame(_ values: [String], _ owner: Owner, _ fixture: StoreFixture) -> Frame {
     var builder = FrameBuilder(valuesBytesHint: 0)
     for value in values { Array(value.utf8).withUnsafeBytes { builder.appendPlain($0) } }
     return builder.finish().seal(
       shard: owner.shard, baseOffset: owner.tail, epoch: owner.epoch,
-      timestamp: bench.turns.time.now)
+      timestamp: fixture.scheduler.time.now)
   }
 
   private func draft(_ values: [String], _ lengths: [Int]) -> FrameDraft {
@@ -34,11 +34,11 @@ import Wire
     let reported = Mutex<[String]>([])
     var settings = EngineSettings()
     settings.notice = { text in reported.withLock { $0.append(text) } }
-    let bench = try EngineBench(settings: settings)
-    let shard = try bench.stream("s").shards[0]
+    let fixture = try EngineFixture(settings: settings)
+    let shard = try fixture.stream("s").shards[0]
     func append(_ draft: FrameDraft) throws -> Result<Appended, AppendError> {
-      try bench.call {
-        bench.engine.append(draft, to: shard, if: .none, on: bench.client, reply: $0)
+      try fixture.call {
+        fixture.engine.append(draft, to: shard, if: .none, on: fixture.client, reply: $0)
       }
     }
     // Too many lengths, too few, a wrong sum, a wrong boundary, a length beyond the frame, and the bug of 0.1.0.
@@ -52,20 +52,20 @@ import Wire
       #expect(reason.contains("records incorrectly"))
     }
     #expect(reported.withLock { $0.count } == 3, "the 1st, the 2nd and the 4th")
-    let count = bench.engine.metrics.first { $0.name == "millrace_appends_misdescribed_total" }
+    let count = fixture.engine.metrics.first { $0.name == "millrace_appends_misdescribed_total" }
     #expect(count?.value == 6)
     #expect(try append(draft(["1", "22"], [1, 2])).get().offsets == .zero..<Offset(2))
   }
 
   @Test func `an intact group with invalid frames is corruption, even if it is the last`() throws {
-    let bench = try StoreBench.opened()
-    let owner = try bench.owner(1)
-    #expect(bench.append(owner, ["1", "2"]) == nil)
-    let wrong = bench.append(
-      owner, MisdescribedFrame.make(frame(["3", "44"], owner, bench), lengths: [2, 1]))
+    let fixture = try StoreFixture.opened()
+    let owner = try fixture.owner(1)
+    #expect(fixture.append(owner, ["1", "2"]) == nil)
+    let wrong = fixture.append(
+      owner, MisdescribedFrame.make(frame(["3", "44"], owner, fixture), lengths: [2, 1]))
     #expect(wrong == nil, "the store does not validate frames")
-    #expect(bench.values(1).last?.contains("is corrupt at byte") == true, "reads report it")
-    let crashed = bench.crashed()
+    #expect(fixture.values(1).last?.contains("is corrupt at byte") == true, "reads report it")
+    let crashed = fixture.crashed()
     do throws(StoreOpenError) {
       try crashed.open()
       Issue.record("acknowledged records were dropped in silence")
@@ -79,8 +79,8 @@ import Wire
   @Test(arguments: seeds())
   func `records with the length bug of 0.1.0 are read as they were sent`(seed: UInt64) throws {
     var random = Random(seed: seed)
-    let bench = try StoreBench.opened()
-    let owners = [try bench.owner(1), try bench.owner(2)]
+    let fixture = try StoreFixture.opened()
+    let owners = [try fixture.owner(1), try fixture.owner(2)]
     var sent: [UInt64: [String]] = [1: [], 2: []]
     var mended: [UInt64: Int] = [1: 0, 2: 0]
     for number in 0..<(1 + Int(random.next() % 12)) {
@@ -91,12 +91,12 @@ import Wire
         "\"\(number)" + String(repeating: "x", count: Int(random.next() % 3) * 70) + "\""
       }
       let isMended = values.count == 2 && random.next() % 4 > 0
-      let next = frame(values, owner, bench)
-      #expect(bench.append(owner, isMended ? Self.repeated(next) : next) == nil)
+      let next = frame(values, owner, fixture)
+      #expect(fixture.append(owner, isMended ? Self.repeated(next) : next) == nil)
       sent[shard]! += values
       if isMended { mended[shard]! += 2 }
     }
-    let crashed = bench.crashed()
+    let crashed = fixture.crashed()
     try crashed.open()
     for shard in [1, 2] as [UInt64] {
       let reported = crashed.store.report.mended.filter { $0.shard == ShardID(shard) }

@@ -182,8 +182,8 @@ enum SharedExecutor {
       for index in 1...5 {
         _ = try await logs.append("\(index)", to: "log.\(index % 2)", of: log, id: "\(index)").get()
       }
-      let (messages, heard) = AsyncStream.makeStream(of: LoggedMessage.self)
-      logs.watch(log, on: SharedExecutor.one) { heard.yield($0) }
+      let (messages, received) = AsyncStream.makeStream(of: LoggedMessage.self)
+      logs.watch(log, on: SharedExecutor.one) { received.yield($0) }
       var numbers = messages.map(\.sequence).makeAsyncIterator()
       #expect(await numbers.next() == 4)
       #expect(await numbers.next() == 5)

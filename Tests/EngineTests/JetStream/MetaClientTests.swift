@@ -16,18 +16,18 @@ import Wire
   }
 
   private final class Simulation: Sendable {
-    let turns = Turns()
+    let scheduler = TestScheduler()
     let log: UnreliableLog
     let stores = Mutex<[Int: JetStreamMeta]>([:])
     let attempts = Mutex<[Attempt]>([])
     let random: Mutex<Random>
-    let executors: [TurnExecutor]
+    let executors: [TestExecutor]
 
     init(seed: UInt64) {
-      let turns = turns
-      log = UnreliableLog(seed: seed, on: turns.executor("server"))
+      let scheduler = scheduler
+      log = UnreliableLog(seed: seed, on: scheduler.executor("server"))
       random = Mutex(Random(seed: seed &+ 1))
-      executors = (0..<3).map { turns.executor("node \($0)") }
+      executors = (0..<3).map { scheduler.executor("node \($0)") }
       for (node, executor) in executors.enumerated() {
         JetStreamMeta.open(log, on: executor, random: Random(seed: seed &+ 100 &+ UInt64(node))) {
           if case .success(let store) = $0 { self.stores.withLock { $0[node] = store } }
@@ -97,14 +97,14 @@ import Wire
   @Test(arguments: seeds(40))
   func `every node receives the true outcome of its changes`(seed: UInt64) throws {
     let simulation = Simulation(seed: seed)
-    simulation.turns.run()
-    simulation.turns.advance(by: .seconds(60))
+    simulation.scheduler.run()
+    simulation.scheduler.advance(by: .seconds(60))
     try #require(simulation.stores.withLock { $0.count } == 3)
     simulation.log.setFaults(inTen: seed % 2 == 0 ? 3 : 7)
     for node in 0..<3 {
-      simulation.turns.on(simulation.executors[node]) { simulation.run(node, rounds: 30) }
+      simulation.scheduler.on(simulation.executors[node]) { simulation.run(node, rounds: 30) }
     }
-    simulation.turns.advance(by: .seconds(3600))
+    simulation.scheduler.advance(by: .seconds(3600))
     let appended = Set(simulation.log.history.map(\.text))
     let attempts = simulation.attempts.withLock { $0 }
     #expect(attempts.count > 20)

@@ -10,20 +10,20 @@ import Wire
   func `takeovers neither lose nor duplicate acknowledged records`(group: UInt64) {
     var acknowledged = 0
     for seed in (group * 5)..<(group * 5 + 5) {
-      let play = TakeoverSimulation(seed: seed)
-      play.run(steps: 400)
-      #expect(play.violation == nil, "seed \(seed)")
-      acknowledged += play.acknowledgedCount
+      let simulation = TakeoverSimulation(seed: seed)
+      simulation.run(steps: 400)
+      #expect(simulation.violation == nil, "seed \(seed)")
+      acknowledged += simulation.acknowledgedCount
     }
     #expect(acknowledged > 100)
   }
 
-  @Test(arguments: isLong ? LogSabotage.allCases : [.noExpectation])
-  func `a planted bug is found`(sabotage: LogSabotage) {
+  @Test(arguments: isLong ? LogBug.allCases : [.noExpectation])
+  func `a planted bug is found`(bug: LogBug) {
     let found = (0..<100 as Range<UInt64>).contains { seed in
-      let play = TakeoverSimulation(seed: seed, sabotage: sabotage)
-      play.run(steps: 400)
-      return play.violation != nil
+      let simulation = TakeoverSimulation(seed: seed, bug: bug)
+      simulation.run(steps: 400)
+      return simulation.violation != nil
     }
     #expect(found)
   }

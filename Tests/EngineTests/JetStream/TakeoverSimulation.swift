@@ -15,16 +15,16 @@ private enum RecordOutcome {
 }
 
 final class TakeoverSimulation {
-  let turns = Turns()
+  let scheduler = TestScheduler()
   private let servers: Confined<SimLogServers>
-  private let sabotage: LogSabotage?
+  private let bug: LogBug?
   private var random: Random
   private var lastEpoch: UInt64 = 0
   private var nodes: [Node] = []
   private var outcomes: [Int: RecordOutcome] = [:]
   private var acknowledged: [Offset: Int] = [:]
   /// The last earliest offset and tail that were reported to each epoch's owner.
-  private var heard: [Epoch: (earliest: Offset, tail: Offset)] = [:]
+  private var received: [Epoch: (earliest: Offset, tail: Offset)] = [:]
   /// The highest offset that an unacknowledged trim may have reached.
   private var maybeTrimmed = Offset.zero
   private(set) var violation: String?
@@ -33,10 +33,10 @@ final class TakeoverSimulation {
 
   static let shard = ShardID(3)
 
-  init(seed: UInt64, sabotage: LogSabotage? = nil) {
+  init(seed: UInt64, bug: LogBug? = nil) {
     random = Random(seed: seed)
-    self.sabotage = sabotage
-    let serverExecutor = turns.executor("servers")
+    self.bug = bug
+    let serverExecutor = scheduler.executor("servers")
     servers = Confined(SimLogServers(seed: seed ^ 0xfeed), to: serverExecutor)
   }
 
@@ -44,7 +44,7 @@ final class TakeoverSimulation {
   final class Node: LogClient {
     unowned let simulation: TakeoverSimulation
     let store: JetStreamStore
-    let loop: TurnExecutor
+    let loop: TestExecutor
     let epoch: Epoch
     var isOpen = false
     var tail = Offset.zero
@@ -57,7 +57,7 @@ final class TakeoverSimulation {
     var openError = "no reply"
 
     init(
-      _ simulation: TakeoverSimulation, _ store: JetStreamStore, _ loop: TurnExecutor, epoch: Epoch
+      _ simulation: TakeoverSimulation, _ store: JetStreamStore, _ loop: TestExecutor, epoch: Epoch
     ) {
       self.simulation = simulation
       self.store = store
@@ -75,7 +75,7 @@ final class TakeoverSimulation {
         }
         simulation.acknowledge(pending.removeFirst().number, at: frame.baseOffset)
       }
-      simulation.heard[epoch] = (earliest, durable)
+      simulation.received[epoch] = (earliest, durable)
     }
 
     func log(_ shard: ShardID, undecided error: LogError) {
@@ -99,15 +99,15 @@ final class TakeoverSimulation {
     func log(_ shard: ShardID, trimmed earliest: Offset, bytes: Int) {
       isTrimming = false
       self.earliest = earliest
-      simulation.heard[epoch] = (earliest, durable)
+      simulation.received[epoch] = (earliest, durable)
     }
   }
 
   // MARK: Actions
 
   private func pass(_ time: Duration) {
-    turns.run()
-    turns.advance(by: time)
+    scheduler.run()
+    scheduler.advance(by: time)
   }
 
   func run(steps: Int) {
@@ -137,7 +137,7 @@ final class TakeoverSimulation {
     return random.oneIn(4) ? nodes[random.below(nodes.count)] : nodes.last
   }
 
-  private func makeStore(_ loop: TurnExecutor, _ logs: SimReplicatedLogs) -> JetStreamStore {
+  private func makeStore(_ loop: TestExecutor, _ logs: SimReplicatedLogs) -> JetStreamStore {
     var options = JetStreamOptions()
     options.messageBytes = 400
     options.frameBytesMax = 1000
@@ -147,15 +147,15 @@ final class TakeoverSimulation {
     options.historyBytesMax = 900
     options.fetchBytes = 800
     return JetStreamStore(
-      WatchedLogs(logs, sabotage), options: options, loops: [loop], readers: [loop],
-      time: turns.time, random: Random(seed: random.next()))
+      WatchedLogs(logs, bug), options: options, loops: [loop], readers: [loop],
+      time: scheduler.time, random: Random(seed: random.next()))
   }
 
   /// - Parameter former: the owner whose store is reused, or nil to create a new node.
   private func takeOver(on former: Node?) {
     lastEpoch += 1
     takeovers += 1
-    let loop = former?.loop ?? turns.executor("loop-\(lastEpoch)")
+    let loop = former?.loop ?? scheduler.executor("loop-\(lastEpoch)")
     let node = Node(
       self, former?.store ?? makeStore(loop, SimReplicatedLogs(servers, faults: .rough)), loop,
       epoch: Epoch(lastEpoch))
@@ -166,7 +166,7 @@ final class TakeoverSimulation {
 
   private func open(_ node: Node) {
     let held = Confined(node, to: node.loop)
-    turns.asCurrent(node.loop) {
+    scheduler.asCurrent(node.loop) {
       node.store.open(Self.shard, epoch: node.epoch, client: node) { result in
         let node = held.value
         guard case .success(let recovery) = result else { return node.openError = "\(result)" }
@@ -190,7 +190,7 @@ final class TakeoverSimulation {
       shard: Self.shard, baseOffset: node.tail, epoch: node.epoch, timestamp: node.time)
     node.pending.append((number, node.tail))
     node.tail = frame.endOffset
-    turns.asCurrent(node.loop) { node.store.append(frame) }
+    scheduler.asCurrent(node.loop) { node.store.append(frame) }
   }
 
   private func trim(_ node: Node) {
@@ -199,7 +199,7 @@ final class TakeoverSimulation {
     let before = node.earliest + random.below(count + 1)
     maybeTrimmed = max(maybeTrimmed, before)
     node.isTrimming = true
-    turns.asCurrent(node.loop) {
+    scheduler.asCurrent(node.loop) {
       node.store.trim(Self.shard, before: before, epoch: node.epoch)
     }
   }
@@ -208,14 +208,14 @@ final class TakeoverSimulation {
     // Do not release a shard that a later owner on the same node has opened.
     guard nodes.last(where: { $0.store === node.store }) === node else { return }
     node.isOpen = false
-    turns.asCurrent(node.loop) { node.store.release(Self.shard) {} }
+    scheduler.asCurrent(node.loop) { node.store.release(Self.shard) {} }
   }
 
   private func read(_ node: Node) {
     guard node.durable > node.earliest else { return }
     let from = node.earliest + random.below(node.durable.distance(from: node.earliest))
     let simulation = Confined(self, to: node.loop)
-    turns.asCurrent(node.loop) {
+    scheduler.asCurrent(node.loop) {
       node.store.read(Self.shard, from: from, bytesMax: 500, on: node.loop) { outcome in
         switch outcome {
         case .frames(let chunk): simulation.value.compare(chunk)
@@ -241,7 +241,7 @@ final class TakeoverSimulation {
 
   /// A new owner must see everything that was acknowledged to earlier epochs.
   private func compare(_ found: ShardSummary, foundBy epoch: Epoch) {
-    for (former, known) in heard where former < epoch {
+    for (former, known) in received where former < epoch {
       check(found.earliest >= known.earliest, "\(epoch) does not know a trim of \(former)")
       check(found.tail >= known.tail, "\(epoch) has fewer records than \(former)")
     }
@@ -262,7 +262,7 @@ final class TakeoverSimulation {
   private func finish() {
     guard violation == nil else { return }
     lastEpoch += 1
-    let loop = turns.executor("last")
+    let loop = scheduler.executor("last")
     let logs = SimReplicatedLogs(servers)
     let node = Node(self, makeStore(loop, logs), loop, epoch: Epoch(lastEpoch))
     open(node)
@@ -276,7 +276,7 @@ final class TakeoverSimulation {
     var next = node.earliest
     while next < node.durable, violation == nil {
       let response = Box<ReadOutcome>()
-      turns.on(loop) {
+      scheduler.on(loop) {
         node.store.read(Self.shard, from: next, bytesMax: 700, on: loop) { response.set($0) }
       }
       pass(.seconds(3))

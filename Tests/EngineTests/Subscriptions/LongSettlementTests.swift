@@ -5,26 +5,26 @@ import Wire
 @testable import Engine
 
 struct LongSettlementTests {
-  private let bench: EngineBench
+  private let fixture: EngineFixture
   private let subscription: Subscription
-  private let messages: [EngineBench.Message]
+  private let messages: [EngineFixture.Message]
 
   init() throws {
-    bench = try EngineBench()
-    try bench.stream("s")
-    subscription = try bench.subscription("sub", "s") { $0.maxInFlight = .set(10_000) }
+    fixture = try EngineFixture()
+    try fixture.stream("s")
+    subscription = try fixture.subscription("sub", "s") { $0.maxInFlight = .set(10_000) }
     for start in stride(from: 0, to: 3500, by: 500) {
-      try bench.append((start..<(start + 500)).map(String.init), to: "s")
+      try fixture.append((start..<(start + 500)).map(String.init), to: "s")
     }
-    var messages: [EngineBench.Message] = []
-    while messages.count < 3500 { messages += try bench.pull("sub", max: 3500) }
+    var messages: [EngineFixture.Message] = []
+    while messages.count < 3500 { messages += try fixture.pull("sub", max: 3500) }
     self.messages = messages
   }
 
-  private var executor: TurnExecutor? { subscription.journal.executor as? TurnExecutor }
+  private var executor: TestExecutor? { subscription.journal.executor as? TestExecutor }
 
   private var inFlight: Int {
-    bench.turns.asCurrent(executor) {
+    fixture.scheduler.asCurrent(executor) {
       (subscription.local.owner as? SubscriptionOwner)?.active?.session.dispatcher.inFlight ?? 0
     }
   }
@@ -33,8 +33,8 @@ struct LongSettlementTests {
     _ settlement: Settlement
   ) -> Box<Result<[SettleStatus], SubscriptionError>> {
     let response = Box<Result<[SettleStatus], SubscriptionError>>()
-    bench.turns.asCurrent(bench.client) {
-      bench.engine.settle(subscription, settlement, on: bench.client) { response.set($0) }
+    fixture.scheduler.asCurrent(fixture.client) {
+      fixture.engine.settle(subscription, settlement, on: fixture.client) { response.set($0) }
     }
     return response
   }
@@ -49,7 +49,7 @@ struct LongSettlementTests {
         extend: ids[1500..<2000].map { .init($0, by: .seconds(60)) },
         term: ids[2000..<2500].map { .init($0, reason: "bad") }))
     var (before, most) = (inFlight, 0)
-    while bench.turns.run(jobsMax: 1) == 1 {
+    while fixture.scheduler.run(jobsMax: 1) == 1 {
       most = max(most, before - inFlight)
       before = inFlight
     }
@@ -59,34 +59,34 @@ struct LongSettlementTests {
     #expect(statuses.count == 3501)
     #expect(statuses.indices.filter { statuses[$0] == .stale } == [2500])
     #expect(subscription.journal.tail == tail + 1)
-    #expect(try bench.crashed().status("sub").counts.dropped == 500)
+    #expect(try fixture.crashed().status("sub").counts.dropped == 500)
   }
 
   @Test func `a seek during the request makes the remaining parts stale`() throws {
     let response = begin(Settlement(ack: messages.map(\.ackID)))
-    bench.turns.run(jobsMax: 1)
+    fixture.scheduler.run(jobsMax: 1)
     let seekResult = Box<Result<[Offset], SubscriptionError>>()
-    bench.turns.on(bench.client) {
-      bench.engine.seek(subscription, to: .earliest, on: bench.client) { seekResult.set($0) }
+    fixture.scheduler.on(fixture.client) {
+      fixture.engine.seek(subscription, to: .earliest, on: fixture.client) { seekResult.set($0) }
     }
     #expect(try seekResult.value?.get() == [.zero])
     let statuses = try #require(response.value).get()
     #expect(statuses.count == 3500 && statuses.contains(.stale) && statuses.contains(.ok))
-    #expect(try bench.pull("sub", max: 1).map(\.value) == ["0"])
+    #expect(try fixture.pull("sub", max: 1).map(\.value) == ["0"])
   }
 
   @Test func `a journal failure during the request fails the whole request`() throws {
     let early = begin(Settlement(ack: [messages[0].ackID]))
-    bench.disk.setFault { operation, path in
+    fixture.disk.setFault { operation, path in
       operation == "write" && path.contains("wal") ? .full : nil
     }
-    bench.turns.run(jobsMax: 1)
+    fixture.scheduler.run(jobsMax: 1)
     let response = begin(Settlement(ack: messages[1...].map(\.ackID)))
-    bench.turns.run()
+    fixture.scheduler.run()
     #expect(throws: SubscriptionError.self) { try early.value?.get() }
     #expect(throws: SubscriptionError.self) { try response.value?.get() }
-    bench.disk.setFault(nil)
-    bench.turns.advance(by: .seconds(60))
-    #expect(try bench.pull("sub", max: 1).map(\.value) == ["0"])
+    fixture.disk.setFault(nil)
+    fixture.scheduler.advance(by: .seconds(60))
+    #expect(try fixture.pull("sub", max: 1).map(\.value) == ["0"])
   }
 }

@@ -7,27 +7,28 @@ import Wire
 
 struct OwnerHazardTests {
   @Test func `arbitrary page tokens do not trap`() throws {
-    let bench = try EngineBench()
-    try bench.stream("s")
-    let subscription = try bench.subscription("sub", "s") { $0.maxDeliveries = .set(1) }
-    try bench.append(["1", "2"], to: "s")
-    let messages = try bench.pull("sub")
-    try bench.settle("sub", Settlement(nak: [.init(messages[0].ackID)]))
+    let fixture = try EngineFixture()
+    try fixture.stream("s")
+    let subscription = try fixture.subscription("sub", "s") { $0.maxDeliveries = .set(1) }
+    try fixture.append(["1", "2"], to: "s")
+    let messages = try fixture.pull("sub")
+    try fixture.settle("sub", Settlement(nak: [.init(messages[0].ackID)]))
     let numbers = ["\(Int.max)", "\(Int.min)", "-1", "0", "\(UInt64.max)", "x"]
     for after in numbers + numbers.map({ "0:" + $0 }) {
-      let deadLetters: Result<ListPage<DeadLetter, String>, SubscriptionError> = try bench.call {
-        bench.engine.deadLetters(
-          of: subscription, after: after, limit: 10, on: bench.client, reply: $0)
+      let deadLetters: Result<ListPage<DeadLetter, String>, SubscriptionError> = try fixture.call {
+        fixture.engine.deadLetters(
+          of: subscription, after: after, limit: 10, on: fixture.client, reply: $0)
       }
       #expect(try deadLetters.get().items.count <= 1)
-      let inFlight: Result<ListPage<MessageInFlight, String>, SubscriptionError> = try bench.call {
-        bench.engine.inFlight(
-          of: subscription, after: after, limit: 10, on: bench.client, reply: $0)
+      let inFlight: Result<ListPage<MessageInFlight, String>, SubscriptionError> = try fixture.call
+      {
+        fixture.engine.inFlight(
+          of: subscription, after: after, limit: 10, on: fixture.client, reply: $0)
       }
       #expect(try inFlight.get().items.count <= 1)
-      let consumers: Result<ListPage<ConsumerInfo, String>, SubscriptionError> = try bench.call {
-        bench.engine.consumers(
-          of: subscription, after: after, limit: 10, on: bench.client, reply: $0)
+      let consumers: Result<ListPage<ConsumerInfo, String>, SubscriptionError> = try fixture.call {
+        fixture.engine.consumers(
+          of: subscription, after: after, limit: 10, on: fixture.client, reply: $0)
       }
       #expect(try consumers.get().items.count <= 1)
     }
@@ -36,34 +37,34 @@ struct OwnerHazardTests {
   @Test func `a batch that could not be journaled is delivered after the journal recovers`()
     throws
   {
-    let bench = try EngineBench()
-    try bench.stream("s")
-    try bench.webhook("hook", "s")
-    try bench.append(["1", "2"], to: "s")
-    let consumer = try bench.attach("hook", .webhook) { options in
+    let fixture = try EngineFixture()
+    try fixture.stream("s")
+    try fixture.webhook("hook", "s")
+    try fixture.append(["1", "2"], to: "s")
+    let consumer = try fixture.attach("hook", .webhook) { options in
       options.units = ConsumerOptions.Units(recordsMax: 2, linger: .zero)
       options.credit = 0
     }
     let hold = try consumer.hold()
-    bench.disk.setFault { operation, path in
+    fixture.disk.setFault { operation, path in
       operation == "write" && path.contains("wal") ? .full : nil
     }
-    bench.turns.on(bench.client) { hold.credit(1) }
+    fixture.scheduler.on(fixture.client) { hold.credit(1) }
     #expect(consumer.deliveries().isEmpty)
-    bench.disk.setFault(nil)
-    bench.turns.advance(by: .seconds(60))
+    fixture.disk.setFault(nil)
+    fixture.scheduler.advance(by: .seconds(60))
     let batch = try #require(consumer.deliveries().first, "its credit is lost")
     #expect(batch.messages.map(\.value) == ["1", "2"])
-    bench.turns.on(bench.client) { hold.settle(batch.lease, .delivered) }
-    #expect(try bench.status("hook").counts.acked == 2)
+    fixture.scheduler.on(fixture.client) { hold.settle(batch.lease, .delivered) }
+    #expect(try fixture.status("hook").counts.acked == 2)
   }
 
   /// Runs jobs one at a time until `count` records are leased.
-  private func run(_ bench: EngineBench, untilInFlight count: Int) throws {
+  private func run(_ fixture: EngineFixture, untilInFlight count: Int) throws {
     let subscription = try #require(
-      bench.engine.subscriptions(prefix: "", after: nil, limit: 1).first)
-    while try bench.inFlightNow(subscription) != count {
-      try #require(bench.turns.run(jobsMax: 1) == 1)
+      fixture.engine.subscriptions(prefix: "", after: nil, limit: 1).first)
+    while try fixture.inFlightNow(subscription) != count {
+      try #require(fixture.scheduler.run(jobsMax: 1) == 1)
     }
   }
 
@@ -72,20 +73,20 @@ struct OwnerHazardTests {
   {
     var outcomes: Set<Bool> = []
     for jobs in 0... {
-      let bench = try EngineBench()
-      try bench.stream("s")
-      let subscription = try bench.subscription("sub", "s")
-      try bench.append(["1"], to: "s")
-      let id = try #require(bench.pull("sub").first).ackID
+      let fixture = try EngineFixture()
+      try fixture.stream("s")
+      let subscription = try fixture.subscription("sub", "s")
+      try fixture.append(["1"], to: "s")
+      let id = try #require(fixture.pull("sub").first).ackID
       let response = Box<Result<[SettleStatus], SubscriptionError>>()
-      bench.turns.asCurrent(bench.client) {
-        bench.engine.settle(subscription, Settlement(ack: [id]), on: bench.client) {
+      fixture.scheduler.asCurrent(fixture.client) {
+        fixture.engine.settle(subscription, Settlement(ack: [id]), on: fixture.client) {
           response.set($0)
         }
       }
-      bench.turns.run(jobsMax: jobs)
+      fixture.scheduler.run(jobsMax: jobs)
       if response.value != nil { break }
-      bench.turns.on(subscription.journal.executor) { subscription.local.owner?.moveAway() }
+      fixture.scheduler.on(subscription.journal.executor) { subscription.local.owner?.moveAway() }
       let isSettled: Bool
       switch try #require(response.value, "it was not answered") {
       case .success(let statuses): isSettled = statuses == [.ok]
@@ -94,35 +95,35 @@ struct OwnerHazardTests {
         isSettled = false
       }
       // The next owner loads the journal.
-      #expect(try bench.pull("sub").isEmpty == isSettled, "moved after \(jobs) jobs")
+      #expect(try fixture.pull("sub").isEmpty == isSettled, "moved after \(jobs) jobs")
       outcomes.insert(isSettled)
     }
     #expect(outcomes == [true, false])
   }
 
   @Test func `credit includes a batch that is being journaled`() throws {
-    let bench = try EngineBench()
-    try bench.stream("s")
-    try bench.webhook("hook", "s")
-    try bench.append(["1", "2", "3", "4"], to: "s")
-    let consumer = try bench.attach("hook", .webhook) { options in
+    let fixture = try EngineFixture()
+    try fixture.stream("s")
+    try fixture.webhook("hook", "s")
+    try fixture.append(["1", "2", "3", "4"], to: "s")
+    let consumer = try fixture.attach("hook", .webhook) { options in
       options.units = ConsumerOptions.Units(recordsMax: 1, linger: .zero)
       options.credit = 0
     }
     let hold = try consumer.hold()
-    bench.turns.asCurrent(bench.client) { hold.credit(1) }
-    try run(bench, untilInFlight: 1)
-    bench.turns.on(bench.client) { hold.credit(2) }
+    fixture.scheduler.asCurrent(fixture.client) { hold.credit(1) }
+    try run(fixture, untilInFlight: 1)
+    fixture.scheduler.on(fixture.client) { hold.credit(2) }
     #expect(consumer.deliveries().count == 2)
   }
 
   @Test func `a batch that is reassigned before it is durable keeps its members`() throws {
-    let bench = try EngineBench()
-    try bench.stream("s")
-    try bench.webhook("hook", "s")
-    try bench.append(["1", "2"], to: "s")
-    func attach(bytesMax: Int) throws -> PushedTo {
-      try bench.attach("hook", .webhook) { options in
+    let fixture = try EngineFixture()
+    try fixture.stream("s")
+    try fixture.webhook("hook", "s")
+    try fixture.append(["1", "2"], to: "s")
+    func attach(bytesMax: Int) throws -> PushRecorder {
+      try fixture.attach("hook", .webhook) { options in
         options.units = ConsumerOptions.Units(recordsMax: 2, linger: .zero)
         options.credit = 0
         options.bytesMax = bytesMax
@@ -131,9 +132,9 @@ struct OwnerHazardTests {
     let first = try attach(bytesMax: 1000)
     let second = try attach(bytesMax: 1)
     let (hold, other) = (try first.hold(), try second.hold())
-    bench.turns.asCurrent(bench.client) { hold.credit(1) }
-    try run(bench, untilInFlight: 2)
-    bench.turns.on(bench.client) {
+    fixture.scheduler.asCurrent(fixture.client) { hold.credit(1) }
+    try run(fixture, untilInFlight: 2)
+    fixture.scheduler.on(fixture.client) {
       other.credit(1)
       hold.close()
     }
@@ -142,36 +143,36 @@ struct OwnerHazardTests {
   }
 
   @Test func `a delivery is not sent if its lease expires during the read`() throws {
-    let bench = try EngineBench { $0.cacheBytes = 0 }
-    try bench.stream("s")
-    let subscription = try bench.subscription("sub", "s") {
+    let fixture = try EngineFixture { $0.cacheBytes = 0 }
+    try fixture.stream("s")
+    let subscription = try fixture.subscription("sub", "s") {
       $0.ackDeadline = .set(.milliseconds(100))
     }
-    try bench.append(["1"], to: "s")
-    #expect(try bench.pull("sub").count == 1)
-    bench.turns.advance(by: .seconds(1))
-    bench.clearChunkCache(subscription)
+    try fixture.append(["1"], to: "s")
+    #expect(try fixture.pull("sub").count == 1)
+    fixture.scheduler.advance(by: .seconds(1))
+    fixture.clearChunkCache(subscription)
     let response = Box<Result<Pulled, SubscriptionError>>()
-    bench.turns.asCurrent(bench.client) {
-      _ = bench.engine.pull(
-        subscription, consumer: "c", max: 1, bytesMax: 1, wait: .seconds(20), on: bench.client
+    fixture.scheduler.asCurrent(fixture.client) {
+      _ = fixture.engine.pull(
+        subscription, consumer: "c", max: 1, bytesMax: 1, wait: .seconds(20), on: fixture.client
       ) { response.set($0) }
     }
-    try run(bench, untilInFlight: 1)
+    try run(fixture, untilInFlight: 1)
     #expect(response.value == nil)
-    bench.turns.advance(by: .milliseconds(101))
+    fixture.scheduler.advance(by: .milliseconds(101))
     let messages = try #require(response.value).get().messages
     #expect(messages.map(\.delivery) == [3])
-    #expect(try bench.ack("sub", messages) == [.ok])
+    #expect(try fixture.ack("sub", messages) == [.ok])
   }
 
   @Test func `a subscription that is ahead of a truncated stream continues at the tail`() throws {
-    let bench = try EngineBench()
-    try bench.stream("s")
-    try bench.append((0..<5).map(String.init), to: "s")
-    try bench.subscription("sub", "s") { $0.start = .set(.tail) }
+    let fixture = try EngineFixture()
+    try fixture.stream("s")
+    try fixture.append((0..<5).map(String.init), to: "s")
+    try fixture.subscription("sub", "s") { $0.start = .set(.tail) }
     // Keep the catalog, but start with empty logs.
-    let lost = try EngineBench(meta: bench.meta)
+    let lost = try EngineFixture(meta: fixture.meta)
     let waiting = try lost.beginPull("sub")
     #expect(waiting.value == nil)
     try lost.append(["a"], to: "s")
@@ -188,15 +189,15 @@ struct OwnerHazardTests {
   @Test func `a replay after a restart includes settled records that were not fetched again`()
     throws
   {
-    let bench = try EngineBench()
-    try bench.stream("s")
-    try bench.subscription("sub", "s") { $0.maxDeliveries = .set(1) }
-    try bench.append((0..<10).map(String.init), to: "s")
-    let messages = try bench.pull("sub")
-    try bench.ack("sub", Array(messages[1..<9]))
-    try bench.settle("sub", Settlement(nak: [.init(messages[9].ackID)]))
+    let fixture = try EngineFixture()
+    try fixture.stream("s")
+    try fixture.subscription("sub", "s") { $0.maxDeliveries = .set(1) }
+    try fixture.append((0..<10).map(String.init), to: "s")
+    let messages = try fixture.pull("sub")
+    try fixture.ack("sub", Array(messages[1..<9]))
+    try fixture.settle("sub", Settlement(nak: [.init(messages[9].ackID)]))
     for only in [ReplayRequest.Only.all, .failed] {
-      let again = try bench.crashed()
+      let again = try fixture.crashed()
       let subscription = try again.subscription("sub")
       let result: Result<[SubscriptionStatus.Replay], SubscriptionError> = try again.call {
         again.engine.replay(
@@ -204,7 +205,7 @@ struct OwnerHazardTests {
           reply: $0)
       }
       #expect(try result.get().map(\.left) == [only == .all ? 10 : 1])
-      var all: [EngineBench.Message] = []
+      var all: [EngineFixture.Message] = []
       while case let some = try again.pull("sub"), !some.isEmpty { all += some }
       #expect(Set(all.map(\.offset)) == (only == .all ? Set(0..<10) : [0, 9]))
     }
@@ -213,25 +214,25 @@ struct OwnerHazardTests {
   @Test func `a change that exceeds the journal's frame size is rejected, and delivery continues`()
     throws
   {
-    let bench = try EngineBench { $0.walFileBytes = 8 << 10 }
-    try bench.stream("s")
-    let subscription = try bench.subscription("sub", "s") { fields in
+    let fixture = try EngineFixture { $0.walFileBytes = 8 << 10 }
+    try fixture.stream("s")
+    let subscription = try fixture.subscription("sub", "s") { fields in
       fields.maxInFlight = .set(10_000)
       fields.maxDeliveries = .set(1)
     }
-    for _ in 0..<80 { try bench.append((0..<100).map(String.init), to: "s") }
-    var messages: [EngineBench.Message] = []
-    while case let some = try bench.pull("sub", max: 1000), !some.isEmpty { messages += some }
-    try bench.settle(
+    for _ in 0..<80 { try fixture.append((0..<100).map(String.init), to: "s") }
+    var messages: [EngineFixture.Message] = []
+    while case let some = try fixture.pull("sub", max: 1000), !some.isEmpty { messages += some }
+    try fixture.settle(
       "sub", Settlement(nak: messages.filter { $0.offset % 2 == 1 }.map { .init($0.ackID) }))
-    let result: Result<[SubscriptionStatus.Replay], SubscriptionError> = try bench.call {
-      bench.engine.replay(
-        subscription, ReplayRequest(from: .earliest, to: .tail, only: .failed), on: bench.client,
+    let result: Result<[SubscriptionStatus.Replay], SubscriptionError> = try fixture.call {
+      fixture.engine.replay(
+        subscription, ReplayRequest(from: .earliest, to: .tail, only: .failed), on: fixture.client,
         reply: $0)
     }
     #expect(throws: SubscriptionError.self) { try result.get() }
-    bench.turns.advance(by: .seconds(2))
-    #expect(try bench.pull("sub", max: 1).map(\.offset) == [0])
+    fixture.scheduler.advance(by: .seconds(2))
+    #expect(try fixture.pull("sub", max: 1).map(\.offset) == [0])
   }
 
   @Test func `a state that does not match the stream fails validation`() {

@@ -40,13 +40,13 @@ struct PrefetchGateTests {
   }
 
   @Test func `a small pull keeps few records in memory, and the cache expires`() throws {
-    let bench = try EngineBench()
-    try bench.stream("s")
-    let subscription = try bench.subscription("sub", "s")
-    for _ in 0..<20 { try bench.append((0..<1000).map(String.init), to: "s") }
+    let fixture = try EngineFixture()
+    try fixture.stream("s")
+    let subscription = try fixture.subscription("sub", "s")
+    for _ in 0..<20 { try fixture.append((0..<1000).map(String.init), to: "s") }
     func kept() throws -> (slots: Int, bytes: Int) {
       let owner = Box<(slots: Int, bytes: Int)>()
-      bench.turns.on(subscription.journal.executor) {
+      fixture.scheduler.on(subscription.journal.executor) {
         guard let found = (subscription.local.owner as? SubscriptionOwner)?.active?.session else {
           return
         }
@@ -54,17 +54,17 @@ struct PrefetchGateTests {
       }
       return try #require(owner.value)
     }
-    #expect(try bench.pull("sub", max: 1).map(\.value) == ["0"])
+    #expect(try fixture.pull("sub", max: 1).map(\.value) == ["0"])
     #expect(try kept().slots <= 128)
     #expect(try kept().bytes > 0)
-    bench.turns.advance(by: .seconds(6))
+    fixture.scheduler.advance(by: .seconds(6))
     #expect(try kept().bytes == 0)
-    #expect(try bench.pull("sub", max: 900).map(\.value) == (1..<901).map(String.init))
+    #expect(try fixture.pull("sub", max: 900).map(\.value) == (1..<901).map(String.init))
     var next = 901
     while next < 20_000 {
-      let messages = try bench.pull("sub", max: 1000)
+      let messages = try fixture.pull("sub", max: 1000)
       #expect(messages.first?.value == String(next % 1000))
-      try bench.ack("sub", messages)
+      try fixture.ack("sub", messages)
       next += messages.count
     }
   }
@@ -72,16 +72,18 @@ struct PrefetchGateTests {
   @Test func `a blocked key with a large backlog does not stop other keys`() throws {
     var settings = EngineSettings()
     settings.subscriptions.shelfBytes = 64 << 10
-    let bench = try EngineBench(settings: settings)
-    try bench.stream("s")
-    try bench.subscription("sub", "s")
+    let fixture = try EngineFixture(settings: settings)
+    try fixture.stream("s")
+    try fixture.subscription("sub", "s")
     let filler = String(repeating: "x", count: 1000)
-    try bench.append(["first"], key: "stuck", to: "s")
-    for _ in 0..<20 { try bench.append((0..<100).map { "\($0)\(filler)" }, key: "stuck", to: "s") }
-    try bench.append(["other"], key: "free", to: "s")
-    #expect(try bench.pull("sub", max: 1).map(\.value) == ["first"])
-    let waiting = try bench.beginPull("sub", wait: .seconds(20))
-    bench.turns.advance(by: .seconds(10))
+    try fixture.append(["first"], key: "stuck", to: "s")
+    for _ in 0..<20 {
+      try fixture.append((0..<100).map { "\($0)\(filler)" }, key: "stuck", to: "s")
+    }
+    try fixture.append(["other"], key: "free", to: "s")
+    #expect(try fixture.pull("sub", max: 1).map(\.value) == ["first"])
+    let waiting = try fixture.beginPull("sub", wait: .seconds(20))
+    fixture.scheduler.advance(by: .seconds(10))
     #expect(try waiting.value?.get().messages.map(\.value) == ["other"])
   }
 }

@@ -4,29 +4,29 @@ import Testing
 @testable import Engine
 
 struct ReentrancyTests {
-  private let bench: EngineBench
+  private let fixture: EngineFixture
   private let attachment: SubscriptionAttachment
   private let leases: [LeaseID]
   private let subscription: Subscription
 
   init() throws {
-    let bench = try EngineBench()
-    try bench.stream("s")
-    let subscription = try bench.subscription("sub", "s")
-    try bench.append(["1", "2"], to: "s")
+    let fixture = try EngineFixture()
+    try fixture.stream("s")
+    let subscription = try fixture.subscription("sub", "s")
+    try fixture.append(["1", "2"], to: "s")
     var options = ConsumerOptions(name: "c", kind: .sse, credit: 2)
     options.recordsMax = 1
     let (attached, leases) = (
       Box<Result<SubscriptionAttachment, SubscriptionError>>(), Box<[LeaseID]>()
     )
-    bench.turns.on(bench.client) {
-      bench.engine.attach(subscription, options, on: subscription.journal.executor) {
+    fixture.scheduler.on(fixture.client) {
+      fixture.engine.attach(subscription, options, on: subscription.journal.executor) {
         if case .delivery(let delivery) = $0 { leases.set((leases.value ?? []) + [delivery.lease]) }
       } reply: {
         attached.set($0)
       }
     }
-    (self.bench, self.subscription) = (bench, subscription)
+    (self.fixture, self.subscription) = (fixture, subscription)
     attachment = try #require(attached.value).get()
     self.leases = try #require(leases.value)
   }
@@ -36,7 +36,7 @@ struct ReentrancyTests {
     SettleStatus, SubscriptionError
   >? {
     let result = Box<Result<SettleStatus, SubscriptionError>>()
-    bench.turns.on(subscription.journal.executor) { [attachment, leases] in
+    fixture.scheduler.on(subscription.journal.executor) { [attachment, leases] in
       attachment.settle(leases[0], verdict) { _ in
         attachment.settle(leases[1], .delivered) { result.set($0) }
       }
@@ -49,7 +49,7 @@ struct ReentrancyTests {
   }
 
   @Test func `a request from the reply to a failed journal write gets the same error`() {
-    bench.disk.setFault { operation, path in
+    fixture.disk.setFault { operation, path in
       operation == "write" && path.contains("wal") ? .full : nil
     }
     #expect(acknowledge(after: .delivered) == .failure(.diskFull))

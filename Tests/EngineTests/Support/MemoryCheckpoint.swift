@@ -15,10 +15,10 @@ final class MemoryCheckpoint: CheckpointStore {
   func setFailure(_ failure: MetaError?) { held.withLock { $0.failure = failure } }
 
   func copy() -> MemoryCheckpoint {
-    let twin = MemoryCheckpoint()
+    let duplicate = MemoryCheckpoint()
     let state = held.withLock { $0 }
-    twin.held.withLock { $0 = state }
-    return twin
+    duplicate.held.withLock { $0 = state }
+    return duplicate
   }
 
   func load() throws(MetaError) -> CheckpointState {

@@ -30,9 +30,9 @@ final class MemoryDisk: Disk {
     copy.state.withLock { state in
       state.directories = directories
       for (path, file) in files {
-        let twin = MemoryFile(path: path, disk: copy)
-        twin.bytes.withLock { $0 = file.contents }
-        state.files[path] = twin
+        let duplicate = MemoryFile(path: path, disk: copy)
+        duplicate.bytes.withLock { $0 = file.contents }
+        state.files[path] = duplicate
       }
     }
     return copy
@@ -126,11 +126,11 @@ final class MemoryDisk: Disk {
   }
 
   func syncDirectory(_ path: String) throws(DiskError) { try check("syncDirectory", path) }
-  func witness() throws(DiskError) -> any SyncBarrier { MemoryWitness(disk: self) }
+  func witness() throws(DiskError) -> any SyncBarrier { MemorySyncBarrier(disk: self) }
   func freeBytes() throws(DiskError) -> Int { state.withLock { $0.freeBytes } }
 }
 
-private final class MemoryWitness: SyncBarrier {
+private final class MemorySyncBarrier: SyncBarrier {
   private let disk: MemoryDisk
   init(disk: MemoryDisk) { self.disk = disk }
   func syncAll() throws(DiskError) { try disk.check("syncAll", "") }

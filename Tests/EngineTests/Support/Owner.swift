@@ -18,7 +18,7 @@ final class Owner: LogClient {
   private(set) var tail: Offset
   private(set) var durable: Offset
   private var time: Timestamp
-  private(set) var heard: [Word] = []
+  private(set) var received: [Word] = []
   private var waiters: [(end: Offset, reply: @Sendable (LogError?) -> Void)] = []
   private var trimmers: [@Sendable (LogError?) -> Void] = []
 
@@ -77,7 +77,7 @@ final class Owner: LogClient {
       precondition(frame.baseOffset == durable, "committed out of order")
       durable = frame.endOffset
     }
-    heard.append(.committed(frames[0].baseOffset..<durable))
+    received.append(.committed(frames[0].baseOffset..<durable))
     while let first = waiters.first, first.end <= durable {
       waiters.removeFirst()
       first.reply(nil)
@@ -85,7 +85,7 @@ final class Owner: LogClient {
   }
 
   func log(_ shard: ShardID, undecided error: LogError) {
-    heard.append(.undecided(error))
+    received.append(.undecided(error))
     tail = durable
     let failed = waiters.map(\.reply) + trimmers
     waiters = []
@@ -94,7 +94,7 @@ final class Owner: LogClient {
   }
 
   func log(_ shard: ShardID, trimmed earliest: Offset, bytes: Int) {
-    heard.append(.trimmed(earliest, bytes: bytes))
+    received.append(.trimmed(earliest, bytes: bytes))
     let done = trimmers
     trimmers = []
     for reply in done { reply(nil) }

@@ -6,7 +6,7 @@ import Synchronization
 /// Listens on a free port of 127.0.0.1.
 final class ScriptedServer: Sendable {
   /// Called for each complete request. `number` counts the connection's requests from 1.
-  typealias Answer = @Sendable (_ channel: any Channel, _ request: String, _ number: Int) -> Void
+  typealias Responder = @Sendable (_ channel: any Channel, _ request: String, _ number: Int) -> Void
 
   let port: Int
   private let group: MultiThreadedEventLoopGroup
@@ -26,7 +26,7 @@ final class ScriptedServer: Sendable {
     self.port = port
   }
 
-  static func start(_ answer: @escaping Answer) async throws -> ScriptedServer {
+  static func start(_ answer: @escaping Responder) async throws -> ScriptedServer {
     let group = MultiThreadedEventLoopGroup(numberOfThreads: 1)
     let log = Log()
     let channel = try await ServerBootstrap(group: group)
@@ -46,11 +46,11 @@ final class ScriptedServer: Sendable {
   private final class Handler: ChannelInboundHandler {
     typealias InboundIn = ByteBuffer
     private let log: Log
-    private let answer: Answer
+    private let answer: Responder
     private var received = ByteBuffer()
     private var number = 0
 
-    init(_ log: Log, _ answer: @escaping Answer) {
+    init(_ log: Log, _ answer: @escaping Responder) {
       self.log = log
       self.answer = answer
     }

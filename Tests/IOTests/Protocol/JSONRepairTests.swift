@@ -65,15 +65,15 @@ private func repaired(_ bytes: [UInt8]) -> String? {
 }
 
 /// Returns each record's data, each state and `-` for each log line, followed by the reason for any lost message.
-private func said(_ text: [UInt8], isUnterminated: Bool = false) -> [String] {
+private func reported(_ text: [UInt8], isUnterminated: Bool = false) -> [String] {
   var output = SourceOutput()
-  var said: [String] = []
+  var reported: [String] = []
   func emit(_ read: ConnectorLine, _ line: UnsafeRawBufferPointer) {
     switch read {
-    case .record(let record): said.append(String(decoding: record.data, as: UTF8.self))
-    case .state(let state): said.append("state " + String(decoding: state.value, as: UTF8.self))
-    case .message(let type, _): said.append(type)
-    case .other: said.append("-")
+    case .record(let record): reported.append(String(decoding: record.data, as: UTF8.self))
+    case .state(let state): reported.append("state " + String(decoding: state.value, as: UTF8.self))
+    case .message(let type, _): reported.append(type)
+    case .other: reported.append("-")
     }
   }
   do throws(LostMessage) {
@@ -84,16 +84,16 @@ private func said(_ text: [UInt8], isUnterminated: Bool = false) -> [String] {
     }
     try output.end(isUnterminated: isUnterminated, emit)
   } catch {
-    said.append("lost \(error.line)")
+    reported.append("lost \(error.line)")
   }
-  return said
+  return reported
 }
 
 private func record(_ data: String) -> String {
   #"{"type":"RECORD","record":{"stream":"s","emitted_at":1,"data":"# + data + "}}"
 }
 private let state = #"{"type":"STATE","state":{"data":{"n":1}}}"#
-private let stateSaid = #"state {"n":1}"#
+private let reportedState = #"state {"n":1}"#
 
 @Suite struct `Message reassembly` {
   @Test(arguments: [
@@ -112,7 +112,8 @@ private let stateSaid = #"state {"n":1}"#
     ),
   ])
   func `recoverable messages are accepted`(text: String, wanted: [String]) {
-    #expect(said(Array("\(record("0"))\n\(text)\n\(state)".utf8)) == ["0"] + wanted + [stateSaid])
+    #expect(
+      reported(Array("\(record("0"))\n\(text)\n\(state)".utf8)) == ["0"] + wanted + [reportedState])
   }
 
   @Test(arguments: [
@@ -120,12 +121,12 @@ private let stateSaid = #"state {"n":1}"#
     #"{"type":"STATE","state":{"data":"#, record("1") + record("2"), #"INFO {"type":"RECORD","rec"#,
   ])
   func `an unparsable message is reported as lost, and nothing after it is accepted`(text: String) {
-    #expect(said(Array("0\n\(text)\n\(state)".utf8)) == ["-", "-", "lost 2"])
+    #expect(reported(Array("0\n\(text)\n\(state)".utf8)) == ["-", "-", "lost 2"])
   }
 
   @Test func `UTF-16 is reported`() {
     let wide: [UInt8] = record("1").utf8.flatMap { [$0, 0] as [UInt8] }
-    #expect(said(wide + Array("\n\(state)".utf8)) == ["-", "lost 1"])
+    #expect(reported(wide + Array("\n\(state)".utf8)) == ["-", "lost 1"])
   }
 
   @Test(arguments: [
@@ -135,14 +136,14 @@ private let stateSaid = #"state {"n":1}"#
   ])
   func `log lines remain log lines`(text: String) {
     let lines = text.utf8.split(separator: UInt8(ascii: "\n")).map { _ in "-" }
-    #expect(said(Array("\(text)\n\(state)".utf8)) == lines + [stateSaid])
-    #expect(said(Array(text.utf8)) == lines)
+    #expect(reported(Array("\(text)\n\(state)".utf8)) == lines + [reportedState])
+    #expect(reported(Array(text.utf8)) == lines)
   }
 
   @Test func `a truncated last line is not an error`() {
     let half = Array((state + "\n" + #"{"type":"RECORD","#).utf8)
-    #expect(said(half, isUnterminated: true) == [stateSaid, "-"])
-    #expect(said(half) == [stateSaid, "-", "lost 2"])
+    #expect(reported(half, isUnterminated: true) == [reportedState, "-"])
+    #expect(reported(half) == [reportedState, "-", "lost 2"])
   }
 
   @Test(arguments: seeds()) func `no corruption of a record lets a later state through`(
@@ -155,8 +156,8 @@ private let stateSaid = #"state {"n":1}"#
       for _ in 0...random.below(3) {
         bytes[17 + random.below(bytes.count - 17)] = UInt8(random.below(256))
       }
-      let found = said(bytes + Array("\n\(state)".utf8))
-      let isKept = found.contains { $0 != "-" && $0 != stateSaid }
+      let found = reported(bytes + Array("\n\(state)".utf8))
+      let isKept = found.contains { $0 != "-" && $0 != reportedState }
       // Valid JSON that is not a message contains no record.
       #expect(isKept || repaired(bytes) != nil, "\(String(decoding: bytes, as: UTF8.self))")
     }

@@ -74,7 +74,7 @@ final class InvariantChecker {
     checkOwn(process)
     for event in events { check(event, by: process) }
     guard world.violation == nil else { return }
-    if process.swim.queuedRumours > settings.rumoursMax {
+    if process.swim.queuedRumours > settings.updatesMax {
       world.violate("queues are bounded", "\(name(process)) queues \(process.swim.queuedRumours)")
     }
     if process.swim.openStreams > settings.streamsMax {
@@ -194,7 +194,7 @@ final class InvariantChecker {
       world.note("\(name(process)) \(Self.verb(event)) \(member.id) \(member.claim)")
     }
     guard let nodeIndex = indexByID[member.id] else {
-      return world.violate("only real members are known", "\(name(process)) tells of \(member.id)")
+      return world.violate("only real members are known", "\(name(process)) reports \(member.id)")
     }
     if let reason = process.observation?.follow(
       event, of: nodeIndex, member, at: world.now)
@@ -295,7 +295,7 @@ final class InvariantChecker {
   }
 
   /// Cancels all pending deadlines.
-  func dropNews() { propagations.removeAll() }
+  func clearPropagations() { propagations.removeAll() }
 
   func checkDeadlines() {
     for item in propagations where isCalm && world.now > item.deadline {
@@ -314,7 +314,7 @@ final class InvariantChecker {
       guard process.observation != nil, process.lag < Self.stall / 4 else { continue }
       if process.observation?.compare(presentView(of: process), at: world.now) == true {
         world.violate(
-          "views come within the hold",
+          "views are published within the hold time",
           "\(name(process)) has published none for 11 s, after "
             + "\(process.swim.counters.stalls) stalls")
       }
@@ -341,8 +341,8 @@ extension InvariantChecker {
   /// Checks the reason for which a state machine stopped itself.
   func stopped(_ process: Process, _ reason: StopReason) {
     world.note("\(name(process)) stops: \(reason)")
-    let isAsked = process.leavingAt != nil
-    if reason == .left && !isAsked {
+    let isLeaving = process.leavingAt != nil
+    if reason == .left && !isLeaving {
       world.violate("a member leaves only on command", name(process))
     }
     if reason == .superseded && isCalm {

@@ -121,7 +121,7 @@ struct Traffic {
   /// The second of simulated time that `datagramsInSecond` covers.
   var second: Int64 = -1
   var datagramsInSecond = 0
-  var datagramsInSecondMost = 0
+  var datagramsPerSecondMax = 0
 
   mutating func count(_ size: Int, at now: Int64) {
     datagrams += 1
@@ -132,6 +132,6 @@ struct Traffic {
       datagramsInSecond = 0
     }
     datagramsInSecond += 1
-    datagramsInSecondMost = max(datagramsInSecondMost, datagramsInSecond)
+    datagramsPerSecondMax = max(datagramsPerSecondMax, datagramsInSecond)
   }
 }

@@ -5,7 +5,7 @@ import NIOCore
 final class Connection {
   /// Retransmission starts after 200 ms and backs off exponentially.
   static let resendFirst: Int64 = 200_000_000
-  static let resendMost: Int64 = 5_000_000_000
+  static let resendMax: Int64 = 5_000_000_000
   /// The connection times out after this long without progress. Linux's default is about 15 minutes.
   static let maxWait: Int64 = 30_000_000_000
   /// Matches the real driver's connect timeout.
@@ -23,7 +23,7 @@ final class Connection {
   }
 
   /// The undelivered data in one direction.
-  struct Line {
+  struct Direction {
     var items: [Item] = []
     /// The number of leading `items` that were delivered.
     var done = 0
@@ -55,7 +55,7 @@ final class Connection {
   /// The opener's end, followed by the acceptor's once the connection is accepted.
   var ends: [End]
   /// Indexed by the sending side.
-  var lines = [Line(), Line()]
+  var lines = [Direction(), Direction()]
   var isEstablished = false
 
   init(opener: Process, stream: StreamID, to host: Int) {

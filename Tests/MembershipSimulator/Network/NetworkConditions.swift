@@ -65,10 +65,12 @@ struct Partitions {
   private var groups: [Int: Int] = [:]
   private var reach = Reach.everything
   private var paths: Set<Path> = []
-  private var deaf: Set<Int> = []
-  private var mute: Set<Int> = []
+  private var inboundBlocked: Set<Int> = []
+  private var outboundBlocked: Set<Int> = []
 
-  var isNone: Bool { groups.isEmpty && paths.isEmpty && deaf.isEmpty && mute.isEmpty }
+  var isNone: Bool {
+    groups.isEmpty && paths.isEmpty && inboundBlocked.isEmpty && outboundBlocked.isEmpty
+  }
 
   mutating func divide(_ hosts: [Int], into count: Int, _ reach: Reach, _ random: inout Random) {
     self.reach = reach
@@ -82,13 +84,13 @@ struct Partitions {
   }
 
   mutating func cut(from: Int, to: Int) { paths.insert(Path(from: from, to: to)) }
-  mutating func deafen(_ host: Int) { deaf.insert(host) }
-  mutating func silence(_ host: Int) { mute.insert(host) }
+  mutating func blockInbound(_ host: Int) { inboundBlocked.insert(host) }
+  mutating func silence(_ host: Int) { outboundBlocked.insert(host) }
   mutating func heal() { self = Partitions() }
 
   func areCut(from: Int, to: Int, isStream: Bool) -> Bool {
     if isNone { return false }
-    if mute.contains(from) || deaf.contains(to) { return true }
+    if outboundBlocked.contains(from) || inboundBlocked.contains(to) { return true }
     if paths.contains(Path(from: from, to: to)) { return true }
     guard reach == .everything || !isStream else { return false }
     return groups[from, default: 0] != groups[to, default: 0]

@@ -138,22 +138,22 @@ final class Appender: Client {
     session.inFlight.insert(request.number)
     model.sent(request)
     note("sends \(request.label) ×\(request.count) to \(session.shard.label)")
-    life!.engine.append(
+    process!.engine.append(
       request.draft(), to: handle, if: condition, on: executor,
-      reply: reply { self.answered(request, in: session, $0, tail: handle.tail) })
+      reply: reply { self.handleResponse(request, in: session, $0, tail: handle.tail) })
   }
 
-  private func answered(
+  private func handleResponse(
     _ request: Request, in session: Session, _ result: Result<Appended, AppendError>, tail: Offset
   ) {
     session.inFlight.remove(request.number)
     switch result {
     case .success(let appended):
-      let place = Model.text(appended.offsets)
-      note("receives \(request.label) at \(place)\(appended.isDuplicate ? " again" : "")")
-      model.answered(request, appended, tail: tail)
+      let offsetsText = Model.text(appended.offsets)
+      note("receives \(request.label) at \(offsetsText)\(appended.isDuplicate ? " again" : "")")
+      model.handleResponse(request, appended, tail: tail)
       settled(request, in: session)
-      simulation.happened(.acknowledged)
+      simulation.occurred(.acknowledged)
     case .failure(.idempotencyMismatch) where request.reusesKey:
       model.failed(request, .busy)
       settled(request, in: session)
@@ -180,14 +180,14 @@ final class Appender: Client {
     if expected < first {
       violate(
         "producer state is retained",
-        "\(request.label) hears that \(expected) is missing, all below \(first) were acknowledged")
+        "\(request.label) learns that \(expected) is missing, all below \(first) were acknowledged")
     }
   }
 
   private func settled(_ request: Request, in session: Session) {
     guard let index = session.undecided.firstIndex(where: { $0 === request }) else { return }
     session.undecided.remove(at: index)
-    guard request.isAcknowledged, request.isStamped else { return }
+    guard request.isAcknowledged, request.isDeduplicated else { return }
     if request.extras.producer?.epoch == session.epoch { session.isKnown = true }
     session.done.append(request)
     if session.done.count > 5 { session.done.removeFirst() }
@@ -207,19 +207,21 @@ final class Appender: Client {
     if random.oneIn(3) { return forge(old, in: session, handle) }
     model.sent(old)
     note("repeats \(old.label)")
-    life!.engine.append(
+    process!.engine.append(
       old.draft(), to: handle, if: .none, on: executor,
-      reply: reply { self.heardAgain(old, $0, tail: handle.tail) })
+      reply: reply { self.handleRetryResult(old, $0, tail: handle.tail) })
   }
 
-  private func heardAgain(_ old: Request, _ result: Result<Appended, AppendError>, tail: Offset) {
+  private func handleRetryResult(
+    _ old: Request, _ result: Result<Appended, AppendError>, tail: Offset
+  ) {
     switch result {
     case .success(let appended):
       note("receives \(old.label) at \(Model.text(appended.offsets)) again")
       if !appended.isDuplicate && !model.mayHaveForgotten(old) {
         violate("duplicates are detected", "\(old.label): \(Model.text(appended.offsets))")
       }
-      model.answered(old, appended, tail: tail)
+      model.handleResponse(old, appended, tail: tail)
     case .failure(let error):
       note("receives \(old.label): \(error)")
       model.failed(old, error)
@@ -247,12 +249,12 @@ final class Appender: Client {
       extras: extras(old.extras.producer, key: old.extras.idempotencyKey))
     model.sent(forged)
     note("forges \(old.label)")
-    life!.engine.append(
+    process!.engine.append(
       forged.draft(), to: handle, if: .none, on: executor,
       reply: reply { (result: Result<Appended, AppendError>) in
         switch result {
         case .success(let appended):
-          self.model.answered(forged, appended, tail: handle.tail)
+          self.model.handleResponse(forged, appended, tail: handle.tail)
           if !self.model.mayHaveForgotten(old) {
             self.violate("a different body is rejected", forged.label)
           }

@@ -7,7 +7,7 @@ final class Auditor: Client {
   private(set) var isDone = false
   private var failures = 0
   /// Set when files were corrupted on purpose, so that corruption errors are acceptable.
-  var expectsDamage = false
+  var expectsCorruption = false
 
   /// Prepares for the audit of a new server process.
   func reset() {
@@ -33,7 +33,7 @@ final class Auditor: Client {
   }
 
   private func read(_ shard: ShardModel, _ handle: Shard, began: Offset, from: Offset) {
-    life!.engine.read(
+    process!.engine.read(
       handle, from: from, bytesMax: 1 + random.below(20_000), on: executor,
       reply: reply { (outcome: ReadOutcome) in
         switch outcome {
@@ -43,7 +43,7 @@ final class Auditor: Client {
             self.read(shard, handle, began: began, from: end)
           }
         case .atTail:
-          self.model.readWhole(shard, earliest: began, tail: from)
+          self.model.checkFullRead(shard, earliest: began, tail: from)
           self.rest.removeLast()
           self.next()
         case .trimmed(let earliest):
@@ -76,7 +76,7 @@ final class Auditor: Client {
 
   private func failed(_ error: LogError, _ shard: ShardModel) {
     note("cannot read \(shard.label): \(error)")
-    if expectsDamage, case .damaged = error {
+    if expectsCorruption, case .damaged = error {
       rest.removeLast()
       return next()
     }

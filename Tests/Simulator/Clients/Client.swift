@@ -7,7 +7,7 @@ class Client {
   unowned let simulation: Simulation
   var random: Random
   /// The current server process, or nil while the server is down.
-  private(set) var life: ServerProcess?
+  private(set) var process: ServerProcess?
   private(set) var executor: SimExecutor!
 
   init(_ name: String, _ simulation: Simulation, seed: UInt64) {
@@ -20,16 +20,16 @@ class Client {
   var isWindingDown: Bool { simulation.isWindingDown }
 
   /// Connects to a server process that has just started.
-  final func begin(_ life: ServerProcess) {
-    self.life = life
-    executor = life.loops[random.below(life.loops.count)]
+  final func begin(_ process: ServerProcess) {
+    self.process = process
+    executor = process.loops[random.below(process.loops.count)]
     later(.milliseconds(random.below(3))) { self.start() }
   }
 
   /// Disconnects from the server. Requests in flight never get a response.
   final func end() {
-    guard life != nil else { return }
-    life = nil
+    guard process != nil else { return }
+    process = nil
     dropped()
   }
 
@@ -58,7 +58,7 @@ class Client {
     return .microseconds(random.below(random.oneIn(40) ? 100 * longest : longest))
   }
 
-  /// Wraps a non-Sendable closure as a reply handler. This is safe because only one turn runs at a time.
+  /// Wraps a non-Sendable closure as a reply handler. This is safe because only one step runs at a time.
   func reply<Answer>(_ body: @escaping (Answer) -> Void) -> @Sendable (Answer) -> Void {
     let held = Held(body)
     return { held.value($0) }
@@ -66,11 +66,11 @@ class Client {
 
   /// Returns the Engine's shard for a modelled one, or nil if its stream was deleted.
   func handle(of shard: ShardModel) -> Shard? {
-    guard let stream = life?.engine.stream(named: shard.stream.name),
+    guard let stream = process?.engine.stream(named: shard.stream.name),
       stream.incarnation == shard.stream.incarnation
     else {
       if !shard.stream.mayBeDeleted {
-        violate("a stream is there until deleted", shard.label)
+        violate("a stream exists until deleted", shard.label)
       }
       return nil
     }
@@ -79,11 +79,11 @@ class Client {
 
   /// Returns the Engine's subscription for a modelled one, or nil if it was deleted.
   func handle(of known: SubscriptionModel) -> Subscription? {
-    guard let subscription = life?.engine.subscription(named: known.name),
+    guard let subscription = process?.engine.subscription(named: known.name),
       subscription.incarnation == known.incarnation
     else {
       if !known.mayBeDeleted {
-        violate("a subscription is there until deleted", known.label)
+        violate("a subscription exists until deleted", known.label)
       }
       return nil
     }

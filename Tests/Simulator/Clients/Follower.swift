@@ -57,18 +57,19 @@ final class Follower: Client {
   private func read() {
     guard let shard, let handle = handle(of: shard) else { return }
     isBusy = true
-    life!.engine.read(
+    process!.engine.read(
       handle, from: position, bytesMax: 1 + random.below(6000), on: executor,
-      reply: reply { self.heard($0, shard, handle) })
+      reply: reply { self.receive($0, shard, handle) })
   }
 
-  private func heard(_ outcome: ReadOutcome, _ shard: ShardModel, _ handle: Shard) {
+  private func receive(_ outcome: ReadOutcome, _ shard: ShardModel, _ handle: Shard) {
     isBusy = false
     switch outcome {
     case .frames(let chunk):
       if chunk.isEmpty || chunk.start > position || chunk.end <= position {
         violate(
-          "a read begins where asked", "\(shard.label) \(position): \(chunk.start)..<\(chunk.end)")
+          "a read starts at the requested offset",
+          "\(shard.label) \(position): \(chunk.start)..<\(chunk.end)")
       }
       model.counts.recordsRead += chunk.end.distance(from: position)
       take(chunk, shard)
@@ -76,12 +77,14 @@ final class Follower: Client {
     case .atTail: join(shard, handle)
     case .trimmed(let earliest):
       if earliest <= position {
-        violate("only what is below is trimmed", "\(shard.label) \(position): \(earliest)")
+        violate(
+          "only earlier offsets are reported as trimmed", "\(shard.label) \(position): \(earliest)")
       }
       model.checkEarliest(earliest, of: shard, since: .zero)
       position = max(position, earliest)
     case .beyondTail(let tail):
-      violate("what was read stays", "\(shard.label): was at \(position), tail \(tail)")
+      violate(
+        "records that were read are not lost", "\(shard.label): was at \(position), tail \(tail)")
     case .failed(let error): failed(error, shard)
     }
   }
@@ -104,7 +107,7 @@ final class Follower: Client {
     if position != chunk.end {
       violate("no gaps", "\(shard.label): ended at \(position), not at \(chunk.end)")
     }
-    simulation.happened(.shown)
+    simulation.occurred(.shown)
   }
 
   // MARK: Live
@@ -114,15 +117,15 @@ final class Follower: Client {
     joined += 1
     let ticket = joined
     // The switch to live reading has no interface to wrap, so this bug is planted in the request.
-    let isCareless = simulation.settings.bug == .gapAtHandover
-    life!.engine.follow(
-      handle, from: isCareless ? nil : position, on: executor,
+    let skipsRecords = simulation.settings.bug == .gapAtHandover
+    process!.engine.follow(
+      handle, from: skipsRecords ? nil : position, on: executor,
       deliver: reply { self.delivered($0, shard, ticket) },
       reply: reply { (outcome: Engine.FollowOutcome) in
         self.isBusy = false
         switch outcome {
         case .following(let following):
-          self.model.counts.handovers += 1
+          self.model.counts.liveSwitches += 1
           self.note("follows \(shard.label) from \(self.position)")
           self.following = following
         case .behind(let tail):
@@ -145,7 +148,7 @@ final class Follower: Client {
       if chunk.start != position {
         violate(
           "no gap between catch-up and live reads",
-          "\(shard.label): is at \(position), is given \(chunk.start)..<\(chunk.end)")
+          "\(shard.label): is at \(position), received \(chunk.start)..<\(chunk.end)")
       }
       model.counts.recordsFollowed += chunk.end.distance(from: chunk.start)
       take(chunk, shard)

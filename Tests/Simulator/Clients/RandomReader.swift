@@ -21,18 +21,18 @@ final class RandomReader: Client {
     let from = Offset(UInt64(random.below(Int(handle.tail.rawValue) + 3)))
     let tailBefore = shard.durableTail
     let trimmedBefore = shard.trimDone
-    life!.engine.read(
+    process!.engine.read(
       handle, from: from, bytesMax: 1 + random.below(3000), on: executor,
       reply: reply { (outcome: ReadOutcome) in
-        let facts = "\(shard.label) from \(from)"
+        let details = "\(shard.label) from \(from)"
         switch outcome {
         case .frames(let chunk):
           if from < trimmedBefore {
-            self.violate("a trim is never undone", "\(facts), \(trimmedBefore)")
+            self.violate("a trim is never undone", "\(details), \(trimmedBefore)")
           }
           if chunk.start > from || chunk.end <= from {
             self.violate(
-              "a read begins where asked", "\(facts): \(chunk.start)..<\(chunk.end)")
+              "a read starts at the requested offset", "\(details): \(chunk.start)..<\(chunk.end)")
           }
           chunk.forEachRecord(from: from) { record in
             self.model.seen(record, in: shard, by: self.name)
@@ -40,13 +40,15 @@ final class RandomReader: Client {
           }
           chunk.forEachFrame { header, _ in self.model.seen(header, in: shard, by: self.name) }
         case .atTail:
-          if from < tailBefore { self.violate("what is durable can be read", facts) }
+          if from < tailBefore { self.violate("durable records are readable", details) }
         case .beyondTail(let tail):
           if from < tailBefore || tail > from {
-            self.violate("what is durable can be read", "\(facts), tail \(tail)")
+            self.violate("durable records are readable", "\(details), tail \(tail)")
           }
         case .trimmed(let earliest):
-          if earliest <= from { self.violate("only what is below is trimmed", facts) }
+          if earliest <= from {
+            self.violate("only earlier offsets are reported as trimmed", details)
+          }
           self.model.checkEarliest(earliest, of: shard, since: trimmedBefore)
         case .failed(let error): self.failed(error, shard)
         }
@@ -61,12 +63,12 @@ final class RandomReader: Client {
   private func find(_ shard: ShardModel, _ handle: Shard) {
     guard handle.earliest < handle.tail else { return }
     let count = handle.tail.distance(from: handle.earliest)
-    let somewhere = handle.earliest + random.below(count)
-    guard let known = shard.time(at: somewhere) else { return }
+    let randomOffset = handle.earliest + random.below(count)
+    guard let known = shard.time(at: randomOffset) else { return }
     let time = Timestamp(milliseconds: known + Int64(random.below(3)) - 1)
     let tailBefore = shard.durableTail
     model.counts.finds += 1
-    life!.engine.find(
+    process!.engine.find(
       time, in: handle, on: executor,
       reply: reply { (result: Result<Offset, LogError>) in
         switch result {
@@ -82,7 +84,7 @@ final class RandomReader: Client {
     _ found: Offset, for time: Timestamp, in shard: ShardModel, _ earliest: Offset, _ tail: Offset
   ) {
     // Skip records that a concurrent trim or retention may have removed before the search.
-    var offset = max(earliest, shard.trimAsked)
+    var offset = max(earliest, shard.trimRequested)
     if shard.stream.mayExpire { offset = max(offset, found) }
     while offset < tail {
       if let known = shard.time(at: offset), (known < time.milliseconds) != (offset < found) {
@@ -100,10 +102,10 @@ final class RandomReader: Client {
     let count = handle.tail.distance(from: earliest)
     guard count > 0 else { return }
     let before = earliest + random.below(count + 1)
-    shard.trimAsked = max(shard.trimAsked, before)
+    shard.trimRequested = max(shard.trimRequested, before)
     let trimmedBefore = shard.trimDone
     note("trims \(shard.label) before \(before)")
-    life!.engine.trim(
+    process!.engine.trim(
       handle, before: before, on: executor,
       reply: reply { (result: Result<Offset, AppendError>) in
         switch result {
@@ -111,10 +113,11 @@ final class RandomReader: Client {
           self.note("learns that \(shard.label) begins at \(earliest)")
           self.model.counts.trims += 1
           if earliest < before {
-            self.violate("a trim is never undone", "\(shard.label): \(before), told \(earliest)")
+            self.violate(
+              "a trim is never undone", "\(shard.label): \(before), reported \(earliest)")
           }
           self.model.checkEarliest(earliest, of: shard, since: trimmedBefore)
-          self.simulation.happened(.acknowledged)
+          self.simulation.occurred(.acknowledged)
         case .failure(let error):
           self.note("learns that \(shard.label) was not trimmed: \(error)")
           self.model.justify(error, of: shard)

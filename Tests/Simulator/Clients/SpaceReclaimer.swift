@@ -29,10 +29,10 @@ final class SpaceReclaimer: Client {
       handle.earliest < handle.tail
     else { return delete() }
     let before = handle.earliest + 1
-    shard.trimAsked = max(shard.trimAsked, before)
+    shard.trimRequested = max(shard.trimRequested, before)
     let trimmedBefore = shard.trimDone
     note("trims \(shard.label) before \(before)")
-    life!.engine.trim(
+    process!.engine.trim(
       handle, before: before, on: executor,
       reply: reply { (result: Result<Offset, AppendError>) in
         switch result {
@@ -55,7 +55,7 @@ final class SpaceReclaimer: Client {
   }
 
   private func awaitSpace(of stream: StreamModel) {
-    let isDeleted = life?.engine.stream(named: stream.name)?.incarnation != stream.incarnation
+    let isDeleted = process?.engine.stream(named: stream.name)?.incarnation != stream.incarnation
     if isDeleted,
       !stream.shards.contains(where: { medium.isDirectory(SegmentFiles.directory($0.id)) })
     {

@@ -79,7 +79,7 @@ final class StreamAdmin: Client {
     fields.shardCount = .set(1 + random.below(simulation.settings.shardsMax))
     fields.retentionAge = .set(nil)
     note("creates \(name)")
-    life!.engine.ensureStream(
+    process!.engine.ensureStream(
       name, fields, createOnly: true, on: executor,
       reply: reply { (result: Result<Engine.EnsureOutcome, CatalogError>) in
         self.isBusy = false
@@ -89,7 +89,7 @@ final class StreamAdmin: Client {
           self.found(stream)
         case .failure(.alreadyExists):
           // An earlier attempt succeeded, but its response was lost.
-          if let stream = self.life?.engine.stream(named: name) { self.found(stream) }
+          if let stream = self.process?.engine.stream(named: name) { self.found(stream) }
         case .failure(let error):
           self.failed("create \(name)", error)
           if error.hadNoEffect { self.entries[name] = before }
@@ -123,7 +123,7 @@ final class StreamAdmin: Client {
       stream.retentions.append(Retention(age: age, bytes: bytes))
     }
     note("changes \(name)")
-    life!.engine.changeStream(
+    process!.engine.changeStream(
       name, fields, ifRevision: nil, on: executor,
       reply: reply { (result: Result<Stream, CatalogError>) in
         self.isBusy = false
@@ -139,13 +139,13 @@ final class StreamAdmin: Client {
     stream.mayBeDeleted = true
     entries[name] = .unknown(stream)
     note("deletes \(name)")
-    life!.engine.deleteStream(
+    process!.engine.deleteStream(
       name, ifRevision: nil, force: true, on: executor,
       reply: reply { (result: Result<Void, CatalogError>) in
         self.isBusy = false
         switch result {
         case .success, .failure(.notFound):
-          self.note("learns that \(name) is gone")
+          self.note("learns that \(name) no longer exists")
           self.model.removeStream(stream)
           self.entries[name] = .absent
         case .failure(let error):
@@ -168,9 +168,9 @@ final class StreamAdmin: Client {
         if case .unknown(let gone?) = entries[name]! { model.removeStream(gone) }
         entries[name] = .absent
       case (.absent, let stream?):
-        violate("a deleted stream stays away", "\(name) \(stream.incarnation)")
+        violate("a deleted stream stays deleted", "\(name) \(stream.incarnation)")
       case (.present(let model), nil):
-        violate("a stream is there until deleted", "\(name) \(model.incarnation)")
+        violate("a stream exists until deleted", "\(name) \(model.incarnation)")
       case (.unknown(nil), let stream?): found(stream)
       case (.present(let model), let stream?), (.unknown(let model?), let stream?):
         if stream.incarnation != model.incarnation {

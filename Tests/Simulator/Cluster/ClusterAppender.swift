@@ -102,17 +102,18 @@ final class ClusterAppender: ClusterClient {
     model.sent(request)
     let node = pickNode()
     note("sends \(request.label) ×\(request.count) to \(session.shard.label) by \(node.name)")
-    ask(
+    self.request(
       node,
-      serve: { life, loop, answer in
-        life.find(request.shard, on: loop) { shard in
+      serve: { process, loop, response in
+        process.find(request.shard, on: loop) { shard in
           guard let shard else {
-            return answer(.failure(.unavailable("no such stream", applied: .no)))
+            return response(.failure(.unavailable("no such stream", applied: .no)))
           }
-          life.engine.append(request.draft(), to: shard, if: condition, on: loop, reply: answer)
+          process.engine.append(
+            request.draft(), to: shard, if: condition, on: loop, reply: response)
         }
       },
-      heard: { (outcome: Result<Result<Appended, AppendError>, PeerError>) in
+      handle: { (outcome: Result<Result<Appended, AppendError>, PeerError>) in
         session.inFlight.remove(request.number)
         switch outcome {
         case .success(.success(let appended)): self.appended(request, appended, in: session)
@@ -120,7 +121,7 @@ final class ClusterAppender: ClusterClient {
           self.refused(request, error, firstUnacknowledged, wasAlone: request.overlaps == overlaps)
         case .failure(.unreachable): self.model.refused(request)
         case .failure(.lost(let reason)):
-          self.note("does not hear of \(request.label): \(reason)")
+          self.note("gets no response for \(request.label): \(reason)")
           self.model.lost(request)
         }
         if case .plain = self.mode { session.undecided.removeAll { $0 === request } }
@@ -128,9 +129,9 @@ final class ClusterAppender: ClusterClient {
   }
 
   private func appended(_ request: Request, _ appended: Appended, in session: Session) {
-    let place = Model.text(appended.offsets)
-    note("receives \(request.label) at \(place)\(appended.isDuplicate ? " again" : "")")
-    model.answered(request, appended, tail: appended.offsets.upperBound)
+    let offsetsText = Model.text(appended.offsets)
+    note("receives \(request.label) at \(offsetsText)\(appended.isDuplicate ? " again" : "")")
+    model.handleResponse(request, appended, tail: appended.offsets.upperBound)
     guard let index = session.undecided.firstIndex(where: { $0 === request }) else { return }
     session.undecided.remove(at: index)
     session.done = request
@@ -144,25 +145,25 @@ final class ClusterAppender: ClusterClient {
     _ request: Request, _ error: AppendError, _ firstUnacknowledged: UInt64, wasAlone: Bool
   ) {
     note("receives \(request.label): \(error)")
-    let facts = "\(request.label) in \(request.shard.label): \(error)"
+    let details = "\(request.label) in \(request.shard.label): \(error)"
     switch error {
     case .unavailable(_, .no), .device(_, .no), .busy, .stopping, .diskFull: break
     case .unavailable, .device: return model.lost(request)
-    case .idempotencyInProgress where !wasAlone || request.mayBeThere,
+    case .idempotencyInProgress where !wasAlone || request.mayBeStored,
       // These errors can be a delayed response, or the response to a retry of an old batch.
       .idempotencyInProgress where request.isAcknowledged,
       .sequenceTooOld where request.isAcknowledged:
       break
     case .tailMoved(let tail):
-      if tail == request.expectedTail { violate("a moved tail has moved", facts) }
+      if tail == request.expectedTail { violate("a moved tail has moved", details) }
       // A former owner that has not yet noticed the failover must not report its outdated tail.
-      if tail < request.expectedTail! { violate("a tail never falls", facts) }
+      if tail < request.expectedTail! { violate("a tail never falls", details) }
     case .sequenceGap(let expected):
       // The missing sequence must be one that was not yet acknowledged.
       if expected < firstUnacknowledged {
-        violate("producer state is retained", "\(facts), not \(firstUnacknowledged)")
+        violate("producer state is retained", "\(details), not \(firstUnacknowledged)")
       }
-    default: violate("an error has its reason", facts)
+    default: violate("an error has its reason", details)
     }
     model.refused(request)
   }

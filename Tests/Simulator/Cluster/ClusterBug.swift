@@ -12,7 +12,7 @@ public enum ClusterBug: String, CaseIterable, Codable, Sendable {
   case floorOneTooFar
 
   /// The part of the bug that sits between the store and the replicated logs.
-  var inLogs: LogSabotage? {
+  var inLogs: LogBug? {
     switch self {
     case .twoOwners: .noExpectation
     case .retryRenamed: .renamedRetries

@@ -12,7 +12,7 @@ class ClusterClient {
     self.name = name
     self.simulation = simulation
     random = Random(seed: seed)
-    executor = SimExecutor(simulation.world.makePlace(name, mayBlock: false))
+    executor = SimExecutor(simulation.world.makeThread(name, mayBlock: false))
   }
 
   var model: Model { simulation.model }
@@ -49,26 +49,26 @@ class ClusterClient {
   func pickNode() -> SimNode { cluster.nodes[random.below(cluster.nodes.count)] }
 
   /// Sends a request to `node`, or to a random node if it is nil.
-  func ask<Answer: Sendable>(
+  func request<Response: Sendable>(
     _ node: SimNode? = nil,
-    serve: @escaping (NodeProcess, SimExecutor, @escaping @Sendable (Answer) -> Void) -> Void,
-    heard: @escaping (Result<Answer, PeerError>) -> Void
+    serve: @escaping (NodeProcess, SimExecutor, @escaping @Sendable (Response) -> Void) -> Void,
+    handle: @escaping (Result<Response, PeerError>) -> Void
   ) {
-    cluster.network.ask(
-      node ?? pickNode(), from: name, within: cluster.settings.clientPatience, on: executor,
-      serve: serve, reply: heard)
+    cluster.network.request(
+      node ?? pickNode(), from: name, within: cluster.settings.clientTimeout, on: executor,
+      serve: serve, reply: handle)
   }
 }
 
 extension NodeProcess {
   /// Looks up a shard as the gateway does: first in this node's copy of the catalog, then in the shared catalog.
   func find(_ shard: ShardModel, on loop: SimExecutor, then: @escaping (Shard?) -> Void) {
-    let held = Held((life: self, shard: shard, then: then))
+    let held = Held((process: self, shard: shard, then: then))
     func look() -> Shard? { engine.stream(named: shard.stream.name)?.shards[shard.index] }
     if let found = look() { return then(found) }
     engine.learn(.stream, named: shard.stream.name, on: loop) { _ in
-      let (life, shard, then) = held.value
-      then(life.engine.stream(named: shard.stream.name)?.shards[shard.index])
+      let (process, shard, then) = held.value
+      then(process.engine.stream(named: shard.stream.name)?.shards[shard.index])
     }
   }
 }

@@ -4,7 +4,7 @@ import Wire
 
 /// The settlement state of one subscription, shared by all consumers.
 final class SettledModel {
-  struct Place: Hashable {
+  struct RecordID: Hashable {
     var shard: Int
     var offset: Offset
   }
@@ -12,9 +12,9 @@ final class SettledModel {
   let name: String
   let stream: StreamModel
   /// The time in nanoseconds at which each record's acknowledgement returned `ok`.
-  private(set) var settled: [Place: Int64] = [:]
+  private(set) var settled: [RecordID: Int64] = [:]
   /// Records for which an acknowledgement was sent, and which may therefore be settled.
-  var acked: Set<Place> = []
+  var acked: Set<RecordID> = []
   /// For each shard, the highest offset below which the owner has reported everything as settled.
   private(set) var floors: [Offset]
 
@@ -25,9 +25,9 @@ final class SettledModel {
   }
 
   /// Marks a record as settled. Returns false if it was already settled.
-  func settle(_ place: Place, at time: Int64) -> Bool {
-    defer { settled[place] = settled[place] ?? time }
-    return settled[place] == nil
+  func settle(_ recordID: RecordID, at time: Int64) -> Bool {
+    defer { settled[recordID] = settled[recordID] ?? time }
+    return settled[recordID] == nil
   }
 
   /// Advances a shard's floor. Returns an offset below the new floor that was never acknowledged, if there is one.
@@ -35,7 +35,7 @@ final class SettledModel {
     let before = floors[shard]
     floors[shard] = max(before, floor)
     return (before.rawValue..<max(before, floor).rawValue).lazy.map { Offset($0) }
-      .first { !self.acked.contains(Place(shard: shard, offset: $0)) }
+      .first { !self.acked.contains(RecordID(shard: shard, offset: $0)) }
   }
 
   var isDone: Bool { zip(stream.shards, floors).allSatisfy { $0.durableTail <= $1 } }
@@ -43,7 +43,7 @@ final class SettledModel {
 
 final class ClusterConsumer: ClusterClient {
   /// A node's response to a subscription request.
-  private enum Answer<Value: Sendable>: Sendable {
+  private enum Response<Value: Sendable>: Sendable {
     case done(Result<Value, SubscriptionError>)
     /// The responding node believes that this other node owns the subscription.
     case elsewhere(NodeID)
@@ -51,7 +51,7 @@ final class ClusterConsumer: ClusterClient {
   }
 
   private let subscriptions: [SettledModel]
-  private var held: [(subscription: SettledModel, id: AckID, place: SettledModel.Place)] = []
+  private var held: [(subscription: SettledModel, id: AckID, recordID: SettledModel.RecordID)] = []
   private var isPulling = false
   private var isSettling = false
 
@@ -84,28 +84,30 @@ final class ClusterConsumer: ClusterClient {
         Engine, Subscription, SimExecutor,
         @escaping @Sendable (Result<Value, SubscriptionError>) -> Void
       ) -> Void,
-    heard: @escaping (Result<Value, SubscriptionError>?) -> Void
+    handle: @escaping (Result<Value, SubscriptionError>?) -> Void
   ) {
     let name = subscription.name
-    ask(
+    request(
       node,
-      serve: { (life, loop, answer: @escaping @Sendable (Answer<Value>) -> Void) in
-        guard let known = life.engine.subscription(named: name) else {
-          return life.engine.learn(.subscription, named: name, on: loop) { _ in answer(.nowhere) }
+      serve: { (process, loop, response: @escaping @Sendable (Response<Value>) -> Void) in
+        guard let known = process.engine.subscription(named: name) else {
+          return process.engine.learn(.subscription, named: name, on: loop) { _ in
+            response(.nowhere)
+          }
         }
-        switch life.engine.home(of: known.journal) {
-        case .here: call(life.engine, known, loop) { answer(.done($0)) }
-        case .node(let other): answer(.elsewhere(other))
-        case .nowhere: answer(.nowhere)
+        switch process.engine.home(of: known.journal) {
+        case .here: call(process.engine, known, loop) { response(.done($0)) }
+        case .node(let other): response(.elsewhere(other))
+        case .nowhere: response(.nowhere)
         }
       },
-      heard: { (outcome: Result<Answer<Value>, PeerError>) in
+      handle: { (outcome: Result<Response<Value>, PeerError>) in
         switch outcome {
-        case .success(.done(let result)): heard(result)
+        case .success(.done(let result)): handle(result)
         case .success(.elsewhere(let id)) where hops > 0:
           let other = self.cluster.nodes.first { $0.id == id }
-          self.use(subscription, by: other, hops: hops - 1, call, heard: heard)
-        case .success, .failure: heard(nil)
+          self.use(subscription, by: other, hops: hops - 1, call, handle: handle)
+        case .success, .failure: handle(nil)
         }
       })
   }
@@ -123,7 +125,7 @@ final class ClusterConsumer: ClusterClient {
           known, consumer: name, max: count, bytesMax: 4000, wait: .milliseconds(wait), on: loop,
           reply: reply)
       },
-      heard: { (result: Result<Pulled, SubscriptionError>?) in
+      handle: { (result: Result<Pulled, SubscriptionError>?) in
         self.isPulling = false
         guard let result else { return }
         switch result {
@@ -135,17 +137,17 @@ final class ClusterConsumer: ClusterClient {
   }
 
   private func take(_ delivery: Delivery, _ subscription: SettledModel, _ since: Int64) {
-    note("is given \(delivery.recordCount) of \(subscription.name) as \(delivery.lease.text)")
+    note("receives \(delivery.recordCount) of \(subscription.name) as \(delivery.lease.text)")
     model.counts.delivered += delivery.recordCount
     for piece in delivery.pieces {
       piece.forEachRecord { record, pick in
         model.seen(record, in: subscription.stream.shards[piece.shardIndex], by: name)
-        let place = SettledModel.Place(shard: piece.shardIndex, offset: pick.offset)
-        if let time = subscription.settled[place], time < since {
-          violate("nothing is delivered after its ok", "\(subscription.name): \(place)")
+        let recordID = SettledModel.RecordID(shard: piece.shardIndex, offset: pick.offset)
+        if let time = subscription.settled[recordID], time < since {
+          violate("nothing is delivered after its ok", "\(subscription.name): \(recordID)")
         }
         if pick.delivery > 1 { model.counts.redelivered += 1 }
-        held.append((subscription, delivery.ackID(pick, in: piece), place))
+        held.append((subscription, delivery.ackID(pick, in: piece), recordID))
         return true
       }
     }
@@ -159,15 +161,15 @@ final class ClusterConsumer: ClusterClient {
     if !isWindingDown { some = some.filter { _ in !random.oneIn(12) } }
     guard !some.isEmpty else { return }
     isSettling = true
-    for one in some { subscription.acked.insert(one.place) }
+    for one in some { subscription.acked.insert(one.recordID) }
     let settlement = Settlement(ack: some.map(\.id))
     use(
       subscription,
       { engine, known, loop, reply in engine.settle(known, settlement, on: loop, reply: reply) },
-      heard: { (result: Result<[SettleStatus], SubscriptionError>?) in
+      handle: { (result: Result<[SettleStatus], SubscriptionError>?) in
         self.isSettling = false
         guard case .success(let statuses)? = result else {
-          return self.note("does not know what is settled of \(subscription.name)")
+          return self.note("has no settlement result for \(subscription.name)")
         }
         let now = self.simulation.world.nanoseconds
         self.note(
@@ -178,8 +180,8 @@ final class ClusterConsumer: ClusterClient {
             continue
           }
           self.model.counts.settled += 1
-          if !subscription.settle(one.place, at: now) {
-            self.violate("an ack counts once", "\(subscription.name): \(one.place)")
+          if !subscription.settle(one.recordID, at: now) {
+            self.violate("an ack counts once", "\(subscription.name): \(one.recordID)")
           }
         }
       })
@@ -189,20 +191,21 @@ final class ClusterConsumer: ClusterClient {
     use(
       subscription,
       { engine, known, loop, reply in engine.status(of: known, on: loop, reply: reply) },
-      heard: { (result: Result<SubscriptionStatus, SubscriptionError>?) in
+      handle: { (result: Result<SubscriptionStatus, SubscriptionError>?) in
         guard case .success(let status)? = result else {
-          return self.note("cannot look at \(subscription.name): \(result.map { "\($0)" } ?? "")")
+          return self.note(
+            "cannot get the status of \(subscription.name): \(result.map { "\($0)" } ?? "")")
         }
-        self.model.counts.looks += 1
-        let places = status.shards.map { "\($0.floor) of \($0.tail)" }
-        self.note("sees \(subscription.name) at \(places), \(status.inFlight) in flight")
-        for place in status.shards {
-          guard let passed = subscription.learn(floor: place.floor, of: place.shard) else {
+        self.model.counts.statusChecks += 1
+        let floors = status.shards.map { "\($0.floor) of \($0.tail)" }
+        self.note("sees \(subscription.name) at \(floors), \(status.inFlight) in flight")
+        for shard in status.shards {
+          guard let passed = subscription.learn(floor: shard.floor, of: shard.shard) else {
             continue
           }
           self.violate(
-            "a floor never passes what is unsettled",
-            "\(subscription.name): \(passed) of shard \(place.shard), floor \(place.floor)")
+            "a floor never passes an unsettled record",
+            "\(subscription.name): \(passed) of shard \(shard.shard), floor \(shard.floor)")
         }
       })
   }

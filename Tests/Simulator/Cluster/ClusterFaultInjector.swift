@@ -25,10 +25,10 @@ final class ClusterFaultInjector {
   }
 
   func begin() {
-    guard let longest = cluster.settings.troubleEvery else { return }
+    guard let longest = cluster.settings.faultInterval else { return }
     after(1..<Int(longest.milliseconds)) { [self] in
       guard !isOver else { return }
-      strike()
+      injectFault()
       begin()
     }
   }
@@ -42,16 +42,16 @@ final class ClusterFaultInjector {
     cluster.change(SimLogFaults())
     for node in cluster.nodes {
       node.isMissed = false
-      if node.life == nil, !node.isInTrouble { cluster.start(node) }
-      if let life = node.life, life.isPaused { life.stand(still: false) }
+      if node.process == nil, !node.hasFault { cluster.start(node) }
+      if let process = node.process, process.isPaused { process.stand(still: false) }
     }
-    cluster.tellViews()
+    cluster.publishViews()
   }
 
   /// Whether every node is serving and has no fault in progress.
-  var isCalm: Bool { cluster.nodes.allSatisfy { $0.life?.isServing ?? false && !$0.isInTrouble } }
+  var isCalm: Bool { cluster.nodes.allSatisfy { $0.process?.isServing ?? false && !$0.hasFault } }
 
-  private func strike() {
+  private func injectFault() {
     let node = cluster.nodes[random.below(cluster.nodes.count)]
     switch random.below(13) {
     case 0, 1: crash(node)
@@ -59,7 +59,7 @@ final class ClusterFaultInjector {
     case 3, 4: hold(up: node)
     case 5: isolate(node)
     case 6: cutOneWay(from: node)
-    case 7, 8: mislead(node)
+    case 7, 8: sendWrongView(node)
     case 9: roughNetwork()
     case 10: roughStore()
     case 11: cutOffStore(from: node)
@@ -69,14 +69,14 @@ final class ClusterFaultInjector {
 
   /// Reserves a node for a fault. Returns nil if it is not serving or already has a fault in progress.
   private func take(_ node: SimNode) -> NodeProcess? {
-    guard !node.isInTrouble, let life = node.life, life.isServing else { return nil }
-    node.isInTrouble = true
-    return life
+    guard !node.hasFault, let process = node.process, process.isServing else { return nil }
+    node.hasFault = true
+    return process
   }
 
   private func restart(_ node: SimNode) {
-    node.isInTrouble = false
-    if node.life == nil { cluster.start(node) }
+    node.hasFault = false
+    if node.process == nil { cluster.start(node) }
   }
 
   // MARK: Nodes
@@ -90,19 +90,19 @@ final class ClusterFaultInjector {
 
   /// Simulates a rolling upgrade: the node hands off its shards, stops and restarts.
   private func drain(_ node: SimNode) {
-    guard cluster.running.filter({ !$0.isDraining }).count > 2, let life = take(node) else {
+    guard cluster.running.filter({ !$0.isDraining }).count > 2, let process = take(node) else {
       return
     }
     drains += 1
-    note("\(life.name) drains")
+    note("\(process.name) drains")
     node.isDraining = true
-    cluster.tellViews()
+    cluster.publishViews()
     after(150..<250) { [self] in
-      life.whenLetGo { life.hasLetGo = true }
-      waitFor(life, for: .milliseconds(1500), until: { life.hasLetGo }) { [self] in
-        note("\(life.name) stops\(life.hasLetGo ? "" : " with shards that it has")")
-        life.stop()
-        waitFor(life, for: .milliseconds(1500), until: { life.isStopped }) { [self] in
+      process.whenReleased { process.hasReleased = true }
+      waitFor(process, for: .milliseconds(1500), until: { process.hasReleased }) { [self] in
+        note("\(process.name) stops\(process.hasReleased ? "" : " with shards that it has")")
+        process.stop()
+        waitFor(process, for: .milliseconds(1500), until: { process.isStopped }) { [self] in
           cluster.end(node)
           after(1..<100) { [self] in restart(node) }
         }
@@ -111,67 +111,67 @@ final class ClusterFaultInjector {
   }
 
   private func waitFor(
-    _ life: NodeProcess, for maxWait: Duration, until isDone: @escaping () -> Bool,
+    _ process: NodeProcess, for maxWait: Duration, until isDone: @escaping () -> Bool,
     then: @escaping () -> Void
   ) {
     if isDone() || maxWait <= .zero { return then() }
     cluster.later(.milliseconds(5)) { [self] in
-      waitFor(life, for: maxWait - .milliseconds(5), until: isDone, then: then)
+      waitFor(process, for: maxWait - .milliseconds(5), until: isDone, then: then)
     }
   }
 
   /// Pauses the node's process and resumes it later. The other nodes may declare it dead in between.
   private func hold(up node: SimNode) {
-    guard let life = take(node) else { return }
+    guard let process = take(node) else { return }
     pauses += 1
-    note("\(life.name) pauses")
-    life.stand(still: true)
-    cluster.network.fellSilent(life)
+    note("\(process.name) pauses")
+    process.stand(still: true)
+    cluster.network.fellSilent(process)
     after(80..<130) { [self] in
-      guard life.isPaused else { return }
+      guard process.isPaused else { return }
       node.isMissed = true
-      cluster.tellViews()
+      cluster.publishViews()
     }
     after(5..<700) { [self] in
-      note("\(life.name) resumes")
-      life.stand(still: false)
+      note("\(process.name) resumes")
+      process.stand(still: false)
       node.isMissed = false
-      node.isInTrouble = false
+      node.hasFault = false
       // The other nodes soon see that it is alive, while it learns only late that it was declared dead.
-      cluster.tellViews()
+      cluster.publishViews()
     }
   }
 
   /// Temporarily gives the node a wrong member list.
-  private func mislead(_ node: SimNode) {
-    guard let life = node.life, life.isServing else { return }
+  private func sendWrongView(_ node: SimNode) {
+    guard let process = node.process, process.isServing else { return }
     let some = cluster.nodes.filter { $0 === node || random.oneIn(2) }
-    note("\(life.name) is misled")
+    note("\(process.name) is misled")
     cluster.tell(node, ClusterView(nodes: some.map { ClusterNode(id: $0.id) }))
-    after(5..<250) { [self] in cluster.tellViews() }
+    after(5..<250) { [self] in cluster.publishViews() }
   }
 
   // MARK: Network and store
 
-  private func cut(_ ways: Set<SimNetwork.Link>, _ what: String) {
+  private func cut(_ links: Set<SimNetwork.Link>, _ what: String) {
     cuts += 1
     note("cut: \(what)")
-    cluster.network.cut(cluster.network.cuts.union(ways))
-    after(80..<130) { [self] in cluster.tellViews() }
+    cluster.network.cut(cluster.network.cuts.union(links))
+    after(80..<130) { [self] in cluster.publishViews() }
     after(5..<500) { [self] in
       note("healed: \(what)")
-      cluster.network.cut(cluster.network.cuts.subtracting(ways))
-      cluster.tellViews()
+      cluster.network.cut(cluster.network.cuts.subtracting(links))
+      cluster.publishViews()
     }
   }
 
   private func isolate(_ node: SimNode) {
-    var ways: Set<SimNetwork.Link> = []
+    var links: Set<SimNetwork.Link> = []
     for other in cluster.nodes where other !== node {
-      ways.insert(SimNetwork.Link(from: node.name, to: other.name))
-      ways.insert(SimNetwork.Link(from: other.name, to: node.name))
+      links.insert(SimNetwork.Link(from: node.name, to: other.name))
+      links.insert(SimNetwork.Link(from: other.name, to: node.name))
     }
-    cut(ways, "\(node.name) from all others")
+    cut(links, "\(node.name) from all others")
   }
 
   private func cutOneWay(from node: SimNode) {
@@ -193,11 +193,11 @@ final class ClusterFaultInjector {
   }
 
   private func cutOffStore(from node: SimNode) {
-    guard let life = node.life else { return }
-    note("\(life.name) does not reach the store")
+    guard let process = node.process else { return }
+    note("\(process.name) does not reach the store")
     var faults = SimLogFaults()
     faults.isCutOff = true
-    life.change(faults)
-    after(20..<600) { [self] in life.change(cluster.storeFaults) }
+    process.change(faults)
+    after(20..<600) { [self] in process.change(cluster.storeFaults) }
   }
 }

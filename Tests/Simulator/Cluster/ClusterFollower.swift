@@ -4,7 +4,7 @@ import Wire
 
 final class ClusterFollower: ClusterClient {
   /// A message from a node to a live reader.
-  private enum Word: Sendable {
+  private enum FeedMessage: Sendable {
     case records(FrameChunk)
     /// The reader must catch up to this tail first.
     case behind(Offset)
@@ -42,25 +42,26 @@ final class ClusterFollower: ClusterClient {
   private func read() {
     isReading = true
     let (shard, position, bytes) = (shard, position, 1 + random.below(6000))
-    ask(
-      serve: { life, loop, answer in
-        life.find(shard, on: loop) { found in
-          guard let found else { return answer(.failed(.lost("no such stream"))) }
-          life.engine.read(found, from: position, bytesMax: bytes, on: loop, reply: answer)
+    request(
+      serve: { process, loop, response in
+        process.find(shard, on: loop) { found in
+          guard let found else { return response(.failed(.lost("no such stream"))) }
+          process.engine.read(found, from: position, bytesMax: bytes, on: loop, reply: response)
         }
       },
-      heard: { (outcome: Result<ReadOutcome, PeerError>) in
+      handle: { (outcome: Result<ReadOutcome, PeerError>) in
         self.isReading = false
-        if case .success(let outcome) = outcome { self.heard(outcome) }
+        if case .success(let outcome) = outcome { self.handle(outcome) }
       })
   }
 
-  private func heard(_ outcome: ReadOutcome) {
+  private func handle(_ outcome: ReadOutcome) {
     switch outcome {
     case .frames(let chunk):
       if chunk.isEmpty || chunk.start > position || chunk.end <= position {
         violate(
-          "a read begins where asked", "\(shard.label) \(position): \(chunk.start)..<\(chunk.end)")
+          "a read starts at the requested offset",
+          "\(shard.label) \(position): \(chunk.start)..<\(chunk.end)")
       }
       model.counts.recordsRead += chunk.end.distance(from: position)
       take(chunk)
@@ -69,7 +70,8 @@ final class ClusterFollower: ClusterClient {
     case .trimmed(let earliest):
       violate("only trims drop records", "\(shard.label) \(position): \(earliest)")
     case .beyondTail(let tail):
-      violate("what was read stays", "\(shard.label): was at \(position), tail \(tail)")
+      violate(
+        "records that were read are not lost", "\(shard.label): was at \(position), tail \(tail)")
     case .failed(let error): note("cannot read \(shard.label): \(error)")
     }
   }
@@ -106,11 +108,11 @@ final class ClusterFollower: ClusterClient {
     note("follows \(shard.label) from \(position) by \(node.name)")
     live = cluster.network.stream(
       node, from: name, on: executor,
-      serve: { life, loop, send in
+      serve: { process, loop, send in
         let hold = Held(Hold())
-        life.find(shard, on: loop) { found in
+        process.find(shard, on: loop) { found in
           guard let found else { return send(nil) }
-          life.engine.follow(
+          process.engine.follow(
             found, from: position, on: loop,
             deliver: { event in
               switch event {
@@ -130,19 +132,19 @@ final class ClusterFollower: ClusterClient {
         }
         return { hold.value.end() }
       },
-      receive: { (event: SimNetwork.Event<Word>) in
-        if ticket == self.joined { self.heard(event) }
+      receive: { (event: SimNetwork.Event<FeedMessage>) in
+        if ticket == self.joined { self.handle(event) }
       })
-    model.counts.handovers += 1
+    model.counts.liveSwitches += 1
   }
 
-  private func heard(_ event: SimNetwork.Event<Word>) {
+  private func handle(_ event: SimNetwork.Event<FeedMessage>) {
     switch event {
     case .message(.records(let chunk)):
       if chunk.start != position {
         violate(
           "no gap between catch-up and live reads",
-          "\(shard.label): is at \(position), is given \(chunk.start)..<\(chunk.end)")
+          "\(shard.label): is at \(position), received \(chunk.start)..<\(chunk.end)")
       }
       model.counts.recordsFollowed += chunk.end.distance(from: chunk.start)
       take(chunk)

@@ -14,7 +14,7 @@ struct ClusterSettings {
   var ownerTerm = Duration.milliseconds(12)
   var balancing = BalancingSettings()
   /// How long a client waits for a response.
-  var clientPatience = Duration.milliseconds(700)
+  var clientTimeout = Duration.milliseconds(700)
   var streams: Int
   var shardsMax: Int
   var appenders: Int
@@ -25,7 +25,7 @@ struct ClusterSettings {
   var pauseMax: Duration
   var recordBytes: Int
   /// The maximum time between two injected faults, or nil for a run without faults.
-  var troubleEvery: Duration?
+  var faultInterval: Duration?
   var bug: ClusterBug?
 
   static func draw(_ random: inout Random) -> ClusterSettings {
@@ -57,7 +57,7 @@ struct ClusterSettings {
       appenders: 3 + random.below(3), followers: 1 + random.below(3),
       subscriptions: random.below(3), consumers: 1 + random.below(3),
       pauseMax: .milliseconds(2 << random.below(5)), recordBytes: 16 << random.below(4),
-      troubleEvery: random.oneIn(8) ? nil : .milliseconds(20 << random.below(4)))
+      faultInterval: random.oneIn(8) ? nil : .milliseconds(20 << random.below(4)))
   }
 
   /// Draws the value sizes of one batch, in bytes.

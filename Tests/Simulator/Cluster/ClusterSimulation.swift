@@ -3,10 +3,10 @@ import Engine
 import Wire
 
 public final class ClusterSimulation {
-  /// The default number of turns during which faults are injected.
-  public static let turnsUsual = 20_000
+  /// The default number of steps during which faults are injected.
+  public static let stepsDefault = 20_000
   /// The shorter run length used by unit tests.
-  public static let turnsInTests = 8_000
+  public static let stepsInTests = 8_000
   /// The time within which every operation must complete once faults have stopped.
   private static let recovery = Duration.seconds(30)
 
@@ -18,7 +18,7 @@ public final class ClusterSimulation {
 
   private let seed: UInt64
   private var random: Random
-  private let trouble: ClusterFaultInjector
+  private let faultInjector: ClusterFaultInjector
   private var streams: [StreamModel] = []
   private var subscriptions: [SettledModel] = []
   private var clients: [ClusterClient] = []
@@ -32,7 +32,7 @@ public final class ClusterSimulation {
     settings.bug = bug
     if bug == .floorOneTooFar { settings.subscriptions = max(1, settings.subscriptions) }
     cluster = SimCluster(world, settings, seed: random.next())
-    trouble = ClusterFaultInjector(cluster, seed: random.next())
+    faultInjector = ClusterFaultInjector(cluster, seed: random.next())
     model = Model(
       world, FaultInjector(seed: seed), cluster.time,
       keysKept: settings.engine.shardLimits.idempotencyKept, clockNeverJumps: true)
@@ -45,21 +45,21 @@ public final class ClusterSimulation {
 
   // MARK: Running
 
-  /// Runs clients and faults for about `turns` turns. Then stops the faults, and checks that every operation completes
+  /// Runs clients and faults for about `steps` steps. Then stops the faults, and checks that every operation completes
   /// and that all nodes return the same data.
-  public func run(turns: Int) -> Outcome {
+  public func run(steps: Int) -> Outcome {
     world.note("seed \(seed): \(cluster.settings.nodes) nodes")
     for node in cluster.nodes { cluster.start(node) }
-    advance("all nodes start") { self.trouble.isCalm }
+    advance("all nodes start") { self.faultInjector.isCalm }
     makeStreams()
     makeClients()
     for client in clients { client.begin() }
-    trouble.begin()
-    let end = world.turns + turns
-    while world.violation == nil, world.turns < end { turn() }
-    trouble.end()
+    faultInjector.begin()
+    let end = world.steps + steps
+    while world.violation == nil, world.steps < end { step() }
+    faultInjector.end()
     isWindingDown = true
-    advance("all nodes come back") { self.trouble.isCalm }
+    advance("all nodes recover") { self.faultInjector.isCalm }
     advance("everything completes") { self.clients.allSatisfy(\.isSettled) }
     // Requests that clients have abandoned may still be in flight.
     let quiet = world.nanoseconds + Duration.seconds(2).nanoseconds
@@ -69,16 +69,16 @@ public final class ClusterSimulation {
     return makeOutcome()
   }
 
-  private func turn() {
-    if !world.turn() { world.violate("everything completes", "nothing is left to wait for") }
+  private func step() {
+    if !world.step() { world.violate("everything completes", "nothing is left to wait for") }
     cluster.doWhatIsDue()
   }
 
-  /// Runs turns until `isOver` returns true. Reports a violation of `invariant` if that takes longer than `recovery`.
+  /// Runs steps until `isOver` returns true. Reports a violation of `invariant` if that takes longer than `recovery`.
   private func advance(_ invariant: String, until isOver: () -> Bool) {
     let deadline = world.nanoseconds + Self.recovery.nanoseconds
     while world.violation == nil, !isOver() {
-      turn()
+      step()
       if world.nanoseconds > deadline {
         let waiting = clients.filter { !$0.isSettled }.map { "\($0.name) waits for \($0.waitsFor)" }
         world.violate(invariant, waiting.joined(separator: "; "))
@@ -87,15 +87,15 @@ public final class ClusterSimulation {
   }
 
   private func makeOutcome() -> Outcome {
-    model.counts.crashes = trouble.crashes
-    model.counts.drains = trouble.drains
+    model.counts.crashes = faultInjector.crashes
+    model.counts.drains = faultInjector.drains
     model.counts.moves = cluster.moves
-    model.counts.pauses = trouble.pauses
-    model.counts.cuts = trouble.cuts
-    model.counts.unheard = cluster.network.lostCount
+    model.counts.pauses = faultInjector.pauses
+    model.counts.cuts = faultInjector.cuts
+    model.counts.responsesLost = cluster.network.lostCount
     let bug = cluster.settings.bug.map { " BUG=\($0)" } ?? ""
     let outcome = Outcome(
-      seed: seed, options: " CLUSTER=1\(bug)", violation: world.violation, turns: world.turns,
+      seed: seed, options: " CLUSTER=1\(bug)", violation: world.violation, steps: world.steps,
       traceHash: world.trace.hash, traceLines: world.trace.lineCount,
       lastLines: world.trace.lastLines, counts: model.counts)
     world.kill { _ in true }
@@ -104,15 +104,15 @@ public final class ClusterSimulation {
 
   // MARK: Setup
 
-  /// Sends a request to the first node and runs turns until the response arrives.
-  private func settle<Answer: Sendable>(
-    _ what: String, _ ask: (Engine, SimExecutor, @escaping @Sendable (Answer) -> Void) -> Void
-  ) -> Answer? {
-    let box = Held(Awaited<Answer>())
-    guard world.violation == nil, let life = cluster.nodes[0].life else { return nil }
-    ask(life.engine, life.pickLoop(&random)) { box.value.answer = $0 }
-    advance(what) { box.value.answer != nil }
-    return box.value.answer
+  /// Sends a request to the first node and runs steps until the response arrives.
+  private func settle<Response: Sendable>(
+    _ what: String, _ request: (Engine, SimExecutor, @escaping @Sendable (Response) -> Void) -> Void
+  ) -> Response? {
+    let box = Held(Awaited<Response>())
+    guard world.violation == nil, let process = cluster.nodes[0].process else { return nil }
+    request(process.engine, process.pickLoop(&random)) { box.value.response = $0 }
+    advance(what) { box.value.response != nil }
+    return box.value.response
   }
 
   private func makeStreams() {
@@ -120,11 +120,11 @@ public final class ClusterSimulation {
       var fields = StreamFields()
       fields.shardCount = .set(1 + random.below(cluster.settings.shardsMax))
       fields.retentionAge = .set(nil)
-      let made = settle("a stream is made") { engine, loop, reply in
+      let created = settle("a stream is created") { engine, loop, reply in
         engine.ensureStream("s\(index)", fields, createOnly: true, on: loop, reply: reply)
       }
-      guard case .success(.created(let stream))? = made else {
-        return world.violate("a stream is made", "\(made.map { "\($0)" } ?? "no answer")")
+      guard case .success(.created(let stream))? = created else {
+        return world.violate("a stream is created", "\(created.map { "\($0)" } ?? "no response")")
       }
       streams.append(model.addStream(stream, retention: stream.spec.retention))
     }
@@ -141,12 +141,13 @@ public final class ClusterSimulation {
     fields.maxDeliveries = .set(1_000_000)
     fields.backoff = .set([.milliseconds(5)])
     let secret = SigningSecret("whsec_MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3")!
-    let made = settle("a subscription is made") { engine, loop, reply in
+    let created = settle("a subscription is created") { engine, loop, reply in
       engine.ensureSubscription(
         name, fields, createOnly: true, freshSecret: secret, on: loop, reply: reply)
     }
-    guard case .success(.created)? = made else {
-      return world.violate("a subscription is made", "\(made.map { "\($0)" } ?? "no answer")")
+    guard case .success(.created)? = created else {
+      return world.violate(
+        "a subscription is created", "\(created.map { "\($0)" } ?? "no response")")
     }
     subscriptions.append(SettledModel(name, stream))
     model.counts.subscriptions += 1
@@ -186,14 +187,14 @@ public final class ClusterSimulation {
   }
 
   private func stop(_ node: SimNode) {
-    guard world.violation == nil, let life = node.life else { return }
-    life.stop()
-    advance("\(node.name) stops") { life.isStopped }
+    guard world.violation == nil, let process = node.process else { return }
+    process.stop()
+    advance("\(node.name) stops") { process.isStopped }
     cluster.end(node)
   }
 }
 
-private final class Awaited<Answer> { var answer: Answer? }
+private final class Awaited<Response> { var response: Response? }
 
 /// Reads one shard completely through one node.
 private final class ClusterAuditor: ClusterClient {
@@ -218,21 +219,21 @@ private final class ClusterAuditor: ClusterClient {
     guard !isReading, !isDone else { return }
     isReading = true
     let (shard, position) = (shard, position)
-    ask(
+    request(
       node,
-      serve: { life, loop, answer in
-        life.find(shard, on: loop) { found in
-          guard let found else { return answer(.failed(.lost("no such stream"))) }
-          life.engine.read(found, from: position, bytesMax: 20_000, on: loop, reply: answer)
+      serve: { process, loop, response in
+        process.find(shard, on: loop) { found in
+          guard let found else { return response(.failed(.lost("no such stream"))) }
+          process.engine.read(found, from: position, bytesMax: 20_000, on: loop, reply: response)
         }
       },
-      heard: { (outcome: Result<ReadOutcome, PeerError>) in
+      handle: { (outcome: Result<ReadOutcome, PeerError>) in
         self.isReading = false
-        self.heard(outcome)
+        self.handle(outcome)
       })
   }
 
-  private func heard(_ outcome: Result<ReadOutcome, PeerError>) {
+  private func handle(_ outcome: Result<ReadOutcome, PeerError>) {
     switch outcome {
     case .success(.frames(let chunk)):
       chunk.forEachRecord(from: position) { record in
@@ -243,7 +244,7 @@ private final class ClusterAuditor: ClusterClient {
       }
       act()
     case .success(.atTail):
-      model.readWhole(shard, earliest: .zero, tail: position)
+      model.checkFullRead(shard, earliest: .zero, tail: position)
       isDone = true
     case .success(let other): violate("all nodes return the same data", "\(shard.label): \(other)")
     case .failure(let error): violate("all nodes return the same data", "\(shard.label): \(error)")

@@ -9,7 +9,7 @@ final class SimCluster {
   let settings: ClusterSettings
   let network: SimNetwork
   let servers: Confined<SimLogServers>
-  let witness: EpochWitness
+  let witness: EpochChecker
   private(set) var nodes: [SimNode]
   /// The faults on every node's connection to the store.
   private(set) var storeFaults = SimLogFaults()
@@ -23,18 +23,18 @@ final class SimCluster {
     time = SimTime(world)
     random = Random(seed: seed)
     network = SimNetwork(world, seed: random.next())
-    witness = EpochWitness(world)
-    let place = SimExecutor(world.makePlace("servers", mayBlock: false))
-    servers = Confined(SimLogServers(seed: random.next()), to: place)
+    witness = EpochChecker(world)
+    let worker = SimExecutor(world.makeThread("servers", mayBlock: false))
+    servers = Confined(SimLogServers(seed: random.next()), to: worker)
     nodes = (1...settings.nodes).map { SimNode("n\($0)") }
-    director = SimExecutor(world.makePlace("director", mayBlock: false))
+    director = SimExecutor(world.makeThread("director", mayBlock: false))
   }
 
   func drawRandom() -> Random { Random(seed: random.next()) }
 
-  // MARK: Actions between turns
+  // MARK: Actions between steps
 
-  /// Calls `body` after `delay`, between two turns. A node can only be killed between turns.
+  /// Calls `body` after `delay`, between two steps. A node can only be killed between steps.
   func later(_ delay: Duration, _ body: @escaping () -> Void) {
     let held = Held((cluster: self, body: body))
     director.schedule(after: delay) { held.value.cluster.due.append(held.value.body) }
@@ -46,7 +46,7 @@ final class SimCluster {
 
   // MARK: Nodes
 
-  var running: [SimNode] { nodes.filter { $0.life?.isServing ?? false } }
+  var running: [SimNode] { nodes.filter { $0.process?.isServing ?? false } }
 
   /// Starts a node, and retries until it is serving.
   func start(_ node: SimNode) {
@@ -57,30 +57,30 @@ final class SimCluster {
 
   private func awaitStart(_ node: SimNode) {
     later(.milliseconds(2)) { [self] in
-      guard let life = node.life else { return }
-      if let reason = life.startError {
-        world.note("\(life.name) cannot start: \(reason)")
+      guard let process = node.process else { return }
+      if let reason = process.startError {
+        world.note("\(process.name) cannot start: \(reason)")
         end(node)
         return start(node)
       }
-      guard life.isServing else { return awaitStart(node) }
-      world.note("\(life.name) is there, epoch \(life.engine.epoch)")
-      tellViews()
+      guard process.isServing else { return awaitStart(node) }
+      world.note("\(process.name) is there, epoch \(process.engine.epoch)")
+      publishViews()
     }
   }
 
   /// Kills the process of `node`.
   func end(_ node: SimNode) {
-    guard let life = node.life else { return }
-    world.note("\(life.name) ends")
+    guard let process = node.process else { return }
+    world.note("\(process.name) ends")
     node.end()
-    network.broke(life)
-    tellViews()
+    network.broke(process)
+    publishViews()
   }
 
   func change(_ faults: SimLogFaults) {
     storeFaults = faults
-    for node in nodes { node.life?.change(faults) }
+    for node in nodes { node.process?.change(faults) }
   }
 
   /// The number of shard moves for load balancing, counted once for each node that was notified.
@@ -88,13 +88,13 @@ final class SimCluster {
 
   func moved(_ shard: MovedShard, seenBy name: String) {
     moves += 1
-    world.note("\(name) hears that \(shard.stream)/\(shard.index) goes to \(shard.node)")
+    world.note("\(name) learns that \(shard.stream)/\(shard.index) goes to \(shard.node)")
   }
 
   // MARK: Views
 
   /// Sends each node its current member list, after a random delay.
-  func tellViews() {
+  func publishViews() {
     for node in nodes {
       later(.microseconds(random.below(random.oneIn(4) ? 150_000 : 20_000))) { [self] in
         tell(node, view(of: node))
@@ -103,17 +103,17 @@ final class SimCluster {
   }
 
   func tell(_ node: SimNode, _ view: ClusterView) {
-    guard let life = node.life, life.isServing else { return }
-    if life.view == view { return }
+    guard let process = node.process, process.isServing else { return }
+    if process.view == view { return }
     let names = view.nodes.map { $0.id.text + ($0.isDraining ? " (drains)" : "") }
-    world.note("\(life.name) sees \(names.joined(separator: ", "))")
-    life.take(view)
+    world.note("\(process.name) sees \(names.joined(separator: ", "))")
+    process.take(view)
   }
 
   private func view(of node: SimNode) -> ClusterView {
     ClusterView(
       nodes: nodes.filter { other in
-        other === node || other.life?.isServing ?? false && !other.isMissed && sees(node, other)
+        other === node || other.process?.isServing ?? false && !other.isMissed && sees(node, other)
       }.map { ClusterNode(id: $0.id, isDraining: $0.isDraining) })
   }
 
@@ -132,7 +132,7 @@ final class SimCluster {
 }
 
 /// Observes every frame that nodes write, and checks that each epoch has only one writer.
-final class EpochWitness {
+final class EpochChecker {
   private let world: World
   private var writers: [Epoch: String] = [:]
 

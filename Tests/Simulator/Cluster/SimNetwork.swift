@@ -10,14 +10,14 @@ final class SimNetwork {
     /// The request never arrives.
     var lostRequests = 0
     /// The request is executed, but its response is lost.
-    var lostAnswers = 0
+    var lostResponses = 0
     var brokenStreams = 0
     /// The maximum one-way delay.
     var delayMax = Duration.microseconds(400)
 
     static let fair = FaultRates()
     static let rough = FaultRates(
-      lostRequests: 25, lostAnswers: 25, brokenStreams: 40, delayMax: .milliseconds(4))
+      lostRequests: 25, lostResponses: 25, brokenStreams: 40, delayMax: .milliseconds(4))
   }
 
   /// One direction between two named endpoints.
@@ -42,13 +42,13 @@ final class SimNetwork {
   init(_ world: World, seed: UInt64) {
     self.world = world
     random = Random(seed: seed)
-    clock = SimExecutor(world.makePlace("network", mayBlock: false))
+    clock = SimExecutor(world.makeThread("network", mayBlock: false))
   }
 
   /// One request or stream between two endpoints.
   final class Connection {
     let way: Link
-    fileprivate let life: NodeProcess
+    fileprivate let process: NodeProcess
     /// Reports a failure to the caller. It is nil once the connection has ended.
     fileprivate var fail: ((PeerError) -> Void)?
     fileprivate var deadline: ScheduledJob?
@@ -57,9 +57,9 @@ final class SimNetwork {
     /// When the last message sent will arrive, in nanoseconds, or `.max` if the stream is broken.
     fileprivate var due: Int64 = 0
 
-    fileprivate init(_ way: Link, _ life: NodeProcess, fail: @escaping (PeerError) -> Void) {
+    fileprivate init(_ way: Link, _ process: NodeProcess, fail: @escaping (PeerError) -> Void) {
       self.way = way
-      self.life = life
+      self.process = process
       self.fail = fail
     }
 
@@ -68,7 +68,7 @@ final class SimNetwork {
 
   // MARK: Faults
 
-  private func strikes(_ chance: Int) -> Bool { chance > 0 && random.oneIn(chance) }
+  private func occurs(_ chance: Int) -> Bool { chance > 0 && random.oneIn(chance) }
 
   private func delay() -> Duration { faultRates.delayMax * random.below(1000) / 1000 }
 
@@ -77,20 +77,20 @@ final class SimNetwork {
   private func back(_ way: Link) -> Link { Link(from: way.to, to: way.from) }
 
   /// Blocks exactly these links, and restores all others.
-  func cut(_ ways: Set<Link>) {
-    cuts = ways
-    fall(silent: { ways.contains($0.way) || ways.contains(self.back($0.way)) })
+  func cut(_ links: Set<Link>) {
+    cuts = links
+    fall(silent: { links.contains($0.way) || links.contains(self.back($0.way)) })
   }
 
   /// Fails all connections to a process that has ended.
-  func broke(_ life: NodeProcess) {
-    for connection in connections where connection.life === life {
+  func broke(_ process: NodeProcess) {
+    for connection in connections where connection.process === process {
       end(connection, .lost("the connection broke"))
     }
   }
 
   /// Times out all connections to a process that has paused.
-  func fellSilent(_ life: NodeProcess) { fall { $0.life === life } }
+  func fellSilent(_ process: NodeProcess) { fall { $0.process === process } }
 
   private func fall(silent isSilent: (Connection) -> Bool) {
     for connection in connections.filter(isSilent) { giveUp(connection) }
@@ -123,36 +123,36 @@ final class SimNetwork {
 
   /// Sends a request to `node`, and calls `reply` exactly once on `executor`.
   /// - Parameter serve: Runs on one of the node's event loops, and may respond from any executor.
-  func ask<Answer: Sendable>(
+  func request<Response: Sendable>(
     _ node: SimNode, from asker: String, within maxWait: Duration, on executor: any Executor,
-    serve: @escaping (NodeProcess, SimExecutor, @escaping @Sendable (Answer) -> Void) -> Void,
-    reply: @escaping (Result<Answer, PeerError>) -> Void
+    serve: @escaping (NodeProcess, SimExecutor, @escaping @Sendable (Response) -> Void) -> Void,
+    reply: @escaping (Result<Response, PeerError>) -> Void
   ) {
     let reply = Held(reply)
-    guard let life = node.life, life.isServing else {
+    guard let process = node.process, process.isServing else {
       executor.schedule(after: delay()) {
         reply.value(.failure(.unreachable("connection refused")))
       }
       return
     }
-    let connection = Connection(Link(from: asker, to: node.name), life) { error in
+    let connection = Connection(Link(from: asker, to: node.name), process) { error in
       executor.execute { reply.value(.failure(error)) }
     }
     connections.append(connection)
     let held = Held((self, connection))
     connection.deadline = executor.schedule(after: maxWait) {
-      held.value.0.end(held.value.1, .lost("no answer in time"))
+      held.value.0.end(held.value.1, .lost("no response in time"))
     }
-    if isCut(connection.way) || strikes(faultRates.lostRequests) {
+    if isCut(connection.way) || occurs(faultRates.lostRequests) {
       return giveUp(connection, random.oneIn(2) ? .unreachable("no way") : .lost("silence"))
     }
-    if life.isPaused { giveUp(connection) }
-    let loop = life.pickLoop(&random)
+    if process.isPaused { giveUp(connection) }
+    let loop = process.pickLoop(&random)
     let served = Held(serve)
     // The request arrives even if the caller has already timed out.
     loop.schedule(after: delay()) {
-      served.value(held.value.1.life, loop) { answer in
-        held.value.0.bring(back: held.value.1, on: executor) { reply.value(.success(answer)) }
+      served.value(held.value.1.process, loop) { response in
+        held.value.0.bring(back: held.value.1, on: executor) { reply.value(.success(response)) }
       }
     }
   }
@@ -161,7 +161,7 @@ final class SimNetwork {
     back connection: Connection, on executor: any Executor, _ deliver: @escaping () -> Void
   ) {
     guard !connection.isOver else { return }
-    if isCut(back(connection.way)) || strikes(faultRates.lostAnswers) { return giveUp(connection) }
+    if isCut(back(connection.way)) || occurs(faultRates.lostResponses) { return giveUp(connection) }
     let held = Held((self, connection, deliver))
     executor.schedule(after: delay()) {
       let (network, connection, deliver) = held.value
@@ -187,32 +187,32 @@ final class SimNetwork {
     receive: @escaping (Event<Message>) -> Void
   ) -> PeerStream {
     let receive = Held(receive)
-    guard let life = node.life, life.isServing else {
+    guard let process = node.process, process.isServing else {
       executor.schedule(after: delay()) {
         receive.value(.ended(.unreachable("connection refused")))
       }
       return PeerStream {}
     }
-    let connection = Connection(Link(from: asker, to: node.name), life) { error in
+    let connection = Connection(Link(from: asker, to: node.name), process) { error in
       executor.execute { receive.value(.ended(error)) }
     }
     connections.append(connection)
     let held = Held((self, connection))
-    if isCut(connection.way) || life.isPaused || strikes(faultRates.lostRequests) {
+    if isCut(connection.way) || process.isPaused || occurs(faultRates.lostRequests) {
       giveUp(connection)
     } else {
-      let loop = life.pickLoop(&random)
+      let loop = process.pickLoop(&random)
       let served = Held(serve)
       loop.schedule(after: delay()) {
         guard !held.value.1.isOver else { return }
-        let letGo = Held(
-          served.value(held.value.1.life, loop) { message in
+        let onRelease = Held(
+          served.value(held.value.1.process, loop) { message in
             held.value.0.carry(held.value.1, on: executor) {
               receive.value(message.map { .message($0) } ?? .ended(nil))
               return message == nil
             }
           })
-        held.value.1.cancel = { loop.execute { letGo.value() } }
+        held.value.1.cancel = { loop.execute { onRelease.value() } }
       }
     }
     return PeerStream { _ = held.value.0.close(held.value.1) }
@@ -224,7 +224,7 @@ final class SimNetwork {
     _ connection: Connection, on executor: any Executor, _ deliver: @escaping () -> Bool
   ) {
     guard !connection.isOver, connection.due < .max else { return }
-    if isCut(back(connection.way)) || strikes(faultRates.brokenStreams) {
+    if isCut(back(connection.way)) || occurs(faultRates.brokenStreams) {
       // Drop all later messages too, because they would follow a gap.
       connection.due = .max
       return giveUp(connection)

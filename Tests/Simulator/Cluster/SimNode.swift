@@ -9,26 +9,26 @@ final class SimNode {
   /// Whether the other nodes consider this one dead.
   var isMissed = false
   /// Whether a crash, drain or pause is in progress. Only one can be at a time.
-  var isInTrouble = false
+  var hasFault = false
   /// The running process, or nil while the node is down.
-  private(set) var life: NodeProcess?
-  private var lifeCount = 0
+  private(set) var process: NodeProcess?
+  private var startCount = 0
 
   init(_ name: String) { id = NodeID(name) }
 
   var name: String { id.text }
 
   func start(_ cluster: SimCluster) {
-    precondition(life == nil, "\(name) runs already")
-    lifeCount += 1
+    precondition(process == nil, "\(name) runs already")
+    startCount += 1
     isDraining = false
-    life = NodeProcess(self, number: lifeCount, cluster)
+    process = NodeProcess(self, number: startCount, cluster)
   }
 
   /// Kills the process without a graceful shutdown.
   func end() {
-    life?.end()
-    life = nil
+    process?.end()
+    process = nil
   }
 }
 
@@ -39,7 +39,7 @@ final class NodeProcess {
   private(set) var startError: String?
   private(set) var isStopped = false
   /// Whether the process has released all shards that now belong to other nodes.
-  var hasLetGo = false
+  var hasReleased = false
   /// Whether all threads of the process are paused.
   private(set) var isPaused = false
   /// The member list that the process last received.
@@ -55,12 +55,12 @@ final class NodeProcess {
     let world = cluster.world
     self.name = name
     self.world = world
-    func place(_ part: String) -> SimExecutor {
-      SimExecutor(world.makePlace("\(name).\(part)", mayBlock: false))
+    func newExecutor(_ part: String) -> SimExecutor {
+      SimExecutor(world.makeThread("\(name).\(part)", mayBlock: false))
     }
-    lanes = (0..<cluster.settings.lanes).map { place("lane\($0)") }
-    gateway = place("loop")
-    catalog = place("catalog")
+    lanes = (0..<cluster.settings.lanes).map { newExecutor("lane\($0)") }
+    gateway = newExecutor("loop")
+    catalog = newExecutor("catalog")
     logs = SimReplicatedLogs(cluster.servers, faults: cluster.storeFaults)
     open(node, cluster)
   }
@@ -83,14 +83,14 @@ final class NodeProcess {
       witness.value.sees(payload, to: subject, by: name)
     }
     var seeds = cluster.drawRandom()
-    let held = Held((life: self, node: node, cluster: cluster))
+    let held = Held((process: self, node: node, cluster: cluster))
     let logSeed = seeds.next()
     JetStreamMeta.open(seen, on: catalog, random: Random(seed: seeds.next())) { result in
-      let (life, node, cluster) = held.value
+      let (process, node, cluster) = held.value
       do {
-        try life.open(result.get(), seen, seed: logSeed, node, cluster)
+        try process.open(result.get(), seen, seed: logSeed, node, cluster)
       } catch {
-        life.startError = "\(error)"
+        process.startError = "\(error)"
       }
     }
   }
@@ -100,7 +100,7 @@ final class NodeProcess {
     _ cluster: SimCluster
   ) throws {
     let bug = cluster.settings.bug?.inStores
-    let meta: any MetaStore = bug.map { SabotagedMeta(store, $0) } ?? store
+    let meta: any MetaStore = bug.map { BuggyMeta(store, $0) } ?? store
     let log = JetStreamStore(
       logs, options: cluster.settings.store, loops: lanes, readers: lanes, time: cluster.time,
       random: Random(seed: seed))
@@ -111,15 +111,15 @@ final class NodeProcess {
     configuration.balancing = cluster.settings.balancing
     let held = Held(cluster)
     configuration.moved = { [name] move in held.value.moved(move, seenBy: name) }
-    let life = Held(self)
+    let process = Held(self)
     Engine.open(
-      try CatalogContents.load(meta), meta: meta, log: bug.map { SabotagedLog(log, $0) } ?? log,
+      try CatalogContents.load(meta), meta: meta, log: bug.map { BuggyLog(log, $0) } ?? log,
       time: cluster.time, lanes: lanes, settings: cluster.settings.engine, cluster: configuration,
       on: gateway
     ) { result in
       switch result {
-      case .success(let engine): life.value.started = engine
-      case .failure(let error): life.value.startError = "\(error)"
+      case .success(let engine): process.value.started = engine
+      case .failure(let error): process.value.startError = "\(error)"
       }
     }
   }
@@ -131,15 +131,15 @@ final class NodeProcess {
 
   /// Begins a graceful shutdown.
   func stop() {
-    let life = Held(self)
+    let process = Held(self)
     gateway.execute {
-      let it = life.value
-      it.engine.stop(on: it.gateway) { life.value.isStopped = true }
+      let it = process.value
+      it.engine.stop(on: it.gateway) { process.value.isStopped = true }
     }
   }
 
   /// Calls `then` once the process has released all shards that belong to other nodes.
-  func whenLetGo(_ then: @escaping () -> Void) {
+  func whenReleased(_ then: @escaping () -> Void) {
     let then = Held(then)
     engine.whenLetGo(on: gateway) { then.value() }
   }
@@ -147,16 +147,16 @@ final class NodeProcess {
   /// Pauses or resumes every thread. Jobs are queued during the pause.
   func stand(still isPaused: Bool) {
     self.isPaused = isPaused
-    for place in places { place.isPaused = isPaused }
+    for thread in threads { thread.isPaused = isPaused }
   }
 
   func change(_ faults: SimLogFaults) { logs.change(faults) }
 
-  private var places: [Place] { (lanes + [gateway, catalog]).map(\.place) }
+  private var threads: [SimThread] { (lanes + [gateway, catalog]).map(\.thread) }
 
   func end() {
-    let doomed = places
-    world.kill { place in doomed.contains { $0 === place } }
+    let victims = threads
+    world.kill { thread in victims.contains { $0 === thread } }
     logs.close()
     started = nil
   }

@@ -24,9 +24,11 @@ final class SimPeers: PeerNetwork {
     _ node: NodeID, _ message: ByteBuffer, within time: Duration, on executor: any Executor,
     reply: @escaping @Sendable (Result<ByteBuffer, PeerError>) -> Void
   ) {
-    held.value.network.ask(
+    held.value.network.request(
       find(node), from: name, within: time, on: executor,
-      serve: { life, loop, answer in life.engine.answer(message, on: loop, reply: answer) },
+      serve: { process, loop, response in
+        process.engine.answer(message, on: loop, reply: response)
+      },
       reply: reply)
   }
 
@@ -36,8 +38,8 @@ final class SimPeers: PeerNetwork {
   ) -> PeerStream {
     held.value.network.stream(
       find(node), from: name, on: executor,
-      serve: { life, loop, send in
-        let stream = life.engine.stream(message, on: loop, send: send)
+      serve: { process, loop, send in
+        let stream = process.engine.stream(message, on: loop, send: send)
         return { stream.cancel() }
       },
       receive: { (event: SimNetwork.Event<ByteBuffer>) in

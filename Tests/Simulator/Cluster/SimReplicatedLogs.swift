@@ -8,7 +8,7 @@ package struct SimLogFaults: Sendable {
   /// The request never arrives.
   package var lostRequests = 0
   /// The request takes effect, but its response is lost.
-  package var lostAnswers = 0
+  package var lostResponses = 0
   /// An append that has timed out takes effect later.
   package var lateAppends = 0
   /// A read is served by a replica that lacks the latest messages.
@@ -28,7 +28,7 @@ package struct SimLogFaults: Sendable {
   package static let rough: SimLogFaults = {
     var faults = SimLogFaults()
     faults.lostRequests = 15
-    faults.lostAnswers = 12
+    faults.lostResponses = 12
     faults.lateAppends = 12
     faults.laggingReads = 4
     faults.full = 60
@@ -39,7 +39,7 @@ package struct SimLogFaults: Sendable {
 }
 
 package final class SimReplicatedLogs: ReplicatedLogs {
-  private final class Way {
+  private final class Link {
     let held: Confined<SimLogServers>
     var servers: SimLogServers { held.value }
     var faults: SimLogFaults
@@ -49,57 +49,58 @@ package final class SimReplicatedLogs: ReplicatedLogs {
       self.faults = faults
     }
 
-    func strikes(_ chance: Int) -> Bool { chance > 0 && servers.random.oneIn(chance) }
+    func occurs(_ chance: Int) -> Bool { chance > 0 && servers.random.oneIn(chance) }
     var delay: Duration {
       faults.delayMax == .zero ? .zero : faults.delayMax * servers.random.below(1000) / 1000
     }
   }
-  private let way: Confined<Way>
-  private var place: any Executor { way.executor }
+  private let link: Confined<Link>
+  private var worker: any Executor { link.executor }
 
   package init(_ servers: Confined<SimLogServers>, faults: SimLogFaults = .init()) {
-    way = Confined(Way(servers, faults), to: servers.executor)
+    link = Confined(Link(servers, faults), to: servers.executor)
   }
 
   package func change(_ faults: SimLogFaults) {
-    place.execute { [way] in way.value.faults = faults }
+    worker.execute { [link] in link.value.faults = faults }
   }
 
   /// Sends a request to the servers and returns the response. Either may be lost.
   /// - Parameter isLate: Whether the request may take effect after its failure has been reported.
-  private func ask<Value: Sendable>(
+  private func request<Value: Sendable>(
     on executor: any Executor, isLate: Bool = false,
     reply: @escaping Reply<Value>,
-    _ answer: @escaping @Sendable (SimLogServers, SimLogFaults) -> Result<Value, ReplicatedLogError>
+    _ respond:
+      @escaping @Sendable (SimLogServers, SimLogFaults) -> Result<Value, ReplicatedLogError>
   ) {
-    place.execute { [way, place] in
-      let it = way.value
+    worker.execute { [link, worker] in
+      let it = link.value
       guard !it.isClosed else { return }
-      let isLost = it.faults.isCutOff || it.strikes(it.faults.lostRequests)
-      let comesLate = isLate && it.strikes(it.faults.lateAppends)
-      let isUnheard = it.strikes(it.faults.lostAnswers)
+      let isLost = it.faults.isCutOff || it.occurs(it.faults.lostRequests)
+      let comesLate = isLate && it.occurs(it.faults.lateAppends)
+      let isResponseLost = it.occurs(it.faults.lostResponses)
       let arrive: @Sendable () -> Void = {
         let result: Result<Value, ReplicatedLogError> =
           isLost || comesLate
-          ? .failure(.undecided("no answer")) : answer(way.value.servers, way.value.faults)
-        let heard = isUnheard ? .failure(.undecided("the answer was lost")) : result
-        Self.after(way.value.delay, on: place) {
-          if !way.value.isClosed { executor.execute { reply(heard) } }
+          ? .failure(.undecided("no response")) : respond(link.value.servers, link.value.faults)
+        let response = isResponseLost ? .failure(.undecided("the response was lost")) : result
+        Self.after(link.value.delay, on: worker) {
+          if !link.value.isClosed { executor.execute { reply(response) } }
         }
       }
-      Self.after(it.delay, on: place, arrive)
+      Self.after(it.delay, on: worker, arrive)
       if comesLate, !it.faults.isCutOff {
-        place.schedule(after: .milliseconds(it.servers.random.below(50))) {
-          _ = answer(way.value.servers, way.value.faults)
+        worker.schedule(after: .milliseconds(it.servers.random.below(50))) {
+          _ = respond(link.value.servers, link.value.faults)
         }
       }
     }
   }
 
   private static func after(
-    _ delay: Duration, on place: any Executor, _ job: @escaping @Sendable () -> Void
+    _ delay: Duration, on worker: any Executor, _ job: @escaping @Sendable () -> Void
   ) {
-    if delay == .zero { place.execute(job) } else { place.schedule(after: delay, job) }
+    if delay == .zero { worker.execute(job) } else { worker.schedule(after: delay, job) }
   }
 
   // MARK: ReplicatedLogs
@@ -108,7 +109,7 @@ package final class SimReplicatedLogs: ReplicatedLogs {
     _ log: ReplicatedLogName, _ settings: ReplicatedLogSettings, on executor: any Executor,
     reply: @escaping Reply<Void>
   ) {
-    ask(on: executor, reply: reply) { servers, _ in
+    request(on: executor, reply: reply) { servers, _ in
       if servers.logs[log.text] == nil {
         servers.logs[log.text] = SimLogServers.Log(settings: settings)
       }
@@ -125,8 +126,8 @@ package final class SimReplicatedLogs: ReplicatedLogs {
     for buffer in payload { bytes.writeImmutableBuffer(buffer) }
     let message = LoggedMessage(
       sequence: 0, subject: subject, messageID: messageID, isRemoval: isRemoval, payload: bytes)
-    ask(on: executor, isLate: true, reply: reply) { servers, faults in
-      if faults.full > 0, servers.random.oneIn(faults.full) { return .failure(.full("no room")) }
+    request(on: executor, isLate: true, reply: reply) { servers, faults in
+      if faults.full > 0, servers.random.oneIn(faults.full) { return .failure(.full("no space")) }
       let isForgetful =
         faults.forgetfulServers > 0 && servers.random.oneIn(faults.forgetfulServers)
       return servers.append(message, to: log.text, if: expectation, deduplicatesFirst: !isForgetful)
@@ -137,7 +138,7 @@ package final class SimReplicatedLogs: ReplicatedLogs {
     _ log: ReplicatedLogName, subject: String?, from sequence: UInt64, bytesMax: Int,
     on executor: any Executor, reply: @escaping Reply<[LoggedMessage]>
   ) {
-    ask(on: executor, reply: reply) { servers, faults in
+    request(on: executor, reply: reply) { servers, faults in
       guard let found = servers.logs[log.text] else { return .failure(.noLog) }
       var end = found.last
       if faults.laggingReads > 0, servers.random.oneIn(faults.laggingReads) {
@@ -166,7 +167,7 @@ package final class SimReplicatedLogs: ReplicatedLogs {
     _ log: ReplicatedLogName, subject: String, on executor: any Executor,
     reply: @escaping Reply<LoggedMessage?>
   ) {
-    ask(on: executor, reply: reply) { servers, faults in
+    request(on: executor, reply: reply) { servers, faults in
       guard let found = servers.logs[log.text] else { return .failure(.noLog) }
       // A partitioned leader keeps serving stale reads for a while.
       let isBehind = faults.laggingReads > 0 && servers.random.oneIn(faults.laggingReads)
@@ -179,7 +180,7 @@ package final class SimReplicatedLogs: ReplicatedLogs {
     _ log: ReplicatedLogName, subject: String?, below sequence: UInt64, on executor: any Executor,
     reply: @escaping Reply<Void>
   ) {
-    ask(on: executor, isLate: true, reply: reply) { servers, _ in
+    request(on: executor, isLate: true, reply: reply) { servers, _ in
       servers.purge(log.text, subject: subject, below: sequence) ? .success(()) : .failure(.noLog)
     }
   }
@@ -187,7 +188,7 @@ package final class SimReplicatedLogs: ReplicatedLogs {
   package func remove(
     _ log: ReplicatedLogName, on executor: any Executor, reply: @escaping Reply<Void>
   ) {
-    ask(on: executor, reply: reply) { servers, _ in
+    request(on: executor, reply: reply) { servers, _ in
       servers.logs[log.text] = nil
       return .success(())
     }
@@ -196,7 +197,7 @@ package final class SimReplicatedLogs: ReplicatedLogs {
   package func names(
     prefix: String, on executor: any Executor, reply: @escaping Reply<[ReplicatedLogName]>
   ) {
-    ask(on: executor, reply: reply) { servers, _ in
+    request(on: executor, reply: reply) { servers, _ in
       .success(
         servers.logs.keys.filter { $0.hasPrefix(prefix) }.sorted().map { ReplicatedLogName($0) })
     }
@@ -206,19 +207,19 @@ package final class SimReplicatedLogs: ReplicatedLogs {
     _ log: ReplicatedLogName, on executor: any Executor,
     receive: @escaping @Sendable (LoggedMessage) -> Void
   ) {
-    place.execute { [way] in
-      guard !way.value.isClosed, let found = way.value.servers.logs[log.text] else { return }
+    worker.execute { [link] in
+      guard !link.value.isClosed, let found = link.value.servers.logs[log.text] else { return }
       var latest: [String: LoggedMessage] = [:]
       for message in found.messages { latest[message.subject] = message }
       for message in latest.values.sorted(by: { $0.sequence < $1.sequence }) {
         executor.execute { receive(message) }
       }
-      way.value.servers.logs[log.text]!.watchers.append(
+      link.value.servers.logs[log.text]!.watchers.append(
         SimLogServers.Watcher(executor: executor, receive: receive))
     }
   }
 
   package var unready: String? { nil }
 
-  package func close() { place.execute { [way] in way.value.isClosed = true } }
+  package func close() { worker.execute { [link] in link.value.isClosed = true } }
 }

@@ -4,7 +4,7 @@ import NIOCore
 import Wire
 
 /// Bugs that are planted by altering the requests of a correct store.
-package enum LogSabotage: Sendable, CaseIterable {
+package enum LogBug: Sendable, CaseIterable {
   /// Each retry uses a different message ID.
   case renamedRetries
   /// The expected last sequence is dropped, which disables fencing.
@@ -19,13 +19,13 @@ package final class WatchedLogs: ReplicatedLogs {
   private final class Attempts { var count = 0 }
 
   private let logs: SimReplicatedLogs
-  private let sabotage: LogSabotage?
+  private let bug: LogBug?
   private let watcher: Watcher?
   private let attempts = Held(Attempts())
 
-  package init(_ logs: SimReplicatedLogs, _ sabotage: LogSabotage?, watcher: Watcher? = nil) {
+  package init(_ logs: SimReplicatedLogs, _ bug: LogBug?, watcher: Watcher? = nil) {
     self.logs = logs
-    self.sabotage = sabotage
+    self.bug = bug
     self.watcher = watcher
   }
 
@@ -37,7 +37,7 @@ package final class WatchedLogs: ReplicatedLogs {
     watcher?(subject, payload)
     var (expectation, messageID, reply) = (expectation, messageID, reply)
     if case .last(let last) = expectation {
-      switch sabotage {
+      switch bug {
       case nil: break
       case .renamedRetries:
         attempts.value.count += 1

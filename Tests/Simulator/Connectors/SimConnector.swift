@@ -5,7 +5,7 @@ import Wire
 
 class SimConnector: Client {
   private let streamNames: [String]
-  private var isMaking = false
+  private var isCreating = false
   private var hasConnector = false
 
   /// - Parameter name: The name of both the client and its connector.
@@ -14,20 +14,20 @@ class SimConnector: Client {
     super.init(name, simulation, seed: seed)
   }
 
-  override func dropped() { isMaking = false }
+  override func dropped() { isCreating = false }
 
   /// Returns the connector and its streams, or nil while they are still being created.
   func findConnector() -> (connector: Connector, streams: [Stream])? {
-    guard !isMaking, let engine = life?.engine else { return nil }
+    guard !isCreating, let engine = process?.engine else { return nil }
     if let connector = engine.connector(named: name) {
       hasConnector = true
       let streams = connector.spec.streams.compactMap(engine.stream(of:))
       if streams.count < connector.spec.streams.count {
-        violate("a stream is there until deleted", name)
+        violate("a stream exists until deleted", name)
       }
       return (connector, streams)
     }
-    if hasConnector { violate("a connector is there until deleted", name) }
+    if hasConnector { violate("a connector exists until deleted", name) }
     if let missing = streamNames.first(where: { engine.stream(named: $0) == nil }) {
       make(missing, in: engine)
     } else {
@@ -37,28 +37,28 @@ class SimConnector: Client {
   }
 
   private func make(_ stream: String, in engine: Engine) {
-    isMaking = true
+    isCreating = true
     var fields = StreamFields()
     fields.shardCount = .set(simulation.settings.connectorShards)
     fields.retentionAge = .set(nil)
     engine.ensureStream(
       stream, fields, createOnly: false, on: executor,
-      reply: reply { self.made($0.map { _ in () }) })
+      reply: reply { self.created($0.map { _ in () }) })
   }
 
   private func make(connectorOver streams: [String], in engine: Engine) {
-    isMaking = true
+    isCreating = true
     engine.ensureConnector(
       name, createOnly: false, differences: { _ in [] },
       draft: {
         ConnectorDraft(streams: streams.map { (field: "stream", name: $0) }, settings: nil)
-      }, on: executor, reply: reply { self.made($0.map { _ in () }) })
+      }, on: executor, reply: reply { self.created($0.map { _ in () }) })
   }
 
-  private func made(_ result: Result<Void, CatalogError>) {
-    isMaking = false
+  private func created(_ result: Result<Void, CatalogError>) {
+    isCreating = false
     guard case .failure(let error) = result else { return }
-    note("cannot make \(name): \(error)")
+    note("cannot create \(name): \(error)")
     if !model.hadFaults && !model.isStopping {
       violate("errors occur only after injected faults", "\(error)")
     }

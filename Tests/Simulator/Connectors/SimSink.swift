@@ -10,18 +10,18 @@ final class SimSink: SimConnector {
     let feed: RoundRobinReader
     var commit: UInt64
     /// For each shard, the offset below which everything was read or reported as a gap.
-    var places: [Offset]
+    var positions: [Offset]
     /// The offsets in the run's latest checkpoint.
-    var noted: [Offset]
-    var isNoting = false
+    var confirming: [Offset]
+    var isConfirming = false
 
     init(_ number: Int, _ opened: OpenedRun, _ feed: RoundRobinReader) {
       self.number = number
       self.feed = feed
       journal = opened.journal
       commit = opened.commit
-      places = feed.position.offsets
-      noted = places
+      positions = feed.position.offsets
+      confirming = positions
     }
   }
 
@@ -45,12 +45,12 @@ final class SimSink: SimConnector {
     guard let streams = findConnector()?.streams else { return false }
     return confirmed == streams[0].shards.map(\.tail)
   }
-  override var waitsFor: String { "runs at \(runs.map(\.places)), confirmed \(confirmed)" }
+  override var waitsFor: String { "runs at \(runs.map(\.positions)), confirmed \(confirmed)" }
 
   private func act() {
     defer { later(pause()) { self.act() } }
     guard let (connector, streams) = findConnector() else { return }
-    for run in runs where !run.isNoting && random.oneIn(4) { confirm(run) }
+    for run in runs where !run.isConfirming && random.oneIn(4) { confirm(run) }
     if !isOpening, runs.isEmpty || !isWindingDown && random.oneIn(80) {
       begin(connector, streams[0])
     }
@@ -63,7 +63,7 @@ final class SimSink: SimConnector {
     runCount += 1
     let number = runCount
     RunOpener.begin(
-      connector, generation: 0, targets: [], engine: life!.engine, on: executor
+      connector, generation: 0, targets: [], engine: process!.engine, on: executor
     ) { result in
       self.isOpening = false
       switch result {
@@ -84,7 +84,7 @@ final class SimSink: SimConnector {
     }
     confirmed = start.offsets
     openedRun = number
-    let feed = RoundRobinReader(stream, at: start, engine: life!.engine, on: executor)
+    let feed = RoundRobinReader(stream, at: start, engine: process!.engine, on: executor)
     let run = Run(number, opened, feed)
     runs.append(run)
     read(run)
@@ -105,16 +105,16 @@ final class SimSink: SimConnector {
         self.check(run, shard, from)
         chunk.forEachRecord(from: from) { record in
           self.check(run, shard, record.offset)
-          run.places[shard] = record.offset + 1
+          run.positions[shard] = record.offset + 1
           self.model.counts.recordsRead += 1
           return true
         }
       case .gap(let shard, let lost):
         self.check(run, shard, lost.lowerBound)
         if lost.upperBound > run.feed.stream.shards[shard].earliest {
-          self.violate("a gap is what was trimmed", "shard \(shard): \(lost)")
+          self.violate("a gap covers only trimmed records", "shard \(shard): \(lost)")
         }
-        run.places[shard] = lost.upperBound
+        run.positions[shard] = lost.upperBound
       case .caughtUp: return run.feed.wait { self.proceed(run) }
       case .ended(let failure): return self.end(run, failure)
       }
@@ -127,31 +127,31 @@ final class SimSink: SimConnector {
   }
 
   private func check(_ run: Run, _ shard: Int, _ offset: Offset) {
-    guard offset != run.places[shard] else { return }
+    guard offset != run.positions[shard] else { return }
     violate(
       "no record is skipped or repeated",
-      "shard \(shard) from \(offset), read to \(run.places[shard])")
+      "shard \(shard) from \(offset), read to \(run.positions[shard])")
   }
 
   // MARK: Confirming
 
   private func confirm(_ run: Run) {
-    guard run.places != run.noted else { return }
-    run.isNoting = true
+    guard run.positions != run.confirming else { return }
+    run.isConfirming = true
     run.commit += 1
-    run.noted = run.places
-    let places = run.places
-    let document = places.map { Int($0.rawValue) }.document
+    run.confirming = run.positions
+    let positions = run.positions
+    let document = positions.map { Int($0.rawValue) }.document
     run.journal.append(run.journal.checkpoint(run.commit, position: document)) { result in
-      run.isNoting = false
+      run.isConfirming = false
       if case .failure(let error) = result { return self.end(run, CheckpointFailure(error)) }
-      self.note("learns that \(places) is confirmed in run \(run.number)")
+      self.note("learns that \(positions) is confirmed in run \(run.number)")
       if run.number == self.openedRun {
-        self.confirmed = places
-      } else if zip(self.confirmed, places).contains(where: { $0 < $1 }) {
-        self.violate("an older run writes nothing", "\(places), now \(self.confirmed)")
+        self.confirmed = positions
+      } else if zip(self.confirmed, positions).contains(where: { $0 < $1 }) {
+        self.violate("an older run writes nothing", "\(positions), now \(self.confirmed)")
       }
-      self.simulation.happened(.acknowledged)
+      self.simulation.occurred(.acknowledged)
     }
   }
 }

@@ -33,7 +33,7 @@ final class SimSource: SimConnector {
   /// The most recently opened run, and the state from which it resumed.
   private var opened: (run: Int, generation: Int, state: SourceState)?
   /// Whether an append ended with an unknown outcome and nothing has been committed since.
-  private var isInDoubt = false
+  private var isUncertain = false
   private var isDone = false
 
   override init(
@@ -48,13 +48,13 @@ final class SimSource: SimConnector {
   override func dropped() {
     super.dropped()
     runs = []
-    isInDoubt = false
+    isUncertain = false
     isDone = false
   }
 
   override var isSettled: Bool { isDone }
   override var waitsFor: String {
-    "runs \(runs.map { "\($0.number): \($0.state)" }), told \(targets.told(generation))"
+    "runs \(runs.map { "\($0.number): \($0.state)" }), reported \(targets.reported(generation))"
   }
 
   private func act() {
@@ -75,7 +75,7 @@ final class SimSource: SimConnector {
     note("begins run \(run.number) of generation \(generation)")
     RunOpener.begin(
       connector, generation: UInt64(generation), targets: streams.flatMap(\.shards),
-      engine: life!.engine, on: executor
+      engine: process!.engine, on: executor
     ) { result in
       switch result {
       case .success(let found): self.opened(run, found)
@@ -85,9 +85,9 @@ final class SimSource: SimConnector {
   }
 
   private func opened(_ run: Run, _ found: OpenedRun) {
-    if let place = found.position {
-      guard let state = SourceState(place) else {
-        return violate("a state comes back as it was", String(buffer: place))
+    if let position = found.position {
+      guard let state = SourceState(position) else {
+        return violate("a state is restored unchanged", String(buffer: position))
       }
       run.state = state
     }
@@ -96,20 +96,20 @@ final class SimSource: SimConnector {
     makeWriter(of: run, found)
     // A run that has been superseded finds out when its next write is fenced.
     guard run.number == runCount else { return run.isWriting = true }
-    let told = targets.told(run.generation)
-    if run.state.isBehind(told) {
-      violate("a run goes on from the last durable state", "\(run.state), told \(told)")
+    let reported = targets.reported(run.generation)
+    if run.state.isBehind(reported) {
+      violate("a run resumes from the last durable state", "\(run.state), reported \(reported)")
     }
     opened = (run.number, run.generation, run.state)
     if !isWindingDown && random.oneIn(3) { run.isWriting = true } else { look(run, at: 0) }
   }
 
   private func makeWriter(of run: Run, _ found: OpenedRun) {
-    let writer = SourceWriter(found, engine: life!.engine, on: executor)
+    let writer = SourceWriter(found, engine: process!.engine, on: executor)
     writer.journalDelay = .microseconds(random.below(20_000))
     writer.committed = { [unowned run] records, _ in
       self.model.counts.committed += records
-      self.told(run)
+      self.reported(run)
     }
     writer.failed = { [unowned run] in self.failed(run, $0) }
     run.writer = writer
@@ -118,22 +118,22 @@ final class SimSource: SimConnector {
   private func failed(_ run: Run, _ failure: CheckpointFailure) {
     justify(failure, isOld: run.number < runCount)
     runs.removeAll { $0 === run }
-    if case .append(.device(_, applied: .maybe)) = failure { isInDoubt = true }
+    if case .append(.device(_, applied: .maybe)) = failure { isUncertain = true }
   }
 
   /// Records the state that the run's writer now reports as durable.
-  private func told(_ run: Run) {
+  private func reported(_ run: Run) {
     guard let state = run.writer?.position.flatMap(SourceState.init) else { return }
     note("learns that \(state) is durable in run \(run.number)")
-    targets.tell(state, run.generation)
+    targets.report(state, run.generation)
     if let opened, run.number < opened.run, run.generation == opened.generation,
       opened.state.isBehind(state)
     {
       violate("an older run writes nothing", "\(state) in run \(run.number), now \(opened)")
     }
-    simulation.happened(.acknowledged)
-    if isInDoubt { simulation.happened(.resumed) }
-    isInDoubt = false
+    simulation.occurred(.acknowledged)
+    if isUncertain { simulation.occurred(.resumed) }
+    isUncertain = false
   }
 
   // MARK: Verifying the target streams
@@ -145,29 +145,29 @@ final class SimSource: SimConnector {
       stream.element.shards.map { (stream.offset, $0) }
     }
     guard index < all.count else {
-      if let flaw = targets.compare(with: run.state, run.generation) {
-        violate("a source's records are there once", flaw)
+      if let mismatch = targets.compare(with: run.state, run.generation) {
+        violate("a source's records are stored once", mismatch)
       }
       run.isWriting = true
       return
     }
     let (stream, shard) = all[index]
-    let from = targets.place(in: shard.id)
+    let from = targets.position(in: shard.id)
     guard from < shard.tail else { return look(run, at: index + 1) }
-    life!.engine.read(
+    process!.engine.read(
       shard, from: from, bytesMax: 100_000, on: executor,
       reply: reply { (outcome: ReadOutcome) in
         // A later run does its own verification.
         guard run.number == self.runCount else { return run.isWriting = true }
         switch outcome {
         case .frames(let chunk):
-          if let flaw = self.targets.read(chunk, from: from, in: shard, of: stream) {
-            self.violate("a source's records are there once", "shard \(shard.id): \(flaw)")
+          if let mismatch = self.targets.read(chunk, from: from, in: shard, of: stream) {
+            self.violate("a source's records are stored once", "shard \(shard.id): \(mismatch)")
           }
           self.look(run, at: index)
         case .failed(let error): self.failed(run, .read(error))
         case .atTail, .trimmed, .beyondTail:
-          self.violate("what is durable can be read", "shard \(shard.id) from \(from)")
+          self.violate("durable records are readable", "shard \(shard.id) from \(from)")
         }
       })
   }
@@ -189,7 +189,7 @@ final class SimSource: SimConnector {
       frames += makeFrames(random.below(6), run, stream, writer.extras)
     }
     if frames.isEmpty { run.state.ticks += 1 }
-    note("says \(run.state) with \(frames.count) frames in run \(run.number)")
+    note("reports \(run.state) with \(frames.count) frames in run \(run.number)")
     writer.commit(frames, run.state.document)
   }
 
@@ -228,7 +228,7 @@ final class SimSource: SimConnector {
     run.isFinishing = true
     note("finishes run \(run.number)")
     run.writer?.finish(nil) {
-      self.told(run)
+      self.reported(run)
       self.runs.removeAll { $0 === run }
       guard run.number == self.runCount else { return }
       if self.isWindingDown, run.state == self.opened?.state { self.isDone = true }
@@ -239,9 +239,9 @@ final class SimSource: SimConnector {
   /// Trims the target shards, to check that the state survives the frames that carried it.
   private func trim(_ run: Run) {
     for shard in run.streams.flatMap(\.shards) {
-      let place = targets.place(in: shard.id)
-      note("trims \(shard.id) to \(place)")
-      life!.engine.trim(shard, before: place, on: executor) { _ in }
+      let position = targets.position(in: shard.id)
+      note("trims \(shard.id) to \(position)")
+      process!.engine.trim(shard, before: position, on: executor) { _ in }
     }
   }
 }

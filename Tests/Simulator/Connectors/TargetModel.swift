@@ -6,14 +6,14 @@ import Wire
 final class TargetModel {
   private let streams: Int
   /// The offset up to which each shard has been read.
-  private var places: [ShardID: Offset] = [:]
+  private var positions: [ShardID: Offset] = [:]
   private var last: [ShardID: SourceRecord] = [:]
   /// Indexed by generation.
   private var readings: [Reading] = []
 
   private struct Reading {
     /// The newest state that was reported as durable.
-    var told: SourceState
+    var reported: SourceState
     /// For each stream, the number of records that were verified to be contiguous.
     var whole: [Int]
     /// For each stream, the indices of the records read since then, in shard order.
@@ -22,31 +22,31 @@ final class TargetModel {
 
   init(streams: Int) { self.streams = streams }
 
-  func place(in shard: ShardID) -> Offset { places[shard] ?? .zero }
-  func told(_ generation: Int) -> SourceState { reading(generation).told }
+  func position(in shard: ShardID) -> Offset { positions[shard] ?? .zero }
+  func reported(_ generation: Int) -> SourceState { reading(generation).reported }
 
   private func reading(_ generation: Int) -> Reading {
     while readings.count <= generation {
       let none = SourceState(streams: streams)
       readings.append(
-        Reading(told: none, whole: none.counts, found: Array(repeating: [], count: streams)))
+        Reading(reported: none, whole: none.counts, found: Array(repeating: [], count: streams)))
     }
     return readings[generation]
   }
 
-  func tell(_ state: SourceState, _ generation: Int) {
-    if reading(generation).told.isBehind(state) { readings[generation].told = state }
+  func report(_ state: SourceState, _ generation: Int) {
+    if reading(generation).reported.isBehind(state) { readings[generation].reported = state }
   }
 
   /// Consumes a shard's next records. Returns a description of the first wrong one, if any.
   func read(_ chunk: FrameChunk, from: Offset, in shard: Shard, of stream: Int) -> String? {
-    var flaw: String?
+    var mismatch: String?
     chunk.forEachRecord(from: from) { record in
-      flaw = take(record, in: shard, of: stream)
-      return flaw == nil
+      mismatch = take(record, in: shard, of: stream)
+      return mismatch == nil
     }
-    places[shard.id] = chunk.end
-    return flaw
+    positions[shard.id] = chunk.end
+    return mismatch
   }
 
   private func take(_ view: RecordView, in shard: Shard, of stream: Int) -> String? {
@@ -73,9 +73,10 @@ final class TargetModel {
         let start = readings[known].whole[stream]
         let found = readings[known].found[stream].sorted()
         let end = start + found.count
-        let least = known == generation ? state.counts[stream] : readings[known].told.counts[stream]
-        let isWhole = found.elementsEqual(start..<end)
-        guard isWhole, known == generation ? end == least : end >= least else {
+        let least =
+          known == generation ? state.counts[stream] : readings[known].reported.counts[stream]
+        let isComplete = found.elementsEqual(start..<end)
+        guard isComplete, known == generation ? end == least : end >= least else {
           return "stream \(stream) of generation \(known) has \(start) records and \(found), "
             + "the state is \(least)"
         }

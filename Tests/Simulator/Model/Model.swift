@@ -15,9 +15,9 @@ final class Model {
   private var incarnationsSeen: Set<UInt64> = []
   private var shardIDsSeen: Set<ShardID> = []
   /// The server process that wrote under each epoch, where known.
-  private var lifeOfEpoch: [Epoch: Int] = [:]
+  private var generationOfEpoch: [Epoch: Int] = [:]
   /// The number of the current server process.
-  var life = 0
+  var process = 0
   /// The fault count when the current process started.
   var faultsBefore = 0
   /// Whether the server is shutting down gracefully.
@@ -47,31 +47,31 @@ final class Model {
 
   /// Checks that `error` is justified by a fault, a deletion or a shutdown.
   func justify(_ error: LogError, of shard: ShardModel) {
-    let facts = "\(shard.label): \(error)"
+    let details = "\(shard.label): \(error)"
     switch error {
     case .gone:
       if !isStopping && !shard.stream.mayBeDeleted {
-        violate("a stream is there until deleted", facts)
+        violate("a stream exists until deleted", details)
       }
-    case .fenced: violate("a single server is never fenced", facts)
-    case .lost: violate("there is no server to lose", facts)
+    case .fenced: violate("a single server is never fenced", details)
+    case .lost: violate("there is no server to lose", details)
     case .full, .device, .damaged:
-      if !hadFaults { violate("errors occur only after injected faults", facts) }
+      if !hadFaults { violate("errors occur only after injected faults", details) }
     }
   }
 
   func justify(_ error: AppendError, of shard: ShardModel) {
-    let facts = "\(shard.label): \(error)"
+    let details = "\(shard.label): \(error)"
     switch error {
     case .gone: justify(LogError.gone, of: shard)
     case .fenced: justify(LogError.fenced(by: Epoch(0)), of: shard)
     case .diskFull, .device: justify(LogError.full, of: shard)
     case .unavailable: justify(LogError.lost(""), of: shard)
-    case .stopping: if !isStopping { violate("only a stopping server says so", facts) }
+    case .stopping: if !isStopping { violate("only a stopping server reports a shutdown", details) }
     case .sequenceReused, .idempotencyMismatch:
-      violate("an identical retry is accepted", facts)
-    case .producersFull, .idempotencyFull: violate("deduplication limits are not reached", facts)
-    case .tooLarge: violate("a batch fits a frame", facts)
+      violate("an identical retry is accepted", details)
+    case .producersFull, .idempotencyFull: violate("deduplication limits are not reached", details)
+    case .tooLarge: violate("a batch fits a frame", details)
     case .busy, .tailMoved, .sequenceGap, .sequenceTooOld, .staleProducer, .idempotencyInProgress:
       break
     }
@@ -87,13 +87,13 @@ final class Model {
 
   func addStream(_ stream: Stream, retention: Retention) -> StreamModel {
     if !incarnationsSeen.insert(stream.incarnation).inserted {
-      violate("an incarnation is given once", "\(stream.name) \(stream.incarnation)")
+      violate("an incarnation is assigned once", "\(stream.name) \(stream.incarnation)")
     }
     let model = StreamModel(
       name: stream.name, incarnation: stream.incarnation, retention: retention)
     for shard in stream.shards {
       if !shardIDsSeen.insert(shard.id).inserted {
-        violate("a shard id is given once", "\(stream.name)/\(shard.index) \(shard.id)")
+        violate("a shard id is assigned once", "\(stream.name)/\(shard.index) \(shard.id)")
       }
       let shardModel = ShardModel(id: shard.id, stream: model, index: shard.index)
       model.shards.append(shardModel)
@@ -126,67 +126,67 @@ final class Model {
   func sent(_ request: Request) {
     if request.attemptsInFlight > 0 { request.overlaps += 1 }
     request.attemptsInFlight += 1
-    request.lives.insert(life)
+    request.generations.insert(process)
     request.tailWhenSent = request.shard.durableTail
     if request.firstSent == nil { request.firstSent = time.age }
-    if request.place == nil { request.shard.open[request.number] = request }
+    if request.offsets == nil { request.shard.open[request.number] = request }
   }
 
-  func answered(_ request: Request, _ appended: Appended, tail: Offset) {
+  func handleResponse(_ request: Request, _ appended: Appended, tail: Offset) {
     request.attemptsInFlight -= 1
     let range = appended.offsets
-    let facts = "\(request.label) in \(request.shard.label): answered \(Self.text(range))"
+    let details = "\(request.label) in \(request.shard.label): acknowledged at \(Self.text(range))"
     if appended.isDuplicate {
       counts.duplicates += 1
-      if !request.isStamped { violate("only stamped batches are duplicates", facts) }
-      if request.place == nil && !request.mayBeThere && request.attemptsInFlight == 0 {
+      if !request.isDeduplicated { violate("only deduplicated batches are duplicates", details) }
+      if request.offsets == nil && !request.mayBeStored && request.attemptsInFlight == 0 {
         let missed = request.missedAboveEarliest
         if missed == nil || missed! <= range.lowerBound {
-          violate("a duplicate repeats something that happened", facts)
+          violate("a duplicate repeats something that happened", details)
         }
       }
     } else {
       counts.acknowledged += 1
       if request.wasAppended, !mayHaveForgotten(request) {
-        violate("a stamped batch is appended once", facts)
+        violate("a deduplicated batch is appended once", details)
       }
       request.wasAppended = true
       if let expected = request.expectedTail, expected != range.lowerBound {
-        violate("an expected tail is kept to", "\(facts), expected \(expected)")
+        violate("an expected tail is enforced", "\(details), expected \(expected)")
       }
     }
     if range.upperBound.distance(from: range.lowerBound) != request.count {
-      violate("a batch is atomic", "\(facts), sent \(request.count)")
+      violate("a batch is atomic", "\(details), sent \(request.count)")
     }
     if tail < range.upperBound {
-      violate("what was acknowledged can be read", "\(facts), the tail is \(tail)")
+      violate("acknowledged records are readable", "\(details), the tail is \(tail)")
     }
-    settle(request, in: range, facts)
+    settle(request, in: range, details)
     request.isAcknowledged = true
     request.shard.raiseDurableTail(to: range.upperBound)
   }
 
   func failed(_ request: Request, _ error: AppendError) {
-    let facts = "\(request.label) in \(request.shard.label): \(error)"
+    let details = "\(request.label) in \(request.shard.label): \(error)"
     switch error {
     case .device(_, let applied) where applied != .no: lost(request)
     case .gone:
       // The batch may have been appended and read before its stream was deleted.
-      request.mayBeThere = true
+      request.mayBeStored = true
       refused(request)
     default: refused(request)
     }
     justify(error, of: request.shard)
     if case .tailMoved(let tail) = error {
-      if tail == request.expectedTail { violate("a moved tail has moved", facts) }
-      if tail < request.tailWhenSent { violate("a tail never falls", facts) }
+      if tail == request.expectedTail { violate("a moved tail has moved", details) }
+      if tail < request.tailWhenSent { violate("a tail never falls", details) }
     }
   }
 
   /// Records that an attempt has an unknown outcome.
   func lost(_ request: Request) {
     request.attemptsInFlight -= 1
-    request.mayBeThere = true
+    request.mayBeStored = true
     counts.undecided += 1
   }
 
@@ -194,7 +194,9 @@ final class Model {
   func refused(_ request: Request) {
     request.attemptsInFlight -= 1
     counts.refused += 1
-    guard request.attemptsInFlight == 0, !request.mayBeThere, request.place == nil else { return }
+    guard request.attemptsInFlight == 0, !request.mayBeStored, request.offsets == nil else {
+      return
+    }
     request.shard.open[request.number] = nil
   }
 
@@ -203,18 +205,18 @@ final class Model {
     counts.crashes += 1
     for request in requests where request.attemptsInFlight > 0 {
       request.attemptsInFlight = 0
-      request.mayBeThere = true
+      request.mayBeStored = true
     }
   }
 
-  private func settle(_ request: Request, in range: Range<Offset>, _ facts: String) {
-    if let place = request.place, place != range, !mayHaveForgotten(request) {
-      violate("a batch keeps its offsets", "\(facts), is at \(Self.text(place))")
+  private func settle(_ request: Request, in range: Range<Offset>, _ details: String) {
+    if let offsets = request.offsets, offsets != range, !mayHaveForgotten(request) {
+      violate("a batch keeps its offsets", "\(details), is at \(Self.text(offsets))")
     }
-    request.place = range
+    request.offsets = range
     request.shard.open[request.number] = nil
     if let other = request.shard.settle(request.number, in: range) {
-      violate("an offset is given once", "\(facts), held by #\(other)")
+      violate("an offset is assigned once", "\(details), held by #\(other)")
     }
   }
 
@@ -224,7 +226,7 @@ final class Model {
   func seen(_ record: RecordView, in shard: ShardModel, by reader: String) {
     let at = "\(reader): \(shard.label) offset \(record.offset)"
     guard let (number, index) = RecordContent.origin(of: record.value), number < requests.count
-    else { return violate("only what was sent is there", at) }
+    else { return violate("only sent records are stored", at) }
     let request = requests[number]
     guard request.shard === shard, index < request.count else {
       return violate("records stay in their shard", "\(at) holds \(request.label)[\(index)]")
@@ -237,13 +239,13 @@ final class Model {
       return violate("a batch is atomic", "\(at) holds \(request.label)[\(index)]")
     }
     let start = Offset(record.offset.rawValue - UInt64(index))
-    if request.place == nil {
-      if !request.mayBeThere && request.attemptsInFlight == 0 {
-        violate("what failed is absent", "\(at) holds \(request.label)")
+    if request.offsets == nil {
+      if !request.mayBeStored && request.attemptsInFlight == 0 {
+        violate("failed appends are not stored", "\(at) holds \(request.label)")
       }
       settle(request, in: start..<(start + request.count), at)
-    } else if request.place!.lowerBound != start && !mayHaveForgotten(request) {
-      violate("a batch is there once", "\(at) holds \(request.label), is at \(request.place!)")
+    } else if request.offsets!.lowerBound != start && !mayHaveForgotten(request) {
+      violate("a batch is stored once", "\(at) holds \(request.label), is at \(request.offsets!)")
     }
     shard.raiseDurableTail(to: record.offset + 1)
     checkTime(record, in: shard, at)
@@ -268,21 +270,21 @@ final class Model {
       return violate("frames stay in their shard", "\(reader): \(header.shard) in \(shard.label)")
     }
     guard let number = shard.holder(at: header.baseOffset) else { return }
-    let lives = requests[number].lives
-    guard let life = lifeOfEpoch[header.epoch] else {
-      if lives.count == 1 { lifeOfEpoch[header.epoch] = lives.first! }
+    let generations = requests[number].generations
+    guard let process = generationOfEpoch[header.epoch] else {
+      if generations.count == 1 { generationOfEpoch[header.epoch] = generations.first! }
       return
     }
-    if !lives.contains(life) {
+    if !generations.contains(process) {
       violate(
         "one writer per epoch",
-        "\(shard.label): \(requests[number].label) of lives \(lives.sorted()) "
-          + "under epoch \(header.epoch) of life \(life)")
+        "\(shard.label): \(requests[number].label) of processes \(generations.sorted()) "
+          + "under epoch \(header.epoch) of process \(process)")
     }
   }
 
   /// Records that the shard was read from `earliest` to `tail`. Batches that were not found must never appear.
-  func readWhole(_ shard: ShardModel, earliest: Offset, tail: Offset) {
+  func checkFullRead(_ shard: ShardModel, earliest: Offset, tail: Offset) {
     if tail < shard.durableTail {
       violate(
         "nothing durable is lost", "\(shard.label): tail \(tail), was \(shard.durableTail)")
@@ -290,7 +292,7 @@ final class Model {
     for number in shard.open.keys.sorted() {
       let request = shard.open[number]!
       guard request.attemptsInFlight == 0 else { continue }
-      request.mayBeThere = false
+      request.mayBeStored = false
       request.missedAboveEarliest = earliest
       shard.open[number] = nil
     }
@@ -304,10 +306,10 @@ final class Model {
       violate("a trim is never undone", "\(shard.label): \(earliest), was \(trimmed)")
     }
     shard.trimDone = max(shard.trimDone, earliest)
-    if earliest > shard.trimAsked && !shard.stream.mayExpire {
+    if earliest > shard.trimRequested && !shard.stream.mayExpire {
       violate(
         "only trims and retention drop records",
-        "\(shard.label): earliest \(earliest), asked for \(shard.trimAsked)")
+        "\(shard.label): earliest \(earliest), requested \(shard.trimRequested)")
     }
   }
 

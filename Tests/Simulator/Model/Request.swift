@@ -13,7 +13,7 @@ final class Request {
   let expectedTail: Offset?
 
   /// The batch's offsets, once an acknowledgement or a read has revealed them.
-  var place: Range<Offset>?
+  var offsets: Range<Offset>?
   /// Whether any attempt succeeded, possibly as a duplicate.
   var isAcknowledged = false
   /// Whether it reuses another request's idempotency key, which the server may still remember.
@@ -21,12 +21,12 @@ final class Request {
   /// Whether an attempt succeeded and was not reported as a duplicate.
   var wasAppended = false
   /// Whether an attempt may have taken effect without being acknowledged.
-  var mayBeThere = false
+  var mayBeStored = false
   var attemptsInFlight = 0
   /// The number of attempts that were sent while another was in flight.
   var overlaps = 0
   /// The server processes to which it was sent.
-  var lives: Set<Int> = []
+  var generations: Set<Int> = []
   /// The start of a complete read that did not find the batch. The batch may have been trimmed below this offset.
   var missedAboveEarliest: Offset?
   /// The shard's durable tail when the latest attempt was sent.
@@ -45,7 +45,7 @@ final class Request {
   }
 
   var count: Int { sizes.count }
-  var isStamped: Bool { extras.producer != nil || extras.idempotencyKey != nil }
+  var isDeduplicated: Bool { extras.producer != nil || extras.idempotencyKey != nil }
 
   var label: String {
     var text = "#\(number)"

@@ -13,7 +13,7 @@ final class ShardModel {
   /// Every record below this offset was acknowledged or read, and must survive crashes.
   private(set) var durableTail = Offset.zero
   /// The highest offset that any trim has requested.
-  var trimAsked = Offset.zero
+  var trimRequested = Offset.zero
   /// A lower bound for the shard's earliest offset, from trim responses and reads.
   var trimDone = Offset.zero
   /// Requests that may have been appended but whose offsets are unknown.

@@ -1,8 +1,8 @@
-// A wrapper for the simulator's own state, which needs no lock because only one turn runs at a time.
+// A wrapper for the simulator's own state, which needs no lock because only one step runs at a time.
 import Engine
 
-/// An executor that is always current, so that state confined to it is accessible from every turn.
-final class Anywhere: Executor {
+/// An executor that is always current, so that state confined to it is accessible from every step.
+final class InlineExecutor: Executor {
   var isCurrent: Bool { true }
   func execute(_ job: @escaping @Sendable () -> Void) {
     preconditionFailure("nothing is queued here")
@@ -12,9 +12,9 @@ final class Anywhere: Executor {
   }
 }
 
-/// State that any turn may access.
+/// State that any step may access.
 typealias Held<Value> = Confined<Value>
 
 extension Confined {
-  init(_ value: Value) { self.init(value, to: Anywhere()) }
+  init(_ value: Value) { self.init(value, to: InlineExecutor()) }
 }

@@ -3,15 +3,15 @@ import Engine
 import Wire
 
 public final class SimExecutor: Executor {
-  private let held: Held<Place>
+  private let held: Held<SimThread>
 
-  init(_ place: Place) { held = Held(place) }
+  init(_ thread: SimThread) { held = Held(thread) }
 
-  var place: Place { held.value }
+  var thread: SimThread { held.value }
 
-  public var isCurrent: Bool { place.world.current === place }
+  public var isCurrent: Bool { thread.world.current === thread }
 
-  public func execute(_ job: @escaping @Sendable () -> Void) { place.queue(job) }
+  public func execute(_ job: @escaping @Sendable () -> Void) { thread.queue(job) }
 
   @discardableResult
   public func schedule(
@@ -20,7 +20,7 @@ public final class SimExecutor: Executor {
     let (seconds, attoseconds) = delay.components
     let (whole, overflow) = seconds.multipliedReportingOverflow(by: 1_000_000_000)
     let nanoseconds = overflow ? Int64.max / 2 : whole + attoseconds / 1_000_000_000
-    let number = place.world.schedule(after: nanoseconds, on: place, job)
+    let number = thread.world.schedule(after: nanoseconds, on: thread, job)
     return ScheduledJob { [held] in held.value.world.cancelTimer(number) }
   }
 }
@@ -31,7 +31,7 @@ public final class SimTime: TimeSource {
     let world: World
     var skewMilliseconds: Int64 = 0
     /// The sum of all forward jumps, in milliseconds.
-    var turnedForward: Int64 = 0
+    var jumpedForward: Int64 = 0
     var highestSkewMilliseconds: Int64 = 0
     init(_ world: World) { self.world = world }
   }
@@ -50,7 +50,7 @@ public final class SimTime: TimeSource {
   public var monotonic: Duration { .nanoseconds(state.value.world.nanoseconds) }
 
   /// A time in milliseconds that advances at least as much as the wall clock between any two moments.
-  var age: Int64 { state.value.world.nanoseconds / 1_000_000 + state.value.turnedForward }
+  var age: Int64 { state.value.world.nanoseconds / 1_000_000 + state.value.jumpedForward }
 
   /// How far the wall clock is ahead of the real time, and the largest value that this has had.
   var skew: (current: Duration, highest: Duration) {
@@ -65,7 +65,7 @@ public final class SimTime: TimeSource {
     state.value.skewMilliseconds += milliseconds
     state.value.highestSkewMilliseconds = max(
       state.value.highestSkewMilliseconds, state.value.skewMilliseconds)
-    if milliseconds > 0 { state.value.turnedForward += milliseconds }
+    if milliseconds > 0 { state.value.jumpedForward += milliseconds }
     state.value.world.note("the wall clock jumps by \(milliseconds) ms")
   }
 }

@@ -2,15 +2,15 @@
 import Engine
 import Wire
 
-/// Runs all threads of one simulation, one turn at a time. A turn runs one job until it finishes or blocks.
+/// Runs all threads of one simulation, one step at a time. A step runs one job until it finishes or blocks.
 final class World {
   /// Used only for scheduling, so that other random choices do not change the schedule.
   private var random: Random
   private(set) var nanoseconds: Int64 = 0
-  private(set) var turns = 0
+  private(set) var steps = 0
   let trace: Trace
-  private(set) var places: [Place] = []
-  private(set) var current: Place?
+  private(set) var threads: [SimThread] = []
+  private(set) var current: SimThread?
   private var timers: [Timer] = []
   private var timerCount: UInt64 = 0
   /// The first violation, which ends the simulation.
@@ -19,7 +19,7 @@ final class World {
   private struct Timer {
     var due: Int64
     var number: UInt64
-    var place: Place
+    var thread: SimThread
     var job: @Sendable () -> Void
   }
 
@@ -32,8 +32,8 @@ final class World {
 
   func note(_ text: @autoclosure () -> String) {
     guard violation == nil else { return }
-    let place = current?.name ?? "world"
-    trace.line("\(stamp) \(place): \(text())")
+    let thread = current?.name ?? "world"
+    trace.line("\(stamp) \(thread): \(text())")
   }
 
   private var stamp: String {
@@ -45,38 +45,38 @@ final class World {
   func violate(_ invariant: String, _ detail: String) {
     guard violation == nil else { return }
     note("VIOLATION \(invariant): \(detail)")
-    violation = Violation(invariant: invariant, detail: detail, turn: turns)
+    violation = Violation(invariant: invariant, detail: detail, step: steps)
   }
 
   // MARK: Threads and timers
 
-  func makePlace(_ name: String, mayBlock: Bool) -> Place {
-    let place = Place(name: name, world: self, mayBlock: mayBlock)
-    places.append(place)
-    return place
+  func makeThread(_ name: String, mayBlock: Bool) -> SimThread {
+    let thread = SimThread(name: name, world: self, mayBlock: mayBlock)
+    threads.append(thread)
+    return thread
   }
 
   /// Kills the matching threads and discards their jobs and timers. A job that is suspended in a blocking call gets an
   /// error and runs to its end.
-  func kill(_ isDoomed: (Place) -> Bool) {
-    let doomed = places.filter(isDoomed)
-    for place in doomed { place.isDead = true }
-    timers.removeAll { $0.place.isDead }
-    for place in doomed {
-      current = place
-      place.end()
+  func kill(_ shouldKill: (SimThread) -> Bool) {
+    let victims = threads.filter(shouldKill)
+    for thread in victims { thread.isDead = true }
+    timers.removeAll { $0.thread.isDead }
+    for thread in victims {
+      current = thread
+      thread.end()
     }
     current = nil
-    places.removeAll { $0.isDead }
+    threads.removeAll { $0.isDead }
   }
 
   func schedule(
-    after delay: Int64, on place: Place, _ job: @escaping @Sendable () -> Void
+    after delay: Int64, on thread: SimThread, _ job: @escaping @Sendable () -> Void
   ) -> UInt64 {
     timerCount += 1
-    guard !place.isDead else { return timerCount }
+    guard !thread.isDead else { return timerCount }
     let timer = Timer(
-      due: nanoseconds + max(0, delay), number: timerCount, place: place, job: job)
+      due: nanoseconds + max(0, delay), number: timerCount, thread: thread, job: job)
     let index = timers.firstIndex { $0.due > timer.due } ?? timers.count
     timers.insert(timer, at: index)
     return timerCount
@@ -86,29 +86,29 @@ final class World {
 
   // MARK: Turns
 
-  /// Runs one turn, or advances the time to the next timer if no thread is runnable.
+  /// Runs one step, or advances the time to the next timer if no thread is runnable.
   /// - Returns: False if there are no jobs or timers left.
-  func turn() -> Bool {
+  func step() -> Bool {
     queueDueTimers()
     var total = 0
-    for place in places where place.isRunnable { total += place.weight }
+    for thread in threads where thread.isRunnable { total += thread.weight }
     guard total > 0 else {
       guard let first = timers.first else { return false }
       nanoseconds = max(nanoseconds, first.due)
       return true
     }
     var left = random.below(total)
-    let chosen = places.first { place in
-      guard place.isRunnable else { return false }
-      left -= place.weight
+    let chosen = threads.first { thread in
+      guard thread.isRunnable else { return false }
+      left -= thread.weight
       return left < 0
     }!
-    turns += 1
+    steps += 1
     nanoseconds += Int64(1_000 + random.below(60_000))
-    if turns % 256 == 0 { changePace() }
+    if steps % 256 == 0 { changePace() }
     trace.mix(UInt64(truncatingIfNeeded: nanoseconds))
     current = chosen
-    chosen.takeTurn()
+    chosen.runStep()
     current = nil
     return true
   }
@@ -116,13 +116,13 @@ final class World {
   private func queueDueTimers() {
     guard let first = timers.first, first.due <= nanoseconds else { return }
     let dueCount = timers.firstIndex { $0.due > nanoseconds } ?? timers.count
-    for timer in timers[..<dueCount] { timer.place.queue(timer.job) }
+    for timer in timers[..<dueCount] { timer.thread.queue(timer.job) }
     timers.removeFirst(dueCount)
   }
 
   /// Redraws the scheduling weights, to simulate slow disks and stalled event loops.
   private func changePace() {
-    for place in places { place.weight = [1, 4, 16, 16, 64][random.below(5)] }
+    for thread in threads { thread.weight = [1, 4, 16, 16, 64][random.below(5)] }
   }
 }
 
@@ -130,6 +130,6 @@ final class World {
 public struct Violation: Sendable, CustomStringConvertible {
   public var invariant: String
   public var detail: String
-  public var turn: Int
-  public var description: String { "\(invariant) (turn \(turn)): \(detail)" }
+  public var step: Int
+  public var description: String { "\(invariant) (step \(step)): \(detail)" }
 }

@@ -77,7 +77,7 @@ final class FaultInjector {
     isHeld = faultRates != nil
   }
 
-  func strikes(_ oneIn: Int, path: String = "") -> Bool {
+  func occurs(_ oneIn: Int, path: String = "") -> Bool {
     guard oneIn > 0, faultRates.only.isEmpty || path.isEmpty || path.contains(faultRates.only),
       random.oneIn(oneIn)
     else { return false }

@@ -100,7 +100,7 @@ final class SimCheckpoint: CheckpointStore {
     let state = state.value
     try state.disk.writeDatabase("checkpoint")
     let injector = state.disk.injector
-    if injector.strikes(injector.faultRates.checkpointFaults) {
+    if injector.occurs(injector.faultRates.checkpointFaults) {
       switch injector.below(3) {
       case 0:
         state.disk.note("checkpoint \(state.lane) failed")

@@ -70,7 +70,7 @@ public final class SimDisk: Disk {
   public func witness() throws(DiskError) -> any SyncBarrier {
     let state = state.value
     try state.begin("witness", "", faults: state.faultRates.nameFaults)
-    return SimWitness(state)
+    return SimSyncBarrier(state)
   }
 
   public func freeBytes() throws(DiskError) -> Int {
@@ -80,17 +80,17 @@ public final class SimDisk: Disk {
   }
 }
 
-final class SimWitness: SyncBarrier {
-  private final class Heard {
+final class SimSyncBarrier: SyncBarrier {
+  private final class ReportedFailures {
     var failures: Int
     init(_ failures: Int) { self.failures = failures }
   }
   private let state: Held<DiskState>
-  private let heard: Held<Heard>
+  private let reported: Held<ReportedFailures>
 
   init(_ state: DiskState) {
     self.state = Held(state)
-    heard = Held(Heard(state.medium.failures))
+    reported = Held(ReportedFailures(state.medium.failures))
   }
 
   func syncAll() throws(DiskError) {
@@ -102,14 +102,14 @@ final class SimWitness: SyncBarrier {
       for number in state.medium.files.keys.sorted() {
         state.medium.failSync(state.medium.files[number]!)
       }
-      heard.value.failures = state.medium.failures
+      reported.value.failures = state.medium.failures
       state.syncFailed()
       throw error
     }
     state.note("sync all")
     state.medium.syncAll()
-    defer { heard.value.failures = state.medium.failures }
-    if state.medium.failures > heard.value.failures {
+    defer { reported.value.failures = state.medium.failures }
+    if state.medium.failures > reported.value.failures {
       state.note("EIO sync all, from before")
       throw DiskError(.inputOutput, operation: "syncfs", path: "", code: 5)
     }
@@ -142,9 +142,9 @@ final class DiskState {
 
   /// Starts a disk operation. Yields to other threads as a slow device would, and then throws if a fault is injected.
   func begin(_ operation: String, _ path: String, faults: Int) throws(DiskError) {
-    if let place = world.current, !isDead {
-      if place.mayBlock {
-        place.holdUp()
+    if let thread = world.current, !isDead {
+      if thread.mayBlock {
+        thread.suspend()
       } else {
         world.violate("no disk call on an event loop", "\(operation) \(path)")
       }
@@ -154,7 +154,7 @@ final class DiskState {
       operationsLeft -= 1
       if operationsLeft < 0 { onLastOperation() }
     }
-    if injector.strikes(faults, path: path) {
+    if injector.occurs(faults, path: path) {
       note("EIO \(operation) \(path)")
       throw DiskError(.inputOutput, operation: operation, path: path, code: 5)
     }
@@ -191,12 +191,12 @@ final class SimFile: DiskFile {
     let path: String
     let disk: DiskState
     var isClosed = false
-    var failuresHeard: Int
+    var failuresReported: Int
     init(_ file: SimFileSystem.File, path: String, _ disk: DiskState) {
       self.file = file
       self.path = path
       self.disk = disk
-      failuresHeard = file.isFailureHeard ? file.failures : file.failures - 1
+      failuresReported = file.isFailureReported ? file.failures : file.failures - 1
     }
   }
   private let held: Held<Handle>
@@ -219,7 +219,7 @@ final class SimFile: DiskFile {
     let handle = handle
     let disk = handle.disk
     try disk.begin("read", handle.path, faults: disk.faultRates.readFaults)
-    if !handle.file.lost.isEmpty, disk.injector.strikes(disk.faultRates.pageDrops) {
+    if !handle.file.lost.isEmpty, disk.injector.occurs(disk.faultRates.pageDrops) {
       disk.note("drop pages of \(handle.path)")
       disk.medium.dropCleanPages(of: handle.file)
     }
@@ -270,12 +270,12 @@ final class SimFile: DiskFile {
     } catch {
       if !disk.isDead { disk.medium.failSync(handle.file) }
       disk.syncFailed()
-      hearFailures()
+      reportFailures()
       throw error
     }
     disk.note("sync \(handle.path)")
     disk.medium.sync(handle.file)
-    if hearFailures() {
+    if reportFailures() {
       disk.note("EIO sync \(handle.path), from before")
       throw DiskError(.inputOutput, operation: "sync", path: handle.path, code: 5)
     }
@@ -283,13 +283,13 @@ final class SimFile: DiskFile {
 
   /// Returns true if the file has had a failed sync that this handle has not yet reported.
   @discardableResult
-  private func hearFailures() -> Bool {
+  private func reportFailures() -> Bool {
     let handle = handle
     defer {
-      handle.failuresHeard = handle.file.failures
-      handle.file.isFailureHeard = true
+      handle.failuresReported = handle.file.failures
+      handle.file.isFailureReported = true
     }
-    return handle.failuresHeard < handle.file.failures
+    return handle.failuresReported < handle.file.failures
   }
 
   public func size() throws(DiskError) -> Int {

@@ -22,7 +22,7 @@ final class SimFileSystem {
     /// The number of failed syncs. Like Linux's `errseq_t`, each open handle reports a failure once, at its next sync.
     /// A new handle also reports it if no other handle has.
     var failures = 0
-    var isFailureHeard = true
+    var isFailureReported = true
     init(number: Int) { self.number = number }
   }
 
@@ -211,7 +211,7 @@ final class SimFileSystem {
     }
     file.dirty = []
     file.failures += 1
-    file.isFailureHeard = false
+    file.isFailureReported = false
     failures += 1
   }
 
@@ -330,7 +330,7 @@ final class SimFileSystem {
     file.lost = []
     file.cached = file.durable
     // The kernel forgets failed syncs when it restarts.
-    file.isFailureHeard = true
+    file.isFailureReported = true
   }
 
   private func tear(_ page: Int, of file: File) {

@@ -20,19 +20,19 @@ final class SimMeta: MetaStore {
     let rows: MetaRows
     let disk: DiskState
     /// The thread on which catalog operations block.
-    let place: SimExecutor
+    let worker: SimExecutor
     let reserve: DiskReserve?
-    init(_ rows: MetaRows, _ disk: DiskState, _ place: SimExecutor, _ reserve: DiskReserve?) {
+    init(_ rows: MetaRows, _ disk: DiskState, _ worker: SimExecutor, _ reserve: DiskReserve?) {
       self.reserve = reserve
       self.rows = rows
       self.disk = disk
-      self.place = place
+      self.worker = worker
     }
   }
   private let state: Held<State>
 
-  init(_ rows: MetaRows, _ disk: DiskState, on place: SimExecutor, reserve: DiskReserve? = nil) {
-    state = Held(State(rows, disk, place, reserve))
+  init(_ rows: MetaRows, _ disk: DiskState, on worker: SimExecutor, reserve: DiskReserve? = nil) {
+    state = Held(State(rows, disk, worker, reserve))
   }
 
   func list(_ bucket: String) throws(MetaError) -> [MetaRecord] {
@@ -49,7 +49,7 @@ final class SimMeta: MetaStore {
     _ bucket: String, _ key: String, on executor: any Executor,
     reply: @escaping @Sendable (Result<MetaRecord?, MetaError>) -> Void
   ) {
-    state.value.place.execute { [state] in
+    state.value.worker.execute { [state] in
       let disk = state.value.disk
       let result: Result<MetaRecord?, MetaError>
       do {
@@ -91,7 +91,7 @@ final class SimMeta: MetaStore {
     reply: @escaping @Sendable (Result<Value, MetaError>) -> Void,
     apply: @escaping @Sendable (MetaRows) -> Value
   ) {
-    state.value.place.execute { [state] in
+    state.value.worker.execute { [state] in
       let outcome: Result<Value, MetaError>
       do throws(MetaError) {
         outcome = .success(
@@ -126,7 +126,7 @@ final class SimMeta: MetaStore {
     case .always: break
     }
     let injector = state.disk.injector
-    guard injector.strikes(injector.faultRates.metaFaults) else {
+    guard injector.occurs(injector.faultRates.metaFaults) else {
       state.disk.note("catalog: \(operation) \(path)")
       return apply()
     }
@@ -144,5 +144,5 @@ final class SimMeta: MetaStore {
   }
 
   /// Replies after all previously queued operations.
-  func close(reply: @escaping @Sendable () -> Void) { state.value.place.execute(reply) }
+  func close(reply: @escaping @Sendable () -> Void) { state.value.worker.execute(reply) }
 }

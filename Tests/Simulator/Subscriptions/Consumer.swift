@@ -8,11 +8,11 @@ class Consumer: Client {
   struct Message {
     var subscription: SubscriptionModel
     var id: AckID
-    var asked: SubscriptionModel.Asked
+    var context: SubscriptionModel.RequestContext
     /// Whether settling it returned `ok`.
     var isSettled = false
     /// Whether a request to settle it has an unknown outcome.
-    var isDoubtful = false
+    var isUncertain = false
   }
   /// Records that the consumer has not settled yet.
   private(set) var held: [Message] = []
@@ -31,19 +31,20 @@ class Consumer: Client {
   override var waitsFor: String { "\(held.count) records, \(settlesInFlight) settlements" }
 
   func hold(
-    _ delivery: Delivery, of subscription: SubscriptionModel, asked: SubscriptionModel.Asked
+    _ delivery: Delivery, of subscription: SubscriptionModel,
+    context: SubscriptionModel.RequestContext
   ) {
-    subscription.heard(delivery, asked: asked, by: name)
+    subscription.handleResult(delivery, context: context, by: name)
     model.counts.delivered += delivery.recordCount
     for piece in delivery.pieces {
       for pick in piece.picks {
         if pick.delivery > 1 { model.counts.redelivered += 1 }
         held.append(
           Message(
-            subscription: subscription, id: delivery.ackID(pick, in: piece), asked: asked))
+            subscription: subscription, id: delivery.ackID(pick, in: piece), context: context))
       }
     }
-    simulation.happened(.shown)
+    simulation.occurred(.shown)
   }
 
   /// Releases the matching records, because their connection has closed.
@@ -125,7 +126,7 @@ class Consumer: Client {
     let subscription = request.subscription
     guard request.count > 0, let handle = handle(of: subscription) else { return }
     settlesInFlight += 1
-    let asked = subscription.asks()
+    let context = subscription.requestContext()
     for message in request.acks { subscription.willSettle(message.id) }
     for (message, _) in request.terms { subscription.willSettle(message.id) }
     for (message, _) in request.naks { subscription.loosen(message.id.leaseID) }
@@ -133,7 +134,7 @@ class Consumer: Client {
       subscription.extends(message.id, until: model.monotonic + by)
     }
     note("settles of \(subscription.label): \(request.text)")
-    life!.engine.settle(
+    process!.engine.settle(
       handle,
       Settlement(
         ack: request.acks.map(\.id),
@@ -144,18 +145,18 @@ class Consumer: Client {
       reply: reply { (result: Result<[SettleStatus], SubscriptionError>) in
         self.settlesInFlight -= 1
         switch result {
-        case .success(let statuses): self.heard(statuses, of: request, asked)
-        case .failure(let error): self.failed(request, asked, error)
+        case .success(let statuses): self.handleResult(statuses, of: request, context)
+        case .failure(let error): self.failed(request, context, error)
         }
       })
   }
 
-  private func heard(
-    _ statuses: [SettleStatus], of request: Request, _ asked: SubscriptionModel.Asked
+  private func handleResult(
+    _ statuses: [SettleStatus], of request: Request, _ context: SubscriptionModel.RequestContext
   ) {
     let subscription = request.subscription
     guard statuses.count == request.count else {
-      return violate("each is answered", "\(statuses.count) of \(request.count)")
+      return violate("each ack ID gets a status", "\(statuses.count) of \(request.count)")
     }
     note("receives \(statuses.map { $0 == .ok ? "+" : "-" }.joined()) of \(subscription.label)")
     var rest = statuses[...]
@@ -165,41 +166,42 @@ class Consumer: Client {
       if status == .ok, !accepted.insert(message.id).inserted {
         violate("an ack counts once", "\(subscription.label): twice in a request")
       }
-      finish(message, status, asked, reason: nil)
+      finish(message, status, context, reason: nil)
     }
     for (message, _) in request.naks {
       _ = rest.removeFirst()
       remember(message)
     }
-    let now = asked.at
+    let now = context.at
     for (message, by) in request.extensions where rest.removeFirst() == .ok {
       subscription.extended(message.id, until: now + by)
     }
     for (message, reason) in request.terms {
-      finish(message, rest.removeFirst(), asked, reason: reason)
+      finish(message, rest.removeFirst(), context, reason: reason)
     }
-    simulation.happened(.acknowledged)
+    simulation.occurred(.acknowledged)
   }
 
   private func finish(
-    _ message: Message, _ status: SettleStatus, _ asked: SubscriptionModel.Asked, reason: String?
+    _ message: Message, _ status: SettleStatus, _ context: SubscriptionModel.RequestContext,
+    reason: String?
   ) {
     let subscription = message.subscription
     subscription.settled(
-      message.id, status == .ok ? .ok : .refused, asked: asked, givesUp: reason)
+      message.id, status == .ok ? .ok : .refused, context: context, exhaustedBy: reason)
     guard status == .ok else {
       model.counts.stale += 1
       return remember(message)
     }
     model.counts.settled += 1
-    let facts = "\(subscription.label): offset \(message.id.offset), \(message.id.leaseID.text)"
+    let details = "\(subscription.label): offset \(message.id.offset), \(message.id.leaseID.text)"
     if old.contains(where: {
       $0.id == message.id && $0.subscription === subscription && $0.isSettled
     }) {
-      violate("an ack counts once", facts)
+      violate("an ack counts once", details)
     }
-    if message.asked.life != model.life || message.asked.seeks != asked.seeks {
-      violate("acks from before a restart or seek are stale", facts)
+    if message.context.process != model.process || message.context.seeks != context.seeks {
+      violate("acks from before a restart or seek are stale", details)
     }
     var settled = message
     settled.isSettled = true
@@ -208,15 +210,15 @@ class Consumer: Client {
   }
 
   private func failed(
-    _ request: Request, _ asked: SubscriptionModel.Asked, _ error: SubscriptionError
+    _ request: Request, _ context: SubscriptionModel.RequestContext, _ error: SubscriptionError
   ) {
     note("cannot settle: \(error)")
     let end: SubscriptionModel.SettleEnd = error.hadNoEffect ? .refused : .unknown
     for message in request.acks {
-      request.subscription.settled(message.id, end, asked: asked)
+      request.subscription.settled(message.id, end, context: context)
     }
     for (message, reason) in request.terms {
-      request.subscription.settled(message.id, end, asked: asked, givesUp: reason)
+      request.subscription.settled(message.id, end, context: context, exhaustedBy: reason)
     }
     // The ack may be retried until its deadline.
     for message in request.acks where !isWindingDown && random.oneIn(2) { remember(message) }

@@ -9,7 +9,7 @@ final class DeadLetterReader: Client {
   private var positions: [Offset] = []
   private var isBusy = false
   /// The number of dead letters for each subscription, shard and offset.
-  private var burials: [String: Int] = [:]
+  private var deadLetterCounts: [String: Int] = [:]
 
   /// Whether the dead-letter stream has been created.
   var hasStream: Bool { !shardIDs.isEmpty }
@@ -21,7 +21,7 @@ final class DeadLetterReader: Client {
 
   /// Whether every existing dead letter has been checked.
   var hasReadAll: Bool {
-    guard let stream = life?.engine.stream(named: streamName) else { return false }
+    guard let stream = process?.engine.stream(named: streamName) else { return false }
     return stream.shards.allSatisfy { positions[$0.index] >= $0.tail }
   }
 
@@ -40,9 +40,9 @@ final class DeadLetterReader: Client {
     defer { later(.microseconds(random.below(1500))) { self.act() } }
     guard !isBusy else { return }
     guard hasStream else { return create() }
-    guard let stream = life!.engine.stream(named: streamName),
+    guard let stream = process!.engine.stream(named: streamName),
       stream.shards.map(\.id) == shardIDs
-    else { return violate("a stream is there until deleted", streamName) }
+    else { return violate("a stream exists until deleted", streamName) }
     for shard in stream.shards where shard.tail < positions[shard.index] {
       violate("nothing durable is lost", "\(streamName)/\(shard.index): \(shard.tail)")
     }
@@ -55,7 +55,7 @@ final class DeadLetterReader: Client {
     var fields = StreamFields()
     fields.shardCount = .set(2)
     fields.retentionAge = .set(nil)
-    life!.engine.ensureStream(
+    process!.engine.ensureStream(
       streamName, fields, createOnly: false, on: executor,
       reply: reply { (result: Result<Engine.EnsureOutcome, CatalogError>) in
         self.isBusy = false
@@ -65,7 +65,7 @@ final class DeadLetterReader: Client {
           self.shardIDs = stream.shards.map(\.id)
           self.positions = stream.shards.map { _ in .zero }
         case .failure(let error):
-          self.note("cannot make \(self.streamName): \(error)")
+          self.note("cannot create \(self.streamName): \(error)")
           if !self.model.hadFaults && !self.model.isStopping {
             self.violate("errors occur only after injected faults", "\(error)")
           }
@@ -76,7 +76,7 @@ final class DeadLetterReader: Client {
   private func read(_ shard: Shard) {
     isBusy = true
     let from = positions[shard.index]
-    life!.engine.read(
+    process!.engine.read(
       shard, from: from, bytesMax: 1 + random.below(8000), on: executor,
       reply: reply { (outcome: ReadOutcome) in
         self.isBusy = false
@@ -88,7 +88,7 @@ final class DeadLetterReader: Client {
           }
           self.positions[shard.index] = chunk.end
         case .atTail, .trimmed, .beyondTail:
-          self.violate("what is durable can be read", "\(self.streamName) from \(from)")
+          self.violate("durable records are readable", "\(self.streamName) from \(from)")
         case .failed(let error):
           self.note("cannot read \(self.streamName): \(error)")
           if !self.model.hadFaults {
@@ -106,27 +106,27 @@ final class DeadLetterReader: Client {
     record.forEachHeader { name, value in
       headers[String(decoding: name, as: UTF8.self)] = String(decoding: value, as: UTF8.self)
     }
-    let said = headers.sorted { $0.key < $1.key }
-    let at = "\(streamName)/\(shard.index) offset \(record.offset) \(said)"
+    let sortedHeaders = headers.sorted { $0.key < $1.key }
+    let at = "\(streamName)/\(shard.index) offset \(record.offset) \(sortedHeaders)"
     guard let name = headers["millrace-subscription"], let stream = headers["millrace-stream"],
       let index = headers["millrace-shard"].flatMap({ Int($0) }),
       let offset = headers["millrace-offset"].flatMap({ UInt64($0) }).map({ Offset($0) }),
       let deliveries = headers["millrace-deliveries"].flatMap({ Int($0) }),
       let reason = headers["millrace-reason"]
-    else { return violate("a dead letter says where it comes from", at) }
+    else { return violate("a dead letter names its source", at) }
     guard let (number, _) = RecordContent.origin(of: record.value), number < model.requests.count
     else { return violate("a dead letter keeps its bytes", at) }
     let source = model.requests[number]
     guard source.shard.stream.name == stream, source.shard.index == index,
-      let place = source.place, place.contains(offset),
+      let offsets = source.offsets, offsets.contains(offset),
       RecordContent(
-        of: number, index: offset.distance(from: place.lowerBound),
-        bytes: source.sizes[offset.distance(from: place.lowerBound)]
+        of: number, index: offset.distance(from: offsets.lowerBound),
+        bytes: source.sizes[offset.distance(from: offsets.lowerBound)]
       ).isBody(of: record)
     else { return violate("a dead letter keeps its bytes", "\(at), of \(source.label)") }
     note("finds \(name)'s \(source.shard.label) \(offset) dead: \(reason)")
     model.counts.deadLetters += 1
-    simulation.happened(.buried)
+    simulation.occurred(.deadLettered)
     check(name, source.shard, offset, deliveries, reason, at)
   }
 
@@ -135,26 +135,27 @@ final class DeadLetterReader: Client {
     _ at: String
   ) {
     let candidates = simulation.subscriptionAdmin!.all.filter {
-      $0.name == name && $0.stream === shard.stream && $0.plan.buries
+      $0.name == name && $0.stream === shard.stream && $0.plan.hasDeadLetters
     }
     let key = "\(name) \(shard.id) \(offset)"
-    burials[key, default: 0] += 1
+    deadLetterCounts[key, default: 0] += 1
     // There is no candidate yet if the response to the subscription's creation was lost.
     let most = candidates.reduce(0) { $0 + 1 + $1.revivals }
     guard !candidates.isEmpty else { return }
-    if burials[key]! > most {
-      violate("a dead letter is there once", "\(at): \(burials[key]!) times")
+    if deadLetterCounts[key]! > most {
+      violate("a dead letter is stored once", "\(at): \(deadLetterCounts[key]!) times")
     }
     var isReasonable = false
     for subscription in candidates {
-      let fate = subscription.mainTrack(of: shard.index).fate(of: offset)
-      fate.deadLetters += 1
+      let recordState = subscription.mainCursor(of: shard.index).recordState(of: offset)
+      recordState.deadLetters += 1
       isReasonable =
-        isReasonable || subscription.plan.mayGiveUp || subscription.revivals > 0
-        || fate.reasons.contains(reason) || fate.settlesInFlight > 0 || fate.mayBeSettled
+        isReasonable || subscription.plan.mayExhaust || subscription.revivals > 0
+        || recordState.reasons.contains(reason) || recordState.settlesInFlight > 0
+        || recordState.mayBeSettled
     }
     if deliveries < 1 || !isReasonable {
-      violate("only what was given up is a dead letter", at)
+      violate("only exhausted records are dead-lettered", at)
     }
   }
 }

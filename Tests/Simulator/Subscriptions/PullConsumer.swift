@@ -5,12 +5,12 @@ import Wire
 final class PullConsumer: Consumer {
   private final class Pull {
     let subscription: SubscriptionModel
-    let asked: SubscriptionModel.Asked
+    let context: SubscriptionModel.RequestContext
     var isCancelled = false
     var hasReply = false
-    init(_ subscription: SubscriptionModel, _ asked: SubscriptionModel.Asked) {
+    init(_ subscription: SubscriptionModel, _ context: SubscriptionModel.RequestContext) {
       self.subscription = subscription
-      self.asked = asked
+      self.context = context
     }
   }
   private var pulls = 0
@@ -34,9 +34,9 @@ final class PullConsumer: Consumer {
 
   private func pull(from subscription: SubscriptionModel) {
     guard let handle = handle(of: subscription) else { return }
-    let pull = Pull(subscription, subscription.asks())
+    let pull = Pull(subscription, subscription.requestContext())
     pulls += 1
-    let ticket = life!.engine.pull(
+    let ticket = process!.engine.pull(
       handle, consumer: name, max: 1 + random.below(20), bytesMax: 1 + random.below(8000),
       wait: .milliseconds(random.below(4) == 0 ? 0 : random.below(12)), on: executor,
       reply: reply { (result: Result<Pulled, SubscriptionError>) in
@@ -64,22 +64,22 @@ final class PullConsumer: Consumer {
   /// Returns the records of a cancelled pull to the subscription.
   private func giveBack(_ result: Result<Pulled, SubscriptionError>, _ handle: Subscription) {
     guard case .success(let pulled) = result, let delivery = pulled.delivery else { return }
-    life?.engine.giveBack(handle, delivery.lease)
+    process?.engine.giveBack(handle, delivery.lease)
   }
 
   private func received(_ pulled: Pulled, _ pull: Pull, _ handle: Subscription) {
     let subscription = pull.subscription
     guard let delivery = pulled.delivery else { return }
-    note("is given \(delivery.recordCount) of \(subscription.label) as \(delivery.lease.text)")
-    if pull.asked.isPaused && pull.asked.pauses == subscription.pauses {
+    note("receives \(delivery.recordCount) of \(subscription.label) as \(delivery.lease.text)")
+    if pull.context.isPaused && pull.context.pauses == subscription.pauses {
       violate("a paused subscription delivers nothing", subscription.label)
     }
     if !isWindingDown && random.oneIn(12) {
-      model.counts.givenBack += 1
-      return life!.engine.giveBack(handle, delivery.lease)
+      model.counts.returned += 1
+      return process!.engine.giveBack(handle, delivery.lease)
     }
     // A pull that overlaps a seek may hold records from before or after it, so let its lease expire.
-    guard subscription.holds(pull.asked) else { return }
-    hold(delivery, of: subscription, asked: pull.asked)
+    guard subscription.holds(pull.context) else { return }
+    hold(delivery, of: subscription, context: pull.context)
   }
 }

@@ -5,7 +5,7 @@ import Wire
 final class SSEConsumer: Consumer {
   private final class Connection {
     let subscription: SubscriptionModel
-    let asked: SubscriptionModel.Asked
+    let context: SubscriptionModel.RequestContext
     let share: Int?
     /// The number of deliveries that the server may still send.
     var credit: Int
@@ -15,10 +15,11 @@ final class SSEConsumer: Consumer {
     var isOver = false
     var leases: [LeaseID] = []
     init(
-      _ subscription: SubscriptionModel, _ asked: SubscriptionModel.Asked, share: Int?, credit: Int
+      _ subscription: SubscriptionModel, _ context: SubscriptionModel.RequestContext, share: Int?,
+      credit: Int
     ) {
       self.subscription = subscription
-      self.asked = asked
+      self.context = context
       self.share = share
       self.credit = credit
     }
@@ -43,7 +44,7 @@ final class SSEConsumer: Consumer {
     }
     guard let attachment = connection.attachment else { return }
     // Deliveries from before and after a seek cannot be distinguished, so reconnect.
-    let isStale = !connection.subscription.holds(connection.asked)
+    let isStale = !connection.subscription.holds(connection.context)
     if isStale || random.oneIn(isWindingDown ? 400 : 40) { return close(connection, attachment) }
     guard connection.taken > 0, isWindingDown || random.oneIn(3) else { return }
     connection.credit += connection.taken
@@ -52,21 +53,21 @@ final class SSEConsumer: Consumer {
   }
 
   private func connect(to subscription: SubscriptionModel) {
-    let asked = subscription.asks()
-    guard !asked.isDoubtful, let handle = handle(of: subscription) else { return }
+    let context = subscription.requestContext()
+    guard !context.isUncertain, let handle = handle(of: subscription) else { return }
     let share = random.oneIn(2) ? 1 + random.below(20) : nil
-    let made = Connection(subscription, asked, share: share, credit: 1 + random.below(8))
-    connection = made
-    var options = ConsumerOptions(name: name, kind: .sse, share: share, credit: made.credit)
+    let created = Connection(subscription, context, share: share, credit: 1 + random.below(8))
+    connection = created
+    var options = ConsumerOptions(name: name, kind: .sse, share: share, credit: created.credit)
     options.recordsMax = 1 + random.below(20)
     options.bytesMax = 1 + random.below(8000)
     note("listens to \(subscription.label), share \(share.map(String.init) ?? "fair")")
-    life!.engine.attach(
+    process!.engine.attach(
       handle, options, on: executor,
-      deliver: reply { self.received($0, made) },
+      deliver: reply { self.received($0, created) },
       reply: reply { (result: Result<Attachment, SubscriptionError>) in
         switch result {
-        case .success(let attachment): made.attachment = attachment
+        case .success(let attachment): created.attachment = attachment
         case .failure(let error):
           self.note("cannot listen to \(subscription.label): \(error)")
           self.connection = nil
@@ -82,18 +83,18 @@ final class SSEConsumer: Consumer {
     switch event {
     case .delivery(let delivery):
       if connection.attachment == nil {
-        violate("an answer comes before deliveries", subscription.label)
+        violate("the response precedes deliveries", subscription.label)
       }
       connection.taken += 1
       connection.credit -= 1
-      if connection.credit < 0 { violate("credit is kept to", subscription.label) }
+      if connection.credit < 0 { violate("credit is not exceeded", subscription.label) }
       note("is sent \(delivery.recordCount) of \(subscription.label) as \(delivery.lease.text)")
       if let share = connection.share, delivery.recordCount > share {
-        violate("a share is kept to", "\(delivery.recordCount) of \(share)")
+        violate("a share is not exceeded", "\(delivery.recordCount) of \(share)")
       }
-      guard subscription.holds(connection.asked) else { return }
+      guard subscription.holds(connection.context) else { return }
       connection.leases.append(delivery.lease)
-      hold(delivery, of: subscription, asked: connection.asked)
+      hold(delivery, of: subscription, context: connection.context)
     case .ended(let end):
       note("learns that \(subscription.label) ended: \(end)")
       over(connection)

@@ -8,13 +8,13 @@ final class SubscriptionAdmin: Client {
     case absent
     case present(SubscriptionModel)
     /// A creation was requested, and its outcome is unknown.
-    case asked(StreamModel, SubscriptionPlan)
+    case context(StreamModel, SubscriptionPlan)
     /// A deletion was requested, and its outcome is unknown.
-    case doomed(SubscriptionModel)
+    case victims(SubscriptionModel)
 
     var isOpen: Bool {
       switch self {
-      case .asked, .doomed: true
+      case .context, .victims: true
       case .absent, .present: false
       }
     }
@@ -76,8 +76,8 @@ final class SubscriptionAdmin: Client {
     guard !isBusy, simulation.deadLetterReader.hasStream else { return }
     for name in names {
       switch entries[name]! {
-      case .asked(let stream, let plan): return create(name, stream, plan)
-      case .doomed(let known): return delete(known)
+      case .context(let stream, let plan): return create(name, stream, plan)
+      case .victims(let known): return delete(known)
       case .absent, .present: break
       }
     }
@@ -96,7 +96,7 @@ final class SubscriptionAdmin: Client {
         return
       }
       create(name, stream, SubscriptionPlan(drawing: &random))
-    case .asked, .doomed: break
+    case .context, .victims: break
     }
   }
 
@@ -112,7 +112,7 @@ final class SubscriptionAdmin: Client {
     case 7...16: if simulation.settings.hasSeeks { seek(known, to: drawTarget(known)) }
     case 17...20: if simulation.settings.hasSeeks { replay(known) }
     case 21..<40: look(known)
-    case 40..<60: lookInFlight(known)
+    case 40..<60: checkInFlight(known)
     default: if known.isPaused { setState(known, isPaused: false) }
     }
   }
@@ -129,10 +129,10 @@ final class SubscriptionAdmin: Client {
   private func create(_ name: String, _ stream: StreamModel, _ plan: SubscriptionPlan) {
     isBusy = true
     let before = entries[name]!
-    entries[name] = .asked(stream, plan)
+    entries[name] = .context(stream, plan)
     let tails = stream.shards.map(\.durableTail)
     note("subscribes \(name) to \(stream.name): \(plan)")
-    life!.engine.ensureSubscription(
+    process!.engine.ensureSubscription(
       name,
       plan.fields(
         stream: stream.name, deadLetter: simulation.deadLetterReader.streamName,
@@ -146,7 +146,7 @@ final class SubscriptionAdmin: Client {
           self.checkStart(subscription, plan, tails)
         case .failure(.alreadyExists):
           // An earlier attempt succeeded, but its response was lost.
-          guard let subscription = self.life!.engine.subscription(named: name) else { return }
+          guard let subscription = self.process!.engine.subscription(named: name) else { return }
           self.found(subscription, stream, plan)
         case .failure(.noStream(_, _)) where stream.mayBeDeleted: self.entries[name] = .absent
         case .failure(let error):
@@ -167,7 +167,7 @@ final class SubscriptionAdmin: Client {
     }
     let known = SubscriptionModel(
       subscription.name, incarnation: subscription.incarnation, stream: stream, plan: plan,
-      places: subscription.spec.startPlaces, model)
+      starts: subscription.spec.startPlaces, model)
     all.append(known)
     model.counts.subscriptions += 1
     entries[subscription.name] = .present(known)
@@ -186,8 +186,10 @@ final class SubscriptionAdmin: Client {
     _ subscription: Subscription, _ plan: SubscriptionPlan, _ tails: [Offset]
   ) {
     guard case .tail = plan.start else { return }
-    for (place, tail) in zip(subscription.spec.startPlaces, tails) where place < tail {
-      violate("a subscription begins where asked", "\(subscription.name): \(place), tail \(tail)")
+    for (start, tail) in zip(subscription.spec.startPlaces, tails) where start < tail {
+      violate(
+        "a subscription starts at the requested offset",
+        "\(subscription.name): \(start), tail \(tail)")
     }
   }
 
@@ -204,7 +206,7 @@ final class SubscriptionAdmin: Client {
     isBusy = true
     let fields = known.changePlan(&random)
     note("changes \(known.label)")
-    life!.engine.changeSubscription(
+    process!.engine.changeSubscription(
       known.name, fields, ifRevision: nil, freshSecret: secret, on: executor,
       reply: reply { self.changed(known, $0, "change") })
   }
@@ -215,7 +217,7 @@ final class SubscriptionAdmin: Client {
     known.mayBePaused = true
     if !isPaused { known.resumes() }
     note("\(isPaused ? "pauses" : "resumes") \(known.label)")
-    life!.engine.setState(
+    process!.engine.setState(
       of: handle, to: isPaused ? .paused : .active, on: executor,
       reply: reply { (result: Result<Subscription, CatalogError>) in
         self.changed(known, result, isPaused ? "pause" : "resume")
@@ -244,15 +246,15 @@ final class SubscriptionAdmin: Client {
     isBusy = true
     known.mayBeDeleted = true
     let before = entries[known.name]!
-    entries[known.name] = .doomed(known)
+    entries[known.name] = .victims(known)
     note("deletes \(known.label)")
-    life!.engine.deleteSubscription(
+    process!.engine.deleteSubscription(
       known.name, ifRevision: nil, on: executor,
       reply: reply { (result: Result<Void, CatalogError>) in
         self.isBusy = false
         switch result {
         case .success, .failure(.notFound):
-          self.note("learns that \(known.label) is gone")
+          self.note("learns that \(known.label) no longer exists")
           self.entries[known.name] = .absent
         case .failure(let error):
           self.failed("delete \(known.label)", error)
@@ -270,17 +272,17 @@ final class SubscriptionAdmin: Client {
     isBusy = true
     known.seeks()
     note("sends \(known.label) to \(target)")
-    life!.engine.seek(
+    process!.engine.seek(
       handle, to: target, on: executor,
       reply: reply { (result: Result<[Offset], SubscriptionError>) in
         self.isBusy = false
         switch result {
-        case .success(let places):
-          self.note("learns that \(known.label) is at \(places)")
+        case .success(let starts):
+          self.note("learns that \(known.label) is at \(starts)")
           self.model.counts.seeks += 1
-          known.sought(to: places)
-          self.checkPlaces(places, target, known)
-          self.simulation.happened(.sought)
+          known.seeked(to: starts)
+          self.checkSeekOffsets(starts, target, known)
+          self.simulation.occurred(.seeked)
         case .failure(let error):
           self.note("cannot send \(known.label): \(error)")
           known.seekFailed(hadNoEffect: error.hadNoEffect)
@@ -301,15 +303,17 @@ final class SubscriptionAdmin: Client {
     }
   }
 
-  private func checkPlaces(_ places: [Offset], _ target: SeekTarget, _ known: SubscriptionModel) {
-    guard places.count == known.stream.shards.count else {
-      return violate("a seek says each shard's place", "\(known.label): \(places)")
+  private func checkSeekOffsets(
+    _ starts: [Offset], _ target: SeekTarget, _ known: SubscriptionModel
+  ) {
+    guard starts.count == known.stream.shards.count else {
+      return violate("a seek returns an offset per shard", "\(known.label): \(starts)")
     }
     guard case .offsets(let wanted) = target else { return }
     for shard in known.stream.shards {
-      guard let place = wanted[shard.index], places[shard.index] != place else { continue }
-      if places[shard.index] < place || (place >= shard.trimAsked && !known.stream.mayExpire) {
-        violate("a seek goes where asked", "\(known.label): \(places), asked for \(target)")
+      guard let start = wanted[shard.index], starts[shard.index] != start else { continue }
+      if starts[shard.index] < start || (start >= shard.trimRequested && !known.stream.mayExpire) {
+        violate("a seek moves to its target", "\(known.label): \(starts), requested \(target)")
       }
     }
   }
@@ -322,7 +326,7 @@ final class SubscriptionAdmin: Client {
       from: random.oneIn(2) ? .earliest : drawTarget(known), to: .tail,
       only: random.oneIn(2) ? .all : .failed)
     note("replays \(known.label): \(request)")
-    life!.engine.replay(
+    process!.engine.replay(
       handle, request, on: executor,
       reply: reply { (result: Result<[SubscriptionStatus.Replay], SubscriptionError>) in
         self.isBusy = false
@@ -343,18 +347,18 @@ final class SubscriptionAdmin: Client {
   private func look(_ known: SubscriptionModel) {
     guard let handle = handle(known) else { return }
     isBusy = true
-    let asked = known.asks()
+    let context = known.requestContext()
     let settledBefore = known.stream.shards.map { known.settledLeast($0.index) }
     let pausedBefore = known.mayBePaused
-    life!.engine.status(
+    process!.engine.status(
       of: handle, on: executor,
       reply: reply { (result: Result<SubscriptionStatus, SubscriptionError>) in
         self.isBusy = false
         switch result {
         case .success(let status):
-          self.model.counts.looks += 1
+          self.model.counts.statusChecks += 1
           known.lastSeen = "\(known.label): \(status)"
-          guard known.holds(asked), !status.isOutOfDate else { return }
+          guard known.holds(context), !status.isOutOfDate else { return }
           self.check(status, of: known, settledBefore)
           if self.isWindingDown, !pausedBefore, self.simulation.deadLetterReader.hasReadAll,
             self.isDrained(status, known)
@@ -383,44 +387,46 @@ final class SubscriptionAdmin: Client {
     var open = 0
     var least = 0
     var most = 0
-    for place in status.shards {
-      let facts = "\(known.label) shard \(place.shard): floor \(place.floor), tail \(place.tail)"
-      guard place.floor <= place.tail else {
-        return violate("a floor is not beyond the tail", facts)
+    for shard in status.shards {
+      let details = "\(known.label) shard \(shard.shard): floor \(shard.floor), tail \(shard.tail)"
+      guard shard.floor <= shard.tail else {
+        return violate("a floor is not beyond the tail", details)
       }
-      known.checkFloor(place.floor, of: place.shard, by: name)
-      open += place.tail.distance(from: place.floor) - place.settledAbove
-      least += known.unsettledLeast(place.shard, below: place.tail)
-      most += known.owed(place.shard, below: place.tail) - settledBefore[place.shard]
+      known.checkFloor(shard.floor, of: shard.shard, by: name)
+      open += shard.tail.distance(from: shard.floor) - shard.settledAbove
+      least += known.unsettledLeast(shard.shard, below: shard.tail)
+      most += known.owed(shard.shard, below: shard.tail) - settledBefore[shard.shard]
     }
     let backlog = status.backlog.records
-    let facts = "\(known.label): \(status)"
+    let details = "\(known.label): \(status)"
     // Trimmed records leave the backlog immediately, but the floor may advance past them only later.
     let isTrimmed = known.mayExpire { status.shards[$0.index].floor }
     if isTrimmed ? backlog > open : backlog != open {
-      violate("a record is settled or is not", "\(facts), \(open) by the floors")
+      violate("a record is settled or is not", "\(details), \(open) by the floors")
     }
     if !isTrimmed && backlog < least {
-      violate("what is unsettled counts", "\(facts), \(least) at least")
+      violate("the backlog includes unsettled records", "\(details), \(least) at least")
     }
-    if backlog > most { violate("what is settled does not count", "\(facts), \(most) at most") }
+    if backlog > most {
+      violate("the backlog excludes settled records", "\(details), \(most) at most")
+    }
     if status.inFlight > known.plan.maxInFlightMax {
-      violate("no more are in flight than may be", facts)
+      violate("max_in_flight is not exceeded", details)
     }
   }
 
-  private func lookInFlight(_ known: SubscriptionModel) {
+  private func checkInFlight(_ known: SubscriptionModel) {
     guard let handle = handle(known) else { return }
     isBusy = true
-    let asked = known.asks()
-    let settled = known.okPlaces
-    life!.engine.inFlight(
+    let context = known.requestContext()
+    let settled = known.settledKeys
+    process!.engine.inFlight(
       of: handle, after: nil, limit: 1000, on: executor,
       reply: reply { (result: Result<ListPage<MessageInFlight, String>, SubscriptionError>) in
         self.isBusy = false
         switch result {
         case .success(let page):
-          guard known.holds(asked) else { return }
+          guard known.holds(context) else { return }
           self.check(page.items, of: known, settled)
         case .failure(let error): known.justify(error)
         }
@@ -432,12 +438,12 @@ final class SubscriptionAdmin: Client {
   ) {
     var seen: Set<String> = []
     for record in records {
-      let place = "\(record.ackID.track):\(record.offset)"
-      if !seen.insert(place).inserted {
-        violate("a record has one consumer at a time", "\(known.label): \(place)")
+      let recordKey = "\(record.ackID.track):\(record.offset)"
+      if !seen.insert(recordKey).inserted {
+        violate("a record has one consumer at a time", "\(known.label): \(recordKey)")
       }
-      if settled.contains(place) {
-        violate("nothing settled is in flight", "\(known.label): \(place)")
+      if settled.contains(recordKey) {
+        violate("nothing settled is in flight", "\(known.label): \(recordKey)")
       }
     }
   }
@@ -449,14 +455,14 @@ final class SubscriptionAdmin: Client {
     for name in names {
       let subscription = engine.subscription(named: name)
       switch (entries[name]!, subscription) {
-      case (.absent, nil), (.asked, nil), (.doomed, nil): entries[name] = .absent
+      case (.absent, nil), (.context, nil), (.victims, nil): entries[name] = .absent
       case (.absent, let subscription?):
-        violate("a deleted subscription stays away", "\(name) \(subscription.incarnation)")
+        violate("a deleted subscription stays deleted", "\(name) \(subscription.incarnation)")
       case (.present(let known), nil):
-        violate("a subscription is there until deleted", known.label)
-      case (.asked(let stream, let plan), let subscription?):
+        violate("a subscription exists until deleted", known.label)
+      case (.context(let stream, let plan), let subscription?):
         found(subscription, stream, plan)
-      case (.present(let known), let subscription?), (.doomed(let known), let subscription?):
+      case (.present(let known), let subscription?), (.victims(let known), let subscription?):
         if subscription.incarnation != known.incarnation {
           violate(
             "a subscription keeps its incarnation", "\(known.label): \(subscription.incarnation)")

@@ -13,7 +13,7 @@ final class SubscriptionModel {
   var mayBeDeleted = false
   /// Incremented when a seek starts and when it ends. Responses to requests from another generation are not checked.
   private(set) var generation = 0
-  private(set) var seeksInDoubt = 0
+  private(set) var seeksUncertain = 0
   private var seeksDone = 0
   /// The number of seeks and replays requested. Each allows a record to be dead-lettered once more.
   var revivals = 0
@@ -25,36 +25,36 @@ final class SubscriptionModel {
   private(set) var pauses = 0
   /// The latest status, for the report of a liveness violation.
   var lastSeen = "nothing"
-  private var tracks: [UInt32: TrackModel] = [:]
+  private var cursors: [UInt32: DeliveryCursorModel] = [:]
   private var leases: [LeaseID: LeaseModel] = [:]
 
   /// A snapshot of the model at the time when a request was sent.
-  struct Asked {
+  struct RequestContext {
     var generation: Int
     /// The number of completed seeks.
     var seeks: Int
-    var isDoubtful: Bool
+    var isUncertain: Bool
     var isPaused: Bool
     var pauses: Int
     var at: Duration
-    var life: Int
+    var process: Int
     var faults: Int
   }
 
   init(
     _ name: String, incarnation: UInt64, stream: StreamModel, plan: SubscriptionPlan,
-    places: [Offset], _ model: Model
+    starts: [Offset], _ model: Model
   ) {
     self.name = name
     self.incarnation = incarnation
     self.stream = stream
     self.plan = plan
     self.model = model
-    if places.count != stream.shards.count {
-      violate("a subscription begins somewhere", "\(places)")
+    if starts.count != stream.shards.count {
+      violate("a subscription has a start per shard", "\(starts)")
     }
-    for (shard, place) in zip(stream.shards, places) {
-      tracks[UInt32(shard.index)] = TrackModel(shard, isReplay: false, start: place)
+    for (shard, start) in zip(stream.shards, starts) {
+      cursors[UInt32(shard.index)] = DeliveryCursorModel(shard, isReplay: false, start: start)
     }
   }
 
@@ -65,15 +65,17 @@ final class SubscriptionModel {
     model.world.violate(invariant, "\(label): \(detail)")
   }
 
-  func asks() -> Asked {
-    Asked(
-      generation: generation, seeks: seeksDone, isDoubtful: seeksInDoubt > 0, isPaused: isPaused,
+  func requestContext() -> RequestContext {
+    RequestContext(
+      generation: generation, seeks: seeksDone, isUncertain: seeksUncertain > 0, isPaused: isPaused,
       pauses: pauses,
-      at: model.monotonic, life: model.life, faults: model.faultCount)
+      at: model.monotonic, process: model.process, faults: model.faultCount)
   }
 
   /// Returns true if no seek can have overlapped the request.
-  func holds(_ asked: Asked) -> Bool { asked.generation == generation && !asked.isDoubtful }
+  func holds(_ context: RequestContext) -> Bool {
+    context.generation == generation && !context.isUncertain
+  }
 
   func changePlan(_ random: inout Random) -> SubscriptionFields { plan.change(&random) }
 
@@ -108,43 +110,45 @@ final class SubscriptionModel {
 
   // MARK: Delivery cursors
 
-  func track(_ id: UInt32, shard index: Int) -> TrackModel? {
-    if let known = tracks[id] {
+  func cursor(_ id: UInt32, shard index: Int) -> DeliveryCursorModel? {
+    if let known = cursors[id] {
       if known.shard.index != index {
-        violate("a track is of one shard", "\(id): \(index), was \(known.shard.index)")
+        violate(
+          "a delivery cursor belongs to one shard", "\(id): \(index), was \(known.shard.index)")
       }
       return known
     }
     guard index < stream.shards.count, Int(id) >= stream.shards.count else {
-      violate("only the stream's shards are delivered", "track \(id), shard \(index)")
+      violate("only the stream's shards are delivered", "cursor \(id), shard \(index)")
       return nil
     }
-    let made = TrackModel(stream.shards[index], isReplay: true, start: .zero)
-    tracks[id] = made
-    return made
+    let created = DeliveryCursorModel(stream.shards[index], isReplay: true, start: .zero)
+    cursors[id] = created
+    return created
   }
 
-  func mainTrack(of shard: Int) -> TrackModel { tracks[UInt32(shard)]! }
+  func mainCursor(of shard: Int) -> DeliveryCursorModel { cursors[UInt32(shard)]! }
 
-  func fate(of id: AckID) -> RecordState? { tracks[id.track]?.fates[id.offset] }
+  func recordState(of id: AckID) -> RecordState? { cursors[id.track]?.recordStates[id.offset] }
 
   // MARK: Deliveries
 
   /// Records a delivery that reached a consumer, and checks that each of its records was allowed to be delivered.
-  func heard(_ delivery: Delivery, asked: Asked, by reader: String) {
+  func handleResult(_ delivery: Delivery, context: RequestContext, by reader: String) {
     guard !delivery.pieces.isEmpty, delivery.pieces.allSatisfy({ !$0.picks.isEmpty }) else {
       return violate("a delivery holds records", "\(reader): \(delivery.lease)")
     }
-    let lease = LeaseModel(delivery.lease, aliveUntil: aliveUntil(delivery, asked), asked: asked)
+    let lease = LeaseModel(
+      delivery.lease, aliveUntil: aliveUntil(delivery, context), context: context)
     if leases[delivery.lease] != nil {
-      violate("a lease is given once", "\(reader): \(delivery.lease)")
+      violate("a lease is assigned once", "\(reader): \(delivery.lease)")
     }
     var count = 0
     for piece in delivery.pieces {
-      guard let track = track(piece.track, shard: piece.shardIndex) else { return }
+      guard let cursor = cursor(piece.track, shard: piece.shardIndex) else { return }
       var seen = 0
       piece.forEachRecord { record, pick in
-        model.seen(record, in: track.shard, by: reader)
+        model.seen(record, in: cursor.shard, by: reader)
         lease.add(pick.offset, on: piece.track, line: line(of: record))
         seen += 1
         return true
@@ -155,20 +159,22 @@ final class SubscriptionModel {
       }
       count += seen
     }
-    if count != delivery.recordCount { violate("a delivery says how many", "\(reader): \(count)") }
+    if count != delivery.recordCount {
+      violate("a delivery's record count is correct", "\(reader): \(count)")
+    }
     leases[delivery.lease] = lease
     for piece in delivery.pieces {
       for pick in piece.picks { check(pick, of: piece, delivery, lease, by: reader) }
     }
-    if delivery.isUnit { checkUnit(lease, by: reader) }
+    if delivery.isUnit { checkBatch(lease, by: reader) }
   }
 
-  private func aliveUntil(_ delivery: Delivery, _ asked: Asked) -> Duration {
+  private func aliveUntil(_ delivery: Delivery, _ context: RequestContext) -> Duration {
     guard let deadline = delivery.deadline else { return .seconds(1 << 40) }
     if model.clockNeverJumps {
       return .milliseconds(deadline.milliseconds - SimTime.start - 1)
     }
-    return asked.at + plan.ackDeadlineMin
+    return context.at + plan.ackDeadlineMin
   }
 
   /// Returns the key that groups records that must be delivered in order, or nil if the record is unordered.
@@ -184,20 +190,20 @@ final class SubscriptionModel {
     _ pick: Delivery.Pick, of piece: Delivery.Piece, _ delivery: Delivery, _ lease: LeaseModel,
     by reader: String
   ) {
-    let track = tracks[piece.track]!
+    let cursor = cursors[piece.track]!
     let at =
-      "\(reader): \(track.shard.label) track \(piece.track) offset \(pick.offset) "
+      "\(reader): \(cursor.shard.label) cursor \(piece.track) offset \(pick.offset) "
       + "lease \(delivery.lease.text) delivery \(pick.delivery)"
-    if pick.offset < track.start { violate("nothing comes from before the start", at) }
-    let fate = track.fate(of: pick.offset)
-    if let ok = fate.ok, ok < lease.id { violate("nothing is delivered after its ok", at) }
+    if pick.offset < cursor.start { violate("no record precedes the start", at) }
+    let recordState = cursor.recordState(of: pick.offset)
+    if let ok = recordState.ok, ok < lease.id { violate("nothing is delivered after its ok", at) }
     if pick.delivery < 1 { violate("deliveries are counted from 1", at) }
     // The limit is not exact: a record is not charged for the failure of an earlier record with its key, or for the
     // loss of all of a consumer's records.
     if !plan.isWebhook, plan.ordering == .none, pick.delivery > plan.maxDeliveriesMax + 2 {
-      violate("after max_deliveries it is given up", at)
+      violate("delivery stops after max_deliveries", at)
     }
-    if let before = fate.newest, let other = leases[before.lease] {
+    if let before = recordState.newest, let other = leases[before.lease] {
       checkAgain(before, other, number: pick.delivery, lease, at)
       if isAlive(other, pick.offset, on: piece.track, for: lease) {
         violate(
@@ -205,23 +211,23 @@ final class SubscriptionModel {
           "\(at), until then \(before.lease.text) \(other.text)")
       }
     }
-    if fate.isInUnit && !delivery.isUnit {
+    if recordState.isInBatch && !delivery.isUnit {
       violate("a webhook batch stays together", at)
     }
-    fate.heard(delivery.lease, number: pick.delivery)
+    recordState.handleResult(delivery.lease, number: pick.delivery)
     guard let member = lease.member(pick.offset, on: piece.track), let line = member.line else {
       return
     }
-    checkOrder(pick.offset, line, track, id: piece.track, lease, at)
+    checkOrder(pick.offset, line, cursor, id: piece.track, lease, at)
   }
 
   /// Checks that later leases have higher delivery counts, unless a restart or a fault may have reset the count.
   private func checkAgain(
-    _ before: RecordState.Heard, _ other: LeaseModel, number: UInt32, _ lease: LeaseModel,
+    _ before: RecordState.Observation, _ other: LeaseModel, number: UInt32, _ lease: LeaseModel,
     _ at: String
   ) {
-    guard other.asked.life == lease.asked.life, before.lease.epoch == lease.id.epoch,
-      other.asked.faults == model.faultCount, !plan.isWebhook
+    guard other.context.process == lease.context.process, before.lease.epoch == lease.id.epoch,
+      other.context.faults == model.faultCount, !plan.isWebhook
     else { return }
     let isLater = before.lease.isBefore(lease.id)
     if isLater ? number <= before.number : number >= before.number {
@@ -231,11 +237,11 @@ final class SubscriptionModel {
 
   /// Returns true if the lease `other` on this record cannot have ended yet.
   private func isAlive(
-    _ other: LeaseModel, _ offset: Offset, on track: UInt32, for lease: LeaseModel
+    _ other: LeaseModel, _ offset: Offset, on cursor: UInt32, for lease: LeaseModel
   ) -> Bool {
     guard other.id.isBefore(lease.id), other.id.epoch == lease.id.epoch, !other.isLoose,
-      other.asked.faults == model.faultCount, holds(other.asked),
-      let until = other.aliveUntil(offset, on: track)
+      other.context.faults == model.faultCount, holds(other.context),
+      let until = other.aliveUntil(offset, on: cursor)
     else { return false }
     return model.monotonic < until
   }
@@ -245,68 +251,72 @@ final class SubscriptionModel {
   /// Checks that records with the same ordering key are delivered in offset order, and only after the earlier ones may
   /// have been settled.
   private func checkOrder(
-    _ offset: Offset, _ line: String, _ track: TrackModel, id: UInt32, _ lease: LeaseModel,
+    _ offset: Offset, _ line: String, _ cursor: DeliveryCursorModel, id: UInt32,
+    _ lease: LeaseModel,
     _ at: String
   ) {
-    let spans = track.lines[line] ?? []
+    let spans = cursor.lines[line] ?? []
     for span in spans where span.lease != lease.id {
       if span.lease.isBefore(lease.id) {
         if let last = span.offsets.last, last > offset, !span.offsets.contains(offset) {
           violate(
-            "keys come in order", "\(at), after \(last) of \(span.lease.text) in line '\(line)'")
+            "keys are delivered in order",
+            "\(at), after \(last) of \(span.lease.text) for key '\(line)'")
         }
       } else if let first = span.offsets.first, first < offset,
         !lease.holds(first, on: id)
       {
         violate(
-          "keys come in order", "\(at), before \(first) of \(span.lease.text) in line '\(line)'")
+          "keys are delivered in order",
+          "\(at), before \(first) of \(span.lease.text) for key '\(line)'")
       }
     }
-    track.add(offset, to: line, lease.id)
-    guard !track.isReplay else { return }
-    var other = track.explainedBelow
+    cursor.add(offset, to: line, lease.id)
+    guard !cursor.isReplay else { return }
+    var other = cursor.explainedBelow
     while other < offset {
-      if !lease.holds(other, on: id), lineKnown(of: other, track) == .some(line),
-        !mayBeSettled(other, track)
+      if !lease.holds(other, on: id), orderingKey(of: other, cursor) == .some(line),
+        !mayBeSettled(other, cursor)
       {
-        violate("keys wait for what is before", "\(at): \(other) of '\(line)' is not settled")
+        violate(
+          "a key waits for its earlier records", "\(at): \(other) of '\(line)' is not settled")
       }
       other += 1
     }
   }
 
   /// Returns the ordering key of the record at `offset`, or nil if it has none or the model does not know it.
-  private func lineKnown(of offset: Offset, _ track: TrackModel) -> String? {
+  private func orderingKey(of offset: Offset, _ cursor: DeliveryCursorModel) -> String? {
     guard plan.ordering == .key else { return plan.ordering == .shard ? "" : nil }
-    guard let number = track.shard.holder(at: offset), let place = model.requests[number].place,
-      place.contains(offset)
+    guard let number = cursor.shard.holder(at: offset), let batch = model.requests[number].offsets,
+      batch.contains(offset)
     else { return nil }
-    return RecordContent.key(of: number, index: offset.distance(from: place.lowerBound))
+    return RecordContent.key(of: number, index: offset.distance(from: batch.lowerBound))
       .map { String(decoding: $0, as: UTF8.self) }
   }
 
   // MARK: Webhook batches
 
   /// Checks that a batch has the same records in every attempt, unless some may have been trimmed.
-  private func checkUnit(_ lease: LeaseModel, by reader: String) {
+  private func checkBatch(_ lease: LeaseModel, by reader: String) {
     for member in lease.members {
-      let fate = tracks[member.track]!.fate(of: member.offset)
-      if let before = fate.unit, before.text != lease.text,
-        !before.members.contains(where: { mayExpire(tracks[$0.track]!) })
+      let recordState = cursors[member.track]!.recordState(of: member.offset)
+      if let before = recordState.unit, before.text != lease.text,
+        !before.members.contains(where: { mayExpire(cursors[$0.track]!) })
       {
         violate("a webhook batch stays together", "\(reader): \(lease.text), was \(before.text)")
       }
-      fate.unit = lease
+      recordState.unit = lease
     }
   }
 
-  private func mayExpire(_ track: TrackModel) -> Bool {
-    stream.mayExpire || track.shard.trimAsked > .zero
+  private func mayExpire(_ cursor: DeliveryCursorModel) -> Bool {
+    stream.mayExpire || cursor.shard.trimRequested > .zero
   }
 
   /// Returns true if records at or above the given offsets may have been trimmed.
-  func mayExpire(from places: (ShardModel) -> Offset) -> Bool {
-    stream.mayExpire || stream.shards.contains { $0.trimAsked > places($0) }
+  func mayExpire(from starts: (ShardModel) -> Offset) -> Bool {
+    stream.mayExpire || stream.shards.contains { $0.trimRequested > starts($0) }
   }
 
   /// Records that the lease may end at any time, because of a nak or a disconnect.
@@ -315,7 +325,7 @@ final class SubscriptionModel {
   /// Records that the batch's records may be delivered individually from now on.
   func mayBeSplit(_ lease: LeaseID) {
     for member in leases[lease]?.members ?? [] {
-      tracks[member.track]?.fate(of: member.offset).unit = nil
+      cursors[member.track]?.recordState(of: member.offset).unit = nil
     }
   }
 
@@ -339,38 +349,42 @@ final class SubscriptionModel {
 
   /// Records that a settlement was sent. It counts even records not delivered since a seek, because `settled`
   /// decrements the same count.
-  func willSettle(_ id: AckID) { tracks[id.track]?.fate(of: id.offset).settlesInFlight += 1 }
+  func willSettle(_ id: AckID) {
+    cursors[id.track]?.recordState(of: id.offset).settlesInFlight += 1
+  }
 
   /// Records the outcome of a settlement that `willSettle` announced.
-  func settled(_ id: AckID, _ end: SettleEnd, asked: Asked, givesUp reason: String? = nil) {
-    guard let fate = fate(of: id) else { return }
-    guard asked.seeks == seeksDone else {
+  func settled(
+    _ id: AckID, _ end: SettleEnd, context: RequestContext, exhaustedBy reason: String? = nil
+  ) {
+    guard let recordState = recordState(of: id) else { return }
+    guard context.seeks == seeksDone else {
       // The settlement was counted before a seek, but the server may still have applied it after the seek.
-      if end != .refused { fate.mayBeSettled = true }
-      if let reason, end != .refused { fate.reasons.insert(reason) }
+      if end != .refused { recordState.mayBeSettled = true }
+      if let reason, end != .refused { recordState.reasons.insert(reason) }
       return
     }
-    guard fate.settlesInFlight > 0 else { return }
-    fate.settlesInFlight -= 1
+    guard recordState.settlesInFlight > 0 else { return }
+    recordState.settlesInFlight -= 1
     switch end {
     case .ok:
-      if let reason { fate.reasons.insert(reason) }
-      guard holds(asked) else {
-        fate.mayBeSettled = true
+      if let reason { recordState.reasons.insert(reason) }
+      guard holds(context) else {
+        recordState.mayBeSettled = true
         return
       }
-      if let newest = fate.newest, id.leaseID.isBefore(newest.lease) {
+      if let newest = recordState.newest, id.leaseID.isBefore(newest.lease) {
         violate(
           "nothing is delivered after its ok",
-          "offset \(id.offset) of track \(id.track) ok for \(id.leaseID.text), "
-            + "was given as \(newest.lease.text)")
+          "offset \(id.offset) of cursor \(id.track) ok for \(id.leaseID.text), "
+            + "was delivered as \(newest.lease.text)")
       }
-      if fate.ok == nil { fate.ok = id.leaseID }
-      if reason != nil { fate.isGivenUp = true }
+      if recordState.ok == nil { recordState.ok = id.leaseID }
+      if reason != nil { recordState.isExhausted = true }
     case .refused: break
     case .unknown:
-      if let reason { fate.reasons.insert(reason) }
-      fate.mayBeSettled = true
+      if let reason { recordState.reasons.insert(reason) }
+      recordState.mayBeSettled = true
     }
   }
 
@@ -378,11 +392,11 @@ final class SubscriptionModel {
 
   /// Records a crash. Every request in flight may have taken effect.
   func crashed() {
-    for id in tracks.keys.sorted() { tracks[id]!.crashed() }
-    if seeksInDoubt > 0 {
+    for id in cursors.keys.sorted() { cursors[id]!.crashed() }
+    if seeksUncertain > 0 {
       generation += 1
-      seeksInDoubt = 0
-      doubtPlaces()
+      seeksUncertain = 0
+      markPositionsUncertain()
     }
     pauses += 1
   }
@@ -391,19 +405,19 @@ final class SubscriptionModel {
 
   func seeks() {
     generation += 1
-    seeksInDoubt += 1
+    seeksUncertain += 1
     revivals += 1
     forgetOrder()
   }
 
-  func sought(to places: [Offset]) {
+  func seeked(to starts: [Offset]) {
     generation += 1
     seeksDone += 1
-    seeksInDoubt -= 1
-    leases = leases.filter { $0.value.asked.generation >= generation }
-    tracks = [:]
-    for (shard, place) in zip(stream.shards, places) {
-      tracks[UInt32(shard.index)] = TrackModel(shard, isReplay: false, start: place)
+    seeksUncertain -= 1
+    leases = leases.filter { $0.value.context.generation >= generation }
+    cursors = [:]
+    for (shard, start) in zip(stream.shards, starts) {
+      cursors[UInt32(shard.index)] = DeliveryCursorModel(shard, isReplay: false, start: start)
     }
   }
 
@@ -411,59 +425,61 @@ final class SubscriptionModel {
   /// - Parameter hadNoEffect: Whether the error guarantees that the seek was not applied.
   func seekFailed(hadNoEffect: Bool) {
     generation += 1
-    seeksInDoubt -= 1
-    if !hadNoEffect { doubtPlaces() }
+    seeksUncertain -= 1
+    if !hadNoEffect { markPositionsUncertain() }
   }
 
   /// Marks the positions as unknown: any record may be redelivered, and only future records must be delivered.
-  private func doubtPlaces() {
+  private func markPositionsUncertain() {
     for shard in stream.shards {
-      let track = tracks[UInt32(shard.index)]!
-      track.start = .zero
-      track.owedFromTail = true
+      let cursor = cursors[UInt32(shard.index)]!
+      cursor.start = .zero
+      cursor.owedFromTail = true
     }
   }
 
   /// Allows settled records to be redelivered, in any order relative to earlier deliveries.
   private func forgetOrder() {
-    for id in tracks.keys.sorted() { tracks[id]!.loosen() }
+    for id in cursors.keys.sorted() { cursors[id]!.loosen() }
   }
 
   // MARK: Backlog
 
   /// Returns true if the record may legitimately never be delivered again.
-  func mayBeSettled(_ offset: Offset, _ track: TrackModel) -> Bool {
-    plan.mayGiveUp || isExplained(offset, track)
+  func mayBeSettled(_ offset: Offset, _ cursor: DeliveryCursorModel) -> Bool {
+    plan.mayExhaust || isExplained(offset, cursor)
   }
 
-  private func isExplained(_ offset: Offset, _ track: TrackModel) -> Bool {
-    offset < track.requiredFrom || offset < track.shard.trimAsked || stream.mayExpire
-      || track.fates[offset]?.isExplained == true
+  private func isExplained(_ offset: Offset, _ cursor: DeliveryCursorModel) -> Bool {
+    offset < cursor.requiredFrom || offset < cursor.shard.trimRequested || stream.mayExpire
+      || cursor.recordStates[offset]?.isExplained == true
   }
 
   /// Checks that every record below `floor` may be settled.
   func checkFloor(_ floor: Offset, of shard: Int, by reader: String) {
-    let track = mainTrack(of: shard)
-    track.learnTail()
-    var offset = track.explainedBelow
+    let cursor = mainCursor(of: shard)
+    cursor.learnTail()
+    var offset = cursor.explainedBelow
     while offset < floor {
-      if !mayBeSettled(offset, track) {
+      if !mayBeSettled(offset, cursor) {
         return violate(
           "the floor never passes an unsettled record",
-          "\(reader): \(track.shard.label) floor \(floor), nothing settled \(offset)")
+          "\(reader): \(cursor.shard.label) floor \(floor), nothing settled \(offset)")
       }
       offset += 1
-      if track.fates[Offset(offset.rawValue - 1)]?.ok != nil { track.explained(below: offset) }
+      if cursor.recordStates[Offset(offset.rawValue - 1)]?.ok != nil {
+        cursor.explained(below: offset)
+      }
     }
   }
 
   /// Returns the number of records below `tail` that are certainly unsettled.
   func unsettledLeast(_ shard: Int, below tail: Offset) -> Int {
-    let track = mainTrack(of: shard)
+    let cursor = mainCursor(of: shard)
     var count = 0
-    var offset = max(track.requiredFrom, track.explainedBelow)
-    while offset < min(tail, track.shard.durableTail) {
-      if !mayBeSettled(offset, track) { count += 1 }
+    var offset = max(cursor.requiredFrom, cursor.explainedBelow)
+    while offset < min(tail, cursor.shard.durableTail) {
+      if !mayBeSettled(offset, cursor) { count += 1 }
       offset += 1
     }
     return count
@@ -471,10 +487,10 @@ final class SubscriptionModel {
 
   /// Returns the number of records from `requiredFrom` onwards that are certainly settled.
   func settledLeast(_ shard: Int) -> Int {
-    let track = mainTrack(of: shard)
+    let cursor = mainCursor(of: shard)
     // A terminated record stays in the backlog until its dead letter is appended.
-    return track.fates.values.count {
-      $0.ok != nil && $0.offset >= track.requiredFrom && !($0.isGivenUp && plan.buries)
+    return cursor.recordStates.values.count {
+      $0.ok != nil && $0.offset >= cursor.requiredFrom && !($0.isExhausted && plan.hasDeadLetters)
     }
   }
 
@@ -482,51 +498,55 @@ final class SubscriptionModel {
   var settledAndKept: Int {
     stream.shards.reduce(0) { sum, shard in
       sum
-        + mainTrack(of: shard.index).fates.values.count {
-          $0.ok != nil && $0.offset >= shard.trimAsked
+        + mainCursor(of: shard.index).recordStates.values.count {
+          $0.ok != nil && $0.offset >= shard.trimRequested
         }
     }
   }
 
   /// Returns the backlog below `tail` if no record had been settled.
   func owed(_ shard: Int, below tail: Offset) -> Int {
-    let track = mainTrack(of: shard)
-    return tail.distance(from: min(tail, track.start))
+    let cursor = mainCursor(of: shard)
+    return tail.distance(from: min(tail, cursor.start))
   }
 
   /// The certainly settled records, each as `cursor:offset`.
-  var okPlaces: Set<String> {
-    var places: Set<String> = []
-    for (id, track) in tracks {
-      for fate in track.fates.values where fate.ok != nil { places.insert("\(id):\(fate.offset)") }
+  var settledKeys: Set<String> {
+    var keys: Set<String> = []
+    for (id, cursor) in cursors {
+      for recordState in cursor.recordStates.values where recordState.ok != nil {
+        keys.insert("\(id):\(recordState.offset)")
+      }
     }
-    return places
+    return keys
   }
 
   /// Checks, once the backlog is empty, that every record that no consumer settled was counted as dropped.
   func checkDropped(_ dropped: Int) {
     var unexplained = 0
     for shard in stream.shards {
-      let track = mainTrack(of: shard.index)
-      var offset = track.requiredFrom
+      let cursor = mainCursor(of: shard.index)
+      var offset = cursor.requiredFrom
       while offset < shard.durableTail {
-        if !isExplained(offset, track) { unexplained += 1 }
+        if !isExplained(offset, cursor) { unexplained += 1 }
         offset += 1
       }
     }
-    if unexplained > (plan.buries ? 0 : dropped) {
+    if unexplained > (plan.hasDeadLetters ? 0 : dropped) {
       violate("nothing is lost", "\(unexplained) unsettled, \(dropped) dropped")
     }
   }
 
   /// Records that were certainly terminated but have not been found in the dead-letter stream.
   var missingDeadLetters: [(shard: ShardModel, offset: Offset)] {
-    guard plan.buries, !stream.mayBeDeleted, !stream.mayExpire else { return [] }
+    guard plan.hasDeadLetters, !stream.mayBeDeleted, !stream.mayExpire else { return [] }
     var missing: [(ShardModel, Offset)] = []
     for shard in stream.shards {
-      for fate in mainTrack(of: shard.index).fates.values
-      where fate.isGivenUp && fate.deadLetters == 0 && fate.offset >= shard.trimAsked {
-        missing.append((shard, fate.offset))
+      for recordState in mainCursor(of: shard.index).recordStates.values
+      where recordState.isExhausted && recordState.deadLetters == 0
+        && recordState.offset >= shard.trimRequested
+      {
+        missing.append((shard, recordState.offset))
       }
     }
     return missing.sorted { ($0.0.index, $0.1) < ($1.0.index, $1.1) }

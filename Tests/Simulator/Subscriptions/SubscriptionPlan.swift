@@ -6,7 +6,7 @@ struct SubscriptionPlan {
   var ordering: SubscriptionSpec.Ordering
   var start: SubscriptionStart
   var isWebhook: Bool
-  var buries: Bool
+  var hasDeadLetters: Bool
   var backoff: [Duration]
   /// The settings that can be updated, followed by the extremes of all values that were ever requested.
   private(set) var ackDeadline: Duration
@@ -17,13 +17,13 @@ struct SubscriptionPlan {
   private(set) var maxDeliveriesMin: Int
   private(set) var maxInFlightMax: Int
   /// The maximum size of a webhook batch, or nil if records are delivered individually.
-  var unitRecordsMax: Int?
+  var batchRecordsMax: Int?
 
   init(drawing random: inout Random) {
     ordering = [.key, .key, .shard, .none][random.below(4)]
     start = [.earliest, .earliest, .tail][random.below(3)]
     isWebhook = random.oneIn(4)
-    buries = random.oneIn(2)
+    hasDeadLetters = random.oneIn(2)
     backoff = (0..<random.below(3)).map { _ in .milliseconds(random.below(20)) }
     ackDeadline = Self.drawDeadline(&random)
     maxDeliveries = Self.drawDeliveries(&random)
@@ -32,7 +32,7 @@ struct SubscriptionPlan {
     maxDeliveriesMin = maxDeliveries
     maxDeliveriesMax = maxDeliveries
     maxInFlightMax = maxInFlight
-    unitRecordsMax = random.oneIn(2) ? 1 + random.below(8) : nil
+    batchRecordsMax = random.oneIn(2) ? 1 + random.below(8) : nil
   }
 
   private static func drawDeadline(_ random: inout Random) -> Duration {
@@ -46,7 +46,7 @@ struct SubscriptionPlan {
   }
 
   /// Whether records may reach `max_deliveries` and be dropped or dead-lettered without a `term`.
-  var mayGiveUp: Bool { !isWebhook && maxDeliveriesMin < 100 }
+  var mayExhaust: Bool { !isWebhook && maxDeliveriesMin < 100 }
 
   /// - Parameter bug: Ordering has no interface to wrap, so `orderForgotten` is planted in these settings.
   func fields(stream: String, deadLetter: String, _ bug: PlantedBug?) -> SubscriptionFields {
@@ -55,7 +55,7 @@ struct SubscriptionPlan {
     fields.start = .set(start)
     fields.ordering = .set(bug == .orderForgotten ? .none : ordering)
     fields.maxInFlight = .set(maxInFlight)
-    if buries { fields.deadLetter = .set(deadLetter) }
+    if hasDeadLetters { fields.deadLetter = .set(deadLetter) }
     if isWebhook {
       var delivery = DeliveryFields()
       delivery.kind = .set(.webhook)

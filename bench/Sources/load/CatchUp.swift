@@ -34,7 +34,7 @@ final class BodyReader {
         end += count
         return
       }
-      guard count < 0, errno == EAGAIN else { fail("the server closed during an answer") }
+      guard count < 0, errno == EAGAIN else { fail("the server closed during a response") }
       guard waitReady(descriptor, milliseconds: 20_000) else { fail("no byte for 20 s") }
     }
   }
@@ -127,7 +127,7 @@ enum CatchUp {
         isDone = (valueBytes > 0 ? bytes / valueBytes : lines) >= records
         return !isDone
       }
-      guard isDone || bytes > before else { fail("the answer ended at record \(lines)") }
+      guard isDone || bytes > before else { fail("the response ended at record \(lines)") }
       guard isDone || !reader.cursor.isEmpty else { fail("no cursor to go on from") }
       separator = path.contains("?") ? "&cursor=" : "?cursor="
     }

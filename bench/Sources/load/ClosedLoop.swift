@@ -1,14 +1,14 @@
 // Closed-loop append load over HTTP/1.1 or RESP: each connection waits for a response before it sends the next request.
 import Glibc
 
-enum Answer {
+enum ResponseStatus {
   case incomplete
   case complete(bytes: Int, isSuccess: Bool)
 }
 
 /// Finds the end of a response.
-protocol AnswerFraming {
-  static func answer(in bytes: UnsafeRawBufferPointer) -> Answer
+protocol ResponseFraming {
+  static func response(in bytes: UnsafeRawBufferPointer) -> ResponseStatus
 }
 
 /// A request's bytes, with the positions of its five-digit stream number and of each record's eight-digit key.
@@ -20,7 +20,7 @@ struct RequestTemplate {
   var keysAt: [Int] = []
 }
 
-struct ClosedLoop<Framing: AnswerFraming> {
+struct ClosedLoop<Framing: ResponseFraming> {
   private struct Connection {
     var descriptor: CInt
     let request: UnsafeMutablePointer<UInt8>
@@ -43,10 +43,10 @@ struct ClosedLoop<Framing: AnswerFraming> {
   private var nextStream = 0
 
   private var started = 0
-  private var answered = 0
-  private var refused = 0
+  private var responses = 0
+  private var rejected = 0
   private var reconnects = 0
-  private var firstRefusal = ""
+  private var firstRejection = ""
   private var latency = Histogram()
   private var time: UInt64 = 0
 
@@ -83,23 +83,23 @@ struct ClosedLoop<Framing: AnswerFraming> {
       }
       time = now()
       if limited {
-        if answered >= requestsMax { break }
+        if responses >= requestsMax { break }
       } else if time >= window.endsAt {
         break
       } else if window.opens(at: time) {
-        answered = 0
-        refused = 0
+        responses = 0
+        rejected = 0
         latency = Histogram()
       }
     }
     var report = Report()
     let (seconds, server) = window.close(into: &report)
-    report.add("answers", answered)
-    report.add("answers_per_second", Double(answered) / seconds)
-    report.add("records_per_second", Double(answered * recordsPerRequest) / seconds)
-    report.add("answers_per_server_second", Double(answered) / server)
-    report.add("refused", refused)
-    report.add("first_refusal", firstRefusal)
+    report.add("answers", responses)
+    report.add("answers_per_second", Double(responses) / seconds)
+    report.add("records_per_second", Double(responses * recordsPerRequest) / seconds)
+    report.add("answers_per_server_second", Double(responses) / server)
+    report.add("refused", rejected)
+    report.add("first_refusal", firstRejection)
     report.add("reconnects", reconnects)
     report.add("latency", latency)
     return report
@@ -108,12 +108,12 @@ struct ClosedLoop<Framing: AnswerFraming> {
   private mutating func start(_ index: Int) {
     guard started < requestsMax else { return }
     started += 1
-    if let place = template.digitsAt {
+    if let position = template.digitsAt {
       var rest = nextStream
       nextStream = nextStream + 1 == streams ? 0 : nextStream + 1
       let request = connections[index].request
       for digit in stride(from: 4, through: 0, by: -1) {
-        request[place + digit] = UInt8(48 + rest % 10)
+        request[position + digit] = UInt8(48 + rest % 10)
         rest /= 10
       }
     }
@@ -125,13 +125,13 @@ struct ClosedLoop<Framing: AnswerFraming> {
 
   /// Gives each record a pseudo-random key. The sequence is the same in every run.
   private mutating func drawKeys(_ request: UnsafeMutablePointer<UInt8>) {
-    for place in template.keysAt {
+    for position in template.keysAt {
       random ^= random << 13
       random ^= random >> 7
       random ^= random << 17
       var rest = Int(random >> 1) % keys
       for digit in stride(from: 7, through: 0, by: -1) {
-        request[place + digit] = UInt8(48 + rest % 10)
+        request[position + digit] = UInt8(48 + rest % 10)
         rest /= 10
       }
     }
@@ -167,20 +167,20 @@ struct ClosedLoop<Framing: AnswerFraming> {
     let received = connection.received + count
     connections[index].received = received
     let bytes = UnsafeRawBufferPointer(start: connection.input, count: received)
-    guard case .complete(let length, let isSuccess) = Framing.answer(in: bytes) else {
-      if received == Self.inputBytes { fail("an answer above \(received) bytes") }
+    guard case .complete(let length, let isSuccess) = Framing.response(in: bytes) else {
+      if received == Self.inputBytes { fail("a response exceeds \(received) bytes") }
       return
     }
-    guard length == received else { fail("more bytes than one answer") }
+    guard length == received else { fail("more bytes than one response") }
     connections[index].received = 0
     time = now()
     if isSuccess {
-      answered += 1
+      responses += 1
       latency.record(time - connection.startedAt)
     } else {
-      refused += 1
-      if firstRefusal.isEmpty { firstRefusal = String(decoding: bytes, as: UTF8.self) }
-      if refused > 10_000 { fail("refused: \(firstRefusal)") }
+      rejected += 1
+      if firstRejection.isEmpty { firstRejection = String(decoding: bytes, as: UTF8.self) }
+      if rejected > 10_000 { fail("rejected: \(firstRejection)") }
       // In a run with a fixed number of requests, a rejected request is retried.
       if requestsMax != .max { started -= 1 }
     }

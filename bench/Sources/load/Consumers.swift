@@ -6,7 +6,7 @@ struct ConsumerCounts {
   var tally: Tally
   var acks: AckQueue
   var acknowledged = 0
-  var refused = 0
+  var rejected = 0
   var emptyPulls = 0
   var pull = Histogram()
   var ack = Histogram()
@@ -18,20 +18,22 @@ struct ConsumerCounts {
     let ordering = options.text("ordering", "none")
     guard let ordering = Tally.Ordering(rawValue: ordering) else { fail("--ordering \(ordering)") }
     tally = Tally(ordering)
-    acks = AckQueue(portionMax: portion)
+    acks = AckQueue(batchMax: portion)
     held = options.integer("held", 0)
     records = options.integer("records")
   }
 
   /// Whether all records have been delivered.
   var isDrained: Bool { tally.messages >= records }
-  var hasToAck: Bool { acks.hasPortion && acks.count > held }
+  var hasToAck: Bool { acks.hasBatch && acks.count > held }
 
-  mutating func noteAnswer(_ answer: (status: Int, body: UnsafeRawBufferPointer), asked: Int) {
-    guard answer.status == 200 else { fail(String(decoding: answer.body, as: UTF8.self)) }
-    let accepted = AckQueue.accepted(answer.body)
+  mutating func recordResponse(
+    _ response: (status: Int, body: UnsafeRawBufferPointer), requested: Int
+  ) {
+    guard response.status == 200 else { fail(String(decoding: response.body, as: UTF8.self)) }
+    let accepted = AckQueue.accepted(response.body)
     acknowledged += accepted
-    refused += asked - accepted
+    rejected += requested - accepted
   }
 
   mutating func forget() {
@@ -47,7 +49,7 @@ struct ConsumerCounts {
     report.add("records_per_second", Double(acknowledged) / seconds)
     report.add("answers_per_server_second", Double(acknowledged) / server)
     report.add("delivered", tally.messages)
-    report.add("refused", refused)
+    report.add("refused", rejected)
     report.add("repeats", tally.repeats)
     report.add("out_of_order", tally.outOfOrder)
     report.add("empty_pulls", emptyPulls)
@@ -85,7 +87,7 @@ enum PullHTTP1 {
     func send(_ index: Int) {
       consumers[index].sentAt = time
       if counts.hasToAck {
-        let (request, count) = counts.acks.takePortion(path: path + ":ack")
+        let (request, count) = counts.acks.takeBatch(path: path + ":ack")
         consumers[index].acking = count
         consumers[index].client.send(request)
       } else {
@@ -95,19 +97,19 @@ enum PullHTTP1 {
     }
     func receive(_ index: Int) {
       let consumer = consumers[index]
-      guard let answer = consumer.client.receive() else { return }
+      guard let response = consumer.client.receive() else { return }
       time = now()
       if consumer.acking > 0 {
         counts.ack.record(time - consumer.sentAt)
-        counts.noteAnswer(answer, asked: consumer.acking)
+        counts.recordResponse(response, requested: consumer.acking)
       } else {
-        guard answer.status == 200 else { fail(String(decoding: answer.body, as: UTF8.self)) }
+        guard response.status == 200 else { fail(String(decoding: response.body, as: UTF8.self)) }
         let before = counts.tally.messages
-        Message.scan(answer.body, valueBytes: valueBytes, isKeyed: isKeyed) { message in
-          counts.tally.note(message)
+        Message.scan(response.body, valueBytes: valueBytes, isKeyed: isKeyed) { message in
+          counts.tally.record(message)
           counts.acks.append(message.ackID)
         }
-        counts.acks.closePortion()
+        counts.acks.closeBatch()
         if counts.tally.messages == before { counts.emptyPulls += 1 }
         counts.pull.record(time - consumer.sentAt)
       }
@@ -160,7 +162,7 @@ enum ConsumeSSE {
     var consumers = (0..<options.integer("consumers", 16)).map { index in
       let consumer = Consumer(
         events: HTTPClient(port: port), acks: HTTPClient(port: port),
-        waiting: AckQueue(portionMax: portion))
+        waiting: AckQueue(batchMax: portion))
       poller.add(consumer.events.descriptor, index: 2 * index)
       poller.add(consumer.acks.descriptor, index: 2 * index + 1)
       consumer.events.send(open)
@@ -169,29 +171,29 @@ enum ConsumeSSE {
     var time = now()
 
     func acknowledge(_ index: Int) {
-      guard consumers[index].acking == 0, consumers[index].waiting.hasPortion else { return }
-      let (request, count) = consumers[index].waiting.takePortion(path: path + ":ack")
+      guard consumers[index].acking == 0, consumers[index].waiting.hasBatch else { return }
+      let (request, count) = consumers[index].waiting.takeBatch(path: path + ":ack")
       consumers[index].acking = count
       consumers[index].sentAt = time
       consumers[index].acks.send(request)
     }
     func takeEvents(_ index: Int) {
       consumers[index].events.receive { bytes in
-        let whole = wholeEvents(bytes)
-        let events = UnsafeRawBufferPointer(rebasing: bytes[..<whole])
+        let totalBytes = completeEvents(bytes)
+        let events = UnsafeRawBufferPointer(rebasing: bytes[..<totalBytes])
         Message.scan(events, valueBytes: valueBytes, isKeyed: isKeyed) { message in
-          counts.tally.note(message)
+          counts.tally.record(message)
           consumers[index].waiting.append(message.ackID)
         }
-        return whole
+        return totalBytes
       }
-      if counts.isDrained { consumers[index].waiting.closePortion() }
+      if counts.isDrained { consumers[index].waiting.closeBatch() }
       acknowledge(index)
     }
-    func takeAnswer(_ index: Int) {
-      guard let answer = consumers[index].acks.receive() else { return }
+    func readResponse(_ index: Int) {
+      guard let response = consumers[index].acks.receive() else { return }
       counts.ack.record(time - consumers[index].sentAt)
-      counts.noteAnswer(answer, asked: consumers[index].acking)
+      counts.recordResponse(response, requested: consumers[index].acking)
       consumers[index].acking = 0
       acknowledge(index)
     }
@@ -200,7 +202,7 @@ enum ConsumeSSE {
     while time < window.endsAt, !counts.isDrained {
       _ = poller.wait(milliseconds: 100) { index, _ in
         time = now()
-        if index & 1 == 0 { takeEvents(index / 2) } else { takeAnswer(index / 2) }
+        if index & 1 == 0 { takeEvents(index / 2) } else { readResponse(index / 2) }
       }
       time = now()
       if window.opens(at: time) { counts.forget() }
@@ -214,7 +216,7 @@ enum ConsumeSSE {
   }
 
   /// Returns the number of bytes up to the end of the last complete event.
-  private static func wholeEvents(_ bytes: UnsafeRawBufferPointer) -> Int {
+  private static func completeEvents(_ bytes: UnsafeRawBufferPointer) -> Int {
     var end = bytes.count
     while end >= 2 {
       if bytes[end - 1] == 10, bytes[end - 2] == 10 { return end }

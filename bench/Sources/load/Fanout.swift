@@ -49,9 +49,9 @@ struct Readers {
   private mutating func awaitGreetings(_ greeting: String) {
     var heads = [[UInt8]](repeating: [], count: readers.count)
     var waiting = readers.count
-    let giveUpAt = now() + 60_000_000_000
+    let deadline = now() + 60_000_000_000
     while waiting > 0 {
-      guard now() < giveUpAt else { fail("\(waiting) readers got no \"\(greeting)\"") }
+      guard now() < deadline else { fail("\(waiting) readers got no \"\(greeting)\"") }
       _ = poller.wait(milliseconds: 100) { index, _ in
         let count = recv(readers[index].descriptor, buffer, Self.readBytes, 0)
         guard count > 0 else { fail("reader \(index) was closed at its start") }
@@ -133,7 +133,7 @@ struct Publisher {
   private let input = UnsafeMutableRawPointer.allocate(byteCount: 1 << 20, alignment: 16)
   private var received = 0
   private var sentTimes: [UInt64] = []
-  private var answered = 0
+  private var responses = 0
   private(set) var published = 0
   private(set) var requests = 0
   var latency = Histogram()
@@ -151,7 +151,7 @@ struct Publisher {
         + "\r\nContent-Length: \(bytes)\r\n\r\n").utf8)
   }
 
-  var unanswered: Int { requests - answered }
+  var outstanding: Int { requests - responses }
 
   mutating func publish(burst: Int, scheduledAt: UInt64) {
     var bytes: [UInt8] = []
@@ -164,14 +164,14 @@ struct Publisher {
       var event = "{\"mark\":\"T\(time)N\(number)\",\"text\":\""
       event += String(repeating: "x", count: eventBytes - event.utf8.count - 2) + "\"}"
       bytes += Array(event.utf8)
-      if isLines { bytes.append(10) } else { noteRequest(scheduledAt) }
+      if isLines { bytes.append(10) } else { recordRequest(scheduledAt) }
       published += 1
     }
-    if isLines { noteRequest(scheduledAt) }
+    if isLines { recordRequest(scheduledAt) }
     bytes.withUnsafeBytes { writeAll(descriptor, $0) }
   }
 
-  private mutating func noteRequest(_ time: UInt64) {
+  private mutating func recordRequest(_ time: UInt64) {
     requests += 1
     sentTimes.append(time)
   }
@@ -185,10 +185,10 @@ struct Publisher {
     var position = 0
     while position < received {
       let bytes = UnsafeRawBufferPointer(start: input + position, count: received - position)
-      guard case .complete(let length, let isSuccess) = HTTP1.answer(in: bytes) else { break }
+      guard case .complete(let length, let isSuccess) = HTTP1.response(in: bytes) else { break }
       guard isSuccess else { fail(String(decoding: bytes[..<length], as: UTF8.self)) }
-      latency.record(now() - sentTimes[answered])
-      answered += 1
+      latency.record(now() - sentTimes[responses])
+      responses += 1
       position += length
     }
     memmove(input, input + position, received - position)
@@ -256,13 +256,13 @@ enum Fanout {
         publisher.latency = Histogram()
       }
       publisher.publish(burst: burst, scheduledAt: time)
-      let giveUpAt = time + 30_000_000_000
-      while readers.deliveries < publisher.published * readers.count || publisher.unanswered > 0 {
+      let deadline = time + 30_000_000_000
+      while readers.deliveries < publisher.published * readers.count || publisher.outstanding > 0 {
         readers.receive(milliseconds: readers.count == 0 ? 0 : 1)
         publisher.receive()
-        guard now() < giveUpAt else {
+        guard now() < deadline else {
           let missing = publisher.published * readers.count - readers.deliveries
-          fail("\(missing) deliveries never came")
+          fail("\(missing) deliveries never arrived")
         }
       }
       time = now()
@@ -294,8 +294,8 @@ enum Fanout {
 
   /// Waits up to 10 seconds for outstanding deliveries, so that only lost events are missing afterwards.
   private static func settle(_ readers: inout Readers, _ publisher: inout Publisher) {
-    let giveUpAt = now() + 10_000_000_000
-    while readers.deliveries < publisher.published * readers.count, now() < giveUpAt {
+    let deadline = now() + 10_000_000_000
+    while readers.deliveries < publisher.published * readers.count, now() < deadline {
       readers.receive(milliseconds: 10)
       publisher.receive()
     }

@@ -2,7 +2,7 @@
 import CLinux
 import Glibc
 
-enum HTTP1: AnswerFraming {
+enum HTTP1: ResponseFraming {
   /// Builds a request. A `{stream}` in `path` is replaced by a five-digit stream number.
   static func request(
     _ method: String, path: String, contentType: String, body: [UInt8], extra: String = ""
@@ -47,9 +47,9 @@ enum HTTP1: AnswerFraming {
     return Head(status: status, bytes: headBytes, contentLength: contentLength)
   }
 
-  static func answer(in bytes: UnsafeRawBufferPointer) -> Answer {
+  static func response(in bytes: UnsafeRawBufferPointer) -> ResponseStatus {
     guard let head = head(in: bytes) else { return .incomplete }
-    guard let length = head.contentLength else { fail("an answer without Content-Length") }
+    guard let length = head.contentLength else { fail("a response has no Content-Length") }
     guard bytes.count >= head.bytes + length else { return .incomplete }
     return .complete(bytes: head.bytes + length, isSuccess: head.status / 100 == 2)
   }

@@ -3,8 +3,8 @@ import Glibc
 
 /// Removes chunked framing in place. It keeps state between calls, so a chunk header may span two reads.
 struct ChunkFraming {
-  private enum Place { case size, data, dataEnd, trailer }
-  private var place = Place.size
+  private enum State { case size, data, dataEnd, trailer }
+  private var state = State.size
   private var size = 0
   private var digits = 0
   /// Whether the last chunk and the trailer have been read.
@@ -17,22 +17,22 @@ struct ChunkFraming {
     var read = from
     var write = write
     while read < end, !isOver {
-      switch place {
+      switch state {
       case .data:
         let count = min(size, end - read)
         if read != write { memmove(base + write, base + read, count) }
         read += count
         write += count
         size -= count
-        if size == 0 { place = .dataEnd }
+        if size == 0 { state = .dataEnd }
       case .dataEnd:
-        if base.load(fromByteOffset: read, as: UInt8.self) == 10 { place = .size }
+        if base.load(fromByteOffset: read, as: UInt8.self) == 10 { state = .size }
         read += 1
       case .size:
         let byte = base.load(fromByteOffset: read, as: UInt8.self)
         read += 1
         if byte == 10 {
-          place = size == 0 ? .trailer : .data
+          state = size == 0 ? .trailer : .data
           digits = 0
         } else if byte != 13 {
           size = size * 16 + Int(byte <= 57 ? byte - 48 : (byte | 32) - 87)
@@ -72,7 +72,7 @@ final class HTTPClient {
     guard let head = read() else { return nil }
     if let length = head.contentLength {
       guard received >= head.bytes + length else { return nil }
-      guard received == head.bytes + length else { fail("more bytes than one answer") }
+      guard received == head.bytes + length else { fail("more bytes than one response") }
     } else if !framing.isOver {
       return nil
     }
@@ -88,7 +88,7 @@ final class HTTPClient {
     let body = UnsafeRawBufferPointer(start: input + head.bytes, count: received - head.bytes)
     guard head.status == 200 else { fail(String(decoding: body, as: UTF8.self)) }
     guard !framing.isOver else {
-      fail("the answer ended: \(String(decoding: body, as: UTF8.self))")
+      fail("the response ended: \(String(decoding: body, as: UTF8.self))")
     }
     let used = consume(body)
     memmove(input + head.bytes, body.baseAddress! + used, body.count - used)
@@ -97,7 +97,7 @@ final class HTTPClient {
 
   /// Reads available data and removes chunked framing. Returns the response head once it is complete.
   private func read() -> HTTP1.Head? {
-    guard received < Self.inputBytes else { fail("an answer above \(received) bytes") }
+    guard received < Self.inputBytes else { fail("a response exceeds \(received) bytes") }
     let count = recv(descriptor, input + received, Self.inputBytes - received, 0)
     guard count > 0 else {
       guard count < 0, errno == EAGAIN else { fail("the server closed a connection") }

@@ -116,17 +116,17 @@ enum JetStreamAppend {
         "PUB $JS.API.STREAM.CREATE.s\(stream) _M \(configuration.utf8.count)\r\n"
           + "\(configuration)\r\n")
     }
-    awaitAnswers(count, saying: "\"did_create\":true", on: connection)
+    awaitResponses(count, saying: "\"did_create\":true", on: connection)
   }
 
   private static func removeStreams(_ count: Int, on connection: NATSConnection) {
     for stream in 0..<count {
       connection.write("PUB $JS.API.STREAM.DELETE.s\(stream) _M 0\r\n\r\n")
     }
-    awaitAnswers(count, saying: "\"success\":true", on: connection)
+    awaitResponses(count, saying: "\"success\":true", on: connection)
   }
 
-  private static func awaitAnswers(
+  private static func awaitResponses(
     _ count: Int, saying word: String, on connection: NATSConnection
   ) {
     var received = 0
@@ -134,8 +134,8 @@ enum JetStreamAppend {
       connection.flush()
       connection.fill(milliseconds: 10_000)
       while let message = connection.nextMessage() {
-        let answer = String(decoding: message.payload, as: UTF8.self)
-        guard answer.contains(word) else { fail("stream: \(answer)") }
+        let response = String(decoding: message.payload, as: UTF8.self)
+        guard response.contains(word) else { fail("stream: \(response)") }
         received += 1
       }
     }

@@ -9,7 +9,7 @@ private struct PullWorker {
   /// The number of messages that the pull requests in flight may still deliver.
   var expected = 0
   var unconfirmed = 0
-  var askedAt: UInt64 = 0
+  var requestedAt: UInt64 = 0
 }
 
 struct JetStreamPull {
@@ -57,13 +57,13 @@ struct JetStreamPull {
 
   private mutating func run(_ options: Options) -> Report {
     for index in workers.indices {
-      for _ in 0..<ahead { ask(index) }
+      for _ in 0..<ahead { requestBatch(index) }
       flush(index)
     }
-    while waiting.count < held, tally.messages < records { turn() }
+    while waiting.count < held, tally.messages < records { pollOnce() }
     var window = Window(options)
     while time < window.endsAt, tally.messages < records {
-      turn()
+      pollOnce()
       if window.opens(at: time) {
         acknowledged = 0
         latency = Histogram()
@@ -84,7 +84,7 @@ struct JetStreamPull {
     return report
   }
 
-  private mutating func turn() {
+  private mutating func pollOnce() {
     _ = poller.wait(milliseconds: 100) { index, _ in
       time = now()
       receive(index)
@@ -92,10 +92,10 @@ struct JetStreamPull {
     time = now()
   }
 
-  private mutating func ask(_ index: Int) {
+  private mutating func requestBatch(_ index: Int) {
     workers[index].connection.output.append(contentsOf: workers[index].pull)
     workers[index].expected += batch
-    workers[index].askedAt = time
+    workers[index].requestedAt = time
   }
 
   private mutating func receive(_ index: Int) {
@@ -113,15 +113,17 @@ struct JetStreamPull {
         }
         workers[index].expected -= Self.pendingMessages(status) ?? batch
       } else {
-        tally.note(AckLines.message(message.reply))
+        tally.record(AckLines.message(message.reply))
         waiting.append(message.reply)
         workers[index].expected -= 1
-        if workers[index].expected % batch == 0 { latency.record(time - workers[index].askedAt) }
+        if workers[index].expected % batch == 0 {
+          latency.record(time - workers[index].requestedAt)
+        }
       }
     }
     acknowledge(index)
     if workers[index].unconfirmed == 0 {
-      while workers[index].expected <= batch * (ahead - 1) { ask(index) }
+      while workers[index].expected <= batch * (ahead - 1) { requestBatch(index) }
     }
     flush(index)
   }
@@ -155,8 +157,8 @@ struct JetStreamPull {
     while true {
       connection.fill(milliseconds: 10_000)
       guard let message = connection.nextMessage() else { continue }
-      let answer = String(decoding: message.payload, as: UTF8.self)
-      guard answer.contains("\"name\":\"c\"") else { fail("consumer: \(answer)") }
+      let response = String(decoding: message.payload, as: UTF8.self)
+      guard response.contains("\"name\":\"c\"") else { fail("consumer: \(response)") }
       return
     }
   }

@@ -82,7 +82,7 @@ struct Tally {
 
   init(_ ordering: Ordering) { self.ordering = ordering }
 
-  mutating func note(_ message: Message) {
+  mutating func record(_ message: Message) {
     messages += 1
     while seen.count <= message.shard {
       seen.append([])
@@ -108,18 +108,18 @@ struct Tally {
 
 /// A queue of pending acknowledgements, grouped into one batch per request.
 struct AckQueue {
-  private struct Portion {
+  private struct Batch {
     var text: [UInt8] = []
     var count = 0
   }
-  private var portions: [Portion] = []
+  private var batches: [Batch] = []
   private var first = 0
-  private var open = Portion()
-  private let portionMax: Int
+  private var open = Batch()
+  private let batchMax: Int
   /// The number of acknowledgements in the queue.
   private(set) var count = 0
 
-  init(portionMax: Int) { self.portionMax = portionMax }
+  init(batchMax: Int) { self.batchMax = batchMax }
 
   mutating func append(_ ackID: UnsafeRawBufferPointer) {
     if open.count > 0 { open.text.append(44) }
@@ -128,26 +128,26 @@ struct AckQueue {
     open.text.append(34)
     open.count += 1
     count += 1
-    if open.count == portionMax { closePortion() }
+    if open.count == batchMax { closeBatch() }
   }
 
   /// Completes the current batch even if it is not full.
-  mutating func closePortion() {
+  mutating func closeBatch() {
     guard open.count > 0 else { return }
-    portions.append(open)
-    open = Portion()
-    open.text.reserveCapacity(portionMax * 48)
+    batches.append(open)
+    open = Batch()
+    open.text.reserveCapacity(batchMax * 48)
   }
 
-  var hasPortion: Bool { first < portions.count }
+  var hasBatch: Bool { first < batches.count }
 
   /// Removes the oldest batch, and returns the request that acknowledges it.
-  mutating func takePortion(path: String) -> (request: [UInt8], count: Int) {
-    let portion = portions[first]
-    portions[first].text = []
+  mutating func takeBatch(path: String) -> (request: [UInt8], count: Int) {
+    let portion = batches[first]
+    batches[first].text = []
     first += 1
     if first == 4096 {
-      portions.removeFirst(first)
+      batches.removeFirst(first)
       first = 0
     }
     count -= portion.count

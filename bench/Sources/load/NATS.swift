@@ -122,7 +122,7 @@ final class NATSConnection {
       end -= 1
       return value
     }
-    let whole = lastNumber()
+    let totalBytes = lastNumber()
     let headers = hasHeaders ? lastNumber() : 0
     var position = hasHeaders ? 5 : 4
     func nextWord() -> Range<Int> {
@@ -135,13 +135,13 @@ final class NATSConnection {
     let subject = nextWord()
     _ = nextWord()
     let reply = nextWord()
-    guard bytes.count >= lineBytes + whole + 2 else { return nil }
-    start += lineBytes + whole + 2
+    guard bytes.count >= lineBytes + totalBytes + 2 else { return nil }
+    start += lineBytes + totalBytes + 2
     return Message(
       subject: UnsafeRawBufferPointer(rebasing: bytes[subject]),
       reply: UnsafeRawBufferPointer(rebasing: bytes[reply]),
       headers: UnsafeRawBufferPointer(rebasing: bytes[lineBytes..<(lineBytes + headers)]),
       payload: UnsafeRawBufferPointer(
-        rebasing: bytes[(lineBytes + headers)..<(lineBytes + whole)]))
+        rebasing: bytes[(lineBytes + headers)..<(lineBytes + totalBytes)]))
   }
 }

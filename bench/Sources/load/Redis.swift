@@ -1,9 +1,9 @@
 // Closed-loop append load for Redis, with one record per XADD command.
 import Glibc
 
-enum RESP: AnswerFraming {
+enum RESP: ResponseFraming {
   /// Parses an XADD response, which is a bulk string with the entry's ID or an error line.
-  static func answer(in bytes: UnsafeRawBufferPointer) -> Answer {
+  static func response(in bytes: UnsafeRawBufferPointer) -> ResponseStatus {
     guard let start = bytes.baseAddress, let line = memchr(start, 10, bytes.count) else {
       return .incomplete
     }
@@ -13,8 +13,8 @@ enum RESP: AnswerFraming {
     }
     var length = 0
     for byte in bytes[1..<(lineBytes - 2)] { length = length * 10 + Int(byte &- 48) }
-    let whole = lineBytes + length + 2
-    return bytes.count < whole ? .incomplete : .complete(bytes: whole, isSuccess: true)
+    let totalBytes = lineBytes + length + 2
+    return bytes.count < totalBytes ? .incomplete : .complete(bytes: totalBytes, isSuccess: true)
   }
 }
 

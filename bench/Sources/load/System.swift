@@ -16,12 +16,12 @@ func connectLoopback(port: Int) -> CInt {
   guard descriptor >= 0 else { fail("socket: errno \(errno)") }
   let result = withLoopback(port: port) { connect(descriptor, $0, $1) }
   guard result == 0 else { fail("connect to port \(port): errno \(errno)") }
-  makeQuick(descriptor)
+  configureSocket(descriptor)
   return descriptor
 }
 
 /// Disables Nagle's algorithm and makes the socket non-blocking.
-func makeQuick(_ descriptor: CInt) {
+func configureSocket(_ descriptor: CInt) {
   var one: CInt = 1
   setsockopt(
     descriptor, CInt(IPPROTO_TCP), TCP_NODELAY, &one, socklen_t(MemoryLayout<CInt>.size))
@@ -121,7 +121,7 @@ enum ProcessUsage {
     for process in processes {
       // The name in parentheses may contain spaces, so fields are counted from its end.
       let text = contents("/proc/\(process)/stat")
-      guard let name = text.lastIndex(of: ")") else { fail("process \(process) is gone") }
+      guard let name = text.lastIndex(of: ")") else { fail("process \(process) no longer exists") }
       let fields = text[text.index(after: name)...].split(separator: " ")
       ticks += Int(fields[11])! + Int(fields[12])!
     }
@@ -133,7 +133,7 @@ enum ProcessUsage {
     for process in processes {
       let fields = contents("/proc/\(process)/statm").split(separator: " ")
       guard fields.count > 1, let pages = Int(fields[1]) else {
-        fail("process \(process) is gone")
+        fail("process \(process) no longer exists")
       }
       bytes += pages * Int(sysconf(CInt(_SC_PAGESIZE)))
     }
@@ -144,8 +144,8 @@ enum ProcessUsage {
   static func ownSeconds() -> Double {
     var usage = rusage()
     getrusage(CInt(RUSAGE_SELF.rawValue), &usage)
-    let whole = usage.ru_utime.tv_sec + usage.ru_stime.tv_sec
-    return Double(whole) + Double(usage.ru_utime.tv_usec + usage.ru_stime.tv_usec) / 1e6
+    let totalBytes = usage.ru_utime.tv_sec + usage.ru_stime.tv_sec
+    return Double(totalBytes) + Double(usage.ru_utime.tv_usec + usage.ru_stime.tv_usec) / 1e6
   }
 
   private static func contents(_ path: String) -> String {

@@ -12,7 +12,7 @@ private struct Receiver {
     var received = 0
   }
   private static let inputBytes = 64 * 1024
-  private static let answer = Array("HTTP/1.1 204 No Content\r\n\r\n".utf8)
+  private static let response = Array("HTTP/1.1 204 No Content\r\n\r\n".utf8)
 
   let listener: CInt
   private var clients: [Int: Client] = [:]
@@ -28,7 +28,7 @@ private struct Receiver {
   mutating func accept() -> CInt? {
     let descriptor = Glibc.accept(listener, nil, nil)
     guard descriptor >= 0 else { return nil }
-    makeQuick(descriptor)
+    configureSocket(descriptor)
     clients[Int(descriptor)] = Client(descriptor: descriptor)
     connectionsMax = max(connectionsMax, clients.count)
     return descriptor
@@ -52,15 +52,15 @@ private struct Receiver {
     if let head = HTTP1.head(in: bytes) {
       guard let length = head.contentLength else { fail("a webhook without Content-Length") }
       if bytes.count == head.bytes + length {
-        note(UnsafeRawBufferPointer(rebasing: bytes[head.bytes...]), at: time)
+        recordDelivery(UnsafeRawBufferPointer(rebasing: bytes[head.bytes...]), at: time)
         client.received = 0
-        Self.answer.withUnsafeBytes { writeAll(client.descriptor, $0) }
+        Self.response.withUnsafeBytes { writeAll(client.descriptor, $0) }
       }
     }
     clients[descriptor] = client
   }
 
-  private mutating func note(_ body: UnsafeRawBufferPointer, at time: UInt64) {
+  private mutating func recordDelivery(_ body: UnsafeRawBufferPointer, at time: UInt64) {
     guard let start = body.baseAddress, body.count >= Mark.bytes,
       let found = memmem(start, body.count - Mark.bytes + 10, Mark.name, Mark.name.count)
     else { fail("a webhook without its mark: \(String(decoding: body, as: UTF8.self))") }
@@ -131,8 +131,8 @@ private struct Appender {
   }
 
   mutating func receive(_ index: Int) {
-    guard let answer = clients[index].receive() else { return }
-    guard answer.status == 200 else { fail(String(decoding: answer.body, as: UTF8.self)) }
+    guard let response = clients[index].receive() else { return }
+    guard response.status == 200 else { fail(String(decoding: response.body, as: UTF8.self)) }
     latency.record(now() - dueAt[index])
     free.append(index)
   }
@@ -150,7 +150,7 @@ enum WebhookLatency {
     for (index, descriptor) in appender.descriptors.enumerated() {
       poller.add(descriptor, index: firstAppender + index)
     }
-    func turn(milliseconds: CInt) {
+    func pollOnce(milliseconds: CInt) {
       _ = poller.wait(milliseconds: milliseconds) { index, _ in
         if index >= firstAppender {
           appender.receive(index - firstAppender)
@@ -174,7 +174,7 @@ enum WebhookLatency {
       }
       // Measure from the scheduled time, not the send time, to avoid coordinated omission.
       while time >= dueAt, appender.append(dueAt: dueAt) { dueAt += interval }
-      turn(milliseconds: dueAt > time + 2_000_000 ? 1 : 0)
+      pollOnce(milliseconds: dueAt > time + 2_000_000 ? 1 : 0)
       time = now()
     }
     var report = Report()
@@ -183,11 +183,11 @@ enum WebhookLatency {
     report.add("deliveries_per_server_second", Double(receiver.latency.count) / server)
     report.add("latency", receiver.latency)
     report.add("append", appender.latency)
-    let giveUpAt = now() + 10_000_000_000
+    let deadline = now() + 10_000_000_000
     while receiver.deliveries - receiver.repeats < appender.appended || !appender.isIdle,
-      now() < giveUpAt
+      now() < deadline
     {
-      turn(milliseconds: 10)
+      pollOnce(milliseconds: 10)
     }
     report.add("appended", appender.appended)
     report.add("undelivered", appender.appended - (receiver.deliveries - receiver.repeats))

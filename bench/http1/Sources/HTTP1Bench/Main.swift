@@ -77,15 +77,15 @@ func times(rounds: Int) {
         theirs.append(time(Decoder(), read, perRead: perRead, reads: 40_000 / perRead))
       }
       let ratio = rounded(median(theirs) / median(ours))
-      let figures = "\(rounded(median(ours))) | \(rounded(median(theirs))) | \(ratio)"
-      print("| \(workload.name) | \(perRead) | \(figures) |")
+      let cells = "\(rounded(median(ours))) | \(rounded(median(theirs))) | \(ratio)"
+      print("| \(workload.name) | \(perRead) | \(cells) |")
     }
   }
 }
 
 /// Reads cases from standard input, one per line: a name, a tab, and hexadecimal bytes. A second request is appended to
 /// each case, and is parsed only if the first is accepted.
-func verdicts() {
+func printDecisions() {
   print("| case | ours | NIO's decoder |")
   print("| --- | --- | --- |")
   var counts = (ours: 0, theirs: 0, all: 0)
@@ -99,20 +99,20 @@ func verdicts() {
         UInt8(String(decoding: digits[index...(index + 1)], as: UTF8.self), radix: 16)!)
     }
     bytes.writeString("GET /smuggled HTTP/1.1\r\nHost: localhost\r\n\r\n")
-    let ours = verdict(Strict(keepsTargets: true), bytes)
-    let theirs = verdict(Decoder(keepsTargets: true), bytes)
+    let ours = decision(Strict(keepsTargets: true), bytes)
+    let theirs = decision(Decoder(keepsTargets: true), bytes)
     counts.all += 1
-    if ours.isRefused { counts.ours += 1 }
-    if theirs.isRefused { counts.theirs += 1 }
+    if ours.isRejected { counts.ours += 1 }
+    if theirs.isRejected { counts.theirs += 1 }
     print("| \(parts[0]) | \(ours.text) | \(theirs.text) |")
   }
   print("\nRefused: ours \(counts.ours), NIO's decoder \(counts.theirs), of \(counts.all).")
 }
 
-func verdict(_ parser: any Parsing, _ bytes: ByteBuffer) -> (text: String, isRefused: Bool) {
+func decision(_ parser: any Parsing, _ bytes: ByteBuffer) -> (text: String, isRejected: Bool) {
   parser.receive(bytes)
   let outcome = parser.outcome
-  if outcome.isRefused { return ("refuses", true) }
+  if outcome.isRejected { return ("refuses", true) }
   return (outcome.whole > 0 ? "accepts" : "waits for its body", false)
 }
 
@@ -121,7 +121,7 @@ enum Main {
   static func main() {
     switch CommandLine.arguments.dropFirst().first {
     case "times": times(rounds: 15)
-    case "verdicts": verdicts()
+    case "verdicts": printDecisions()
     default: print("usage: HTTP1Bench times | verdicts < CASES")
     }
   }

@@ -12,7 +12,7 @@ struct Outcome {
   var targets: [String] = []
   var fields = 0
   var bodyBytes = 0
-  var isRefused = false
+  var isRejected = false
 }
 
 /// One connection's parser.
@@ -32,7 +32,7 @@ final class Strict: Parsing {
 
   func receive(_ bytes: ByteBuffer) {
     if held.readableBytes == 0 { held = bytes } else { held.writeImmutableBuffer(bytes) }
-    while !outcome.isRefused {
+    while !outcome.isRejected {
       var position = 0
       let event = held.withUnsafeReadableBytes { parser.next(in: $0, at: &position) }
       switch event {
@@ -47,7 +47,7 @@ final class Strict: Parsing {
         let body = held.getSlice(at: held.readerIndex + range.lowerBound, length: range.count)
         outcome.bodyBytes += body?.readableBytes ?? 0
       case .end: outcome.whole += 1
-      case .failed: outcome.isRefused = true
+      case .failed: outcome.isRejected = true
       }
       held.moveReaderIndex(forwardBy: position)
     }
@@ -73,7 +73,7 @@ final class Decoder: Parsing {
       }
     }
 
-    func errorCaught(context: ChannelHandlerContext, error: any Error) { outcome.isRefused = true }
+    func errorCaught(context: ChannelHandlerContext, error: any Error) { outcome.isRejected = true }
   }
 
   private let counter: Counter

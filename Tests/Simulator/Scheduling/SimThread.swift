@@ -7,20 +7,20 @@ import Dispatch
   import Musl
 #endif
 
-final class Place {
+final class SimThread {
   let name: String
   unowned let world: World
   /// True for a worker thread, which may block in disk calls. False for an event loop, which must not.
   let mayBlock: Bool
   var weight = 16
   var isDead = false
-  /// While set, the thread gets no turns and its jobs stay queued.
+  /// While set, the thread does not run and its jobs stay queued.
   var isPaused = false
   private var jobs: [@Sendable () -> Void] = []
   private var jobsStart = 0
   /// Whether the current job is suspended in a blocking call.
-  private var isHeldUp = false
-  private var thread: TurnThread?
+  private var isSuspended = false
+  private var backing: BackingThread?
 
   init(name: String, world: World, mayBlock: Bool) {
     self.name = name
@@ -28,7 +28,7 @@ final class Place {
     self.mayBlock = mayBlock
   }
 
-  var isRunnable: Bool { !isPaused && (isHeldUp || jobsStart < jobs.count) }
+  var isRunnable: Bool { !isPaused && (isSuspended || jobsStart < jobs.count) }
 
   func queue(_ job: @escaping @Sendable () -> Void) {
     guard !isDead else { return }
@@ -51,23 +51,23 @@ final class Place {
   }
 
   /// Runs or resumes one job until it finishes or makes a blocking call.
-  func takeTurn() {
+  func runStep() {
     guard mayBlock else { return nextJob()() }
-    if isHeldUp {
-      isHeldUp = false
-      thread!.proceed()
+    if isSuspended {
+      isSuspended = false
+      backing!.proceed()
     } else {
-      if thread == nil { thread = TurnThread() }
-      thread!.run(nextJob())
+      if backing == nil { backing = BackingThread() }
+      backing!.run(nextJob())
     }
   }
 
-  /// Suspends the current job in a blocking call, so that other threads can take turns.
-  func holdUp() {
+  /// Suspends the current job in a blocking call, so that other threads can run.
+  func suspend() {
     guard !isDead else { return }
     precondition(mayBlock, "a loop cannot be held up")
-    isHeldUp = true
-    thread!.holdUp()
+    isSuspended = true
+    backing!.suspend()
   }
 
   /// Lets a suspended job finish, with all of its calls failing, and ends the thread.
@@ -75,17 +75,17 @@ final class Place {
     precondition(isDead)
     jobs = []
     jobsStart = 0
-    if isHeldUp {
-      isHeldUp = false
-      thread!.proceed()
+    if isSuspended {
+      isSuspended = false
+      backing!.proceed()
     }
-    thread?.end()
-    thread = nil
+    backing?.end()
+    backing = nil
   }
 }
 
 /// A real thread that runs only while the scheduler waits for it.
-private final class TurnThread: Sendable {
+private final class BackingThread: Sendable {
   private let go = DispatchSemaphore(value: 0)
   private let done = DispatchSemaphore(value: 0)
   private let job = Held(JobBox())
@@ -99,16 +99,16 @@ private final class TurnThread: Sendable {
   }
 
   init() {
-    var thread = pthread_t()
+    var backing = pthread_t()
     let body = Unmanaged.passRetained(self)
     let status = pthread_create(
-      &thread, nil,
+      &backing, nil,
       { argument in
-        Unmanaged<TurnThread>.fromOpaque(argument!).takeRetainedValue().loop()
+        Unmanaged<BackingThread>.fromOpaque(argument!).takeRetainedValue().loop()
         return nil
       }, body.toOpaque())
     precondition(status == 0, "no thread: \(status)")
-    pthread_detach(thread)
+    pthread_detach(backing)
   }
 
   private func loop() {
@@ -119,7 +119,7 @@ private final class TurnThread: Sendable {
     }
   }
 
-  /// Runs the pending job, if any. As a separate function, it releases the job's captures before the turn ends.
+  /// Runs the pending job, if any. As a separate function, it releases the job's captures before the step ends.
   private func runJob() -> Bool {
     guard let next = job.value.take() else { return false }
     next()
@@ -134,12 +134,12 @@ private final class TurnThread: Sendable {
   func proceed() {
     go.signal()
     guard done.wait(timeout: .now() + .seconds(60)) == .success else {
-      fatalError("a job never came back: does it wait for a lock that is held across a disk call?")
+      fatalError("a job never returned: does it wait for a lock that is held across a disk call?")
     }
   }
 
-  /// Returns control to the scheduler and waits for the next turn. Must be called on this thread.
-  func holdUp() {
+  /// Returns control to the scheduler and waits for the next step. Must be called on this thread.
+  func suspend() {
     done.signal()
     go.wait()
   }

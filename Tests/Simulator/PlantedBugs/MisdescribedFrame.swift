@@ -5,7 +5,9 @@ import Wire
 public enum MisdescribedFrame {
   /// Returns `frame` with its value lengths replaced, without validation. The frame must be plain and have no annex.
   public static func make(_ frame: Frame, lengths: [Int]) -> Frame {
-    precondition(frame.flags.contains(.plain) && frame.annex == nil, "it would have more to say")
+    precondition(
+      frame.flags.contains(.plain) && frame.annex == nil,
+      "the frame must be plain and have no annex")
     var (valuesStart, metaStart) = (0, 0)
     FrameChunk([frame]).forEachFrame { header, _ in
       (valuesStart, metaStart) = (header.valuesStart, header.metaStart)
@@ -14,11 +16,11 @@ public enum MisdescribedFrame {
     for length in lengths { Varint.write(UInt64(length), into: &bytes) }
     // The field positions are specified under "Header" in docs/formats.md.
     bytes.setInteger(UInt32(bytes.readableBytes), at: 4, endianness: .little)
-    func put(checksumOf range: Range<Int>, at place: Int) {
+    func put(checksumOf range: Range<Int>, at position: Int) {
       let checksum = bytes.withUnsafeReadableBytes {
         CRC32C.checksum(UnsafeRawBufferPointer(rebasing: $0[range]))
       }
-      bytes.setInteger(checksum, at: place, endianness: .little)
+      bytes.setInteger(checksum, at: position, endianness: .little)
     }
     put(checksumOf: valuesStart..<bytes.readableBytes, at: 12)
     put(checksumOf: 12..<valuesStart, at: 8)

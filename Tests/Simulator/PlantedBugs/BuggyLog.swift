@@ -2,10 +2,10 @@
 import Engine
 import Wire
 
-final class SabotagedLog: LogStore {
+final class BuggyLog: LogStore {
   private final class State {
-    var clients: [ShardID: SabotagedClient] = [:]
-    var journals: [ShardID: SabotagedJournal] = [:]
+    var clients: [ShardID: BuggyClient] = [:]
+    var journals: [ShardID: BuggyJournal] = [:]
   }
   private let base: any LogStore
   private let bug: PlantedBug
@@ -24,18 +24,18 @@ final class SabotagedLog: LogStore {
     reply: @escaping @Sendable (Result<ShardRecovery, LogError>) -> Void
   ) {
     let known = state.value.clients[shard]
-    let between = known?.base === client ? known! : SabotagedClient(client, bug)
+    let between = known?.base === client ? known! : BuggyClient(client, bug)
     state.value.clients[shard] = between
     base.open(shard, epoch: epoch, client: between) { [bug] result in
       guard case .success(var recovery) = result else { return reply(result) }
       if bug == .lastCopyForgotten {
-        let last = recovery.stamps.lastIndex { SabotagedNotes.areIn($0.extras) }
+        let last = recovery.stamps.lastIndex { BuggyConfirmations.areIn($0.extras) }
         if let last { recovery.stamps.remove(at: last) }
       }
       for index in recovery.stamps.indices {
-        let isBurial =
+        let isDeadLetter =
           recovery.stamps[index].extras.producer?.id.hasPrefix("_subscription.") ?? false
-        if bug == .producersForgotten || bug == .burialsUnnumbered && isBurial {
+        if bug == .producersForgotten || bug == .burialsUnnumbered && isDeadLetter {
           recovery.stamps[index].extras.producer = nil
         }
       }
@@ -47,14 +47,14 @@ final class SabotagedLog: LogStore {
     guard let client = state.value.clients[frame.shard] else { return base.append(frame) }
     client.staged.append(frame)
     if bug == .lengthsExchanged { return base.append(MisdescribedFrame.exchanged(frame)) }
-    if bug == .notesNotWritten { return base.append(SabotagedNotes.rewritten(frame)) }
-    guard SabotagedJournal.isJournal(frame) else { return base.append(frame) }
+    if bug == .notesNotWritten { return base.append(BuggyConfirmations.rewritten(frame)) }
+    guard BuggyJournal.isJournal(frame) else { return base.append(frame) }
     client.isJournal = true
     if bug == .journalAnsweredEarly {
       let held = Held(client)
-      executor(of: frame.shard).execute { held.value.answerEarly() }
+      executor(of: frame.shard).execute { held.value.respondEarly() }
     }
-    var journal = state.value.journals[frame.shard] ?? SabotagedJournal()
+    var journal = state.value.journals[frame.shard] ?? BuggyJournal()
     base.append(journal.rewritten(frame, bug))
     state.value.journals[frame.shard] = journal
   }
@@ -68,7 +68,7 @@ final class SabotagedLog: LogStore {
       if bug == .journalTrimmedTooFar {
         return base.trim(shard, before: before + 1, epoch: epoch)
       }
-      if client.hasAnsweredEarly {
+      if client.hasRespondedEarly {
         // Delay the trim, because the store cannot trim frames that are not yet committed.
         executor(of: shard).schedule(after: .milliseconds(1)) { [self] in
           trim(shard, before: before, epoch: epoch)
@@ -100,7 +100,7 @@ final class SabotagedLog: LogStore {
     let state = state
     base.read(shard, from: from, bytesMax: bytesMax, on: executor) { outcome in
       if case .frames(let chunk) = outcome {
-        state.value.journals[shard, default: SabotagedJournal()].heard(chunk, from: from)
+        state.value.journals[shard, default: BuggyJournal()].handleResult(chunk, from: from)
       }
       reply(outcome)
     }
@@ -127,7 +127,7 @@ final class SabotagedLog: LogStore {
   var metrics: [MetricSample] { base.metrics }
 }
 
-private final class SabotagedClient: LogClient {
+private final class BuggyClient: LogClient {
   let base: any LogClient
   private let bug: PlantedBug
   /// Frames that were appended and are not yet committed.
@@ -142,9 +142,9 @@ private final class SabotagedClient: LogClient {
     self.bug = bug
   }
 
-  var hasAnsweredEarly: Bool { early > 0 }
+  var hasRespondedEarly: Bool { early > 0 }
 
-  func answerEarly() {
+  func respondEarly() {
     guard early < staged.count else { return }
     let frames = Array(staged[early...])
     early = staged.count

@@ -7,18 +7,18 @@ import Wire
 @testable import Engine
 @testable import Storage
 
-final class EngineBench {
+final class EngineFixture {
   let meta: MemoryMeta
-  private(set) var bench: StoreBench
+  private(set) var fixture: StoreFixture
   private(set) var engine: Engine!
   private let lanes: Int
   private let settings: EngineSettings
   private let change: (inout StoreOptions) -> Void
 
-  var turns: Turns { bench.turns }
-  var disk: MemoryDisk { bench.disk }
+  var scheduler: TestScheduler { fixture.scheduler }
+  var disk: MemoryDisk { fixture.disk }
   /// The executor that callers run on. It is not one of the store's lanes.
-  private(set) var client: TurnExecutor!
+  private(set) var client: TestExecutor!
 
   /// One record as a consumer receives it.
   struct Message: Equatable, Sendable {
@@ -31,12 +31,12 @@ final class EngineBench {
   }
 
   init(
-    lanes: Int = 1, bench: StoreBench = StoreBench(), meta: MemoryMeta = MemoryMeta(),
+    lanes: Int = 1, fixture: StoreFixture = StoreFixture(), meta: MemoryMeta = MemoryMeta(),
     settings: EngineSettings = EngineSettings(),
     _ change: @escaping (inout StoreOptions) -> Void = { _ in }
   ) throws {
     self.lanes = lanes
-    self.bench = bench
+    self.fixture = fixture
     self.meta = meta
     self.settings = settings
     self.change = change
@@ -45,19 +45,19 @@ final class EngineBench {
 
   private func open() throws {
     let contents = try CatalogContents.load(meta)
-    try bench.open(lanes: lanes, liveShards: contents.liveShards) { options in
+    try fixture.open(lanes: lanes, liveShards: contents.liveShards) { options in
       options.walFileBytes = 256 << 10
       options.groupBytesMax = 64 << 10
       options.stagedBytesMax = 1 << 20
       options.cacheBytes = 1 << 20
       change(&options)
     }
-    client = turns.executor("client")
+    client = scheduler.executor("client")
     let opened = Box<Result<Engine, CatalogError>>()
-    let executors = (0..<lanes).map { bench.executor(of: UInt64($0)) }
-    turns.on(client) {
+    let executors = (0..<lanes).map { fixture.executor(of: UInt64($0)) }
+    scheduler.on(client) {
       Engine.open(
-        contents, meta: meta, log: bench.store, time: turns.time, lanes: executors,
+        contents, meta: meta, log: fixture.store, time: scheduler.time, lanes: executors,
         settings: settings, on: client
       ) { opened.set($0) }
     }
@@ -65,15 +65,16 @@ final class EngineBench {
   }
 
   /// Returns a new Engine that has recovered from the state that `kill -9` would leave now.
-  func crashed() throws -> EngineBench {
-    try EngineBench(lanes: lanes, bench: bench.crashed(), meta: meta, settings: settings, change)
+  func crashed() throws -> EngineFixture {
+    try EngineFixture(
+      lanes: lanes, fixture: fixture.crashed(), meta: meta, settings: settings, change)
   }
 
   /// Starts a call, runs all ready jobs and returns the call's result.
   func call<Value: Sendable>(_ body: (@escaping @Sendable (Value) -> Void) -> Void) throws -> Value
   {
     let box = Box<Value>()
-    turns.on(client) { body { box.set($0) } }
+    scheduler.on(client) { body { box.set($0) } }
     return try #require(box.value, "the call did not complete")
   }
 
@@ -82,7 +83,7 @@ final class EngineBench {
     _ body: (@escaping @Sendable (Value) -> Void) -> Void
   ) -> Box<Value> {
     let box = Box<Value>()
-    turns.on(client) { body { box.set($0) } }
+    scheduler.on(client) { body { box.set($0) } }
     return box
   }
 
@@ -152,7 +153,7 @@ final class EngineBench {
   /// Returns all values in one shard of a stream.
   func values(_ stream: String, shard: Int = 0) throws -> [String] {
     let stream = try #require(engine.stream(named: stream))
-    return bench.values(stream.shards[shard].id.rawValue)
+    return fixture.values(stream.shards[shard].id.rawValue)
   }
 
   // MARK: Consuming
@@ -174,7 +175,7 @@ final class EngineBench {
     _ name: String, as consumer: String = "c", max: Int = 100, bytesMax: Int = 1 << 20
   ) throws -> [Message] {
     let answer = try beginPull(name, as: consumer, max: max, bytesMax: bytesMax, wait: .zero)
-    if answer.value == nil { turns.advance(by: .milliseconds(2)) }
+    if answer.value == nil { scheduler.advance(by: .milliseconds(2)) }
     return try #require(answer.value, "the pull did not complete").get().messages
   }
 
@@ -202,14 +203,14 @@ final class EngineBench {
 }
 
 /// A push consumer that records the events that it receives.
-final class PushedTo: Sendable {
+final class PushRecorder: Sendable {
   private let events = Mutex<[ConsumerEvent]>([])
   let attachment = Box<Result<SubscriptionAttachment, SubscriptionError>>()
 
-  func hear(_ event: ConsumerEvent) { events.withLock { $0.append(event) } }
+  func record(_ event: ConsumerEvent) { events.withLock { $0.append(event) } }
 
   /// Returns the messages received since the last call.
-  func messages() -> [EngineBench.Message] {
+  func messages() -> [EngineFixture.Message] {
     deliveries().flatMap(\.messages)
   }
 
@@ -231,35 +232,35 @@ final class PushedTo: Sendable {
   func hold() throws -> SubscriptionAttachment { try #require(attachment.value).get() }
 }
 
-extension EngineBench {
+extension EngineFixture {
   func attach(
     _ name: String, _ kind: ConsumerOptions.Kind = .sse, share: Int? = nil,
     _ change: (inout ConsumerOptions) -> Void = { _ in }
-  ) throws -> PushedTo {
+  ) throws -> PushRecorder {
     let subscription = try subscription(name)
     var options = ConsumerOptions(name: "pushed", kind: kind, share: share, credit: 1000)
     change(&options)
-    let pushed = PushedTo()
-    turns.on(client) {
+    let recorder = PushRecorder()
+    scheduler.on(client) {
       engine.attach(
-        subscription, options, on: client, deliver: { pushed.hear($0) },
-        reply: { pushed.attachment.set($0) })
+        subscription, options, on: client, deliver: { recorder.record($0) },
+        reply: { recorder.attachment.set($0) })
     }
-    return pushed
+    return recorder
   }
 }
 
 extension Pulled {
-  var messages: [EngineBench.Message] { delivery?.messages ?? [] }
+  var messages: [EngineFixture.Message] { delivery?.messages ?? [] }
 }
 
 extension Delivery {
-  var messages: [EngineBench.Message] {
-    var messages: [EngineBench.Message] = []
+  var messages: [EngineFixture.Message] {
+    var messages: [EngineFixture.Message] = []
     for piece in pieces {
       piece.forEachRecord { record, pick in
         messages.append(
-          EngineBench.Message(
+          EngineFixture.Message(
             shard: piece.shardIndex, offset: record.offset.rawValue,
             value: String(decoding: record.value, as: UTF8.self),
             key: record.key.map { String(decoding: $0, as: UTF8.self) },

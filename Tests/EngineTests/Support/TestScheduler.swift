@@ -3,37 +3,37 @@ import Engine
 import Synchronization
 import Wire
 
-final class Turns: Sendable {
+final class TestScheduler: Sendable {
   /// The number of jobs that were submitted with low priority.
-  let gaveWay = Atomic<Int>(0)
+  let lowPriorityJobs = Atomic<Int>(0)
   fileprivate struct Timer {
     var due: Duration
     var id: Int
-    var executor: TurnExecutor
+    var executor: TestExecutor
     var job: @Sendable () -> Void
   }
   fileprivate struct State {
-    var queue: [(executor: TurnExecutor, job: @Sendable () -> Void)] = []
+    var queue: [(executor: TestExecutor, job: @Sendable () -> Void)] = []
     var timers: [Timer] = []
-    var timersMade = 0
+    var timersCreated = 0
     var elapsed = Duration.zero
-    var current: TurnExecutor?
+    var current: TestExecutor?
   }
   fileprivate let state = Mutex(State())
 
-  var time: TurnTime { TurnTime(turns: self) }
+  var time: TestTime { TestTime(scheduler: self) }
 
-  func executor(_ name: String) -> TurnExecutor { TurnExecutor(name: name, turns: self) }
+  func executor(_ name: String) -> TestExecutor { TestExecutor(name: name, scheduler: self) }
 
   /// Runs `body` on `executor`, and then runs all queued jobs.
   func on<T>(_ executor: any Executor, _ body: () -> T) -> T {
-    let result = asCurrent(executor as? TurnExecutor, body)
+    let result = asCurrent(executor as? TestExecutor, body)
     run()
     return result
   }
 
   /// Runs `body` on `executor`, and leaves the jobs that it queues for `run`.
-  func asCurrent<T>(_ executor: TurnExecutor?, _ body: () -> T) -> T {
+  func asCurrent<T>(_ executor: TestExecutor?, _ body: () -> T) -> T {
     let before = state.withLock { state in
       defer { state.current = executor }
       return state.current
@@ -77,44 +77,44 @@ final class Turns: Sendable {
   var timersWaiting: Int { state.withLock { $0.timers.count } }
 }
 
-final class TurnExecutor: Executor {
+final class TestExecutor: Executor {
   let name: String
-  private let turns: Turns
+  private let scheduler: TestScheduler
 
-  init(name: String, turns: Turns) {
+  init(name: String, scheduler: TestScheduler) {
     self.name = name
-    self.turns = turns
+    self.scheduler = scheduler
   }
 
-  var isCurrent: Bool { turns.state.withLock { $0.current === self } }
+  var isCurrent: Bool { scheduler.state.withLock { $0.current === self } }
 
   func execute(_ job: @escaping @Sendable () -> Void) {
-    turns.state.withLock { $0.queue.append((self, job)) }
+    scheduler.state.withLock { $0.queue.append((self, job)) }
   }
 
   func executeGivingWay(_ job: @escaping @Sendable () -> Void) {
-    turns.gaveWay.add(1, ordering: .relaxed)
+    scheduler.lowPriorityJobs.add(1, ordering: .relaxed)
     execute(job)
   }
 
   func schedule(after delay: Duration, _ job: @escaping @Sendable () -> Void) -> ScheduledJob {
-    let id = turns.state.withLock { state in
-      state.timersMade += 1
+    let id = scheduler.state.withLock { state in
+      state.timersCreated += 1
       state.timers.append(
-        Turns.Timer(
-          due: state.elapsed + delay, id: state.timersMade, executor: self, job: job))
-      return state.timersMade
+        TestScheduler.Timer(
+          due: state.elapsed + delay, id: state.timersCreated, executor: self, job: job))
+      return state.timersCreated
     }
-    let turns = turns
-    return ScheduledJob { turns.state.withLock { $0.timers.removeAll { $0.id == id } } }
+    let scheduler = scheduler
+    return ScheduledJob { scheduler.state.withLock { $0.timers.removeAll { $0.id == id } } }
   }
 }
 
-struct TurnTime: TimeSource {
-  let turns: Turns
+struct TestTime: TimeSource {
+  let scheduler: TestScheduler
   /// Starts at noon on the first day of the Unix epoch.
   var now: Timestamp { Timestamp(milliseconds: 43_200_000 + monotonic / .milliseconds(1)) }
-  var monotonic: Duration { turns.state.withLock { $0.elapsed } }
+  var monotonic: Duration { scheduler.state.withLock { $0.elapsed } }
 }
 
 extension Duration {

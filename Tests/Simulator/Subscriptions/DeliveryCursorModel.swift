@@ -2,7 +2,7 @@
 import Engine
 import Wire
 
-final class TrackModel {
+final class DeliveryCursorModel {
   let shard: ShardModel
   let isReplay: Bool
   /// No record below this offset may be delivered.
@@ -15,7 +15,7 @@ final class TrackModel {
   }
   /// Records below this offset have been verified as settled and need no further checks.
   private(set) var explainedBelow: Offset
-  private(set) var fates: [Offset: RecordState] = [:]
+  private(set) var recordStates: [Offset: RecordState] = [:]
   /// The deliveries for each ordering key.
   private(set) var lines: [String: [Span]] = [:]
 
@@ -41,11 +41,11 @@ final class TrackModel {
 
   func explained(below offset: Offset) { explainedBelow = max(explainedBelow, offset) }
 
-  func fate(of offset: Offset) -> RecordState {
-    if let known = fates[offset] { return known }
-    let made = RecordState(offset)
-    fates[offset] = made
-    return made
+  func recordState(of offset: Offset) -> RecordState {
+    if let known = recordStates[offset] { return known }
+    let created = RecordState(offset)
+    recordStates[offset] = created
+    return created
   }
 
   func add(_ offset: Offset, to line: String, _ lease: LeaseID) {
@@ -57,33 +57,33 @@ final class TrackModel {
   }
 
   func crashed() {
-    for fate in fates.values where fate.settlesInFlight > 0 {
-      fate.settlesInFlight = 0
-      fate.mayBeSettled = true
+    for recordState in recordStates.values where recordState.settlesInFlight > 0 {
+      recordState.settlesInFlight = 0
+      recordState.mayBeSettled = true
     }
   }
 
   func loosen() {
     lines = [:]
-    for fate in fates.values {
-      if fate.ok != nil { fate.mayBeSettled = true }
-      fate.ok = nil
-      fate.isGivenUp = false
-      fate.newest = nil
-      fate.unit = nil
+    for recordState in recordStates.values {
+      if recordState.ok != nil { recordState.mayBeSettled = true }
+      recordState.ok = nil
+      recordState.isExhausted = false
+      recordState.newest = nil
+      recordState.unit = nil
     }
   }
 }
 
 /// What the model knows about one record of one delivery cursor.
 final class RecordState {
-  struct Heard {
+  struct Observation {
     var lease: LeaseID
     var number: UInt32
   }
   let offset: Offset
   /// The received delivery that has the latest lease.
-  var newest: Heard?
+  var newest: Observation?
   /// The lease whose settlement returned `ok`.
   var ok: LeaseID?
   /// The number of settlements that await a response.
@@ -91,7 +91,7 @@ final class RecordState {
   /// Whether a settlement had an unknown outcome or overlapped a seek.
   var mayBeSettled = false
   /// Whether a request to terminate the record returned `ok`.
-  var isGivenUp = false
+  var isExhausted = false
   /// The reasons given by all requests to terminate the record.
   var reasons: Set<String> = []
   /// The number of times that the record was found in the dead-letter stream.
@@ -101,12 +101,12 @@ final class RecordState {
 
   init(_ offset: Offset) { self.offset = offset }
 
-  var isInUnit: Bool { unit != nil }
+  var isInBatch: Bool { unit != nil }
   var isExplained: Bool { ok != nil || mayBeSettled || settlesInFlight > 0 || deadLetters > 0 }
 
-  func heard(_ lease: LeaseID, number: UInt32) {
+  func handleResult(_ lease: LeaseID, number: UInt32) {
     if let newest, lease.isBefore(newest.lease) { return }
-    newest = Heard(lease: lease, number: number)
+    newest = Observation(lease: lease, number: number)
   }
 }
 
@@ -121,15 +121,15 @@ final class LeaseModel {
     var extendedUntil: Duration?
   }
   let id: LeaseID
-  let asked: SubscriptionModel.Asked
+  let context: SubscriptionModel.RequestContext
   private let aliveUntil: Duration
   private(set) var members: [Member] = []
   /// Whether all or part of the lease may have ended before its deadline.
   var isLoose = false
 
-  init(_ id: LeaseID, aliveUntil: Duration, asked: SubscriptionModel.Asked) {
+  init(_ id: LeaseID, aliveUntil: Duration, context: SubscriptionModel.RequestContext) {
     self.id = id
-    self.asked = asked
+    self.context = context
     self.aliveUntil = aliveUntil
   }
 

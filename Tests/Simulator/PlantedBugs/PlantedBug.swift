@@ -68,14 +68,14 @@ public enum PlantedBug: String, CaseIterable, Codable, Sendable {
 }
 
 /// A time source whose monotonic clock never advances.
-struct SabotagedTime: TimeSource {
+struct BuggyTime: TimeSource {
   let base: SimTime
   var now: Timestamp { base.now }
   var monotonic: Duration { .zero }
 }
 
 /// A catalog with a planted bug.
-final class SabotagedMeta: MetaStore {
+final class BuggyMeta: MetaStore {
   private let base: any MetaStore
   private let bug: PlantedBug
 
@@ -126,7 +126,7 @@ final class SabotagedMeta: MetaStore {
 }
 
 /// A checkpoint store with a planted bug.
-final class SabotagedCheckpoint: CheckpointStore {
+final class BuggyCheckpoint: CheckpointStore {
   private let base: any CheckpointStore
   private let bug: PlantedBug
 

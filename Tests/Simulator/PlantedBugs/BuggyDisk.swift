@@ -3,7 +3,7 @@ import Engine
 import NIOCore
 import Wire
 
-final class SabotagedDisk: Disk {
+final class BuggyDisk: Disk {
   private let base: any Disk
   private let bug: PlantedBug
   private let options: StoreOptions
@@ -15,7 +15,7 @@ final class SabotagedDisk: Disk {
   }
 
   func open(_ path: String, create: Bool) throws(DiskError) -> any DiskFile {
-    SabotagedFile(try base.open(path, create: create), path, bug, options)
+    BuggyFile(try base.open(path, create: create), path, bug, options)
   }
   func exists(_ path: String) throws(DiskError) -> Bool { try base.exists(path) }
   func list(_ directory: String) throws(DiskError) -> [String] { try base.list(directory) }
@@ -28,13 +28,13 @@ final class SabotagedDisk: Disk {
   }
 
   func witness() throws(DiskError) -> any SyncBarrier {
-    SabotagedWitness(try base.witness(), bug)
+    BuggySyncBarrier(try base.witness(), bug)
   }
 
   func freeBytes() throws(DiskError) -> Int { try base.freeBytes() }
 }
 
-private final class SabotagedWitness: SyncBarrier {
+private final class BuggySyncBarrier: SyncBarrier {
   private let base: any SyncBarrier
   private let bug: PlantedBug
 
@@ -53,7 +53,7 @@ private final class SabotagedWitness: SyncBarrier {
   }
 }
 
-private final class SabotagedFile: DiskFile {
+private final class BuggyFile: DiskFile {
   private final class State { var isSyncOwed = false }
   private let base: any DiskFile
   private let bug: PlantedBug

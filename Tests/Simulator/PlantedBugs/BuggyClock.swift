@@ -2,7 +2,7 @@
 import Engine
 import Wire
 
-struct SabotagedClock: TimeSource {
+struct BuggyClock: TimeSource {
   /// Only `OperationalScenarios` moves the clock this far.
   private static let largeStep = Duration.seconds(3600)
 

@@ -3,11 +3,11 @@ import Engine
 import NIOCore
 import Wire
 
-struct SabotagedJournal {
+struct BuggyJournal {
   /// The latest floor and the settled offsets of the journal's first delivery cursor.
   private var floor: UInt64?
   private var settled: Set<UInt64> = []
-  private var heardTo = Offset.zero
+  private var seenUpTo = Offset.zero
 
   private static let changesKind: UInt8 = 1
   private static let snapshotKind: UInt8 = 2
@@ -27,9 +27,9 @@ struct SabotagedJournal {
   }
 
   /// Tracks the journal's state from the chunks that a new owner reads during recovery.
-  mutating func heard(_ chunk: FrameChunk, from: Offset) {
-    if from != heardTo { (floor, settled) = (nil, []) }
-    heardTo = chunk.end
+  mutating func handleResult(_ chunk: FrameChunk, from: Offset) {
+    if from != seenUpTo { (floor, settled) = (nil, []) }
+    seenUpTo = chunk.end
     chunk.forEachRecord(from: from) { record in
       if RecordContent.origin(of: record.value) == nil { learn(Array(record.value)) }
       return true
@@ -57,8 +57,8 @@ struct SabotagedJournal {
     case (.acksNotWritten, Self.changesKind) where frame.baseOffset.rawValue % 8 == 5:
       return Self.noChanges
     case (.seekNotJournaled, _): return withoutSeek(value)
-    case (.floorOneTooFar, Self.snapshotKind): return Self.withTrack(value) { $0.floor += 1 }
-    case (.rangesForgotten, Self.snapshotKind): return Self.withTrack(value) { $0.settled = [] }
+    case (.floorOneTooFar, Self.snapshotKind): return Self.withCursor(value) { $0.floor += 1 }
+    case (.rangesForgotten, Self.snapshotKind): return Self.withCursor(value) { $0.settled = [] }
     default: return value
     }
   }
@@ -70,7 +70,7 @@ struct SabotagedJournal {
     guard value[1] == Self.snapshotKind, let floor, let lowest = before.settled.min(),
       !before.settled.allSatisfy({ $0 < floor || settled.contains($0) })
     else { return value }
-    let written = Self.withTrack(value) { track in
+    let written = Self.withCursor(value) { track in
       track.floor = before.floor ?? lowest
       while before.settled.contains(track.floor) { track.floor += 1 }
       let floor = track.floor
@@ -82,7 +82,7 @@ struct SabotagedJournal {
 
   private mutating func learn(_ value: [UInt8]) {
     guard value[1] == Self.changesKind else {
-      _ = Self.withTrack(value) { track in
+      _ = Self.withCursor(value) { track in
         floor = track.floor
         settled = Set(0..<track.floor).union(Self.offsets(track.settled))
       }
@@ -124,7 +124,7 @@ struct SabotagedJournal {
   }
 
   /// The fields of a snapshot's delivery cursor that the planted bugs change.
-  private struct Track {
+  private struct DeliveryCursor {
     var head: [UInt8]
     var floor: UInt64
     /// The settled ranges, as alternating distances and lengths.
@@ -132,7 +132,9 @@ struct SabotagedJournal {
   }
 
   /// Applies `change` to the first delivery cursor of a single-part snapshot. Other snapshots are returned unchanged.
-  private static func withTrack(_ value: [UInt8], _ change: (inout Track) -> Void) -> [UInt8] {
+  private static func withCursor(_ value: [UInt8], _ change: (inout DeliveryCursor) -> Void)
+    -> [UInt8]
+  {
     value.withUnsafeBytes { bytes in
       var position = 2
       func number() -> UInt64 { Varint.read(bytes, at: &position) ?? 0 }
@@ -144,7 +146,7 @@ struct SabotagedJournal {
       let flags = bytes[position]
       position += 1
       guard flags == 0 else { return value }
-      var track = Track(head: Array(bytes[start..<position]), floor: number(), settled: [])
+      var track = DeliveryCursor(head: Array(bytes[start..<position]), floor: number(), settled: [])
       let ranges = number()
       for _ in 0..<(2 * ranges) { track.settled.append(number()) }
       let rest = position
@@ -161,7 +163,7 @@ struct SabotagedJournal {
 }
 
 /// Plants bugs in connector journals.
-enum SabotagedNotes {
+enum BuggyConfirmations {
   /// Returns true if a connector appended the frame.
   static func areIn(_ extras: FrameExtras) -> Bool {
     extras.producer?.id.hasPrefix("_connector.") ?? false

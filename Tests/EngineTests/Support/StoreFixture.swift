@@ -5,7 +5,7 @@ import Synchronization
 import Testing
 import Wire
 
-final class StoreBench {
+final class StoreFixture {
   static let options: StoreOptions = {
     var options = StoreOptions(salt: 7)
     options.walFileBytes = 8 << 10
@@ -23,10 +23,10 @@ final class StoreBench {
     return options
   }()
 
-  let turns = Turns()
+  let scheduler = TestScheduler()
   let disk: MemoryDisk
   private let checkpoints: Checkpoints
-  private var laneExecutors: [TurnExecutor] = []
+  private var laneExecutors: [TestExecutor] = []
   private(set) var store: EmbeddedStore!
   private let events = EventLog()
   /// The checkpoint events that the store has reported since this property was last read.
@@ -68,14 +68,16 @@ final class StoreBench {
     self.checkpoints = checkpoints
   }
 
-  static func opened(lanes: Int = 1) throws -> StoreBench {
-    let bench = StoreBench()
-    try bench.open(lanes: lanes)
-    return bench
+  static func opened(lanes: Int = 1) throws -> StoreFixture {
+    let fixture = StoreFixture()
+    try fixture.open(lanes: lanes)
+    return fixture
   }
 
   /// Returns an unopened copy of the state that `kill -9` would leave now.
-  func crashed() -> StoreBench { StoreBench(disk: disk.copy(), checkpoints: checkpoints.copy()) }
+  func crashed() -> StoreFixture {
+    StoreFixture(disk: disk.copy(), checkpoints: checkpoints.copy())
+  }
 
   func checkpoint(of lane: Int) -> MemoryCheckpoint { checkpoints.of(lane) }
 
@@ -85,41 +87,41 @@ final class StoreBench {
   ) throws(StoreOpenError) {
     var options = Self.options
     change(&options)
-    laneExecutors = (0..<lanes).map { turns.executor("lane-\($0)") }
+    laneExecutors = (0..<lanes).map { scheduler.executor("lane-\($0)") }
     store = try EmbeddedStore.open(
-      options: options, disk: disk, lanes: laneExecutors, blocking: turns.executor,
-      time: turns.time,
+      options: options, disk: disk, lanes: laneExecutors, blocking: scheduler.executor,
+      time: scheduler.time,
       checkpoints: { [checkpoints] lane throws(MetaError) in checkpoints.of(lane) },
       liveShards: liveShards,
       news: { [events] in if case .checkpoints(let news) = $0 { events.add(news) } })
-    turns.run()
+    scheduler.run()
   }
 
   /// Closes the store cleanly, with a final checkpoint.
-  func close() { turns.on(laneExecutors[0]) { store.close {} } }
+  func close() { scheduler.on(laneExecutors[0]) { store.close {} } }
 
   /// Advances the clock past the checkpoint delay.
-  func makeCheckpoint() { turns.advance(by: .seconds(11)) }
+  func makeCheckpoint() { scheduler.advance(by: .seconds(11)) }
 
-  func executor(of shard: UInt64) -> TurnExecutor {
-    guard let executor = store.executor(of: ShardID(shard)) as? TurnExecutor else {
+  func executor(of shard: UInt64) -> TestExecutor {
+    guard let executor = store.executor(of: ShardID(shard)) as? TestExecutor else {
       preconditionFailure("the store runs on the bench's executors")
     }
     return executor
   }
 
   func room(_ shard: UInt64) -> Int {
-    turns.on(executor(of: shard)) { store.room(for: ShardID(shard)) }
+    scheduler.on(executor(of: shard)) { store.room(for: ShardID(shard)) }
   }
 
   /// Opens the shard and returns its owner.
   func owner(_ shard: UInt64, epoch: UInt64 = 1) throws -> Owner {
     let executor = executor(of: shard)
     let owner = Owner(
-      store, ShardID(shard), epoch: Epoch(epoch), tail: .zero, time: turns.time.now)
+      store, ShardID(shard), epoch: Epoch(epoch), tail: .zero, time: scheduler.time.now)
     let confined = Confined(owner, to: executor)
     let opened = Box<Result<ShardRecovery, LogError>>()
-    turns.on(executor) {
+    scheduler.on(executor) {
       store.open(ShardID(shard), epoch: Epoch(epoch), client: owner) { result in
         if case .success(let recovery) = result { confined.value.begin(recovery) }
         opened.set(result)
@@ -133,8 +135,8 @@ final class StoreBench {
   @discardableResult
   func append(_ owner: Owner, _ values: [String], extras: FrameExtras = .none) -> LogError? {
     let result = Box<LogError?>()
-    turns.on(executor(of: owner.shard.rawValue)) {
-      owner.append(values, extras: extras, at: turns.time.now) { result.set($0) }
+    scheduler.on(executor(of: owner.shard.rawValue)) {
+      owner.append(values, extras: extras, at: scheduler.time.now) { result.set($0) }
     }
     guard let outcome = result.value else { return .device("no reply") }
     return outcome
@@ -144,7 +146,7 @@ final class StoreBench {
   @discardableResult
   func append(_ owner: Owner, _ frame: Frame) -> LogError? {
     let result = Box<LogError?>()
-    turns.on(executor(of: owner.shard.rawValue)) { owner.append(frame) { result.set($0) } }
+    scheduler.on(executor(of: owner.shard.rawValue)) { owner.append(frame) { result.set($0) } }
     guard let outcome = result.value else { return .device("no reply") }
     return outcome
   }
@@ -152,7 +154,7 @@ final class StoreBench {
   @discardableResult
   func trim(_ owner: Owner, before: UInt64) -> LogError? {
     let result = Box<LogError?>()
-    turns.on(executor(of: owner.shard.rawValue)) {
+    scheduler.on(executor(of: owner.shard.rawValue)) {
       owner.trim(before: Offset(before)) { result.set($0) }
     }
     guard let outcome = result.value else { return .device("no reply") }
@@ -162,7 +164,7 @@ final class StoreBench {
   func read(_ shard: UInt64, from: UInt64, bytesMax: Int = 1 << 20) -> ReadOutcome {
     let result = Box<ReadOutcome>()
     let executor = executor(of: shard)
-    turns.on(executor) {
+    scheduler.on(executor) {
       store.read(ShardID(shard), from: Offset(from), bytesMax: bytesMax, on: executor) {
         result.set($0)
       }
