@@ -32,6 +32,7 @@ public final class Engine: Sendable {
   let settings: EngineSettings
   let subscriptionChanges: SubscriptionChanges
   let connectorChanges: ConnectorChanges
+  let connectorEpochs = ConnectorEpochs()
   private let isStopping = Atomic<Bool>(false)
   let chunkCacheBudget = CacheBudget()
 
@@ -148,13 +149,6 @@ public final class Engine: Sendable {
   public enum EnsureOutcome: Sendable {
     case created(Stream)
     case exists(Stream)
-
-    init(_ ensured: Directory<Stream>.Ensured) {
-      switch ensured {
-      case .created(let stream): self = .created(stream)
-      case .exists(let stream): self = .exists(stream)
-      }
-    }
   }
 
   /// Creates the stream, or checks that the existing one matches the fields that are set.
@@ -164,12 +158,12 @@ public final class Engine: Sendable {
     reply: @escaping @Sendable (Result<EnsureOutcome, CatalogError>) -> Void
   ) {
     catalog.ensureStream(name, fields, createOnly: createOnly, on: executor) { [self] result in
-      let outcome = result.map(EnsureOutcome.init)
-      guard case .success(.created) = result else {
-        return services.mailboxes.post(to: executor) { reply(outcome) }
+      if case .success(.created) = result {
+        services.meters.streamsCreated.wrappingAdd(1, ordering: .relaxed)
       }
-      services.meters.streamsCreated.wrappingAdd(1, ordering: .relaxed)
-      propagate(outcome, of: CatalogNotification(.stream, name), on: executor, reply: reply)
+      propagate(
+        result, of: CatalogNotification(.stream, name), created: EnsureOutcome.created,
+        exists: EnsureOutcome.exists, on: executor, reply: reply)
     }
   }
 
@@ -299,6 +293,21 @@ public final class Engine: Sendable {
     }
   }
 
+  /// Replies with the time and epoch of the frame that contains `offset`, or with nil if it cannot be read.
+  func origin(
+    of offset: Offset, in shard: Shard, on executor: any Executor,
+    reply: @escaping @Sendable ((time: Timestamp, epoch: Epoch)?) -> Void
+  ) {
+    read(shard, from: offset, bytesMax: 1, on: executor) { outcome in
+      guard case .frames(let chunk) = outcome else { return reply(nil) }
+      var found: (time: Timestamp, epoch: Epoch)?
+      chunk.forEachFrame { header, _ in
+        if header.baseOffset <= offset { found = (header.timestamp, header.epoch) }
+      }
+      reply(found)
+    }
+  }
+
   /// Deletes the records before `before`, which is capped at the tail, and replies with the new earliest offset.
   /// - Parameter deadline: The monotonic time until which an owner on another node is searched for.
   public func trim(
@@ -306,8 +315,7 @@ public final class Engine: Sendable {
     reply: @escaping @Sendable (Result<Offset, AppendError>) -> Void
   ) {
     if let router {
-      return router.trim(
-        shard, before: before, until: deadline, on: executor, reply: reply)
+      return router.trim(shard, before: before, until: deadline, on: executor, reply: reply)
     }
     services.mailboxes.post(to: shard.executor) { [self] in
       owner(of: shard).trim(before: before, on: executor, reply: reply)
@@ -431,7 +439,6 @@ public final class Engine: Sendable {
     clock.stop()
     EngineShutdown(engine: self).run(on: executor, reply: reply)
   }
-
 }
 
 /// A subscription to a shard's live tail.

@@ -36,8 +36,6 @@ final class Catalog: Sendable {
   let connectors: Directory<Connector>
   let tokens: Directory<Token>
   let tokenIndex = TokenIndex()
-  /// The token from the operator's token file. It is not stored in the catalog.
-  let operatorToken = Mutex<Token?>(nil)
   let ledger = CatalogLedger()
   let shardIDs: ShardIDs
   let time: any TimeSource
@@ -484,12 +482,8 @@ extension Catalog {
                   + "connector first.")))
         }
         let wanted: ConnectorDraft
-        do throws(CatalogError) {
-          wanted = try draft()
-        } catch {
-          return reply(.failure(error))
-        }
-        bind(wanted, to: [], claims, on: executor) { [self] bound in
+        do throws(CatalogError) { wanted = try draft() } catch { return reply(.failure(error)) }
+        bind(wanted.streams[...], wanted.unbound, to: [], claims, on: executor) { [self] bound in
           proceed(with: bound, or: reply) { spec in
             shardIDs.allocate(2, on: executor) { [time] taken in
               reply(
@@ -519,12 +513,11 @@ extension Catalog {
           return reply(.failure(.notFound))
         }
         let wanted: ConnectorDraft
-        do throws(CatalogError) {
-          wanted = try edit(connector)
-        } catch {
+        do throws(CatalogError) { wanted = try edit(connector) } catch {
           return reply(.failure(error))
         }
-        bind(wanted, to: connector.spec.streams, claims, on: executor) { bound in
+        let known = connector.spec.streams
+        bind(wanted.streams[...], wanted.unbound, to: known, claims, on: executor) { bound in
           reply(
             bound.map { spec in
               var document = connector.document
@@ -539,26 +532,9 @@ extension Catalog {
       })
   }
 
-  func deleteConnector(
-    _ name: String, ifRevision: Revision?, on executor: any Executor, reply: @escaping Reply<Void>
-  ) {
-    connectors.delete(
-      name, ifRevision: ifRevision, on: executor,
-      allow: { _ throws(CatalogError) in }, reply: reply)
-  }
-
-  /// Resolves the stream names in `draft` to their current incarnations. A name that is already in `bound` keeps its
+  /// Resolves the names in `remaining` to their current incarnations. A name that is already in `bound` keeps its
   /// incarnation, even if that stream has been deleted.
-  private func bind(
-    _ draft: ConnectorDraft, to bound: [ConnectorSpec.Use], _ claims: StreamClaims,
-    on executor: any Executor, reply: @escaping Reply<ConnectorSpec>
-  ) {
-    bind(
-      draft.streams[...], ConnectorSpec(streams: [], settings: draft.settings), to: bound, claims,
-      on: executor, reply: reply)
-  }
-
-  /// Resolves `remaining` one name at a time. `spec` contains the streams that are already resolved.
+  /// `spec` contains the streams that are already resolved.
   private func bind(
     _ remaining: ArraySlice<(field: String, name: String)>, _ spec: ConnectorSpec,
     to bound: [ConnectorSpec.Use], _ claims: StreamClaims, on executor: any Executor,
@@ -575,8 +551,7 @@ extension Catalog {
       return claims.claim(name, field: field, on: executor) { [self] claimed in
         proceed(with: claimed, or: reply) { stream in
           var spec = before
-          spec.streams.append(
-            ConnectorSpec.Use(name: stream.name, incarnation: stream.incarnation))
+          spec.streams.append(ConnectorSpec.Use(name: stream.name, incarnation: stream.incarnation))
           bind(unresolved, spec, to: bound, claims, on: executor, reply: reply)
         }
       }

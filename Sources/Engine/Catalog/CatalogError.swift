@@ -1,6 +1,5 @@
 // The errors of catalog operations.
 import Storage
-import Synchronization
 import Wire
 
 /// Identifies one revision of one incarnation of a name. The HTTP API uses it as the ETag.

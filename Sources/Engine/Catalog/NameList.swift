@@ -1,6 +1,5 @@
 // A sorted list of names with pagination by prefix.
 import Storage
-import Synchronization
 import Wire
 
 struct NameList: Sendable {

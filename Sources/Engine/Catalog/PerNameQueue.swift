@@ -1,4 +1,5 @@
 // Serializes asynchronous operations per name.
+import DequeModule
 import Storage
 import Synchronization
 import Wire
@@ -9,7 +10,7 @@ final class PerNameQueue: Sendable {
 
   private struct State {
     /// For each name with a running operation, the operations that wait for it.
-    var busy: [String: [Operation]] = [:]
+    var busy: [String: Deque<Operation>] = [:]
     var isStopping = false
   }
   private let state = Mutex(State())
@@ -17,18 +18,14 @@ final class PerNameQueue: Sendable {
   /// Runs `operation` after all earlier operations for `name`, which may be immediately.
   /// - Returns: False, without running the operation, if `stop` has been called.
   func enqueue(_ name: String, _ operation: @escaping Operation) -> Bool {
-    enum Turn { case now, later, never }
-    let turn: Turn = state.withLock { state in
-      if state.isStopping { return .never }
-      if state.busy[name] != nil {
-        state.busy[name]!.append(operation)
-        return .later
-      }
+    let (isAccepted, isFirst) = state.withLock { state in
+      if state.isStopping { return (false, false) }
+      if state.busy[name]?.append(operation) != nil { return (true, false) }
       state.busy[name] = []
-      return .now
+      return (true, true)
     }
-    if turn == .now { run(operation, on: name) }
-    return turn != .never
+    if isFirst { run(operation, on: name) }
+    return isAccepted
   }
 
   /// Rejects new operations. Those that are already queued still run.
@@ -37,11 +34,9 @@ final class PerNameQueue: Sendable {
   private func run(_ operation: Operation, on name: String) {
     operation { [self] in
       let next: Operation? = state.withLock { state in
-        guard let waiting = state.busy[name], !waiting.isEmpty else {
-          state.busy[name] = nil
-          return nil
-        }
-        return state.busy[name]!.removeFirst()
+        if let next = state.busy[name]?.popFirst() { return next }
+        state.busy[name] = nil
+        return nil
       }
       if let next { run(next, on: name) }
     }

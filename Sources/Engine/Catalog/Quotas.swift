@@ -235,25 +235,9 @@ extension Quota {
     }
   }
 
-  /// The suggested wait is 10 seconds, because without a trim no space is freed before the next retention sweep.
-  fileprivate func refusal(_ kind: LimitKind, _ max: Int) -> Refusal {
-    Refusal(limit: kind, max: max, wait: .seconds(10))
-  }
-
   /// Reverts `Engine.countStored` for bytes that will not be appended.
   func refundStored(_ bytes: Int) {
     use.state.withLock { state in state.storedBytes = state.storedBytes.map { max(0, $0 - bytes) } }
-  }
-
-  /// Returns true, and restarts the interval, if the stored size is due to be measured again.
-  fileprivate func isMeasurementDue(at now: Duration, after interval: Duration = .seconds(1))
-    -> Bool
-  {
-    use.state.withLock { state in
-      if let last = state.measuredAt, now - last < interval { return false }
-      state.measuredAt = now
-      return true
-    }
   }
 }
 
@@ -276,44 +260,12 @@ extension Scopes {
 }
 
 extension Engine {
-  /// Calls `body` with each stream on which `scopes` grant one of `rights`, until it returns false.
-  private func forEachStream(
-    _ scopes: Scopes, _ rights: Rights, _ body: (Stream) -> Bool
-  ) {
-    let (prefixes, exactNames) = scopes.names(rights)
-    for name in exactNames {
-      if let stream = stream(named: name), !body(stream) { return }
-    }
-    for prefix in prefixes {
-      var after: String?
-      while true {
-        let page = streams(prefix: prefix, after: after, limit: settings.retentionSlice)
-        // A wildcard does not cover the audit stream.
-        for stream in page where stream.name != ResourceName.auditStream && !body(stream) { return }
-        guard page.count == settings.retentionSlice, let last = page.last else { break }
-        after = last.name
-      }
-    }
-  }
-
   /// Reserves one of the token's `streams` quota for creating `name`. Returns nil if no reservation is needed. The
   /// quota counts every stream that `scopes` can manage, regardless of which token created it.
   public func holdStream(
     _ name: String, _ quota: Quota, _ scopes: Scopes
   ) throws(Quota.Refusal) -> Quota.Hold? {
-    guard let max = quota.limits[.streams], stream(named: name) == nil else { return nil }
-    return try quota.use.state.withLock { state throws(Quota.Refusal) in
-      // A concurrent request has reserved this name, and only one of the two can create the stream.
-      if state.newStreams.contains(name) { return nil }
-      var names = state.newStreams
-      forEachStream(scopes, .manageStreams) { stream in
-        names.insert(stream.name)
-        return names.count < max
-      }
-      guard names.count < max else { throw quota.refusal(.streams, max) }
-      state.newStreams.insert(name)
-      return Quota.Hold(quota.use, stream: name)
-    }
+    try StorageLimit(.streams, of: quota, self)?.holdStream(name, scopes)
   }
 
   /// Reserves `bytes` of the stream's `stored_bytes` limit for an append. Returns nil if the stream has no such limit.
@@ -321,24 +273,12 @@ extension Engine {
   public func holdRoom(
     for bytes: Int, in stream: Stream, on executor: any Executor
   ) throws(Quota.Refusal) -> Quota.Hold? {
-    guard let quota = stream.quota, let max = quota.limits[.storedBytes] else { return nil }
-    if services.cluster != nil, quota.isMeasurementDue(at: services.time.monotonic) {
-      refresh(stream.shards, within: .seconds(5), on: executor) { _ in }
-    }
-    return try quota.use.state.withLock { state throws(Quota.Refusal) in
-      let stored = stream.shards.reduce(state.heldBytes) { $0 + $1.bytes }
-      guard stored + bytes <= max else { throw quota.refusal(.storedBytes, max) }
-      state.heldBytes += bytes
-      return Quota.Hold(quota.use, bytes: bytes)
-    }
+    try StorageLimit(.storedBytes, of: stream.quota, self)?.hold(bytes, in: stream, on: executor)
   }
 
   /// Rejects an append before its body arrives if `stream` is full. In a cluster, only `holdRoom` checks the limit.
   public func checkRoom(in stream: Stream) throws(Quota.Refusal) {
-    guard services.cluster == nil, let quota = stream.quota, let max = quota.limits[.storedBytes]
-    else { return }
-    let stored = stream.shards.reduce(0) { $0 + $1.bytes }
-    if stored >= max { throw quota.refusal(.storedBytes, max) }
+    try StorageLimit(.storedBytes, of: stream.quota, self)?.checkNotFull(stream)
   }
 
   /// Counts `bytes` against the token's `stored_bytes` limit, which covers all streams that `scopes` can append to.
@@ -346,20 +286,83 @@ extension Engine {
   public func countStored(
     _ bytes: Int, _ quota: Quota, _ scopes: Scopes, on executor: any Executor
   ) throws(Quota.Refusal) {
-    guard let max = quota.limits[.storedBytes] else { return }
-    let isShared = services.cluster != nil
-    if quota.isMeasurementDue(at: services.time.monotonic, after: .seconds(isShared ? 10 : 1)) {
-      measureStoredBytes(quota, scopes, on: executor)
+    try StorageLimit(.storedBytes, of: quota, self)?.count(bytes, scopes, on: executor)
+  }
+}
+
+/// Enforces one `streams` or `stored_bytes` limit against the contents of the catalog.
+private struct StorageLimit: Sendable {
+  private let engine: Engine
+  private let use: Quota.Use
+  private let kind: LimitKind
+  private let max: Int
+
+  /// Returns nil if the quota has no limit of this kind.
+  init?(_ kind: LimitKind, of quota: Quota?, _ engine: Engine) {
+    guard let quota, let max = quota.limits[kind] else { return nil }
+    (self.engine, use, self.kind, self.max) = (engine, quota.use, kind, max)
+  }
+
+  /// The suggested wait is 10 seconds, because without a trim no space is freed before the next retention sweep.
+  private var rejection: Quota.Refusal { Quota.Refusal(limit: kind, max: max, wait: .seconds(10)) }
+
+  func holdStream(_ name: String, _ scopes: Scopes) throws(Quota.Refusal) -> Quota.Hold? {
+    guard engine.stream(named: name) == nil else { return nil }
+    return try use.state.withLock { state throws(Quota.Refusal) in
+      // A concurrent request has reserved this name, and only one of the two can create the stream.
+      if state.newStreams.contains(name) { return nil }
+      var names = state.newStreams
+      forEachStream(scopes, .manageStreams) { stream in
+        names.insert(stream.name)
+        return names.count < max
+      }
+      guard names.count < max else { throw rejection }
+      state.newStreams.insert(name)
+      return Quota.Hold(use, stream: name)
     }
-    try quota.use.state.withLock { state throws(Quota.Refusal) in
+  }
+
+  func hold(_ bytes: Int, in stream: Stream, on executor: any Executor) throws(Quota.Refusal)
+    -> Quota.Hold
+  {
+    if engine.isOneOfSeveral, isMeasurementDue(after: .seconds(1)) {
+      engine.refresh(stream.shards, within: .seconds(5), on: executor) { _ in }
+    }
+    return try use.state.withLock { state throws(Quota.Refusal) in
+      let stored = stream.shards.reduce(state.heldBytes) { $0 + $1.bytes }
+      guard stored + bytes <= max else { throw rejection }
+      state.heldBytes += bytes
+      return Quota.Hold(use, bytes: bytes)
+    }
+  }
+
+  func checkNotFull(_ stream: Stream) throws(Quota.Refusal) {
+    if !engine.isOneOfSeveral, stream.shards.reduce(0, { $0 + $1.bytes }) >= max { throw rejection }
+  }
+
+  func count(_ bytes: Int, _ scopes: Scopes, on executor: any Executor) throws(Quota.Refusal) {
+    if isMeasurementDue(after: .seconds(engine.isOneOfSeveral ? 10 : 1)) {
+      measure(scopes, on: executor)
+    }
+    try use.state.withLock { state throws(Quota.Refusal) in
       let stored = state.storedBytes ?? 0
-      guard stored + bytes <= max else { throw quota.refusal(.storedBytes, max) }
+      guard stored + bytes <= max else { throw rejection }
       state.storedBytes = stored + bytes
     }
   }
 
-  private func measureStoredBytes(_ quota: Quota, _ scopes: Scopes, on executor: any Executor) {
-    let findShards: @Sendable () -> [Shard] = { [self] in
+  /// Returns true, and restarts the interval, if the stored size is due to be measured again.
+  private func isMeasurementDue(after interval: Duration) -> Bool {
+    let now = engine.services.time.monotonic
+    return use.state.withLock { state in
+      if let last = state.measuredAt, now - last < interval { return false }
+      state.measuredAt = now
+      return true
+    }
+  }
+
+  private func measure(_ scopes: Scopes, on executor: any Executor) {
+    let findShards: @Sendable () -> [Shard] = {
       var shards: [Shard] = []
       forEachStream(scopes, .appendToStreams) { stream in
         shards += stream.shards
@@ -367,19 +370,38 @@ extension Engine {
       }
       return shards
     }
-    let measure: @Sendable ([Shard]) -> Void = { shards in
+    let store: @Sendable ([Shard]) -> Void = { shards in
       let stored = shards.reduce(0) { $0 + $1.bytes }
-      quota.use.state.withLock { $0.storedBytes = stored }
+      use.state.withLock { $0.storedBytes = stored }
     }
-    if services.cluster != nil {
+    if engine.isOneOfSeveral {
       let shards = findShards()
-      refresh(shards, within: .seconds(5), on: executor) { _ in measure(shards) }
-    } else if catalog.streams.count > settings.retentionSlice,
-      quota.use.state.withLock({ $0.storedBytes != nil })
+      engine.refresh(shards, within: .seconds(5), on: executor) { _ in store(shards) }
+    } else if engine.catalog.streams.count > engine.settings.retentionSlice,
+      use.state.withLock({ $0.storedBytes != nil })
     {
-      settings.background { measure(findShards()) }
+      engine.settings.background { store(findShards()) }
     } else {
-      measure(findShards())
+      store(findShards())
+    }
+  }
+
+  /// Calls `body` with each stream on which `scopes` grant one of `rights`, until it returns false.
+  private func forEachStream(_ scopes: Scopes, _ rights: Rights, _ body: (Stream) -> Bool) {
+    let (prefixes, exactNames) = scopes.names(rights)
+    for name in exactNames {
+      if let stream = engine.stream(named: name), !body(stream) { return }
+    }
+    for prefix in prefixes {
+      var after: String?
+      while true {
+        let page = engine.streams(
+          prefix: prefix, after: after, limit: engine.settings.retentionSlice)
+        // A wildcard does not cover the audit stream.
+        for stream in page where stream.name != ResourceName.auditStream && !body(stream) { return }
+        guard page.count == engine.settings.retentionSlice, let last = page.last else { break }
+        after = last.name
+      }
     }
   }
 }

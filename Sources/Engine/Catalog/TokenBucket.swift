@@ -1,6 +1,5 @@
 // A token bucket for rate limits.
 import Storage
-import Synchronization
 import Wire
 
 /// A rate limiter that refills at a steady rate. A caller may take more than the bucket holds and leave it in debt, so

@@ -164,8 +164,7 @@ struct StoredToken: DirectoryDocument {
     spec = TokenSpec()
     spec.expiresAt = try reader.optional("expires_at", Self.time)
     // A scope that only a later version knows grants nothing.
-    spec.scopes = Scopes(
-      try reader.array("scopes") { $0.asString }.compactMap { Scope($0) })
+    spec.scopes = Scopes(try reader.array("scopes") { $0.asString }.compactMap { Scope($0) })
     spec.labels = try reader.texts("labels")
     spec.limits = try Limits(in: reader)
     for secret in try reader.array("secrets", { StoredFields(name: name, value: $0) }) {
@@ -189,14 +188,28 @@ final class TokenIndex: Sendable {
   private let tokens = Mutex<[BodyDigest: Token]>([:])
   private let count = Atomic<Int>(0)
   private let admins = Atomic<Int>(0)
+  private let fromFile = Mutex<Token?>(nil)
+
+  /// The token from the operator's token file. It is not stored in the catalog.
+  var operatorToken: Token? { fromFile.withLock { $0 } }
+
+  func setOperatorToken(_ hashes: [[UInt8]], from file: String, at now: Timestamp) {
+    let keys = hashes.map { TokenKey(hash: $0, createdAt: now) }
+    let spec = TokenSpec(scopes: .everything, keys: keys)
+    let token = Token(StoredToken(name: file, spec: spec, createdAt: now), revision: Revision(0))
+    fromFile.withLock { known in
+      replace(known, with: token)
+      known = token
+    }
+  }
   let storageLimited = StorageLimitedTokens()
 
   var isEmpty: Bool { count.load(ordering: .acquiring) == 0 }
 
   func replace(_ before: Token?, with now: Token?) {
     tokens.withLock { tokens in
-      for key in before?.spec.keys ?? [] { tokens[Self.place(of: key.hash)] = nil }
-      for key in now?.spec.keys ?? [] { tokens[Self.place(of: key.hash)] = now }
+      for key in before?.spec.keys ?? [] { tokens[Self.key(of: key.hash)] = nil }
+      for key in now?.spec.keys ?? [] { tokens[Self.key(of: key.hash)] = now }
     }
     count.wrappingAdd((now == nil ? 0 : 1) - (before == nil ? 0 : 1), ordering: .releasing)
     admins.wrappingAdd(
@@ -212,12 +225,12 @@ final class TokenIndex: Sendable {
   }
 
   func find(_ hash: [UInt8]) -> (token: Token, key: TokenKey)? {
-    guard let token = tokens.withLock({ $0[Self.place(of: hash)] }) else { return nil }
+    guard let token = tokens.withLock({ $0[Self.key(of: hash)] }) else { return nil }
     let key = token.spec.keys.first { HMACKey.areEqual($0.hash, hash) }
     return key.map { (token, $0) }
   }
 
-  private static func place(of hash: [UInt8]) -> BodyDigest {
+  private static func key(of hash: [UInt8]) -> BodyDigest {
     hash.withUnsafeBytes {
       BodyDigest(
         high: $0.loadUnaligned(as: UInt64.self),
@@ -226,150 +239,8 @@ final class TokenIndex: Sendable {
   }
 }
 
-// MARK: - Engine
-
-extension Engine {
-  /// Whether any token exists, including the operator's.
-  public var hasTokens: Bool { !catalog.tokenIndex.isEmpty }
-
-  public func token(named name: String) -> Token? { catalog.tokens.entry(named: name) }
-
-  /// Returns the catalog token and the operator token with this name, either of which may have issued a ticket.
-  public func tokens(behind name: String) -> [Token] {
-    let known = [token(named: name), catalog.operatorToken.withLock { $0 }]
-    return known.compactMap { $0 }.filter { $0.name == name }
-  }
-
-  /// Returns the token and the secret that have this SHA-256 hash.
-  public func token(ofHash hash: [UInt8]) -> (token: Token, key: TokenKey)? {
-    catalog.tokenIndex.find(hash)
-  }
-
-  /// Returns up to `limit` tokens that start with `prefix` and sort after `after`, in order of name.
-  public func tokens(prefix: String, after: String?, limit: Int) -> [Token] {
-    catalog.tokens.entries(prefix: prefix, after: after, limit: limit)
-  }
-
-  public enum TokenOutcome: Sendable {
-    case created(Token)
-    case exists(Token)
-  }
-
-  /// Creates the token, or checks that the existing one matches the fields that are set.
-  /// - Parameter hash: The hash of the secret, which is used only if the token is created.
-  public func ensureToken(
-    _ name: String, _ fields: TokenFields, createOnly: Bool, hash: [UInt8],
-    on executor: any Executor,
-    reply: @escaping @Sendable (Result<TokenOutcome, CatalogError>) -> Void
-  ) {
-    let now = services.time.now
-    catalog.tokens.ensure(
-      name, createOnly: createOnly, on: executor,
-      differences: { fields.differences(from: $0.spec) },
-      draft: { [catalog] reply in
-        guard catalog.tokens.count < catalog.limits.tokensMax else {
-          return reply(
-            .failure(
-              .limit(
-                "This node has reached its limit of \(catalog.limits.tokensMax) tokens. Delete a "
-                  + "token first.")))
-        }
-        guard case .set(let scopes) = fields.scopes else {
-          return reply(.failure(.missing(field: "scopes")))
-        }
-        guard scopes.isAdmin || !catalog.tokenIndex.isEmpty else {
-          return reply(
-            .failure(
-              .invalid(
-                field: "scopes",
-                reason:
-                  "the first token must have the scope admin, which is required to create other "
-                  + "tokens.")))
-        }
-        var spec = TokenSpec(keys: [TokenKey(hash: hash, createdAt: now)])
-        do throws(CatalogError) { try fields.patch(&spec) } catch { return reply(.failure(error)) }
-        reply(.success(StoredToken(name: name, spec: spec, createdAt: now)))
-      },
-      reply: { [self] result in
-        switch result {
-        case .success(.exists(let token)):
-          services.mailboxes.post(to: executor) { reply(.success(.exists(token))) }
-        default:
-          let outcome: Result<TokenOutcome, CatalogError> = result.map {
-            switch $0 {
-            case .created(let token): .created(token)
-            case .exists(let token): .exists(token)
-            }
-          }
-          propagate(outcome, of: CatalogNotification(.token, name), on: executor, reply: reply)
-        }
-      })
-  }
-
-  public func changeToken(
-    _ name: String, _ fields: TokenFields, ifRevision: Revision?, on executor: any Executor,
-    reply: @escaping @Sendable (Result<Token, CatalogError>) -> Void
-  ) {
-    edit(
-      name, ifRevision: ifRevision, on: executor,
-      by: { spec throws(CatalogError) in try fields.patch(&spec) }, reply: reply)
-  }
-
-  /// Gives the token a new secret with this hash. The previous secret stays valid for `expireAfter`.
-  public func rotateToken(
-    _ name: String, hash: [UInt8], expireAfter: Duration, ifRevision: Revision?,
-    on executor: any Executor, reply: @escaping @Sendable (Result<Token, CatalogError>) -> Void
-  ) {
-    let now = services.time.now
-    edit(
-      name, ifRevision: ifRevision, on: executor,
-      by: { spec in
-        var before = spec.keys.first
-        before?.expiresAt = Timestamp(
-          milliseconds: now.milliseconds + expireAfter.milliseconds)
-        spec.keys = [TokenKey(hash: hash, createdAt: now)]
-        if let before, expireAfter > .zero { spec.keys.append(before) }
-      }, reply: reply)
-  }
-
-  private func edit(
-    _ name: String, ifRevision: Revision?, on executor: any Executor,
-    by rule: @escaping @Sendable (inout TokenSpec) throws(CatalogError) -> Void,
-    reply: @escaping @Sendable (Result<Token, CatalogError>) -> Void
-  ) {
-    catalog.tokens.change(
-      name, ifRevision: ifRevision, on: executor,
-      edit: { [catalog] token, reply in
-        var document = token.document
-        do throws(CatalogError) { try rule(&document.spec) } catch { return reply(.failure(error)) }
-        guard document.spec.scopes.isAdmin || !catalog.tokenIndex.isLastAdmin(token) else {
-          return reply(.failure(.lastAdmin))
-        }
-        reply(.success(document))
-      },
-      reply: { [self] result in
-        propagate(result, of: CatalogNotification(.token, name), on: executor, reply: reply)
-      })
-  }
-
-  /// - Parameter force: Whether to delete the last admin token. Deleting all tokens disables authentication.
-  public func deleteToken(
-    _ name: String, ifRevision: Revision?, force: Bool, on executor: any Executor,
-    reply: @escaping @Sendable (Result<Void, CatalogError>) -> Void
-  ) {
-    catalog.tokens.delete(
-      name, ifRevision: ifRevision, on: executor,
-      allow: { [catalog] token throws(CatalogError) in
-        guard force || !catalog.tokenIndex.isLastAdmin(token) else { throw .lastAdmin }
-      },
-      reply: { [self] result in
-        propagate(result, of: CatalogNotification(.token, name), on: executor, reply: reply)
-      })
-  }
-}
-
 extension StoredToken {
-  fileprivate init(name: String, spec: TokenSpec, createdAt: Timestamp) {
+  init(name: String, spec: TokenSpec, createdAt: Timestamp) {
     let drawn = SecretBytes.generate(count: 8).withUnsafeBytes {
       $0.loadUnaligned(as: UInt64.self)
     }
@@ -381,7 +252,7 @@ extension StoredToken {
 
 /// A new token that is created without the HTTP API, by a process that can write to the server's storage.
 public struct TokenSeed: Sendable {
-  fileprivate let document: StoredToken
+  let document: StoredToken
   public var name: String { document.name }
   public var encoded: [UInt8] { document.encoded }
 
@@ -404,40 +275,5 @@ public struct TokenSeed: Sendable {
     reply: @escaping @Sendable (MetaError?) -> Void
   ) {
     meta.put(StoredToken.bucket, name, encoded, if: .absent, on: executor) { reply($0.failure) }
-  }
-}
-
-extension Engine {
-  /// Adds a token that was created offline. Adding the same seed again succeeds.
-  public func adopt(
-    _ seed: TokenSeed, on executor: any Executor,
-    reply: @escaping @Sendable (CatalogError?) -> Void
-  ) {
-    let document = seed.document
-    catalog.tokens.ensure(
-      seed.name, createOnly: false, on: executor,
-      differences: { token throws(CatalogError) in
-        guard token.incarnation == document.incarnation else { throw .alreadyExists }
-        return []
-      },
-      draft: { $0(.success(document)) },
-      reply: { [self] result in
-        propagate(result.map { _ in }, of: CatalogNotification(.token, seed.name), on: executor) {
-          reply($0.failure)
-        }
-      })
-  }
-
-  /// Replaces the secrets from the operator's token file. They grant the scope `admin` and appear in no token listing.
-  public func setOperatorTokens(_ hashes: [[UInt8]], from file: String) {
-    catalog.operatorToken.withLock { known in
-      let now = services.time.now
-      let spec = TokenSpec(
-        scopes: .everything, keys: hashes.map { TokenKey(hash: $0, createdAt: now) })
-      let token = Token(
-        StoredToken(name: file, spec: spec, createdAt: now), revision: Revision(0))
-      catalog.tokenIndex.replace(known, with: token)
-      known = token
-    }
   }
 }

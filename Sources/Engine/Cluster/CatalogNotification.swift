@@ -34,7 +34,6 @@ struct CatalogNotification {
 }
 
 extension Engine {
-
   /// Replies with the result of a catalog change after the other nodes have loaded it. Their watches lag by a few
   /// milliseconds, and a client that has the response must not see the old entry on another node.
   func propagate<Value: Sendable>(
@@ -49,6 +48,20 @@ extension Engine {
     router.broadcast(change.message, on: executor) { reply(result) }
   }
 
+  /// Propagates an entry if it was created, and replies with the outcome that `created` or `exists` builds.
+  func propagate<Entry, Outcome: Sendable>(
+    _ result: Result<Directory<Entry>.Ensured, CatalogError>, of change: CatalogNotification,
+    created: (Entry) -> Outcome, exists: (Entry) -> Outcome, on executor: any Executor,
+    reply: @escaping @Sendable (Result<Outcome, CatalogError>) -> Void
+  ) {
+    switch result {
+    case .failure(let error): propagate(.failure(error), of: change, on: executor, reply: reply)
+    case .success(.created(let entry)):
+      propagate(.success(created(entry)), of: change, on: executor, reply: reply)
+    case .success(.exists(let entry)):
+      services.mailboxes.post(to: executor) { [found = exists(entry)] in reply(.success(found)) }
+    }
+  }
 }
 
 // MARK: - The shared catalog

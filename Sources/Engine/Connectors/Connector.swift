@@ -28,6 +28,8 @@ public struct ConnectorDraft: Sendable {
   /// Each stream's name, with the request field to report in errors, such as `streams.0.stream`.
   public var streams: [(field: String, name: String)]
   public var settings: JSONValue
+  /// The spec before any stream name is resolved.
+  var unbound: ConnectorSpec { ConnectorSpec(streams: [], settings: settings) }
   public init(streams: [(field: String, name: String)], settings: JSONValue) {
     self.streams = streams
     self.settings = settings
@@ -60,9 +62,7 @@ public final class Connector: Sendable {
 
   /// Distinguishes this connector from all earlier and later ones with the same name.
   public var incarnation: UInt64 { journal.id.rawValue }
-  public var version: EntryVersion {
-    EntryVersion(incarnation: incarnation, revision: revision)
-  }
+  public var version: EntryVersion { EntryVersion(incarnation: incarnation, revision: revision) }
 
   var shards: [Shard] { [journal] + log.shards }
 }
@@ -106,16 +106,9 @@ extension Engine {
     catalog.ensureConnector(
       name, createOnly: createOnly, differences: differences, draft: draft, on: executor
     ) { [self] result in
-      let outcome: Result<ConnectorOutcome, CatalogError> = result.map {
-        switch $0 {
-        case .created(let connector): .created(connector)
-        case .exists(let connector): .exists(connector)
-        }
-      }
-      guard case .success(.created) = result else {
-        return services.mailboxes.post(to: executor) { reply(outcome) }
-      }
-      propagate(outcome, of: CatalogNotification(.connector, name), on: executor, reply: reply)
+      propagate(
+        result, of: CatalogNotification(.connector, name), created: ConnectorOutcome.created,
+        exists: ConnectorOutcome.exists, on: executor, reply: reply)
     }
   }
 
@@ -140,7 +133,8 @@ extension Engine {
     _ name: String, ifRevision: Revision?, on executor: any Executor,
     reply: @escaping @Sendable (Result<Void, CatalogError>) -> Void
   ) {
-    catalog.deleteConnector(name, ifRevision: ifRevision, on: executor) { [self] result in
+    catalog.connectors.delete(name, ifRevision: ifRevision, on: executor, allow: { _ in }) {
+      [self] result in
       propagate(result, of: CatalogNotification(.connector, name), on: executor, reply: reply)
     }
   }
@@ -168,47 +162,51 @@ extension Engine {
     of connector: Connector, on executor: any Executor,
     reply: @escaping @Sendable (RunGrant) -> Void
   ) {
-    guard let cluster = services.cluster else {
-      return grantRun(of: connector, in: epoch, on: executor, reply: reply)
+    connectorEpochs.grant(to: connector, of: self, on: executor, reply: reply)
+  }
+}
+
+/// Issues the epochs of connector runs. The high bits hold the node's epoch, and the low bits a run number.
+final class ConnectorEpochs: Sendable {
+  private static let runBits: UInt64 = 24
+  private let runs = Atomic<UInt64>(0)
+
+  func grant(
+    to connector: Connector, of engine: Engine, on executor: any Executor,
+    reply: @escaping @Sendable (Engine.RunGrant) -> Void
+  ) {
+    let grantIn: @Sendable (Epoch) -> Void = { [self] epoch in
+      let grant = next(for: connector, of: engine, in: epoch)
+      engine.services.mailboxes.post(to: executor) { reply(grant) }
     }
+    guard let cluster = engine.services.cluster else { return grantIn(engine.epoch) }
     guard cluster.home(of: connector.journal) == .here else {
       return executor.execute { reply(.refused(reason: "the connector runs on another node")) }
     }
-    cluster.epochs.raise(above: cluster.epochs.current, on: executor) { [self] claimed in
+    cluster.epochs.raise(above: cluster.epochs.current, on: executor) { claimed in
       switch claimed {
-      case .success(let epoch): grantRun(of: connector, in: epoch, on: executor, reply: reply)
+      case .success(let epoch): grantIn(epoch)
       case .failure(let error): reply(.refused(reason: "\(error)"))
       }
     }
   }
 
-  private func grantRun(
-    of connector: Connector, in epoch: Epoch, on executor: any Executor,
-    reply: @escaping @Sendable (RunGrant) -> Void
-  ) {
-    let grant: RunGrant
-    if hasStopped {
-      grant = .refused(reason: "the server is shutting down")
-    } else if connector.journal.isRemoved {
-      grant = .refused(reason: "the connector was deleted")
-    } else if let run = connectorChanges.nextRun() {
-      grant = .granted(epoch: epoch.rawValue << ConnectorChanges.runBits | run)
-    } else {
-      grant = .refused(
-        reason: "the server has reached its limit of connector runs and must be restarted")
-    }
-    services.mailboxes.post(to: executor) { reply(grant) }
+  private func next(for connector: Connector, of engine: Engine, in epoch: Epoch) -> Engine.RunGrant
+  {
+    if engine.hasStopped { return .refused(reason: "the server is shutting down") }
+    if connector.journal.isRemoved { return .refused(reason: "the connector was deleted") }
+    let run = runs.wrappingAdd(1, ordering: .relaxed).newValue
+    if run < 1 << Self.runBits { return .granted(epoch: epoch.rawValue << Self.runBits | run) }
+    return .refused(
+      reason: "the server has reached its limit of connector runs and must be restarted")
   }
 }
 
-/// Notifies the watcher of connector changes, and numbers the connector runs.
+/// Notifies the watcher of connector changes.
 final class ConnectorChanges: Sendable {
   typealias Watcher = Directory<Connector>.Watcher
-  /// The low bits of a run's epoch hold the run number, and the high bits hold the node's epoch.
-  static let runBits: UInt64 = 24
   private let services: OwnerServices
   private let box = WatcherBox<Watcher>()
-  private let runs = Atomic<UInt64>(0)
 
   init(_ services: OwnerServices) { self.services = services }
 
@@ -220,11 +218,5 @@ final class ConnectorChanges: Sendable {
       for shard in before.shards { services.remove(shard) }
     }
     box.watcher?(before, now)
-  }
-
-  /// Returns the next run number, starting at 1, or nil if the numbers are exhausted.
-  func nextRun() -> UInt64? {
-    let run = runs.wrappingAdd(1, ordering: .relaxed).newValue
-    return run < 1 << Self.runBits ? run : nil
   }
 }

@@ -23,7 +23,6 @@ extension Engine {
   ) {
     producers.refused(stamp, by: shards, of: stream, to: shard)
   }
-
 }
 
 /// Routes each request to the `ProducerSequencer` of its producer, on this node or another one.

@@ -1,7 +1,6 @@
 // The catalog entry that records the source and completion of a migration.
 import NIOCore
 import Storage
-import Synchronization
 import Wire
 
 /// The migration marker. A node refuses to start on a store whose marker is unfinished.

@@ -52,9 +52,8 @@ public struct RestoreHistory: Sendable, Equatable {
   }
 
   public func validity(of cursor: Cursor, incarnation: UInt64) -> Validity {
-    guard let next = ([incarnation] + restores.map(\.id)).firstIndex(of: cursor.incarnation) else {
-      return .unknown
-    }
+    guard let next = ([incarnation] + restores.map(\.id)).firstIndex(of: cursor.incarnation)
+    else { return .unknown }
     for restore in restores[next...] {
       if let tails = Self.tails(of: restore, exceededBy: cursor) {
         return .beyondRestore(restoredTails: tails)
@@ -104,22 +103,28 @@ extension Engine {
     random: UInt32, on executor: any Executor,
     reply: @escaping @Sendable (CatalogError?) -> Void
   ) {
-    catalog.shardIDs.allocate(afterSkipping: 1 << 24 + Int(random), on: executor) { [self] result in
+    catalog.shardIDs.allocate(afterSkipping: 1 << 24 + Int(random), on: executor) {
+      [catalog] result in
       guard case .success(let ids) = result else { return reply(result.failure) }
-      recordRestore(id: ids[0].rawValue, after: nil, on: executor, reply: reply)
+      RestoreRecorder(catalog: catalog, id: ids[0].rawValue, executor: executor, reply: reply).run()
     }
   }
+}
+
+/// Adds one restore to the history of every stream.
+private struct RestoreRecorder: Sendable {
+  let catalog: Catalog
+  let id: UInt64
+  let executor: any Executor
+  let reply: @Sendable (CatalogError?) -> Void
 
   /// Updates the streams a page at a time. The changes of a page share one sync.
-  private func recordRestore(
-    id: UInt64, after: String?, on executor: any Executor,
-    reply: @escaping @Sendable (CatalogError?) -> Void
-  ) {
-    let page = streams(prefix: "", after: after, limit: 1000)
+  func run(after: String? = nil) {
+    let page = catalog.streams.entries(prefix: "", after: after, limit: 1000)
     guard let last = page.last else { return reply(nil) }
-    let all = JoinAll<CatalogError?>(page.count) { [self] errors in
+    let all = JoinAll<CatalogError?>(page.count) { errors in
       if let error = errors.compactMap({ $0 }).first { return reply(error) }
-      recordRestore(id: id, after: last.name, on: executor, reply: reply)
+      run(after: last.name)
     }
     for (index, stream) in page.enumerated() {
       catalog.streams.change(

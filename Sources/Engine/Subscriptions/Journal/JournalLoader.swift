@@ -155,9 +155,9 @@ final class JournalLoader {
       return reply(.success(outcome))
     }
     let (loader, engine, tails) = (confined, engine, source.shards.map(\.tail))
-    engine.survivingTails(
-      of: source, for: outcome.state, writtenAt: write, on: loader.executor
-    ) { result in
+    let search = SurvivingTails(
+      engine: engine, stream: source, write: write, executor: loader.executor)
+    search.find(for: outcome.state) { result in
       switch result {
       case .failure(let error): loader.value.fail(AppendError(error, applied: .no))
       case .success(let surviving):
