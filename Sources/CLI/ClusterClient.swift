@@ -19,8 +19,8 @@ public struct ClusterClient {
   /// - Parameter isOperation: false for `cluster status`, whose exit code 1 means that the cluster has a problem.
   public init(_ options: ClusterClientOptions, isOperation: Bool) throws {
     var serverOptions = options.serverOptions
-    serverOptions.clientCert = serverOptions.clientCert ?? options.cert
-    serverOptions.clientKey = serverOptions.clientKey ?? options.key
+    serverOptions.tls.clientCert = serverOptions.tls.clientCert ?? options.cert
+    serverOptions.tls.clientKey = serverOptions.tls.clientKey ?? options.key
     self.isOperation = isOperation
     client = Client(try Self.reporting(isOperation: false, serverOptions.server))
   }

@@ -15,6 +15,8 @@ struct Server: Sendable {
   /// The paths of the client certificate and its key (PEM).
   var certificate: String?
   var key: String?
+  /// Whether proxy variables apply, unless the server is local.
+  var usesProxy = true
 
   /// The host name or address, without the port or IPv6 brackets.
   var host: String {
@@ -62,6 +64,28 @@ struct Server: Sendable {
   }
 }
 
+/// The TLS flags of a request or a profile.
+struct TLSOptions: ParsableArguments {
+  @Option(
+    help: ArgumentHelp(
+      "CA certificates (PEM) to trust when verifying the server.", valueName: "PATH"))
+  var cacert: String?
+
+  @Option(
+    help: ArgumentHelp(
+      "Client certificate (PEM), for servers that require mutual TLS.", valueName: "PATH"))
+  var clientCert: String?
+
+  @Option(
+    help: ArgumentHelp(
+      """
+      Private key (PEM) of the client certificate. By default, the key is read from the \
+      --client-cert file.
+      """,
+      valueName: "PATH"))
+  var clientKey: String?
+}
+
 /// The flags of every command that talks to a server.
 public struct ServerOptions: ParsableArguments {
   @Option(
@@ -91,24 +115,7 @@ public struct ServerOptions: ParsableArguments {
       valueName: "NAME"))
   var profile: String?
 
-  @Option(
-    help: ArgumentHelp(
-      "CA certificates (PEM) to trust when verifying the server.", valueName: "PATH"))
-  var cacert: String?
-
-  @Option(
-    help: ArgumentHelp(
-      "Client certificate (PEM), for servers that require mutual TLS.", valueName: "PATH"))
-  var clientCert: String?
-
-  @Option(
-    help: ArgumentHelp(
-      """
-      Private key (PEM) of the client certificate. By default, the key is read from the \
-      --client-cert file.
-      """,
-      valueName: "PATH"))
-  var clientKey: String?
+  @OptionGroup var tls: TLSOptions
 
   public init() {}
 
@@ -134,8 +141,9 @@ public struct ServerOptions: ParsableArguments {
   public func warnUnused(because reason: String) {
     Messages.ignored(
       [
-        "--token": token != nil, "--cacert": cacert != nil, "--client-cert": clientCert != nil,
-        "--client-key": clientKey != nil,
+        "--token": token != nil, "--cacert": tls.cacert != nil,
+        "--client-cert": tls.clientCert != nil,
+        "--client-key": tls.clientKey != nil,
       ], because: reason)
   }
 
@@ -161,16 +169,16 @@ public struct ServerOptions: ParsableArguments {
     } else if named == nil, let token = EnvironmentVariables["MILLRACE_TOKEN"] {
       server.token = try Server.checked(token: token, from: "MILLRACE_TOKEN")
     }
-    server.caFile = cacert ?? server.caFile ?? EnvironmentVariables["SSL_CERT_FILE"]
-    server.certificate = clientCert ?? server.certificate
-    server.key = clientKey ?? (clientCert == nil ? server.key : nil)
+    server.caFile = tls.cacert ?? server.caFile ?? EnvironmentVariables["SSL_CERT_FILE"]
+    server.certificate = tls.clientCert ?? server.certificate
+    server.key = tls.clientKey ?? (tls.clientCert == nil ? server.key : nil)
     if server.url.hasPrefix("http://") {
       Messages.ignored(
-        ["--cacert": cacert != nil, "--client-cert": clientCert != nil],
+        ["--cacert": tls.cacert != nil, "--client-cert": tls.clientCert != nil],
         because: "\(server.url) does not use TLS")
     }
     Messages.ignored(
-      ["--client-key": clientKey != nil && server.certificate == nil],
+      ["--client-key": tls.clientKey != nil && server.certificate == nil],
       because: "there is no --client-cert")
     return server
   }

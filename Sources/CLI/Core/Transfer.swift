@@ -88,7 +88,7 @@ final class Transfer {
     set(CURLOPT_FOLLOWLOCATION, 0)
     set(CURLOPT_NETRC, Int(CURL_NETRC_IGNORED.rawValue))
     // Proxy variables do not apply to a server on this machine.
-    if server.isLocal { set(CURLOPT_PROXY, "") }
+    if server.isLocal || !server.usesProxy { set(CURLOPT_PROXY, "") }
     set(CURLOPT_USERAGENT, "millrace-cli")
     set(CURLOPT_TCP_NODELAY, 1)
     set(CURLOPT_TCP_KEEPALIVE, 1)

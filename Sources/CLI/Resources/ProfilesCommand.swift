@@ -47,16 +47,7 @@ struct ProfilesSet: ClientCommand {
   @Option(help: ArgumentHelp("Server URL.", valueName: "URL")) var url: String?
   @Option(help: ArgumentHelp("Access token. Use @PATH to read it from a file.", valueName: "TOKEN"))
   var token: String?
-  @Option(
-    help: ArgumentHelp(
-      "CA certificates (PEM) to trust when verifying the server.", valueName: "PATH"))
-  var cacert: String?
-  @Option(
-    help: ArgumentHelp(
-      "Client certificate (PEM), for servers that require mutual TLS.", valueName: "PATH"))
-  var clientCert: String?
-  @Option(help: ArgumentHelp("Private key (PEM) of the client certificate.", valueName: "PATH"))
-  var clientKey: String?
+  @OptionGroup var tls: TLSOptions
 
   func execute() throws(CommandError) {
     let url = try self.url.map { text throws(CommandError) in
@@ -72,7 +63,7 @@ struct ProfilesSet: ClientCommand {
       token = line.isEmpty ? nil : try Server.checked(token: line, from: "the token")
     }
     let files = [
-      ("cacert", cacert), ("client_cert", clientCert), ("client_key", clientKey),
+      ("cacert", tls.cacert), ("client_cert", tls.clientCert), ("client_key", tls.clientKey),
     ]
     try Profiles.change { members throws(CommandError) in
       var profile = members[name]?.asObject ?? JSONObject()

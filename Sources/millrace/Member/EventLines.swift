@@ -6,67 +6,61 @@ import Wire
 enum EventLines {
   /// Returns the line with its line break. `own` is the ID of the local member.
   static func line(_ event: Event, own: MemberID, at time: Timestamp) -> ByteBuffer {
-    var line = ByteBuffer()
-    line.reserveCapacity(256)
-    switch event {
-    case .joined(let member): write("joined", member, time, into: &line)
-    case .suspected(let member, let accuser):
-      write("suspected", member, time, into: &line)
-      if let accuser { line.writeString(",\"by\":\"\(accuser)\"") }
-    case .refuted(let member): write("refuted", member, time, into: &line)
-    case .died(let member): write("died", member, time, into: &line)
-    case .left(let member): write("left", member, time, into: &line)
-    case .updated(let member): write("updated", member, time, into: &line)
-    case .view(let view):
-      line.writeString("{\"event\":\"view\"")
-      write(time, into: &line)
-      line.writeString(",")
-      write(view, into: &line)
-    case .superseded(let claim, let endpoint):
-      line.writeString("{\"event\":\"superseded\",\"member\":\"\(own)\"")
-      write(time, into: &line)
-      line.writeString(
-        ",\"by\":{\"generation\":\(claim.generation),\"incarnation\":\(claim.incarnation),"
-          + "\"address\":\"\(endpoint)\"}")
+    func about(_ member: Member, by accuser: MemberID? = nil) -> ByteBuffer {
+      var fields = fields(member.claim, at: member.endpoint)
+      fields["metadata"] = member.profile.metadata.json
+      fields["by"] = accuser.map(JSONValue.text)
+      return line("\(event.kind)", member: member.id, at: time, fields)
     }
-    line.writeString("}\n")
-    return line
+    switch event {
+    case .joined(let member), .refuted(let member), .died(let member), .left(let member),
+      .updated(let member):
+      return about(member)
+    case .suspected(let member, let accuser): return about(member, by: accuser)
+    case .view(let view): return line("view", at: time, view.fields)
+    case .superseded(let claim, let endpoint):
+      return line("superseded", member: own, at: time, ["by": .object(fields(claim, at: endpoint))])
+    }
   }
 
   /// Returns the line that reports how many lines were dropped for a slow reader.
   static func lost(_ count: Int, at time: Timestamp) -> ByteBuffer {
-    var line = ByteBuffer(string: "{\"event\":\"lost\"")
-    write(time, into: &line)
-    line.writeString(",\"count\":\(count)}\n")
+    line("lost", at: time, ["count": .integer(Int64(count))])
+  }
+
+  private static func fields(_ claim: Claim, at endpoint: Endpoint) -> JSONObject {
+    [
+      "generation": .integer(Int64(claim.generation)),
+      "incarnation": .integer(Int64(claim.incarnation)), "address": .text(endpoint),
+    ]
+  }
+
+  private static func line(
+    _ event: String, member: MemberID? = nil, at time: Timestamp, _ fields: JSONObject
+  ) -> ByteBuffer {
+    var object: JSONObject = ["event": .string(event)]
+    object["member"] = member.map(JSONValue.text)
+    object["at"] = .string(RFC3339.text(time))
+    for (name, value) in fields { object[name] = value }
+    var line = ByteBuffer()
+    JSONValue.object(object).write(into: &line)
+    line.writeString("\n")
     return line
   }
+}
 
-  /// Writes the fields `"id":"…","members":[…]`.
-  static func write(_ view: View, into buffer: inout ByteBuffer) {
-    let digits = String(view.id, radix: 16)
-    buffer.writeString("\"id\":\"\(String(repeating: "0", count: 16 - digits.count))\(digits)\"")
-    buffer.writeString(",\"members\":[")
-    for (index, member) in view.members.enumerated() {
-      if index > 0 { buffer.writeString(",") }
-      buffer.writeString("\"\(member)\"")
-    }
-    buffer.writeString("]")
+extension View {
+  var fields: JSONObject {
+    let digits = String(id, radix: 16)
+    let padded = String(repeating: "0", count: 16 - digits.count) + digits
+    return ["id": .string(padded), "members": .array(members.map(JSONValue.text))]
   }
+}
 
-  private static func write(
-    _ event: String, _ member: Member, _ time: Timestamp, into line: inout ByteBuffer
-  ) {
-    line.writeString("{\"event\":\"\(event)\",\"member\":\"\(member.id)\"")
-    write(time, into: &line)
-    line.writeString(
-      ",\"generation\":\(member.claim.generation),\"incarnation\":\(member.claim.incarnation),"
-        + "\"address\":\"\(member.endpoint)\",\"metadata\":")
-    member.profile.metadata.writeJSON(into: &line)
-  }
+extension Metadata {
+  var json: JSONValue { .object(JSONObject(pairs.map { ($0.name, .string($0.value)) })) }
+}
 
-  private static func write(_ time: Timestamp, into line: inout ByteBuffer) {
-    line.writeString(",\"at\":\"")
-    RFC3339.write(time, into: &line)
-    line.writeString("\"")
-  }
+extension JSONValue {
+  static func text(_ value: some Any) -> JSONValue { .string("\(value)") }
 }

@@ -1,5 +1,7 @@
 // Determines from the members' announced keys whether a key change would disconnect any of them.
+import CLI
 import Membership
+import Wire
 
 struct KeyCheck {
   /// The members that are alive or suspected.
@@ -44,5 +46,35 @@ struct KeyCheck {
   static func list(_ names: [String]) -> String {
     let shown = names.prefix(5).joined(separator: ", ")
     return names.count > 5 ? "\(shown) and \(names.count - 5) others" : shown
+  }
+}
+
+extension KeyCheck {
+  /// Returns the keys of all alive or suspected members, according to the member at `address`.
+  static func query(at address: ListenAddress) throws(MemberClient.Failure) -> KeyCheck {
+    guard (try? address.resolved()) != nil else {
+      throw .init("cannot resolve host \(address.host)")
+    }
+    let foreign = MemberClient.Failure("the response from \(address) is not from a Millrace member")
+    guard let members = try MemberClient.members(at: "\(address)")?["members"]?.asArray
+    else { throw foreign }
+    var known: [(id: String, keys: [KeyID])] = []
+    for member in members {
+      guard let id = member["id"]?.asString, let status = member["status"]?.asString,
+        let keys = member["keys"]?.asArray
+      else { throw foreign }
+      guard ["alive", "suspect"].contains(status) else { continue }
+      known.append((id, keys.compactMap { $0.asString.flatMap { KeyID(hexadecimal: $0) } }))
+    }
+    return KeyCheck(members: known)
+  }
+}
+
+extension KeyID {
+  /// Parses the eight hexadecimal digits that `list` prints.
+  init?(hexadecimal text: String) {
+    guard text.utf8.count == 8, !text.hasPrefix("+"), let value = UInt32(text, radix: 16)
+    else { return nil }
+    self.init(value)
   }
 }

@@ -172,8 +172,8 @@ extension MemberKeyOptions {
         "--http: \"\(text)\" is not a valid HOST:PORT address",
         "Use an address such as 127.0.0.1:9000.", EX_USAGE)
     }
-    do throws(QueryError) {
-      return try MemberQuery.keys(at: address)
+    do {
+      return try KeyCheck.query(at: address)
     } catch {
       throw fail(
         "--http: \(error)", "Specify a member that was started with --http, or omit --http.")

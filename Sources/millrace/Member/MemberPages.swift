@@ -20,28 +20,27 @@ enum MemberPages {
   static func writeMembers(
     _ core: Swim, monotonic: Instant, wall: Timestamp, into buffer: inout ByteBuffer
   ) {
-    buffer.writeString("{\"self\":\"\(core.id)\",\"local_health\":\(core.localHealthScore)")
-    buffer.writeString(",\"view\":")
-    if let view = core.view {
-      buffer.writeString("{")
-      EventLines.write(view, into: &buffer)
-      buffer.writeString("}")
-    } else {
-      buffer.writeString("null")
-    }
-    buffer.writeString(",\"members\":[")
-    for (index, member) in core.members.sorted(by: { $0.id < $1.id }).enumerated() {
-      buffer.writeString(index > 0 ? ",\n" : "\n")
-      buffer.writeString(
-        "{\"id\":\"\(member.id)\",\"status\":\"\(member.status)\""
-          + ",\"address\":\"\(member.endpoint)\",\"generation\":\(member.claim.generation)"
-          + ",\"incarnation\":\(member.claim.incarnation),\"since\":\"")
+    let members = core.members.sorted { $0.id < $1.id }.map { member -> JSONValue in
       let age = (monotonic - member.since).milliseconds
-      RFC3339.write(Timestamp(milliseconds: wall.milliseconds - age), into: &buffer)
-      buffer.writeString("\",\"metadata\":")
-      member.profile.metadata.writeJSON(into: &buffer)
-      let keys = member.profile.keys.map { "\"\($0)\"" }.joined(separator: ",")
-      buffer.writeString(",\"keys\":[\(keys)]}")
+      return [
+        "id": .text(member.id), "status": .text(member.status), "address": .text(member.endpoint),
+        "generation": .integer(Int64(member.claim.generation)),
+        "incarnation": .integer(Int64(member.claim.incarnation)),
+        "since": .string(RFC3339.text(Timestamp(milliseconds: wall.milliseconds - age))),
+        "metadata": member.profile.metadata.json,
+        "keys": .array(member.profile.keys.map(JSONValue.text)),
+      ]
+    }
+    let page: JSONValue = [
+      "self": .text(core.id), "local_health": .integer(Int64(core.localHealthScore)),
+      "view": core.view.map { .object($0.fields) } ?? .null, "members": [],
+    ]
+    page.write(into: &buffer)
+    // Reopens the empty array to put each member on its own line, so that the page can be searched with grep.
+    buffer.moveWriterIndex(to: buffer.writerIndex - "]}".utf8.count)
+    for (index, member) in members.enumerated() {
+      buffer.writeString(index > 0 ? ",\n" : "\n")
+      member.write(into: &buffer)
     }
     buffer.writeString("\n]}\n")
   }
