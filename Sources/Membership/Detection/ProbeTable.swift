@@ -50,16 +50,11 @@ struct HintLimiter: Sendable {
 /// Holds at most one probe per member.
 struct ProbeTable: Sendable {
   static let countMax = 64
-  /// In a sequence number, the highest bit marks relayed pings and the lowest bits hold the attempt.
-  private static let numberMask: UInt32 = 0x7fff_ffff >> Probe.attemptBits
 
   private var probes: [UInt32: Probe] = [:]
   /// The probe numbers in start order.
   private(set) var numbers: [UInt32] = []
   private var numberOf: [MemberID: UInt32] = [:]
-  private var lastNumber: UInt32
-
-  init(after number: UInt32) { lastNumber = number & Self.numberMask }
 
   var count: Int { numbers.count }
   var isFull: Bool { numbers.count >= Self.countMax }
@@ -67,17 +62,10 @@ struct ProbeTable: Sendable {
   subscript(number: UInt32) -> Probe? { probes[number] }
   func number(for target: MemberID) -> UInt32? { numberOf[target] }
 
-  mutating func nextNumber() -> UInt32 {
-    lastNumber = (lastNumber + 1) & Self.numberMask
-    return lastNumber
-  }
-
-  mutating func insert(_ probe: Probe) -> UInt32 {
-    let number = nextNumber()
+  mutating func insert(_ probe: Probe, as number: UInt32) {
     probes[number] = probe
     numbers.append(number)
     numberOf[probe.target] = number
-    return number
   }
 
   mutating func update(_ number: UInt32, _ change: (inout Probe) -> Void) {
@@ -95,8 +83,24 @@ struct ProbeTable: Sendable {
   func numbers(at endpoint: Endpoint) -> [UInt32] {
     numbers.filter { probes[$0]!.endpoint == endpoint }
   }
+}
 
-  static func sequence(_ number: UInt32, attempt: UInt32) -> UInt32 {
+/// Numbers the probes. In a sequence number, the highest bit marks relayed pings and the lowest bits hold the attempt.
+struct ProbeNumbers: Sendable {
+  private static let mask: UInt32 = 0x7fff_ffff >> Probe.attemptBits
+  private var last: UInt32
+
+  init(after number: UInt32) { last = number & Self.mask }
+
+  mutating func next() -> UInt32 {
+    last = (last + 1) & Self.mask
+    return last
+  }
+
+  /// Returns the sequence number for a ping that belongs to no probe.
+  mutating func nextSequence() -> UInt32 { Self.sequence(next()) }
+
+  static func sequence(_ number: UInt32, attempt: UInt32 = Probe.helpersAttempt) -> UInt32 {
     number << Probe.attemptBits | attempt
   }
 }

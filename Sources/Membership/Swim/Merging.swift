@@ -1,27 +1,31 @@
-// Merges gossip updates into the member list and applies the effects of each change.
+// Applies gossip updates, failed probes and timeouts to the member list, and tells each part about the change.
 import Wire
 
 extension Swim {
+  private static let expiryInterval = Duration.seconds(60)
+  /// Combines the many changes of a join into one write.
+  private static let snapshotDelay = Duration.seconds(2)
+
   /// - Parameters:
   ///   - inSync: Whether the update arrived in a state sync, in which case it may be old.
   ///   - isFirstHand: Whether the member sent the update about itself.
   mutating func merge(_ update: GossipUpdate, inSync: Bool = false, isFirstHand: Bool = false) {
-    let known = memberList[update.id]
+    let known = node.memberList[update.id]
     if inSync, update.claim.status == .dead, let known, known.status == .alive,
       known.claim == update.claim.with(.alive)
     {
       // After a partition heals, each side considers the other dead. Instead of accepting that, notify the member so
       // that it can refute, and probe it. If it has really failed, it becomes suspect and the next sync is accepted.
-      notify(known, of: update)
-      return probeUrgently(known.id)
+      node.sendGossip(to: known, first: [Codec.encode(update)])
+      return prober.probeUrgently(known.id, &node)
     }
-    let refusedBefore = memberList.refusedCount
-    if let change = memberList.merge(update, at: clock) {
+    let refusedBefore = node.memberList.refusedCount
+    if let change = node.memberList.merge(update, at: node.clock) {
       // The cluster already knows the records that a joiner receives. `recheckJoin` covers simultaneous joins.
-      apply(change, update, shouldGossip: !inSync || joinedAt != nil || !has(.antiEntropy))
+      apply(change, update, shouldGossip: !inSync || joiner.hasJoined || !node.has(.antiEntropy))
       syncIfReturned(change, isFirstHand: isFirstHand)
-    } else if memberList.refusedCount != refusedBefore {
-      counters.refused[.limit] += 1
+    } else if node.memberList.refusedCount != refusedBefore {
+      node.counters.refused[.limit] += 1
     } else if update.claim.status == .suspect, update.claim == known?.claim {
       confirm(update)
     }
@@ -30,7 +34,7 @@ extension Swim {
   /// - Parameters:
   ///   - silentSince: When the member stopped responding, if this node is the accuser.
   ///   - shouldGossip: Whether to queue the update for other members.
-  mutating func apply(
+  private mutating func apply(
     _ change: MemberList.Change, _ update: GossipUpdate, silentSince: Instant? = nil,
     shouldGossip: Bool = true
   ) {
@@ -38,34 +42,34 @@ extension Swim {
     let wasPresent = before?.status.isPresent ?? false
     let isPresent = after.status.isPresent
     let isNewGeneration = before?.claim.generation != after.claim.generation
-    digestChangedAt = now
+    node.digestChangedAt = node.now
 
     if isPresent != wasPresent {
-      if isPresent {
-        schedule.insert(after.id, in: memberList, random: &random)
-      } else {
-        schedule.remove(after.id, in: memberList)
-      }
-      dissemination.setLimit(members: memberList.presentCount)
+      prober.presenceChanged(of: after, &node)
+      node.dissemination.setLimit(members: node.memberList.presentCount)
     }
-    if !isPresent, timers[.expiry] == nil { timers[.expiry] = now + Self.expiryInterval }
+    if !isPresent, node.timers[.expiry] == nil {
+      node.timers[.expiry] = node.now + Self.expiryInterval
+    }
     if isPresent != wasPresent || isNewGeneration || before?.endpoint != after.endpoint {
-      if wasPresent || isPresent { ringChanged() }
-      timers.bringForward(.snapshot, to: now + Self.snapshotDelay)
+      if wasPresent || isPresent { ring.ringChanged(&node) }
+      node.timers.bringForward(.snapshot, to: node.now + Self.snapshotDelay)
     }
-    if isPresent != wasPresent || isPresent && isNewGeneration { stable.changed(at: now) }
+    if isPresent != wasPresent || isPresent && isNewGeneration { node.stable.changed(at: node.now) }
 
-    emit(change, accuser: update.accuser)
-    endProbe(outdatedBy: after)
-    if shouldGossip { dissemination.enqueue(update, encoded: Codec.encode(update)) }
+    for event in change.events(accuser: update.accuser) { node.emit(event) }
+    prober.endProbe(outdatedBy: after, &node)
+    if shouldGossip { node.gossip(update) }
     if after.status == .suspect {
       suspect(after, update, silentSince: silentSince ?? silenceBegan(update))
     } else {
-      suspicions[after.id] = nil
+      node.suspicions[after.id] = nil
     }
-    stable.suspects(count: memberList.count(.suspect))
-    if !isPresent { closeStreams(with: after.id) }
-    if after.status == .dead, wasPresent { hasUrgentUpdate = true }
+    node.stable.suspects(count: node.memberList.count(.suspect))
+    if !isPresent {
+      for stream in node.streams.ids(where: { $0.role.member == after.id }) { node.close(stream) }
+    }
+    if after.status == .dead, wasPresent { gossiper.expedite() }
   }
 
   /// Syncs with a member that was considered dead, because both sides may have missed other updates. A node syncs if it
@@ -73,46 +77,112 @@ extension Swim {
   private mutating func syncIfReturned(_ change: MemberList.Change, isFirstHand: Bool) {
     guard let before = change.before, !before.status.isPresent, change.after.status.isPresent,
       before.claim.generation == change.after.claim.generation,
-      isFirstHand || random.below(max(1, memberList.presentCount)) < 3
+      isFirstHand || node.random.below(max(1, node.memberList.presentCount)) < 3
     else { return }
-    startSync(with: change.after)
+    sync.startSync(with: change.after, joiner, &node)
   }
 
-  /// Emits events in the order that `Event` documents, even if this node missed intermediate states.
-  private mutating func emit(_ change: MemberList.Change, accuser: MemberID?) {
-    let after = change.after
-    let before = change.before.flatMap { $0.status.isPresent ? $0 : nil }
+  mutating func removeExpiredMembers() {
+    let forgotten = node.memberList.expire(at: node.clock)
+    for member in forgotten { node.dissemination.remove(member.id) }
+    if !forgotten.isEmpty { node.digestChangedAt = node.now }
+    if node.memberList.nextExpiry != nil { node.timers[.expiry] = node.now + Self.expiryInterval }
+  }
+
+  // MARK: - Suspicions (SWIM §4.2, Lifeguard §IV-B)
+
+  /// Suspects a member after a failed probe, and notifies that member.
+  mutating func accuse(_ accusation: Accusation?) {
+    guard let accusation, !node.isLeaving else { return }
+    let member = accusation.member
+    node.counters.accusations += 1
+    let update = member.suspicion(by: id, isRefused: accusation.isRefused)
+    if member.status == .suspect {
+      confirm(update)
+    } else if let change = node.memberList.merge(update, at: node.clock) {
+      apply(change, update, silentSince: accusation.silentSince)
+    }
+    if node.has(.buddy) { node.sendGossip(to: member, first: [Codec.encode(update)]) }
+  }
+
+  /// Starts the timer for a new suspicion, and probes the suspect if this node is one of its confirmers.
+  private mutating func suspect(_ member: Member, _ update: GossipUpdate, silentSince: Instant) {
+    let members = node.memberList.presentCount
+    let minimum = Suspicion.min(members: members, gossipInterval: configuration.gossipInterval)
+    let decays = node.has(.decayingSuspicion)
+    let suspicion = Suspicion(
+      startedAt: silentSince,
+      furtherExpected: decays ? Suspicion.furtherExpected(members: members) : 0, min: minimum,
+      max: decays ? minimum * Suspicion.maxFactor : minimum, by: update.accuser,
+      isRefused: update.isRefused)
+    node.suspicions[member.id] = suspicion
+    node.timers.add(.suspicion(member.id), at: suspicion.deadline)
+    guard decays, update.accuser != id, node.now >= node.time.mutedUntil else { return }
+    // Select one more than needed, because the accuser may be among them.
+    let confirmers = max(ceilingOfLog2(members), suspicion.furtherExpected + 1)
+    let selected = Successors.confirmers(of: member, confirmers, among: node.memberList)
+    if selected.contains(where: { $0.id == id }) { prober.probeUrgently(member.id, &node) }
+  }
+
+  /// Estimates when a reported suspect stopped responding. Unless it was refused, the accuser's probe took one period.
+  /// Backdating by that period makes the suspicion expire at about the same time on all nodes.
+  private func silenceBegan(_ update: GossipUpdate) -> Instant {
+    update.accuser == nil || update.isRefused ? node.now : node.now - node.probePeriod
+  }
+
+  /// Counts another accuser for the claim that is currently suspected.
+  private mutating func confirm(_ update: GossipUpdate) {
+    guard let accuser = update.accuser,
+      node.suspicions[update.id]?.confirm(by: accuser, isRefused: update.isRefused) == true
+    else { return }
+    node.gossip(update)
+    node.timers.add(.suspicion(update.id), at: node.suspicions[update.id]!.deadline)
+  }
+
+  mutating func handleSuspicionTimer(of suspect: MemberID) {
+    guard let suspicion = node.suspicions[suspect], let member = node.memberList[suspect]
+    else { return }
+    let deadline = max(suspicion.deadline, node.time.mutedUntil)
+    guard deadline <= node.now else { return node.timers.add(.suspicion(suspect), at: deadline) }
+    guard !node.isLeaving else { return }
+    let update = GossipUpdate(id: suspect, claim: member.claim.with(.dead), profile: member.profile)
+    guard let change = node.memberList.merge(update, at: node.clock) else { return }
+    apply(change, update)
+  }
+}
+
+extension MemberList.Change {
+  /// Returns the events in the order that `Event` documents, even if this node missed intermediate states.
+  fileprivate func events(accuser: MemberID?) -> [Event] {
+    let before = before.flatMap { $0.status.isPresent ? $0 : nil }
     guard after.status.isPresent else {
-      guard let before else { return }
+      guard let before else { return [] }
       var departed = after
       if before.claim.generation != after.claim.generation {
         // No `joined` event was emitted for the later generation, so report the earlier one.
         departed = before
         departed.claim.status = after.status
       }
-      return emit(after.status == .dead ? .died(departed) : .left(departed))
+      return [after.status == .dead ? .died(departed) : .left(departed)]
     }
     var alive = after
     alive.claim.status = .alive
+    var events: [Event] = []
     if let before, before.claim.generation == after.claim.generation {
       if before.status == .suspect, before.claim.incarnation < after.claim.incarnation {
-        emit(.refuted(alive))
+        events.append(.refuted(alive))
       }
-      if before.profile != after.profile { emit(.updated(alive)) }
+      if before.profile != after.profile { events.append(.updated(alive)) }
       if after.status == .suspect,
         before.status == .alive || before.claim.incarnation < after.claim.incarnation
       {
-        emit(.suspected(after, by: accuser))
+        events.append(.suspected(after, by: accuser))
       }
     } else {
-      emit(.joined(alive))
-      if after.status == .suspect { emit(.suspected(after, by: accuser)) }
+      events.append(.joined(alive))
+      if after.status == .suspect { events.append(.suspected(after, by: accuser)) }
     }
-  }
-
-  mutating func emit(_ event: Event) {
-    counters.events[event.kind] += 1
-    actions.append(.emit(event))
+    return events
   }
 }
 

@@ -3,43 +3,42 @@ import NIOCore
 
 extension Swim {
   mutating func receive(_ bytes: ByteBufferView, from source: Endpoint) {
-    counters.datagramsReceived += 1
-    counters.datagramBytesReceived += UInt64(bytes.count)
+    node.counters.datagramsReceived += 1
+    node.counters.datagramBytesReceived += UInt64(bytes.count)
     let packet: Packet
     do {
-      packet = try Codec.decode(envelope.open(bytes))
-    } catch let error as OpenError {
-      counters.refused[error.reason] += 1
-      return
+      packet = try Codec.decode(node.envelope.open(bytes))
     } catch {
-      counters.refused[.malformed] += 1
-      return
+      return node.counters.refused[(error as? OpenError)?.reason ?? .malformed] += 1
     }
-    counters.received[packet.message.kind] += 1
-    if let sender = packet.message.sender { recordPacket(from: sender) }
-    let isTrusted = isTrusted(source)
-    let isSenderOutdated = merge(
-      packet.rumours, from: source, sender: packet.message.sender)
+    node.counters.received[packet.message.kind] += 1
+    if let sender = packet.message.sender { ring.recordPacket(from: sender, &node) }
+    let isTrusted = node.isTrusted(source)
+    let isSenderOutdated = merge(packet.rumours, from: source, sender: packet.message.sender)
     guard !isStopped else { return }
 
     switch packet.message {
     case .ping(let ping):
-      acknowledge(
-        ping, from: source, bytesMax: isTrusted ? Codec.datagramBytesMax : bytes.count,
-        isTrusted: isTrusted, isSenderOutdated: isSenderOutdated)
+      // A ping for another ID was meant for a previous user of this address.
+      guard ping.target == id else { return node.counters.refused[.unexpected] += 1 }
+      node.sendDatagram(
+        .ack(node.makeAck(for: ping)), to: source, for: ping.from,
+        first: corrections(for: ping, isSenderOutdated: isSenderOutdated),
+        bytesMax: isTrusted ? Codec.datagramBytesMax : bytes.count, includesGossip: isTrusted)
+      sync.syncIfDiverged(ping.view, of: ping.from, joiner, &node)
     case .ack(let ack):
       handle(ack, from: source)
       if isSenderOutdated, isTrusted, !isStopped {
         sendCorrections(ack.from, at: source, isSenderOutdated: true)
       }
     case .pingRequest(let request):
-      guard isTrusted else { return counters.refused[.unexpected] += 1 }
-      relay(request, from: source)
+      guard isTrusted else { return node.counters.refused[.unexpected] += 1 }
+      indirect.relay(request, from: source, &node)
       sendCorrections(request.from, at: source, isSenderOutdated: isSenderOutdated)
-    case .nack(let nack): handle(nack)
+    case .nack(let nack): prober.handle(nack)
     case .gossip(let gossip):
       if isTrusted { sendCorrections(gossip.from, at: source, isSenderOutdated: isSenderOutdated) }
-    case .hello, .bye, .offer, .answer, .rest: counters.refused[.unexpected] += 1
+    case .hello, .bye, .offer, .answer, .rest: node.counters.refused[.unexpected] += 1
     }
   }
 
@@ -52,9 +51,9 @@ extension Swim {
   ) -> Bool {
     var isSenderOutdated = false
     for update in rumours where !isStopped {
-      counters.rumoursReceived += 1
+      node.counters.rumoursReceived += 1
       if update.id == id {
-        if handleOwnUpdate(update, from: source) { isSenderOutdated = true }
+        if identity.handleOwnUpdate(update, from: source, &node) { isSenderOutdated = true }
       } else {
         merge(update, inSync: inSync, isFirstHand: update.id == sender)
       }
@@ -62,18 +61,11 @@ extension Swim {
     return isSenderOutdated
   }
 
-  /// Acknowledges a ping for this node. A ping for another ID was meant for a previous user of this address.
-  private mutating func acknowledge(
-    _ ping: Ping, from source: Endpoint, bytesMax: Int, isTrusted: Bool, isSenderOutdated: Bool
-  ) {
-    guard ping.target == id else { return counters.refused[.unexpected] += 1 }
-    let ack = Ack(
-      sequence: ping.sequence, from: id, generation: claim.generation, view: viewMark)
-    sendDatagram(
-      .ack(ack), to: source, for: ping.from,
-      first: corrections(for: ping, isSenderOutdated: isSenderOutdated),
-      bytesMax: bytesMax, includesGossip: isTrusted)
-    syncIfDiverged(ping.view, of: ping.from)
+  mutating func handle(_ ack: Ack, from source: Endpoint?) {
+    sync.syncIfDiverged(ack.view, of: ack.from, joiner, &node)
+    if ack.sequence & Relay.sequenceBit != 0 { return indirect.forwardAck(ack, &node) }
+    if identity.handleConflictAck(ack, from: source, &node) { return }
+    if departure?.handle(ack, &node) != true { prober.handle(ack, from: source, &node) }
   }
 
   /// Returns the records that the sender of a ping needs: this node's record if the sender's copy is outdated, and the
@@ -81,12 +73,12 @@ extension Swim {
   func corrections(for ping: Ping, isSenderOutdated: Bool) -> [[UInt8]] {
     var corrections: [[UInt8]] = []
     if isSenderOutdated || ping.targetGeneration != 0 && ping.targetGeneration < claim.generation {
-      corrections.append(encoded(own))
+      corrections.append(node.encoded(own))
     }
-    if let sender = memberList[ping.from], ping.from != id, sender.status != .alive,
-      sender.claim.generation == ping.generation, has(.buddy) || sender.status != .suspect
+    if let sender = node.memberList[ping.from], ping.from != id, sender.status != .alive,
+      sender.claim.generation == ping.generation, node.has(.buddy) || sender.status != .suspect
     {
-      corrections.append(encoded(sender))
+      corrections.append(node.encoded(sender))
     }
     return corrections
   }
@@ -97,11 +89,25 @@ extension Swim {
     _ sender: MemberID, at source: Endpoint, isSenderOutdated: Bool
   ) {
     var corrections: [[UInt8]] = []
-    if isSenderOutdated { corrections.append(encoded(own)) }
-    if let member = memberList[sender], sender != id, !member.status.isPresent {
-      corrections.append(encoded(member))
+    if isSenderOutdated { corrections.append(node.encoded(own)) }
+    if let member = node.memberList[sender], sender != id, !member.status.isPresent {
+      corrections.append(node.encoded(member))
     }
     guard !corrections.isEmpty else { return }
-    sendDatagram(.gossip(Gossip(from: id)), to: source, for: sender, first: corrections)
+    node.sendDatagram(.gossip(Gossip(from: id)), to: source, for: sender, first: corrections)
+  }
+}
+
+extension Message {
+  /// The sender that a datagram names. For a relayed ack, this is the probe's target.
+  var sender: MemberID? {
+    switch self {
+    case .ping(let ping): ping.from
+    case .ack(let ack): ack.from
+    case .pingRequest(let request): request.from
+    case .nack(let nack): nack.from
+    case .gossip(let gossip): gossip.from
+    case .hello, .bye, .offer, .answer, .rest: nil
+    }
   }
 }

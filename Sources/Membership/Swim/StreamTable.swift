@@ -21,12 +21,7 @@ struct Stream: Sendable {
     case done
 
     /// Whether this is a monitoring connection in either direction. These may be idle indefinitely.
-    var isLifeline: Bool {
-      switch self {
-      case .lifeline, .held: true
-      default: false
-      }
-    }
+    var isLifeline: Bool { member != nil }
 
     /// The member at the other end of a monitoring connection.
     var member: MemberID? {

@@ -8,8 +8,9 @@ import Wire
 /// There are two clocks. `clock` is the caller's time and is used in records. `now` excludes the time in which the
 /// process was stalled (`StallClock`) and is used for all timeouts.
 ///
-/// The protocol's parts are extensions, because each of them reads the member list, sets timers and sends packets in
-/// one ordered list of actions. State with rules of its own is in separate types, such as `MemberList` and `ProbeTable`.
+/// Each part of the protocol is a type with private state, such as `Prober` and `Joiner`, that works on the shared
+/// `LocalNode`. This type routes the inputs to the parts (`Receiving.swift`, `Streams.swift`) and changes the member
+/// list (`Merging.swift`), because every such change affects several parts in a fixed order.
 ///
 /// Invariants, which hold after every input until the node stops:
 /// - The local member is alive, or it has left and is announcing that. It is never suspect or dead.
@@ -19,54 +20,21 @@ import Wire
 /// - Each join attempt in progress has an open stream.
 /// - Members, queued updates, probes, relays and incoming streams stay within their limits.
 public struct Swim: Sendable {
-  public let configuration: SwimConfiguration
-  public internal(set) var counters = SwimCounters()
-  /// Whether the node has left or was superseded. A stopped node ignores all inputs.
-  public internal(set) var isStopped = false
+  /// After a longer stall, other members may have declared this node dead.
+  private static let longPause = Duration.seconds(2)
+
   /// The most recently published view, or nil before the first.
-  public internal(set) var view: View?
+  public private(set) var view: View?
 
-  // Membership state.
-  var memberList: MemberList
-  var schedule = ProbeSchedule()
-  var suspicions: [MemberID: Suspicion] = [:]
-  var dissemination: Dissemination
-  var stable: StableView
-  /// When the digest of the member list last changed.
-  var digestChangedAt: Instant
-
-  // Local health and time.
-  var health = LocalHealth()
-  var roundTrips = RoundTrip()
-  var time: StallClock
-  var clock: Instant { time.clock }
-  var now: Instant { time.now }
-
-  // Operations in progress.
-  var probes: ProbeTable
-  var relays: [UInt32: Relay] = [:]
-  var nextRelay: UInt32
-  var hints = HintLimiter()
-  var streams = StreamTable()
-  var contacts = ContactList()
-  /// When the first state sync finished.
-  var joinedAt: Instant?
-  var joinedThrough: Endpoint?
-  var lastSyncAt: Instant?
-  var ringChangedAt: Instant?
-  var heartbeat = Heartbeat()
-  var idConflict: IDConflict?
+  var node: LocalNode
+  var prober = Prober()
+  var indirect: IndirectProber
+  var ring = RingMonitor()
+  var gossiper = Gossiper()
+  var sync = StateSync()
+  var joiner = Joiner()
+  var identity = Identity()
   var departure: Departure?
-  var lastGossipAt: Instant?
-  var hasUrgentUpdate = false
-
-  // Tools and reusable buffers.
-  var envelope: Envelope
-  var random: Random
-  var timers = Timers()
-  var actions: [Action] = []
-  var scratch = ByteBuffer()
-  var picks: [[UInt8]] = []
 
   /// - Parameters:
   ///   - profile: The local member's profile. Its keys are replaced with those of `keyring`.
@@ -82,28 +50,30 @@ public struct Swim: Sendable {
     keyring: Keyring?, label: String, peers: [Endpoint], seed: UInt64, session: UInt64,
     at now: Instant, into actions: inout [Action]
   ) {
-    self.configuration = configuration
-    time = StallClock(at: now)
-    digestChangedAt = now
-    envelope = Envelope(keyring: keyring, label: label, session: session)
-    random = Random(seed: seed)
+    var random = Random(seed: seed)
     // Random initial sequence numbers keep recorded acks from an earlier run from matching new probes.
-    probes = ProbeTable(after: UInt32(truncatingIfNeeded: random.next()))
-    nextRelay = UInt32(truncatingIfNeeded: random.next()) & ~Relay.sequenceBit
+    let probeNumbers = ProbeNumbers(after: UInt32(truncatingIfNeeded: random.next()))
+    indirect = IndirectProber(after: UInt32(truncatingIfNeeded: random.next()))
     var profile = profile
     profile.keys = keyring?.ids ?? []
     let generation = min(generation, Codec.generationMax)
     let claim = Claim(generation: generation, incarnation: 0, status: .alive)
-    memberList = MemberList(own: Member(id: id, claim: claim, profile: profile, since: now))
-    dissemination = Dissemination(members: 1)
     let others = peers.filter { $0 != profile.endpoint }
-    stable = StableView(isJoining: configuration.awaitsPeers || !others.isEmpty, at: now)
+    node = LocalNode(
+      configuration: configuration,
+      memberList: MemberList(own: Member(id: id, claim: claim, profile: profile, since: now)),
+      digestChangedAt: now,
+      stable: StableView(isJoining: configuration.awaitsPeers || !others.isEmpty, at: now),
+      time: StallClock(at: now),
+      envelope: Envelope(keyring: keyring, label: label, session: session),
+      probeNumbers: probeNumbers, random: random)
 
     guard begin(at: now, &actions) else { return }
-    announceSelf()
+    node.announceSelf()
     // A random offset keeps nodes that start together from probing at the same time.
-    timers[.period] = now + .nanoseconds(Int64(random.below(Int(probePeriod.nanoseconds))))
-    addContacts(others, areOriginal: true)
+    node.timers[.period] =
+      now + .nanoseconds(Int64(node.random.below(Int(node.probePeriod.nanoseconds))))
+    joiner.addContacts(others, areOriginal: true, &node)
     end(&actions)
   }
 
@@ -131,9 +101,7 @@ public struct Swim: Sendable {
     _ evidence: Evidence, about member: MemberID, at now: Instant, into actions: inout [Action]
   ) {
     guard begin(at: now, &actions) else { return }
-    if has(.evidence), hints.admit(member, at: self.now, period: probePeriod) {
-      probeUrgently(member)
-    }
+    prober.hint(about: member, &node)
     end(&actions)
   }
 
@@ -143,27 +111,29 @@ public struct Swim: Sendable {
     by endpoint: Endpoint, at now: Instant, into actions: inout [Action]
   ) {
     guard begin(at: now, &actions) else { return }
-    handleRefusal(ofDatagramsAt: endpoint)
+    for number in prober.probes.numbers(at: endpoint) {
+      accuse(prober.handleRefusal(ofDatagramOf: number, &node))
+    }
     end(&actions)
   }
 
   /// Runs the timers that are due.
   public mutating func advance(to now: Instant, into actions: inout [Action]) {
     guard begin(at: now, &actions) else { return }
-    while !isStopped, let alarm = timers.takeAlarm(at: self.now) { fire(alarm) }
-    while !isStopped, let timeout = timers.takeTimeout(at: self.now) { fire(timeout) }
+    while !isStopped, let alarm = node.timers.takeAlarm(at: node.now) { fire(alarm) }
+    while !isStopped, let timeout = node.timers.takeTimeout(at: node.now) { fire(timeout) }
     end(&actions)
   }
 
-  public mutating func perform(
-    _ command: Command, at now: Instant, into actions: inout [Action]
-  ) {
+  public mutating func perform(_ command: Command, at now: Instant, into actions: inout [Action]) {
     guard begin(at: now, &actions) else { return }
     switch command {
-    case .leave: leave()
-    case .setMetadata(let metadata): updateProfile { $0.metadata = metadata }
-    case .setKeyring(let keyring): rotate(to: keyring)
-    case .join(let endpoints): addContacts(endpoints)
+    case .leave:
+      identity.cancelConflictCheck()
+      if departure == nil { departure = Departure(&node) }
+    case .setMetadata(let metadata): identity.updateProfile(&node) { $0.metadata = metadata }
+    case .setKeyring(let keyring): identity.rotate(to: keyring, &node)
+    case .join(let endpoints): joiner.addContacts(endpoints, &node)
     }
     end(&actions)
   }
@@ -171,56 +141,82 @@ public struct Swim: Sendable {
   // MARK: - Steps
 
   /// When to call `advance` next. It is in the past only if a timer is overdue.
-  public var nextDeadline: Instant? { isStopped ? nil : timers.earliest.map { $0 + time.stalled } }
+  public var nextDeadline: Instant? {
+    isStopped ? nil : node.timers.earliest.map { $0 + node.time.stalled }
+  }
 
   private mutating func begin(at instant: Instant, _ actions: inout [Action]) -> Bool {
     guard !isStopped else { return false }
-    swap(&self.actions, &actions)
+    swap(&node.actions, &actions)
     advanceClock(to: instant)
     return true
   }
 
   private mutating func end(_ actions: inout [Action]) {
     if !isStopped {
-      gossipIfNew()
-      if departure == nil { timers[.view] = stable.deadline }
-      while let first = timers.first, isStale(first) { timers.dropFirst() }
-      if timers.count > timersMax {
-        var purged = timers
+      gossiper.gossipIfNew(&node)
+      if !node.isLeaving { node.timers[.view] = node.stable.deadline }
+      while let first = node.timers.first, isStale(first) { node.timers.dropFirst() }
+      if node.timers.count > timersMax {
+        var purged = node.timers
         purged.purge(where: isStale)
-        timers = purged
+        node.timers = purged
       }
       if Invariants.isEnabled { checkInvariants() }
     }
-    swap(&self.actions, &actions)
+    swap(&node.actions, &actions)
   }
 
   /// Above this count, stale timers are purged. Finished streams and probes leave their timers in the heap.
   private var timersMax: Int {
-    1024 + 16 * (probes.count + relays.count + suspicions.count + streams.count)
+    1024 + 16
+      * (prober.probes.count + indirect.relays.count + node.suspicions.count + node.streams.count)
+  }
+
+  /// A stall postpones all deadlines, worsens the health score and suppresses accusations for one period.
+  private mutating func advanceClock(to instant: Instant) {
+    let deadline = node.has(.stallShift) ? node.timers.earliest : nil
+    guard let lost = node.time.advance(to: instant, deadline: deadline, muting: node.probePeriod)
+    else { return }
+    node.counters.stalls += 1
+    node.health.note(.stalled)
+    guard lost > Self.longPause, !node.isLeaving else { return }
+    for member in node.memberList.draw(3, from: .present, random: &node.random) {
+      node.sendUntrackedPing(member)
+    }
+  }
+
+  private mutating func publishView() {
+    guard !node.isLeaving else { return }
+    let present = node.memberList.members.lazy.filter { $0.status.isPresent }
+    let members = present.map { (id: $0.id, generation: $0.claim.generation) }
+    guard let view = node.stable.publish(members, at: node.now) else { return }
+    self.view = view
+    node.emit(.view(view))
   }
 
   private mutating func fire(_ alarm: Alarm) {
     switch alarm {
-    case .period: beginPeriod()
-    case .gossip: gossip()
-    case .contacts: contactPeers()
-    case .recheckJoin: recheckJoin()
-    case .lifelines: adjustRing()
-    case .heartbeatTimeout: probeSuccessor()
-    case .sendHeartbeat: sendHeartbeat()
+    case .period: prober.beginPeriod(&node)
+    case .gossip: gossiper.gossip(&node)
+    case .contacts: joiner.contactPeers(&node)
+    case .recheckJoin: joiner.recheckJoin(&node)
+    case .lifelines: ring.adjustRing(&node)
+    case .heartbeatTimeout:
+      if let successor = ring.handleSilence(&node) { prober.probeIfIdle(successor, &node) }
+    case .sendHeartbeat: ring.sendHeartbeat(&node)
     case .view: publishView()
-    case .idConflict: continueConflictCheck()
-    case .leaving: continueDeparture()
-    case .snapshot: persist()
+    case .idConflict: identity.continueConflictCheck(&node)
+    case .leaving: departure?.announce(&node)
+    case .snapshot: node.persist()
     case .expiry: removeExpiredMembers()
     }
   }
 
   private mutating func fire(_ timeout: Timeout) {
     switch timeout {
-    case .probe(let number): handleProbeTimer(number)
-    case .relay(let number): handleRelayTimer(number)
+    case .probe(let number): accuse(prober.handleTimer(number, &node))
+    case .relay(let number): indirect.handleTimer(number, &node)
     case .suspicion(let suspect): handleSuspicionTimer(of: suspect)
     case .stream(let stream): expire(stream)
     }
@@ -228,83 +224,86 @@ public struct Swim: Sendable {
 
   private func isStale(_ timeout: Timeout) -> Bool {
     switch timeout {
-    case .probe(let number): probes[number] == nil
-    case .relay(let number): relays[number] == nil
-    case .suspicion(let suspect): suspicions[suspect] == nil
-    case .stream(let stream): streams[stream] == nil
+    case .probe(let number): prober.probes[number] == nil
+    case .relay(let number): indirect.relays[number] == nil
+    case .suspicion(let suspect): node.suspicions[suspect] == nil
+    case .stream(let stream): node.streams[stream] == nil
     }
   }
 
   private func checkInvariants() {
+    let (probes, relays) = (prober.probes, indirect.relays)
+    precondition(claim.status == (node.isLeaving ? .left : .alive), "the local member is \(claim)")
     precondition(
-      claim.status == (departure == nil ? .alive : .left), "the local member is \(claim)")
-    precondition(suspicions.count == memberList.count(.suspect), "a suspect has no suspicion")
-    for suspect in suspicions.keys {
-      precondition(memberList[suspect]?.status == .suspect, "\(suspect) is not suspect")
+      node.suspicions.count == node.memberList.count(.suspect), "a suspect has no suspicion")
+    for suspect in node.suspicions.keys {
+      precondition(node.memberList[suspect]?.status == .suspect, "\(suspect) is not suspect")
       precondition(
-        departure != nil || timers.isScheduled(.suspicion(suspect)), "a suspicion has no timer")
+        node.isLeaving || node.timers.isScheduled(.suspicion(suspect)), "a suspicion has no timer")
     }
     for number in probes.numbers {
-      guard let probe = probes[number], let target = memberList[probe.target], target.id != id,
+      guard let probe = probes[number], let target = node.memberList[probe.target], target.id != id,
         target.status.isPresent, target.claim.generation == probe.claim.generation
       else { preconditionFailure("probe \(number) has no valid target") }
       precondition(probes.number(for: target.id) == number, "\(target.id) has two probes")
-      precondition(timers.isScheduled(.probe(number)), "a probe has no timer")
+      precondition(node.timers.isScheduled(.probe(number)), "a probe has no timer")
     }
-    precondition(timers[.period] != nil, "the next probe period is not scheduled")
-    precondition(relays.keys.allSatisfy { timers.isScheduled(.relay($0)) }, "a relay has no timer")
-    for stream in streams.ids where streams[stream]?.dueAt != nil {
-      precondition(timers.isScheduled(.stream(stream)), "stream \(stream) has no timer")
+    precondition(node.timers[.period] != nil, "the next probe period is not scheduled")
+    precondition(
+      relays.keys.allSatisfy { node.timers.isScheduled(.relay($0)) }, "a relay has no timer")
+    for stream in node.streams.ids where node.streams[stream]?.dueAt != nil {
+      precondition(node.timers.isScheduled(.stream(stream)), "stream \(stream) has no timer")
     }
     precondition(
-      contacts.attemptCount == streams.ids(where: { $0.role == .contact }).count,
+      joiner.contacts.attemptCount == node.streams.ids(where: { $0.role == .contact }).count,
       "join attempts and their streams do not match")
     precondition(
-      memberList.count <= MemberList.membersMax && dissemination.count <= Dissemination.entriesMax
+      node.memberList.count <= MemberList.membersMax
+        && node.dissemination.count <= Dissemination.entriesMax
         && probes.count <= ProbeTable.countMax && relays.count <= Relay.countMax
-        && streams.acceptedCount <= Stream.acceptedMax, "a table exceeds its limit")
+        && node.streams.acceptedCount <= Stream.acceptedMax, "a table exceeds its limit")
   }
-
-  func has(_ mechanism: Mechanisms) -> Bool { configuration.mechanisms.contains(mechanism) }
 }
 
 // MARK: - Queries
 
 extension Swim {
-  public var id: MemberID { memberList.own.id }
+  public var configuration: SwimConfiguration { node.configuration }
+  public var counters: SwimCounters { node.counters }
+  /// Whether the node has left or was superseded. A stopped node ignores all inputs.
+  public var isStopped: Bool { node.isStopped }
+  public var id: MemberID { node.memberList.own.id }
   /// The local member's record.
-  public var own: Member { memberList.own }
-  public var claim: Claim { memberList.own.claim }
+  public var own: Member { node.memberList.own }
+  public var claim: Claim { node.memberList.own.claim }
   /// All records, including dead and left members, starting with the local member.
-  public var members: some Sequence<Member> { memberList.members }
-  public var memberCount: Int { memberList.count }
-  public func count(_ status: Status) -> Int { memberList.count(status) }
+  public var members: some Sequence<Member> { node.memberList.members }
+  public var memberCount: Int { node.memberList.count }
+  public func count(_ status: Status) -> Int { node.memberList.count(status) }
   /// Returns the record for `id`, which may be the local member, in O(1).
-  public func member(_ id: MemberID) -> Member? { memberList[id] }
+  public func member(_ id: MemberID) -> Member? { node.memberList[id] }
   /// The digest of all records. Nodes with equal records have equal hashes.
-  public var viewHash: UInt64 { memberList.digest.hash }
+  public var viewHash: UInt64 { node.memberList.digest.hash }
   /// From 0 (healthy) to 8.
-  public var localHealthScore: Int { health.score }
+  public var localHealthScore: Int { node.health.score }
   /// The smoothed round-trip time of direct pings, or nil before the first ack.
-  public var roundTrip: Duration? { roundTrips.estimate }
-  public var queuedRumours: Int { dissemination.count }
-  public var openStreams: Int { streams.count }
-  public var openProbes: Int { probes.count }
+  public var roundTrip: Duration? { prober.roundTrips.estimate }
+  public var queuedRumours: Int { node.dissemination.count }
+  public var openStreams: Int { node.streams.count }
+  public var openProbes: Int { prober.probes.count }
   /// Lets tests check that the number of timers is bounded.
-  package var timerCount: Int { timers.count }
+  package var timerCount: Int { node.timers.count }
 
   /// Preloads records without events or gossip and marks the node as joined. Only simulations use this.
-  package mutating func adopt(_ rumours: [GossipUpdate], at time: Instant) {
-    for update in rumours where memberList[update.id] == nil {
-      guard let change = memberList.merge(update, at: time) else { continue }
-      if change.after.status.isPresent {
-        schedule.insert(update.id, in: memberList, random: &random)
-      }
+  package mutating func adopt(_ rumours: [GossipUpdate], at instant: Instant) {
+    for update in rumours where node.memberList[update.id] == nil {
+      guard let change = node.memberList.merge(update, at: instant) else { continue }
+      if change.after.status.isPresent { prober.presenceChanged(of: change.after, &node) }
     }
-    dissemination = Dissemination(members: memberList.presentCount)
-    digestChangedAt = now
-    joinedAt = now - Self.settledMin * 2
-    stable.joined()
-    ringChanged()
+    node.dissemination = Dissemination(members: node.memberList.presentCount)
+    node.digestChangedAt = node.now
+    joiner.assumeJoined(at: node.now - StateSync.settledMin * 2)
+    node.stable.joined()
+    ring.ringChanged(&node)
   }
 }

@@ -102,7 +102,7 @@ import Wire
     let rumour = GossipUpdate(
       id: TestNetwork.id(1), claim: claim, profile: Profile(endpoint: TestNetwork.endpoint(20)))
     receive(.gossip(Gossip(from: TestNetwork.id(0))), [rumour], from: TestNetwork.endpoint(0))
-    let idConflict = try #require(network.swim(1).idConflict)
+    let idConflict = try #require(network.swim(1).identity.idConflict)
     let ack = Ack(
       sequence: idConflict.sequence, from: TestNetwork.id(1), generation: claim.generation,
       view: ViewMark(hash: 0, settled: 0))

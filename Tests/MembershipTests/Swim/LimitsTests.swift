@@ -88,7 +88,7 @@ import Wire
     let frame = envelope.seal(body, on: &seal)
     swim.stream(.frame(frame.readableBytesView), stream, at: now, into: &actions)
     #expect(swim.counters.received[.answer] == 1)
-    #expect(swim.streams[stream]?.peerClaims.isEmpty == true)
+    #expect(swim.node.streams[stream]?.peerClaims.isEmpty == true)
   }
 
   @Test func `each run starts with different sequence numbers`() {
@@ -98,7 +98,7 @@ import Wire
         SwimConfiguration(), id: TestNetwork.id(0),
         profile: Profile(endpoint: TestNetwork.endpoint(0)), generation: 5, keyring: nil,
         label: "test", peers: [], seed: seed, session: 1, at: seconds(1), into: &actions)
-      return swim.probes.nextNumber()
+      return swim.node.probeNumbers.next()
     }
     #expect(Set(numbers).count == numbers.count)
   }

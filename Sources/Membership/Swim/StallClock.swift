@@ -30,20 +30,3 @@ struct StallClock: Sendable {
     return lost
   }
 }
-
-extension Swim {
-  /// After a longer stall, other members may have declared this node dead.
-  private static let longPause = Duration.seconds(2)
-
-  /// A stall postpones all deadlines, worsens the health score and suppresses accusations for one period.
-  mutating func advanceClock(to instant: Instant) {
-    let deadline = has(.stallShift) ? timers.earliest : nil
-    guard let lost = time.advance(to: instant, deadline: deadline, muting: probePeriod) else {
-      return
-    }
-    counters.stalls += 1
-    health.note(.stalled)
-    guard lost > Self.longPause, departure == nil else { return }
-    for member in memberList.draw(3, from: .present, random: &random) { sendUntrackedPing(member) }
-  }
-}
