@@ -112,3 +112,23 @@ def test_only_api_changes_that_can_break_a_caller_are_differences():
     assert [found.target for found in verdict.unlisted] == [
         "- M: func removed()", "+ M.Kind: case b", "+ M.Store: [required] func close()"]
     assert [entry.target for entry in verdict.obsolete] == ["- M: func gone()"]
+
+
+def test_a_renamed_type_is_compatible_only_with_an_alias_and_all_its_members():
+    unrelated = {"N.Quota: struct Rest", "N.Quota.Rest: var left: Int"}
+    old = unrelated | {
+        "M: enum Rest", "M.Rest: case a", "M.Rest: func copy() -> Rest", "M.Message: case rest(Rest)",
+        "N: func send(_: [Rest])"}
+    renamed = unrelated | {
+        "M: enum Records", "M.Records: case a", "M.Records: func copy() -> Records", "M.Message: case rest(Records)",
+        "N: func send(_: [Records])"}
+    aliased = renamed | {"M: typealias Rest = Records"}
+
+    def targets(new):
+        return [found.target for found in swift_api.differences(old, new)]
+
+    assert targets(aliased) == []
+    assert targets(aliased - {"M.Records: case a"}) == ["- M.Rest: case a"]
+    assert targets(aliased | {"M.Records: case b"}) == ["+ M.Rest: case b"]
+    for alias in (set(), {"N: typealias Rest = Records"}, {"M: typealias Rest = Other"}):
+        assert targets(renamed | alias) == [f"- {line}" for line in sorted(old - unrelated)]

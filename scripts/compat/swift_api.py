@@ -69,12 +69,24 @@ def _signature(fragments: list[dict[str, str]]) -> str:
     return re.sub(r"\blet (.*)", r"var \1 { get }", text)
 
 
+def with_old_names(old: set[str], new: set[str]) -> set[str]:
+    """Rewrites `new` with the baseline's name for each renamed type that is still available as a type alias."""
+    old_types = {
+        (found[1], found[2]) for line in old
+        if (found := re.match(r"([\w.]+): [\w@ ]*\b(?:struct|class|enum|protocol|actor) (\w+)", line))}
+    old_names = {
+        found[3]: found[2] for line in new
+        if (found := re.fullmatch(r"([\w.]+): typealias (\w+) = (\w+)", line)) and (found[1], found[2]) in old_types}
+    return {line if line in old else re.sub(r"\w+", lambda word: old_names.get(word[0], word[0]), line) for line in new}
+
+
 def differences(old: set[str], new: set[str]) -> list[Difference]:
     """Returns the changes that can stop a dependent package from compiling.
 
     These are removed or changed declarations, and cases or requirements that were added to an existing enum or
-    protocol. Other additions are compatible.
+    protocol. Other additions are compatible, and so is renaming a type if its old name remains as an alias.
     """
+    new = with_old_names(old, new)
     added = collections.defaultdict(list)
     for line in sorted(new - old):
         added[_name(line)].append(line)
@@ -102,8 +114,9 @@ def _name(line: str) -> str:
 def compare(modules: pathlib.Path) -> list[Difference]:
     old = {line for line in BASELINE_LIST.read_text(encoding="utf-8").splitlines() if not line.startswith("#")}
     new = declarations(modules)
-    print(f"Swift API: {len(old)} declarations in commit {BASELINE}; {len(old - new)} removed or changed, "
-          f"{len(new - old)} added.")
+    comparable = with_old_names(old, new)
+    print(f"Swift API: {len(old)} declarations in commit {BASELINE}; {len(old - comparable)} removed or changed, "
+          f"{len(comparable - old)} added.")
     return differences(old, new)
 
 
