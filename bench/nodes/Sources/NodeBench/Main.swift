@@ -84,7 +84,7 @@ struct NodeBench {
       engine: engine, configuration: GatewayConfiguration(), clock: SystemTime(), logger: logger,
       otherMetrics: { [] })
     var configuration = HTTPServer.Configuration(host: "127.0.0.1", port: 0, logger: logger)
-    configuration.admit = { gateway.admit($0, contentLength: $1, requestID: $2) }
+    configuration.admit = { gateway.admit($0, contentLength: $1, origin: $2) }
     let server = try await HTTPServer.start(configuration, on: lanes[1].eventLoop) {
       gateway.handler(on: $0, executor: lanes[1])
     }
