@@ -140,7 +140,8 @@ private func withFolder(_ body: (String) async throws -> Void) async throws {
       await soon("all know that n2 drains") {
         nodes.allSatisfy { $0.observed.nodes == "n1 (n2) n3" }
       }
-      #expect(nodes[2].member.report[NodeID("n2")]?.status == .leaving)
+      // A node publishes its report after it has passed the view to its hooks.
+      await soon("n2 is leaving") { nodes[2].member.report[NodeID("n2")]?.status == .leaving }
       #expect(await nodes[1].setDraining(false, of: "n2") == nil)
       await soon("n2 is back") { nodes.allSatisfy { $0.observed.nodes == "n1 n2 n3" } }
 
@@ -152,7 +153,7 @@ private func withFolder(_ body: (String) async throws -> Void) async throws {
       #expect(await nodes[2].member.handOver(within: .seconds(60)) { $0.execute($1) })
       await nodes[2].member.leave()
       await soon("two are left") { nodes[..<2].allSatisfy { $0.observed.nodes == "n1 n2" } }
-      #expect(nodes[0].member.report[NodeID("n3")]?.status == .left)
+      await soon("n3 has left") { nodes[0].member.report[NodeID("n3")]?.status == .left }
       #expect(await nodes[0].setDraining(true, of: "n3") == .notThere)
       let names = nodes[0].member.events!.all.map(\.name)
       #expect(names.contains("joined") && names.contains("draining") && names.contains("left"))
