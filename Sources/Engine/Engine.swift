@@ -23,6 +23,8 @@ public struct EngineSettings: Sendable {
   public init() {}
 }
 
+/// The one entry point that the other modules and embedding programs use. It is large because that interface is. Its
+/// extensions only look up a resource and call the type that does the work, and new logic belongs in those types.
 public final class Engine: Sendable {
   let catalog: Catalog
   let meta: any MetaStore

@@ -174,7 +174,7 @@ public final class Gateway: Sendable {
   /// Whether the request's handler consumes the body while it is still arriving.
   public func takesOpenBody(_ head: RequestHead) -> Bool {
     let headInfo = headInfo(of: head)
-    return !headInfo.isPlainJSON && headInfo.route?.traits.contains(.acceptsOpenBody) == true
+    return !headInfo.isSimpleJSONAppend && headInfo.route?.traits.contains(.acceptsOpenBody) == true
       && (head.method == "PUT"
         || (head.method == "POST" && StreamingUpload.isRequested(by: head.query)))
   }

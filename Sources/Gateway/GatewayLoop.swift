@@ -56,7 +56,7 @@ public final class GatewayLoop {
   func handle(_ exchange: any Exchange) {
     let head = exchange.request
     let headInfo = gateway.headInfo(of: head)
-    if headInfo.isForPeers, let peerServer, peerServer.answers(exchange) { return }
+    if headInfo.isForPeers, let peerServer, peerServer.handleIfPeerRequest(exchange) { return }
     let request = Request(exchange, head, headInfo, on: self)
     do throws(Problem) {
       if !request.isForwarded { try gateway.checkBrowserRules(head, headInfo) }
@@ -114,7 +114,9 @@ public final class GatewayLoop {
   /// Runs the route's handler, or forwards the request to the node that owns the resource.
   private func serve(_ request: Request, by route: Route) throws(Problem) {
     do throws(Problem) {
-      if route.resource.hasOwner, let peerServer, try peerServer.forwards(request, route) { return }
+      if route.resource.hasOwner, let peerServer, try peerServer.forwardIfRemote(request, route) {
+        return
+      }
       guard route.traits.contains(.refreshesCatalog), engine.isOneOfSeveral,
         !request.hasRefreshedCatalog
       else {

@@ -1,8 +1,8 @@
 // Caches the values that depend only on a request's line and headers.
 import Wire
 
-/// Computed once for all requests with the same head, except that requests with a client certificate share nothing.
-/// Must not depend on mutable state, such as tokens, streams or the cluster.
+/// Requests with the same request line and headers share one instance. A request with a client certificate gets its
+/// own. Must not depend on mutable state, such as tokens, streams or the cluster.
 final class HeadInfo: Sendable {
   let match: RouteMatch
   /// The index of the matched route in the router, or nil.
@@ -19,23 +19,24 @@ final class HeadInfo: Sendable {
   /// The timeout from the `Prefer` header. Forwarded requests use a different header.
   let maxWait: ClientDeadline?
   /// Whether the request is a POST of JSON without any query or header that affects an append.
-  let isPlainJSON: Bool
+  let isSimpleJSONAppend: Bool
 
   init(_ head: RequestHead, _ router: Router, _ browserRules: BrowserRules) {
     let (method, path, headers) = (head.method, head.path, head.sharedHeaders)
     match = router.match(method: method, path: path)
     routeIndex = if case .route(let index) = match.outcome { index } else { nil }
     route = routeIndex.map { router.routes[$0] }
-    name = match.first.flatMap { Self.plainName(in: path, at: $0) }
+    name = match.first.flatMap { Self.unescapedName(in: path, at: $0) }
     isForPeers = path.hasPrefix(PeerPath.prefix)
     hasValidFields = (try? browserRules.admit(head, allowsAnyHost: true)) != nil
     hasAllowedHost = browserRules.isAllowedHost(head)
     hasExpectation = headers["expect"] != nil
     maxWait = ClientDeadline(headers, isForwarded: false)
-    isPlainJSON = method == "POST" && head.query == nil && AppendHeaders.specifyOnlyJSON(headers)
+    isSimpleJSONAppend =
+      method == "POST" && head.query == nil && AppendHeaders.specifyOnlyJSON(headers)
   }
 
-  private static func plainName(in path: String, at range: Range<Int>) -> String? {
+  private static func unescapedName(in path: String, at range: Range<Int>) -> String? {
     var path = path
     return path.withUTF8 { path in
       let bytes = UnsafeBufferPointer(rebasing: path[range])
@@ -46,7 +47,7 @@ final class HeadInfo: Sendable {
 
 extension Gateway {
   func headInfo(of head: RequestHead) -> HeadInfo {
-    head.reading { HeadInfo(head, router, browserRules) }
+    head.cachedInfo { HeadInfo(head, router, browserRules) }
   }
 
   /// Returns the matched route, or nil for OPTIONS.

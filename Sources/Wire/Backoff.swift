@@ -1,4 +1,4 @@
-// Exponential backoff for every retry loop.
+// Exponential backoff for internal retries. Redeliveries follow the schedule of their subscription instead.
 
 /// A delay that doubles with each consecutive failure, up to a maximum. The caller counts the failures.
 package struct Backoff: Sendable {

@@ -77,7 +77,8 @@ struct TokensCreate: AsyncParsableCommand {
     }
   }
 
-  /// MILLRACE_DATA and MILLRACE_STORE take precedence over a server that no flag selected.
+  /// Whether to create the token over HTTP. --url and --profile always select HTTP. A server from the environment or
+  /// the default profile is used only if no flag or variable selects a data directory or store.
   private var isOverHTTP: Bool {
     if serverOptions.isGiven { return true }
     let storageVariables = ["data", "store"].map { Setting.named($0).environmentName }

@@ -82,7 +82,7 @@ import Wire
       }
       let extras = random.extras()
       let short = Outcome { () throws(Problem) in
-        let draft = try AppendTarget.plainDraft(ByteBuffer(string: body), extras, limits)
+        let draft = try AppendTarget.singleValueDraft(ByteBuffer(string: body), extras, limits)
         return [(stream.shards[0], draft)]
       }
       let general = read(body, "application/json", extras: extras, limits: limits, to: stream)

@@ -14,7 +14,8 @@ struct ClockSteps {
     var mayBeDowntime = false
   }
 
-  /// Downtime is indistinguishable from a forward step. A longer gap since the stored time is treated as a step.
+  /// The longest gap across a restart that counts as downtime. The two cannot be told apart, so a longer gap is treated
+  /// as a forward clock step.
   static let downtimeMax = Duration.seconds(86_400)
   private static let reportedFor = Duration.seconds(86_400)
   private static let stepsMax = 32
@@ -38,13 +39,14 @@ struct ClockSteps {
   private mutating func add(_ size: Duration, mayBeDowntime: Bool = false) {
     steps.append(Step(size: size, detectedAt: last.monotonic, mayBeDowntime: mayBeDowntime))
     guard steps.count > Self.stepsMax else { return }
-    // Merging never shortens or reduces a holdback.
+    // Merge the oldest step into the next one, ignoring it if it was backward. This can delay retention further, but
+    // never deletes a record earlier.
     steps[1].size += max(steps[0].size, .zero)
     steps.removeFirst()
   }
 
-  /// By how much the wall clock may overstate the age of a record that is younger than `age`. Earlier steps do not
-  /// matter: every record from before them has reached `age`.
+  /// Returns the most by which clock steps can have inflated the apparent age of a record younger than `age`. Steps
+  /// more than `age` ago are ignored, because such a record was written after them.
   func holdback(forAge age: Duration) -> Duration {
     var (sum, largest) = (Duration.zero, Duration.zero)
     for step in steps.reversed() where last.monotonic - step.detectedAt <= age {

@@ -40,7 +40,8 @@ extension Migration {
       return try await claim(origin: origin, now: now)
     }
     do throws(MigrationFailure) {
-      // A node that started concurrently has either claimed an epoch already or will see the marker after it does.
+      // A starting node claims an epoch and then checks for the marker. The migration does the reverse, so if both run
+      // at once, at least one detects the other.
       guard try await get(ShardIDBlock.bucket, CatalogContents.epochKey) == nil else {
         throw Self.isInUse
       }
@@ -64,12 +65,14 @@ extension Migration {
 
   /// Claims an epoch above all those of the source and the target, which fences earlier runs.
   func claimEpoch() async throws(MigrationFailure) -> Epoch {
-    let here = try await readSource { Self.number(in: $0.documents, CatalogContents.epochKey) }
+    let sourceEpoch = try await readSource {
+      Self.number(in: $0.documents, CatalogContents.epochKey)
+    }
     while true {
       let record = try await get(ShardIDBlock.bucket, CatalogContents.epochKey)
-      let there = record.map(Self.number) ?? 0
-      guard let there else { throw Self.isInUse }
-      let next = max(here, there) + 1
+      let targetEpoch = record.map(Self.number) ?? 0
+      guard let targetEpoch else { throw Self.isInUse }
+      let next = max(sourceEpoch, targetEpoch) + 1
       let condition = record.map { MetaCondition.at($0.revision) } ?? .absent
       let value = Array(String(next).utf8)
       if try await put(ShardIDBlock.bucket, CatalogContents.epochKey, value, if: condition) {
@@ -119,7 +122,7 @@ extension Migration {
     return try? result.get()
   }
 
-  /// The number of concurrent requests, which overlap their round trips.
+  /// The maximum number of requests in flight. Sending them concurrently hides the network latency.
   private static let callsAtOnce = 64
 
   /// Makes the target's catalog equal to the source's, and removes the entries that were deleted since an earlier run.
@@ -127,10 +130,10 @@ extension Migration {
     let documents = try await readSource { $0.documents }
     for bucket in CatalogContents.buckets where bucket != ShardIDBlock.bucket {
       let wanted = documents[bucket] ?? []
-      let there = Dictionary(uniqueKeysWithValues: try list(bucket).map { ($0.key, $0.value) })
+      let stored = Dictionary(uniqueKeysWithValues: try list(bucket).map { ($0.key, $0.value) })
       let names = Set(wanted.map(\.key))
-      for key in there.keys.sorted() where !names.contains(key) { try await delete(bucket, key) }
-      try await putAll(bucket, wanted.filter { there[$0.key] != $0.value })
+      for key in stored.keys.sorted() where !names.contains(key) { try await delete(bucket, key) }
+      try await putAll(bucket, wanted.filter { stored[$0.key] != $0.value })
     }
     // Copying the counter ensures that no shard ID is reused.
     let next = Self.number(in: documents, ShardIDBlock.key)

@@ -45,7 +45,7 @@ struct AppendTarget: Sendable {
   func batch(
     json body: ByteBuffer, extras: FrameExtras, expectedTail: Offset?
   ) throws(Problem) -> AppendBatch {
-    let draft = try Self.plainDraft(body, extras, limits)
+    let draft = try Self.singleValueDraft(body, extras, limits)
     return batch(of: [(defaultShard(key: nil, extras), draft)], extras, expectedTail)
   }
 
@@ -84,7 +84,7 @@ struct AppendTarget: Sendable {
   }
 
   /// Validates one JSON value and builds its frame.
-  static func plainDraft(
+  static func singleValueDraft(
     _ body: ByteBuffer, _ extras: FrameExtras, _ limits: RequestLimits, pool: FramePool? = nil
   ) throws(Problem) -> FrameDraft {
     try body.withUnsafeReadableBytes { bytes throws(Problem) in

@@ -46,7 +46,7 @@ struct Appender {
   func tryAppend(json body: ByteBuffer, then completion: @escaping Completion) -> Bool {
     let loop = request.loop
     guard request.quotas.isEmpty,
-      let draft = try? AppendTarget.plainDraft(body, .none, loop.limits, pool: loop.frames)
+      let draft = try? AppendTarget.singleValueDraft(body, .none, loop.limits, pool: loop.frames)
     else { return false }
     loop.shardRotation &+= 1
     let shard = shard ?? stream.shard(forRotation: loop.shardRotation)

@@ -34,7 +34,7 @@ struct MediaType {
   var isSequence: Bool { essence.hasSuffix("/json-seq") || essence.hasSuffix("+json-seq") }
 
   /// Whether the type is JSON under another name, such as application/ld+json (RFC 6839 §3.1).
-  var isNamedJSON: Bool {
+  var isJSONAlias: Bool {
     essence.hasSuffix("+json")
       || ["text/json", "text/x-json", "application/x-json"].contains(essence)
   }

@@ -38,7 +38,7 @@ final class PeerServer {
 
   /// Handles a `/_node/` request. Returns false if the path does not exist for this caller, which reveals nothing to
   /// unauthenticated clients.
-  func answers(_ exchange: any Exchange) -> Bool {
+  func handleIfPeerRequest(_ exchange: any Exchange) -> Bool {
     guard let caller = exchange.caller else { return false }
     let head = exchange.request
     guard caller.node != nil else { return Self.isHandshake(head) && handshake(exchange, caller) }
@@ -126,9 +126,9 @@ final class PeerServer {
   // MARK: Forwarding
 
   /// Forwards `request` to the node that owns its resource. Returns false if it must be served locally.
-  /// - Throws: `stopping`, or `owner_moved` if the request was already forwarded once. That prevents forwarding loops,
-  ///   and the first node then looks up the owner again.
-  func forwards(_ request: Request, _ route: Route) throws(Problem) -> Bool {
+  /// - Throws: `stopping` for a GET during shutdown. `owner_moved` if another node forwarded the request here; that
+  ///   node then looks up the owner again, which prevents forwarding loops.
+  func forwardIfRemote(_ request: Request, _ route: Route) throws(Problem) -> Bool {
     guard let journal = request.journal(of: route) else { return false }
     if case .here = services.home(journal) { return false }
     if request.isForwarded {

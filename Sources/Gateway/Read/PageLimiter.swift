@@ -2,8 +2,9 @@
 import DequeModule
 import Engine
 
-/// Encoding a page of 16 MiB takes tens of milliseconds, and an event loop runs all ready tasks before it polls its
-/// sockets. The limit keeps the disk busy without starving other connections.
+/// Without a limit, many large pages would starve other connections: encoding 16 MiB takes tens of milliseconds, and an
+/// event loop runs all ready tasks before it polls its sockets. The limit still allows enough concurrent reads to keep
+/// the disk busy.
 final class PageLimiter {
   /// The maximum combined size of the pages being built.
   private static let bytesMax = 64 << 20
@@ -26,7 +27,7 @@ final class PageLimiter {
 
   func release(bytes released: Int) {
     bytes -= released
-    precondition(bytes >= 0, "more pages left than entered")
+    precondition(bytes >= 0, "released more bytes than were acquired")
     if waiting.isEmpty || isScheduled { return }
     isScheduled = true
     let limiter = Confined(self, to: executor)

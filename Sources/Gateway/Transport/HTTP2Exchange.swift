@@ -27,7 +27,8 @@ final class HTTP2Exchange: SessionExchange {
   var isOpen: Bool { openBody != nil && phase == .handling }
   /// Bytes that were received and not yet returned to the stream's flow-control window.
   var windowOwed = 0
-  /// The body has already waited once for an older request.
+  /// Whether this request's body was already paused once because older requests held too much body memory. It is paused
+  /// again only if the event loop is short of memory.
   var hasWaited = false
   var heldBodyBytes = 0
   var bodyExpected: Int?

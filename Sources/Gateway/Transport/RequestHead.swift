@@ -67,7 +67,7 @@ public struct RequestHead: Sendable {
   var requestID: String? { box.requestID }
 
   /// Returns the cached `HeadInfo`, and calls `make` to compute it on first use.
-  func reading(_ make: () -> HeadInfo) -> HeadInfo {
+  func cachedInfo(_ make: () -> HeadInfo) -> HeadInfo {
     if let known = box.reading.withLock({ $0 }) { return known }
     let info = make()
     box.reading.withLock { $0 = info }

@@ -54,7 +54,7 @@ enum RetryAfter {
 // Interprets an endpoint's response for the core, the attempt log and the metrics.
 
 struct AttemptResult: Sendable {
-  let result: WebhookCore.Result
+  let result: WebhookRetryController.Result
   let httpStatus: Int?
   /// The reason for the failure, or nil on success.
   let error: String?
@@ -67,7 +67,7 @@ struct AttemptResult: Sendable {
       httpStatus = response.status
       let outcome = AttemptOutcome(status: response.status)
       let mayWait = response.status == 429 || response.status == 503
-      result = WebhookCore.Result(
+      result = WebhookRetryController.Result(
         outcome: outcome, latency: response.latency,
         retryAfter: mayWait ? response.retryAfter.flatMap { RetryAfter.parse($0, now: now) } : nil,
         isOwnError: AttemptOutcome.isOwnError(status: response.status))
@@ -76,7 +76,7 @@ struct AttemptResult: Sendable {
       isCut = response.isCut
     case .failure(let failure):
       httpStatus = nil
-      result = WebhookCore.Result(
+      result = WebhookRetryController.Result(
         outcome: failure.isAboutEndpoint ? .failed : .void, latency: failure.latency)
       error = failure.text
       answer = nil

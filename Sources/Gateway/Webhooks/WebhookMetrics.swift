@@ -29,7 +29,7 @@ final class WebhookMetrics: Sendable {
     values.withLock { $0.attempts[index] += 1 }
   }
 
-  func set(_ core: WebhookCore, isActive: Bool, now: Duration) {
+  func set(_ core: WebhookRetryController, isActive: Bool, now: Duration) {
     let circuit = isActive ? core.circuit.state(now: now) : nil
     values.withLock {
       $0.circuit = circuit

@@ -12,7 +12,7 @@ struct WebhookServices: Sendable {
   let totals: WebhookTotals
 }
 
-/// Performs the I/O for a `WebhookCore`. Confined to the executor of the subscription's owner.
+/// Performs the I/O for a `WebhookRetryController`. Confined to the executor of the subscription's owner.
 final class WebhookRunner {
   private let services: WebhookServices
   private let executor: any Executor
@@ -20,7 +20,7 @@ final class WebhookRunner {
   private var random: Random
   private(set) var subscription: Subscription
   private var setup: WebhookSetup?
-  private var core: WebhookCore
+  private var core: WebhookRetryController
   private(set) var log = AttemptLog()
   /// The delivery requests in flight, excluding tests and resends.
   private var inFlight = 0
@@ -51,7 +51,7 @@ final class WebhookRunner {
     self.metrics = metrics
     self.random = random
     executor = subscription.journal.executor
-    core = WebhookCore(WebhookPolicy(retry: []))
+    core = WebhookRetryController(WebhookPolicy(retry: []))
   }
 
   // MARK: Configuration
@@ -225,7 +225,7 @@ final class WebhookRunner {
   /// A request in flight and the lease that it settles.
   private struct InFlightRequest: Sendable {
     var lease: LeaseID
-    var attempt: WebhookCore.Attempt
+    var attempt: WebhookRetryController.Attempt
     var message: WebhookMessage
     var startedAt: Timestamp
   }
@@ -256,7 +256,7 @@ final class WebhookRunner {
     let message = pending.message
     let decision = core.finish(
       pending.attempt,
-      WebhookCore.Payload(
+      WebhookRetryController.Payload(
         identity: message.identity, delivery: message.delivery, records: message.recordCount),
       outcome.result, now: now, random: &random)
     settle(pending.lease, outcome.explained(decision.verdict))

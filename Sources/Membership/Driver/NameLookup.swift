@@ -63,8 +63,8 @@ enum NameLookup {
 /// Resolves join host names at startup, and again while no member is present at their addresses. It is confined to its
 /// event loop, and the lookups run on a background thread.
 final class JoinResolver {
-  /// The names of a new cluster usually resolve within seconds, and frequent queries would not help a failed DNS
-  /// server.
+  /// Retries quickly at first, because a new cluster's DNS records usually appear within seconds. Then slows down, in
+  /// case the DNS server has failed.
   private static let backoff = Backoff(from: .seconds(1), upTo: .seconds(30))
 
   private let targets: [JoinTarget]

@@ -82,8 +82,8 @@ public struct Endpoint: Hashable, Comparable, Sendable, CustomStringConvertible 
     high == 0 && low >> 32 == Self.mapped ? UInt32(truncatingIfNeeded: low) : nil
   }
 
-  /// Whether the address identifies a single host, which excludes wildcard, multicast and broadcast addresses. Other
-  /// addresses are rejected so that a packet cannot make the cluster probe a whole network.
+  /// Whether the address identifies a single host. Callers reject wildcard, multicast and broadcast addresses, so that
+  /// a packet cannot make the cluster probe a whole network.
   public var isUnicast: Bool {
     if let ipv4 {
       return ipv4 >> 24 != 0 && ipv4 < 0xe000_0000  // RFC 1122 §3.2.1.3, RFC 5771, RFC 919

@@ -76,7 +76,7 @@ struct LocalNode: Sendable {
     }
     // Any datagram to the predecessor counts as a heartbeat.
     if let receiver, receiver == predecessor?.id, timers[.sendHeartbeat] != nil {
-      timers[.sendHeartbeat] = now + RingMonitor.heartbeatInterval
+      timers[.sendHeartbeat] = now + SilenceDetector.heartbeatInterval
     }
     let datagram = envelope.seal(scratch)
     counters.sent[message.kind] += 1

@@ -29,7 +29,7 @@ public struct Swim: Sendable {
   var node: LocalNode
   var prober = Prober()
   var indirect: IndirectProber
-  var ring = RingMonitor()
+  var ring = SilenceDetector()
   var gossiper = Gossiper()
   var sync = StateSync()
   var joiner = Joiner()

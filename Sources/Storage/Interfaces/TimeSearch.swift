@@ -2,8 +2,8 @@
 import Wire
 
 extension Timestamp {
-  /// The largest clock difference that counts as ordinary skew. Timestamps within a shard decrease only when the clock
-  /// is further behind the previous record than this.
+  /// The largest clock difference that counts as ordinary skew. A record's timestamp is lower than the previous
+  /// record's only if the clock is more than `skewMax` behind that record.
   public static let skewMax = Duration.seconds(60)
 
   /// Whether this time is later than `now` by more than ordinary skew.
@@ -18,11 +18,12 @@ public struct TimeSearch: Sendable {
   let time: Timestamp
   /// Timestamps after this one do not show when their frame was appended.
   public let horizon: Timestamp
-  /// The first of the consecutive frames beyond the horizon that were visited last. It is the result if the shard ends
-  /// with them.
+  /// The offset at which the current run of frames stamped after `horizon` starts, or nil outside such a run. If the
+  /// shard ends during the run, this offset is the result.
   private(set) var candidate: Offset?
 
-  /// A `time` in the future moves the horizon too, so that correct timestamps are found while the clock is behind.
+  /// The horizon is normally `now + skewMax`. If `time` is in the future, this node's clock may be behind, so the
+  /// horizon is at least as far after `time` as `time` is after `now`.
   public init(for time: Timestamp, now: Timestamp) {
     self.time = time
     horizon = max(now + Timestamp.skewMax, time > now ? time + (time - now) : now)

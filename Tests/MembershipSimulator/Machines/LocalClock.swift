@@ -35,7 +35,7 @@ struct LocalClock {
   func moment(of instant: Instant) -> Int64 {
     let passed = instant.nanoseconds - start
     var moment = passed - passed / 1_000_000 * drift
-    // The estimate ignores the drift during the correction itself.
+    // The line above only approximates the inverse of `instant(at:)`, so advance until the clock has reached `instant`.
     while self.instant(at: moment) < instant {
       moment += max(1, (instant.nanoseconds - self.instant(at: moment).nanoseconds) / 2)
     }

@@ -41,7 +41,7 @@ final class ClusterFaultInjector {
     cluster.network.cut([])
     cluster.change(SimLogFaults())
     for node in cluster.nodes {
-      node.isMissed = false
+      node.isConsideredDead = false
       if node.process == nil, !node.hasFault { cluster.start(node) }
       if let process = node.process, process.isPaused { process.stand(still: false) }
     }
@@ -129,13 +129,13 @@ final class ClusterFaultInjector {
     cluster.network.fellSilent(process)
     after(80..<130) { [self] in
       guard process.isPaused else { return }
-      node.isMissed = true
+      node.isConsideredDead = true
       cluster.publishViews()
     }
     after(5..<700) { [self] in
       note("\(process.name) resumes")
       process.stand(still: false)
-      node.isMissed = false
+      node.isConsideredDead = false
       node.hasFault = false
       // The other nodes soon see that it is alive, while it learns only late that it was declared dead.
       cluster.publishViews()

@@ -113,7 +113,8 @@ final class SimCluster {
   private func view(of node: SimNode) -> ClusterView {
     ClusterView(
       nodes: nodes.filter { other in
-        other === node || other.process?.isServing ?? false && !other.isMissed && sees(node, other)
+        other === node
+          || other.process?.isServing ?? false && !other.isConsideredDead && sees(node, other)
       }.map { ClusterNode(id: $0.id, isDraining: $0.isDraining) })
   }
 

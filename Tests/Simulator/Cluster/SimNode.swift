@@ -7,7 +7,7 @@ final class SimNode {
   /// Whether the node is handing off its shards.
   var isDraining = false
   /// Whether the other nodes consider this one dead.
-  var isMissed = false
+  var isConsideredDead = false
   /// Whether a crash, drain or pause is in progress. Only one can be at a time.
   var hasFault = false
   /// The running process, or nil while the node is down.

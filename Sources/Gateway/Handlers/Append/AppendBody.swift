@@ -54,7 +54,7 @@ enum AppendFormat: Equatable {
     case "application/json": .json
     case "application/vnd.millrace.records+json": .envelope
     case _ where type.isLines: .ndjson
-    case _ where type.isNamedJSON: .json
+    case _ where type.isJSONAlias: .json
     default: .opaque
     }
   }

@@ -21,7 +21,7 @@ enum AppendHandlers {
 
   private static func append(_ request: Request, to stream: Stream, shard: Shard?) throws(Problem) {
     let appender = try Appender(request, to: stream, shard: shard)
-    if request.headInfo.isPlainJSON, case let body = request.exchange.body,
+    if request.headInfo.isSimpleJSONAppend, case let body = request.exchange.body,
       body.readableBytes <= min(longBodyBytes, request.limits.bodyBytesMax),
       appender.tryAppend(json: body, then: { respond($0, $1) })
     {

@@ -121,7 +121,7 @@ struct AppendHeaders {
   mutating func recordJSONType(_ limits: RequestLimits) {
     guard let contentType, contentType != "application/json" else { return }
     let type = MediaType(contentType)
-    guard type.isNamedJSON, recordHeaders.count < limits.recordHeadersMax,
+    guard type.isJSONAlias, recordHeaders.count < limits.recordHeadersMax,
       !recordHeaders.contains(where: { $0.name == "content-type" })
     else { return }
     recordHeaders.append(("content-type", type.essence))

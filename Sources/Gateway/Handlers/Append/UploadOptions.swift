@@ -72,7 +72,7 @@ struct UploadOptions: Sendable {
     if media.isLines { return .json }
     if media.essence == textType { return .text }
     let hint =
-      media.essence == "application/json" || media.isNamedJSON
+      media.essence == "application/json" || media.isJSONAlias
       ? " To convert to NDJSON, use jq -c '.[]' for an array or jq -c . for other JSON." : ""
     throw Problem(
       .unsupportedMediaType,

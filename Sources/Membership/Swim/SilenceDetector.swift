@@ -5,7 +5,7 @@
 /// Heartbeats bound the time until a silent member is probed. Regular probes reach a member once per second on average,
 /// at any cluster size. The median wait is 0.7 s, but one in seven exceeds 2 s. Each member therefore sends heartbeats
 /// to its predecessor on the ring, which probes when they stop. This needs half as many packets as pings and acks.
-struct RingMonitor: Sendable {
+struct SilenceDetector: Sendable {
   /// A heartbeat is sent if nothing else was sent to the predecessor for this long.
   static let heartbeatInterval = Duration.milliseconds(750)
   /// The successor is probed after this much silence. The margin allows for late timers and packets.

@@ -5,10 +5,10 @@ import Wire
 @testable import Engine
 @testable import Gateway
 
-@Suite struct WebhookCoreTests {
+@Suite struct WebhookRetryControllerTests {
   /// A core with a manual clock and seeded randomness.
   private struct Fixture {
-    var core: WebhookCore
+    var core: WebhookRetryController
     var now = Duration.seconds(1000)
     var random = Random(seed: 7)
 
@@ -16,7 +16,7 @@ import Wire
       retry: [Duration] = [.seconds(5), .seconds(300)], concurrency: Int = 8,
       rateLimit: Int? = nil, disableAfter: Duration? = nil
     ) {
-      core = WebhookCore(
+      core = WebhookRetryController(
         WebhookPolicy(
           concurrency: concurrency, rateLimit: rateLimit, retry: retry, disableAfter: disableAfter))
     }
@@ -29,7 +29,7 @@ import Wire
     mutating func attempt(
       _ outcome: AttemptOutcome, record: UInt64 = 1, delivery: Int = 1, records: Int = 1,
       latency: Duration = .milliseconds(5), retryAfter: Duration? = nil
-    ) -> WebhookCore.Decision {
+    ) -> WebhookRetryController.Decision {
       let attempt = core.begin(now: now)
       now += latency
       return end(
@@ -38,10 +38,10 @@ import Wire
     }
 
     mutating func end(
-      _ attempt: WebhookCore.Attempt, _ outcome: AttemptOutcome, record: UInt64 = 1,
+      _ attempt: WebhookRetryController.Attempt, _ outcome: AttemptOutcome, record: UInt64 = 1,
       delivery: Int = 1, records: Int = 1, latency: Duration = .milliseconds(5),
       retryAfter: Duration? = nil, isOwnError: Bool = false
-    ) -> WebhookCore.Decision {
+    ) -> WebhookRetryController.Decision {
       core.finish(
         attempt, .init(identity: record, delivery: delivery, records: records),
         .init(
@@ -50,7 +50,7 @@ import Wire
     }
 
     /// The requests in flight, oldest first.
-    var inFlightAttempts: [WebhookCore.Attempt] = []
+    var inFlightAttempts: [WebhookRetryController.Attempt] = []
 
     /// Completes `count` requests successfully at full concurrency, and returns the limit after each.
     @discardableResult
@@ -74,7 +74,8 @@ import Wire
   }
 
   /// Returns the delay of a retry verdict, or nil for any other verdict.
-  private func pause(_ decision: WebhookCore.Decision, counted: Bool = true) -> Duration? {
+  private func pause(_ decision: WebhookRetryController.Decision, counted: Bool = true) -> Duration?
+  {
     guard case .retry(let after, counted) = decision.verdict else { return nil }
     return after
   }
@@ -96,12 +97,14 @@ import Wire
     var fixture = Fixture()
     #expect(pause(fixture.attempt(.failed, delivery: 2)) != nil)
     #expect(
-      fixture.attempt(.failed, delivery: 3).verdict == .exhausted(reason: WebhookCore.exhausted))
+      fixture.attempt(.failed, delivery: 3).verdict
+        == .exhausted(reason: WebhookRetryController.exhausted))
   }
 
   @Test func `without a retry schedule the first failure is final`() {
     var fixture = Fixture(retry: [])
-    #expect(fixture.attempt(.failed).verdict == .exhausted(reason: WebhookCore.exhausted))
+    #expect(
+      fixture.attempt(.failed).verdict == .exhausted(reason: WebhookRetryController.exhausted))
   }
 
   @Test func `a batch is split before any of its records is exhausted`() {
@@ -109,7 +112,7 @@ import Wire
     #expect(fixture.attempt(.failed, delivery: 3, records: 10).verdict == .split)
     #expect(
       fixture.attempt(.failed, delivery: 4, records: 1).verdict
-        == .exhausted(reason: WebhookCore.exhausted))
+        == .exhausted(reason: WebhookRetryController.exhausted))
   }
 
   @Test func `a rejected batch is split immediately`() {
@@ -148,7 +151,7 @@ import Wire
 
   @Test func `a local failure does not count as an attempt`() {
     var fixture = Fixture(retry: [])
-    #expect(pause(fixture.attempt(.void), counted: false) == WebhookCore.pauseAfterVoid)
+    #expect(pause(fixture.attempt(.void), counted: false) == WebhookRetryController.pauseAfterVoid)
     #expect(fixture.core.circuit.consecutiveFailures == 0)
   }
 
@@ -295,7 +298,7 @@ import Wire
       var found: [Int] = []
       for _ in widths {
         fixture.now = fixture.core.nextDue(now: fixture.now)!
-        var probes: [WebhookCore.Attempt] = []
+        var probes: [WebhookRetryController.Attempt] = []
         while fixture.credit > 0 { probes.append(fixture.core.begin(now: fixture.now)) }
         found.append(probes.count)
         for probe in probes {

@@ -22,7 +22,7 @@ struct WebhookPolicy: Sendable, Equatable {
 /// again at `nextDue`. All times are monotonic.
 ///
 /// Invariant: every probe is a request in flight, so `0 <= circuit.probesInFlight <= inFlight`.
-struct WebhookCore: Sendable {
+struct WebhookRetryController: Sendable {
   /// A request in flight.
   struct Attempt: Sendable {
     fileprivate var startedAt: Duration
@@ -86,7 +86,7 @@ struct WebhookCore: Sendable {
   /// Resets the endpoint's health state, because the URL has changed or the subscription was re-enabled.
   mutating func restart(_ policy: WebhookPolicy) {
     let old = self
-    self = WebhookCore(policy)
+    self = WebhookRetryController(policy)
     inFlight = old.inFlight
     restarts = old.restarts + 1
     circuit = Circuit(probesInFlight: old.circuit.probesInFlight)
@@ -178,7 +178,7 @@ struct WebhookCore: Sendable {
       if closed { concurrency.restart() }
       // Split a rejected batch, so that its valid records do not wait for the invalid one.
       let verdict =
-        payload.records > 1 ? DeliveryOutcome.split : next(payload, result, random: &random)
+        payload.records > 1 ? DeliveryOutcome.split : retryOutcome(payload, result, random: &random)
       return Decision(verdict: verdict, disable: disabling(now), circuitChanged: closed)
     case .failed: return failed(attempt, payload, result, now: now, random: &random)
     }
@@ -201,7 +201,8 @@ struct WebhookCore: Sendable {
     if opened { concurrency.restart() }
     if circuit.consecutiveFailures > 1 { hold(until: now + Self.pauseAfterFailure) }
     return Decision(
-      verdict: isBatchSuspect(payload, now: now) ? .split : next(payload, result, random: &random),
+      verdict: isBatchSuspect(payload, now: now)
+        ? .split : retryOutcome(payload, result, random: &random),
       disable: disabling(now), circuitChanged: opened)
   }
 
@@ -214,7 +215,9 @@ struct WebhookCore: Sendable {
     return now - succeededAt < waited * 0.8
   }
 
-  private func next(_ payload: Payload, _ result: Result, random: inout Random) -> DeliveryOutcome {
+  private func retryOutcome(_ payload: Payload, _ result: Result, random: inout Random)
+    -> DeliveryOutcome
+  {
     let failures = payload.delivery
     guard failures <= policy.retry.count else {
       return payload.records > 1 ? .split : .exhausted(reason: Self.exhausted)

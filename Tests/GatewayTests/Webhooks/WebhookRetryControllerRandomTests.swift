@@ -16,15 +16,15 @@ private struct CoreSimulation {
   }
   struct Flight {
     var job: Job
-    var attempt: WebhookCore.Attempt
-    var result: WebhookCore.Result
+    var attempt: WebhookRetryController.Attempt
+    var result: WebhookRetryController.Result
     var endsAt: Duration
     var wasOpen: Bool
   }
 
   var random: Random
   var policy: WebhookPolicy
-  var core: WebhookCore
+  var core: WebhookRetryController
   var now = Duration.seconds(1)
   var waiting: [Job]
   var flights: [Flight] = []
@@ -43,13 +43,13 @@ private struct CoreSimulation {
     policy = WebhookPolicy(
       concurrency: 1 + random.below(16),
       rateLimit: random.oneIn(3) ? 1 + random.below(200) : nil, retry: retry, disableAfter: nil)
-    core = WebhookCore(policy)
+    core = WebhookRetryController(policy)
     waiting = (0..<UInt64(records)).map { Job(record: $0) }
     healthyFrom = now + .seconds(Int64(random.below(40)))
     self.random = random
   }
 
-  mutating func outcome() -> WebhookCore.Result {
+  mutating func outcome() -> WebhookRetryController.Result {
     let latency = Duration.milliseconds(Int64(1 + random.below(400)))
     if now >= healthyFrom, !random.oneIn(20) {
       return .init(outcome: .delivered, latency: latency)
@@ -90,7 +90,7 @@ private struct CoreSimulation {
 
   mutating func end(_ index: Int) throws {
     var flight = flights.remove(at: index)
-    let payload = WebhookCore.Payload(
+    let payload = WebhookRetryController.Payload(
       identity: flight.job.record, delivery: flight.job.failures + 1, records: 1)
     let decision = core.finish(flight.attempt, payload, flight.result, now: now, random: &random)
     try #require(decision.disable == nil)
@@ -133,7 +133,7 @@ private struct CoreSimulation {
   }
 }
 
-@Suite struct WebhookCoreRandomTests {
+@Suite struct WebhookRetryControllerRandomTests {
   @Test(arguments: seeds(60, from: 1))
   func `every record is delivered or exhausts its retry schedule`(seed: UInt64) throws {
     var simulation = CoreSimulation(seed: seed)
@@ -166,12 +166,12 @@ private struct CoreSimulation {
     let policy = WebhookPolicy(
       concurrency: random.element(of: [1, 2, 8, 32]), retry: [.seconds(5), .seconds(300)])
     var now = Duration.seconds(1)
-    var core = WebhookCore(policy)
+    var core = WebhookRetryController(policy)
     var fresh = Array(0..<(bad + 5))
     var due: [(record: UInt64, delivery: Int, at: Duration)] = []
     var missing = 5
     while missing > 0 {
-      var flights: [(record: UInt64, delivery: Int, attempt: WebhookCore.Attempt)] = []
+      var flights: [(record: UInt64, delivery: Int, attempt: WebhookRetryController.Attempt)] = []
       while core.credit(now: now) > 0 {
         let isClosed = core.circuit.state(now: now) == .closed
         let index = due.firstIndex { $0.at <= now }
