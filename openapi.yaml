@@ -83,6 +83,7 @@ tags:
   - { name: connectors, description: Run Airbyte connectors to import data from sources and export data to destinations. }
   - { name: cluster, description: Inspect and drain the nodes of a cluster. }
   - { name: tokens, description: Manage authentication and authorization. }
+  - { name: monitoring, description: Current problems and recent throughput. }
   - { name: operation, description: "Health checks, metrics, backups and browser pages." }
 
 paths:
@@ -100,9 +101,24 @@ paths:
           description: Return only streams whose names start with this prefix.
           schema: { type: string }
           example: orders
+        - name: search
+          in: query
+          description: Return only streams whose names contain this text, ignoring case.
+          schema: { type: string, maxLength: 255 }
+        - $ref: "#/components/parameters/stats"
+        - name: sort
+          in: query
+          description: |
+            The column to sort by. Ties are sorted by name. Any value other than `name` implies `stats=true`, and `rate`
+            is `records_per_second`. Statistics change between requests, so a stream can move from one page to another.
+          schema: { enum: [name, records, bytes, rate, last_record_at], default: name }
+        - name: order
+          in: query
+          description: The sort direction. The default is `asc` for `name`, and `desc` for the other columns.
+          schema: { enum: [asc, desc] }
       responses:
         "200":
-          description: A page of streams, sorted by name.
+          description: A page of streams, sorted by name unless `sort` is set.
           content:
             application/json:
               schema:
@@ -114,6 +130,12 @@ paths:
                     type: array
                     items: { $ref: "#/components/schemas/Stream" }
                   next_page_token: { $ref: "#/components/schemas/NextPageToken" }
+                  total:
+                    description: |
+                      The number of matching streams on all pages. Present with `search`, `stats=true`, `sort` or `order`.
+                    type: integer
+                    minimum: 0
+                  missing_nodes: { $ref: "#/components/schemas/MissingNodes" }
         "400": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
 
@@ -174,6 +196,7 @@ paths:
       summary: Get a stream
       parameters:
         - $ref: "#/components/parameters/ifNoneMatch"
+        - $ref: "#/components/parameters/stats"
       responses:
         "200":
           description: The stream.
@@ -258,6 +281,8 @@ paths:
       tags: [streams]
       summary: Trim a stream
       description: Deletes the records that are older than the given time from every shard of the stream.
+      parameters:
+        - $ref: "#/components/parameters/dryRun"
       requestBody:
         required: true
         content:
@@ -335,6 +360,8 @@ paths:
         immediately, and disk space is reclaimed later. An offset below `earliest` has no effect. An offset beyond the
         tail returns 416 `beyond_tail`. So does a cursor that had passed records which a restore lost; the `cursor` in
         that problem continues with the first record appended after the restore.
+      parameters:
+        - $ref: "#/components/parameters/dryRun"
       requestBody:
         required: true
         content:
@@ -572,6 +599,72 @@ paths:
         "416": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
 
+  /v1/streams/{stream}/records:browse:
+    parameters:
+      - $ref: "#/components/parameters/stream"
+    get:
+      operationId: browseStream
+      security: [{ token: [streams:read] }]
+      tags: [records]
+      summary: Browse records by time
+      description: |
+        Returns one page of records from all shards, merged by timestamp, going backward or forward from a position.
+        Without parameters, it returns the last 50 records of the stream, newest first. A stream with more than 64 shards
+        requires `shard`.
+
+        A page holds about 1 MiB at most, and one request scans a limited amount of data. A page can therefore be short,
+        or empty if `key` is set, although more records follow. Use `has_older` and `has_newer` to detect the ends.
+      parameters:
+        - name: direction
+          in: query
+          description: "`backward` returns the records before the position, newest first. `forward` returns those from the position on, oldest first."
+          schema: { enum: [backward, forward], default: backward }
+        - name: from
+          in: query
+          description: |
+            The position: `tail`, `earliest`, a time (`@TIME`), or an offset if only one shard is read. The default is
+            `tail` going backward and `earliest` going forward. A position outside the retained records is moved to the
+            nearest end.
+          schema: { type: string }
+        - name: cursor
+          in: query
+          description: The `older` or `newer` cursor of an earlier page with the same `shard`. Overrides `from`.
+          schema: { type: string }
+        - name: shard
+          in: query
+          description: Read only this shard.
+          schema: { type: integer, minimum: 0, maximum: 1023 }
+        - $ref: "#/components/parameters/key"
+        - name: limit
+          in: query
+          description: The maximum number of records to return.
+          schema: { type: integer, minimum: 1, maximum: 1000, default: 50 }
+      responses:
+        "200":
+          description: A page of records.
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [records, older, newer, has_older, has_newer]
+                additionalProperties: false
+                properties:
+                  records:
+                    type: array
+                    items: { $ref: "#/components/schemas/Record" }
+                  older: { description: The cursor before this page. Pass it with `direction=backward`., type: string }
+                  newer:
+                    description: |
+                      The cursor after this page. Pass it with `direction=forward`, or to a live read of the same stream
+                      or shard.
+                    type: string
+                  has_older: { description: "Whether there are records before `older`, with any key.", type: boolean }
+                  has_newer: { description: "Whether there are records after `newer`, with any key.", type: boolean }
+        "400": { $ref: "#/components/responses/Problem" }
+        "404": { $ref: "#/components/responses/Problem" }
+        "410": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+
   /v1/streams/{stream}/shards/{shard}/records:
     parameters:
       - $ref: "#/components/parameters/stream"
@@ -673,6 +766,7 @@ paths:
           description: Return only subscriptions that read from this stream or use it as their dead-letter stream.
           schema: { type: string }
           example: orders
+        - $ref: "#/components/parameters/stats"
       responses:
         "200":
           description: A page of subscriptions, sorted by name.
@@ -687,6 +781,7 @@ paths:
                     type: array
                     items: { $ref: "#/components/schemas/Subscription" }
                   next_page_token: { $ref: "#/components/schemas/NextPageToken" }
+                  missing_nodes: { $ref: "#/components/schemas/MissingNodes" }
         "400": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
 
@@ -1335,6 +1430,8 @@ paths:
         Moves the subscription backward or forward to a new position (resets its offsets). Delivery continues from that
         position, and every `ack_id` issued before the seek becomes `stale`. If you specify offsets, shards that are not
         listed keep their positions.
+      parameters:
+        - $ref: "#/components/parameters/dryRun"
       requestBody:
         required: true
         content:
@@ -1368,6 +1465,20 @@ paths:
                       properties:
                         shard: { type: integer, minimum: 0 }
                         offset: { $ref: "#/components/schemas/Offset" }
+                        skipped:
+                          description: In a dry run, the number of unsettled records that would never be delivered.
+                          $ref: "#/components/schemas/UInt64"
+                        redelivered:
+                          description: In a dry run, the number of settled records that would be delivered again.
+                          $ref: "#/components/schemas/UInt64"
+                        backlog:
+                          description: In a dry run, the number of unsettled records after the seek.
+                          $ref: "#/components/schemas/UInt64"
+                        exact:
+                          description: |
+                            In a dry run, false if the new position is among records that were settled out of order.
+                            `skipped` and `redelivered` are then upper bounds.
+                          type: boolean
         "400": { $ref: "#/components/responses/Problem" }
         "404": { $ref: "#/components/responses/Problem" }
         "410": { $ref: "#/components/responses/Problem" }
@@ -1847,6 +1958,42 @@ paths:
         "400": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
 
+  /v1/cluster/nodes/{node}/shards:
+    parameters:
+      - $ref: "#/components/parameters/node"
+    get:
+      operationId: listNodeShards
+      security: [{ token: [cluster:admin] }]
+      tags: [cluster]
+      summary: List the shards of a node
+      description: Lists the streams of which the node owns at least one shard. Omits streams that the token cannot access.
+      parameters:
+        - $ref: "#/components/parameters/pageSize"
+        - $ref: "#/components/parameters/pageToken"
+      responses:
+        "200":
+          description: A page of streams, sorted by name.
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [items, next_page_token]
+                additionalProperties: false
+                properties:
+                  items:
+                    type: array
+                    items:
+                      type: object
+                      required: [stream, shards]
+                      additionalProperties: false
+                      properties:
+                        stream: { $ref: "#/components/schemas/StreamName" }
+                        shards: { description: The indexes of the shards that the node owns., type: array, items: { type: integer, minimum: 0 } }
+                  next_page_token: { $ref: "#/components/schemas/NextPageToken" }
+        "400": { $ref: "#/components/responses/Problem" }
+        "404": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+
   /v1/cluster/nodes/{node}:drain:
     parameters:
       - $ref: "#/components/parameters/node"
@@ -2106,6 +2253,107 @@ paths:
         "404": { $ref: "#/components/responses/Problem" }
         "412": { $ref: "#/components/responses/Problem" }
         "415": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+
+  /v1/whoami:
+    get:
+      operationId: whoami
+      security: [{ token: [] }]
+      tags: [tokens]
+      summary: Get the caller and the server
+      description: Returns the name and scopes of the caller, and the version and mode of the server. Any valid token is accepted.
+      responses:
+        "200":
+          description: The caller and the server.
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [authentication, name, scopes, expires_at, server]
+                additionalProperties: false
+                properties:
+                  authentication: { description: Whether the server requires a token., type: boolean }
+                  name: { description: The name of the token or the subject of the JWT. Null while authentication is off., type: [string, "null"] }
+                  scopes:
+                    description: The scopes of the caller. While authentication is off, they grant everything.
+                    type: array
+                    items: { $ref: "#/components/schemas/Scope" }
+                  expires_at:
+                    description: The time at which the credential expires, or null.
+                    anyOf: [{ $ref: "#/components/schemas/Time" }, { type: "null" }]
+                  server:
+                    type: object
+                    required: [version, mode, node, time]
+                    additionalProperties: false
+                    properties:
+                      version: { type: [string, "null"] }
+                      mode: { enum: [standalone, cluster] }
+                      node: { description: The node that produced this response., type: string }
+                      time: { $ref: "#/components/schemas/Time" }
+        "400": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+
+  /v1/problems:
+    get:
+      operationId: listProblems
+      security: [{ token: [] }]
+      tags: [monitoring]
+      summary: List current problems
+      description: |
+        Lists the conditions that need attention on all nodes, critical ones first and then the oldest first. A problem
+        disappears when its cause ends. The list can be a few seconds old.
+
+        Any valid token is accepted. Problems of a subscription or connector require a scope for it. Problems of nodes,
+        disks and NATS require `metrics:read` or `cluster:admin`.
+      responses:
+        "200":
+          description: The current problems.
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [items, total, missing_nodes]
+                additionalProperties: false
+                properties:
+                  items:
+                    description: The first 1,000 problems.
+                    type: array
+                    items: { $ref: "#/components/schemas/HealthProblem" }
+                  total: { description: "The number of problems, including those beyond the first 1,000.", type: integer, minimum: 0 }
+                  missing_nodes: { $ref: "#/components/schemas/MissingNodes" }
+        "400": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+
+  /v1/history:
+    get:
+      operationId: getHistory
+      security: [{ token: [metrics:read] }, { token: [cluster:admin] }]
+      tags: [monitoring]
+      summary: Get recent throughput and storage
+      description: |
+        Returns up to one hour of samples, summed over all nodes. Each node keeps its samples in memory, so they begin
+        when the node started.
+      parameters:
+        - name: window
+          in: query
+          description: How far back to go, from `10s` to `1h`.
+          schema: { type: string, pattern: "^[0-9]{1,9}(ms|s|m|h)$", default: 1h }
+      responses:
+        "200":
+          description: The samples, oldest first.
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [interval, points, missing_nodes]
+                additionalProperties: false
+                properties:
+                  interval: { description: The time between two points., $ref: "#/components/schemas/Duration" }
+                  points:
+                    type: array
+                    items: { $ref: "#/components/schemas/HistoryPoint" }
+                  missing_nodes: { $ref: "#/components/schemas/MissingNodes" }
+        "400": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
 
   /v1/tickets:
@@ -2440,6 +2688,16 @@ components:
       description: The index of the shard, starting at 0.
       schema: { type: integer, minimum: 0, maximum: 1023 }
       example: 0
+    stats:
+      name: stats
+      in: query
+      description: Set to `true` to include the field `stats`.
+      schema: { type: boolean, default: false }
+    dryRun:
+      name: dry_run
+      in: query
+      description: Set to `true` to change nothing, and to get the effect that the request would have now.
+      schema: { type: boolean, default: false }
     pageSize:
       name: page_size
       in: query
@@ -2905,9 +3163,114 @@ components:
           description: Present only if the stream has limits.
           $ref: "#/components/schemas/StreamLimits"
         created_at: { $ref: "#/components/schemas/Time" }
+        stats: { $ref: "#/components/schemas/StreamStats" }
       examples:
         - { name: orders, incarnation: "12", shards: 4, retention: { age: 7d, bytes: null },
             labels: { team: a }, created_at: "2026-01-01T00:00:00.000Z" }
+    StreamStats:
+      description: Present with `stats=true`.
+      type: object
+      required: [records, bytes, last_record_at, records_per_second, bytes_per_second, history, complete]
+      additionalProperties: false
+      properties:
+        records: { description: The number of retained records., $ref: "#/components/schemas/UInt64" }
+        bytes: { description: The stored size of the retained records., $ref: "#/components/schemas/UInt64" }
+        last_record_at:
+          description: The timestamp of the newest record. Null if the stream is empty or the time is not known yet.
+          anyOf: [{ $ref: "#/components/schemas/Time" }, { type: "null" }]
+        records_per_second: { description: The append rate over the last 10 to 20 seconds., type: number, minimum: 0 }
+        bytes_per_second: { type: number, minimum: 0 }
+        history:
+          description: |
+            Records appended per second in each of the last 30 intervals of 10 seconds, oldest first. The list is shorter
+            if a node that owns a shard started less than five minutes ago.
+          type: array
+          maxItems: 30
+          items: { type: number, minimum: 0 }
+        complete:
+          description: |
+            False if the values of some shards are missing, because their node did not respond or has not opened them
+            yet. The numbers are then lower bounds.
+          type: boolean
+    SubscriptionStats:
+      type: object
+      required: [backlog, in_flight, consumers, blocked_by, dead_letters, dropped, missed]
+      additionalProperties: false
+      properties:
+        backlog: { $ref: "#/components/schemas/Backlog" }
+        in_flight: { type: integer, minimum: 0 }
+        consumers: { type: integer, minimum: 0 }
+        blocked_by:
+          description: The `reason` in the subscription's `status.blocked_by`, or null.
+          enum: [window, dead_letter, journal, log, null]
+        dead_letters: { description: Counted since the subscription was created., $ref: "#/components/schemas/UInt64" }
+        dropped: { $ref: "#/components/schemas/UInt64" }
+        missed: { $ref: "#/components/schemas/UInt64" }
+        webhook: { $ref: "#/components/schemas/WebhookStatus" }
+    MissingNodes:
+      description: |
+        The nodes whose data is missing from this response. If the list is not empty, the response is partial. Lists of
+        streams and subscriptions have this field only together with statistics.
+      type: array
+      items:
+        type: object
+        required: [node, reason]
+        additionalProperties: false
+        properties:
+          node: { description: The name of the node. Null unless the token has `metrics:read` or `cluster:admin`., type: [string, "null"] }
+          reason:
+            description: "`unreachable`: The node is down or did not respond in time. `unsupported`: It runs an older version."
+            enum: [unreachable, unsupported]
+    HistoryPoint:
+      type: object
+      required:
+        [time, appended_records_per_second, appended_bytes_per_second, read_records_per_second, read_bytes_per_second,
+         stored_bytes, free_bytes, complete]
+      additionalProperties: false
+      properties:
+        time: { description: The end of the interval., $ref: "#/components/schemas/Time" }
+        appended_records_per_second: { type: number, minimum: 0 }
+        appended_bytes_per_second: { type: number, minimum: 0 }
+        read_records_per_second: { description: Records sent to readers and delivered by subscriptions., type: number, minimum: 0 }
+        read_bytes_per_second: { type: number, minimum: 0 }
+        stored_bytes: { description: "The size of the retained records of all streams, without replicas.", $ref: "#/components/schemas/UInt64" }
+        free_bytes:
+          description: The free disk space, or in a cluster the space below the closest NATS limit. Null if unknown.
+          anyOf: [{ $ref: "#/components/schemas/UInt64" }, { type: "null" }]
+        complete: { description: False if a node has no sample for this interval. The numbers are then lower bounds., type: boolean }
+    HealthProblem:
+      type: object
+      required: [kind, severity, resource, since, message, next_step]
+      additionalProperties: false
+      properties:
+        kind:
+          description: |
+            A stable identifier. Later versions may add kinds. By type of resource, they are:
+
+            - `subscription`: `webhook_failing`, `subscription_disabled`, `subscription_stream_deleted`,
+              `subscription_blocked`, `subscription_stuck`, `lag_growing`, `dead_letters`, `records_dropped` and
+              `records_missed`.
+            - `connector`: `connector_failed` and `connector_retrying`.
+            - `node`: `disk_full`, `disk_filling`, `data_corrupt`, `checkpoints_failing`, `storage_warning`,
+              `clock_step`, `jwt_keys_stale`, `node_not_ready`, `node_down` and `node_unreachable`.
+            - `nats_server`: `nats_server_down`.
+          type: string
+          pattern: "^[a-z_]+$"
+        severity: { enum: [critical, warning] }
+        resource:
+          type: object
+          required: [type, name]
+          additionalProperties: false
+          properties:
+            type: { enum: [subscription, connector, node, nats_server] }
+            name: { type: string }
+        since: { description: "When the problem began, or else when the server first noticed it.", $ref: "#/components/schemas/Time" }
+        message: { description: What is wrong., type: string }
+        next_step: { description: What to do about it., type: string }
+      examples:
+        - { kind: webhook_failing, severity: warning, resource: { type: subscription, name: billing },
+            since: "2026-01-01T00:00:00.000Z", message: The last 5 requests to the webhook endpoint failed.,
+            next_step: Inspect the responses of the endpoint. }
     Shard:
       type: object
       required: [shard, key_range, earliest, tail, bytes, owner, epoch]
@@ -2945,6 +3308,12 @@ components:
       properties:
         shard: { type: integer, minimum: 0 }
         earliest: { $ref: "#/components/schemas/Offset" }
+        deleted:
+          description: In a dry run, the number of records that would be deleted.
+          $ref: "#/components/schemas/UInt64"
+        remaining:
+          description: In a dry run, the number of records that would remain.
+          $ref: "#/components/schemas/UInt64"
     DeadLetter:
       description: |
         The dead-letter stream, which receives records that could not be delivered. If null (the default), those records
@@ -3189,6 +3558,11 @@ components:
         created_at: { $ref: "#/components/schemas/Time" }
         status: { $ref: "#/components/schemas/SubscriptionStatus" }
         webhook: { $ref: "#/components/schemas/WebhookStatus" }
+        stats:
+          description: |
+            Present in a list with `stats=true`. Null if the stream was deleted, or if the values are unknown because the
+            subscription is still loading or its node is in `missing_nodes`.
+          anyOf: [{ $ref: "#/components/schemas/SubscriptionStats" }, { type: "null" }]
       examples:
         - { name: billing, incarnation: "17", stream: orders, stream_incarnation: "12",
             start: earliest, ordering: key, ack_deadline: 30s, max_deliveries: 16,
