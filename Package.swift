@@ -94,7 +94,6 @@ let package = Package(
         .product(name: "NIOPosix", package: "swift-nio"),
         .product(name: "Logging", package: "swift-log"),
       ],
-      exclude: ["Console/docs.html", "Console/tail.html"],
       swiftSettings: house),
     .target(
       name: "CLI",

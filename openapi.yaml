@@ -2568,6 +2568,8 @@ paths:
           content:
             text/html:
               schema: { type: string }
+        "304": &unchanged
+          description: The file has not changed. Its ETag matches `If-None-Match`.
         "400": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
 
@@ -2580,6 +2582,7 @@ paths:
       description: Returns the console, so that opening the server's address in a browser shows it.
       responses:
         "200": *html
+        "304": *unchanged
         "400": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
 
@@ -2590,10 +2593,11 @@ paths:
       tags: [operation]
       summary: View the console
       description: |
-        Returns a page that shows the records of a stream live. The server ignores the query string, which only the
-        page's script reads.
+        Returns the web console, which shows problems, streams, subscriptions, connectors, nodes and tokens. The server
+        ignores the query string, which only the page's script reads.
       responses:
         "200": *html
+        "304": *unchanged
         "400": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
 
@@ -2606,7 +2610,91 @@ paths:
       description: Returns the same page as `/console`.
       responses:
         "200": *html
+        "304": *unchanged
         "400": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+
+  /console/{page}:
+    parameters:
+      - name: page
+        in: path
+        required: true
+        description: The page of the console.
+        schema: { type: string }
+        example: streams
+    get:
+      operationId: consolePage
+      security: []
+      tags: [operation]
+      summary: View a page of the console
+      description: Returns the console, opened at this page.
+      responses:
+        "200": *html
+        "304": *unchanged
+        "400": { $ref: "#/components/responses/Problem" }
+        "404": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+
+  /console/{page}/{name}:
+    parameters:
+      - name: page
+        in: path
+        required: true
+        description: The page of the console.
+        schema: { type: string }
+        example: streams
+      - name: name
+        in: path
+        required: true
+        description: The resource to show.
+        schema: { type: string }
+        example: orders
+    get:
+      operationId: consoleDetailPage
+      security: []
+      tags: [operation]
+      summary: View a resource in the console
+      description: Returns the console, opened at this resource.
+      responses:
+        "200": *html
+        "304": *unchanged
+        "400": { $ref: "#/components/responses/Problem" }
+        "404": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+
+  /console/assets/{folder}/{file}:
+    parameters:
+      - name: folder
+        in: path
+        required: true
+        description: The folder of the file.
+        schema: { type: string }
+        example: core
+      - name: file
+        in: path
+        required: true
+        description: The name of the file.
+        schema: { type: string }
+        example: main.js
+    get:
+      operationId: consoleAsset
+      security: []
+      tags: [operation]
+      summary: Get a file of the console
+      description: Returns a script, style sheet or image of the console. File names can change in any release.
+      responses:
+        "200":
+          description: The file, compressed with gzip if `Accept-Encoding` allows it.
+          content:
+            text/javascript:
+              schema: { type: string }
+            text/css:
+              schema: { type: string }
+            image/svg+xml:
+              schema: { type: string }
+        "304": *unchanged
+        "400": { $ref: "#/components/responses/Problem" }
+        "404": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
 
 components:

@@ -234,8 +234,11 @@ enum Routes {
       "GET", "/v1/backup", "takeBackup", BackupHandler.take, [.isBulk, .isAudited], needs: .admin),
     Route("GET", "/openapi.yaml", "openapi", OperationHandlers.openapi, needs: nil),
     Route("GET", "/docs", "docs", ConsolePage.docs, needs: nil),
-    Route("GET", "/", "home", ConsolePage.tail, needs: nil),
-    Route("GET", "/console", "console", ConsolePage.tail, needs: nil),
-    Route("GET", "/console/tail.html", "tailPage", ConsolePage.tail, needs: nil),
+    Route("GET", "/", "home", ConsolePage.home, needs: nil),
+    Route("GET", "/console", "console", ConsolePage.home, needs: nil),
+    Route("GET", "/console/tail.html", "tailPage", ConsolePage.home, needs: nil),
+    Route("GET", "/console/{page}", "consolePage", ConsolePage.page, needs: nil),
+    Route("GET", "/console/{page}/{name}", "consoleDetailPage", ConsolePage.page, needs: nil),
+    Route("GET", "/console/assets/{folder}/{file}", "consoleAsset", ConsolePage.asset, needs: nil),
   ]
 }

@@ -1,4 +1,4 @@
-// Decompresses gzip data with zlib.
+// Compresses and decompresses gzip data with zlib.
 import CZlib
 import NIOCore
 
@@ -74,6 +74,32 @@ public final class GzipReader: @unchecked Sendable {
 }
 
 public enum Gzip {
+  /// Compresses `plain`, which must be smaller than 4 GiB, into one gzip member.
+  package static func deflate(_ plain: ByteBuffer) -> ByteBuffer {
+    var stream = z_stream()
+    // Adding 16 to the window size selects the gzip format. The memory level 8 is zlib's default.
+    let status = deflateInit2_(
+      &stream, Z_DEFAULT_COMPRESSION, Z_DEFLATED, MAX_WBITS + 16, 8, Z_DEFAULT_STRATEGY,
+      ZLIB_VERSION, CInt(MemoryLayout<z_stream>.size))
+    precondition(status == Z_OK, "zlib cannot allocate a compressor")
+    defer { deflateEnd(&stream) }
+    var output = ByteBuffer()
+    let capacity = Int(deflateBound(&stream, uLong(plain.readableBytes)))
+    output.writeWithUnsafeMutableBytes(minimumWritableBytes: capacity) { target in
+      plain.withUnsafeReadableBytes { source in
+        stream.next_in = UnsafeMutablePointer(
+          mutating: source.baseAddress?.assumingMemoryBound(to: UInt8.self))
+        stream.avail_in = uInt(source.count)
+        stream.next_out = target.baseAddress?.assumingMemoryBound(to: UInt8.self)
+        stream.avail_out = uInt(capacity)
+        let status = CZlib.deflate(&stream, Z_FINISH)
+        precondition(status == Z_STREAM_END, "the output exceeded zlib's own bound")
+        return Int(stream.total_out)
+      }
+    }
+    return output
+  }
+
   /// Decompresses a complete gzip stream (RFC 1952) of one or more members, up to `limit` bytes.
   public static func inflate(_ compressed: ByteBuffer, limit: Int) throws(GzipFault) -> ByteBuffer {
     try compressed.withUnsafeReadableBytes { bytes throws(GzipFault) in

@@ -421,6 +421,7 @@ WAYS: dict[str, tuple[int, Way]] = {
     "getCluster": (1, PLAIN), "listNodes": (1, LIST), "drainNode": (1, PLAIN), "resumeNode": (1, PLAIN),
     "followCluster": (1, PLAIN), "livez": (1, PLAIN), "readyz": (1, PLAIN), "metrics": (1, PLAIN),
     "openapi": (1, PLAIN), "docs": (1, PLAIN), "home": (1, PLAIN), "console": (1, PLAIN), "tailPage": (1, PLAIN),
+    "consolePage": (1, PLAIN), "consoleDetailPage": (1, PLAIN), "consoleAsset": (1, PLAIN),
     # With the first token every request would need one: these find none, and make none.
     "listTokens": (1, LIST), "ensureToken": (1, lambda client: Ask({"scopes": ["streams:read:*"]})),
     "getToken": (1, PLAIN), "changeToken": (1, lambda client: Ask({"labels": {"a": "b"}})), "deleteToken": (1, PLAIN),

@@ -1,50 +1,66 @@
-// Serves the embedded console and API reference pages with a strict Content Security Policy.
-import CDocuments
+// Serves the web console and the API reference with a strict Content Security Policy.
 import NIOCore
 import Wire
 
 enum ConsolePage {
+  /// Allows only scripts, styles, images and connections from this server. Trusted Types without any policy make the
+  /// browser reject every attempt to turn a string into markup or code.
+  private static let policy =
+    "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; "
+    + "base-uri 'none'; form-action 'none'; frame-ancestors 'none'; "
+    + "require-trusted-types-for 'script'; trusted-types 'none'"
+
   /// `GET /`, `GET /console` and `GET /console/tail.html`. The query string is left for the page's script.
-  static func tail(_ request: Request) throws(Problem) {
-    respond(request, millrace_tail_page, tailPolicy)
+  static func home(_ request: Request) throws(Problem) {
+    try respond(request, with: "index.html")
+  }
+
+  /// `GET /console/{page}` and `GET /console/{page}/{name}`. Every page is the same document, whose script loads the
+  /// module `pages/PAGE.js`.
+  static func page(_ request: Request) throws(Problem) {
+    let page = request.head.path.split(separator: "/")[1]
+    guard ConsoleFile.all["pages/\(page).js"] != nil else {
+      throw Problem(.notFound, "The console has no such page. Open /console to see all pages.")
+    }
+    try home(request)
+  }
+
+  /// `GET /console/assets/{folder}/{file}`.
+  static func asset(_ request: Request) throws(Problem) {
+    try respond(request, with: String(request.head.path.dropFirst("/console/assets/".count)))
   }
 
   /// `GET /docs`: the API reference, which renders `openapi.yaml`.
   static func docs(_ request: Request) throws(Problem) {
-    respond(request, millrace_docs_page, docsPolicy)
+    try respond(request, with: "docs.html")
   }
 
-  private static func respond(_ request: Request, _ page: millrace_document, _ policy: String) {
-    request.respond(
-      200,
-      Headers([
-        ("content-type", "text/html; charset=utf-8"), ("cache-control", "no-cache"),
-        ("content-security-policy", policy), ("x-content-type-options", "nosniff"),
-        ("referrer-policy", "no-referrer"),
-      ]), ByteBuffer(bytes: page.bytes))
+  private static func respond(_ request: Request, with path: String) throws(Problem) {
+    guard let file = ConsoleFile.all[path] else {
+      throw Problem(
+        .notFound, "The console has no such file. If the server was upgraded, reload the page.")
+    }
+    var headers = Headers([
+      ("etag", "W/" + file.opaqueTag), ("cache-control", "no-cache"), ("vary", "Accept-Encoding"),
+      ("content-security-policy", policy), ("x-content-type-options", "nosniff"),
+      ("referrer-policy", "no-referrer"),
+    ])
+    let known = request.head.headers.all("if-none-match").joined(separator: ",")
+    if EntityTags(known).matchesWeakly(file.opaqueTag) { return request.respond(304, headers, nil) }
+    headers.fields.append(("content-type", file.contentType))
+    guard acceptsGzip(request.head.headers.all("accept-encoding").joined(separator: ",")) else {
+      return request.respond(200, headers, file.plain)
+    }
+    headers.fields.append(("content-encoding", "gzip"))
+    request.respond(200, headers, file.compressed)
   }
 
-  /// Allows only the page's own script and style, identified by their hashes, and connections to this server.
-  static let tailPolicy = policy(of: String(decoding: millrace_tail_page.bytes, as: UTF8.self))
-  private static let docsPolicy = policy(
-    of: String(decoding: millrace_docs_page.bytes, as: UTF8.self))
-
-  static func policy(of page: String) -> String {
-    "default-src 'none'; script-src \(source("script", page)); style-src \(source("style", page)); "
-      + "connect-src 'self'; img-src data:; base-uri 'none'; form-action 'none'; "
-      + "frame-ancestors 'none'"
+  /// Whether an `Accept-Encoding` header lists gzip with a weight above zero (RFC 9110 §12.5.3).
+  private static func acceptsGzip(_ header: String) -> Bool {
+    header.lowercased().split(separator: ",").contains { coding in
+      let parts = coding.split(separator: ";").map { $0.trimmed() }
+      return parts.first == "gzip"
+        && !parts.contains { $0.hasPrefix("q=") && Double($0.dropFirst(2)) == 0 }
+    }
   }
-
-  private static func source(_ element: String, _ page: String) -> String {
-    let bytes = Array(page.utf8)
-    guard let start = bytes.firstRange(of: "<\(element)>".utf8)?.upperBound,
-      let end = bytes[start...].firstRange(of: "</\(element)>".utf8)?.lowerBound
-    else { preconditionFailure("the page has no \(element)") }
-    let digest = bytes[start..<end].withUnsafeBytes(Digest.sha256)
-    return "'sha256-\(digest.withUnsafeBytes { Base64.encode($0) })'"
-  }
-}
-
-extension millrace_document {
-  var bytes: UnsafeRawBufferPointer { UnsafeRawBufferPointer(start: start, count: count) }
 }
