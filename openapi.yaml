@@ -623,8 +623,8 @@ paths:
           in: query
           description: |
             The position: `tail`, `earliest`, a time (`@TIME`), or an offset if only one shard is read. The default is
-            `tail` going backward and `earliest` going forward. A position outside the retained records is moved to the
-            nearest end.
+            `tail` going backward and `earliest` going forward. Records that were trimmed are passed over, and an
+            offset beyond the tail returns 416 `beyond_tail`.
           schema: { type: string }
         - name: cursor
           in: query
@@ -663,6 +663,7 @@ paths:
         "400": { $ref: "#/components/responses/Problem" }
         "404": { $ref: "#/components/responses/Problem" }
         "410": { $ref: "#/components/responses/Problem" }
+        "416": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
 
   /v1/streams/{stream}/shards/{shard}/records:
@@ -1069,6 +1070,47 @@ paths:
         "400": { $ref: "#/components/responses/Problem" }
         "404": { $ref: "#/components/responses/Problem" }
         "409": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+
+  /v1/subscriptions/{subscription}/attempts/{attempt}/request:
+    parameters:
+      - $ref: "#/components/parameters/subscription"
+      - name: attempt
+        in: path
+        required: true
+        description: The `id` of an attempt that is still in the list of recent attempts.
+        schema: { type: string, minLength: 1, maxLength: 64 }
+    get:
+      operationId: getAttemptRequest
+      security: [{ token: [subscriptions:manage] }]
+      tags: [subscriptions]
+      summary: Get the request of a webhook attempt
+      description: |
+        Rebuilds the request from the stored records and the current settings of the webhook, so it differs from the
+        original if those settings have changed. The token also needs `streams:read` for the stream. The server returns
+        410 `trimmed` if the records no longer exist.
+      responses:
+        "200":
+          description: The request.
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [url, headers, body_cut]
+                additionalProperties: false
+                properties:
+                  url: { type: string }
+                  headers:
+                    description: Credentials and the signature are shown as `****`.
+                    type: object
+                    additionalProperties: { type: string }
+                  body: { description: "The first 64 KiB of the body, if it is UTF-8.", type: string }
+                  body_base64: { description: The first 64 KiB of any other body., type: string, contentEncoding: base64 }
+                  body_cut: { description: Whether the body is longer., type: boolean }
+        "400": { $ref: "#/components/responses/Problem" }
+        "404": { $ref: "#/components/responses/Problem" }
+        "409": { $ref: "#/components/responses/Problem" }
+        "410": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
 
   /v1/subscriptions/{subscription}/attempts/{attempt}:resend:
@@ -1598,6 +1640,11 @@ paths:
               additionalProperties: false
               properties:
                 config: { $ref: "#/components/schemas/ConnectorConfig" }
+                connector:
+                  description: |
+                    An existing connector of this type. Its stored secrets replace each `****` in `config`. The token
+                    needs the same scopes as for updating that connector.
+                  $ref: "#/components/schemas/Name"
             example: { config: { count: 100 } }
       responses:
         "200":
@@ -1614,6 +1661,7 @@ paths:
         "400": { $ref: "#/components/responses/Problem" }
         "404": { $ref: "#/components/responses/Problem" }
         "415": { $ref: "#/components/responses/Problem" }
+        "422": { $ref: "#/components/responses/Problem" }
         "502": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
 
@@ -3264,7 +3312,7 @@ components:
         records: { description: The number of retained records., $ref: "#/components/schemas/UInt64" }
         bytes: { description: The stored size of the retained records., $ref: "#/components/schemas/UInt64" }
         last_record_at:
-          description: The timestamp of the newest record. Null if the stream is empty or the time is not known yet.
+          description: The timestamp of the newest record. Null if the stream is empty.
           anyOf: [{ $ref: "#/components/schemas/Time" }, { type: "null" }]
         records_per_second: { description: The append rate over the last 10 to 20 seconds., type: number, minimum: 0 }
         bytes_per_second: { type: number, minimum: 0 }
@@ -3307,8 +3355,11 @@ components:
         properties:
           node: { description: The name of the node. Null unless the token has `metrics:read` or `cluster:admin`., type: [string, "null"] }
           reason:
-            description: "`unreachable`: The node is down or did not respond in time. `unsupported`: It runs an older version."
-            enum: [unreachable, unsupported]
+            description: |
+              - `unreachable`: The node is down or did not respond in time.
+              - `unsupported`: The node runs an older version.
+              - `not_ready`: The node has no quorum, or is still loading the data.
+            enum: [unreachable, unsupported, not_ready]
     HistoryPoint:
       type: object
       required:
@@ -3325,7 +3376,11 @@ components:
         free_bytes:
           description: The free disk space, or in a cluster the space below the closest NATS limit. Null if unknown.
           anyOf: [{ $ref: "#/components/schemas/UInt64" }, { type: "null" }]
-        complete: { description: False if a node has no sample for this interval. The numbers are then lower bounds., type: boolean }
+        complete:
+          description: |
+            False if a node has no sample for this interval, or had not opened all of its shards. The numbers are then
+            lower bounds.
+          type: boolean
     HealthProblem:
       type: object
       required: [kind, severity, resource, since, message, next_step]
@@ -4450,6 +4505,7 @@ components:
         status: { description: "The response status. Null if the client disconnected first, in which case the request may have been applied.", type: [integer, "null"] }
         code: { description: "The error code, if the request failed.", type: [string, "null"] }
         request_id: { type: string }
+        dry_run: { description: "Present if the request was a dry run, which changes nothing.", const: true }
         refusals_omitted:
           description: |
             The number of rejected requests before this entry that this node did not record. A node records the first

@@ -17,7 +17,7 @@ public enum ClientCommands {
   }
 
   public static var operation: [any ParsableCommand.Type] {
-    [StatusCommand.self, BackupCommand.self]
+    [StatusCommand.self, ProblemsCommand.self, BackupCommand.self]
   }
 
   /// The token commands that always use HTTP. The first one, `list`, is the default.

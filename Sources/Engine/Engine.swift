@@ -34,6 +34,7 @@ public final class Engine: Sendable {
   let connectorChanges: ConnectorChanges
   private let isStopping = Atomic<Bool>(false)
   let chunkCacheBudget = CacheBudget()
+  let streamIndex = StreamIndexCache()
 
   /// Nil on a single server.
   var router: ShardRouter? { services.cluster.map { ShardRouter(engine: self, cluster: $0) } }

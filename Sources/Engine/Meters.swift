@@ -1,6 +1,7 @@
 // The Engine's counters for `/metrics`.
 import Storage
 import Synchronization
+import Wire
 
 final class Meters: Sendable {
   let records = Atomic<Int>(0)
@@ -10,4 +11,18 @@ final class Meters: Sendable {
   let misdescribed = Atomic<Int>(0)
   let streamsCreated = Atomic<Int>(0)
   let streamsDeleted = Atomic<Int>(0)
+  /// The records that subscriptions have delivered, and their approximate stored size.
+  let deliveredRecords = Atomic<Int>(0)
+  let deliveredBytes = Atomic<Int>(0)
+  let activity = ActivityTracker()
+
+  func count(_ delivery: Delivery) {
+    var bytes = 0
+    for piece in delivery.pieces {
+      let chunk = piece.chunk
+      bytes += chunk.byteCount * piece.picks.count / max(1, chunk.end.distance(from: chunk.start))
+    }
+    deliveredRecords.wrappingAdd(delivery.recordCount, ordering: .relaxed)
+    deliveredBytes.wrappingAdd(bytes, ordering: .relaxed)
+  }
 }

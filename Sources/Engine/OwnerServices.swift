@@ -42,6 +42,7 @@ struct OwnerServices: Sendable {
   /// Notifies the shard's owner and the log that the shard was deleted. Any thread may call it.
   func remove(_ shard: Shard) {
     shard.publishRemoved()
+    meters.activity.resized(shard)
     mailboxes.post(to: shard.executor) { end(shard) }
   }
 

@@ -17,6 +17,7 @@ public final class Gateway: Sendable {
   /// The counters of all event loops, which `/metrics` sums.
   let metrics: GatewayMetrics
   let metricsPage = MetricsPage()
+  let monitor = Monitor()
   let tickets = UnusedTickets()
   let audit: AuditTrail
   private let server = Mutex<HTTPServer?>(nil)
@@ -92,6 +93,7 @@ public final class Gateway: Sendable {
     peers: PeerClients, host: any PeerHost, home: @escaping @Sendable (Shard) -> Engine.Home
   ) {
     peers.directory.certificates = attachedServer?.certificates
+    let host = MonitoringPeerHost(self, next: host)
     self.peers.withLock { $0 = PeerServices(clients: peers, host: host, home: home) }
   }
   var attachedPeers: PeerServices? { peers.withLock { $0 } }

@@ -17,6 +17,8 @@ final class LoopMetrics: Sendable {
     var responses: [Int]
     var appendLatency = LatencyHistogram()
     var recordsRead = 0
+    /// The records that were sent to all kinds of readers, and their encoded size.
+    var served = (records: 0, bytes: 0)
     /// The number of open responses of each kind.
     var liveReaders = [LiveReaderKind: Int]()
   }
@@ -51,6 +53,12 @@ final class LoopMetrics: Sendable {
 
   func countRead(records: Int) { counts.withLock { $0.recordsRead += records } }
 
+  func countServed(records: Int, bytes: Int) {
+    counts.withLock { $0.served = ($0.served.records + records, $0.served.bytes + bytes) }
+  }
+
+  var served: (records: Int, bytes: Int) { counts.withLock { $0.served } }
+
   func countLive(_ kind: LiveReaderKind, _ change: Int) {
     counts.withLock { $0.liveReaders[kind, default: 0] += change }
   }
@@ -69,6 +77,11 @@ final class GatewayMetrics: Sendable {
     let loop = LoopMetrics(routeCount: routes.count)
     loops.withLock { $0.append(loop) }
     return loop
+  }
+
+  /// The records that were sent to readers since the server started, and their encoded size.
+  var served: (records: Int, bytes: Int) {
+    loops.withLock { $0 }.map(\.served).reduce((0, 0)) { ($0.0 + $1.records, $0.1 + $1.bytes) }
   }
 
   /// Writes the gateway's counters and then `others`, in the Prometheus text format.

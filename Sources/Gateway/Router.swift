@@ -41,6 +41,8 @@ final class Route: Sendable {
     /// The request makes its subscription or connector read or write streams, so the token also needs the scopes for
     /// those streams. `Request.subscription()` and `Request.connector()` check them.
     static let usesStreams = Traits(rawValue: 32)
+    /// With `dry_run=true`, which must be its only parameter, the handler changes nothing. The audit entry says so.
+    static let hasDryRun = Traits(rawValue: 64)
   }
 
   /// The route as used by a server whose `/metrics` requires no authentication.

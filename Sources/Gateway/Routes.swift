@@ -3,7 +3,7 @@
 enum Routes {
   static let all: [Route] =
     streams + records + subscriptions + consumption + webhooks + connectorTypes + connectors
-    + cluster + tokens + browsers + operation
+    + cluster + tokens + browsers + monitoring + operation
 
   static let streams: [Route] = [
     Route(
@@ -23,17 +23,21 @@ enum Routes {
       "DELETE", "/v1/streams/{stream}", "deleteStream", StreamHandlers.delete, .refreshesCatalog,
       on: .stream, needs: .manageStreams),
     Route(
-      "POST", "/v1/streams/{stream}:trim", "trimStream", TrimHandlers.trimStream,
+      "POST", "/v1/streams/{stream}:trim", "trimStream", TrimHandlers.trimStream, .hasDryRun,
       on: .stream, needs: .manageStreams),
     Route(
       "GET", "/v1/streams/{stream}/shards", "listShards", StreamHandlers.shards,
       on: .stream, needs: .anyOfStreams),
     Route(
       "POST", "/v1/streams/{stream}/shards/{shard}:trim", "trimShard", TrimHandlers.trimShard,
+      .hasDryRun,
       on: .stream, needs: .manageStreams),
   ]
 
   static let records: [Route] = [
+    Route(
+      "GET", "/v1/streams/{stream}/records:browse", "browseStream", BrowseHandler.browse, .isBulk,
+      on: .stream, needs: .readStreams),
     Route(
       "GET", "/v1/streams/{stream}/records", "readStream", ReadHandlers.readStream,
       [.isBulk, .servesWhileStopping], on: .stream, needs: .readStreams),
@@ -83,6 +87,9 @@ enum Routes {
       "GET", "/v1/subscriptions/{subscription}/attempts", "listAttempts", WebhookHandlers.attempts,
       on: .subscription, needs: .manageSubscriptions),
     Route(
+      "GET", "/v1/subscriptions/{subscription}/attempts/{attempt}/request", "getAttemptRequest",
+      WebhookHandlers.attemptRequest, .usesStreams, on: .subscription, needs: .manageSubscriptions),
+    Route(
       "POST", "/v1/subscriptions/{subscription}/attempts/{attempt}:resend", "resendAttempt",
       WebhookHandlers.resend, .usesStreams, on: .subscription, needs: .manageSubscriptions),
   ]
@@ -119,7 +126,8 @@ enum Routes {
       "POST", "/v1/subscriptions/{subscription}:resume", "resume", SubscriptionStateHandlers.resume,
       on: .subscription, needs: .manageSubscriptions),
     Route(
-      "POST", "/v1/subscriptions/{subscription}:seek", "seek", SeekHandlers.seek, .usesStreams,
+      "POST", "/v1/subscriptions/{subscription}:seek", "seek", SeekHandlers.seek,
+      [.usesStreams, .hasDryRun],
       on: .subscription, needs: .manageSubscriptions),
     Route(
       "POST", "/v1/subscriptions/{subscription}:replay", "replay", SeekHandlers.replay,
@@ -186,6 +194,9 @@ enum Routes {
       "GET", "/v1/cluster/nodes", "listNodes", ClusterHandlers.nodes, .servesWhileStopping,
       needs: .cluster),
     Route(
+      "GET", "/v1/cluster/nodes/{node}/shards", "listNodeShards", ClusterHandlers.shards,
+      .refreshesCatalog, needs: .cluster),
+    Route(
       "POST", "/v1/cluster/nodes/{node}:drain", "drainNode", ClusterHandlers.drain,
       needs: .cluster),
     Route(
@@ -222,6 +233,15 @@ enum Routes {
       "PUT", "/console/session", "signIn", TicketHandlers.signIn, on: .checkedByHandler,
       needs: .any),
     Route("DELETE", "/console/session", "signOut", TicketHandlers.signOut, needs: nil),
+  ]
+
+  static let monitoring: [Route] = [
+    Route(
+      "GET", "/v1/whoami", "whoami", MonitoringHandlers.whoami, on: .checkedByHandler, needs: .any),
+    Route(
+      "GET", "/v1/problems", "listProblems", MonitoringHandlers.problems, on: .checkedByHandler,
+      needs: .any),
+    Route("GET", "/v1/history", "getHistory", MonitoringHandlers.history, needs: .monitoring),
   ]
 
   static let operation: [Route] = [

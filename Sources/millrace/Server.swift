@@ -88,6 +88,7 @@ final class Server: Sendable {
     connectors = try Self.makeConnectors(engine, configuration, clock: clock, logger: logger)
     gateway.attach(connectors)
     cluster?.attach(to: gateway, engine)
+    gateway.startMonitoring(on: lanes[0])
     let executors = Dictionary(
       uniqueKeysWithValues: lanes.map { (ObjectIdentifier($0.eventLoop), $0) })
     do {

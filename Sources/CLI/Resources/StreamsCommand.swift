@@ -17,29 +17,6 @@ struct StreamsCommand: ParsableCommand {
     ], defaultSubcommand: StreamsList.self)
 }
 
-struct StreamsList: ClientCommand {
-  static let configuration = CommandConfiguration(
-    commandName: "list", abstract: "List the streams.", discussion: ExitCodes.help, aliases: ["ls"])
-
-  @Option(
-    help: ArgumentHelp("List only streams whose names start with this prefix.", valueName: "TEXT"))
-  var prefix: String?
-  @OptionGroup var response: ResponseOptions
-
-  func execute() throws(CommandError) {
-    try response.list(
-      Request.path("streams"), query: [("prefix", prefix)],
-      [
-        Column("NAME", "name"), Column(">SHARDS", "shards"),
-        Column("RETENTION") { $0.at("retention.age")?.asString ?? "forever" },
-        Column("MAX BYTES") { $0.at("retention.bytes")?.asString ?? "unlimited" },
-        Column("LABELS", "labels"), Column("CREATED", "created_at"), Column(">RECORDS", "records"),
-        Column(">SIZE") { $0["bytes"]?.asCount.map(Readable.bytes) ?? "" },
-      ], none: "There are no streams. Create one with: millrace streams create NAME"
-    ) { statistics, streams throws(CommandError) in try statistics.addSizes(to: streams) }
-  }
-}
-
 /// The flags that `create` and `change` share.
 struct StreamFields: ParsableArguments {
   @Option(

@@ -9,11 +9,12 @@ struct ShardFactory: Sendable {
 
   func shards(_ ids: [ShardID], of stream: String? = nil) -> [Shard] {
     let recovered = log.recovered
+    let times = (log as? any RecoveredTimestamps)?.recoveredTimestamps
     let empty = ShardSummary(earliest: .zero, tail: .zero, bytes: 0)
     return ids.enumerated().map { index, id in
       Shard(
         id: id, index: index, shardCount: ids.count, executor: log.executor(of: id),
-        summary: recovered[id] ?? empty, streamName: stream)
+        summary: recovered[id] ?? empty, streamName: stream, lastRecordAt: times?[id])
     }
   }
 }

@@ -66,15 +66,21 @@ final class CatalogLedger: Sendable {
     var claims: [Use: [String]] = [:]
   }
   private let state = Mutex(State())
+  private let changes = Atomic<Int>(0)
+
+  /// The number of changes to streams, subscriptions and connectors.
+  var version: Int { changes.load(ordering: .acquiring) }
 
   /// The number of shards in all streams, excluding those of subscriptions and connectors.
   var shardCount: Int { state.withLock { $0.shardCount } }
 
   func replace(_ before: Stream?, with now: Stream?) {
+    changes.wrappingAdd(1, ordering: .releasing)
     state.withLock { $0.shardCount += (now?.shards.count ?? 0) - (before?.shards.count ?? 0) }
   }
 
   func replace<User: StreamUser>(_ before: User?, with now: User?) {
+    changes.wrappingAdd(1, ordering: .releasing)
     let gone = before?.streamsUsed ?? []
     let used = now?.streamsUsed ?? []
     guard gone != used, let name = before?.name ?? now?.name else { return }

@@ -39,6 +39,8 @@ private struct PeerRequestHandler: Sendable {
     if let notification = TrimNotification(message) {
       return learn(notification, on: executor) { reply(PeerResponse.done { _ in }) }
     }
+    if ShardSurvey(engine: engine).answers(message, on: executor, reply: reply) { return }
+    if StreamRanking.answers(message, of: engine, on: executor, reply: reply) { return }
     let request: (shard: ShardID, time: Duration, call: PeerCall)
     do throws(PeerDecodingError) {
       request = try PeerCall.read(message)

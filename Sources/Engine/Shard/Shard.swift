@@ -34,6 +34,7 @@ public final class Shard: Sendable {
   private let timeKnown = Mutex<(offset: Offset, time: Timestamp)?>(nil)
   private let trimWatchers = Mutex(TrimWatchers())
   let local: Confined<LocalState>
+  let activity = ShardActivity()
 
   /// The objects that serve the shard on this node. Each is created on first use.
   final class LocalState {
@@ -48,7 +49,7 @@ public final class Shard: Sendable {
 
   init(
     id: ShardID, index: Int, shardCount: Int, executor: any Executor, summary: ShardSummary,
-    streamName: String? = nil
+    streamName: String? = nil, lastRecordAt: Timestamp? = nil
   ) {
     self.id = id
     self.streamName = streamName
@@ -59,6 +60,7 @@ public final class Shard: Sendable {
     publishedEarliest = Atomic(summary.earliest.rawValue)
     publishedBytes = Atomic(summary.bytes)
     local = Confined(LocalState(), to: executor)
+    if let lastRecordAt { activity.setLastRecord(at: lastRecordAt) }
   }
 
   /// The offset after the last durable record.

@@ -237,6 +237,9 @@ final class ShardOwner: LogClient, StoppableOwner {
     case .success(let recovery):
       if let cluster = services.cluster {
         shard.learn(recovery.summary, epoch)
+        shard.activity.setLastRecord(at: recovery.lastTimestamp)
+        shard.activity.verifiedPlacement.store(cluster.placement, ordering: .relaxed)
+        services.meters.activity.resized(shard)
         lease = OwnerLease(cluster.ownerTerm, requestedAt: requestedAt)
       }
       precondition(
@@ -281,6 +284,7 @@ final class ShardOwner: LogClient, StoppableOwner {
     hasUncertainWrites = false
     lease?.accepted(upTo: durable)
     self.shard.publish(tail: durable, adding: frames)
+    services.meters.activity.committed(frames, to: self.shard)
     if !followers.isEmpty { followers.publish(.records(FrameChunk(frames))) }
     replyToWaiters(upTo: durable)
   }
@@ -344,6 +348,7 @@ final class ShardOwner: LogClient, StoppableOwner {
 
   func log(_ shard: ShardID, trimmed earliest: Offset, bytes: Int) {
     self.shard.publish(earliest: earliest, bytes: bytes)
+    services.meters.activity.resized(self.shard)
     hasUncertainWrites = false
     let done = trimmers
     trimmers = []

@@ -109,6 +109,14 @@ extension Engine {
     use(subscription, executor, reply) { SubscriptionSeeker(owner: $0).seek(to: target, reply: $1) }
   }
 
+  /// Replies with the effect that `seek` would have on each shard, and changes nothing.
+  package func previewSeek(
+    _ subscription: Subscription, to target: SeekTarget, on executor: any Executor,
+    reply: @escaping @Sendable (Result<[SeekPreview], SubscriptionError>) -> Void
+  ) {
+    use(subscription, executor, reply) { SubscriptionSeeker(owner: $0).preview(target, reply: $1) }
+  }
+
   /// Starts to redeliver records in addition to normal delivery. Replies when that is durable, with one replay for each
   /// shard that has matching records. `status` reports their progress.
   public func replay(

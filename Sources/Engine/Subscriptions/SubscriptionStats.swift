@@ -53,6 +53,19 @@ final class SubscriptionStats: Sendable {
 
   func lookupFailed(_ shard: Int) { state.withLock { _ = $0.lookupsInFlight.remove(shard) } }
 
+  /// Returns the timestamp of the first unsettled record of each shard that has one, as far as `backlog` has found them.
+  func oldestTimes(_ view: [ShardView]) -> [(shard: Int, time: Timestamp)] {
+    state.withLock { state in
+      guard let floors = state.snapshot?.floors, floors.count == view.count else { return [] }
+      return view.indices.compactMap { shard in
+        let first = max(floors[shard], view[shard].earliest)
+        guard first < view[shard].tail, let known = state.oldest[shard], known.offset == first
+        else { return nil }
+        return (shard, known.timestamp)
+      }
+    }
+  }
+
   /// Returns the number of unsettled records and the oldest known age, or nil if nothing has been published.
   /// - Parameters:
   ///   - view: The current state of the stream's shards.

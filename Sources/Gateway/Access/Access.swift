@@ -22,7 +22,7 @@ final class Access: Sendable {
   let holder: String?
   /// The suffix of event IDs in a stream that was opened with a ticket.
   let mark: String?
-  private let expiresAt: Timestamp?
+  let expiresAt: Timestamp?
   fileprivate let credential: Credential?
   /// The ticket that must be redeemed before the request is served.
   let ticket: AccessSeal?

@@ -23,6 +23,7 @@ private struct AuditEntry: Sendable {
   /// The error code of a failed request.
   var code: String?
   var requestID: String
+  var isDryRun = false
 
   /// Encodes the entry as JSON. Both counts are since the previous entry.
   func text(rejectionsOmitted: Int, entriesLost: Int) -> ByteBuffer {
@@ -35,6 +36,7 @@ private struct AuditEntry: Sendable {
       "request_id": .string(requestID),
     ]
     if let target { document["target"] = .string(target) }
+    if isDryRun { document["dry_run"] = true }
     if rejectionsOmitted > 0 { document["refusals_omitted"] = .integer(Int64(rejectionsOmitted)) }
     if entriesLost > 0 { document["entries_lost"] = .integer(Int64(entriesLost)) }
     var buffer = ByteBufferAllocator().buffer(capacity: 384)
@@ -74,6 +76,9 @@ final class AuditedCall {
       time: gateway.clock.now, address: origin.address.flatMap(Self.formatted),
       node: gateway.configuration.nodeName, operation: route.operation, method: head.method,
       path: Self.formatted(head.path), requestID: origin.requestID)
+    entry.isDryRun =
+      head.query.flatMap { try? Query($0, known: ["dry_run"]) }?["dry_run"] == "true"
+      && route.traits.contains(.hasDryRun)
   }
 
   /// Formats an address, showing IPv4-mapped IPv6 addresses as IPv4.

@@ -15,11 +15,11 @@ extension Request {
 
   /// Responds with one page of a list. `next` is the key of the last item if more items follow.
   func respond<Item>(
-    _ page: Page, _ items: some Sequence<Item>, next: String?,
+    _ page: Page, _ items: some Sequence<Item>, next: String?, members: JSONObject = [:],
     headers: [(name: String, value: String)] = noStore, document: (Item) -> JSONObject
   ) {
     respondJSON(headers: headers) { buffer in
-      page.write(items, next: next, into: &buffer) {
+      page.write(items, next: next, members: members, into: &buffer) {
         JSONValue.object(document($0)).write(into: &$1)
       }
     }

@@ -345,15 +345,20 @@ final class StreamTail {
     pending.removeFirst(count)
     pendingBytes -= bytes
     let start = sharedOffsets
-    for item in chunks { sharedOffsets[item.slot] = item.chunk.end }
+    var records = 0
+    for item in chunks {
+      records += item.chunk.end.distance(from: item.chunk.start)
+      sharedOffsets[item.slot] = item.chunk.end
+    }
     var broadcasts: [TailRound.Broadcast] = []
     for channel in channels where !channel.readers.isEmpty {
       channel.lastWriteTick = hub.heartbeat.tick
+      let chunk = encode(chunks, channel.format, from: start, bytesHint: 2 * bytes)
+      let readers = channel.readers.count
+      hub.metrics.countServed(
+        records: records * readers, bytes: chunk.bytes.readableBytes * readers)
       broadcasts.append(
-        TailRound.Broadcast(
-          channel: channel,
-          chunk: encode(chunks, channel.format, from: start, bytesHint: 2 * bytes),
-          end: channel.readers.end))
+        TailRound.Broadcast(channel: channel, chunk: chunk, end: channel.readers.end))
     }
     begin(
       TailRound(

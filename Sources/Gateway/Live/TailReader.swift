@@ -283,7 +283,10 @@ final class TailReader: SlotListMember, HistoryConsumer {
       writer.closeBatch(into: &buffer)
     }
     for slot in writer.offsets.indices { state.history.scan.move(slot, to: writer.offsets[slot]) }
-    if let chunk { send(chunk, state) }
+    if let chunk {
+      hub.metrics.countServed(records: writer.records, bytes: chunk.bytes.readableBytes)
+      send(chunk, state)
+    }
     if writer.hasSkipped { state.hasUnreportedProgress = true }
     state.stopFinishedShards()
     _ = endIfSatisfied(state)

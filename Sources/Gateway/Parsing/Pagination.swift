@@ -28,9 +28,9 @@ struct Page {
     after = String(text.dropFirst(Self.version.count))
   }
 
-  /// Writes a list response. `next` is the key of the last item if more items follow.
+  /// Writes a list response. `next` is the key of the last item if more items follow, and `members` are further fields.
   func write<Items: Sequence>(
-    _ items: Items, next: String?, into buffer: inout ByteBuffer,
+    _ items: Items, next: String?, members: JSONObject = [:], into buffer: inout ByteBuffer,
     _ writeItem: (Items.Element, inout ByteBuffer) -> Void
   ) {
     buffer.writeString("{\"items\":[")
@@ -46,6 +46,11 @@ struct Page {
         Base64.encode($0, .url, into: &buffer)
       }
     }
-    buffer.writeString("\"}")
+    buffer.writeString("\"")
+    for (name, value) in members {
+      buffer.writeString(",\"\(name)\":")
+      value.write(into: &buffer)
+    }
+    buffer.writeString("}")
   }
 }

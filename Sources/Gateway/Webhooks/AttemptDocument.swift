@@ -13,6 +13,8 @@ struct WebhookStatus: Sendable {
   var heldUntil: Timestamp?
   var lastSuccessAt: Timestamp?
   var lastFailure: WebhookAttempt?
+  /// The start of the first failed delivery since the last successful one.
+  var failingSince: Timestamp?
 }
 
 extension WebhookStatus {
@@ -60,6 +62,31 @@ enum AttemptDocument {
     }
     if let next = attempt.nextAttemptAt { document["next_attempt"] = .time(next) }
     return .object(document)
+  }
+
+  /// The most bytes of a request body that `request` returns.
+  private static let bodyBytesMax = 64 << 10
+
+  /// Describes the request that sent `message` at `time`, with its credentials and signature masked.
+  static func request(_ message: WebhookMessage, to url: String, at time: Timestamp) -> JSONObject {
+    var headers = JSONObject()
+    for (name, value) in message.headers.fields {
+      let isSecret = WebhookHeaders.isCredential(name)
+      headers[name] = .string(isSecret ? SubscriptionDocument.redacted : value)
+    }
+    headers["webhook-timestamp"] = .string(String(time.milliseconds / 1000))
+    headers["webhook-signature"] = .string(SubscriptionDocument.redacted)
+    var document: JSONObject = ["url": .string(url), "headers": .object(headers)]
+    let body = ByteBuffer(bytes: message.body.readableBytesView.prefix(bodyBytesMax))
+    let isCut = body.readableBytes < message.body.readableBytes
+    if let text = isCut ? text(of: body) : String(validating: body.readableBytesView, as: UTF8.self)
+    {
+      document["body"] = .string(text)
+    } else {
+      document["body_base64"] = .string(body.withUnsafeReadableBytes { Base64.encode($0) })
+    }
+    document["body_cut"] = .bool(isCut)
+    return document
   }
 
   /// Decodes a body that is UTF-8, ignoring a truncated last character.

@@ -116,6 +116,15 @@ public struct OutboundHeaders: Sendable {
     lines.writeInteger(UInt8(0))
     count += 1
   }
+
+  /// The headers in the order in which they were added.
+  var fields: [(name: String, value: String)] {
+    lines.readableBytesView.split(separator: 0).map { line in
+      let name = line.prefix { $0 != UInt8(ascii: ":") && $0 != UInt8(ascii: ";") }
+      let value = line.dropFirst(name.count + 2)
+      return (String(decoding: name, as: UTF8.self), String(decoding: value, as: UTF8.self))
+    }
+  }
 }
 
 public struct OutboundSettings: Sendable {

@@ -108,6 +108,12 @@ struct WebhookMessageWriter: Sendable {
     return message
   }
 
+  /// Builds the test message that `attempt` sent again.
+  func test(of attempt: WebhookAttempt) -> WebhookMessage {
+    let digits = attempt.webhookID.dropFirst((DeliveryText.idPrefix + "test-").count)
+    return test(at: attempt.startedAt, id: UInt64(digits, radix: 36) ?? 0)
+  }
+
   private static let testType = "millrace.test"
 
   /// Groups the records, in delivery order, into ascending runs from one shard.

@@ -33,6 +33,7 @@ final class WebhookRunner {
   private var isStopping = false
   private var whenIdle: (() -> Void)?
   private(set) var lastSuccessAt: Timestamp?
+  private var failingSince: Timestamp?
 
   private enum Link {
     case none
@@ -262,6 +263,7 @@ final class WebhookRunner {
     settle(pending.lease, outcome.explained(decision.verdict))
     var attempt = outcome.attempt(.delivery, message, startedAt: pending.startedAt)
     if case .retry(let after, _) = decision.verdict { attempt.nextAttemptAt = wall + after }
+    failingSince = attempt.status == .succeeded ? nil : failingSince ?? pending.startedAt
     if attempt.status == .succeeded {
       lastSuccessAt = wall
       services.totals.delivered(after: wall - message.appendedAt)
@@ -344,6 +346,7 @@ final class WebhookRunner {
     if isActive, let due = core.nextDue(now: now) { status.heldUntil = wall + (due - now) }
     status.lastSuccessAt = lastSuccessAt
     status.lastFailure = log.lastFailed
+    status.failingSince = failingSince
     return status
   }
 }

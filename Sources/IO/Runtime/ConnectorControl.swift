@@ -68,6 +68,37 @@ extension Connectors {
     }
   }
 
+  /// Replies with `config`, in which each masked secret is replaced by the one that `connector` has stored.
+  /// `connector` must have the type `name`, so that its secrets never reach another program.
+  package func unmask(
+    _ config: JSONValue, ofType name: String, from connector: Connector,
+    at runExecutor: RunExecutor, reply: @escaping Reply<JSONValue>
+  ) {
+    guard let settings = ConnectorSettings(connector.spec.settings) else {
+      return reply(.failure(.catalog(.unreadableSettings)))
+    }
+    guard settings.type == name else {
+      let reason = "the connector \(connector.name) has the type \(settings.type), not \(name)."
+      return reply(.failure(.catalog(.invalid(field: "connector", reason: reason))))
+    }
+    let stored: JSONValue
+    do throws(CatalogError) {
+      stored = try services.vault.config(of: connector, settings)
+    } catch {
+      return reply(.failure(.catalog(error)))
+    }
+    specification(ofType: name, at: runExecutor) { result in
+      reply(
+        result.flatMap { specification in
+          do throws(Specification.MissingSecret) {
+            return .success(try specification.unmasked(config, keeping: stored))
+          } catch {
+            return .failure(.secretMissing(pointer: "/config\(error.pointer)"))
+          }
+        })
+    }
+  }
+
   /// The limit on concurrent commands for clients, because each program can use hundreds of megabytes.
   private static let commandsMax = 8
 

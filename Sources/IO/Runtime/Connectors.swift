@@ -132,6 +132,13 @@ public final class Connectors: Sendable {
     }
   }
 
+  /// Like `view(of:reply:)`, but does not wait for the connector's journal to be read.
+  package func currentView(
+    of connector: Connector, reply: @escaping @Sendable (ConnectorView?) -> Void
+  ) {
+    withRunner(of: connector) { reply($0?.view) }
+  }
+
   /// Calls `body` on the runner's executor, or with nil if the connector has no runner.
   func withRunner(
     of connector: Connector, _ body: @escaping @Sendable (ConnectorRunner?) -> Void

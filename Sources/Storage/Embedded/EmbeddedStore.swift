@@ -3,9 +3,10 @@ import Wire
 
 /// In the data directory, `millrace.store` is the manifest, `lanes/N/wal-K.log` are the write-ahead logs and
 /// `shards/ID÷1000/ID/BASE.seg` are the segments. Each lane's checkpoint store lists the segments of its shards.
-public final class EmbeddedStore: LogStore {
+public final class EmbeddedStore: LogStore, RecoveredTimestamps {
   public let report: RecoveryReport
   public let recovered: [ShardID: ShardSummary]
+  package let recoveredTimestamps: [ShardID: Timestamp]
   public let frameBytesMax: Int
   /// The corruption that readers and backups have found since the store was opened.
   public let corruption: CorruptionLog
@@ -62,6 +63,11 @@ public final class EmbeddedStore: LogStore {
     var recovered: [ShardID: ShardSummary] = [:]
     for lane in lanes { recovered.merge(lane.shards.mapValues(\.summary)) { one, _ in one } }
     self.recovered = recovered
+    recoveredTimestamps = lanes.reduce(into: [:]) { times, lane in
+      for (id, shard) in lane.shards where shard.summary.tail != .zero {
+        times[id] = shard.lastTimestamp
+      }
+    }
     counters = lanes.map(\.counters)
     self.lanes = lanes.map(\.confined)
     for lane in self.lanes { lane.executor.execute { lane.value.start() } }

@@ -87,6 +87,12 @@ public protocol LogStore: AnyObject, Sendable {
   var metrics: [MetricSample] { get }
 }
 
+/// A store that knows the timestamp of each shard's last record without opening the shard.
+package protocol RecoveredTimestamps {
+  /// The timestamps when the store was opened. Shards that never had a record are omitted.
+  var recoveredTimestamps: [ShardID: Timestamp] { get }
+}
+
 /// The status of the servers that store a cluster's logs.
 public struct LogServers: Sendable, Equatable {
   /// The number of servers, or nil if they have not reported it.

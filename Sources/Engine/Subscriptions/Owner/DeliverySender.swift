@@ -48,6 +48,7 @@ final class DeliverySender {
       lease: LeaseID(serial: lease.serial, epoch: session.dispatcher.epoch), pieces: pending.pieces,
       recordCount: pending.pieces.reduce(0) { $0 + $1.picks.count },
       deadline: lease.deadline.map { owner.now.wallTime(of: $0) }, isUnit: lease.batch != nil)
+    owner.services.meters.count(delivery)
     owner.consumers.deliver(delivery, to: pending.recipient)
   }
 

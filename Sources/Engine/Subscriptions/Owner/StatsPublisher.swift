@@ -6,6 +6,11 @@ final class StatsPublisher {
   var acked = 0
   /// Whether any value may have changed since the last `publish`.
   private(set) var hasChanges = true
+  private(set) var trend = SubscriptionTrend()
+  /// As of the last `refresh`, or of the time when the subscription was unloaded.
+  private(set) var failures: SubscriptionSummary.Failures?
+  /// In a cluster, the placement under which the values were last published.
+  private(set) var placement: UInt64?
 
   private unowned let owner: SubscriptionOwner
   /// Whether the floors, from which the backlog is computed, may have changed too.
@@ -21,6 +26,22 @@ final class StatsPublisher {
   /// Keeps the counters of a dispatcher that is being discarded.
   func addTotals(of dispatcher: Dispatcher) {
     earlierRedeliveries += dispatcher.scheduler.redeliveries
+    countFailures(in: dispatcher.history)
+  }
+
+  /// Brings all values up to date if the subscription is loaded.
+  func refresh() {
+    guard let active = owner.active, !active.session.isSeeking else { return }
+    active.fetcher.applyTrims()
+    publish()
+    countFailures(in: active.session.dispatcher.history)
+  }
+
+  private func countFailures(in history: DispatchHistory) {
+    let count = history.failed.reduce(0) { $0 + $1.count }
+    failures = history.deadLetters.last.flatMap { last in
+      count == 0 ? nil : .init(count: count, lastAt: last.at, wasLastDropped: last.serial == nil)
+    }
   }
 
   func publish() {
@@ -28,14 +49,33 @@ final class StatsPublisher {
     guard let session = owner.active?.session else { return }
     let summary = session.dispatcher.summary
     let cursors = summary.cursors.prefix(session.stream.shards.count)
-    owner.subscription.local.stats.publish(
-      SubscriptionStats.Snapshot(
-        floors: cursors.map(\.floor), settledAbove: cursors.reduce(0) { $0 + $1.settled },
-        inFlight: summary.inFlight, counts: counts(summary, session.dispatcher.history)))
+    let snapshot = SubscriptionStats.Snapshot(
+      floors: cursors.map(\.floor), settledAbove: cursors.reduce(0) { $0 + $1.settled },
+      inFlight: summary.inFlight, counts: counts(summary, session.dispatcher.history))
+    owner.subscription.local.stats.publish(snapshot)
+    observe(snapshot, session.stream)
     for (cursor, shard) in zip(cursors, session.stream.shards) where cursor.floor < shard.tail {
       guard let chunk = session.cache.chunk(shard.index, at: cursor.floor) else { continue }
       setOldest(cursor.floor, inShard: shard.index, from: chunk)
     }
+  }
+
+  private func observe(_ snapshot: SubscriptionStats.Snapshot, _ stream: Stream) {
+    let (now, services, subscription) = (
+      owner.services.time.now, owner.services, owner.subscription
+    )
+    placement = services.cluster?.placement
+    trend.observe(snapshot, now: now) { shard in
+      if snapshot.floors[shard] == subscription.spec.startPlaces.dropFirst(shard).first {
+        return subscription.createdAt
+      }
+      // In a cluster, another node may have moved the floor a moment ago.
+      return services.cluster == nil ? services.meters.activity.startedAt ?? now : now
+    }
+    let unsettled = zip(snapshot.floors, stream.shards).reduce(0) {
+      $0 + max($1.0, $1.1.tail).distance(from: $1.0)
+    }
+    trend.observe(backlog: unsettled - snapshot.settledAbove, now: now)
   }
 
   /// Publishes the timestamp of the shard's first unsettled record, which determines the age of the backlog.

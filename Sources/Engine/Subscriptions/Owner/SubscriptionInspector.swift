@@ -30,6 +30,14 @@ struct SubscriptionInspector {
       blockedBy: blocker(of: active, summary), replays: session.replayStatus)
   }
 
+  /// The reason why delivery is stalled, as far as it is known without loading the subscription.
+  var blocker: SubscriptionStatus.Block? {
+    if let (until, error) = owner.backoff, until > owner.services.time.monotonic {
+      return .journal("\(error)")
+    }
+    return owner.active.flatMap { blocker(of: $0, $0.session.dispatcher.summary) }
+  }
+
   private func blocker(of active: ActiveSubscription, _ summary: DispatchSummary)
     -> SubscriptionStatus.Block?
   {

@@ -23,6 +23,26 @@ struct SubscriptionSeeker {
     }
   }
 
+  /// Replies with the effect that `seek` would have on each shard, and changes nothing.
+  func preview(_ target: SeekTarget, reply: SubscriptionReply<[SeekPreview]>) {
+    owner.whenRefreshed(orFail: reply) { active in
+      active.fetcher.applyTrims()
+      let shards = active.session.stream.shards
+      let cursors = Array(active.session.dispatcher.summary.cursors.prefix(shards.count))
+      resolve(target, defaults: cursors.map(\.floor)) { resolved in
+        let previews = resolved.map { offsets in
+          shards.map { shard in
+            let earliest = shard.earliest
+            return SeekPreview(
+              to: offsets[shard.index], from: cursors[shard.index],
+              retained: earliest..<max(earliest, shard.tail))
+          }
+        }
+        reply(previews)
+      }
+    }
+  }
+
   /// Journals all earlier decisions and then a snapshot at the new offsets, from which a new dispatcher starts.
   private func seek(
     _ active: ActiveSubscription, to offsets: [Offset], _ reply: SubscriptionReply<[Offset]>

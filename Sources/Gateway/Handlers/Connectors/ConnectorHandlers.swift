@@ -215,12 +215,15 @@ extension Request {
     guard let connector = engine.connector(named: name) else {
       throw Problem(missing: .connector, name)
     }
-    if route?.traits.contains(.usesStreams) == true {
-      for use in connector.spec.streams {
-        try require(connector.isSource ? .appendToStreams : .readStreams, on: use.name)
-      }
-    }
+    if route?.traits.contains(.usesStreams) == true { try requireStreams(of: connector) }
     return connector
+  }
+
+  /// - Throws: `forbidden` unless the client may write the streams of a source, or read those of a sink.
+  func requireStreams(of connector: Connector) throws(Problem) {
+    for use in connector.spec.streams {
+      try require(connector.isSource ? .appendToStreams : .readStreams, on: use.name)
+    }
   }
 
   /// Returns the connector runtime.

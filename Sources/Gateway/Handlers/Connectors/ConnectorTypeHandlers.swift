@@ -85,10 +85,26 @@ enum ConnectorTypeHandlers {
     _ = try request.query([])
     let name = try request.name()
     try request.withDocument { body throws(Problem) in
-      let object = try JSONFields(body ?? .object(JSONObject()), known: ["config"])
-      return try ConnectorParser.config(object)
-    } then: { request, config throws(Problem) in
-      try perform(request, name, config)
+      let object = try JSONFields(body ?? .object(JSONObject()), known: ["config", "connector"])
+      return (config: try ConnectorParser.config(object), connector: try object.name("connector"))
+    } then: { request, fields throws(Problem) in
+      guard let source = fields.connector else { return try perform(request, name, fields.config) }
+      guard let connector = request.engine.connector(named: source) else {
+        throw Problem(missing: .connector, source)
+      }
+      // A client may use the stored secrets only if it could also change the connector.
+      try request.requireStreams(of: connector)
+      let confined = Confined((request, perform), to: request.executor)
+      try request.connectors().unmask(
+        fields.config, ofType: name, from: connector, at: request.runLocation
+      ) { result in
+        let (request, perform) = confined.value
+        do throws(Problem) {
+          try perform(request, name, try result.mapError { Problem($0) }.get())
+        } catch {
+          request.fail(error)
+        }
+      }
     }
   }
 }

@@ -1,6 +1,7 @@
 // Handles the cluster routes: status, nodes, draining and events.
 import Engine
 import NIOCore
+import NIOPosix
 import Wire
 
 enum ClusterHandlers {
@@ -8,7 +9,7 @@ enum ClusterHandlers {
   static func get(_ request: Request) throws(Problem) {
     _ = try request.query([])
     let report = request.loop.gateway.cluster.report
-    let ownership = ShardHomes(request.engine, here: report.node)
+    let ownership = request.loop.gateway.monitor.shardHomes(request.engine, here: report.node)
     request.respond([
       "id": report.name.map(JSONValue.string) ?? .null,
       "store": .string(report.store.rawValue),
@@ -36,11 +37,43 @@ enum ClusterHandlers {
   static func nodes(_ request: Request) throws(Problem) {
     let page = try Page(try request.query(["page_size", "page_token"]))
     let report = request.loop.gateway.cluster.report
-    let ownership = ShardHomes(request.engine, here: report.node)
+    let ownership = request.loop.gateway.monitor.shardHomes(request.engine, here: report.node)
     let found = report.nodes.filter { node in page.after.map { node.id.text > $0 } ?? true }
     let listed = found.prefix(page.size)
     let next = found.count > page.size ? listed.last?.id.text : nil
     request.respond(page, listed, next: next) { document(of: $0, ownership) }
+  }
+
+  /// `GET /v1/cluster/nodes/{node}/shards`.
+  static func shards(_ request: Request) throws(Problem) {
+    let page = try Page(try request.query(["page_size", "page_token"]))
+    guard page.after.map(ResourceName.isStream) ?? true else { throw Page.invalidToken }
+    let (node, report) = (NodeID(try request.name()), request.loop.gateway.cluster.report)
+    guard report[node] != nil else { throw Problem(.unknown, node) }
+    let home: Engine.Home = node == report.node ? .here : .node(node)
+    let (engine, scopes, confined) = (request.engine, request.access.scopes, request.confined)
+    // A node that owns few shards requires a scan of all streams.
+    NIOThreadPool.singleton.submit { _ in
+      var found: [(stream: String, shards: [Int])] = []
+      var after = page.after
+      repeat {
+        let streams = scopes.visible(
+          .anyOfStreams, prefix: "", after: after, limit: 500, name: \.name, page: engine.streams)
+        for stream in streams where found.count <= page.size {
+          let owned = stream.shards.filter { engine.home(of: $0) == home }
+          if !owned.isEmpty { found.append((stream.name, owned.map(\.index))) }
+        }
+        after = streams.last?.name
+      } while after != nil && found.count <= page.size
+      confined.executor.execute { [found] in
+        let listed = found.prefix(page.size)
+        confined.value.respond(
+          page, listed, next: found.count > page.size ? listed.last?.stream : nil
+        ) {
+          ["stream": .string($0.stream), "shards": .array($0.shards.map(JSONValue.int))]
+        }
+      }
+    }
   }
 
   private static func document(of counts: ShardHomes.Counts) -> JSONObject {

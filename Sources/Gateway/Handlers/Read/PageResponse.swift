@@ -24,6 +24,7 @@ enum PageResponse {
       headers.append((ReadHeader.upToDate, page.isUpToDate ? "true" : "false"))
     }
     request.loop.metrics.countRead(records: page.recordCount)
+    request.loop.metrics.countServed(records: page.recordCount, bytes: page.body.readableBytes)
     request.respond(200, Headers(headers), page.body)
   }
 

@@ -78,7 +78,10 @@ final class StreamedResponse: HistoryConsumer {
     history.scan.advanceShard(of: slot)
     // Overlap the next read with encoding and sending this chunk.
     if tails.mayReadAhead { history.readAhead() }
+    let earlierRecords = records
     guard let encoded = encode(chunk, slot, from: start, to: end) else { return }
+    request.loop.metrics.countServed(
+      records: records - earlierRecords, bytes: encoded.bytes.readableBytes)
     if !isStarted {
       isStarted = true
       request.start(200, headers)

@@ -38,8 +38,9 @@ enum StreamHandlers {
   }
 
   static func get(_ request: Request) throws(Problem) {
-    _ = try request.query([])
+    let includesStats = try request.query(["stats"]).flag("stats") ?? false
     let stream = try request.stream()
+    if includesStats { return StatsHandlers.show(stream, request) }
     let tag = StreamDocument.entityTag(of: stream)
     if let known = request.head.headers["if-none-match"], EntityTags(known).matchesWeakly(tag) {
       return request.respond(304, Headers([("etag", tag), ("cache-control", "no-cache")]), nil)
@@ -106,8 +107,13 @@ enum StreamHandlers {
   // MARK: Lists
 
   static func list(_ request: Request) throws(Problem) {
-    let query = try request.query(["page_size", "page_token", "prefix"])
+    let query = try request.query([
+      "page_size", "page_token", "prefix", "search", "stats", "sort", "order",
+    ])
     let page = try Page(query)
+    if try StatsHandlers.isSearch(query) {
+      return try StatsHandlers.searchStreams(request, query, page)
+    }
     let after = page.after
     guard after.map(ResourceName.isStream) ?? true else { throw Page.invalidToken }
     let prefix = query["prefix"] ?? ""

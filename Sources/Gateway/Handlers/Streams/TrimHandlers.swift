@@ -13,49 +13,48 @@ enum TrimHandlers {
 
   /// `POST /v1/streams/{stream}:trim {"before":"@2026-01-01T00:00:00Z"}`.
   static func trimStream(_ request: Request) throws(Problem) {
-    _ = try request.query([])
+    let isDryRun = try request.query(["dry_run"]).flag("dry_run") ?? false
     let stream = try request.stream()
     let position = try position(request, allowsOffset: false)
     let confined = request.confined
-    let all = JoinAll<Result<Offset, Problem>>(stream.shards.count) {
-      respond(confined.value, stream, $0)
+    let all = JoinAll<Result<JSONObject, Problem>>(stream.shards.count) {
+      respond(confined.value, $0, isDryRun: isDryRun)
     }
     request.engine.refresh(stream.shards, on: request.executor) { error in
       if let error { return confined.value.fail(Problem(error)) }
       for shard in stream.shards {
-        trim(shard, position, confined.value) { all.finish(shard.index, $0) }
+        trim(shard, position, isDryRun: isDryRun, confined.value) { all.finish(shard.index, $0) }
       }
     }
   }
 
   private static func respond(
-    _ request: Request, _ stream: Stream, _ results: [Result<Offset, Problem>]
+    _ request: Request, _ results: [Result<JSONObject, Problem>], isDryRun: Bool
   ) {
-    var done: [(shard: Shard, earliest: Offset)] = []
+    var done: [JSONValue] = []
     var problem: Problem?
-    for (shard, result) in zip(stream.shards, results) {
+    for result in results {
       switch result {
-      case .success(let earliest): done.append((shard, earliest))
+      case .success(let document): done.append(.object(document))
       case .failure(let failure): problem = failure
       }
     }
     if var problem {
-      if !done.isEmpty {
+      if !done.isEmpty, !isDryRun {
         problem = Problem(
           .partlyApplied,
-          "Only \(done.count) of \(stream.shards.count) shards were trimmed. Retry the request. "
+          "Only \(done.count) of \(results.count) shards were trimmed. Retry the request. "
             + problem.detail,
           applied: .maybe)
       }
       return request.fail(problem)
     }
-    let items = done.map { JSONValue.object(document(of: $0.shard, $0.earliest)) }
-    request.respond(["items": .array(items)], headers: Request.noCache)
+    request.respond(["items": .array(done)], headers: Request.noCache)
   }
 
   /// `POST /v1/streams/{stream}/shards/{shard}:trim {"before":"500"}`.
   static func trimShard(_ request: Request) throws(Problem) {
-    _ = try request.query([])
+    let isDryRun = try request.query(["dry_run"]).flag("dry_run") ?? false
     let stream = try request.stream()
     let shard = try request.shard(of: stream)
     let position = try position(request, allowsOffset: true)
@@ -69,10 +68,9 @@ enum TrimHandlers {
             .beyondTail, "The offset is beyond the tail of the shard, which is \(shard.tail).",
             facts: [("tail", .text(shard.tail.description))]))
       }
-      trim(shard, position, request) {
+      trim(shard, position, isDryRun: isDryRun, request) {
         switch $0 {
-        case .success(let earliest):
-          confined.value.respond(document(of: shard, earliest), headers: Request.noCache)
+        case .success(let document): confined.value.respond(document, headers: Request.noCache)
         case .failure(let problem): confined.value.fail(problem)
         }
       }
@@ -100,15 +98,16 @@ enum TrimHandlers {
   }
 
   private static func trim(
-    _ shard: Shard, _ position: Position, _ request: Request,
-    reply: @escaping @Sendable (Result<Offset, Problem>) -> Void
+    _ shard: Shard, _ position: Position, isDryRun: Bool, _ request: Request,
+    reply: @escaping @Sendable (Result<JSONObject, Problem>) -> Void
   ) {
     let executor = request.executor
     let engine = request.engine
     let deadline = request.deadline
     @Sendable func trim(before offset: Offset) {
+      if isDryRun { return reply(.success(preview(of: shard, before: offset))) }
       engine.trim(shard, before: offset, until: deadline, on: executor) {
-        reply($0.mapError { Problem($0) })
+        reply($0.map { document(of: shard, $0) }.mapError { Problem($0) })
       }
     }
     switch position {
@@ -122,6 +121,15 @@ enum TrimHandlers {
         }
       }
     }
+  }
+
+  private static func preview(of shard: Shard, before offset: Offset) -> JSONObject {
+    let current = shard.earliest
+    let earliest = max(current, offset)
+    var document = document(of: shard, earliest)
+    document["deleted"] = "\(earliest.distance(from: current))"
+    document["remaining"] = "\(max(earliest, shard.tail).distance(from: earliest))"
+    return document
   }
 
   private static func document(of shard: Shard, _ earliest: Offset) -> JSONObject {

@@ -6,11 +6,12 @@ import Wire
 enum SeekHandlers {
   /// `POST /v1/subscriptions/{subscription}:seek {"to":"earliest"|"tail"|"@TIME"|{"0":"120"}}`.
   static func seek(_ request: Request) throws(Problem) {
-    _ = try request.query([])
+    let isDryRun = try request.query(["dry_run"]).flag("dry_run") ?? false
     let subscription = try request.subscription()
     guard let body = try request.jsonBody(),
       let target = try target("to", try JSONFields(body, known: ["to"]))
     else { throw missing("/to") }
+    if isDryRun { return preview(subscription, target, request) }
     let confined = request.confined
     request.engine.seek(subscription, to: target, on: request.executor) { result in
       let request = confined.value
@@ -26,6 +27,26 @@ enum SeekHandlers {
       ["shard": .int(shard), "offset": "\(offset)"]
     }
     request.respond(["items": .array(items)], headers: Request.noCache)
+  }
+
+  private static func preview(
+    _ subscription: Subscription, _ target: SeekTarget, _ request: Request
+  ) {
+    let confined = request.confined
+    request.engine.previewSeek(subscription, to: target, on: request.executor) { result in
+      switch result {
+      case .failure(let error): confined.value.fail(Problem(error))
+      case .success(let previews):
+        let items = previews.enumerated().map { shard, preview -> JSONValue in
+          [
+            "shard": .int(shard), "offset": "\(preview.offset)", "skipped": "\(preview.skipped)",
+            "redelivered": "\(preview.redelivered)", "backlog": "\(preview.backlog)",
+            "exact": .bool(preview.isExact),
+          ]
+        }
+        confined.value.respond(["items": .array(items)])
+      }
+    }
   }
 
   // MARK: Replay

@@ -93,7 +93,8 @@ enum SubscriptionHandlers {
   // MARK: Listing
 
   static func list(_ request: Request) throws(Problem) {
-    let query = try request.query(["page_size", "page_token", "prefix", "stream"])
+    let query = try request.query(["page_size", "page_token", "prefix", "stream", "stats"])
+    let includesStats = try query.flag("stats") ?? false
     let page = try Page(query)
     let after = page.after
     guard after.map(ResourceName.isValid) ?? true else { throw Page.invalidToken }
@@ -111,6 +112,7 @@ enum SubscriptionHandlers {
     }
     let shown = found.prefix(page.size)
     let next = found.count > page.size ? shown.last?.name : nil
+    if includesStats { return StatsHandlers.list(Array(shown), page, next: next, request) }
     request.respond(page, shown, next: next, headers: Request.noCache) {
       SubscriptionDocument.value($0, isReplaced: engine.source(of: $0) == nil)
     }

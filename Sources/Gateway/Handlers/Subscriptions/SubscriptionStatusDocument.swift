@@ -19,10 +19,7 @@ enum SubscriptionStatusDocument {
       ]
     }
     return [
-      "backlog": [
-        "records": count(status.backlog.records),
-        "oldest_age": status.backlog.roundedAge.map(JSONValue.duration) ?? .null,
-      ],
+      "backlog": backlog(status.backlog),
       "in_flight": .int(status.inFlight), "consumers": .int(status.consumers),
       "blocked_by": status.blockedBy.map(block) ?? .null,
       "counts": [
@@ -34,7 +31,14 @@ enum SubscriptionStatusDocument {
     ]
   }
 
-  private static func block(_ block: SubscriptionStatus.Block) -> JSONValue {
+  static func backlog(_ backlog: Backlog) -> JSONValue {
+    [
+      "records": count(backlog.records),
+      "oldest_age": backlog.roundedAge.map(JSONValue.duration) ?? .null,
+    ]
+  }
+
+  static func block(_ block: SubscriptionStatus.Block) -> JSONValue {
     switch block {
     case .window(let records):
       let detail =

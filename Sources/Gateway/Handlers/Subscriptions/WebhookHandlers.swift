@@ -1,4 +1,4 @@
-// Handles the routes that list a webhook's attempts, resend an attempt and send a test event.
+// Handles the routes that list a webhook's attempts, show or resend an attempt and send a test event.
 import Engine
 import NIOCore
 import Wire
@@ -63,6 +63,38 @@ enum WebhookHandlers {
     _ = try request.query([])
     let subscription = try webhook(request)
     try request.requireNoFields()
+    let confined = request.confined
+    try withAttempt(of: subscription, request) { runner, _, pieces in
+      // An attempt without records is a test event.
+      guard let message = pieces.isEmpty ? runner.testMessage() : runner.messages?.message(pieces)
+      else { return fail(confined, streamDeleted(subscription)) }
+      runner.postUnsettled(.resend, message) { respond($0, confined) }
+    }
+  }
+
+  /// `GET /v1/subscriptions/{subscription}/attempts/{attempt}/request`: builds the request again from its records,
+  /// because keeping a copy of every request would slow down delivery.
+  static func attemptRequest(_ request: Request) throws(Problem) {
+    _ = try request.query([])
+    let subscription = try webhook(request)
+    let confined = request.confined
+    try withAttempt(of: subscription, request) { runner, attempt, pieces in
+      guard let messages = runner.messages, let url = runner.subscription.spec.webhook?.url else {
+        return fail(confined, streamDeleted(subscription))
+      }
+      var pieces = pieces
+      if !pieces.isEmpty { pieces[0].picks[0].delivery = UInt32(clamping: attempt.delivery) }
+      let message = pieces.isEmpty ? messages.test(of: attempt) : messages.message(pieces)
+      let document = AttemptDocument.request(message, to: url, at: attempt.startedAt)
+      confined.executor.run { confined.value.respond(document) }
+    }
+  }
+
+  /// Calls `body` on the runner's executor with the attempt that the request names and its records, or fails the request.
+  private static func withAttempt(
+    of subscription: Subscription, _ request: Request,
+    _ body: @escaping @Sendable (WebhookRunner, WebhookAttempt, [Delivery.Piece]) -> Void
+  ) throws(Problem) {
     guard let stream = request.engine.source(of: subscription) else {
       throw streamDeleted(subscription)
     }
@@ -78,23 +110,9 @@ enum WebhookHandlers {
     let engine = request.engine
     request.loop.gateway.withRunner(of: subscription) { runner in
       guard let runner, let attempt = runner.log[serial] else { return fail(confined, missing) }
-      let confinedRunner = Confined(runner, to: subscription.journal.executor)
-      // An attempt without records is a test event.
-      if attempt.records.isEmpty {
-        guard let message = runner.testMessage() else {
-          return fail(confined, streamDeleted(subscription))
-        }
-        return runner.postUnsettled(.resend, message) { respond($0, confined) }
-      }
-      AttemptRecordLoader(attempt.records, engine, stream, on: confinedRunner.executor) {
+      AttemptRecordLoader(attempt.records, engine, stream, on: subscription.journal.executor) {
         switch $0 {
-        case .success(let pieces):
-          guard let messages = confinedRunner.value.messages else {
-            return fail(confined, streamDeleted(subscription))
-          }
-          confinedRunner.value.postUnsettled(.resend, messages.message(pieces)) {
-            respond($0, confined)
-          }
+        case .success(let pieces): body(runner, attempt, pieces)
         case .failure(let problem): fail(confined, problem)
         }
       }.next()

@@ -1,0 +1,87 @@
+// `millrace problems`: lists what needs attention on a server or cluster.
+import ArgumentParser
+import Wire
+
+struct ProblemsCommand: ClientCommand {
+  static let configuration = CommandConfiguration(
+    commandName: "problems", abstract: "List current problems, and exit with 5 if there are any.",
+    discussion: """
+        millrace problems
+        millrace problems --critical --json
+
+      The list covers all nodes, and the resources that your token can access. The command exits \
+      with 5 if it lists a problem, and with 6 if it lists none but some node's data is missing.
+
+      \(ExitCodes.help)
+      """)
+
+  private static let problemsFound: Int32 = 5
+  private static let incomplete: Int32 = 6
+
+  @Flag(help: "Ignore warnings, and list only critical problems.") var critical = false
+  @OptionGroup var response: ResponseOptions
+
+  func execute() throws(CommandError) {
+    let document = try fetch()
+    let all = document["items"]?.asArray ?? []
+    let items = critical ? all.filter { $0["severity"] == "critical" } : all
+    // Critical problems come first, so none is omitted if the list reaches the warnings.
+    let total = items.count < all.count ? items.count : Int(document["total"]?.asInteger ?? 0)
+    let missing = MissingNodes.warning(document)
+    if response.json {
+      let shown = document.merging(adding: [
+        "items": .array(items), "total": .integer(Int64(total)),
+      ])
+      Terminal.output.write(json: Array(shown.text().utf8))
+    } else if !items.isEmpty {
+      Terminal.output.write(items.map(Self.text).joined(separator: "\n"))
+    } else if missing == nil {
+      Terminal.output.write(critical ? "No critical problems found.\n" : "No problems found.\n")
+    }
+    if items.isEmpty {
+      if let missing { throw CommandError(missing, code: Self.incomplete) }
+      return
+    }
+    if let missing { Messages.warning(missing) }
+    let omitted = total > items.count ? "; only the first \(items.count) are listed" : ""
+    throw CommandError(
+      "found \(Readable.count(total, "problem"))\(omitted)", code: Self.problemsFound)
+  }
+
+  private func fetch() throws(CommandError) -> JSONValue {
+    do throws(CommandError) {
+      return try response.client().json(Request("GET", Request.path("problems")))
+    } catch {
+      guard error.problem?.status == 404 else { throw error }
+      throw CommandError(
+        "the server is too old to list problems", hint: "Upgrade it, or run: millrace status")
+    }
+  }
+
+  private static func text(_ problem: JSONValue) -> String {
+    let output = Terminal.output
+    func field(_ path: String) -> String {
+      output.escaped(problem.at(path)?.displayText ?? "", keepingLineBreaks: false)
+    }
+    let title =
+      "\(field("severity").uppercased())  \(field("resource.type")) \(field("resource.name"))"
+    return output.coloured(title, .bold) + "  \(field("kind")) since \(field("since"))\n"
+      + "  \(field("message"))\n  Next: \(field("next_step"))\n"
+  }
+}
+
+enum MissingNodes {
+  /// Describes the `missing_nodes` of a response, or returns nil if there are none.
+  static func warning(_ document: JSONValue) -> String? {
+    let nodes = (document["missing_nodes"]?.asArray ?? []).map { entry in
+      let state =
+        switch entry["reason"]?.asString {
+        case "unsupported": "runs an older version"
+        case "not_ready": "is not ready"
+        default: "is unreachable"
+        }
+      return (entry["node"]?.asString.map { "node \($0)" } ?? "a node") + " " + state
+    }
+    return nodes.isEmpty ? nil : "the result is partial: " + nodes.joined(separator: ", ")
+  }
+}

@@ -1,0 +1,116 @@
+// A condition that needs an operator's attention, as listed by `/v1/problems`.
+import Engine
+import Wire
+
+struct HealthProblem: Sendable, Equatable {
+  /// The raw values are part of the API.
+  enum Kind: String, Sendable, CaseIterable {
+    case webhookFailing = "webhook_failing"
+    case subscriptionDisabled = "subscription_disabled"
+    case subscriptionStreamDeleted = "subscription_stream_deleted"
+    case subscriptionBlocked = "subscription_blocked"
+    case subscriptionStuck = "subscription_stuck"
+    case lagGrowing = "lag_growing"
+    case deadLetters = "dead_letters"
+    case recordsDropped = "records_dropped"
+    case recordsMissed = "records_missed"
+    case connectorFailed = "connector_failed"
+    case connectorRetrying = "connector_retrying"
+    case diskFull = "disk_full"
+    case diskFilling = "disk_filling"
+    case dataCorrupt = "data_corrupt"
+    case checkpointsFailing = "checkpoints_failing"
+    case storageWarning = "storage_warning"
+    case clockStep = "clock_step"
+    case jwtKeysStale = "jwt_keys_stale"
+    case nodeNotReady = "node_not_ready"
+    case nodeDown = "node_down"
+    case nodeUnreachable = "node_unreachable"
+    case natsServerDown = "nats_server_down"
+  }
+
+  enum Severity: String, Sendable { case critical, warning }
+
+  struct Resource: Sendable, Hashable {
+    enum Kind: String, Sendable {
+      case subscription, connector, node
+      case natsServer = "nats_server"
+    }
+    var kind: Kind
+    var name: String
+  }
+
+  /// Identifies a problem for as long as it lasts.
+  struct Identity: Hashable, Sendable {
+    var kind: Kind
+    var resource: Resource
+  }
+
+  var kind: Kind
+  var severity: Severity
+  var resource: Resource
+  var since: Timestamp
+  var message: String
+  var nextStep: String
+  /// Whether every node observes this problem. Only the node that responds to the client then reports it.
+  var isShared = false
+  /// Whether the resource is a subscription to the audit stream.
+  var readsAuditStream = false
+
+  var identity: Identity { Identity(kind: kind, resource: resource) }
+
+  func isVisible(to scopes: Scopes) -> Bool {
+    switch resource.kind {
+    case .subscription:
+      scopes.allow(.anyOfSubscriptions, on: resource.name)
+        && (!readsAuditStream || scopes.allow(.readStreams, on: ResourceName.auditStream))
+    case .connector: scopes.allow(.connectors)
+    case .node, .natsServer: scopes.allow(.monitoring)
+    }
+  }
+
+  var document: JSONValue {
+    [
+      "kind": .string(kind.rawValue), "severity": .string(severity.rawValue),
+      "resource": ["type": .string(resource.kind.rawValue), "name": .string(resource.name)],
+      "since": .time(since), "message": .string(message), "next_step": .string(nextStep),
+    ]
+  }
+
+  /// Formats a duration in its largest unit, such as "3 hours".
+  static func text(_ duration: Duration) -> String {
+    let seconds = Int(max(0, duration.components.seconds))
+    let units = [(86_400, "day"), (3600, "hour"), (60, "minute")]
+    let (size, name) = units.first { seconds >= 2 * $0.0 } ?? (1, "second")
+    return count(seconds / size, name)
+  }
+
+  static func count(_ count: Int, _ noun: String) -> String {
+    "\(count) \(noun)\(count == 1 ? "" : "s")"
+  }
+
+  /// Turns a reason from another component into one sentence of limited length.
+  static func sentence(_ text: String) -> String {
+    let scalars = text.unicodeScalars
+    guard scalars.count <= 500 else { return sentence(String(scalars.prefix(499)) + "…") }
+    let end = text.last.map { ".!?…".contains($0) } == true ? "" : "."
+    return text.prefix(1).uppercased() + text.dropFirst() + end
+  }
+}
+
+/// Remembers when each current problem began, for problems whose source does not know that.
+struct ProblemOnsets: Sendable {
+  private var onsets: [HealthProblem.Identity: Timestamp] = [:]
+
+  /// Returns `problems` with the earliest `since` that each has had, and forgets the problems that have ended.
+  mutating func update(_ problems: [HealthProblem]) -> [HealthProblem] {
+    var current: [HealthProblem.Identity: Timestamp] = [:]
+    defer { onsets = current }
+    return problems.map { problem in
+      var problem = problem
+      problem.since = min(problem.since, onsets[problem.identity] ?? problem.since)
+      current[problem.identity] = problem.since
+      return problem
+    }
+  }
+}

@@ -1,0 +1,70 @@
+// A node's monitoring state, and the timer that samples it.
+import Engine
+import NIOPosix
+import Synchronization
+import Wire
+
+final class Monitor: Sendable {
+  let history = Mutex(NodeHistory())
+  let problems = NodeProblems()
+  private let homes = Mutex<(version: Int, ownership: Engine.Ownership, homes: ShardHomes)?>(nil)
+
+  /// The ownership counts. They are cached, because counting visits every shard and dashboards poll them.
+  func shardHomes(_ engine: Engine, here: NodeID) -> ShardHomes {
+    let (version, ownership) = (engine.catalogVersion, engine.ownership)
+    // The reason why a node is not serving can change without a change of `ownership`.
+    if let known = homes.withLock({ $0 }), known.version == version, known.ownership == ownership,
+      ownership.isServing
+    {
+      return known.homes
+    }
+    let counted = ShardHomes(engine, here: here)
+    homes.withLock { $0 = (version, ownership, counted) }
+    return counted
+  }
+}
+
+extension Gateway {
+  /// Starts to sample rates for stream statistics and `/v1/history`. Call this once, before serving requests.
+  package func startMonitoring(on executor: any Executor) {
+    scheduleSample(ActivitySampler(engine), on: executor, after: .zero)
+  }
+
+  /// Samples are taken at multiples of the interval on the wall clock, so that those of different nodes line up.
+  /// - Parameter delay: The minimum delay, which prevents a second sample if a timer fires slightly early.
+  private func scheduleSample(
+    _ sampler: ActivitySampler, on executor: any Executor, after delay: Duration
+  ) {
+    let interval = RecentAppends.interval.milliseconds
+    let remainder = interval - (clock.now + delay).milliseconds % interval
+    executor.schedule(after: delay + .milliseconds(remainder)) { [weak self] in
+      guard let self else { return }
+      scheduleSample(sampler, on: executor, after: .seconds(1))
+      NIOThreadPool.singleton.submit { _ in self.takeSample(sampler) }
+    }
+  }
+
+  private func takeSample(_ sampler: ActivitySampler) {
+    guard let activity = sampler.sample() else { return }
+    let (served, delivered) = (metrics.served, engine.delivered)
+    let freeBytes = engine.storeMetrics.freeBytes
+    monitor.history.withLock {
+      $0.add(
+        activity, readRecords: served.records + delivered.records,
+        readBytes: served.bytes + delivered.bytes, freeBytes: freeBytes, at: clock.monotonic)
+    }
+    // Checking now gives a problem an accurate start time, even if no client asks until much later.
+    _ = monitor.problems.ofServer(self)
+  }
+}
+
+extension [MetricSample] {
+  func values(of name: String) -> [Double] { filter { $0.name == name }.map(\.value) }
+
+  /// The free disk space, or in a cluster the space below the closest NATS limit.
+  var freeBytes: Int? {
+    // Each lane measures the disk at its own checkpoints, so the lowest value is the safest.
+    (values(of: "millrace_store_free_bytes") + values(of: "millrace_cluster_log_available_bytes"))
+      .min().map { Int(Swift.min(Swift.max($0, 0), 9e18)) }
+  }
+}

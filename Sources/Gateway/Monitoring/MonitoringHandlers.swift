@@ -1,0 +1,102 @@
+// Handles `/v1/problems`, `/v1/history` and `/v1/whoami`.
+import Engine
+import Wire
+
+enum MonitoringHandlers {
+  /// `GET /v1/problems`.
+  static func problems(_ request: Request) throws(Problem) {
+    _ = try request.query([])
+    let (gateway, scopes, confined) = (
+      request.loop.gateway, request.access.scopes, request.confined
+    )
+    gateway.ask(.problems(scopes), on: request.executor) { answers, missing in
+      var missing = missing
+      var items = gateway.monitor.problems.ofServer(gateway)
+        .filter { $0.isShared && $0.isVisible(to: scopes) }.map(\.document)
+      var total = items.count
+      for (node, answer) in answers {
+        items += answer["items"]?.asArray ?? []
+        total += Int(answer["total"]?.asInteger ?? 0)
+        if answer["partial"] == true { missing[node] = .notReady }
+      }
+      // "critical" sorts before "warning", and RFC 3339 times in UTC sort chronologically.
+      let keyed = items.map { item in
+        let parts = [item["severity"], item["since"], item["resource"]?["name"], item["kind"]]
+        return (key: parts.map { $0?.asString ?? "" }.joined(separator: " "), item: item)
+      }
+      let listed = keyed.sorted { $0.key < $1.key }.prefix(NodeProblems.listedMax).map(\.item)
+      let request = confined.value
+      request.respond([
+        "items": .array(listed), "total": .int(total),
+        "missing_nodes": request.missingNodes(missing),
+      ])
+    }
+  }
+
+  /// `GET /v1/history?window=15m`.
+  static func history(_ request: Request) throws(Problem) {
+    let windowMax = NodeHistory.interval * NodeHistory.pointsMax
+    let window = try request.query(["window"]).duration("window", max: windowMax) ?? windowMax
+    guard window >= NodeHistory.interval else {
+      throw Query.invalid(
+        "window", "The value must be at least \(DurationText.format(NodeHistory.interval)).")
+    }
+    let count = Int(window / NodeHistory.interval)
+    let (gateway, confined) = (request.loop.gateway, request.confined)
+    let now = gateway.clock.now
+    gateway.ask(.history(points: count + 1), on: request.executor) { answers, missing in
+      var merged = MergedHistory()
+      for (_, answer) in answers { merged.add(answer, now: now) }
+      let gone = gateway.cluster.report.nodes.filter { $0.status == .dead || $0.status == .left }
+      let points = merged.points(
+        count: count, lostUntil: missing.isEmpty ? gone.map(\.since).max() : now)
+      let request = confined.value
+      request.respond([
+        "interval": .duration(NodeHistory.interval), "points": .array(points.map(document)),
+        "missing_nodes": request.missingNodes(missing, period: window),
+      ])
+    }
+  }
+
+  private static func document(_ time: Timestamp, _ point: HistoryPoint) -> JSONValue {
+    [
+      "time": .time(time),
+      "appended_records_per_second": .rate(perInterval: point.appendedRecords),
+      "appended_bytes_per_second": .rate(perInterval: point.appendedBytes),
+      "read_records_per_second": .rate(perInterval: point.readRecords),
+      "read_bytes_per_second": .rate(perInterval: point.readBytes),
+      "stored_bytes": "\(point.storedBytes)",
+      "free_bytes": point.freeBytes.map { .string(String($0)) } ?? .null,
+      "complete": .bool(point.isComplete),
+    ]
+  }
+
+  /// `GET /v1/whoami`.
+  static func whoami(_ request: Request) throws(Problem) {
+    _ = try request.query([])
+    let (gateway, access) = (request.loop.gateway, request.access)
+    request.respond([
+      "authentication": .bool(gateway.requiresAuthentication),
+      "name": access.holder.map(JSONValue.string) ?? .null,
+      "scopes": .array(access.scopes.all.map { .string($0.text) }),
+      "expires_at": access.expiresAt.map(JSONValue.time) ?? .null,
+      "server": [
+        "version": gateway.configuration.version.map(JSONValue.string) ?? .null,
+        "mode": request.engine.isOneOfSeveral ? "cluster" : "standalone",
+        "node": .string(gateway.configuration.nodeName), "time": .time(gateway.clock.now),
+      ],
+    ])
+  }
+}
+
+extension JSONValue {
+  /// The rate per second for `count` events in one sampling interval.
+  static func rate(perInterval count: Int) -> JSONValue {
+    quotient(count, Int(RecentAppends.interval.components.seconds))
+  }
+
+  static func quotient(_ dividend: Int, _ divisor: Int) -> JSONValue {
+    dividend.isMultiple(of: divisor)
+      ? .int(dividend / divisor) : .real(Double(dividend) / Double(divisor))
+  }
+}

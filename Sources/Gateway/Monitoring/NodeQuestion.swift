@@ -1,0 +1,152 @@
+// The monitoring questions that a node asks all nodes, including itself, in order to answer for the whole cluster.
+import Engine
+import NIOCore
+import Wire
+
+/// Questions and answers are JSON, so that a later version can add fields.
+enum NodeQuestion: Sendable {
+  case history(points: Int)
+  /// Asks for the problems that these scopes may see.
+  case problems(Scopes)
+  /// Asks for the statistics of those of the subscriptions that the node owns.
+  case subscriptions([(name: String, incarnation: UInt64)])
+
+  /// The message type. It differs from the first byte of every other peer message.
+  fileprivate static let messageType: UInt8 = 105
+  /// Leaves a node time for its own survey of the shards, and for loading idle subscriptions.
+  fileprivate static let timeout = Duration.seconds(3)
+
+  fileprivate var message: ByteBuffer {
+    let document: JSONValue =
+      switch self {
+      case .history(let points): ["history": .int(points)]
+      case .problems(let scopes): ["problems": .string(scopes.text)]
+      case .subscriptions(let all):
+        ["subscriptions": .array(all.map { [.string($0.name), "\($0.incarnation)"] })]
+      }
+    var buffer = ByteBuffer(integer: Self.messageType)
+    document.write(into: &buffer)
+    return buffer
+  }
+
+  /// Returns nil if the message is not a question that this version knows.
+  fileprivate init?(_ message: ByteBuffer) {
+    var message = message
+    guard message.readInteger() == Self.messageType, let document = try? JSONValue.parse(message)
+    else { return nil }
+    if let points = document["history"]?.asInteger {
+      self = .history(points: Int(points))
+    } else if let scopes = document["problems"]?.asString.flatMap({ Scopes($0) }) {
+      self = .problems(scopes)
+    } else if let all = document["subscriptions"]?.asArray {
+      self = .subscriptions(
+        all.map { ($0[0]?.asString ?? "", $0[1]?.asString.flatMap { UInt64($0) } ?? 0) })
+    } else {
+      return nil
+    }
+  }
+
+  /// Replies on any thread with this node's answer.
+  fileprivate func answer(
+    _ gateway: Gateway, on executor: any Executor, reply: @escaping @Sendable (JSONValue) -> Void
+  ) {
+    switch self {
+    case .history(let points):
+      let history = gateway.monitor.history.withLock { $0 }
+      reply(history.answer(count: points, now: gateway.clock.monotonic))
+    case .problems(let scopes):
+      gateway.monitor.problems.answer(for: scopes, gateway, on: executor, reply: reply)
+    case .subscriptions(let wanted):
+      let subscriptions = wanted.compactMap { name, incarnation in
+        gateway.engine.subscription(named: name).flatMap {
+          $0.incarnation == incarnation ? $0 : nil
+        }
+      }
+      SubscriptionHealth.collect(subscriptions, gateway, on: executor) { found in
+        reply(
+          .array(
+            found.compactMap { health in
+              health.document.map { [.string(health.subscription.name), $0] }
+            }))
+      }
+    }
+  }
+}
+
+extension Gateway {
+  /// Replies on `executor` with the answers of all nodes. The first answer is this node's.
+  func ask(
+    _ question: NodeQuestion, on executor: any Executor,
+    reply:
+      @escaping @Sendable (_ answers: [(node: NodeID, answer: JSONValue)], MissingNodes) -> Void
+  ) {
+    let node = cluster.report.node
+    let all = JoinAll<([(node: NodeID, answer: JSONValue)], MissingNodes)>(2) { parts in
+      executor.execute { reply(parts[0].0 + parts[1].0, parts[1].1) }
+    }
+    engine.pollOtherNodes(
+      question.message, within: NodeQuestion.timeout, on: executor,
+      decode: { try? JSONValue.parse($0) }, reply: { all.finish(1, ($0.answers, $0.missing)) })
+    question.answer(self, on: executor) { all.finish(0, ([(node, $0)], [:])) }
+  }
+}
+
+/// Answers the monitoring questions of other nodes, and passes all other messages on.
+final class MonitoringPeerHost: PeerHost {
+  private struct Owner: Sendable {
+    weak var gateway: Gateway?
+  }
+  private let owner: Owner
+  private let next: any PeerHost
+
+  init(_ gateway: Gateway, next: any PeerHost) {
+    owner = Owner(gateway: gateway)
+    self.next = next
+  }
+
+  func answer(
+    _ message: ByteBuffer, on executor: any Executor,
+    reply: @escaping @Sendable (ByteBuffer) -> Void
+  ) {
+    guard let question = NodeQuestion(message), let gateway = owner.gateway else {
+      return next.answer(message, on: executor, reply: reply)
+    }
+    question.answer(gateway, on: executor) { answer in
+      let response = Engine.nodeAnswer { answer.write(into: &$0) }
+      executor.execute { reply(response) }
+    }
+  }
+
+  func stream(
+    _ message: ByteBuffer, on executor: any Executor,
+    send: @escaping @Sendable (ByteBuffer?) -> Void
+  ) -> PeerStream {
+    next.stream(message, on: executor, send: send)
+  }
+}
+
+extension Rights {
+  /// The rights that allow a client to see the health and the names of nodes.
+  static let monitoring: Rights = [.metrics, .cluster]
+}
+
+extension Request {
+  /// Builds `missing_nodes` from the nodes that did not answer, and from those that were not asked because they are dead.
+  /// - Parameter period: How far back the response's data goes. A node that died earlier has no part in it.
+  func missingNodes(_ missing: MissingNodes, period: Duration = .seconds(300)) -> JSONValue {
+    var missing = missing
+    let (report, now) = (loop.gateway.cluster.report, loop.gateway.clock.now)
+    for node in report.nodes where node.status == .dead && now - node.since < period {
+      missing[node.id] = .unreachable
+    }
+    if !engine.ownership.isServing { missing[report.node] = .notReady }
+    guard access.scopes.allow(.monitoring) else {
+      let reasons = Set(missing.values.map(\.rawValue)).sorted()
+      return .array(reasons.map { ["node": .null, "reason": .string($0)] })
+    }
+    return .array(
+      missing.sorted { $0.key < $1.key }.map {
+        ["node": .string($0.key.text), "reason": .string($0.value.rawValue)]
+      })
+  }
+}

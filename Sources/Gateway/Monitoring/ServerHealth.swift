@@ -1,0 +1,144 @@
+// Derives the problems of a node, its storage and its cluster from what `/metrics` and `/readyz` report.
+import Engine
+import Wire
+
+struct ServerHealth {
+  /// The free space below which a disk counts as filling, whatever its trend.
+  private static let freeBytesMin = 1 << 30
+  private static let timeUntilFullMin = Duration.seconds(86_400)
+  private static let keyAgeMax = Duration.seconds(2 * 86_400)
+
+  private let gateway: Gateway
+  private let report: ClusterReport
+  private let metrics: [MetricSample]
+  private let now: Timestamp
+  private(set) var problems: [HealthProblem] = []
+
+  init(_ gateway: Gateway) {
+    self.gateway = gateway
+    report = gateway.cluster.report
+    metrics = gateway.engine.storeMetrics + (gateway.signedTokens?.metrics ?? [])
+    now = gateway.clock.now
+    checkSpace()
+    checkStore()
+    checkNode()
+    checkCluster()
+  }
+
+  private var engine: Engine { gateway.engine }
+  private var isFull: Bool { isSet("millrace_store_full") }
+
+  private func isSet(_ name: String) -> Bool { metrics.values(of: name).contains { $0 > 0 } }
+
+  private mutating func add(
+    _ kind: HealthProblem.Kind, _ severity: HealthProblem.Severity, _ message: String,
+    next: String, on resource: HealthProblem.Resource? = nil, since: Timestamp? = nil,
+    isShared: Bool = false
+  ) {
+    problems.append(
+      HealthProblem(
+        kind: kind, severity: severity,
+        resource: resource ?? .init(kind: .node, name: report.node.text), since: since ?? now,
+        message: message, nextStep: next, isShared: isShared))
+  }
+
+  private mutating func checkSpace() {
+    let isCluster = engine.isOneOfSeveral
+    let next =
+      isCluster
+      ? "Shorten the retention of large streams, or raise the storage limit of the NATS servers."
+      : "Free disk space, shorten the retention of large streams, or use a larger disk."
+    if isFull {
+      return add(.diskFull, .critical, "The disk is full, so appends are rejected.", next: next)
+    }
+    guard let free = metrics.freeBytes else { return }
+    if isCluster, free == 0 {
+      return add(
+        .diskFull, .critical, "NATS storage is full, so appends are rejected.", next: next,
+        isShared: true)
+    }
+    let left = "\(isCluster ? "NATS storage" : "The disk") has \(free >> 20) MiB free"
+    if let time = gateway.monitor.history.withLock({ $0.timeUntilFull }),
+      time < Self.timeUntilFullMin
+    {
+      add(
+        .diskFilling, time < .seconds(3600) ? .critical : .warning,
+        "\(left), and will be full in about \(HealthProblem.text(time)) at the current rate.",
+        next: next, isShared: isCluster)
+    } else if !isCluster, free < Self.freeBytesMin {
+      add(.diskFilling, .warning, "\(left).", next: next)
+    }
+  }
+
+  private mutating func checkStore() {
+    let absent = engine.logServers?.absent ?? []
+    // The store reports its warnings only as text, so they are told apart by how they begin.
+    let checkpoints = engine.storeWarnings.filter { $0.hasPrefix("checkpoints are failing") }
+    let others = engine.storeWarnings.filter { warning in
+      !checkpoints.contains(warning)
+        && (absent.isEmpty || !warning.hasPrefix(absent.joined(separator: ", ") + " "))
+    }
+    if let warning = checkpoints.first {
+      add(
+        .checkpointsFailing, .critical, HealthProblem.sentence(warning),
+        next: "Fix the reported cause. Do not restart the server until you know it.")
+    }
+    guard !others.isEmpty else { return }
+    let message = others.prefix(3).map(HealthProblem.sentence).joined(separator: " ")
+    if isSet("millrace_store_corrupt_locations") {
+      add(
+        .dataCorrupt, .critical, message,
+        next: "Keep your earlier backups, and run `millrace verify` to find the affected records.")
+    } else {
+      add(
+        .storageWarning, .warning, message,
+        next: "Free storage or raise the reported limit before appends are rejected.",
+        isShared: engine.isOneOfSeveral)
+    }
+  }
+
+  private mutating func checkNode() {
+    if let reason = engine.unready, !isFull {
+      add(
+        .nodeNotReady, .critical, "The node rejects appends. " + HealthProblem.sentence(reason),
+        next: engine.isOneOfSeveral
+          ? "Run `millrace cluster status`, and restart the nodes or NATS servers that are down."
+          : "Check the log of the server.")
+    }
+    if let warning = engine.clockWarnings.first {
+      add(
+        .clockStep, .warning, warning,
+        next: "Check the system clock and its time synchronization.")
+    }
+    if let age = metrics.values(of: "millrace_jwt_keys_age_seconds").max(),
+      .seconds(age) > Self.keyAgeMax
+    {
+      add(
+        .jwtKeysStale, .warning,
+        "The JWT signing keys were last fetched \(HealthProblem.text(.seconds(age))) ago.",
+        next: "Find the cause in the log of the server, and do not restart it until that is fixed.")
+    }
+  }
+
+  private mutating func checkCluster() {
+    for node in report.nodes where node.status == .dead || node.status == .suspect {
+      let isDead = node.status == .dead
+      add(
+        isDead ? .nodeDown : .nodeUnreachable, .warning,
+        isDead ? "Node \(node.id) is down." : "Node \(node.id) has stopped responding.",
+        next: isDead
+          ? "Restart the node. If it was removed permanently, the cluster forgets it after three days."
+          : "Check the process and the network of the node.",
+        on: .init(kind: .node, name: node.id.text), since: node.since, isShared: true)
+    }
+    guard let servers = engine.logServers else { return }
+    for name in servers.absent {
+      add(
+        .natsServerDown, 2 * servers.absent.count >= servers.copies ? .critical : .warning,
+        "NATS server \(name) is unreachable. Appends fail if a majority of the servers that store "
+          + "the records is down.",
+        next: "Restart the NATS server. If its disk is full, free some space first.",
+        on: .init(kind: .natsServer, name: name), isShared: true)
+    }
+  }
+}

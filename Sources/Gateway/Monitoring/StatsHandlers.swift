@@ -1,0 +1,123 @@
+// Responds to requests for streams and subscriptions that ask for statistics, a search or a sort order.
+import Engine
+import NIOCore
+import Wire
+
+enum StatsHandlers {
+  private static let searchLengthMax = 255
+
+  // MARK: Streams
+
+  /// Whether a request for the list of streams needs `searchStreams`.
+  static func isSearch(_ query: Query) throws(Problem) -> Bool {
+    try query.flag("stats") == true || ["search", "sort", "order"].contains { query[$0] != nil }
+  }
+
+  static func searchStreams(_ request: Request, _ query: Query, _ page: Page) throws(Problem) {
+    let search = try search(query, page, request.access.scopes)
+    let confined = request.confined
+    search.run(in: request.engine, on: request.executor) { found in
+      let request = confined.value
+      var members: JSONObject = ["total": .int(found.total)]
+      if search.includesStats { members["missing_nodes"] = request.missingNodes(found.missing) }
+      let next: String? =
+        switch search.order {
+        case .name: found.rows.last?.stream.name
+        case .column(let column, let skipped): tokenPrefix(column) + "\(skipped + found.rows.count)"
+        }
+      request.respond(page, found.rows, next: found.hasMore ? next : nil, members: members) { row in
+        var document = StreamDocument.value(row.stream)
+        if let stats = row.stats { document["stats"] = Self.document(stats) }
+        return document
+      }
+    }
+  }
+
+  private static func search(
+    _ query: Query, _ page: Page, _ scopes: Scopes
+  ) throws(Problem) -> StreamSearch {
+    var search = StreamSearch(scopes: scopes, limit: page.size)
+    search.prefix = query["prefix"] ?? ""
+    search.text = query["search"] ?? ""
+    guard search.text.unicodeScalars.count <= searchLengthMax else {
+      throw Query.invalid("search", "The value can have at most \(searchLengthMax) characters.")
+    }
+    search.includesStats = try query.flag("stats") ?? false
+    if let name = query["sort"], name != "name" {
+      guard let column = StreamColumn(rawValue: name) else {
+        let names = StreamColumn.allCases.map(\.rawValue).joined(separator: ", ")
+        throw Query.invalid("sort", "The value must be one of name, \(names).")
+      }
+      let prefix = tokenPrefix(column)
+      let token = page.after ?? prefix + "0"
+      guard token.hasPrefix(prefix), let skipped = Int(decimal: token.dropFirst(prefix.count))
+      else { throw Page.invalidToken }
+      search.order = .column(column, skipping: skipped)
+      (search.includesStats, search.isDescending) = (true, true)
+    } else {
+      guard page.after.map(ResourceName.isStream) ?? true else { throw Page.invalidToken }
+      search.order = .name(after: page.after)
+    }
+    if let order = query["order"] {
+      guard order == "asc" || order == "desc" else {
+        throw Query.invalid("order", "The value must be asc or desc.")
+      }
+      search.isDescending = order == "desc"
+    }
+    return search
+  }
+
+  /// A stream name cannot contain a colon, so the page tokens of different sort orders cannot be confused.
+  private static func tokenPrefix(_ column: StreamColumn) -> String { column.rawValue + ":" }
+
+  /// Responds with one stream and its statistics. Never responds with 304, because the ETag does not cover them.
+  static func show(_ stream: Stream, _ request: Request) {
+    let confined = request.confined
+    request.engine.stats(of: [stream], on: request.executor) { stats, _ in
+      var document = StreamDocument.value(stream)
+      document["stats"] = Self.document(stats[0])
+      confined.value.respond(
+        document, headers: [("etag", StreamDocument.entityTag(of: stream))] + Request.noStore)
+    }
+  }
+
+  private static func document(_ stats: StreamStats) -> JSONValue {
+    [
+      "records": "\(stats.records)", "bytes": "\(max(0, stats.bytes))",
+      "last_record_at": stats.lastRecordAt.map(JSONValue.time) ?? .null,
+      "records_per_second": .quotient(stats.appends.recordsPerKilosecond, 1000),
+      "bytes_per_second": .quotient(stats.appends.bytesPerKilosecond, 1000),
+      "history": .array(stats.appends.history.map { .rate(perInterval: $0) }),
+      "complete": .bool(stats.isComplete),
+    ]
+  }
+
+  // MARK: Subscriptions
+
+  /// Responds with one page of subscriptions and their statistics.
+  static func list(
+    _ subscriptions: [Subscription], _ page: Page, next: String?, _ request: Request
+  ) {
+    let (engine, confined) = (request.engine, request.confined)
+    // Every use of a subscription to the audit stream requires a scope that names that stream.
+    let allowed = subscriptions.filter {
+      $0.spec.stream != ResourceName.auditStream || request.may(.readStreams, $0.spec.stream)
+    }
+    let question = NodeQuestion.subscriptions(allowed.map { ($0.name, $0.incarnation) })
+    request.loop.gateway.ask(question, on: request.executor) { answers, missing in
+      var stats: [String: JSONValue] = [:]
+      for pair in answers.flatMap({ $0.answer.asArray ?? [] }) {
+        if let name = pair[0]?.asString, let value = pair[1] { stats[name] = value }
+      }
+      let request = confined.value
+      request.respond(
+        page, subscriptions, next: next, members: ["missing_nodes": request.missingNodes(missing)]
+      ) { subscription in
+        var document = SubscriptionDocument.value(
+          subscription, isReplaced: engine.source(of: subscription) == nil)
+        document["stats"] = .some(stats[subscription.name] ?? .null)
+        return document
+      }
+    }
+  }
+}
