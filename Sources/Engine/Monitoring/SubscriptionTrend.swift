@@ -1,4 +1,4 @@
-// Remembers how a subscription's progress has developed, to tell a stuck or overloaded one from one that is catching up.
+// Tracks a subscription's progress over time, to tell a stuck or overloaded one from one that is catching up.
 import Storage
 import Wire
 
@@ -14,7 +14,7 @@ struct SubscriptionTrend {
   /// The last two marks, oldest first.
   private var marks: [(at: Timestamp, backlog: Int)] = []
 
-  /// - Parameter since: Returns the time since which a floor that is seen for the first time is assumed to be unchanged.
+  /// - Parameter since: Returns the time since which a floor that was never observed is assumed to be unchanged.
   mutating func observe(
     _ snapshot: SubscriptionStats.Snapshot, now: Timestamp, since: (_ shard: Int) -> Timestamp
   ) {

@@ -53,7 +53,7 @@ final class SubscriptionStats: Sendable {
 
   func lookupFailed(_ shard: Int) { state.withLock { _ = $0.lookupsInFlight.remove(shard) } }
 
-  /// Returns the timestamp of the first unsettled record of each shard that has one, as far as `backlog` has found them.
+  /// Returns the timestamp of the first unsettled record of each shard that has one, if `backlog` has found it.
   func oldestTimes(_ view: [ShardView]) -> [(shard: Int, time: Timestamp)] {
     state.withLock { state in
       guard let floors = state.snapshot?.floors, floors.count == view.count else { return [] }

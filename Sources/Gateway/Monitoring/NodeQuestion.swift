@@ -131,7 +131,7 @@ extension Rights {
 }
 
 extension Request {
-  /// Builds `missing_nodes` from the nodes that did not answer, and from those that were not asked because they are dead.
+  /// Builds `missing_nodes` from the nodes that did not answer, and from the dead ones, which were not asked.
   /// - Parameter period: How far back the response's data goes. A node that died earlier has no part in it.
   func missingNodes(_ missing: MissingNodes, period: Duration = .seconds(300)) -> JSONValue {
     var missing = missing

@@ -50,7 +50,8 @@ enum StatsHandlers {
       }
       let prefix = tokenPrefix(column)
       let token = page.after ?? prefix + "0"
-      guard token.hasPrefix(prefix), let skipped = Int(decimal: token.dropFirst(prefix.count))
+      guard token.hasPrefix(prefix),
+        let skipped = Int(decimal: String(token.dropFirst(prefix.count)))
       else { throw Page.invalidToken }
       search.order = .column(column, skipping: skipped)
       (search.includesStats, search.isDescending) = (true, true)

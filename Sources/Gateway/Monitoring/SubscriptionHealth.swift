@@ -103,10 +103,11 @@ struct SubscriptionHealth: Sendable {
     let isDown = webhook.circuit != .closed
     let failures = webhook.consecutiveFailures
     guard isDown || (failures > 0 && summary.backlog.records > 0) else { return nil }
+    let requests = failures == 1 ? "request" : "\(failures) requests"
     let state =
       isDown
       ? "The webhook endpoint is down, and only probes are sent."
-      : "The last \(failures == 1 ? "request" : "\(failures) requests") to the webhook endpoint failed."
+      : "The last \(requests) to the webhook endpoint failed."
     return problem(
       .webhookFailing, isDown ? .critical : .warning, since: webhook.failingSince ?? now,
       state + (webhook.lastFailure?.error.map { " " + HealthProblem.sentence($0) } ?? ""),
@@ -152,7 +153,7 @@ struct SubscriptionHealth: Sendable {
     return problem(
       failures.wasLastDropped ? .recordsDropped : .deadLetters, .warning, since: failures.lastAt,
       failures.wasLastDropped
-        ? "The subscription dropped \(records) after delivery failed, because it has no dead-letter stream."
+        ? "The subscription dropped \(records) that failed, because it has no dead-letter stream."
         : "The subscription dead-lettered \(records) after delivery failed.",
       next: "See the reasons with \(command("dead-letters")), fix the cause, and run "
         + "\(command("replay", " --failed")).")

@@ -90,7 +90,7 @@ enum WebhookHandlers {
     }
   }
 
-  /// Calls `body` on the runner's executor with the attempt that the request names and its records, or fails the request.
+  /// Calls `body` on the runner's executor with the requested attempt and its records, or fails the request.
   private static func withAttempt(
     of subscription: Subscription, _ request: Request,
     _ body: @escaping @Sendable (WebhookRunner, WebhookAttempt, [Delivery.Piece]) -> Void
