@@ -98,8 +98,8 @@ struct StreamsList: ClientCommand {
   private func fetch() throws(CommandError) -> ([JSONValue], lastPage: JSONValue, warning: String?)
   {
     let client = try response.client()
-    var query = [
-      (name: "stats", value: String(stats || !response.json)), ("sort", (sort ?? .name).parameter),
+    var query: [(name: String, value: String)] = [
+      ("stats", String(stats || !response.json)), ("sort", (sort ?? .name).parameter),
       ("order", isSortedByStats != reverse ? "desc" : "asc"), ("prefix", prefix ?? ""),
       ("search", search ?? ""), ("page_size", String(min(limit ?? 1000, 1000))),
     ]
