@@ -1,3 +1,5 @@
+// @ts-nocheck
+/* eslint-disable */
 "use strict";
 
 /** Reads as much of YAML 1.2 as openapi.yaml is written in: what else there is would be a SyntaxError. */

@@ -1,0 +1,101 @@
+// The frame around every page: navigation, the account, the theme and the connection banner.
+import { button, toast } from "../ui/basics.js";
+import { icon } from "../ui/icon.js";
+import { connection } from "./connection.js";
+import { h, replace, update } from "./dom.js";
+import { href } from "./router.js";
+import { caller, can, isSessionTemporary, signOut } from "./session.js";
+
+/**
+ * The pages in the order of the navigation. Each has a module `pages/ID.js`.
+ * @type {{id: import("../ui/icon.js").IconName, title: string, needs: string[], name?: string}[]}
+ * The caller must have one of the scopes in `needs`, if there are any, for the resource `name`.
+ */
+export const PAGES = [
+  { id: "overview", title: "Overview", needs: [] },
+  { id: "streams", title: "Streams", needs: ["streams:read", "streams:append", "streams:manage"] },
+  { id: "subscriptions", title: "Subscriptions", needs: ["subscriptions:consume", "subscriptions:manage"] },
+  { id: "connectors", title: "Connectors", needs: ["connectors:admin"] },
+  { id: "cluster", title: "Cluster", needs: ["cluster:admin"] },
+  { id: "tokens", title: "Tokens", needs: ["admin"] },
+  { id: "audit", title: "Audit log", needs: ["streams:read"], name: "_audit" },
+];
+
+/**
+ * Whether the caller can use a page.
+ * @param {string} id
+ */
+export function canOpen(id) {
+  return PAGES.some(page => page.id === id && (page.needs.length === 0 || page.needs.some(right => can(right, page.name))));
+}
+
+export const main = h("main", { id: "main", tabindex: -1 });
+const menu = h("div", { class: "menu", id: "menu" });
+const banner = h("div", { class: "banner", role: "status" });
+const menuButton = button("Menu", () => setMenuOpen(menuButton.getAttribute("aria-expanded") !== "true"), { icon: "menu", kind: "quiet" });
+
+/**
+ * On a phone, the navigation is behind a button.
+ * @param {boolean} isOpen
+ */
+function setMenuOpen(isOpen) {
+  menuButton.setAttribute("aria-expanded", String(isOpen));
+}
+
+/** @param {string | null} [theme] "light" or "dark" to store a choice. Without it, applies the stored one. */
+function applyTheme(theme) {
+  try {
+    if (theme) localStorage.setItem("theme", theme);
+    theme = localStorage.getItem("theme");
+  } catch {
+    // Storage is disabled, so the choice lasts until the page is reloaded.
+  }
+  if (theme) document.documentElement.dataset.theme = theme;
+}
+
+function toggleTheme() {
+  const chosen = document.documentElement.dataset.theme;
+  applyTheme((chosen ? chosen === "dark" : matchMedia("(prefers-color-scheme: dark)").matches) ? "light" : "dark");
+}
+
+export function mountShell() {
+  applyTheme();
+  menuButton.setAttribute("aria-controls", menu.id);
+  setMenuOpen(false);
+  /** @param {Event} event */
+  const skip = event => {
+    event.preventDefault();
+    main.focus();
+  };
+  replace(document.body,
+    h("a", { class: "skip", href: "#main", onclick: skip }, "Skip to content"),
+    h("header", { class: "sidebar" },
+      h("a", { class: "brand", href: href("overview") },
+        h("img", { src: "/console/assets/style/icon.svg", alt: "", width: 24, height: 24 }), "Millrace"),
+      menuButton, menu),
+    h("div", { class: "content" }, banner, main),
+    h("div", { class: "toasts", id: "toasts", role: "status" }));
+  connection.addEventListener("lost", () => replace(banner, h("p", null, icon("warning"),
+    "Connection to the server lost. Reconnecting… The data on this page may be out of date.")));
+  connection.addEventListener("restored", () => replace(banner));
+}
+
+/** @param {string | null} current The open page, or null while no caller is signed in. */
+export function updateNavigation(current) {
+  setMenuOpen(false);
+  const leave = () => signOut().catch(error => toast(`Could not sign out. ${error.message}`, "bad"));
+  update(menu,
+    h("nav", { "aria-label": "Main" },
+      current !== null && PAGES.filter(({ id }) => canOpen(id)).map(({ id, title }) =>
+        h("a", { key: id, href: href(id), "aria-current": id === current ? "page" : null }, icon(id), title)),
+      h("a", { class: "apart", href: "/docs" }, icon("reference"), "API reference")),
+    h("div", { class: "account" },
+      button("Switch theme", toggleTheme, { icon: "theme", kind: "quiet" }),
+      current !== null && [
+        caller.authentication && button("Sign out", leave, { icon: "leave", kind: "quiet" }),
+        h("p", { class: "truncate", title: caller.name }, caller.authentication ? `Signed in as ${caller.name}` : "Authentication is off"),
+        isSessionTemporary && h("p", null, "Reloading signs you out."),
+        h("p", { class: "truncate" }, caller.server.mode === "cluster" ? `Node ${caller.server.node}` : "Single server",
+          caller.server.version && ` · ${caller.server.version}`),
+      ]));
+}

@@ -1,0 +1,6 @@
+// The overview page.
+import { pageHeader } from "../ui/basics.js";
+
+export default function overviewPage() {
+  return pageHeader({ title: "Overview" });
+}

@@ -1,0 +1,86 @@
+// Modal dialogs: plain ones, forms that send a request, and confirmations that spell out consequences.
+import { call } from "../core/api.js";
+import { h, uniqueID } from "../core/dom.js";
+import { button } from "./basics.js";
+import { curlButton } from "./copy.js";
+import { FieldError, field, form, showError, valuesOf } from "./form.js";
+
+/** @typedef {import("../core/dom.js").Child} Child */
+/** @typedef {import("../core/api.js").Request} Request */
+/** @typedef {import("./form.js").Values} Values */
+
+/**
+ * Opens a modal dialog. Closing it returns the focus and removes it.
+ * @param {{title: Child, wide?: boolean}} options
+ * @param {...Child} children
+ */
+export function dialog({ title, wide }, ...children) {
+  const id = uniqueID();
+  /** @type {HTMLDialogElement} */
+  const element = h("dialog", { class: wide ? "wide" : null, "aria-labelledby": id, onclose: () => element.remove() },
+    h("h2", { id }, title),
+    h("div", { class: "dialog-body" }, children),
+    button(null, () => element.close(), { icon: "close", kind: "quiet", small: true, label: "Close" }));
+  document.body.append(element);
+  element.showModal();
+  return element;
+}
+
+/**
+ * @typedef {object} FormDialogOptions
+ * @property {Child} title
+ * @property {Child} [body]
+ * @property {string} submitLabel
+ * @property {(values: Values) => Request} [request] The request to send, which the user can also copy as curl.
+ * @property {(values: Values, element: HTMLFormElement) => Promise<any>} [submit] Replaces sending `request`.
+ * @property {(result: any, values: Values) => unknown} [done] Runs after a success, once the dialog has closed.
+ * @property {boolean} [danger]
+ * @property {boolean} [wide]
+ */
+
+/**
+ * Opens a form in a dialog, which stays open and shows the error if the request fails.
+ * @param {FormDialogOptions} options
+ */
+export function formDialog({ title, body, submitLabel, request, submit, done, danger, wide }) {
+  const currentRequest = () => {
+    showError(content, null);
+    try {
+      return request?.(valuesOf(content)) ?? null;
+    } catch (error) {
+      showError(content, error);
+      return null;
+    }
+  };
+  /** @type {HTMLFormElement} */
+  const content = form({
+    body, submitLabel, danger,
+    actions: [request && curlButton(currentRequest), button("Cancel", () => element.close())],
+    async submit(values) {
+      const result = await (submit ? submit(values, content) : request && call(request(values)));
+      element.close();
+      await done?.(result, values);
+    },
+  });
+  const element = dialog({ title, wide }, content);
+  return element;
+}
+
+/**
+ * Asks before an action. With `typeToConfirm`, the user must first type that name.
+ * @param {FormDialogOptions & {consequences: Child[], typeToConfirm?: string}} options
+ */
+export function confirmDialog({ consequences, typeToConfirm, body, submit, request, danger = true, ...options }) {
+  return formDialog({
+    ...options, request, danger,
+    body: [
+      h("ul", { class: "consequences" }, consequences.map(item => item && h("li", null, item))),
+      body,
+      typeToConfirm && field({ label: ["Type ", h("code", null, typeToConfirm), " to confirm"], name: "confirmation", required: true }),
+    ],
+    submit(values, element) {
+      if (typeToConfirm && values.confirmation.trim() !== typeToConfirm) throw new FieldError("confirmation", "The name does not match.");
+      return submit ? submit(values, element) : Promise.resolve(request && call(request(values)));
+    },
+  });
+}

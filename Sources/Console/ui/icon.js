@@ -1,0 +1,41 @@
+// Line icons on a 16 by 16 grid.
+import { svg } from "../core/dom.js";
+
+const PATHS = {
+  overview: "M1.5 8h3l2-5 3 10 2-5h3",
+  streams: "M2 4h12M2 8h8M2 12h10",
+  subscriptions: "M2 8h4m0 0c3 0 2-4.5 5-4.5h3M6 8c3 0 2 4.5 5 4.5h3M6 8h8",
+  connectors: "M6 2v3m4-3v3M4 5h8v3a4 4 0 0 1-8 0zm4 7v2.5",
+  cluster: "M2.5 2.5h11v4.5h-11zm0 6.5h11v4.5h-11zM5 4.75h.01M5 11.25h.01",
+  tokens: "M7.5 8.5 14 2m-2 2 2 2M8.5 10.75a3.25 3.25 0 1 1-6.5 0 3.25 3.25 0 0 1 6.5 0",
+  audit: "M3.5 2h9v12h-9zM6 5.5h4M6 8h4m-4 2.5h2",
+  reference: "M5 4.5 1.5 8 5 11.5m6-7L14.5 8 11 11.5M9 3 7 13",
+  theme: "M13.5 9.5a6 6 0 1 1-7-7 5.5 5.5 0 0 0 7 7",
+  leave: "M6.5 2.5h-4v11h4M11 5l3 3-3 3m3-3H6.5",
+  menu: "M2 4h12M2 8h12M2 12h12",
+  plus: "M8 3v10M3 8h10",
+  close: "m4 4 8 8m0-8-8 8",
+  check: "m3 8.5 3.5 3.5L13 4.5",
+  warning: "M8 2 1.5 13.5h13zm0 4.5v3m0 2h.01",
+  info: "M14 8A6 6 0 1 1 2 8a6 6 0 0 1 12 0M8 7.5V11m0-6h.01",
+  copy: "M5.5 5.5h8v8h-8zm5-3h-8v8",
+  terminal: "m3 4.5 3.5 3.5L3 11.5M8.5 12H13",
+  download: "M8 2.5v8m-3-3 3 3 3-3M3 13.5h10",
+  link: "m6 10 4-4M7 4.5l1-1a3.2 3.2 0 0 1 4.5 4.5l-1 1M9 11.5l-1 1A3.2 3.2 0 0 1 3.5 8l1-1",
+  pause: "M5.5 3.5v9m5-9v9",
+  play: "M4.5 3v10l8-5z",
+  left: "M10 3.5 5.5 8l4.5 4.5",
+  right: "M6 3.5 10.5 8 6 12.5",
+  up: "M8 13V3M4.5 6.5 8 3l3.5 3.5",
+  down: "M8 3v10M4.5 9.5 8 13l3.5-3.5",
+};
+
+/** @typedef {keyof typeof PATHS} IconName */
+
+/**
+ * Screen readers skip the icon, so put text next to it.
+ * @param {IconName} name
+ */
+export function icon(name) {
+  return svg("svg", { class: "icon", viewBox: "0 0 16 16", "aria-hidden": true }, svg("path", { d: PATHS[name] }));
+}

@@ -1,0 +1,126 @@
+"""Drives the web console in Debian's Chromium through Playwright."""
+
+import os
+import pathlib
+import urllib.parse
+
+from axe_playwright_python.base import AXE_SCRIPT
+from playwright.sync_api import expect
+
+from chromium import BINARY
+
+TIMEOUT_MS = 30_000
+DESKTOP = {"width": 1280, "height": 800}
+PHONE = {"width": 390, "height": 844}
+expect.set_options(timeout=TIMEOUT_MS)
+
+
+def launch(playwright):
+    """Starts a browser that can reach only this machine. `console.test` is loopback, but not a secure context."""
+    rules = "MAP console.test 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE localhost"
+    return playwright.chromium.launch(
+        executable_path=BINARY, args=["--disable-gpu", "--no-proxy-server", f"--host-resolver-rules={rules}"])
+
+
+class Console:
+    """One tab with its own cookies. `page` is the Playwright page, and `errors` lists what the browser reported."""
+
+    def __init__(self, browser, **options):
+        self.context = browser.new_context(**{
+            "viewport": DESKTOP, "timezone_id": "Europe/Berlin", "locale": "en-US", "reduced_motion": "reduce",
+            "permissions": ["clipboard-read", "clipboard-write"], **options})
+        self.context.set_default_timeout(TIMEOUT_MS)
+        self.page = self.context.new_page()
+        self.errors = []
+        self.page.on("pageerror", lambda error: self.errors.append(error.stack or error.message))
+        self.page.on("console", self._on_message)
+
+    def _on_message(self, message):
+        # Chromium logs every failed request. The console handles those of the API, but not a missing file of its own.
+        is_request = message.text.startswith("Failed to load resource")
+        is_asset = urllib.parse.urlsplit(message.location.get("url", "")).path.startswith("/console/assets/")
+        if message.type == "error" and (not is_request or (is_asset and "404" in message.text)):
+            self.errors.append(f"{message.text} ({message.location.get('url')})")
+
+    def open(self, server, path="/console", token=None):
+        """Opens a page of `server`, which is a URL or has one in `url`, and signs in if `token` is given."""
+        self.page.goto(getattr(server, "url", server) + path)
+        if token:
+            self.sign_in(token)
+        return self.page
+
+    def sign_in(self, token):
+        self.page.get_by_label("Token", exact=True).fill(token)
+        self.click("Sign in")
+        expect(self.page.get_by_role("heading", name="Sign in to Millrace")).to_be_hidden()
+
+    @property
+    def dialog(self):
+        return self.page.locator("dialog[open]").last
+
+    @property
+    def front(self):
+        """The open dialog, or else the page."""
+        return self.dialog if self.dialog.count() else self.page
+
+    def click(self, name):
+        """Clicks the button or link with exactly this name."""
+        front = self.front
+        front.get_by_role("button", name=name, exact=True).or_(
+            front.get_by_role("link", name=name, exact=True)).first.click()
+
+    def fill(self, fields):
+        """Sets form controls by their labels."""
+        for label, value in fields.items():
+            control = self.front.get_by_label(label, exact=True)
+            if isinstance(value, bool):
+                control.set_checked(value)
+            elif control.evaluate("control => control.tagName") == "SELECT":
+                control.select_option(value)
+            else:
+                control.fill(value)
+
+    def see(self, text):
+        """Waits until the text is visible."""
+        expect(self.page.get_by_text(text).locator("visible=true").first).to_be_visible()
+
+    def rows(self, table):
+        """The data rows of the table with this label."""
+        return self.page.locator(f'table[aria-label="{table}"] > tbody > tr[data-key^="row "]')
+
+    def copied(self, name="Copy as curl", within=None):
+        """Clicks a button and returns what it put on the clipboard."""
+        button = (within or self.front).get_by_role("button", name=name).first
+        button.click()
+        expect(button.locator(".copied").last).to_be_visible()
+        return self.page.evaluate("navigator.clipboard.readText()")
+
+    def check_accessibility(self):
+        """Fails if axe-core finds a serious or critical violation. Costs about half a second of CPU."""
+        if not self.page.evaluate("'axe' in window"):
+            self.page.evaluate(AXE_SCRIPT)
+        violations = self.page.evaluate(
+            "axe.run({resultTypes: ['violations'], preload: false}).then(result => result.violations)")
+        serious = [
+            (violation["id"], node["html"][:200], node["failureSummary"])
+            for violation in violations if violation["impact"] in ("serious", "critical")
+            for node in violation["nodes"][:3]]
+        assert not serious, serious
+
+    def check_fits(self):
+        """Fails if the page scrolls sideways."""
+        assert self.page.evaluate("document.documentElement.scrollWidth <= document.documentElement.clientWidth")
+
+    def screenshot(self, name):
+        """If CONSOLE_SCREENSHOTS names a folder, saves the page there for a desktop, in dark, and for a phone."""
+        if not (folder := os.environ.get("CONSOLE_SCREENSHOTS")):
+            return
+        before = self.page.viewport_size
+        for variant, size, scheme in [("dark", DESKTOP, "dark"), ("phone", PHONE, "light"), ("light", DESKTOP, "light")]:
+            self.page.set_viewport_size(size)
+            self.page.emulate_media(color_scheme=scheme)
+            self.page.screenshot(path=pathlib.Path(folder) / f"{name}-{variant}.png")
+        self.page.set_viewport_size(before)
+
+    def close(self):
+        self.context.close()
