@@ -85,6 +85,7 @@ def test_checkpoints_that_fail_are_heard_while_appends_go_on(fresh):
     [warning] = warnings()
     assert "checkpoints are failing" in warning and "shards/0" in warning, warning
     assert failing(server) == 1
+    assert "checkpoints_failing" in [item["kind"] for item in server.get("/v1/problems").json["items"]]
     wait_for(lambda: value(families(server), "millrace_store_failed_checkpoints", "_total", lane="0") >= FAILURES)
     [line] = lines(server, FAILING)
     assert line["level"] == "error" and line["log"] == f"{data}/lanes/0" and line["failures"] == "1"

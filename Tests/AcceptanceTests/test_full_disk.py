@@ -134,6 +134,7 @@ def test_a_full_disk_stops_appends_and_nothing_else(small_disk):
         assert problem["code"] == "disk_full" and problem["applied"] == "no" and problem["retryable"]
         assert len(acknowledged) > 20
         assert "disk is full" in wait_for(server, 503).json["detail"]
+        assert [item["kind"] for item in server.get("/v1/problems").json["items"]] == ["disk_full"]
         assert server.get("/livez").status == 200
         check(server, acknowledged)
 

@@ -47,7 +47,8 @@ def test_rereading_through_a_subscription_requires_read_access_to_its_stream(tok
     reader = tokens.make("reader", [*manager, "streams:read:orders"])
     for method, suffix, body in [
             ("POST", ":seek", {"to": "earliest"}), ("POST", ":replay", {"from": "earliest"}), ("PATCH", "", {}),
-            ("POST", "/dead_letters:replay", None), ("POST", "/attempts/none:resend", None)]:
+            ("POST", "/dead_letters:replay", None), ("POST", "/attempts/none:resend", None),
+            ("GET", "/attempts/none/request", None), ("POST", ":seek?dry_run=true", {"to": "earliest"})]:
         status, _, problem = tokens.ask(method, f"/v1/subscriptions/billing{suffix}", body, other)
         assert (status, problem.get("scopes")) == (403, ["streams:read:orders"]), suffix
         assert tokens.ask(method, f"/v1/subscriptions/billing{suffix}", body, reader)[0] != 403

@@ -1,0 +1,29 @@
+"""Helpers for the tests of statistics, problems and history."""
+
+import jsonschema
+
+from test_openapi import CONTRACT
+
+
+def conforming(document, path, method="get"):
+    """Returns `document` after checking it against the operation's 200 response in openapi.yaml."""
+    schema = CONTRACT["paths"][path][method]["responses"]["200"]["content"]["application/json"]["schema"]
+    jsonschema.Draft202012Validator({**schema, "components": CONTRACT["components"]}).validate(document)
+    return document
+
+
+def kinds(listing):
+    """Returns the problems as (kind, resource name). Omits the disk, which other programs may be filling."""
+    return {(item["kind"], item["resource"]["name"]) for item in listing["items"] if item["kind"] != "disk_filling"}
+
+
+def problems(server):
+    answer = server.get("/v1/problems")
+    assert answer.status == 200, answer
+    return conforming(answer.json, "/v1/problems")
+
+
+def total(history, field):
+    """Returns the number of events that the rates in `field` add up to."""
+    assert history["interval"] == "10s"
+    return round(10 * sum(point[field] for point in history["points"]))
