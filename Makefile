@@ -83,7 +83,7 @@ tidy: ## Check source conventions: module imports, size limits, banned APIs and 
 	python3 Tests/test_tidy.py
 	python3 Tests/tidy.py
 
-lint: deps-test ## Run ruff, mypy and shellcheck on all files except those in scripts/lint-exempt.txt
+lint: deps-test ## Run ruff, mypy, shellcheck, tsc and ESLint on all files except those in scripts/lint-exempt.txt
 	.venv/bin/python scripts/lint.py
 
 fmt: ## Format the Swift sources

@@ -310,7 +310,7 @@ def run(arguments):
     try:
         server.wait_until_ready()
         server.call("PUT", f"/v1/streams/{STREAM}", b"{}", {"Content-Type": "application/json"})
-        page = f"{server.url}/console/tail.html?stream={STREAM}"
+        page = f"{server.url}/console/streams/{STREAM}"
         say(f"Server   {server.url}, with data in a temporary directory")
         if arguments.console:
             say(f"Browser  {page}")

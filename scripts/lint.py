@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
-"""Runs ruff on Python files, mypy on Python files other than tests, and shellcheck on shell scripts (`make lint`).
+"""Runs the linters (`make lint`): ruff on Python files, mypy on Python files other than tests, shellcheck on shell
+scripts, and tsc and ESLint on the web console.
 
 Every file that Git tracks or would track is checked unless it is listed in scripts/lint-exempt.txt.
 """
@@ -7,6 +8,7 @@ Every file that Git tracks or would track is checked unless it is listed in scri
 from __future__ import annotations
 
 import collections
+import os
 import pathlib
 import re
 import subprocess
@@ -18,6 +20,9 @@ ROOT = pathlib.Path(__file__).resolve().parents[1]
 EXEMPTIONS = "scripts/lint-exempt.txt"
 PYTHON_CLIENT = "clients/python"
 """This package has its own ruff and mypy settings, which also name the files that mypy checks."""
+CONSOLE = "Sources/Console"
+DEBIAN_NODE_MODULES = "/usr/share/nodejs"
+"""Debian's ESLint loads its modules from here, where other builds of Node.js do not look."""
 
 
 @dataclass(frozen=True)
@@ -64,6 +69,9 @@ def checks(root: pathlib.Path, files: Iterable[str]) -> Iterator[Check]:
         yield Check("ruff", ["check", "--quiet", "--no-cache", "--output-format=concise", *python])
     if shell := [name for name, found in languages.items() if found == "shell"]:
         yield Check("shellcheck", ["--format=gcc", *shell])
+    if scripts := [name for name in languages if name.startswith(f"{CONSOLE}/") and name.endswith(".js")]:
+        yield Check("tsc", ["--project", CONSOLE, "--pretty", "false"])
+        yield Check("eslint", ["--format", "unix", *scripts])
     mypy_options = ["--cache-dir", str(root / ".build/mypy"), "--no-error-summary"]
     if any(name.startswith(f"{PYTHON_CLIENT}/") for name in python):
         yield Check("mypy", mypy_options, PYTHON_CLIENT)
@@ -78,9 +86,10 @@ def checks(root: pathlib.Path, files: Iterable[str]) -> Iterator[Check]:
 
 def passes(root: pathlib.Path, check: Check) -> bool:
     """Runs the linter, which prints its own findings. A linter that is not installed counts as a failure."""
-    program = [check.tool] if check.tool == "shellcheck" else [sys.executable, "-m", check.tool]
+    program = [sys.executable, "-m", check.tool] if check.tool in ("ruff", "mypy") else [check.tool]
+    environment = {**os.environ, "NODE_PATH": DEBIAN_NODE_MODULES}
     try:
-        return subprocess.run([*program, *check.arguments], cwd=root / check.directory).returncode == 0
+        return subprocess.run([*program, *check.arguments], cwd=root / check.directory, env=environment).returncode == 0
     except FileNotFoundError:
         print(f"{check.tool} is not installed. Run `make deps-test`.")
         return False

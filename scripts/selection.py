@@ -18,6 +18,7 @@ OTHERS = ("connectors/tests", "clients/python/tests")
 """Where there are tests in Python beside those under Tests."""
 TOUCHED = {
     "Sources/Membership/": [f"{ACCEPTANCE}/test_member*.py", f"{ACCEPTANCE}/cluster/test_*.py"],
+    "Sources/Console/": [f"{ACCEPTANCE}/console/test_*.py", f"{ACCEPTANCE}/test_browser.py"],
     "Sources/IO/": [f"{ACCEPTANCE}/test_connector*.py"],
     **dict.fromkeys(
         ["Sources/Engine/Cluster/", "Sources/Storage/JetStream/"],

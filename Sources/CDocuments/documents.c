@@ -55,11 +55,41 @@ static const millrace_console_file files[] = {
   {"pages/overview.js", (const unsigned char[]){
 #embed "../Console/pages/overview.js" suffix(,)
   0}},
+  {"pages/streams.js", (const unsigned char[]){
+#embed "../Console/pages/streams.js" suffix(,)
+  0}},
   {"reference/reference.css", (const unsigned char[]){
 #embed "../Console/reference/reference.css" suffix(,)
   0}},
   {"reference/reference.js", (const unsigned char[]){
 #embed "../Console/reference/reference.js" suffix(,)
+  0}},
+  {"streams/append.js", (const unsigned char[]){
+#embed "../Console/streams/append.js" suffix(,)
+  0}},
+  {"streams/position.js", (const unsigned char[]){
+#embed "../Console/streams/position.js" suffix(,)
+  0}},
+  {"streams/record-view.js", (const unsigned char[]){
+#embed "../Console/streams/record-view.js" suffix(,)
+  0}},
+  {"streams/record-window.js", (const unsigned char[]){
+#embed "../Console/streams/record-window.js" suffix(,)
+  0}},
+  {"streams/records.js", (const unsigned char[]){
+#embed "../Console/streams/records.js" suffix(,)
+  0}},
+  {"streams/removal.js", (const unsigned char[]){
+#embed "../Console/streams/removal.js" suffix(,)
+  0}},
+  {"streams/settings.js", (const unsigned char[]){
+#embed "../Console/streams/settings.js" suffix(,)
+  0}},
+  {"streams/stream-page.js", (const unsigned char[]){
+#embed "../Console/streams/stream-page.js" suffix(,)
+  0}},
+  {"streams/stream-table.js", (const unsigned char[]){
+#embed "../Console/streams/stream-table.js" suffix(,)
   0}},
   {"style/base.css", (const unsigned char[]){
 #embed "../Console/style/base.css" suffix(,)
@@ -93,6 +123,9 @@ static const millrace_console_file files[] = {
   0}},
   {"ui/json-view.js", (const unsigned char[]){
 #embed "../Console/ui/json-view.js" suffix(,)
+  0}},
+  {"ui/pairs.js", (const unsigned char[]){
+#embed "../Console/ui/pairs.js" suffix(,)
   0}},
   {"ui/table.js", (const unsigned char[]){
 #embed "../Console/ui/table.js" suffix(,)

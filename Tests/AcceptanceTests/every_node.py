@@ -92,7 +92,7 @@ CONTRACT = {
 
 def others():
     """Files of tests that a cluster does not take, and the folder of those that make clusters of their own."""
-    return ["cluster", *(
+    return ["cluster", "console", *(
         file.name for file in HERE.glob("test_*.py") if file.stem.removeprefix("test_") not in CONTRACT)]
 
 

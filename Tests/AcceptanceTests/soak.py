@@ -195,7 +195,8 @@ class Client:
                 path = path.replace(f"{{{kind}}}", names.get(kind) or self.some(kind))
         path = path.replace("{shard}", self.any("0", "0", "1")).replace("{type}", self.any(*TYPES))
         path = path.replace("{node}", self.soak.node).replace("{attempt}", names.get("attempt", "1-1"))
-        path = path.replace("{token}", "nobody")
+        path = path.replace("{token}", "nobody").replace("{folder}/{file}", "core/main.js")
+        path = path.replace("{page}", "streams").replace("{name}", "kept")
         self.last.append(path)
         self.count += 1
         return path

@@ -32,3 +32,18 @@ def test_each_file_gets_the_right_linters(tmp_path, capfd, name, source, exempt,
         (tmp_path / path).write_text(text)
     assert lint.lint(tmp_path) == (1 if failure else 0)
     assert (f"lint: failed ({failure})" if failure else "lint: passed") in capfd.readouterr().out
+
+
+@pytest.mark.tools("tsc", "eslint")
+def test_the_console_is_type_checked_and_linted(tmp_path, capfd):
+    subprocess.run(["git", "init", "--quiet", tmp_path], check=True)
+    for folder in (f"{lint.CONSOLE}/pages", "scripts"):
+        (tmp_path / folder).mkdir(parents=True)
+    for settings in ("tsconfig.json", ".eslintrc.json"):
+        shutil.copy(lint.ROOT / lint.CONSOLE / settings, tmp_path / lint.CONSOLE)
+    (tmp_path / lint.EXEMPTIONS).touch()
+    source = "export const show = text => (document.body.innerHTML = text);"
+    (tmp_path / lint.CONSOLE / "pages/new.js").write_text(source)
+    assert lint.lint(tmp_path) == 1
+    output = capfd.readouterr().out
+    assert "implicitly has an 'any' type" in output and "Build elements with h()" in output

@@ -70,13 +70,13 @@ export function childController(parent) {
  * Runs `work` now, and again `everyMs` after each run ends, until `signal` aborts. It does not run again while the tab
  * is hidden or the server is unreachable. `work` must handle its own errors.
  * @param {AbortSignal} signal
- * @param {number} everyMs
+ * @param {number | (() => number)} everyMs
  * @param {() => Promise<unknown>} work
  */
 export async function poll(signal, everyMs, work) {
   while (!signal.aborted) {
     await work();
-    await sleep(everyMs, signal);
+    await sleep(typeof everyMs === "number" ? everyMs : everyMs(), signal);
     await whenActive(signal);
   }
 }

@@ -49,10 +49,10 @@ function axisTop(value, base) {
 
 /**
  * A line chart of one or two series. The legend shows the latest values, or those at the pointer or arrow keys.
- * @param {{title: string, times: number[], series: Series[], format: (value: number) => string, base?: number}} options
- *   `times` are milliseconds since 1970, in ascending order.
+ * @param {{title: string, times: number[], series: Series[], format: (value: number) => string, base?: number, note?:
+ *   string}} options `times` are milliseconds since 1970, in ascending order.
  */
-export function chart({ title, times, series, format, base = 1000 }) {
+export function chart({ title, times, series, format, base = 1000, note }) {
   const last = times.length - 1;
   const top = axisTop(Math.max(0, ...series.flatMap(({ values }) => values.map(value => value ?? 0))), base);
   const x = (/** @type {number} */ index) => (last > 0 ? (100 * (times[index] - times[0])) / (times[last] - times[0]) : 100);
@@ -90,7 +90,7 @@ export function chart({ title, times, series, format, base = 1000 }) {
 
   const reset = (/** @type {{currentTarget: Element}} */ event) => select(event.currentTarget, null);
   return h("figure", { class: "chart card" },
-    h("figcaption", null, h("h3", null, title), h("div", { class: "legend" }, legend(last))),
+    h("figcaption", null, h("h3", null, title), h("span", { class: "muted small" }, note), h("div", { class: "legend" }, legend(last))),
     last < 1 ? h("p", { class: "chart-empty muted" }, "Collecting data…") : [
       h("div", { class: "y-axis", "aria-hidden": true }, [top, top / 2, 0].map(value => h("span", null, format(value)))),
       h("div", {

@@ -30,7 +30,7 @@ export function errorState(error, retry) {
  * now, and `redraw` renders the same data again.
  * @template Data
  * @param {{signal: AbortSignal, load: (signal: AbortSignal) => Promise<Data>, render: (data: Data) => Child, everyMs?:
- *   number}} options
+ *   number | (() => number)}} options
  */
 export function view({ signal, load, render, everyMs = 5000 }) {
   const node = stateful(uniqueID(), h("div", { class: "view" }, loadingState()));

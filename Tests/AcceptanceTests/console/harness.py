@@ -60,8 +60,8 @@ class Console:
 
     @property
     def front(self):
-        """The open dialog, or else the page."""
-        return self.dialog if self.dialog.count() else self.page
+        """The open dialog, or else the page. The choice is made again whenever a locator is resolved."""
+        return self.page.locator("dialog[open], body:not(:has(dialog[open]))").last
 
     def click(self, name):
         """Clicks the button or link with exactly this name."""
@@ -116,7 +116,8 @@ class Console:
         if not (folder := os.environ.get("CONSOLE_SCREENSHOTS")):
             return
         before = self.page.viewport_size
-        for variant, size, scheme in [("dark", DESKTOP, "dark"), ("phone", PHONE, "light"), ("light", DESKTOP, "light")]:
+        variants = [("dark", DESKTOP, "dark"), ("phone", PHONE, "light"), ("light", DESKTOP, "light")]
+        for variant, size, scheme in variants:
             self.page.set_viewport_size(size)
             self.page.emulate_media(color_scheme=scheme)
             self.page.screenshot(path=pathlib.Path(folder) / f"{name}-{variant}.png")

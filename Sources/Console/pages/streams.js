@@ -1,0 +1,67 @@
+// The list of streams. With a name in the URL, loads the page of that stream instead.
+import { call } from "../core/api.js";
+import { h } from "../core/dom.js";
+import { count, plural } from "../core/format.js";
+import { href, navigate, rememberQuery, withQuery } from "../core/router.js";
+import { can } from "../core/session.js";
+import { createButton, noStreamsState, refreshIntervalMs, streamTable } from "../streams/stream-table.js";
+import { button, emptyState, missingNodesNotice, pageHeader } from "../ui/basics.js";
+import { curlButton } from "../ui/copy.js";
+import { pager, searchBox } from "../ui/table.js";
+import { view } from "../ui/view.js";
+
+const PAGE_SIZE = 50;
+
+/** @param {import("../core/router.js").Route} route */
+export default async function streamsPage(route) {
+  if (route.name) return (await import("../streams/stream-page.js")).streamPage(route);
+  const { query, signal } = route;
+  const sortBy = query.get("sort") ?? "name";
+  const descending = (query.get("order") ?? (sortBy === "name" ? "asc" : "desc")) === "desc";
+  const request = () => ({
+    path: "/v1/streams",
+    query: {
+      stats: true, search: query.get("search"), sort: query.get("sort"), order: query.get("order"),
+      page_size: PAGE_SIZE, page_token: query.get("page_token"),
+    },
+  });
+  /** @param {string} by */
+  const changeSort = by => navigate(withQuery({ sort: by, order: by === sortBy ? (descending ? "asc" : "desc") : null, page_token: null }));
+  /** @param {string} text */
+  const search = text => {
+    query.set("search", text);
+    query.delete("page_token");
+    rememberQuery({ search: text, page_token: null });
+    list.refresh();
+  };
+
+  let streamCount = 0;
+  const list = view({
+    signal,
+    everyMs: () => refreshIntervalMs(streamCount),
+    load: loading => call(request(), loading),
+    /**
+     * @param {{items: import("../streams/stream-table.js").Stream[], total: number, next_page_token: string,
+     *   missing_nodes?: any[]}} page
+     * @returns {import("../core/dom.js").Child}
+     */
+    render({ items, total, next_page_token: nextToken, missing_nodes: missing }) {
+      streamCount = Math.max(streamCount, total);
+      if (total === 0 && !query.get("search")) return noStreamsState();
+      if (items.length === 0) {
+        return emptyState("No streams match", total ? "This page is past the end of the list." : `No stream's name contains “${query.get("search")}”.`,
+          button("Show all streams", href("streams")));
+      }
+      return [
+        missingNodesNotice(missing),
+        streamTable(items, { sort: { by: sortBy, descending, change: changeSort }, onChange: list.refresh }),
+        pager(nextToken, items.length < total ? `${count(items.length)} of ${plural(total, "stream")}` : plural(total, "stream")),
+      ];
+    },
+  });
+  return [
+    pageHeader({ title: "Streams", actions: can("streams:manage") && createButton() }),
+    h("div", { class: "toolbar" }, searchBox("Search streams", query.get("search") ?? "", search), curlButton(request)),
+    list.node,
+  ];
+}

@@ -1,0 +1,209 @@
+// The Records tab: filters, a page of records that follows the stream at its tail, and links to the other pages.
+import { path } from "../core/api.js";
+import { curl } from "../core/curl.js";
+import { h } from "../core/dom.js";
+import { localTime, plural } from "../core/format.js";
+import { href, navigate, withQuery } from "../core/router.js";
+import { can, serverNow } from "../core/session.js";
+import { badge, button, emptyState, notice } from "../ui/basics.js";
+import { codeBlock, curlButton } from "../ui/copy.js";
+import { FieldError, field, form } from "../ui/form.js";
+import { cut } from "../ui/json-view.js";
+import { table } from "../ui/table.js";
+import { view } from "../ui/view.js";
+import { offsetField, readOffset, readTime, showFieldsFor, timeField } from "./position.js";
+import { recordDetails, valuePreview } from "./record-view.js";
+import { PAGE_SIZE, ROWS_MAX, RecordWindow, browseRequest, liveRequest, loadPage, recordID } from "./record-window.js";
+
+/** @typedef {import("./stream-table.js").Stream} Stream */
+/** @typedef {import("./record-window.js").Selection} Selection */
+
+/** The server reads at most this many shards in one request. */
+const SHARDS_TOGETHER_MAX = 64;
+const REDRAW_INTERVAL_MS = 150;
+
+/** @type {Record<RecordWindow["state"], [string, import("../ui/basics.js").Tone]>} */
+const STATES = {
+  history: ["History", "neutral"],
+  connecting: ["Connecting", "neutral"],
+  live: ["Live", "good"],
+  reconnecting: ["Reconnecting", "warn"],
+  sampling: ["Sampling", "warn"],
+  paused: ["Paused", "neutral"],
+  ended: ["Stopped", "bad"],
+};
+
+/**
+ * Interprets the URL. `from` is a position of the API: `earliest`, `@TIME` and an offset read forward, whereas `-N` and
+ * `tail` start at the end. The links between pages add `cursor`, `direction` and `order`.
+ * @param {URLSearchParams} query
+ */
+function positionOf(query) {
+  const from = query.get("from")?.trim() || null;
+  const cursor = query.get("cursor");
+  const last = /^-\d+$/.test(from ?? "") ? -Number(from) : null;
+  const onlyNew = !cursor && (from === "tail" || last === 0);
+  const isOldestFirst = from !== null && from !== "tail" && last === null;
+  const position = cursor ? { cursor, direction: query.get("direction") ?? "backward", limit: PAGE_SIZE }
+    : isOldestFirst ? { from, direction: "forward", limit: PAGE_SIZE }
+      : onlyNew ? { from: "tail", direction: "forward", limit: 1 }
+        : { direction: "backward", limit: Math.min(last ?? PAGE_SIZE, ROWS_MAX) };
+  return { position, isOldestFirst: isOldestFirst || query.get("order") === "oldest" };
+}
+
+/**
+ * The form above the records. Further filters belong here and in `Selection`.
+ * @param {Stream} stream
+ * @param {Selection} selection
+ * @param {string} from
+ */
+function filters(stream, { shard, key }, from) {
+  const start = from === "earliest" ? from : from.startsWith("@") ? "time" : /^\d+$/.test(from) ? "offset" : "latest";
+  const fields = {
+    time: timeField("Time", (start === "time" && Date.parse(from.slice(1))) || serverNow() - 3_600_000),
+    offset: offsetField("Offset", start === "offset" ? from : ""),
+  };
+  showFieldsFor(start, fields);
+  const shards = Array.from({ length: stream.shards }, (_, index) => String(index));
+  return h("div", { class: "record-filters" }, form({
+    submitLabel: "Show records",
+    body: [
+      field({ label: "Key", name: "key", value: key, placeholder: "Any key" }),
+      stream.shards > 1 && field({ label: "Shard", name: "shard", value: shard, options: stream.shards > SHARDS_TOGETHER_MAX ? shards : [["", "All shards"], ...shards] }),
+      field({
+        label: "Start at", name: "start", value: start,
+        options: [["latest", "Latest"], ["earliest", "Earliest"], ["time", "A time"], ["offset", "An offset"]],
+        attributes: { onchange: event => showFieldsFor(event.target.value, fields) },
+      }),
+      fields.time, fields.offset,
+    ],
+    submit(values) {
+      if (values.start === "offset" && values.shard === "") throw new FieldError("shard", "Choose the shard of this offset.");
+      const position = values.start === "time" ? readTime(values) : values.start === "offset" ? readOffset(values) : values.start;
+      navigate(href("streams", stream.name, { key: values.key, shard: values.shard, from: position === "latest" ? null : position }));
+    },
+  }));
+}
+
+/** @param {Selection} selection @param {RecordWindow} shown */
+function noRecordsState({ stream, shard, key }, shown) {
+  const waiting = shown.isFollowing ? " New records appear here as they arrive." : "";
+  if (key) {
+    const text = shown.hasOlder || !shown.isFollowing ? "The part of the stream that was searched has no record with this key. Select Older or Newer to search further." : "The key must match exactly.";
+    return emptyState("No records with this key", text + waiting);
+  }
+  if (shown.hasOlder || shown.state === "history") return emptyState("No records at this position", `Use the links above to see other records.${waiting}`);
+  const example = { method: "POST", path: path`/v1/streams/${stream}/records`, body: { item: "teapot" } };
+  return emptyState(shard ? "This shard has no records" : "This stream has no records", waiting,
+    !shard && can("streams:append", stream) && codeBlock(curl(example), "Copy the command"));
+}
+
+/** @param {Selection} selection @param {RecordWindow} shown @param {boolean} isOldestFirst */
+function pageLinks({ stream, shard, key }, shown, isOldestFirst) {
+  /** @param {string} direction @param {string} cursor */
+  const link = (direction, cursor) => withQuery({ from: null, open: null, cursor, direction, order: isOldestFirst ? "oldest" : null });
+  return h("nav", { class: "actions", "aria-label": "Pages" },
+    button("Earliest", href("streams", stream, { shard, key, from: "earliest" }), { small: true, disabled: !shown.hasOlder }),
+    button("Older", link("backward", shown.older), { small: true, icon: "left", disabled: !shown.hasOlder }),
+    button("Newer", link("forward", shown.newer), { small: true, icon: "right", disabled: shown.isFollowing }),
+    button("Latest", href("streams", stream, { shard, key }), { small: true, disabled: shown.isFollowing && !isOldestFirst }));
+}
+
+/**
+ * @param {Stream} stream
+ * @param {URLSearchParams} query
+ * @param {AbortSignal} signal
+ * @param {() => unknown} onEnd Called when the server ends the live read, as it does when the stream is deleted.
+ */
+export function recordsTab(stream, query, signal, onEnd) {
+  const isWide = stream.shards > SHARDS_TOGETHER_MAX;
+  const selection = { stream: stream.name, shard: query.get("shard") || (isWide ? "0" : null), key: query.get("key") };
+  const { position, isOldestFirst } = positionOf(query);
+  /** @type {Set<string>} */
+  const expanded = new Set();
+  let redrawTimer = 0;
+
+  /** @param {AbortSignal} loading */
+  async function load(loading) {
+    const page = await loadPage(selection, position, loading);
+    /** @type {RecordWindow} */
+    const shown = new RecordWindow(selection, page, loading, () => {
+      if (shown.state === "ended") onEnd();
+      if (redrawTimer) return;
+      redrawTimer = setTimeout(() => {
+        redrawTimer = 0;
+        list.redraw();
+      }, REDRAW_INTERVAL_MS);
+    });
+    const isOpen = query.has("open") && page.records.length > 0;
+    if (isOpen) expanded.add(recordID(page.records[0]));
+    // The latest page of a busy stream already has newer records when it arrives.
+    const isAtTail = !page.has_newer || !(position.cursor || position.from);
+    if (isAtTail && isOpen) shown.pause();
+    else if (isAtTail) shown.resume();
+    return shown;
+  }
+
+  /** @param {RecordWindow} shown */
+  function controls(shown) {
+    const toggle = () => {
+      expanded.clear();
+      if (shown.isFollowing) shown.pause();
+      else shown.resume();
+      list.redraw();
+    };
+    const request = () => {
+      if (shown.isFollowing) return liveRequest(selection, { cursor: shown.older });
+      if (shown.state === "history") return browseRequest(selection, position);
+      return browseRequest(selection, { cursor: shown.newer, limit: shown.records.length || null });
+    };
+    return h("div", { class: "toolbar" },
+      h("div", { class: "row" },
+        h("span", { role: "status", class: "record-state" }, badge(...STATES[shown.state])),
+        shown.state !== "history" && button(shown.isFollowing ? "Pause" : "Resume", toggle, { small: true, icon: shown.isFollowing ? "pause" : "play" }),
+        h("span", { class: "muted small" }, `${plural(shown.records.length, "record")}, ${isOldestFirst ? "oldest" : "newest"} first`)),
+      h("div", { class: "row" }, curlButton(request, { small: true }), pageLinks(selection, shown, isOldestFirst)));
+  }
+
+  /** @param {RecordWindow} shown */
+  function recordTable(shown) {
+    return table({
+      label: "Records", rows: isOldestFirst ? shown.records : shown.records.reverse(), key: recordID,
+      columns: [
+        { title: "Time", cell: ({ timestamp }) => h("time", { datetime: timestamp }, h("span", { class: "secondary muted" }, localTime(timestamp).slice(0, 11)), localTime(timestamp).slice(11)) },
+        stream.shards > 1 && { title: "Shard", numeric: true, secondary: true, cell: record => record.shard },
+        { title: "Offset", numeric: true, secondary: true, cell: record => record.offset },
+        { title: "Key", secondary: true, cell: ({ key }) => h("div", { class: "record-key mono truncate" }, key === undefined ? h("span", { class: "muted" }, "–") : cut(key, 100)) },
+        { title: "Value", grow: true, cell: valuePreview },
+      ],
+      expand: {
+        isOpen: record => expanded.has(recordID(record)),
+        label: record => `Record ${record.offset} of shard ${record.shard}`,
+        render: record => recordDetails(stream.name, record),
+        toggle(record) {
+          if (!expanded.delete(recordID(record))) expanded.add(recordID(record));
+          // New records would push the open one off the screen.
+          if (shown.isFollowing) shown.pause();
+          list.redraw();
+        },
+      },
+    });
+  }
+
+  const list = view({
+    signal, everyMs: 0, load,
+    /** @returns {import("../core/dom.js").Child} */
+    render: shown => [
+      controls(shown),
+      shown.state === "sampling" && notice("warn", `Records arrive too fast to show them all. This is a sample: the newest ${PAGE_SIZE}, once per second. Pause to page through every record.`),
+      shown.trimmed > 0n && notice("warn", `${plural(shown.trimmed, "record")} could not be shown, because the stream was trimmed first.`),
+      shown.failure instanceof Error && notice("bad", `Following has stopped. ${shown.failure.message}`),
+      shown.records.length ? recordTable(shown) : noRecordsState(selection, shown),
+    ],
+  });
+  return [
+    filters(stream, selection, query.get("from") ?? ""),
+    isWide && notice("info", `This stream has more than ${SHARDS_TOGETHER_MAX} shards, so it is shown one shard at a time. This is shard ${selection.shard}.`),
+    list.node,
+  ];
+}

@@ -1,0 +1,164 @@
+// The page of one stream: its statistics, and tabs for its records, shards, subscriptions and settings.
+import { ApiError, call, path } from "../core/api.js";
+import { childController } from "../core/connection.js";
+import { h, replace, update } from "../core/dom.js";
+import { ago, bytes, compact, count, duration, fullTime, plural } from "../core/format.js";
+import { href, navigate } from "../core/router.js";
+import { can } from "../core/session.js";
+import { canOpen } from "../core/shell.js";
+import { badge, button, emptyState, facts, missingNodesNotice, pageHeader, stats, tabs } from "../ui/basics.js";
+import { sparkline } from "../ui/chart.js";
+import { curlButton } from "../ui/copy.js";
+import { pager, table } from "../ui/table.js";
+import { view } from "../ui/view.js";
+import { recordsTab } from "./records.js";
+import { atLeast, manageButtons, retentionText } from "./stream-table.js";
+
+/** @typedef {import("./stream-table.js").Stream} Stream */
+
+/** @param {import("../core/router.js").Route} route */
+export function streamPage({ name, query, signal }) {
+  const request = { path: path`/v1/streams/${name}`, query: { stats: true } };
+  const available = [
+    can("streams:read", name) && { id: "records", title: "Records" },
+    { id: "shards", title: "Shards" },
+    canOpen("subscriptions") && { id: "subscriptions", title: "Subscriptions" },
+    { id: "settings", title: "Settings" },
+  ].flatMap(item => (item ? [item] : []));
+  const tab = available.find(({ id }) => id === query.get("tab"))?.id ?? available[0].id;
+  const header = h("div");
+  const panel = h("div", { class: "stack" });
+  /**
+   * The panel is rebuilt when the stream is deleted or replaced.
+   * @type {string | undefined}
+   */
+  let incarnation;
+  let panelVisit = new AbortController();
+
+  /** @param {Stream | null} stream */
+  function showStream(stream) {
+    const append = async () => stream && (await import("./append.js")).appendRecord(stream, summary.refresh);
+    update(header, pageHeader({
+      title: name, parent: { title: "Streams", href: href("streams") },
+      actions: stream && [
+        manageButtons(name, () => navigate(), () => navigate(href("streams"))),
+        name !== "_audit" && can("streams:append", name) && button("Append record", append, { kind: "primary", icon: "plus" }),
+      ],
+    }));
+    if (stream && tab === "settings") update(panel, settingsTab(stream, request));
+    if (stream?.incarnation === incarnation) return;
+    incarnation = stream?.incarnation;
+    panelVisit.abort();
+    panelVisit = childController(signal);
+    if (!stream) replace(panel);
+    else if (tab === "records") replace(panel, recordsTab(stream, query, panelVisit.signal, summary.refresh));
+    else if (tab === "shards") replace(panel, shardsTab(name, query, panelVisit.signal));
+    else if (tab === "subscriptions") replace(panel, subscriptionsTab(name, query, panelVisit.signal));
+  }
+
+  const summary = view({
+    signal,
+    /** @returns {Promise<Stream>} */
+    load: loading => call(request, loading).catch(error => {
+      if (error instanceof ApiError && !error.isTransient) showStream(null);
+      throw error;
+    }),
+    /** @returns {import("../core/dom.js").Child} */
+    render(stream) {
+      showStream(stream);
+      return [summaryOf(stream), tabs("Stream", available, tab)];
+    },
+  });
+  showStream(null);
+  return [header, summary.node, panel];
+}
+
+/** @param {Stream} stream */
+function summaryOf(stream) {
+  return stats([
+    { label: "Records", value: atLeast(stream, count(stream.stats.records)) },
+    { label: "Size", value: atLeast(stream, bytes(stream.stats.bytes)) },
+    { label: "Rate", value: h("span", { class: "rate" }, `${compact(stream.stats.records_per_second)}/s`, sparkline(stream.stats.history)) },
+    { label: "Last record", value: ago(stream.stats.last_record_at) },
+    { label: "Retention", value: retentionText(stream) },
+  ]);
+}
+
+/** @param {import("../core/api.js").Request} request @param {string} description */
+function tabToolbar(request, description) {
+  return h("div", { class: "toolbar" }, h("p", { class: "muted" }, description), curlButton(request, { small: true }));
+}
+
+/** @param {Stream} stream @param {import("../core/api.js").Request} request */
+function settingsTab({ shards, retention, limits, labels, created_at: createdAt, incarnation }, request) {
+  const size = (/** @type {string | null | undefined} */ limit) => (limit ? bytes(limit) : "No limit");
+  const badges = Object.entries(labels).map(([name, value]) => badge(`${name}: ${value}`));
+  return [
+    tabToolbar(request, "Retention deletes the oldest records. The other limits reject appends."),
+    h("div", { class: "card" }, facts([
+      ["Shards", count(shards)],
+      ["Keep records for", retention.age ?? "No limit"],
+      ["Keep at most", size(retention.bytes)],
+      ["Requests per second", limits?.requests_per_second ? count(limits.requests_per_second) : "No limit"],
+      ["Bytes per second", size(limits?.bytes_per_second)],
+      ["Storage quota", size(limits?.stored_bytes)],
+      ["Labels", badges.length ? h("div", { class: "row" }, badges) : "None"],
+      ["Created", fullTime(createdAt)],
+      ["Incarnation", incarnation],
+    ])),
+  ];
+}
+
+/** @param {string} name @param {URLSearchParams} query @param {AbortSignal} signal */
+function shardsTab(name, query, signal) {
+  const request = { path: path`/v1/streams/${name}/shards`, query: { page_token: query.get("page_token") } };
+  const list = view({
+    signal,
+    load: loading => call(request, loading),
+    /**
+     * @param {{items: {shard: number, earliest: string, tail: string, bytes: string, owner: string | null}[],
+     *   next_page_token: string}} page
+     */
+    render: page => [
+      table({
+        label: "Shards", rows: page.items, key: ({ shard }) => String(shard),
+        columns: [
+          { title: "Shard", cell: ({ shard }) => (can("streams:read", name) ? h("a", { href: href("streams", name, { shard }) }, `Shard ${shard}`) : `Shard ${shard}`) },
+          { title: "Records", numeric: true, cell: shard => count(BigInt(shard.tail) - BigInt(shard.earliest)) },
+          { title: "Size", numeric: true, cell: shard => bytes(shard.bytes) },
+          { title: "Earliest offset", numeric: true, cell: shard => shard.earliest },
+          { title: "Next offset", numeric: true, cell: shard => shard.tail },
+          { title: "Owner", cell: shard => shard.owner ?? badge("No owner", "warn") },
+        ],
+      }),
+      pager(page.next_page_token),
+    ],
+  });
+  return [tabToolbar(request, "Each shard (partition) numbers its records separately."), list.node];
+}
+
+/** @param {string} name @param {URLSearchParams} query @param {AbortSignal} signal */
+function subscriptionsTab(name, query, signal) {
+  const request = { path: "/v1/subscriptions", query: { stream: name, stats: true, page_token: query.get("page_token") } };
+  const list = view({
+    signal,
+    load: loading => call(request, loading),
+    /** @param {{items: Record<string, any>[], next_page_token: string, missing_nodes?: any[]}} page */
+    render: page => (page.items.length === 0
+      ? emptyState("No subscriptions", "No subscription that your token can access uses this stream.", button("Go to subscriptions", href("subscriptions")))
+      : [
+        missingNodesNotice(page.missing_nodes),
+        table({
+          label: "Subscriptions", rows: page.items, key: item => item.name,
+          columns: [
+            { title: "Name", grow: true, cell: item => h("a", { href: href("subscriptions", item.name), title: item.name }, item.name) },
+            { title: "Use", secondary: true, cell: item => (item.stream === name ? "Reads this stream" : "Sends dead letters here") },
+            { title: "Lag", numeric: true, cell: item => (item.stats ? plural(item.stats.backlog.records, "record") : "–") },
+            { title: "Oldest", numeric: true, cell: item => (item.stats?.backlog.oldest_age ? duration(item.stats.backlog.oldest_age) : "–") },
+          ],
+        }),
+        pager(page.next_page_token),
+      ]),
+  });
+  return [tabToolbar(request, "The subscriptions (consumer groups) that use this stream."), list.node];
+}

@@ -1,0 +1,76 @@
+"""The console's files: embedding, types, caching, compression, size and the Content Security Policy."""
+
+import gzip
+import re
+import sys
+
+import pytest
+
+from server import ROOT
+
+sys.path.append(str(ROOT / "scripts"))
+
+import embed_console  # noqa: E402
+
+TYPES = {"html": "text/html", "css": "text/css", "js": "text/javascript", "svg": "image/svg+xml"}
+DOCUMENTS = {"index.html": "/console", "docs.html": "/docs"}
+
+
+def test_every_file_is_in_the_table():
+    assert embed_console.TABLE.read_text() == embed_console.table(), "Run scripts/embed_console.py."
+
+
+def test_every_file_is_served_and_all_together_are_under_200_kb_compressed(server):
+    total = 0
+    for name in embed_console.served_files():
+        path = DOCUMENTS.get(name, f"/console/assets/{name}")
+        plain, compressed = server.get(path), server.get(path, headers={"Accept-Encoding": "br, GZIP;q=0.5"})
+        assert plain.body == gzip.decompress(compressed.body) == (embed_console.CONSOLE / name).read_bytes(), name
+        assert compressed.headers["content-encoding"] == "gzip" and "content-encoding" not in plain.headers
+        assert plain.headers["content-type"].split(";")[0] == TYPES[name.rpartition(".")[2]]
+        assert plain.headers["x-content-type-options"] == "nosniff"
+        total += len(compressed.body)
+    assert total < 200_000
+
+
+def test_an_unchanged_file_is_not_sent_again(server):
+    path = "/console/assets/core/main.js"
+    first = server.get(path)
+    assert (first.headers["cache-control"], first.headers["vary"]) == ("no-cache", "Accept-Encoding")
+    again = server.get(path, headers={"If-None-Match": f'"other", {first.headers["etag"]}'})
+    assert (again.status, again.body, again.headers["etag"]) == (304, b"", first.headers["etag"])
+    assert server.get("/console/assets/core/api.js", headers={"If-None-Match": first.headers["etag"]}).status == 200
+    assert server.get(path, headers={"Accept-Encoding": "gzip; q=0.0"}).body == first.body
+
+
+@pytest.mark.parametrize("path", [
+    "/console/missing", "/console/missing/name", "/console/assets/core/missing.js", "/console/assets/../index.html"])
+def test_unknown_pages_and_files_are_not_found(server, path):
+    response = server.get(path)
+    assert (response.status, response.json["code"]) == (404, "not_found")
+
+
+def test_every_import_names_an_existing_file():
+    for path in embed_console.CONSOLE.glob("*/*.js"):
+        for target in re.findall(r'(?:from |import\()"(\.[^"]+)"', path.read_text()):
+            assert (path.parent / target).is_file(), (path.name, target)
+
+
+def test_the_policy_blocks_markup_inline_scripts_and_other_origins(console, server):
+    policy = server.get("/console").headers["content-security-policy"]
+    allowed = dict(part.strip().split(" ", 1) for part in policy.split(";"))
+    assert set(allowed.values()) == {"'none'", "'self'", "'script'"}
+    assert allowed["default-src"] == allowed["frame-ancestors"] == allowed["base-uri"] == "'none'"
+    page = console.open(server)
+    console.see("Problems")
+    assert console.errors == []
+    blocked = page.evaluate("""async url => {
+      const attempts = [
+        () => { document.createElement("div").innerHTML = "<b>"; },
+        () => { document.createElement("script").textContent = "1"; },
+        () => fetch(url, {mode: "no-cors"})];
+      return (await Promise.allSettled(attempts.map(async attempt => attempt()))).map(result => result.status);
+    }""", f"http://localhost:{server.port}/livez")
+    assert blocked == ["rejected"] * 3
+    assert any("Content Security Policy" in error for error in console.errors), "the harness notices violations"
+    console.errors.clear()

@@ -1,0 +1,72 @@
+"""Seeded random tests of the console's JSON handling, shell quoting and DOM updates."""
+
+import json
+import os
+import random
+import subprocess
+
+SEED = int(os.environ.get("SEED", "1"))
+CHARACTERS = "ab '\"\\$`!*;&|<>(){}[],:#~=@\n\t\r\x1b\x7f\u0085\u202e\u2028é😀"
+NUMBERS = ["0", "-0", "1.50", "1e400", "-1E-400", "12345678901234567890", "9007199254740993", "0.1000000000000000055"]
+
+
+def random_text(chance):
+    return "".join(chance.choices(CHARACTERS, k=chance.randrange(8)))
+
+
+def random_tokens(chance, depth=0):
+    """Returns the tokens of a JSON value, which may have duplicate and numeric keys."""
+    kind = chance.randrange(5 if depth < 4 else 3)
+    if kind < 3:
+        string = json.dumps(random_text(chance), ensure_ascii=chance.random() < 0.5)
+        return [[chance.choice(NUMBERS), string, chance.choice(["true", "false", "null"])][kind]]
+    tokens = []
+    for index in range(chance.randrange(4)):
+        name = [json.dumps(chance.choice(["2", "1", "value", "__proto__"])), ":"] if kind == 4 else []
+        tokens += [","] * (index > 0) + name + random_tokens(chance, depth + 1)
+    return ["[", *tokens, "]"] if kind == 3 else ["{", *tokens, "}"]
+
+
+def run(console, server, module, function, argument):
+    """Calls a JavaScript function with a module of the console and an argument."""
+    console.open(server, "/livez")
+    script = f"async argument => ({function})(await import('/console/assets/core/{module}.js'), argument)"
+    return console.page.evaluate(script, argument)
+
+
+def test_record_values_are_parsed_and_formatted_without_any_change(console, server):
+    chance = random.Random(SEED)
+    values = [random_tokens(chance) for _ in range(300)]
+    texts = [chance.choice(["", " "]).join(tokens) for tokens in values]
+    results = run(console, server, "json", """({parse, formatted}, texts) => texts.map(text => {
+      const {value, big} = parse(`{"shard":0,"offset":"1","value":${text},"big":18446744073709551615}`);
+      return [value.text, Array.from(formatted(value.text), token => token.text.trim()), String(big)];
+    })""", texts)
+    assert results == [[text, tokens, "18446744073709551615"] for text, tokens in zip(texts, values, strict=True)]
+
+
+def test_the_shell_reads_quoted_words_back_exactly(console, server):
+    chance = random.Random(SEED)
+    words = [random_text(chance) for _ in range(500)]
+    command = run(console, server, "curl", "({shellQuote}, words) => words.map(shellQuote).join(' ')", words)
+    assert command.isprintable()
+    printed = subprocess.run(["bash", "-c", f"printf '%s\\0' {command}"], capture_output=True, check=True).stdout
+    assert printed.decode().split("\0")[:-1] == words
+
+
+def test_updating_a_tree_gives_the_same_result_as_building_it(console, server):
+    chance = random.Random(SEED)
+
+    def children(depth):
+        return [
+            chance.choice(["x", "y", "\u202e"]) if depth > 2 or chance.random() < 0.3 else
+            [chance.choice(["p", "b"]), {name: chance.choice([None, "1", "2"]) for name in ("key", "class", "title")},
+             children(depth + 1)]
+            for _ in range(chance.randrange(5))]
+
+    differences = run(console, server, "dom", """({h, update}, trees) => {
+      const build = nodes => nodes.map(node => typeof node === "string" ? node : h(node[0], node[1], build(node[2])));
+      const root = h("div");
+      return trees.filter(tree => (update(root, build(tree)), !root.isEqualNode(h("div", null, build(tree)))));
+    }""", [children(0) for _ in range(100)])
+    assert differences == []

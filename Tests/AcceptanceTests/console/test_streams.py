@@ -1,0 +1,121 @@
+"""The list of streams, and the dialogs that create, edit, trim and delete one."""
+
+import time
+
+from playwright.sync_api import expect
+
+
+def test_search_sort_and_paging(console, fresh):
+    server = fresh().start()
+    for number in range(53):
+        server.create(f"s{number:02}")
+    server.append_lines("s07", [{"n": n} for n in range(1200)])
+    page = console.open(server, "/console/streams")
+    names = console.rows("Streams").locator("a")
+    console.see("50 of 53 streams")
+    console.click("Next")
+    expect(names).to_have_text(["s50", "s51", "s52"])
+    page.get_by_label("Search streams").fill("7")
+    expect(names).to_have_text(["s07", "s17", "s27", "s37", "s47"])
+    console.click("Name")
+    expect(names.first).to_have_text("s47")
+    console.click("Records")
+    expect(console.rows("Streams").first).to_contain_text("1,200")
+    expect(page.locator("th[aria-sort=descending]")).to_have_text("Records")
+    console.check_accessibility()
+    assert "search=7&sort=records" in console.copied() and page.url.endswith("?search=7&sort=records")
+    page.get_by_label("Search streams").fill("nothing")
+    console.see("No streams match")
+
+
+def test_create_and_edit(console, server, stream, name):
+    page = console.open(server, "/console/streams")
+    console.click("Create stream")
+    console.fill({"Name": stream})
+    console.click("Create stream")
+    console.see("A stream with this name already exists.")
+    console.fill({"Name": name, "Shards": "3", "Keep records for": "soon", "Keep at most": "2 GiB"})
+    console.click("Add label")
+    console.fill({"Name of the label": "team", "Value of the label": "a b"})
+    console.click("Create stream")
+    expect(page.get_by_label("Keep records for")).to_have_attribute("aria-invalid", "true")
+    console.check_accessibility()
+    console.screenshot("create")
+    console.fill({"Keep records for": "30d"})
+    console.click("Create stream")
+    expect(page.get_by_role("heading", level=1)).to_have_text(name)
+    created = server.get(f"/v1/streams/{name}").json
+    assert (created["shards"], created["labels"]) == (3, {"team": "a b"})
+    assert created["retention"] == {"age": "30d", "bytes": str(2 << 30)}
+
+    console.click("Edit")
+    expect(console.dialog).to_be_visible()
+    server.request("PATCH", f"/v1/streams/{name}", {"labels": {"note": "two\nlines"}})
+    console.click("Save")
+    console.see("Another client changed this stream")
+    console.click("Cancel")
+    console.click("Edit")
+    console.dialog.locator(".pairs > div:has([value=team])").get_by_role("button").click()
+    console.dialog.get_by_text("Append limits").click()
+    console.fill({"Keep records for": "", "Storage quota": "5MiB"})
+    console.click("Save")
+    console.see("Saved the settings")
+    changed = server.get(f"/v1/streams/{name}").json
+    assert changed["retention"] == {"age": None, "bytes": str(2 << 30)}
+    assert changed["labels"] == {"note": "two\nlines"} and changed["limits"]["stored_bytes"] == str(5 << 20)
+
+
+def test_a_shorter_retention_is_confirmed_with_the_number_of_records(console, server, stream):
+    server.append_lines(stream, [{"n": n} for n in range(3)])
+    time.sleep(1.1)  # The records must be older than the new retention.
+    console.open(server, f"/console/streams/{stream}?tab=settings")
+    console.click("Edit")
+    console.fill({"Keep records for": "1s"})
+    console.click("Save")
+    console.see("3 records older than 1s will be deleted.")
+    assert server.get(f"/v1/streams/{stream}").json["retention"]["age"] == "7d"
+    console.click("Save and delete records")
+    expect(console.page.locator(".facts")).to_contain_text("Keep records for1s")
+
+
+def test_trim_previews_its_effect(console, server, stream):
+    server.append_lines(stream, [{"n": n} for n in range(10)])
+    console.open(server, f"/console/streams/{stream}")
+    console.click("Trim")
+    console.fill({"Delete": "offset", "Offset": "4"})
+    console.click("Review")
+    console.see("4 records before offset 4 of shard 0 will be deleted, and 6 will remain")
+    console.screenshot("trim")
+    assert len(server.read_all(stream)) == 10
+    console.click("Delete records")
+    expect(console.rows("Records")).to_have_count(6)
+    console.click("Trim")
+    console.fill({"Time (Europe/Berlin)": "2999-01-01T00:00"})
+    console.click("Review")
+    console.fill({f"Type {stream} to confirm": stream})
+    console.click("Delete records")
+    console.see("This stream has no records")
+    assert server.read_all(stream) == []
+
+
+def test_delete_needs_the_name_and_lists_the_subscriptions_that_it_breaks(console, fresh):
+    server = fresh().start()
+    server.create("orders")
+    server.append("orders", {"n": 1})
+    server.request("PUT", "/v1/subscriptions/billing", {"stream": "orders"})
+    console.open(server, "/console/streams/orders?tab=subscriptions")
+    expect(console.rows("Subscriptions")).to_contain_text(["billing"])
+    console.click("Streams")
+    console.click("Delete orders")
+    console.see("The stream and its 1 record")
+    console.fill({"Type orders to confirm": "order"})
+    console.click("Delete stream")
+    console.see("The name does not match.")
+    console.screenshot("delete")
+    console.fill({"Type orders to confirm": "orders"})
+    console.click("Delete stream")
+    console.see("1 subscription will stop working: billing.")
+    assert server.get("/v1/streams/orders").status == 200
+    console.click("Delete anyway")
+    console.see("Create your first stream")
+    assert server.get("/v1/streams/orders").status == 404
