@@ -1,7 +1,10 @@
 """Helpers for the tests of statistics, problems and history."""
 
+import time
+
 import jsonschema
 
+from server import PATIENCE
 from test_openapi import CONTRACT
 
 
@@ -21,6 +24,15 @@ def problems(server):
     answer = server.get("/v1/problems")
     assert answer.status == 200, answer
     return conforming(answer.json, "/v1/problems")
+
+
+def wait_for_kinds(fetch, expected):
+    """Waits until the listing that `fetch` returns has exactly the `expected` problems, and returns them by kind."""
+    deadline = time.monotonic() + PATIENCE
+    while kinds(listing := fetch()) != expected:
+        assert time.monotonic() < deadline, listing
+        time.sleep(0.1)
+    return {item["kind"]: item for item in listing["items"]}
 
 
 def total(history, field):

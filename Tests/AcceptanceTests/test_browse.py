@@ -10,6 +10,8 @@ from monitoring import conforming
 from server import EventReader
 from tokens import Tokens
 
+NDJSON = {"Content-Type": "application/x-ndjson"}
+
 
 def browse(server, stream, query=""):
     answer = server.get(f"/v1/streams/{stream}/records:browse?{query}")
@@ -34,11 +36,11 @@ def test_pages_in_both_directions_agree_with_a_model(server, name, shards):
     server.create(name, {"shards": shards})
     for number in range(60):
         # A few large records make the estimated window too big for one read.
-        values = [{"n": number, "pad": "x" * (300_000 if number % 20 == 7 and index < 2 else 5)}
+        values = [{"k": draw.choice("abc"), "pad": "x" * (300_000 if number % 20 == 7 and index < 2 else 5)}
                   for index in range(draw.randrange(1, 9))]
         lines = "".join(json.dumps(value) + "\n" for value in values)
-        headers = {"Content-Type": "application/x-ndjson", "Record-Key": draw.choice("abc")}
-        assert server.append(name, lines, headers, shard=draw.randrange(shards), raw=True).status == 200
+        answer = server.append(name, lines, NDJSON, shard=draw.randrange(shards), raw=True, query="?key_pointer=/k")
+        assert answer.status == 200, answer
     assert server.request("POST", f"/v1/streams/{name}/shards/0:trim", {"before": "3"}).status == 200
     model = sorted(server.read_all(name), key=lambda r: (r["timestamp"], r["shard"], int(r["offset"])))
     newest = conforming(browse(server, name, "limit=9"), "/v1/streams/{stream}/records:browse")

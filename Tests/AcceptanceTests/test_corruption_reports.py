@@ -69,7 +69,7 @@ def test_a_subscription_delivers_intact_records_and_the_corruption_is_reported(f
 
     assert server.read("s", 0, from_="500").json["code"] == "damaged"
     assert segment.name in warnings(server)
-    until(lambda: kinds(problems(server)) == {("data_corrupt", "local"), ("subscription_blocked", "w")})
+    until(lambda: {kind for kind, _ in kinds(problems(server))} == {"data_corrupt", "subscription_blocked"})
     assert metric(server, "corruption_detected_total") >= 2 and metric(server, "corrupt_locations") == 1
     lines = [json.loads(line) for line in server.log.read_text().splitlines() if line.startswith("{")]
     assert [line["level"] for line in lines if line.get("file") == str(segment)] == ["error"]

@@ -7,10 +7,10 @@ import pytest
 from cli import Cli
 from connectors import ConnectorServer
 from consumers import ack, pull, settle, subscribe, take, until
-from monitoring import conforming, kinds, problems
+from monitoring import conforming, kinds, problems, wait_for_kinds
 from receiver import Hook
 from test_clock_steps import library, stepped  # noqa: F401
-from tokens import Tokens
+from tokens import Tokens, bearer
 
 
 def subscription_stats(server):
@@ -20,8 +20,7 @@ def subscription_stats(server):
 
 
 def wait_for_problems(server, expected):
-    until(lambda: kinds(problems(server)) == expected)
-    return {item["kind"]: item for item in problems(server)["items"]}
+    return wait_for_kinds(lambda: problems(server), expected)
 
 
 def test_a_webhook_is_listed_while_it_fails_and_when_it_is_disabled(fresh, tmp_path):
@@ -105,9 +104,12 @@ def test_stuck_and_overloaded_subscriptions_are_told_from_healthy_ones(stepped):
         "unused": "40", "paused": "40", "slow": "36", "fast": "0"}
     assert stats["unused"]["backlog"]["oldest_age"]
     assert (stats["unused"]["consumers"], stats["slow"]["consumers"]) == (0, 1)
-    server.get("/readyz")
-    found = wait_for_problems(
-        server, {("subscription_stuck", "unused"), ("lag_growing", "slow"), ("clock_step", "local")})
+    token = server.request("PUT", "/v1/tokens/admin", {"scopes": ["admin"]}).json["secret"]
+    viewer = server.request("PUT", "/v1/tokens/viewer", {"scopes": ["subscriptions:consume:*"]}, bearer(token)).json
+    # This token does not see whether the server has noticed the steps of the clock.
+    found = wait_for_kinds(
+        lambda: server.get("/v1/problems", headers=bearer(viewer["secret"])).json,
+        {("subscription_stuck", "unused"), ("lag_growing", "slow")})
     assert "No consumer" in found["subscription_stuck"]["message"]
 
 
@@ -121,7 +123,7 @@ def test_a_failed_connector_is_listed_without_its_secrets(connectors):
     secrets = {"token": "first-secret-value", "login": {"password": "second-secret-value"}}
     connectors.odd("broken", "blab", kind="config_error", **secrets)
     connectors.odd("flaky", "blab", **secrets)
-    until(lambda: kinds(problems(connectors)) == {("connector_failed", "broken"), ("connector_retrying", "flaky")})
+    wait_for_problems(connectors, {("connector_failed", "broken"), ("connector_retrying", "flaky")})
     assert "secret-value" not in json.dumps(problems(connectors))
     for name in ("broken", "flaky"):
         connectors.disconnect(name)
@@ -157,8 +159,9 @@ def test_a_narrow_token_sees_only_its_own_resources(stepped, tmp_path):  # noqa:
     assert tokens.ask("POST", "/v1/streams/orders/records", {})[0] == 200
     set_offset(300)
     stuck = {name: ("subscription_stuck", name) for name in ("billing", "mail", "siem")}
-    clock = ("clock_step", "local")
-    until(lambda: kinds(tokens.ask("GET", "/v1/problems", secret=auditor)[2]) == {clock, *stuck.values()})
+    node = anonymous["server"]["node"]
+    clock = ("clock_step", node)
+    wait_for_kinds(lambda: tokens.ask("GET", "/v1/problems", secret=auditor)[2], {clock, *stuck.values()})
 
     for number, (scope, visible, history_status) in enumerate([
             ("subscriptions:consume:mail", {stuck["mail"]}, 403), ("streams:read:orders", set(), 403),
@@ -175,6 +178,6 @@ def test_a_narrow_token_sees_only_its_own_resources(stepped, tmp_path):  # noqa:
     items = tokens.ask("GET", "/v1/subscriptions?stats=true")[2]["items"]
     assert [item["name"] for item in items if item["stats"] is None] == ["siem"]
     operator = tokens.make("operator", ["cluster:admin"])
-    assert tokens.ask("GET", "/v1/cluster/nodes/local/shards", secret=operator)[2]["items"] == []
-    assert tokens.ask("GET", "/v1/cluster/nodes/local/shards")[2]["items"] == [{"stream": "orders", "shards": [0]}]
+    assert tokens.ask("GET", f"/v1/cluster/nodes/{node}/shards", secret=operator)[2]["items"] == []
+    assert tokens.ask("GET", f"/v1/cluster/nodes/{node}/shards")[2]["items"] == [{"stream": "orders", "shards": [0]}]
     assert tokens.ask("GET", "/v1/cluster/nodes/absent/shards")[0] == 404

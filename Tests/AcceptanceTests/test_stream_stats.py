@@ -103,13 +103,14 @@ def test_rates_and_history_count_every_append_read_and_deletion(fresh, tmp_path)
     ack(server, "reader", take(server, "reader", 20))
     assert server.request("DELETE", "/v1/streams/gone").status == 204
 
+    stored = sum(int(item["stats"]["bytes"]) for item in listed(server, "stats=true")["items"])
+
     def sampled():
-        history = conforming(server.get("/v1/history").json, "/v1/history")
-        stored = sum(int(item["stats"]["bytes"]) for item in listed(server, "stats=true")["items"])
+        history = server.get("/v1/history").json
         is_current = history["points"] and int(history["points"][-1]["stored_bytes"]) == stored
         return is_current and total(history, "read_records_per_second") == 570 and history
 
-    history = until(sampled)
+    history = conforming(until(sampled), "/v1/history")
     assert total(history, "appended_records_per_second") == 550
     assert total(history, "appended_bytes_per_second") > int(history["points"][-1]["stored_bytes"]) > 0
     assert total(history, "read_bytes_per_second") > 570
