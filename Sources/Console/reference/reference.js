@@ -1,86 +1,5 @@
-<!doctype html>
-<html lang="en">
-<meta charset="utf-8">
-<meta name="viewport" content="width=device-width,initial-scale=1">
-<meta name="color-scheme" content="light dark">
-<title>Millrace API reference</title>
-<link rel="icon" href="data:,">
-<style>
-:root {
-  --ground: #f4f1ea; --sheet: #fffdf9; --ink: #24231f; --faint: #68645a; --line: #e0dacd;
-  --water: #1a6580; --wash: #e3eef1; --bad: #ab3826;
-  --mono: ui-monospace, "SF Mono", "Cascadia Mono", "DejaVu Sans Mono", Menlo, monospace;
-}
-@media (prefers-color-scheme: dark) {
-  :root {
-    --ground: #121517; --sheet: #191d20; --ink: #e8e5dc; --faint: #a19e94; --line: #2b3136;
-    --water: #7cc3da; --wash: #1d2b31; --bad: #f18a76;
-  }
-}
-* { box-sizing: border-box; }
-[hidden] { display: none !important; }
-html { scroll-padding-top: 1rem; }
-body {
-  margin: 0; background: var(--ground); color: var(--ink);
-  font: 15px/1.55 system-ui, -apple-system, "Segoe UI", "DejaVu Sans", sans-serif;
-}
-a { color: var(--water); text-underline-offset: .15em; }
-:focus-visible { outline: 2px solid var(--water); outline-offset: 2px; }
-nav {
-  position: fixed; inset: 0 auto 0 0; width: 19rem; overflow: auto; padding: 1.2rem 1rem 2rem 1.5rem;
-  border-right: 1px solid var(--line);
-}
-nav h2 { margin: 1.1rem 0 .2rem; font-size: .8rem; font-weight: 600; color: var(--faint); }
-nav a { display: block; padding: .12rem 0; color: var(--ink); text-decoration: none; overflow-wrap: anywhere; }
-nav a:hover { color: var(--water); text-decoration: underline; }
-nav input {
-  width: 100%; font: inherit; color: var(--ink); background: var(--sheet); padding: .4rem .6rem;
-  border: 1px solid var(--line); border-radius: 7px;
-}
-main { margin-left: 19rem; padding: 1.2rem 2rem 40vh; max-width: 68rem; }
-h1 { margin: 0 0 .6rem; font-size: 1.15rem; font-weight: 650; color: var(--water); }
-main h2 { margin: 2.6rem 0 0; font-size: 1.35rem; font-weight: 600; }
-p { margin: .5rem 0; max-width: 46rem; }
-ul { margin: .5rem 0; padding-left: 1.2rem; max-width: 46rem; }
-code, pre, .path { font-family: var(--mono); font-size: .87em; }
-code { background: var(--wash); border-radius: 4px; padding: .08em .3em; }
-article, .schema { margin: 1.4rem 0; padding: 1rem 1.3rem; background: var(--sheet); border: 1px solid var(--line); border-radius: 9px; }
-article h3, .schema h3 { margin: 0; font-size: 1.05rem; font-weight: 600; }
-article h4 { margin: 1.1rem 0 .2rem; font-size: .8rem; font-weight: 600; color: var(--faint); }
-.path { margin: .25rem 0 .5rem; overflow-wrap: anywhere; }
-.path b { color: var(--water); }
-pre { margin: .4rem 0; padding: .7rem .9rem; background: var(--ground); border-radius: 7px; white-space: pre-wrap; overflow-wrap: anywhere; }
-.fields { width: 100%; border-collapse: collapse; }
-.fields td { padding: .35rem .8rem .35rem 0; vertical-align: top; border-top: 1px solid var(--line); }
-.fields td > :first-child { margin-top: 0; }
-.fields td > :last-child { margin-bottom: 0; }
-.fields td:first-child { width: 13rem; font-family: var(--mono); font-size: .87em; overflow-wrap: anywhere; }
-.fields .type { color: var(--faint); font-size: .87em; }
-.fields .in { font: .92em system-ui, sans-serif; color: var(--faint); }
-.fields em { font: .8em system-ui, sans-serif; color: var(--bad); }
-details { margin: .3rem 0; }
-details > .fields { margin: .3rem 0 .3rem .8rem; width: calc(100% - .8rem); }
-summary { cursor: pointer; color: var(--water); width: fit-content; }
-#notice { color: var(--bad); }
-@media (max-width: 56rem) {
-  nav { position: static; width: auto; max-height: 40vh; border: 0; border-bottom: 1px solid var(--line); }
-  main { margin: 0; padding: 1rem; }
-  .fields td, .fields td:first-child { display: block; width: auto; padding: .1rem 0; border: 0; }
-  .fields td:first-child { padding-top: .5rem; border-top: 1px solid var(--line); }
-}
-</style>
-<nav aria-label="Operations">
-  <input type="search" id="search" placeholder="Search" aria-label="Search operations">
-  <section id="best"></section>
-  <div id="index"></div>
-  <p id="no-results" role="status" hidden>No operations match your search.</p>
-</nav>
-<main>
-  <h1>Millrace API reference</h1>
-  <p id="notice" role="status">Loading <a href="/openapi.yaml">openapi.yaml</a> …</p>
-  <div id="content"></div>
-</main>
-<script>
+// @ts-nocheck
+/* eslint-disable */
 "use strict";
 
 /** Reads as much of YAML 1.2 as openapi.yaml is written in: what else there is would be a SyntaxError. */
@@ -392,5 +311,3 @@ fetch("/openapi.yaml").then(async answer => {
   notice.style.color = "inherit";
   document.getElementById(location.hash.slice(1))?.scrollIntoView();
 }).catch(error => { notice.textContent = `Cannot display openapi.yaml: ${error.message}`; });
-</script>
-</html>
