@@ -10,6 +10,45 @@ static const unsigned char openapi[] = {
 const millrace_document millrace_openapi = {openapi, sizeof openapi};
 
 static const millrace_console_file files[] = {
+  {"cluster/events.js", (const unsigned char[]){
+#embed "../Console/cluster/events.js" suffix(,)
+  0}},
+  {"cluster/health.js", (const unsigned char[]){
+#embed "../Console/cluster/health.js" suffix(,)
+  0}},
+  {"cluster/nodes.js", (const unsigned char[]){
+#embed "../Console/cluster/nodes.js" suffix(,)
+  0}},
+  {"connectors/configuration.js", (const unsigned char[]){
+#embed "../Console/connectors/configuration.js" suffix(,)
+  0}},
+  {"connectors/detail.js", (const unsigned char[]){
+#embed "../Console/connectors/detail.js" suffix(,)
+  0}},
+  {"connectors/editor.js", (const unsigned char[]){
+#embed "../Console/connectors/editor.js" suffix(,)
+  0}},
+  {"connectors/json-schema.js", (const unsigned char[]){
+#embed "../Console/connectors/json-schema.js" suffix(,)
+  0}},
+  {"connectors/list.js", (const unsigned char[]){
+#embed "../Console/connectors/list.js" suffix(,)
+  0}},
+  {"connectors/log.js", (const unsigned char[]){
+#embed "../Console/connectors/log.js" suffix(,)
+  0}},
+  {"connectors/model.js", (const unsigned char[]){
+#embed "../Console/connectors/model.js" suffix(,)
+  0}},
+  {"connectors/schema-form.js", (const unsigned char[]){
+#embed "../Console/connectors/schema-form.js" suffix(,)
+  0}},
+  {"connectors/schema-inputs.js", (const unsigned char[]){
+#embed "../Console/connectors/schema-inputs.js" suffix(,)
+  0}},
+  {"connectors/stream-selection.js", (const unsigned char[]){
+#embed "../Console/connectors/stream-selection.js" suffix(,)
+  0}},
   {"core/api.js", (const unsigned char[]){
 #embed "../Console/core/api.js" suffix(,)
   0}},
@@ -18,6 +57,9 @@ static const millrace_console_file files[] = {
   0}},
   {"core/curl.js", (const unsigned char[]){
 #embed "../Console/core/curl.js" suffix(,)
+  0}},
+  {"core/documents.js", (const unsigned char[]){
+#embed "../Console/core/documents.js" suffix(,)
   0}},
   {"core/dom.js", (const unsigned char[]){
 #embed "../Console/core/dom.js" suffix(,)
@@ -46,11 +88,23 @@ static const millrace_console_file files[] = {
   {"core/sign-in.js", (const unsigned char[]){
 #embed "../Console/core/sign-in.js" suffix(,)
   0}},
+  {"core/theme.js", (const unsigned char[]){
+#embed "../Console/core/theme.js" suffix(,)
+  0}},
   {"docs.html", (const unsigned char[]){
 #embed "../Console/docs.html" suffix(,)
   0}},
   {"index.html", (const unsigned char[]){
 #embed "../Console/index.html" suffix(,)
+  0}},
+  {"pages/audit.js", (const unsigned char[]){
+#embed "../Console/pages/audit.js" suffix(,)
+  0}},
+  {"pages/cluster.js", (const unsigned char[]){
+#embed "../Console/pages/cluster.js" suffix(,)
+  0}},
+  {"pages/connectors.js", (const unsigned char[]){
+#embed "../Console/pages/connectors.js" suffix(,)
   0}},
   {"pages/overview.js", (const unsigned char[]){
 #embed "../Console/pages/overview.js" suffix(,)
@@ -58,11 +112,38 @@ static const millrace_console_file files[] = {
   {"pages/streams.js", (const unsigned char[]){
 #embed "../Console/pages/streams.js" suffix(,)
   0}},
+  {"pages/subscriptions.js", (const unsigned char[]){
+#embed "../Console/pages/subscriptions.js" suffix(,)
+  0}},
+  {"pages/tokens.js", (const unsigned char[]){
+#embed "../Console/pages/tokens.js" suffix(,)
+  0}},
+  {"reference/description.js", (const unsigned char[]){
+#embed "../Console/reference/description.js" suffix(,)
+  0}},
+  {"reference/fields.js", (const unsigned char[]){
+#embed "../Console/reference/fields.js" suffix(,)
+  0}},
+  {"reference/markdown.js", (const unsigned char[]){
+#embed "../Console/reference/markdown.js" suffix(,)
+  0}},
+  {"reference/operation.js", (const unsigned char[]){
+#embed "../Console/reference/operation.js" suffix(,)
+  0}},
   {"reference/reference.css", (const unsigned char[]){
 #embed "../Console/reference/reference.css" suffix(,)
   0}},
   {"reference/reference.js", (const unsigned char[]){
 #embed "../Console/reference/reference.js" suffix(,)
+  0}},
+  {"reference/response.js", (const unsigned char[]){
+#embed "../Console/reference/response.js" suffix(,)
+  0}},
+  {"reference/try.js", (const unsigned char[]){
+#embed "../Console/reference/try.js" suffix(,)
+  0}},
+  {"reference/yaml.js", (const unsigned char[]){
+#embed "../Console/reference/yaml.js" suffix(,)
   0}},
   {"streams/append.js", (const unsigned char[]){
 #embed "../Console/streams/append.js" suffix(,)
@@ -100,8 +181,44 @@ static const millrace_console_file files[] = {
   {"style/icon.svg", (const unsigned char[]){
 #embed "../Console/style/icon.svg" suffix(,)
   0}},
+  {"style/operations.css", (const unsigned char[]){
+#embed "../Console/style/operations.css" suffix(,)
+  0}},
   {"style/pages.css", (const unsigned char[]){
 #embed "../Console/style/pages.css" suffix(,)
+  0}},
+  {"subscriptions/actions.js", (const unsigned char[]){
+#embed "../Console/subscriptions/actions.js" suffix(,)
+  0}},
+  {"subscriptions/detail.js", (const unsigned char[]){
+#embed "../Console/subscriptions/detail.js" suffix(,)
+  0}},
+  {"subscriptions/form.js", (const unsigned char[]){
+#embed "../Console/subscriptions/form.js" suffix(,)
+  0}},
+  {"subscriptions/list.js", (const unsigned char[]){
+#embed "../Console/subscriptions/list.js" suffix(,)
+  0}},
+  {"subscriptions/messages.js", (const unsigned char[]){
+#embed "../Console/subscriptions/messages.js" suffix(,)
+  0}},
+  {"subscriptions/model.js", (const unsigned char[]){
+#embed "../Console/subscriptions/model.js" suffix(,)
+  0}},
+  {"subscriptions/seek.js", (const unsigned char[]){
+#embed "../Console/subscriptions/seek.js" suffix(,)
+  0}},
+  {"subscriptions/summary.js", (const unsigned char[]){
+#embed "../Console/subscriptions/summary.js" suffix(,)
+  0}},
+  {"subscriptions/webhook.js", (const unsigned char[]){
+#embed "../Console/subscriptions/webhook.js" suffix(,)
+  0}},
+  {"tokens/dialogs.js", (const unsigned char[]){
+#embed "../Console/tokens/dialogs.js" suffix(,)
+  0}},
+  {"tokens/scopes.js", (const unsigned char[]){
+#embed "../Console/tokens/scopes.js" suffix(,)
   0}},
   {"ui/basics.js", (const unsigned char[]){
 #embed "../Console/ui/basics.js" suffix(,)
@@ -121,11 +238,20 @@ static const millrace_console_file files[] = {
   {"ui/icon.js", (const unsigned char[]){
 #embed "../Console/ui/icon.js" suffix(,)
   0}},
+  {"ui/inputs.js", (const unsigned char[]){
+#embed "../Console/ui/inputs.js" suffix(,)
+  0}},
   {"ui/json-view.js", (const unsigned char[]){
 #embed "../Console/ui/json-view.js" suffix(,)
   0}},
   {"ui/pairs.js", (const unsigned char[]){
 #embed "../Console/ui/pairs.js" suffix(,)
+  0}},
+  {"ui/resource.js", (const unsigned char[]){
+#embed "../Console/ui/resource.js" suffix(,)
+  0}},
+  {"ui/secret.js", (const unsigned char[]){
+#embed "../Console/ui/secret.js" suffix(,)
   0}},
   {"ui/table.js", (const unsigned char[]){
 #embed "../Console/ui/table.js" suffix(,)

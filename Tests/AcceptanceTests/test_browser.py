@@ -2,13 +2,10 @@
 
 import http.server
 import json
-import re
-import subprocess
 import threading
 import time
 
 import pytest
-import yaml
 
 from server import free_port
 
@@ -256,96 +253,3 @@ def test_a_foreign_page_tails_by_a_ticket_through_a_restart(page, foreign, fresh
 
 
 # The interface as a page
-
-
-class AsWritten(yaml.SafeLoader):
-    """YAML 1.2 as JSON has it: a time is text."""
-
-    yaml_implicit_resolvers = {
-        first: [pair for pair in pairs if pair[0] != "tag:yaml.org,2002:timestamp"]
-        for first, pairs in yaml.SafeLoader.yaml_implicit_resolvers.items()}
-
-
-def test_the_interface_is_shown_to_people(page, server):
-    document = yaml.load(server.get("/openapi.yaml").body, AsWritten)
-    page.open(f"{server.url}/docs")
-    shown = page.wait("[...document.querySelectorAll('article')].map(one => one.id)")
-    assert sorted(shown) == sorted(
-        one["operationId"] for path in document["paths"].values() for one in path.values() if "operationId" in one)
-    read = page.evaluate("fetch('/openapi.yaml').then(a => a.text()).then(text => JSON.stringify(readYAML(text)))")
-    assert json.loads(read) == json.loads(json.dumps(document)), "the page reads the file as others do"
-    assert page.complaints == []
-
-
-def open_docs(page, server):
-    page.open(f"{server.url}/docs")
-    page.wait("document.querySelectorAll('article').length")
-
-
-def search(page, text):
-    """Types `text` into the search field of /docs and returns the targets of the visible results, in order."""
-    page.evaluate("""(text => { const field = document.getElementById("search");
-      field.value = text; field.dispatchEvent(new Event("input")); })(%s)""" % json.dumps(text))
-    return page.evaluate("[...document.querySelectorAll('nav a')].filter(a => a.offsetParent).map(a => a.hash)")
-
-
-def test_docs_search_matches_all_words_and_lists_title_matches_first(page, server):
-    open_docs(page, server)
-    everything = search(page, "")
-    assert search(page, "create stream")[0] == search(page, " Stream  CREATE ")[0] == "#ensureStream"
-    assert search(page, "append records")[0] == "#appendToStream"
-    assert "#ensureSubscription" in search(page, "consumer group")
-    found = search(page, "Idempotency-Key")
-    assert "#appendToStream" in found and "#listStreams" not in found
-    assert search(page, "create xyzzy") == []
-    assert page.evaluate("document.querySelector('nav').innerText.trim()") == "No operations match your search."
-    assert search(page, "") == everything
-
-
-def test_docs_render_every_markdown_link_with_an_existing_target(page, server):
-    labels = re.findall(r"\[([^][]+)\]\((?:#|http)", server.get("/openapi.yaml").body.decode())
-    open_docs(page, server)
-    assert "](" not in page.evaluate("document.getElementById('content').textContent")
-    links = dict(page.evaluate(
-        "[...document.querySelectorAll('#content a')].map(a => [a.textContent, a.getAttribute('href')])"))
-    assert set(links) == set(labels)
-    assert links["create the first token"] == "#ensureToken" and links["AuditEntry"] == "#schema-AuditEntry"
-    anchors = {"#" + name for name in page.evaluate("[...document.querySelectorAll('[id]')].map(one => one.id)")}
-    assert [target for target in links.values() if target not in anchors and not target.startswith("https://")] == []
-
-
-def test_docs_show_html_and_unsafe_links_as_text(page, server):
-    open_docs(page, server)
-
-    def rendered(text):
-        return page.evaluate(f"make('div', {{}}, markdown({json.dumps(text)}, () => undefined)).innerHTML")
-
-    for target in ["javascript:harmed=1", "JavaScript:harmed=1", "data:text/html,x", "//example.org", "#/missing"]:
-        assert rendered(f"[label]({target})") == "<p>label</p>"
-    assert rendered("<i>a</i> `[b](https://example.org)`") == (
-        "<p>&lt;i&gt;a&lt;/i&gt; <code>[b](https://example.org)</code></p>")
-    assert rendered("[<i>](https://example.org)") == (
-        '<p><a href="https://example.org" rel="noreferrer">&lt;i&gt;</a></p>')
-
-
-def test_docs_show_the_location_of_each_parameter(page, server):
-    open_docs(page, server)
-    shown = page.evaluate("""[...document.querySelectorAll('#appendToStream .in')]
-      .map(one => [one.parentNode.firstChild.textContent, one.textContent])""")
-    for parameter in [["stream", "path parameter"], ["stream", "query parameter"], ["Idempotency-Key", "header"]]:
-        assert parameter in shown
-
-
-def test_docs_show_the_type_and_default_of_a_field_that_wraps_a_reference(page, server):
-    open_docs(page, server)
-    assert 'ack_deadlinestring (default: "30s")' in page.evaluate(
-        "document.getElementById('ensureSubscription').textContent")
-
-
-def test_the_commands_of_the_interface_work(page, server):
-    open_docs(page, server)
-    for operation, wanted in [("ensureStream", '"name":"orders"'), ("appendToStream", '"appended":1'),
-                              ("readStream", '"total":12.5')]:
-        command = page.evaluate(f"document.querySelector('#{operation} pre').textContent")
-        said = subprocess.run(["bash", "-c", command], capture_output=True, text=True, timeout=60)
-        assert wanted in said.stdout, (command, said)

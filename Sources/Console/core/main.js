@@ -45,7 +45,7 @@ async function render() {
   visit = new AbortController();
   const route = { ...currentRoute(), signal: visit.signal };
   const focusedName = focusName(document.activeElement);
-  for (const dialog of document.querySelectorAll("dialog")) dialog.close();
+  for (const dialog of document.querySelectorAll("dialog")) if (!dialog.matches(".persistent")) dialog.close();
   updateNavigation(phase === "ready" ? route.page : null);
   const slow = setTimeout(() => route.signal.aborted || replace(main, loadingState()), 200);
   const children = await content(route).catch(error => (route.signal.aborted ? null : failedPage(error)));

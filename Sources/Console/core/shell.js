@@ -5,6 +5,7 @@ import { connection } from "./connection.js";
 import { h, replace, update } from "./dom.js";
 import { href } from "./router.js";
 import { caller, can, isSessionTemporary, signOut } from "./session.js";
+import { applyTheme, toggleTheme } from "./theme.js";
 
 /**
  * The pages in the order of the navigation. Each has a module `pages/ID.js`.
@@ -40,22 +41,6 @@ const menuButton = button("Menu", () => setMenuOpen(menuButton.getAttribute("ari
  */
 function setMenuOpen(isOpen) {
   menuButton.setAttribute("aria-expanded", String(isOpen));
-}
-
-/** @param {string | null} [theme] "light" or "dark" to store a choice. Without it, applies the stored one. */
-function applyTheme(theme) {
-  try {
-    if (theme) localStorage.setItem("theme", theme);
-    theme = localStorage.getItem("theme");
-  } catch {
-    // Storage is disabled, so the choice lasts until the page is reloaded.
-  }
-  if (theme) document.documentElement.dataset.theme = theme;
-}
-
-function toggleTheme() {
-  const chosen = document.documentElement.dataset.theme;
-  applyTheme((chosen ? chosen === "dark" : matchMedia("(prefers-color-scheme: dark)").matches) ? "light" : "dark");
 }
 
 export function mountShell() {
