@@ -623,7 +623,7 @@ paths:
           in: query
           description: |
             The position: `tail`, `earliest`, a time (`@TIME`), or an offset if only one shard is read. The default is
-            `tail` going backward and `earliest` going forward. Records that were trimmed are passed over, and an
+            `tail` going backward and `earliest` going forward. Records that were trimmed are skipped, and an
             offset beyond the tail returns 416 `beyond_tail`.
           schema: { type: string }
         - name: cursor
@@ -2616,8 +2616,7 @@ paths:
           content:
             text/html:
               schema: { type: string }
-        "304": &unchanged
-          description: The file has not changed. Its ETag matches `If-None-Match`.
+        "304": { $ref: "#/components/responses/FileUnchanged" }
         "400": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
 
@@ -2630,7 +2629,7 @@ paths:
       description: Returns the console, so that opening the server's address in a browser shows it.
       responses:
         "200": *html
-        "304": *unchanged
+        "304": { $ref: "#/components/responses/FileUnchanged" }
         "400": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
 
@@ -2645,7 +2644,7 @@ paths:
         ignores the query string, which only the page's script reads.
       responses:
         "200": *html
-        "304": *unchanged
+        "304": { $ref: "#/components/responses/FileUnchanged" }
         "400": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
 
@@ -2658,7 +2657,7 @@ paths:
       description: Returns the same page as `/console`.
       responses:
         "200": *html
-        "304": *unchanged
+        "304": { $ref: "#/components/responses/FileUnchanged" }
         "400": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
 
@@ -2678,7 +2677,7 @@ paths:
       description: Returns the console, opened at this page.
       responses:
         "200": *html
-        "304": *unchanged
+        "304": { $ref: "#/components/responses/FileUnchanged" }
         "400": { $ref: "#/components/responses/Problem" }
         "404": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
@@ -2705,7 +2704,7 @@ paths:
       description: Returns the console, opened at this resource.
       responses:
         "200": *html
-        "304": *unchanged
+        "304": { $ref: "#/components/responses/FileUnchanged" }
         "400": { $ref: "#/components/responses/Problem" }
         "404": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
@@ -2740,7 +2739,7 @@ paths:
               schema: { type: string }
             image/svg+xml:
               schema: { type: string }
-        "304": *unchanged
+        "304": { $ref: "#/components/responses/FileUnchanged" }
         "400": { $ref: "#/components/responses/Problem" }
         "404": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
@@ -3049,6 +3048,8 @@ components:
       schema: { type: string }
 
   responses:
+    FileUnchanged:
+      description: The file has not changed. Its ETag matches `If-None-Match`.
     Problem:
       description: An error, in the problem details format of RFC 9457.
       headers:
