@@ -9,7 +9,7 @@ from playwright.sync_api import expect
 
 from chromium import BINARY
 
-TIMEOUT_MS = 30_000
+TIMEOUT_MS = 1000 * int(os.environ.get("CONSOLE_TIMEOUT_SECONDS", "30"))
 DESKTOP = {"width": 1280, "height": 800}
 PHONE = {"width": 390, "height": 844}
 expect.set_options(timeout=TIMEOUT_MS)
