@@ -95,7 +95,8 @@ export function replace(parent, ...children) {
 /**
  * Makes the children of `parent` look like `children` by changing the existing nodes, which preserves focus, selection
  * and scroll positions. The new nodes may be discarded, so their handlers must use `event.currentTarget` instead of
- * referring to them. Wrap a component that does refer to its own nodes in `stateful`.
+ * referring to them. Wrap a component that does refer to its own nodes in `stateful`. An element with the
+ * attribute `data-transient` is left in place, and must remove itself.
  * @param {Element} parent
  * @param {...Child} children
  */
@@ -129,7 +130,7 @@ function updateChildren(parent, wanted) {
   const existing = new Map();
   const offered = new Set(wanted);
   for (const node of [...parent.childNodes].reverse()) {
-    if (offered.has(node)) continue;
+    if (offered.has(node) || (node instanceof Element && node.hasAttribute("data-transient"))) continue;
     const similar = existing.get(identity(node));
     if (similar) similar.push(node);
     else existing.set(identity(node), [node]);

@@ -29,7 +29,9 @@ export function plural(value, noun, nouns = `${noun}s`) {
  * @param {Numeric} value
  */
 export function compact(value) {
-  return short.format(Number(value));
+  const number = Number(value);
+  if (number > 0 && number < 0.05) return "<0.1";
+  return short.format(number < 100 ? Math.round(number * 10) / 10 : number);
 }
 
 /**

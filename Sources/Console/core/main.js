@@ -3,10 +3,12 @@ import { emptyState, pageHeader } from "../ui/basics.js";
 import { errorState, loadingState } from "../ui/view.js";
 import { ApiError } from "./api.js";
 import { connection, reportLost, sleep } from "./connection.js";
-import { replace } from "./dom.js";
+import { h, replace } from "./dom.js";
 import { currentRoute, router, startRouter } from "./router.js";
 import { refreshCaller, session } from "./session.js";
 import { PAGES, canOpen, main, mountShell, updateNavigation } from "./shell.js";
+
+const LOADING_DELAY_MS = 250;
 
 /** @type {"starting" | "signedOut" | "ready"} */
 let phase = "starting";
@@ -15,7 +17,7 @@ let renderedPath = "";
 
 /** @param {import("./router.js").Route} route @returns {Promise<import("./dom.js").Child>} */
 async function content(route) {
-  if (phase === "signedOut") return (await import("./sign-in.js")).signInPage(start);
+  if (phase === "signedOut") return (await import("./sign-in.js")).signInPage();
   const page = PAGES.find(({ id }) => id === route.page);
   if (!page) return [pageHeader({ title: "Page not found" }), emptyState("The console has no such page", "Choose a page from the menu.")];
   if (canOpen(page.id)) return (await import(`../pages/${page.id}.js`)).default(route);
@@ -39,19 +41,41 @@ function failedPage(error) {
   return [pageHeader({ title: "Cannot load this page" }), errorState(error, () => location.reload())];
 }
 
+/**
+ * Resolves when no part of `page` is loading any more, or with `deadline`.
+ * @param {Element} page
+ * @param {Promise<void>} deadline
+ */
+async function whenLoaded(page, deadline) {
+  if (!page.querySelector(".loading")) return;
+  /** @type {MutationObserver | undefined} */
+  let observer;
+  await new Promise(resolve => {
+    observer = new MutationObserver(() => page.querySelector(".loading") || resolve(null));
+    observer.observe(page, { childList: true, subtree: true });
+    deadline.then(resolve);
+  });
+  observer?.disconnect();
+}
+
 async function render() {
   if (phase === "starting") return;
   visit.abort();
   visit = new AbortController();
   const route = { ...currentRoute(), signal: visit.signal };
   const focusedName = focusName(document.activeElement);
-  for (const dialog of document.querySelectorAll("dialog")) dialog.close();
   updateNavigation(phase === "ready" ? route.page : null);
-  const slow = setTimeout(() => route.signal.aborted || replace(main, loadingState()), 200);
-  const children = await content(route).catch(error => (route.signal.aborted ? null : failedPage(error)));
-  clearTimeout(slow);
+  // The previous page stays until the next one has its data, so that a fast response causes no flicker.
+  main.inert = true;
+  const grace = sleep(renderedPath ? LOADING_DELAY_MS : 0, route.signal);
+  let isBuilt = false;
+  grace.then(() => isBuilt || route.signal.aborted || replace(main, loadingState()));
+  const next = h("div", null, await content(route).catch(error => (route.signal.aborted ? null : failedPage(error))));
+  isBuilt = true;
+  await whenLoaded(next, grace);
   if (route.signal.aborted) return;
-  replace(main, children);
+  replace(main, [...next.childNodes]);
+  main.inert = false;
   const title = phase === "ready" ? [route.name, PAGES.find(({ id }) => id === route.page)?.title] : ["Sign in"];
   document.title = [...title, "Millrace"].filter(Boolean).join(" · ");
   if (renderedPath === location.pathname) {
@@ -82,6 +106,7 @@ async function start() {
       render();
     } catch (error) {
       if (error instanceof ApiError && error.status === 401) return;
+      main.inert = false;
       replace(main, pageHeader({ title: "Millrace" }), errorState(error, () => location.reload()));
       await sleep(3000);
     }
@@ -91,9 +116,12 @@ async function start() {
 mountShell();
 startRouter();
 replace(main, loadingState());
-router.addEventListener("change", render);
-// A page may be showing a new token's secret, so a change of the caller updates only the navigation.
+router.addEventListener("change", () => {
+  for (const dialog of document.querySelectorAll("dialog")) if (!dialog.matches(".persistent")) dialog.close();
+  render();
+});
 session.addEventListener("change", () => phase === "ready" && updateNavigation(currentRoute().page));
+session.addEventListener("signin", () => phase === "signedOut" && start());
 connection.addEventListener("restored", () => phase === "ready" && refreshCaller().catch(() => {}));
 connection.addEventListener("unauthenticated", () => {
   if (phase === "signedOut") return;

@@ -17,7 +17,7 @@ export let caller = {
 /** Whether the session ends when the page is reloaded, because the browser cannot use the session cookie. */
 export let isSessionTemporary = false;
 
-/** Emits `change` after the caller or its scopes have changed. */
+/** Emits `change` after the caller or its scopes have changed, and `signin` after a successful sign-in. */
 export const session = new EventTarget();
 
 let clockOffsetMs = 0;
@@ -73,6 +73,7 @@ export async function signIn(token) {
   isSessionTemporary = !hasCookie || !(await fetch("/v1/whoami", { cache: "no-store" })).ok;
   setBearerToken(isSessionTemporary ? token : "");
   await refreshCaller();
+  session.dispatchEvent(new Event("signin"));
 }
 
 /**

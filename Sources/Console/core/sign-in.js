@@ -4,8 +4,7 @@ import { FieldError, field, form } from "../ui/form.js";
 import { h } from "./dom.js";
 import { signIn } from "./session.js";
 
-/** @param {() => void} onSignedIn */
-export function signInPage(onSignedIn) {
+export function signInPage() {
   return h("div", { class: "sign-in card" },
     h("h1", { tabindex: -1 }, "Sign in to Millrace"),
     h("p", { class: "muted" }, "This server requires a token. The console shows what the token's scopes allow."),
@@ -24,7 +23,6 @@ export function signInPage(onSignedIn) {
       async submit({ token }) {
         if (!/^[!-~]+$/.test(token.trim())) throw new FieldError("token", "A token consists of ASCII characters without spaces.");
         await signIn(token.trim());
-        onSignedIn();
       },
     }));
 }

@@ -8,6 +8,7 @@ import { can, serverNow } from "../core/session.js";
 import { badge, button, emptyState, notice } from "../ui/basics.js";
 import { codeBlock, curlButton } from "../ui/copy.js";
 import { FieldError, field, form } from "../ui/form.js";
+import { icon } from "../ui/icon.js";
 import { cut } from "../ui/json-view.js";
 import { table } from "../ui/table.js";
 import { view } from "../ui/view.js";
@@ -66,7 +67,7 @@ function filters(stream, { shard, key }, from) {
   showFieldsFor(start, fields);
   const shards = Array.from({ length: stream.shards }, (_, index) => String(index));
   return h("div", { class: "record-filters" }, form({
-    submitLabel: "Show records",
+    submitLabel: "Apply",
     body: [
       field({ label: "Key", name: "key", value: key, placeholder: "Any key" }),
       stream.shards > 1 && field({ label: "Shard", name: "shard", value: shard, options: stream.shards > SHARDS_TOGETHER_MAX ? shards : [["", "All shards"], ...shards] }),
@@ -105,7 +106,7 @@ function pageLinks({ stream, shard, key }, shown, isOldestFirst) {
   return h("nav", { class: "actions", "aria-label": "Pages" },
     button("Earliest", href("streams", stream, { shard, key, from: "earliest" }), { small: true, disabled: !shown.hasOlder }),
     button("Older", link("backward", shown.older), { small: true, icon: "left", disabled: !shown.hasOlder }),
-    button("Newer", link("forward", shown.newer), { small: true, icon: "right", disabled: shown.isFollowing }),
+    button(["Newer", icon("right")], link("forward", shown.newer), { small: true, disabled: shown.isFollowing }),
     button("Latest", href("streams", stream, { shard, key }), { small: true, disabled: shown.isFollowing && !isOldestFirst }));
 }
 

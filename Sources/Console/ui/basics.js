@@ -92,7 +92,7 @@ export function pageHeader({ title, parent, badges, description, actions }) {
   return h("div", { class: "page-header" },
     h("div", { class: "page-title" },
       parent && h("a", { class: "parent", href: parent.href }, icon("left"), parent.title),
-      h("div", { class: "row" }, h("h1", { tabindex: -1 }, title), badges),
+      h("div", { class: "row" }, h("h1", { tabindex: -1, title: typeof title === "string" && title.length > 40 ? title : null }, title), badges),
       description && h("p", { class: "muted" }, description)),
     h("div", { class: "actions" }, actions));
 }

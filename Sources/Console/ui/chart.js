@@ -31,10 +31,9 @@ function outlines(values, x, top) {
 export function sparkline(values, slots = 30) {
   const top = Math.max(0, ...values);
   const last = Math.max(slots, values.length) - 1;
-  const padded = top ? values : [0, 0];
-  const x = (/** @type {number} */ index) => (top ? 100 - (100 * (values.length - 1 - index)) / last : 100 * index);
-  return svg("svg", { class: top ? "sparkline" : "sparkline idle", viewBox: "0 0 100 100", preserveAspectRatio: "none", "aria-hidden": true },
-    outlines(padded, x, top || 1));
+  const x = (/** @type {number} */ index) => 100 - (100 * (values.length - 1 - index)) / last;
+  return svg("svg", { class: "sparkline", viewBox: "0 0 100 100", preserveAspectRatio: "none", "aria-hidden": true },
+    svg("path", { class: "grid", d: "M0,100H100" }), top > 0 && outlines(values, x, top));
 }
 
 /**

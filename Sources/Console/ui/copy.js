@@ -24,7 +24,7 @@ async function writeClipboard(text, source) {
 }
 
 /**
- * @param {string} title
+ * @param {import("../core/dom.js").Child} title
  * @param {string | (() => string | null)} text A function may return null to copy nothing.
  * @param {import("./basics.js").ButtonOptions} [options]
  */
@@ -35,7 +35,7 @@ export function copyButton(title, text, options) {
     if (value === null) return;
     await writeClipboard(value, element);
     // The message is inside the button, because a modal dialog would cover a toast.
-    const message = h("span", { class: "copied", role: "status" });
+    const message = h("span", { class: "copied", "data-transient": true, role: "status" });
     element.append(message);
     requestAnimationFrame(() => message.append("Copied"));
     setTimeout(() => message.remove(), 1500);
@@ -44,7 +44,7 @@ export function copyButton(title, text, options) {
 
 /** @param {Request | (() => Request | null)} request @param {import("./basics.js").ButtonOptions} [options] */
 export function curlButton(request, options) {
-  const element = copyButton("Copy as curl", () => {
+  const element = copyButton(h("span", { class: "curl-title" }, "Copy as curl"), () => {
     const current = typeof request === "function" ? request() : request;
     return current && curl(current);
   }, { icon: "terminal", kind: "quiet", ...options });

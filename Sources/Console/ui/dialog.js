@@ -52,10 +52,12 @@ export function formDialog({ title, body, submitLabel, request, submit, done, da
       return null;
     }
   };
+  /** @type {HTMLElement} */
+  const cancel = button("Cancel", () => element.close());
   /** @type {HTMLFormElement} */
   const content = form({
     body, submitLabel, danger,
-    actions: [request && curlButton(currentRequest), button("Cancel", () => element.close())],
+    actions: [request && curlButton(currentRequest), cancel],
     async submit(values) {
       const result = await (submit ? submit(values, content) : request && call(request(values)));
       element.close();
@@ -63,6 +65,7 @@ export function formDialog({ title, body, submitLabel, request, submit, done, da
     },
   });
   const element = dialog({ title, wide }, content);
+  if (document.activeElement?.closest(".form-actions")) cancel.focus();
   return element;
 }
 

@@ -85,18 +85,20 @@ export function showError(element, error) {
   for (const message of element.querySelectorAll(".field-error, .form-error")) replace(message);
   for (const control of element.querySelectorAll("[aria-invalid]")) control.removeAttribute("aria-invalid");
   if (!error) return;
-  const message = withCode(error instanceof Error ? error.message : String(error));
+  const text = error instanceof Error ? error.message : String(error);
   const control = controlFor(element, error);
   const place = control?.closest(".field")?.querySelector(".field-error");
   if (control && place) {
-    replace(place, message);
+    // Next to its field, a message does not need to start with the field's JSON pointer.
+    replace(place, withCode(text.replace(`${control.dataset.pointer}: `, "").replace(/^the /, "The ")));
+    control.addEventListener("input", () => showError(element, null), { once: true });
     control.setAttribute("aria-invalid", "true");
     control.closest("details")?.setAttribute("open", "");
     return control.focus();
   }
   const general = element.querySelector(".form-error");
   const isUncertain = error instanceof ApiError && error.problem.applied === "maybe";
-  if (general) replace(general, notice("bad", message, isUncertain && " The request may have taken effect."));
+  if (general) replace(general, notice("bad", withCode(text), isUncertain && " The request may have taken effect."));
   general?.scrollIntoView({ block: "nearest" });
 }
 

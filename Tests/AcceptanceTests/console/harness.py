@@ -7,8 +7,8 @@ import urllib.parse
 from axe_playwright_python.base import AXE_SCRIPT
 from playwright.sync_api import expect
 
-from chromium import BINARY
-
+BINARY = "/usr/bin/chromium-headless-shell"
+"""Chromium without its user interface, which would cost more CPU than the console itself."""
 TIMEOUT_MS = 1000 * int(os.environ.get("CONSOLE_TIMEOUT_SECONDS", "30"))
 DESKTOP = {"width": 1280, "height": 800}
 PHONE = {"width": 390, "height": 844}
@@ -61,7 +61,7 @@ class Console:
     @property
     def front(self):
         """The open dialog, or else the page. The choice is made again whenever a locator is resolved."""
-        return self.page.locator("dialog[open], body:not(:has(dialog[open]))").last
+        return self.page.locator("dialog[open], body:not(:has(dialog[open], main[inert]))").last
 
     def click(self, name):
         """Clicks the button or link with exactly this name."""

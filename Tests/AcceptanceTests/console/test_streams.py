@@ -15,7 +15,7 @@ def test_search_sort_and_paging(console, fresh):
     console.see("50 of 53 streams")
     console.click("Next")
     expect(names).to_have_text(["s50", "s51", "s52"])
-    page.get_by_label("Search streams").fill("7")
+    console.front.get_by_label("Search streams").fill("7")
     expect(names).to_have_text(["s07", "s17", "s27", "s37", "s47"])
     console.click("Name")
     expect(names.first).to_have_text("s47")
@@ -24,7 +24,7 @@ def test_search_sort_and_paging(console, fresh):
     expect(page.locator("th[aria-sort=descending]")).to_have_text("Records")
     console.check_accessibility()
     assert "search=7&sort=records" in console.copied() and page.url.endswith("?search=7&sort=records")
-    page.get_by_label("Search streams").fill("nothing")
+    console.front.get_by_label("Search streams").fill("nothing")
     console.see("No streams match")
 
 
