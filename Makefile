@@ -83,7 +83,7 @@ tidy: ## Check source conventions: module imports, size limits, banned APIs and 
 	python3 Tests/test_tidy.py
 	python3 Tests/tidy.py
 
-lint: deps-test ## Run ruff, mypy and shellcheck on all files except those in scripts/lint-exempt.txt
+lint: deps-test ## Run ruff, mypy, shellcheck, tsc and ESLint on all files except those in scripts/lint-exempt.txt
 	.venv/bin/python scripts/lint.py
 
 fmt: ## Format the Swift sources
@@ -131,7 +131,7 @@ fuzz: deps ## Run each fuzz target for FUZZ_SECONDS=600
 	fuzz/run.sh $(FUZZ_SECONDS)
 
 pictures: deps-test build ## Regenerate the console screenshots in docs/pictures
-	scripts/pictures.py
+	.venv/bin/python scripts/pictures.py
 
 bench: deps ## Benchmark Millrace against comparable systems (see bench/README.md)
 	bench/run.sh all

@@ -37,6 +37,7 @@ public final class Engine: Sendable {
   let connectorEpochs = ConnectorEpochs()
   private let isStopping = Atomic<Bool>(false)
   let chunkCacheBudget = CacheBudget()
+  let streamIndex = StreamIndexCache()
 
   /// Nil on a single server.
   var router: ShardRouter? { services.cluster.map { ShardRouter(engine: self, cluster: $0) } }
