@@ -4033,7 +4033,12 @@ components:
         record: { description: "The index of the invalid record, starting at 0.", type: integer }
         lines: { description: "For an upload, the number of lines that were processed, counted from the start of the body.", type: integer }
         appended: { description: "For an upload, the number of records that the processed lines produced.", type: integer }
-        position: { description: The byte position of the error., $ref: "#/components/schemas/UInt64" }
+        position:
+          description: The position of the error, starting at 0. It counts Unicode code points in SQL, and bytes elsewhere.
+          $ref: "#/components/schemas/UInt64"
+        clause:
+          description: For SQL errors, the text that `position` refers to. `ticket` is the condition that a ticket pins.
+          enum: [sql, where, select, ticket]
         limit: { description: The name of the limit that was exceeded., type: string }
         max: { description: The maximum value that the limit allows., $ref: "#/components/schemas/UInt64" }
         fields: { description: The fields whose values differ from the existing settings., type: array, items: { type: string } }
@@ -4153,6 +4158,12 @@ components:
         - connector_refused
         - connector_program_failed
         - secret_missing
+        - invalid_sql
+        - sql_unknown_stream
+        - sql_failed
+        - sql_limit_exceeded
+        - sql_busy
+        - sql_unavailable
         - token_not_found
         - last_admin
         - trimmed
@@ -4244,6 +4255,12 @@ x-problem-codes:
   connector_refused: { status: 422, title: "Connector rejected the configuration", retryable: false }
   connector_program_failed: { status: 502, title: "Connector program failed", retryable: true }
   secret_missing: { status: 422, title: "No stored secret to keep", retryable: false }
+  invalid_sql: { status: 422, title: "Invalid SQL", retryable: false }
+  sql_unknown_stream: { status: 422, title: "SQL names an unknown stream", retryable: false }
+  sql_failed: { status: 422, title: "SQL raised an error", retryable: false }
+  sql_limit_exceeded: { status: 422, title: "SQL exceeded a limit", retryable: false }
+  sql_busy: { status: 429, title: "Too many SQL statements or filters", retryable: true }
+  sql_unavailable: { status: 503, title: "SQL worker unavailable", retryable: true }
   token_not_found: { status: 404, title: "Token not found", retryable: false }
   last_admin: { status: 409, title: "Cannot remove the last admin token", retryable: false }
   trimmed: { status: 410, title: "Requested records were trimmed", retryable: false }

@@ -1,4 +1,5 @@
 // The gateway's settings and request limits. The executable validates them at startup.
+import Wire
 
 /// The limits on a request. An error names the exceeded limit by its property name, in snake case.
 public struct RequestLimits: Sendable, Equatable {
@@ -51,5 +52,28 @@ public struct GatewayConfiguration: Sendable, Equatable {
   public var egressPolicy = EgressPolicy()
   /// The number of unsent bytes above which a live reader falls back to reading from the log.
   public var unsentBytesMax = 256 << 10
+  private var sql = SQLServices()
   public init() {}
+
+  /// Evaluates `where` and `select`. Without it, requests with a filter are rejected.
+  package var filters: (any FilterEvaluator)? {
+    get { sql.filters }
+    set { sql.filters = newValue }
+  }
+
+  /// Runs ad-hoc SQL statements. Without it, they are rejected.
+  package var statements: (any StatementRunner)? {
+    get { sql.statements }
+    set { sql.statements = newValue }
+  }
+}
+
+/// Compares the services by identity, which keeps the configuration `Equatable`.
+private struct SQLServices: Sendable, Equatable {
+  var filters: (any FilterEvaluator)?
+  var statements: (any StatementRunner)?
+
+  static func == (left: Self, right: Self) -> Bool {
+    left.filters === right.filters && left.statements === right.statements
+  }
 }

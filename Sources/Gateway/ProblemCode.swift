@@ -66,6 +66,13 @@ public enum ProblemCode: String, CaseIterable, Sendable {
   case connectorRefused = "connector_refused"
   case connectorProgramFailed = "connector_program_failed"
   case secretMissing = "secret_missing"
+  // SQL.
+  case invalidSQL = "invalid_sql"
+  case sqlUnknownStream = "sql_unknown_stream"
+  case sqlFailed = "sql_failed"
+  case sqlLimitExceeded = "sql_limit_exceeded"
+  case sqlBusy = "sql_busy"
+  case sqlUnavailable = "sql_unavailable"
   // Tokens.
   case tokenNotFound = "token_not_found"
   case lastAdmin = "last_admin"
@@ -189,6 +196,12 @@ extension ProblemCode {
     case .connectorRefused: Row(422, "Connector rejected the configuration")
     case .connectorProgramFailed: Row(502, "Connector program failed", retryable: true)
     case .secretMissing: Row(422, "No stored secret to keep")
+    case .invalidSQL: Row(422, "Invalid SQL")
+    case .sqlUnknownStream: Row(422, "SQL names an unknown stream")
+    case .sqlFailed: Row(422, "SQL raised an error")
+    case .sqlLimitExceeded: Row(422, "SQL exceeded a limit")
+    case .sqlBusy: Row(429, "Too many SQL statements or filters", retryable: true)
+    case .sqlUnavailable: Row(503, "SQL worker unavailable", retryable: true)
     case .tokenNotFound: Row(404, "Token not found")
     case .lastAdmin: Row(409, "Cannot remove the last admin token")
     case .trimmed: Row(410, "Requested records were trimmed")
