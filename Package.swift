@@ -57,6 +57,15 @@ let package = Package(
       ],
       swiftSettings: hot),
     .target(
+      name: "SQL",
+      dependencies: [
+        "Wire", "CSQLite", "CPlatform",
+        .product(name: "DequeModule", package: "swift-collections"),
+        .product(name: "NIOCore", package: "swift-nio"),
+        .product(name: "NIOPosix", package: "swift-nio"),
+      ],
+      swiftSettings: house),
+    .target(
       name: "Engine",
       dependencies: [
         "Wire", "Storage",
@@ -107,7 +116,7 @@ let package = Package(
     .executableTarget(
       name: "millrace",
       dependencies: [
-        "Wire", "CLI", "Membership", "Engine", "IO", "Gateway", "CPlatform",
+        "Wire", "CLI", "Membership", "Engine", "IO", "Gateway", "SQL", "CPlatform",
         .product(name: "ArgumentParser", package: "swift-argument-parser"),
         .product(name: "Logging", package: "swift-log"),
         .product(name: "NIOCore", package: "swift-nio"),
@@ -122,6 +131,10 @@ let package = Package(
       name: "WireTests",
       dependencies: ["Wire", "Samples", .product(name: "NIOCore", package: "swift-nio")],
       exclude: ["Golden"], swiftSettings: house),
+    .testTarget(
+      name: "SQLTests",
+      dependencies: ["SQL", "Wire", "Samples", .product(name: "NIOCore", package: "swift-nio")],
+      swiftSettings: house),
     .testTarget(
       name: "MembershipTests",
       dependencies: [

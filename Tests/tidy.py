@@ -24,11 +24,12 @@ MODULES = {
     "Wire": set(),
     "Membership": {"Wire"},
     "Storage": {"Wire"},
+    "SQL": {"Wire"},
     "Engine": {"Wire", "Storage"},
     "IO": {"Wire", "Engine"},
     "Gateway": {"Wire", "Engine", "IO"},
     "CLI": {"Wire"},
-    "millrace": {"Wire", "Membership", "Engine", "IO", "Gateway", "CLI"},
+    "millrace": {"Wire", "Membership", "Engine", "IO", "Gateway", "CLI", "SQL"},
 }
 
 # The folders that may import a C library.
@@ -39,10 +40,10 @@ C_MODULES = {
     # Checksums; the calls that glibc hides.
     "CPlatform": [
         "Sources/Wire/", "Sources/Storage/Embedded/", "Sources/Gateway/Webhooks/", "Sources/Membership/Driver/",
-        "Sources/millrace/Member/", "Sources/IO/Processes/", "Sources/CLI/Consume/"],
+        "Sources/millrace/Member/", "Sources/IO/Processes/", "Sources/CLI/Consume/", "Sources/SQL/"],
     "CCurl": ["Sources/Gateway/Webhooks/", "Sources/CLI/Core/"],
     "CNghttp2": ["Sources/Gateway/Transport/", "Sources/Gateway/Peers/"],
-    "CSQLite": ["Sources/Storage/Embedded/"],
+    "CSQLite": ["Sources/Storage/Embedded/", "Sources/SQL/"],
     "CNats": ["Sources/Storage/JetStream/"],
 }
 
