@@ -20,6 +20,8 @@ public struct EngineSettings: Sendable {
   /// Mixed into ack IDs. Set it to a random number in each process: a restored store repeats its epochs, so that ack
   /// IDs from after the backup would otherwise be issued again.
   public var ackNonce: UInt32 = 0
+  /// Evaluates the filters of subscriptions and sinks. If it is nil, those with a filter deliver nothing.
+  package var filters: (any FilterEvaluator)?
   public init() {}
 }
 
