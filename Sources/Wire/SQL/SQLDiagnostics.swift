@@ -57,11 +57,14 @@ package struct FieldObservations: Sendable, Equatable {
   /// The number of records that were observed. Records that a pinned condition excludes are not counted.
   package var records = 0
   package var fields: [String: Field] = [:]
+  /// Complete warnings that hold regardless of other batches. Their number is bounded by the length of the text.
+  package var notes: Set<String> = []
 
   package init() {}
 
   package mutating func merge(_ other: FieldObservations) {
     records += other.records
+    notes.formUnion(other.notes)
     fields.merge(other.fields) { mine, theirs in
       var field = mine
       field.occurred = mine.occurred || theirs.occurred
@@ -72,8 +75,11 @@ package struct FieldObservations: Sendable, Equatable {
     }
   }
 
+  /// The messages about fields, followed by the notes.
+  package var warnings: [String] { fieldWarnings + notes.sorted() }
+
   /// Messages about fields that never occurred and about text that is compared with numbers, sorted by field.
-  package var warnings: [String] {
+  private var fieldWarnings: [String] {
     guard records > 0 else { return [] }
     return fields.sorted { $0.key < $1.key }.compactMap { name, field in
       if !field.occurred {
