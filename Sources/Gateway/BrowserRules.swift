@@ -104,7 +104,7 @@ struct BrowserRules: Sendable {
 
   static let exposedHeaders =
     "ETag, Location, Millrace-Cursor, Millrace-Up-To-Date, RateLimit, RateLimit-Policy, "
-    + "Request-Id, Retry-After"
+    + "Request-Id, Retry-After, Millrace-Skipped, Millrace-Skipped-Count, Millrace-Warnings"
 
   private static let knownHeaderList =
     "Accept, Authorization, Cache-Control, Content-Encoding, Content-Type, Idempotency-Key, "

@@ -17,6 +17,7 @@ public final class Gateway: Sendable {
   /// The counters of all event loops, which `/metrics` sums.
   let metrics: GatewayMetrics
   let metricsPage = MetricsPage()
+  let liveFilters = LiveFilterRegistry()
   let tickets = UnusedTickets()
   let audit: AuditTrail
   private let server = Mutex<HTTPServer?>(nil)

@@ -43,7 +43,7 @@ public final class GatewayLoop {
     metrics = gateway.metrics.makeLoop()
     tails = TailHub(
       source: gateway.engine, executor: executor, clock: gateway.clock, metrics: metrics,
-      settings: TailSettings(gateway.configuration))
+      settings: TailSettings(gateway.configuration), liveFilters: gateway.liveFilters)
     access = AccessControl(gateway, on: executor)
     messages = MessageHub(on: executor, metrics: metrics, settings: tails.settings)
     clusterReaders = LiveReaders(

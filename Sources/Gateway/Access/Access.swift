@@ -22,6 +22,8 @@ final class Access: Sendable {
   let holder: String?
   /// The suffix of event IDs in a stream that was opened with a ticket.
   let mark: String?
+  /// The SQL condition that a ticket imposes on every read.
+  let pinnedCondition: String?
   private let expiresAt: Timestamp?
   fileprivate let credential: Credential?
   /// The ticket that must be redeemed before the request is served.
@@ -31,6 +33,7 @@ final class Access: Sendable {
     self.scopes = scopes
     self.holder = holder
     (basis, mark, expiresAt, credential, ticket) = (nil, nil, nil, nil, nil)
+    pinnedCondition = nil
   }
 
   /// - Parameters:
@@ -38,8 +41,10 @@ final class Access: Sendable {
   ///   - end: an expiry time that applies in addition to the token's.
   fileprivate init(
     _ token: Token, _ key: TokenKey, by credential: Credential, _ scopes: Scopes? = nil,
-    until end: Timestamp? = nil, mark: String? = nil, ticket: AccessSeal? = nil
+    until end: Timestamp? = nil, mark: String? = nil, ticket: AccessSeal? = nil,
+    pinnedCondition: String? = nil
   ) {
+    self.pinnedCondition = pinnedCondition
     self.scopes = scopes ?? token.spec.scopes
     basis = (token, key)
     holder = token.name
@@ -393,7 +398,8 @@ extension Gateway {
       let end = isReturning ? seal.expiresAt + Self.ticketSession : seal.expiresAt
       access = Access(
         token, key, by: credential, token.spec.scopes.onlyReading,
-        until: end, mark: key.mark(of: path), ticket: isReturning ? nil : seal)
+        until: end, mark: key.mark(of: path, condition: seal.condition),
+        ticket: isReturning ? nil : seal, pinnedCondition: seal.condition)
     }
     guard access.holds(at: clock.now) else {
       throw Problem(unauthenticated: "The token or ticket has expired.")

@@ -297,6 +297,15 @@ final class MeteredExchange: ExchangeWrapper {
     slowDown()
   }
 
+  /// Counts bytes that SQL has scanned as if they had been sent.
+  func countScanned(_ bytes: Int) {
+    quota.answered(bytes, at: clock.monotonic)
+    slowDown()
+  }
+
+  /// Whether the response must pause because the token has exceeded its byte rate.
+  var isThrottled: Bool { rest != nil }
+
   func finish() {
     end()
     exchange.finish()

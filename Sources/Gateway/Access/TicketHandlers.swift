@@ -7,14 +7,14 @@ enum TicketHandlers {
   private static let ttl = Duration.seconds(1)...Duration.seconds(600)
   private static let paths: Set = ["readStream", "readShard"]
 
-  /// `POST /v1/tickets {"path":"/v1/streams/orders/records","ttl":"60s"}`.
+  /// `POST /v1/tickets {"path":"/v1/streams/orders/records","ttl":"60s","where":"user = 'ada'"}`.
   static func make(_ request: Request) throws(Problem) {
     _ = try request.query([])
     guard let body = try request.jsonBody() else {
       throw Problem(
         .missingField, "The field \"path\" is required.", facts: [("pointer", .text("/path"))])
     }
-    let object = try JSONFields(body, known: ["path", "ttl"])
+    let object = try JSONFields(body, known: ["path", "ttl", "where"])
     guard let path = try object.text("path") else {
       throw Problem(
         .missingField, "The field \"path\" is required.", facts: [("pointer", .text("/path"))])
@@ -27,10 +27,47 @@ enum TicketHandlers {
     }
     try request.require(.readStreams, on: name)
     request.audited?.target = path
+    guard let condition = try object.text("where"),
+      let spec = FilterSpec(pinned: condition, condition: nil, projection: nil)
+    else {
+      return try issue(request, path, of: name, ttl: ttl, condition: nil)
+    }
+    try checkPinned(condition, request)
+    SQLFilter(spec, try request.filters()).check(on: request.executor) { problem in
+      do throws(Problem) {
+        if var problem {
+          problem.facts.append(("pointer", .text("/where")))
+          throw problem
+        }
+        try issue(request, path, of: name, ttl: ttl, condition: condition)
+      } catch {
+        request.fail(error)
+      }
+    }
+  }
+
+  private static func checkPinned(_ condition: String, _ request: Request) throws(Problem) {
+    guard request.access.basis != nil else {
+      throw JSONFields.badValue(
+        "/where",
+        "a ticket cannot restrict a client while authentication is off. Create a token first, or "
+          + "add the `where` parameter to the URL.")
+    }
+    guard (1...AccessSeal.conditionBytesMax).contains(condition.utf8.count) else {
+      throw JSONFields.badValue(
+        "/where",
+        "the condition has \(condition.utf8.count) bytes, but must have 1 to "
+          + "\(AccessSeal.conditionBytesMax), because it is part of the ticket's URL.")
+    }
+  }
+
+  private static func issue(
+    _ request: Request, _ path: String, of name: String, ttl: Duration, condition: String?
+  ) throws(Problem) {
     let now = request.loop.gateway.clock.now
     let end = now + ttl
     let ticket = try request.loop.gateway.makeTicket(
-      request.access, path, of: name, until: end, now: now)
+      request.access, path, of: name, condition: condition, until: end, now: now)
     request.respondJSON(201, headers: [("cache-control", "no-store")]) {
       JSONValue.object([
         "ticket": .string(ticket), "url": .string("\(path)?ticket=\(ticket)"),
@@ -85,13 +122,15 @@ extension Gateway {
 
   /// - Throws: `overloaded`
   func makeTicket(
-    _ access: Access, _ path: String, of stream: String, until end: Timestamp, now: Timestamp
+    _ access: Access, _ path: String, of stream: String, condition: String?, until end: Timestamp,
+    now: Timestamp
   ) throws(Problem) -> String {
     // While authentication is off, tickets are never checked.
     guard let basis = access.basis else { return "none-needed" }
     let scopes = Scopes([Scope("streams:read:\(stream)")].compactMap { $0 })
     let (token, key) = try sealed(basis.token, basis.key, scopes)
-    let seal = AccessSeal(.ticket, until: end, node: ownName, token: token)
+    var seal = AccessSeal(.ticket, until: end, node: ownName, token: token)
+    seal.condition = condition
     guard tickets.add(seal, at: now) else {
       throw Problem(.overloaded, "Too many unused tickets are outstanding. Retry later.")
     }

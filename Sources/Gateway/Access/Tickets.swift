@@ -19,10 +19,17 @@ struct AccessSeal: Sendable {
   /// The node that tracks whether the ticket has been used.
   var node: String
   var token: String
+  /// The SQL condition that restricts every read with this ticket.
+  var condition: String?
 
   /// Keeps the encoded seal within the size limit of a cookie.
   static let tokenBytesMax = 2560
-  private static let textBytesMax = 4096
+  /// Keeps a URL with the ticket within the size limit of a request line.
+  static let conditionBytesMax = 2048
+  private static let textBytesMax = 8192
+  /// Replaces the purpose of a ticket that has a condition. Older nodes do not know this value, so they reject the ticket
+  /// instead of ignoring the condition.
+  private static let pinnedTicket: UInt8 = 3
   private static let nonceBytes = 16
   private static let codeBytes = 16
 
@@ -36,11 +43,16 @@ struct AccessSeal: Sendable {
 
   private func head() -> ByteBuffer {
     var head = ByteBuffer()
-    head.writeInteger(purpose.rawValue)
+    head.writeInteger(condition == nil ? purpose.rawValue : Self.pinnedTicket)
     head.writeInteger(expiresAt.milliseconds)
     head.writeBytes(nonce)
     head.writeInteger(UInt8(node.utf8.count))
     head.writeString(node)
+    if let condition {
+      precondition(purpose == .ticket, "only a ticket has a condition")
+      head.writeInteger(UInt16(condition.utf8.count))
+      head.writeString(condition)
+    }
     head.writeString(token)
     return head
   }
@@ -69,7 +81,8 @@ struct AccessSeal: Sendable {
     guard text.utf8.count <= textBytesMax, let bytes = Base64.decode(text, .url) else { return nil }
     var buffer = ByteBuffer(bytes: bytes)
     guard let code = buffer.readBytes(length: codeBytes),
-      let purpose = buffer.readInteger(as: UInt8.self).flatMap(Purpose.init),
+      let kind = buffer.readInteger(as: UInt8.self),
+      let purpose = kind == pinnedTicket ? .ticket : Purpose(rawValue: kind),
       let expiresAt = buffer.readInteger(as: Int64.self),
       let nonce = buffer.readBytes(length: nonceBytes),
       let nodeBytes = buffer.readInteger(as: UInt8.self),
@@ -77,11 +90,23 @@ struct AccessSeal: Sendable {
       // Invalid UTF-8 grows when it is decoded, and its length might then overflow a byte.
       node.utf8.count == Int(nodeBytes)
     else { return nil }
+    var condition: String?
+    if kind == pinnedTicket {
+      guard let count = buffer.readInteger(as: UInt16.self),
+        let text = buffer.readBytes(length: Int(count)),
+        let valid = String(validating: text, as: UTF8.self)
+      else { return nil }
+      condition = valid
+    }
     var seal = AccessSeal(
       purpose, until: Timestamp(milliseconds: expiresAt), node: node, token: String(buffer: buffer))
     seal.nonce = nonce
+    seal.condition = condition
     return (seal, code)
   }
+
+  /// Returns the condition in a ticket without verifying it.
+  static func condition(in ticket: String) -> String? { read(ticket)?.seal.condition }
 
   func verify(_ code: [UInt8], _ key: HMACKey, for path: String = "") -> Bool {
     HMACKey.areEqual(self.code(key, path), code)
@@ -96,9 +121,10 @@ extension TokenKey {
         secret: hash, salt: [], info: Array("millrace ticket 1".utf8), count: 32))
   }
 
-  /// Returns the suffix for event IDs in a stream opened with a ticket. It proves that a reconnecting client had one.
-  func mark(of path: String) -> String {
-    var path = path
+  /// Returns the suffix for event IDs in a stream opened with a ticket. It proves that a reconnecting client had one
+  /// with the same condition.
+  func mark(of path: String, condition: String?) -> String {
+    var path = condition.map { "\(path) \($0)" } ?? path
     let code = path.withUTF8 {
       sealing.code(UnsafeRawBufferPointer($0), UnsafeRawBufferPointer(start: nil, count: 0))
     }

@@ -66,29 +66,38 @@ struct LiveWriter {
   mutating func writeAll(_ chunk: FrameChunk, slot: Int, into buffer: inout ByteBuffer) {
     var encoder = RecordEncoder(shard: scope.shardIndex(of: slot))
     chunk.forEachRecord(from: offsets[slot]) { record in
-      write(record, slot: slot, &encoder, into: &buffer)
+      write(record, nil, slot: slot, &encoder, into: &buffer)
       return true
     }
   }
 
-  /// Writes the records that match `filter` and deducts them from its limit. `offsets` also advances past skipped
-  /// records.
+  /// Writes the records that match `filter` and `selection`, and deducts them from the limit. `offsets` also advances
+  /// past skipped records, up to the end of `selection`.
   /// - Returns: True if the shard has reached `until`.
   mutating func write(
-    _ chunk: FrameChunk, slot: Int, _ filter: inout RecordFilter, into buffer: inout ByteBuffer
+    _ chunk: FrameChunk, slot: Int, _ filter: inout RecordFilter, _ selection: Selection? = nil,
+    into buffer: inout ByteBuffer
   ) -> Bool {
+    if let selection, selection.isEmpty, filter.until == nil {
+      if selection.end > offsets[slot] { (offsets[slot], hasSkipped) = (selection.end, true) }
+      return false
+    }
     var encoder = RecordEncoder(shard: scope.shardIndex(of: slot))
+    var selection = SelectionCursor(selection)
     var isPast = false
     chunk.forEachRecord(from: offsets[slot]) { record in
-      if filter.remaining == 0 { return false }
+      if filter.remaining == 0 || record.offset >= selection.end { return false }
       if filter.isPast(record) {
         isPast = true
         return false
       }
-      if filter.matches(record) {
-        write(record, slot: slot, &encoder, into: &buffer)
+      switch filter.verdict(for: record, &selection) {
+      case .match:
+        write(record, selection.projection, slot: slot, &encoder, into: &buffer)
         if let remaining = filter.remaining { filter.remaining = remaining - 1 }
-      } else {
+      case .failure:
+        write(selection.skippedRecord(shard: scope.shardIndex(of: slot)), slot: slot, into: &buffer)
+      case .noMatch:
         offsets[slot] = record.offset + 1
         hasSkipped = true
       }
@@ -97,15 +106,26 @@ struct LiveWriter {
     return isPast
   }
 
+  private mutating func write(_ skipped: SkippedRecord, slot: Int, into buffer: inout ByteBuffer) {
+    closeBatch(into: &buffer)
+    offsets[slot] = skipped.offset + 1
+    hasSkipped = false
+    guard case .events = format else { return FilterReport.writeLine(skipped, into: &buffer) }
+    FilterReport.beginEvent(skipped, into: &buffer)
+    SSEText.writeID(scope.cursor(at: offsets), into: &buffer)
+    SSEText.endEvent(into: &buffer)
+  }
+
   private mutating func write(
-    _ record: RecordView, slot: Int, _ encoder: inout RecordEncoder, into buffer: inout ByteBuffer
+    _ record: RecordView, _ projection: ByteBuffer?, slot: Int, _ encoder: inout RecordEncoder,
+    into buffer: inout ByteBuffer
   ) {
     offsets[slot] = record.offset + 1
     records += 1
     hasSkipped = false
     switch format {
     case .lines:
-      encoder.write(record, into: &buffer)
+      encoder.write(record, projection, into: &buffer)
       buffer.writeInteger(UInt8(ascii: "\n"))
     case .events(let events) where events.isBatched:
       if batchRecords == 0 {
@@ -115,7 +135,7 @@ struct LiveWriter {
       } else {
         buffer.writeInteger(UInt8(ascii: ","))
       }
-      encoder.write(record, into: &buffer)
+      encoder.write(record, projection, into: &buffer)
       batchRecords += 1
       if batchRecords == Self.batchRecordsMax
         || buffer.writerIndex - batchStart > Self.batchBytesMax
@@ -124,7 +144,7 @@ struct LiveWriter {
       }
     case .events(let events):
       buffer.writeStaticString(events.prefix)
-      encoder.write(record, into: &buffer)
+      encoder.write(record, projection, into: &buffer)
       buffer.writeInteger(UInt8(ascii: "\n"))
       SSEText.writeID(scope.cursor(at: offsets), into: &buffer)
       buffer.writeInteger(UInt8(ascii: "\n"))

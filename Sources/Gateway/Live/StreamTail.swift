@@ -5,12 +5,20 @@ import NIOCore
 import Wire
 
 /// The reason why a tail ends for all its readers.
-enum TailEnd: Sendable { case deleted, stopping }
+enum TailEnd: Sendable, Equatable {
+  case deleted, stopping
+  case filterFailed(SQLError, FilterSpec)
+}
 
 /// The records of one commit to one shard.
 struct TailChunk {
   let slot: Int
   let chunk: FrameChunk
+  /// The result of the reader's or the tail's SQL filter, if there is one.
+  var selection: Selection?
+
+  /// The offset after the last record that may be sent.
+  var end: Offset { selection?.end ?? chunk.end }
 }
 
 /// The caught-up readers that use the same format, and so receive the same buffers.
@@ -19,6 +27,8 @@ final class TailChannel {
   var readers = SlotList<TailReader>()
   /// The heartbeat tick of the last write.
   var lastWriteTick: Int
+  /// Whether a SQL filter has skipped records since the readers last received a cursor.
+  var hasUnreportedProgress = false
   init(_ format: LiveFormat, tick: Int) {
     self.format = format
     lastWriteTick = tick
@@ -39,18 +49,23 @@ final class TailPoller: SlotListMember {
 /// Follows a stream's shards and sends new records in *rounds* to three kinds of readers:
 /// - *Shared* readers have everything before `sharedOffsets`. A round encodes the new records once per format and
 ///   writes the same buffer to all of them.
-/// - *Individual* readers receive the round's frames and encode them themselves. They have a filter or are still
-///   joining.
+/// - *Individual* readers receive the round's frames and encode them themselves. They have a key, limit or end,
+///   or are still joining.
 /// - *Pollers* are only notified.
 ///
 /// One round runs at a time, and records committed meanwhile wait for a later round. A reader that joins during a round
 /// takes part from the next one, so every reader gets each record once and in order.
+///
+/// A tail with a SQL filter evaluates each round's records before the round begins. They stay in `pending` meanwhile, so
+/// a slow filter causes an overrun of its own tail and affects no other.
 ///
 /// Invariants: `pendingBytes` is the size of `pending`, and never stays above its limit. `pending` is empty during an
 /// overrun. An open tail follows all of its shards.
 final class StreamTail {
   unowned let hub: TailHub
   let scope: ReadScope
+  /// Nil if the tail has no SQL filter.
+  let evaluation: TailEvaluation?
   private let shards: [Shard]
   private enum Phase: Equatable { case opening, open, ending(TailEnd), closed }
   private var phase = Phase.opening
@@ -79,7 +94,8 @@ final class StreamTail {
     case end(TailReader, TailEnd)
   }
 
-  init(_ scope: ReadScope, _ shards: [Shard], on hub: TailHub) {
+  init(_ scope: ReadScope, _ shards: [Shard], sql: SQLFilter?, on hub: TailHub) {
+    evaluation = sql.map { TailEvaluation($0, scope, on: hub.executor) }
     self.scope = scope
     self.shards = shards
     self.hub = hub
@@ -326,6 +342,8 @@ final class StreamTail {
   /// Begins the next round, or handles an overrun or the end of the tail. Returns false if there is nothing to do.
   private func beginRound() -> Bool {
     if phase == .opening || phase == .closed { return false }
+    if evaluation?.isRunning == true { return false }
+    let evaluated = evaluation?.takeResult()
     if let offsets = overrun {
       recover(to: offsets)
       return true
@@ -335,6 +353,10 @@ final class StreamTail {
       endAll(reason)
       return true
     }
+    if let evaluation, let evaluated {
+      beginRound(evaluated, evaluation)
+      return true
+    }
     var bytes = 0
     var count = 0
     while count < pending.count, count == 0 || bytes < hub.settings.roundBytesMax {
@@ -342,36 +364,84 @@ final class StreamTail {
       count += 1
     }
     let chunks = Array(pending[..<count])
+    if let evaluation, hasReaders {
+      evaluation.begin(chunks, from: sharedOffsets) { [self] in schedule() }
+      return false
+    }
+    removePending(count)
+    beginRound(chunks, bytesHint: 2 * bytes)
+    return true
+  }
+
+  private var hasReaders: Bool {
+    !individualReaders.isEmpty || !channels.allSatisfy(\.readers.isEmpty)
+  }
+
+  private func removePending(_ count: Int) {
+    for item in pending[..<count] { pendingBytes -= item.chunk.byteCount }
     pending.removeFirst(count)
-    pendingBytes -= bytes
+  }
+
+  private func beginRound(
+    _ evaluated: Result<TailEvaluation.Round, SQLError>, _ evaluation: TailEvaluation
+  ) {
+    switch evaluated {
+    case .failure(let error):
+      cancelFollowings()
+      removePending(pending.count)
+      phase = .ending(.filterFailed(error, evaluation.filter.spec))
+    case .success(let round):
+      removePending(round.commitCount)
+      for item in round.remainder {
+        pending.prepend(item)
+        pendingBytes += item.chunk.byteCount
+      }
+      if let warnings = evaluation.takeChangedWarnings() {
+        for readers in channels.map(\.readers) + [individualReaders] {
+          for slot in 0..<readers.end { readers[slot]?.tailWarned(warnings) }
+        }
+      }
+      beginRound(round.chunks, bytesHint: 512)
+    }
+  }
+
+  private func beginRound(_ chunks: [TailChunk], bytesHint: Int) {
     let start = sharedOffsets
-    for item in chunks { sharedOffsets[item.slot] = item.chunk.end }
+    for item in chunks { sharedOffsets[item.slot] = item.end }
     var broadcasts: [TailRound.Broadcast] = []
     for channel in channels where !channel.readers.isEmpty {
-      channel.lastWriteTick = hub.heartbeat.tick
+      // Rounds without matches may follow each other so closely that `ticked` never finds a pause.
+      let chunk =
+        encode(chunks, for: channel, from: start, bytesHint: bytesHint) ?? heartbeat(for: channel)
+      if chunk != nil { channel.lastWriteTick = hub.heartbeat.tick }
       broadcasts.append(
-        TailRound.Broadcast(
-          channel: channel,
-          chunk: encode(chunks, channel.format, from: start, bytesHint: 2 * bytes),
-          end: channel.readers.end))
+        TailRound.Broadcast(channel: channel, chunk: chunk, end: channel.readers.end))
     }
     begin(
       TailRound(
         chunks: chunks, start: start, broadcasts: broadcasts, individualEnd: individualReaders.end))
-    return true
   }
 
   private func begin(_ next: TailRound) {
     if !next.broadcasts.isEmpty || next.individualEnd > 0 { round = next }
   }
 
+  /// Returns nil if the SQL filter leaves nothing to send.
   private func encode(
-    _ chunks: [TailChunk], _ format: LiveFormat, from start: [Offset], bytesHint: Int
-  ) -> BodyChunk {
-    BodyChunk(bytesHint: bytesHint) { buffer in
-      var writer = LiveWriter(format, scope, at: start)
-      for item in chunks { writer.writeAll(item.chunk, slot: item.slot, into: &buffer) }
+    _ chunks: [TailChunk], for channel: TailChannel, from start: [Offset], bytesHint: Int
+  ) -> BodyChunk? {
+    BodyChunk.unlessEmpty(bytesHint: bytesHint) { buffer in
+      var writer = LiveWriter(channel.format, scope, at: start)
+      for item in chunks {
+        if let selection = item.selection {
+          var everything = RecordFilter.everything
+          _ = writer.write(item.chunk, slot: item.slot, &everything, selection, into: &buffer)
+        } else {
+          writer.writeAll(item.chunk, slot: item.slot, into: &buffer)
+        }
+      }
       writer.closeBatch(into: &buffer)
+      channel.hasUnreportedProgress = writer.hasSkipped
     }
   }
 
@@ -402,10 +472,12 @@ final class StreamTail {
 
   private func serve(_ broadcast: TailRound.Broadcast, _ slots: Range<Int>, of round: TailRound) {
     let unsentBytesMax = hub.settings.unsentBytesMax
+    let isFiltered = evaluation != nil
     for slot in slots {
       guard let reader = broadcast.channel.readers[slot] else { continue }
       if reader.exchange.unsentBytes <= unsentBytesMax {
-        reader.exchange.write(broadcast.chunk)
+        if let chunk = broadcast.chunk { reader.exchange.write(chunk) }
+        if isFiltered { reader.countScanned(round.chunks) }
       } else if !round.isHeartbeat {
         broadcast.channel.readers.remove(reader)
         reader.fallBehind(at: round.start)
@@ -417,22 +489,31 @@ final class StreamTail {
 
   func ticked() {
     for slot in 0..<individualReaders.end { individualReaders[slot]?.ticked() }
-    let isEmpty =
-      individualReaders.isEmpty && pollers.isEmpty && channels.allSatisfy(\.readers.isEmpty)
-    idleTicks = isEmpty ? idleTicks + 1 : 0
+    idleTicks = hasReaders || !pollers.isEmpty ? 0 : idleTicks + 1
     guard round == nil, isOpen else { return }
     var broadcasts: [TailRound.Broadcast] = []
     for channel in channels where !channel.readers.isEmpty {
-      guard hub.heartbeat.isDue(since: channel.lastWriteTick) else { continue }
+      guard let chunk = heartbeat(for: channel) else { continue }
       channel.lastWriteTick = hub.heartbeat.tick
       broadcasts.append(
         TailRound.Broadcast(
-          channel: channel, chunk: LiveEventEncoder.heartbeat(channel.format),
+          channel: channel, chunk: chunk,
           end: channel.readers.end))
     }
     guard !broadcasts.isEmpty else { return }
     begin(TailRound(chunks: [], start: sharedOffsets, broadcasts: broadcasts, individualEnd: 0))
     schedule()
+  }
+
+  /// Returns the heartbeat if one is due. It carries the cursor if that has advanced over skipped records.
+  private func heartbeat(for channel: TailChannel) -> BodyChunk? {
+    guard hub.heartbeat.isDue(since: channel.lastWriteTick) else { return nil }
+    guard channel.hasUnreportedProgress, case .events = channel.format else {
+      return LiveEventEncoder.heartbeat(channel.format)
+    }
+    channel.hasUnreportedProgress = false
+    let cursor = scope.cursor(at: sharedOffsets)
+    return BodyChunk { LiveEventEncoder.writeCheckpoint(isUpToDate: true, at: cursor, into: &$0) }
   }
 }
 
@@ -440,7 +521,8 @@ final class StreamTail {
 struct TailRound {
   struct Broadcast {
     let channel: TailChannel
-    let chunk: BodyChunk
+    /// Nil if no record matched the tail's SQL filter.
+    let chunk: BodyChunk?
     /// One past the slot of the last reader in this round.
     let end: Int
   }

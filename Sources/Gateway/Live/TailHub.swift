@@ -32,7 +32,7 @@ struct TailSettings: Sendable {
   }
 }
 
-/// Creates one `StreamTail` per stream or shard, which all of its readers on this event loop share.
+/// Creates one `StreamTail` per stream or shard and SQL filter, which all of its readers on this event loop share.
 final class TailHub {
   let source: any RecordSource
   let executor: any Executor
@@ -40,24 +40,29 @@ final class TailHub {
   let metrics: LoopMetrics
   let settings: TailSettings
   let heartbeat: Heartbeat
+  let liveFilters: LiveFilterRegistry
   private var tails: [TailKey: StreamTail] = [:]
   /// The live readers that are reading from the log.
   private var catchingUp = SlotList<TailReader>()
   /// The number of streamed responses, which read from the log too.
   var streamedResponseCount = 0
   private(set) lazy var pages = PageLimiter(on: executor)
+  /// Pages with a SQL filter wait for workers, so they have their own limit and never delay other pages.
+  private(set) lazy var filteredPages = PageLimiter(on: executor)
   private(set) var isDraining = false
 
   private struct TailKey: Hashable {
     var stream: ObjectIdentifier
     var shardIndex: Int?
     var mark: String?
+    var sql: SQLFilter?
   }
 
   init(
     source: any RecordSource, executor: any Executor, clock: any TimeSource, metrics: LoopMetrics,
-    settings: TailSettings
+    settings: TailSettings, liveFilters: LiveFilterRegistry = LiveFilterRegistry()
   ) {
+    self.liveFilters = liveFilters
     self.source = source
     self.executor = executor
     self.clock = clock
@@ -67,17 +72,19 @@ final class TailHub {
   }
 
   /// Returns the tail of `stream` or of one of its shards, creating it if necessary.
-  func tail(of stream: Stream, shardIndex: Int?, mark: String? = nil) -> StreamTail {
+  func tail(of stream: Stream, shardIndex: Int?, mark: String? = nil, sql: SQLFilter? = nil)
+    -> StreamTail
+  {
     // Changing a stream's settings replaces the `Stream` object but keeps its shards, so the first shard is the
     // identity.
     let key = TailKey(
-      stream: ObjectIdentifier(stream.shards[0]), shardIndex: shardIndex, mark: mark)
+      stream: ObjectIdentifier(stream.shards[0]), shardIndex: shardIndex, mark: mark, sql: sql)
     if let known = tails[key], known.isUsable { return known }
     let scope = ReadScope(
       incarnation: stream.incarnation, shardIndex: shardIndex, mark: mark, restores: stream.restores
     )
     let shards = shardIndex.map { [stream.shards[$0]] } ?? stream.shards
-    let tail = StreamTail(scope, shards, on: self)
+    let tail = StreamTail(scope, shards, sql: sql, on: self)
     tails[key] = tail
     tail.open()
     startTicking()

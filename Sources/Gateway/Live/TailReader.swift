@@ -9,17 +9,19 @@ struct TailRequest {
   /// The index of the single shard, or nil for all shards.
   let shardIndex: Int?
   let format: LiveFormat
-  /// If nil, the reader gets every record without end, and can share encoded buffers with other readers.
+  /// If nil, the reader gets every record of its tail without end, and can share encoded buffers with other readers.
   let filter: RecordFilter?
   /// The suffix that binds each cursor to the reader's ticket.
   var mark: String?
+  /// The SQL filter, which applies in addition to `filter`. Readers with the same one share a tail.
+  var liveFilter: LiveFilter?
 }
 
 /// A reader moves through these phases:
 /// 1. *Catching up*: it reads the log as fast as its client accepts data.
 /// 2. *Individual*: near the end of the log, it joins the `StreamTail`. It reads the log up to the point where it
 ///    joined and buffers newer records meanwhile, so there is no gap.
-/// 3. *Sharing*: without a filter, it then drops its own offsets and costs one write per round.
+/// 3. *Sharing*: without a key, limit or end, it then drops its own offsets and costs one write per round.
 ///
 /// A reader whose client is too slow returns to catching up, starting exactly after the last record sent.
 ///
@@ -74,7 +76,9 @@ final class TailReader: SlotListMember, HistoryConsumer {
 
   private func beginScan(from offsets: [Offset], to stops: [Offset], _ filter: RecordFilter?) {
     let scan = HistoryScan(from: offsets, to: stops)
-    let history = HistoryReader(shards, scan, key: filter?.indexKey, on: hub)
+    let history = HistoryReader(
+      shards, scan, key: filter?.indexKey, sql: request.liveFilter?.sql,
+      meter: request.liveFilter?.meter, on: hub)
     history.consumer = self
     state = ReadState(history, filter)
   }
@@ -136,8 +140,9 @@ final class TailReader: SlotListMember, HistoryConsumer {
     guard let state else { return }
     switch outcome {
     case .frames(let chunk):
-      state.scannedBytes += chunk.byteCount
-      write([TailChunk(slot: slot, chunk: chunk)], state)
+      let selection = state.history.selection
+      state.scannedBytes += selection?.scannedBytes ?? chunk.byteCount
+      write([TailChunk(slot: slot, chunk: chunk, selection: selection)], state)
       state.history.scan.advanceShard(of: slot)
     case .atTail: state.history.scan.stop(slot, at: state.history.scan.offsets[slot])
     case .trimmed(let earliest): skip(slot, to: earliest, state)
@@ -150,6 +155,8 @@ final class TailReader: SlotListMember, HistoryConsumer {
     case .failed(let error): fail(Problem(error))
     }
   }
+
+  func filterFailed(_ problem: Problem) { fail(problem) }
 
   /// Handles records that were trimmed before the reader reached them.
   private func skip(_ slot: Int, to earliest: Offset, _ state: ReadState) {
@@ -181,7 +188,8 @@ final class TailReader: SlotListMember, HistoryConsumer {
         return true
       }
       let tail = hub.tail(
-        of: request.stream, shardIndex: request.shardIndex, mark: request.mark)
+        of: request.stream, shardIndex: request.shardIndex, mark: request.mark,
+        sql: request.liveFilter?.sql)
       hub.endCatchUp(self)
       phase = .individual(tail)
       state.isJoining = true
@@ -195,6 +203,10 @@ final class TailReader: SlotListMember, HistoryConsumer {
       let buffered = state.buffered
       state.buffered = []
       state.bufferedBytes = 0
+      if let evaluation = tail.evaluation {
+        warn(evaluation.warnings(after: state.history.observations))
+      }
+      countScanned(buffered)
       write(buffered, state)
       shareEncoding(with: tail)
       return false
@@ -216,14 +228,41 @@ final class TailReader: SlotListMember, HistoryConsumer {
     guard let state, case .individual(let tail) = phase else { return }
     if state.isJoining {
       state.buffered.append(contentsOf: chunks)
-      state.bufferedBytes += chunks.reduce(0) { $0 + $1.chunk.byteCount }
+      state.bufferedBytes += chunks.reduce(0) {
+        $0 + $1.chunk.byteCount + ($1.selection?.projectedBytes ?? 0)
+      }
       if state.bufferedBytes > hub.settings.joinBufferBytesMax { detach(of: tail) }
     } else if isSlow {
       detach(of: tail)
     } else {
+      countScanned(chunks)
       write(chunks, state)
       shareEncoding(with: tail)
     }
+  }
+
+  /// Counts the records of a filtered round against the token's byte rate, although their evaluation was shared.
+  func countScanned(_ chunks: [TailChunk]) {
+    request.liveFilter?.meter?.countScanned(
+      chunks.reduce(0) { $0 + ($1.selection?.scannedBytes ?? 0) })
+  }
+
+  /// Receives the tail's warnings. A reader that is still joining gets them when it has read the log.
+  func tailWarned(_ warnings: [String]) {
+    if state?.isJoining != true { warn(warnings) }
+  }
+
+  /// Sends the warnings that the client has not received yet.
+  private func warn(_ warnings: [String]) {
+    guard let unsent = request.liveFilter?.takeUnsent(warnings), !unsent.isEmpty else { return }
+    exchange.write(BodyChunk { FilterReport.write(warnings: unsent, request.format, into: &$0) })
+  }
+
+  /// Sends the warnings about the log, if the reader has not caught up and so gets none from the tail.
+  private func warnAboutHistory(_ state: ReadState) {
+    guard request.liveFilter != nil else { return }
+    if case .individual = phase, !state.isJoining { return }
+    warn(state.history.observations.warnings)
   }
 
   private func shareEncoding(with tail: StreamTail) {
@@ -233,7 +272,9 @@ final class TailReader: SlotListMember, HistoryConsumer {
       return
     }
     tail.remove(individual: self)
-    phase = .sharing(tail.addShared(self, request.format))
+    let channel = tail.addShared(self, request.format)
+    if state.hasUnreportedProgress { channel.hasUnreportedProgress = true }
+    phase = .sharing(channel)
     self.state = nil
     checkInvariants()
   }
@@ -269,19 +310,23 @@ final class TailReader: SlotListMember, HistoryConsumer {
   private func write(_ chunks: [TailChunk], _ state: ReadState) {
     var writer = LiveWriter(request.format, scope, at: state.history.scan.offsets)
     let bytes = chunks.reduce(0) { $0 + $1.chunk.byteCount }
-    let chunk = BodyChunk.unlessEmpty(bytesHint: state.filter == nil ? 2 * bytes : 512) { buffer in
+    let isUnfiltered = state.filter == nil && request.liveFilter == nil
+    var filter = state.filter ?? .everything
+    let chunk = BodyChunk.unlessEmpty(bytesHint: isUnfiltered ? 2 * bytes : 512) { buffer in
       for item in chunks where !state.history.scan.isFinished(item.slot) {
-        if state.filter?.remaining == 0 { break }
+        if filter.remaining == 0 { break }
         let offset = writer.offsets[item.slot]
         precondition(item.chunk.start <= offset, "a hole from \(offset) to \(item.chunk.start)")
-        if state.filter == nil {
+        if isUnfiltered {
           writer.writeAll(item.chunk, slot: item.slot, into: &buffer)
-        } else if writer.write(item.chunk, slot: item.slot, &state.filter!, into: &buffer) {
+        } else if writer.write(item.chunk, slot: item.slot, &filter, item.selection, into: &buffer)
+        {
           state.history.scan.finish(item.slot)
         }
       }
       writer.closeBatch(into: &buffer)
     }
+    state.filter?.remaining = filter.remaining
     for slot in writer.offsets.indices { state.history.scan.move(slot, to: writer.offsets[slot]) }
     if let chunk { send(chunk, state) }
     if writer.hasSkipped { state.hasUnreportedProgress = true }
@@ -321,6 +366,7 @@ final class TailReader: SlotListMember, HistoryConsumer {
     // `onDrain` fires only after the transport has buffered output, so also check on each tick.
     pump()
     guard self.state === state, hub.heartbeat.isDue(since: lastWriteTick) else { return }
+    warnAboutHistory(state)
     if state.hasUnreportedProgress, case .events = request.format {
       var isUpToDate = false
       if case .individual = phase, !state.isJoining { isUpToDate = true }
@@ -337,10 +383,11 @@ final class TailReader: SlotListMember, HistoryConsumer {
 
   // MARK: Ending
 
-  /// Ends the response because the stream was deleted or the server is stopping.
+  /// Ends the response because the stream was deleted, the server is stopping or the tail's filter failed.
   func end(_ reason: TailEnd) {
     switch reason {
     case .deleted: finish(.deleted)
+    case .filterFailed(let error, let spec): fail(Problem(error, in: spec))
     case .stopping:
       // NDJSON cannot report the shutdown. No record is missing, so end the response normally.
       if case .lines = request.format { return finishStopped() }
@@ -353,6 +400,7 @@ final class TailReader: SlotListMember, HistoryConsumer {
   private func finish(_ reason: LiveEnd) {
     guard let state else { return }
     let cursor = scope.cursor(at: state.history.scan.offsets, isEnded: true)
+    warnAboutHistory(state)
     close()
     if case .events = request.format {
       exchange.write(BodyChunk { LiveEventEncoder.writeEnd(reason, at: cursor, into: &$0) })
@@ -369,7 +417,12 @@ final class TailReader: SlotListMember, HistoryConsumer {
   /// Reports a transient error. The client resumes from its last cursor.
   private func fail(_ problem: Problem) {
     guard state != nil else { return }
-    guard case .events = request.format else { return abort() }
+    guard case .events = request.format else {
+      if request.liveFilter != nil {
+        exchange.write(FilterReport.line(problem, requestID: exchange.requestID))
+      }
+      return abort()
+    }
     close()
     exchange.finish(problem, retry: hub.settings.errorRetryDelay)
   }

@@ -7,18 +7,24 @@ protocol HistoryConsumer: AnyObject {
   /// Whether the consumer can accept more records. Returning false applies backpressure.
   var isReady: Bool { get }
   var readBytesMax: Int { get }
-  /// Processes the result of a read. The consumer must advance the scan past the records that it used.
+  /// Processes the result of a read. The consumer must advance the scan past the records that it used. With a SQL
+  /// filter, frames come with `HistoryReader.selection`, and the consumer must stop at its end.
   func handle(_ outcome: ReadOutcome, _ slot: Int)
   /// Reports that the key index was used to skip records without the requested key.
   func skipped(scannedBytes: Int, hasMoved: Bool)
+  /// Reports that the SQL filter could not be evaluated. The consumer must end the read.
+  func filterFailed(_ problem: Problem)
   /// Reports that every shard has reached its stop. Returns true if the consumer has set new stops.
   func reachedStops() -> Bool
 }
 
-/// Reads on behalf of one consumer, with at most one read in flight.
+/// Reads on behalf of one consumer, with at most one read in flight unless it has a SQL filter.
 final class HistoryReader {
   var scan: HistoryScan
   weak var consumer: (any HistoryConsumer)?
+  /// The result of the SQL filter for the frames that the consumer is handling.
+  private(set) var selection: Selection?
+  private let pipeline: FilterPipeline?
   private let shards: [Shard]
   private let hub: TailHub
   private var keyScan: KeyScan
@@ -29,15 +35,29 @@ final class HistoryReader {
 
   /// - Parameter key: Lets the reader skip records with other keys. The consumer may still receive some, and must
   ///   filter them.
-  init(_ shards: [Shard], _ scan: HistoryScan, key: [UInt8]?, on hub: TailHub) {
+  /// - Parameter meter: Is charged for the bytes that `sql` scans.
+  init(
+    _ shards: [Shard], _ scan: HistoryScan, key: [UInt8]?, sql: SQLFilter? = nil,
+    meter: MeteredExchange? = nil, on hub: TailHub
+  ) {
     self.shards = shards
     self.scan = scan
     self.hub = hub
     keyScan = KeyScan(key, shardCount: shards.count)
+    pipeline = sql.map { FilterPipeline($0, shards, meter: meter, on: hub) }
+    pipeline?.reader = self
   }
 
+  /// What the SQL filter has seen of its fields so far.
+  var observations: FieldObservations { pipeline?.observations ?? FieldObservations() }
+  /// The stored size of the records that the SQL filter has evaluated.
+  var evaluatedBytes: Int { pipeline?.scannedBytes ?? 0 }
+
   /// Stops reading and discards the result of any read in flight.
-  func end() { isEnded = true }
+  func end() {
+    isEnded = true
+    pipeline?.end()
+  }
 
   /// Continues until a read is in flight or the consumer is not ready. Reentrant calls have no effect.
   func pump() {
@@ -51,16 +71,45 @@ final class HistoryReader {
       } else if isReading {
         return
       } else if let slot = scan.nextSlot() {
-        read(slot, for: consumer)
+        if let pipeline, keyScan.mustSeek(at: scan.offsets[slot], slot) == nil {
+          guard deliver(slot, from: pipeline, to: consumer) else { return }
+        } else {
+          read(slot, for: consumer)
+        }
       } else if !consumer.reachedStops() {
         return
       }
     }
   }
 
+  /// Passes the next evaluated records of `slot` to the consumer. Returns false if they are not ready.
+  private func deliver(_ slot: Int, from pipeline: FilterPipeline, to consumer: any HistoryConsumer)
+    -> Bool
+  {
+    let bytesMax = keyScan.bytesMax(slot, consumer.readBytesMax)
+    // The key index may skip the records that a read-ahead would fetch.
+    let readsAhead = hub.mayReadAhead && !keyScan.hasKey
+    switch pipeline.next(slot, of: scan, bytesMax: bytesMax) {
+    case nil:
+      if readsAhead { pipeline.readAhead(of: scan, bytesMax: bytesMax) }
+      return false
+    case .selected(let chunk, let result):
+      selection = result
+      consumer.handle(.frames(chunk), slot)
+      selection = nil
+      pipeline.dropConsumed(slot, before: scan.offsets[slot])
+      if readsAhead, !isEnded, consumer.isReady { pipeline.readAhead(of: scan, bytesMax: bytesMax) }
+    case .other(let outcome): consumer.handle(outcome, slot)
+    case .failed(let problem): consumer.filterFailed(problem)
+    }
+    return true
+  }
+
   /// Starts the next read while the consumer is still processing the previous one.
   func readAhead() {
-    guard !isReading, pendingOutcome == nil, let consumer, let slot = scan.nextSlot() else {
+    guard pipeline == nil, !isReading, pendingOutcome == nil, let consumer,
+      let slot = scan.nextSlot()
+    else {
       return
     }
     read(slot, for: consumer)
@@ -128,6 +177,9 @@ struct HistoryScan {
     return nil
   }
 
+  /// All slots, in the order in which they are read next.
+  var slotsInTurn: [Int] { offsets.indices.map { (currentSlot + $0) % offsets.count } }
+
   var isAtStops: Bool { offsets.indices.allSatisfy { offsets[$0] >= stops[$0] } }
 
   /// Records that everything before `offset` in `slot` has been consumed.
@@ -175,6 +227,8 @@ struct KeyScan {
     let none = KeyRun(offsets: .zero..<(.zero))
     runs = key == nil ? [] : Array(repeating: none, count: shardCount)
   }
+
+  var hasKey: Bool { key != nil }
 
   /// Returns the key to look up if `offset` is outside the current range, and otherwise nil.
   func mustSeek(at offset: Offset, _ slot: Int) -> KeyDigest? {

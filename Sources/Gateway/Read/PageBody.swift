@@ -3,12 +3,20 @@ import NIOCore
 import Wire
 
 struct PageBody {
+  /// A page ends when it has reported this many skipped records.
+  private static let skippedMax = 1000
+
   private let format: ReadFormat
   private let recordsMax: Int
   private let bytesMax: Int
   private var buffer: ByteBuffer
   private(set) var records = 0
   private(set) var isFull = false
+  /// The reports of a JSON page, which follow its records.
+  private var skipped: [JSONValue] = []
+  private var skippedCount = 0
+  /// The reports of a raw page.
+  private(set) var report = FilterReportHeaders()
   /// One shard's share of the page in each round.
   let quantumRecordsMax: Int
   let quantumBytesMax: Int
@@ -18,25 +26,30 @@ struct PageBody {
     recordsMax = query.filter.remaining ?? ReadQuery.limitDefault
     bytesMax = query.bytesMax ?? ReadQuery.bytesMaxDefault
     quantumRecordsMax = max(1, recordsMax / shardCount)
-    quantumBytesMax = max(4096, bytesMax / shardCount)
+    // A SQL filter scans far more than it returns, and each turn first skips to its place in a frame.
+    quantumBytesMax = max(query.filter.sql == nil ? 4096 : 256 << 10, bytesMax / shardCount)
     buffer = ByteBufferAllocator().buffer(capacity: 4096)
     if format == .page { buffer.writeStaticString("{\"records\":[") }
   }
 
+  /// Whether the page has neither records nor reports of skipped ones.
+  var isEmpty: Bool { records == 0 && skippedCount == 0 }
   var recordsLeft: Int { recordsMax - records }
   var bytesLeft: Int { max(0, bytesMax - buffer.readableBytes) }
 
   /// Appends `record`, or marks the page as full and returns false if it does not fit. The first record always fits.
-  mutating func append(_ record: RecordView, _ encoder: inout RecordEncoder) -> Bool {
+  mutating func append(
+    _ record: RecordView, _ projection: ByteBuffer?, _ encoder: inout RecordEncoder
+  ) -> Bool {
     let start = buffer.writerIndex
     switch format {
-    case .raw(let framing): RawEncoder.write(record.value, framing, into: &buffer)
+    case .raw(let framing): RawEncoder.write(record, projection, framing, into: &buffer)
     case .lines, .events:
-      encoder.write(record, into: &buffer)
+      encoder.write(record, projection, into: &buffer)
       buffer.writeInteger(UInt8(ascii: "\n"))
     case .page:
       if records > 0 { buffer.writeInteger(UInt8(ascii: ",")) }
-      encoder.write(record, into: &buffer)
+      encoder.write(record, projection, into: &buffer)
     }
     if buffer.writerIndex > bytesMax, records > 0 {
       buffer.moveWriterIndex(to: start)
@@ -48,9 +61,32 @@ struct PageBody {
     return true
   }
 
-  mutating func finish(_ cursor: Cursor, isUpToDate: Bool) -> ByteBuffer {
+  /// Reports a record for which the filter raised an error.
+  mutating func append(_ record: SkippedRecord) {
+    skippedCount += 1
+    switch format {
+    case .raw: report.add(record)
+    case .lines, .events: FilterReport.writeLine(record, into: &buffer)
+    case .page: skipped.append(record.json)
+    }
+    if skippedCount == Self.skippedMax || (format == .lines && buffer.writerIndex >= bytesMax) {
+      isFull = true
+    }
+  }
+
+  private mutating func writeMember(_ name: String, _ items: [JSONValue]) {
+    guard !items.isEmpty else { return }
+    buffer.writeString(",\"\(name)\":")
+    JSONValue.array(items).write(into: &buffer)
+  }
+
+  mutating func finish(_ cursor: Cursor, isUpToDate: Bool, warnings: [String]) -> ByteBuffer {
+    if format == .lines { FilterReport.write(warnings: warnings, .lines, into: &buffer) }
     if format == .page {
-      buffer.writeStaticString("],\"cursor\":\"")
+      buffer.writeStaticString("]")
+      writeMember("skipped", skipped)
+      writeMember("warnings", warnings.map { .string($0) })
+      buffer.writeStaticString(",\"cursor\":\"")
       cursor.write(into: &buffer)
       buffer.writeStaticString(
         isUpToDate ? "\",\"up_to_date\":true}\n" : "\",\"up_to_date\":false}\n")

@@ -12,6 +12,8 @@ struct RecordPage {
   let isUpToDate: Bool
   /// Nil if later appends could change the page.
   let entityTag: String?
+  /// The headers that report skipped records and warnings, if the body cannot.
+  let reportHeaders: [(name: String, value: String)]
 }
 
 /// Shards are read in round-robin order, each for an equal quantum of the page. A page that ends before the tail
@@ -25,6 +27,12 @@ final class PageReader: HistoryConsumer {
   /// The maximum bytes of frames scanned for one page, so that a selective filter gives short pages instead of slow
   /// ones.
   private static let scanBytesMax = 32 << 20
+  /// The same limit for a SQL filter. With the batches that are read ahead, a page stays within 64 MiB.
+  private static let evaluatedBytesMax = 48 << 20
+  /// The time after which a page with a slow SQL filter is returned with what it has.
+  private static let evaluationTimeMax = Duration.seconds(5)
+  /// The memory to reserve for the batches of a SQL filter.
+  private static let evaluationBytes = 2 << 20
   /// The milliseconds after which encoding yields to other work. Records with many headers are slow to encode.
   private static let yieldAfter: Int64 = 5
 
@@ -39,6 +47,8 @@ final class PageReader: HistoryConsumer {
   private let deadline: Duration
   private var page: PageBody
   private var scannedBytes = 0
+  /// When the current scan began, and what the SQL filter had evaluated by then. Nil without a SQL filter.
+  private var evaluationStart: (time: Duration, bytes: Int)?
   private var quantumRecords = 0
   private var quantumBytes = 0
   /// The bytes reserved with the `PageLimiter`, or nil while the page is waiting.
@@ -58,7 +68,7 @@ final class PageReader: HistoryConsumer {
     // A read up to a time must see the first later record, whatever its key, so it cannot use the key index.
     var key = plan.query.filter.indexKey
     if case .time = plan.query.filter.until { key = nil }
-    history = plan.historyReader(key: key, on: tails)
+    history = plan.historyReader(key: key, meter: request.metered, on: tails)
   }
 
   func start() {
@@ -70,9 +80,10 @@ final class PageReader: HistoryConsumer {
 
   /// Continues reading once the `PageLimiter` admits the page.
   private func readWhenAdmitted() {
-    let bytes = page.bytesLeft
-    tails.pages.acquire(bytes: bytes) { [self] in
+    let bytes = page.bytesLeft + (hasSQL ? Self.evaluationBytes : 0)
+    limiter.acquire(bytes: bytes) { [self] in
       reservedBytes = bytes
+      if hasSQL { evaluationStart = (tails.clock.monotonic, history.evaluatedBytes) }
       if isFinished {
         releaseReservation()
       } else if let problem = exchange.refusal {
@@ -86,13 +97,17 @@ final class PageReader: HistoryConsumer {
   private func releaseReservation() {
     guard let bytes = reservedBytes else { return }
     reservedBytes = nil
-    tails.pages.release(bytes: bytes)
+    limiter.release(bytes: bytes)
   }
+
+  private var hasSQL: Bool { plan.query.filter.sql != nil }
+  private var limiter: PageLimiter { hasSQL ? tails.filteredPages : tails.pages }
 
   var isReady: Bool { !isFinished }
 
   /// Reads less from storage when the page needs only a few records.
   var readBytesMax: Int {
+    if hasSQL { return tails.historyBytesMax }
     let estimate = min(page.bytesLeft, page.recordsLeft.multipliedReportingOverflow(by: 2048).0)
     return min(tails.historyBytesMax, max(16 << 10, estimate))
   }
@@ -115,7 +130,22 @@ final class PageReader: HistoryConsumer {
   }
 
   private func completeIfFull() {
-    if !isFinished, page.isFull || scannedBytes > Self.scanBytesMax { complete() }
+    if !isFinished, page.isFull || scannedBytes > Self.scanBytesMax || isEvaluationOver {
+      complete()
+    }
+  }
+
+  /// Whether a SQL filter has used up the page's bytes or time, or the token's byte rate, with records left to scan.
+  private var isEvaluationOver: Bool {
+    guard let start = evaluationStart, !history.scan.isAtStops else { return false }
+    return history.evaluatedBytes - start.bytes > Self.evaluatedBytesMax
+      || tails.clock.monotonic - start.time > Self.evaluationTimeMax || request.timeLeft == .zero
+      || request.metered?.isThrottled == true
+  }
+
+  func filterFailed(_ problem: Problem) {
+    // Return the records read so far. The request for the next page gets the error, unless it was transient.
+    if page.isEmpty { fail(problem) } else { complete() }
   }
 
   func handle(_ outcome: ReadOutcome, _ slot: Int) {
@@ -127,7 +157,7 @@ final class PageReader: HistoryConsumer {
       fail(
         ReadProblem.beyondTail(history.scan.offsets[slot], tail: tail, shard: shards[slot].index))
     // Return the records read so far. The request for the next page gets the error.
-    case .failed(let error): if page.records > 0 { complete() } else { fail(Problem(error)) }
+    case .failed(let error): if page.isEmpty { fail(Problem(error)) } else { complete() }
     }
   }
 
@@ -139,7 +169,8 @@ final class PageReader: HistoryConsumer {
     var mustYield = false
     var offset = history.scan.offsets[slot]
     let first = offset
-    let stop = history.scan.stops[slot]
+    var selection = SelectionCursor(history.selection)
+    let stop = min(history.scan.stops[slot], selection.end)
     var encoder = RecordEncoder(shard: shards[slot].index)
     var isQuantumUsed = false
     chunk.forEachRecord(from: offset) { record in
@@ -148,13 +179,17 @@ final class PageReader: HistoryConsumer {
         history.scan.finish(slot)
         return false
       }
-      if filter.matches(record) {
-        if isForLines, record.contentType != nil {
+      switch filter.verdict(for: record, &selection) {
+      case .match:
+        let projection = selection.projection
+        if isForLines, record.contentType != nil, projection == nil {
           isOpaque = true
           return false
         }
-        guard page.append(record, &encoder) else { return false }
+        guard page.append(record, projection, &encoder) else { return false }
         quantumRecords += 1
+      case .failure: page.append(selection.skippedRecord(shard: shards[slot].index))
+      case .noMatch: break
       }
       offset = record.offset + 1
       quantumBytes += record.value.count + 64
@@ -164,13 +199,15 @@ final class PageReader: HistoryConsumer {
       mustYield = offset.rawValue & 31 == 0 && LoopWatch.now - start > Self.yieldAfter
       return true
     }
-    scannedBytes +=
-      mustYield
-      ? chunk.byteCount * offset.distance(from: first) / chunk.end.distance(from: chunk.start)
-      : chunk.byteCount
+    if !hasSQL {
+      scannedBytes +=
+        mustYield
+        ? chunk.byteCount * offset.distance(from: first) / chunk.end.distance(from: chunk.start)
+        : chunk.byteCount
+    }
     history.scan.move(slot, to: offset)
     // Return the records before the non-JSON value. The request for the next page gets the error.
-    if isOpaque { return page.records > 0 ? complete() : fail(RawEncoder.opaque) }
+    if isOpaque { return page.isEmpty ? fail(RawEncoder.opaque) : complete() }
     history.scan.stopFinishedShards(until: plan.query.filter.until)
     if isQuantumUsed || offset >= history.scan.stops[slot] {
       quantumRecords = 0
@@ -181,7 +218,7 @@ final class PageReader: HistoryConsumer {
   }
 
   private func trimmed(_ slot: Int, _ earliest: Offset) {
-    if page.records > 0 {
+    if !page.isEmpty {
       // Return the records read so far. The request for the next page gets the error.
       complete()
     } else if plan.range.isFixed || history.scan.offsets[slot] > plan.range.start[slot] {
@@ -261,15 +298,22 @@ final class PageReader: HistoryConsumer {
     close()
     let cursor = plan.target.scope.cursor(at: history.scan.offsets)
     let isUpToDate = history.scan.isAtStops
+    let warnings = history.observations.warnings
+    var reportHeaders: [(name: String, value: String)] = []
+    if case .raw = plan.query.format { reportHeaders = page.report.fields(warnings: warnings) }
     let result = RecordPage(
-      plan: plan, body: page.finish(cursor, isUpToDate: isUpToDate), recordCount: page.records,
-      cursor: cursor, isUpToDate: isUpToDate, entityTag: isBelowTail ? entityTag : nil)
+      plan: plan, body: page.finish(cursor, isUpToDate: isUpToDate, warnings: warnings),
+      recordCount: page.records,
+      cursor: cursor, isUpToDate: isUpToDate, entityTag: isBelowTail ? entityTag(warnings) : nil,
+      reportHeaders: reportHeaders)
     completion(request, .success(result))
   }
 
-  /// Records never change, so the offset range, the format and the filter determine the content.
-  private var entityTag: String {
+  /// Records never change, so the offset range, the format and the filter determine them. Warnings also depend on
+  /// how far a SQL filter had read ahead.
+  private func entityTag(_ warnings: [String]) -> String {
     var seed = ByteBuffer()
+    for warning in warnings { seed.writeString(warning) }
     plan.target.scope.cursor(at: plan.range.start).write(into: &seed)
     seed.writeStaticString(" ")
     plan.target.scope.cursor(at: history.scan.offsets).write(into: &seed)

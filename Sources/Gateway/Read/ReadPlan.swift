@@ -9,8 +9,22 @@ struct ReadPlan {
   let target: ReadTarget
   let range: ReadRange
 
-  /// Resolves the offsets of a read. Calls `done` exactly once on the hub's event loop, possibly before returning.
+  /// Checks the SQL filter of a read and resolves its offsets. Calls `done` exactly once on the hub's event loop,
+  /// possibly before returning.
   static func resolve(
+    _ query: ReadQuery, _ target: ReadTarget, on hub: TailHub,
+    done: @escaping (Result<ReadPlan, Problem>) -> Void
+  ) {
+    guard let sql = query.filter.sql, !hub.liveFilters.contains(sql) else {
+      return resolveRange(query, target, on: hub, done: done)
+    }
+    sql.check(on: hub.executor) { problem in
+      if let problem { return done(.failure(problem)) }
+      resolveRange(query, target, on: hub, done: done)
+    }
+  }
+
+  private static func resolveRange(
     _ query: ReadQuery, _ target: ReadTarget, on hub: TailHub,
     done: @escaping (Result<ReadPlan, Problem>) -> Void
   ) {
@@ -24,9 +38,11 @@ struct ReadPlan {
   }
 
   /// Returns a reader for the stored records of the range.
-  func historyReader(key: [UInt8]?, on hub: TailHub) -> HistoryReader {
+  /// - Parameter meter: Is charged for the bytes that a SQL filter scans.
+  func historyReader(key: [UInt8]?, meter: MeteredExchange?, on hub: TailHub) -> HistoryReader {
     let scan = HistoryScan(from: range.start, to: range.stops ?? target.tails)
-    return HistoryReader(target.shards, scan, key: key, on: hub)
+    return HistoryReader(
+      target.shards, scan, key: key, sql: query.filter.sql, meter: meter, on: hub)
   }
 }
 

@@ -30,7 +30,7 @@ struct ReadQuery {
 
   static let parameters = [
     "from", "cursor", "limit", "max_bytes", "wait", "key", "until", "live", "event", "batch",
-    "incarnation", "lastEventId", "ticket",
+    "incarnation", "lastEventId", "ticket", "where", "select",
   ]
 
   /// Creates a read of the first page of JSON. Other protocols start from this and set their options.
@@ -41,6 +41,21 @@ struct ReadQuery {
     try self.init(
       query, request.head.headers, waitMax: request.loop.configuration.waitMax,
       clock: request.loop.gateway.clock)
+    // A ticket is not verified while authentication is off, but its condition still applies.
+    let spec = FilterSpec(
+      pinned: request.access.pinnedCondition ?? query["ticket"].flatMap(AccessSeal.condition(in:)),
+      condition: try Self.expression("where", in: query),
+      projection: try Self.expression("select", in: query))
+    if let spec { filter.sql = SQLFilter(spec, try request.filters()) }
+  }
+
+  /// An empty expression is rejected, because it usually comes from an unset variable and would return every record.
+  private static func expression(_ name: String, in query: Query) throws(Problem) -> String? {
+    guard let text = query[name] else { return nil }
+    if text.allSatisfy(\.isWhitespace) {
+      throw Query.invalid(name, "The value is empty. Pass a SQL expression, or omit the parameter.")
+    }
+    return text
   }
 
   init(_ query: Query, _ headers: Headers, waitMax: Duration, clock: (any TimeSource)? = nil)
@@ -151,6 +166,17 @@ struct ReadQuery {
   /// wait.
   var isPage: Bool {
     !isLive && (format == .page || filter.remaining != nil || bytesMax != nil || wait != nil)
+  }
+
+  /// Whether a ticket restricts the read to the records that match its condition.
+  var isPinned: Bool { filter.sql?.spec.pinned != nil }
+
+  var liveHeaders: Headers {
+    var headers = format.liveHeaders
+    if isPinned, let index = headers.fields.firstIndex(where: { $0.name == "cache-control" }) {
+      headers.fields[index].value = "private, no-store, no-transform"
+    }
+    return headers
   }
 
   var liveFormat: LiveFormat { format == .events ? .events(events) : .lines }

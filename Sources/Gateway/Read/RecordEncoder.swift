@@ -39,6 +39,19 @@ struct RecordEncoder {
     }
   }
 
+  /// Writes `record` with `projection` in place of its value, unless that is nil.
+  @inline(__always)
+  mutating func write(
+    _ record: RecordView, _ projection: ByteBuffer?, into buffer: inout ByteBuffer
+  ) {
+    guard let projection else { return write(record, into: &buffer) }
+    if record.timestamp != time { prepare(record.timestamp) }
+    writeAttributes(record, into: &buffer)
+    buffer.writeStaticString(",\"value\":")
+    buffer.writeImmutableBuffer(projection)
+    buffer.writeStaticString("}")
+  }
+
   private static let plainValue = Array(",\"value\":".utf8)
 
   private mutating func prepare(_ timestamp: Timestamp) {
@@ -51,7 +64,8 @@ struct RecordEncoder {
     precondition(head.count + timeText.count + 20 + Self.plainValue.count < Self.fixedBytes)
   }
 
-  private func writeWithAttributes(_ record: RecordView, into buffer: inout ByteBuffer) {
+  /// Writes everything before the value.
+  private func writeAttributes(_ record: RecordView, into buffer: inout ByteBuffer) {
     buffer.writeBytes(head)
     JSONText.writeDecimal(record.offset.rawValue, into: &buffer)
     buffer.writeBytes(timeText)
@@ -66,6 +80,10 @@ struct RecordEncoder {
       }
     }
     if record.headerCount > 0 { writeHeaders(of: record, into: &buffer) }
+  }
+
+  private func writeWithAttributes(_ record: RecordView, into buffer: inout ByteBuffer) {
+    writeAttributes(record, into: &buffer)
     guard let contentType = record.contentType else {
       buffer.writeStaticString(",\"value\":")
       buffer.writeBytes(record.value)

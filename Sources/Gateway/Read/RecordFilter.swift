@@ -19,6 +19,8 @@ struct RecordFilter {
 
   /// A record must satisfy all of these.
   private var predicates: [Predicate] = []
+  /// The SQL expressions. A worker evaluates them, so readers get their result as a `Selection` with each chunk.
+  var sql: SQLFilter?
   /// The number of records that may still be returned.
   var remaining: Int?
   let until: Until?
@@ -36,7 +38,13 @@ struct RecordFilter {
     self.clock = clock
   }
 
-  func matches(_ record: RecordView) -> Bool {
+  /// Decides about the next record. A record with another key is never reported as a failure.
+  @inline(__always)
+  func verdict(for record: RecordView, _ selection: inout SelectionCursor) -> Verdict {
+    matches(record) ? selection.verdict(at: record.offset) : .noMatch
+  }
+
+  private func matches(_ record: RecordView) -> Bool {
     for predicate in predicates {
       switch predicate {
       case .key(let key): guard record.key?.elementsEqual(key) == true else { return false }
@@ -57,10 +65,11 @@ struct RecordFilter {
   }
 
   /// Whether every record within the read's range matches, so that frames can be copied without inspecting records.
-  var allowsFrameCopy: Bool { predicates.isEmpty }
+  var allowsFrameCopy: Bool { predicates.isEmpty && sql == nil }
 
-  /// Whether the read returns every record and never ends, so that it can share encoded buffers with other readers.
-  var allowsSharedEncoding: Bool { allowsFrameCopy && remaining == nil && until == nil }
+  /// Whether the read never ends and only `sql` selects its records, so that it can share encoded buffers with the
+  /// readers that have the same `sql`.
+  var allowsSharedEncoding: Bool { predicates.isEmpty && remaining == nil && until == nil }
 
   /// A key that every matching record has, which lets the reader use the key index.
   var indexKey: [UInt8]? {
@@ -71,6 +80,7 @@ struct RecordFilter {
   /// Writes everything that determines which records of an offset range match. The bounds are omitted, because an ETag
   /// already covers the range. A new predicate must write bytes that no other combination of predicates can produce.
   func writeETagInput(into buffer: inout ByteBuffer) {
+    if let sql { buffer.writeBytes(sql.identity) }
     for predicate in predicates {
       switch predicate {
       case .key(let key): buffer.writeBytes(key)

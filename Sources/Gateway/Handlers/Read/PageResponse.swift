@@ -17,17 +17,22 @@ enum PageResponse {
         return request.respond(304, Headers(headers), nil)
       }
     } else {
-      headers.append(("cache-control", "no-cache"))
+      headers.append(("cache-control", page.plan.query.isPinned ? pinned : "no-cache"))
     }
     if format != .page {
       headers.append((ReadHeader.cursor, page.cursor.encoded()))
       headers.append((ReadHeader.upToDate, page.isUpToDate ? "true" : "false"))
     }
+    headers.append(contentsOf: page.reportHeaders)
     request.loop.metrics.countRead(records: page.recordCount)
     request.respond(200, Headers(headers), page.body)
   }
 
+  /// A page that a ticket restricts to one user's records is never stored.
+  private static let pinned = "private, no-store"
+
   private static func cacheControl(_ plan: ReadPlan, _ request: Request) -> String {
+    if plan.query.isPinned { return pinned }
     guard plan.query.incarnation != nil, plan.range.isFixed else { return "no-cache" }
     // A shared cache must not serve the page to a client that is not authorized to read it.
     let isPrivate = request.access.holder != nil || request.head.headers["authorization"] != nil

@@ -38,7 +38,9 @@ enum ReadHandlers {
     if request.loop.tails.isDraining { return fail(request, query, .stopping) }
     let (stream, shardIndex) = try find()
     let target = try ReadTarget(stream, shardIndex, query)
-    if request.isHead, query.isLive { return request.respondHead(200, query.format.liveHeaders) }
+    if request.isHead, query.isLive, query.filter.sql == nil {
+      return request.respondHead(200, query.format.liveHeaders)
+    }
     ReadPlan.resolve(query, target, on: request.loop.tails) { result in
       switch result {
       case .failure(let problem): fail(request, query, problem)
@@ -49,6 +51,7 @@ enum ReadHandlers {
 
   private static func respond(_ request: Request, _ plan: ReadPlan) {
     if plan.query.isLive {
+      if request.isHead { return request.respondHead(200, plan.query.liveHeaders) }
       do throws(Problem) { try request.countLive() } catch { return request.refuse(error) }
       respondLive(request, plan)
     } else if plan.query.isPage {
@@ -66,7 +69,15 @@ enum ReadHandlers {
     let tails = request.loop.tails
     // Shutdown may have begun while the offsets were being resolved.
     if tails.isDraining { return fail(request, query, .stopping) }
-    var headers = query.format.liveHeaders
+    var liveFilter: LiveFilter?
+    if let sql = query.filter.sql {
+      do throws(Problem) {
+        liveFilter = try LiveFilter(sql, meter: request.metered, in: tails.liveFilters)
+      } catch {
+        return fail(request, query, error)
+      }
+    }
+    var headers = query.liveHeaders
     var cursor = target.scope.cursor(at: range.start)
     if query.format == .events { cursor.mark = request.access.mark }
     if query.format == .lines {
@@ -89,7 +100,8 @@ enum ReadHandlers {
     }
     let tailRequest = TailRequest(
       stream: target.stream, shardIndex: target.shardIndex, format: query.liveFormat,
-      filter: query.filter.allowsSharedEncoding ? nil : query.filter, mark: cursor.mark)
+      filter: query.filter.allowsSharedEncoding ? nil : query.filter, mark: cursor.mark,
+      liveFilter: liveFilter)
     TailReader(tailRequest, from: range.start, exchange, on: tails).start()
   }
 
@@ -107,8 +119,11 @@ enum ReadHandlers {
   }
 }
 
-/// The response headers for formats whose body cannot carry a cursor.
+/// The response headers for formats whose body cannot carry a cursor or a filter's reports.
 enum ReadHeader {
   static let cursor = "millrace-cursor"
   static let upToDate = "millrace-up-to-date"
+  static let skipped = "millrace-skipped"
+  static let skippedCount = "millrace-skipped-count"
+  static let warnings = "millrace-warnings"
 }

@@ -5,7 +5,12 @@ import Wire
 
 /// The end is known in advance and is sent in the `Millrace-Cursor` header. If the end cannot be reached, because of a
 /// trim or a disk error, the connection is aborted so that the client notices.
+///
+/// Raw values can report the records that a SQL filter skipped only in the headers. Their first bytes are therefore held
+/// back, and a record that raises an error after that aborts the response.
 final class StreamedResponse: HistoryConsumer {
+  private static let heldBytesMax = 1 << 20
+
   private let request: Request
   private let exchange: any Exchange
   private let tails: TailHub
@@ -14,7 +19,14 @@ final class StreamedResponse: HistoryConsumer {
   private let history: HistoryReader
   private var isFinished = false
   private var isStarted = false
+  /// Whether the client has finished sending. Only a write reveals whether it has disconnected.
+  private var isInputEnded = false
   private var records = 0
+  /// The raw values that wait for the headers.
+  private var held: [BodyChunk] = []
+  private var heldBytes = 0
+  private var report = FilterReportHeaders()
+  private var lastWriteTime: Duration
 
   init(_ request: Request, _ plan: ReadPlan) {
     self.request = request
@@ -22,7 +34,8 @@ final class StreamedResponse: HistoryConsumer {
     exchange = request.exchange
     tails = request.loop.tails
     shards = plan.target.shards
-    history = plan.historyReader(key: plan.query.filter.indexKey, on: tails)
+    history = plan.historyReader(key: plan.query.filter.indexKey, meter: request.metered, on: tails)
+    lastWriteTime = request.arrivalTime
   }
 
   func start() {
@@ -31,25 +44,38 @@ final class StreamedResponse: HistoryConsumer {
     history.consumer = self
     exchange.onDrain = { [self] in history.pump() }
     exchange.onClose = { [self] in close() }
+    if hasSQL {
+      // A long scan may write nothing, but must still notice a revoked token or a client that has left.
+      request.staysOpen()
+      exchange.onInputEnd = { [self] in isInputEnded = true }
+      isInputEnded = exchange.hasHungUp
+    }
     history.pump()
   }
+
+  private var hasSQL: Bool { plan.query.filter.sql != nil }
+  private var isRaw: Bool { plan.query.format != .lines }
 
   private var headers: Headers {
     let ends = history.scan.offsets.indices.map {
       max(history.scan.offsets[$0], history.scan.stops[$0])
     }
-    return Headers([
+    var headers = Headers([
       ("content-type", plan.query.format.contentType), ("cache-control", "no-store"),
       ("vary", "Accept"),
       (ReadHeader.cursor, plan.target.scope.cursor(at: ends).encoded()),
       (ReadHeader.upToDate, "true"),
     ])
+    if hasSQL, isRaw { headers.fields += report.fields(warnings: history.observations.warnings) }
+    return headers
   }
 
   var isReady: Bool { !isFinished && exchange.unsentBytes <= tails.settings.unsentBytesMax }
   var readBytesMax: Int { tails.historyBytesMax }
 
   func skipped(scannedBytes: Int, hasMoved: Bool) {}
+
+  func filterFailed(_ problem: Problem) { fail(problem) }
 
   func reachedStops() -> Bool {
     finish()
@@ -69,7 +95,7 @@ final class StreamedResponse: HistoryConsumer {
 
   private func send(_ chunk: FrameChunk, _ slot: Int) {
     let start = history.scan.offsets[slot]
-    let end = min(chunk.end, history.scan.stops[slot])
+    let end = min(chunk.end, history.scan.stops[slot], history.selection?.end ?? chunk.end)
     if plan.query.format == .raw(.newline), chunk.hasOpaque, hasOpaque(chunk, from: start, to: end)
     {
       return fail(RawEncoder.opaque)
@@ -78,21 +104,54 @@ final class StreamedResponse: HistoryConsumer {
     history.scan.advanceShard(of: slot)
     // Overlap the next read with encoding and sending this chunk.
     if tails.mayReadAhead { history.readAhead() }
-    guard let encoded = encode(chunk, slot, from: start, to: end) else { return }
-    if !isStarted {
-      isStarted = true
-      request.start(200, headers)
+    let reportedCount = report.skippedCount
+    let encoded = encode(chunk, slot, from: start, to: end)
+    if isStarted, report.skippedCount > reportedCount {
+      close()
+      return exchange.abort()
     }
-    exchange.write(encoded)
+    if let encoded { write(encoded) }
+    if hasSQL { keepAlive(hasWritten: encoded != nil) }
+  }
+
+  private func write(_ chunk: BodyChunk) {
+    if hasSQL, isRaw, !isStarted, heldBytes + chunk.bytes.readableBytes <= Self.heldBytesMax {
+      heldBytes += chunk.bytes.readableBytes
+      return held.append(chunk)
+    }
+    begin()
+    exchange.write(chunk)
+  }
+
+  private func begin() {
+    guard !isStarted else { return }
+    isStarted = true
+    request.start(200, headers)
+    for chunk in held { exchange.write(chunk) }
+    held = []
+  }
+
+  /// Writes something during a scan without matches, so that proxies keep waiting and a disconnect is detected.
+  private func keepAlive(hasWritten: Bool) {
+    let now = tails.clock.monotonic
+    if hasWritten { lastWriteTime = now }
+    guard !isFinished, !history.scan.isAtStops else { return }
+    if isInputEnded { begin() }
+    guard !isRaw, now - lastWriteTime > tails.settings.heartbeatInterval else { return }
+    lastWriteTime = now
+    write(LiveEventEncoder.heartbeat(.lines))
   }
 
   /// Whether a matching record in the range has a non-JSON value, which may contain line feeds.
   private func hasOpaque(_ chunk: FrameChunk, from start: Offset, to end: Offset) -> Bool {
     let filter = plan.query.filter
+    var selection = SelectionCursor(history.selection)
     var isFound = false
     chunk.forEachRecord(from: start) { record in
       guard record.offset < end, !isFound else { return false }
-      isFound = record.contentType != nil && filter.matches(record)
+      isFound =
+        record.contentType != nil && filter.verdict(for: record, &selection) == .match
+        && selection.projection == nil
       return true
     }
     return isFound
@@ -102,6 +161,7 @@ final class StreamedResponse: HistoryConsumer {
     _ chunk: FrameChunk, _ slot: Int, from start: Offset, to end: Offset
   ) -> BodyChunk? {
     let filter = plan.query.filter
+    if history.selection?.isEmpty == true { return nil }
     switch plan.query.format {
     case .raw(let framing) where filter.allowsFrameCopy:
       records += end.distance(from: start)
@@ -110,17 +170,24 @@ final class StreamedResponse: HistoryConsumer {
       }
     default:
       var encoder = RecordEncoder(shard: shards[slot].index)
+      var selection = SelectionCursor(history.selection)
       let bytesHint = filter.allowsFrameCopy ? chunk.byteCount + chunk.byteCount / 4 : 4096
       return BodyChunk.unlessEmpty(bytesHint: bytesHint) { buffer in
         chunk.forEachRecord(from: start) { record in
           guard record.offset < end else { return false }
-          guard filter.matches(record) else { return true }
-          records += 1
-          if case .raw(let framing) = plan.query.format {
-            RawEncoder.write(record.value, framing, into: &buffer)
-          } else {
-            encoder.write(record, into: &buffer)
-            buffer.writeInteger(UInt8(ascii: "\n"))
+          switch filter.verdict(for: record, &selection) {
+          case .noMatch: break
+          case .failure:
+            let skipped = selection.skippedRecord(shard: shards[slot].index)
+            if isRaw { report.add(skipped) } else { FilterReport.writeLine(skipped, into: &buffer) }
+          case .match:
+            records += 1
+            if case .raw(let framing) = plan.query.format {
+              RawEncoder.write(record, selection.projection, framing, into: &buffer)
+            } else {
+              encoder.write(record, selection.projection, into: &buffer)
+              buffer.writeInteger(UInt8(ascii: "\n"))
+            }
           }
           return true
         }
@@ -130,7 +197,7 @@ final class StreamedResponse: HistoryConsumer {
 
   /// Skips trimmed records if nothing was sent yet and the client asked for no specific offset. Otherwise fails.
   private func trimmed(_ slot: Int, _ earliest: Offset) {
-    if !isStarted, !plan.range.isFixed {
+    if !isStarted, held.isEmpty, !plan.range.isFixed {
       history.scan.move(slot, to: max(history.scan.offsets[slot], earliest))
     } else {
       fail(
@@ -141,12 +208,22 @@ final class StreamedResponse: HistoryConsumer {
 
   private func finish() {
     close()
+    if !held.isEmpty { begin() }
+    if hasSQL, !isRaw {
+      let warnings = history.observations.warnings
+      let lines = BodyChunk.unlessEmpty {
+        FilterReport.write(warnings: warnings, .lines, into: &$0)
+      }
+      if let lines { write(lines) }
+    }
     if isStarted { exchange.finish() } else { request.respond(200, headers, ByteBuffer()) }
   }
 
   private func fail(_ problem: Problem) {
     close()
-    if isStarted { exchange.abort() } else { request.fail(problem) }
+    guard isStarted else { return request.fail(problem) }
+    if hasSQL, !isRaw { exchange.write(FilterReport.line(problem, requestID: exchange.requestID)) }
+    exchange.abort()
   }
 
   private func close() {
@@ -156,6 +233,7 @@ final class StreamedResponse: HistoryConsumer {
     tails.streamedResponseCount -= 1
     exchange.onDrain = nil
     exchange.onClose = nil
+    exchange.onInputEnd = nil
     request.loop.metrics.countRead(records: records)
   }
 }
