@@ -525,9 +525,14 @@ paths:
         - `gap` reports records that were trimmed before the client could read them.
         - `checkpoint` reports a new cursor when the position has advanced but no record matched the filter. It is sent
           at most once every 15 seconds.
+        - `skipped` reports a record for which `where` or `select` raised an error.
+        - `warning` reports a likely mistake in `where` or `select`, such as a field that never occurred.
         - `problem` reports an error just before the server closes the connection. Its `retry:` field specifies when to
           reconnect.
         - `end` means that no more records will follow. A client that reconnects after this event receives 204.
+
+        With a SQL filter, NDJSON has the lines `{"skipped":{…}}` and `{"warning":{"message":"…"}}` among its records,
+        and `{"problem":{…}}` before the response is aborted. Blank lines are heartbeats.
       parameters: &read
         - $ref: "#/components/parameters/from"
         - $ref: "#/components/parameters/cursor"
@@ -535,6 +540,8 @@ paths:
         - $ref: "#/components/parameters/maxBytes"
         - $ref: "#/components/parameters/wait"
         - $ref: "#/components/parameters/key"
+        - $ref: "#/components/parameters/where"
+        - $ref: "#/components/parameters/select"
         - $ref: "#/components/parameters/until"
         - $ref: "#/components/parameters/incarnation"
         - $ref: "#/components/parameters/live"
@@ -553,6 +560,15 @@ paths:
               schema: { type: string }
             Millrace-Cursor:
               description: For NDJSON responses, the cursor from which to continue reading.
+              schema: { type: string }
+            Millrace-Skipped-Count:
+              description: For raw values, the number of records for which `where` or `select` raised an error.
+              schema: { type: integer }
+            Millrace-Skipped:
+              description: For raw values, the first of those records, as a JSON array of SkippedRecord.
+              schema: { type: string }
+            Millrace-Warnings:
+              description: For raw values, the first warnings about `where` and `select`, as a JSON array of strings.
               schema: { type: string }
           content:
             application/json:
@@ -2139,6 +2155,13 @@ paths:
                 ttl:
                   description: The time within which the ticket must first be used, from 1s to 10m. The default is 60s.
                   $ref: "#/components/schemas/Duration"
+                where:
+                  description: |
+                    A SQL condition of up to 2,048 bytes that restricts every read with the ticket, such as
+                    `user = 'ada'`. The reader's own `where` and `select`, and their errors and warnings, see only the
+                    records that match it. It is signed but not encrypted. It requires authentication to be on.
+                  type: string
+                  minLength: 1
             example: { path: /v1/streams/orders/records, ttl: 60s }
       responses:
         "201":
@@ -2541,6 +2564,25 @@ components:
       in: query
       description: Return only records with this key.
       schema: { type: string }
+    where:
+      name: where
+      in: query
+      description: |
+        Return only records that match this SQL condition, such as `total > 100 AND country = 'DE'`. The top-level JSON
+        fields of a record are its columns. The text may have up to 4 KiB, and no subqueries or aggregates. Invalid SQL
+        returns 422 `invalid_sql` before the response starts.
+
+        Cursors advance over records that do not match, and `limit` counts matches. `from=-N` counts all records. A page
+        scans at most 64 MiB, so it may be empty although `up_to_date` is false. Scanned bytes count against the token's
+        byte rate. A node serves at most 4,096 distinct filters on live reads, and then returns 429 `sql_busy`.
+      schema: { type: string, minLength: 1 }
+    select:
+      name: select
+      in: query
+      description: |
+        Replace the value of each record with a JSON object of these SQL expressions, such as `id, total * 2 AS twice`.
+        The shard, offset, timestamp, key and headers remain.
+      schema: { type: string, minLength: 1 }
     until:
       name: until
       in: query
@@ -3288,6 +3330,14 @@ components:
         records:
           type: array
           items: { $ref: "#/components/schemas/Record" }
+        skipped:
+          description: The records for which `where` or `select` raised an error. Absent if there are none.
+          type: array
+          items: { $ref: "#/components/schemas/SkippedRecord" }
+        warnings:
+          description: Likely mistakes in `where` or `select`, judged by the records that this page scanned. Absent if there are none.
+          type: array
+          items: { type: string }
         cursor: { description: Pass this value as `cursor` to continue reading., type: string }
         up_to_date:
           description: True if no more records were available when the server sent this response.
@@ -3298,14 +3348,22 @@ components:
                 headers: { trace: a }, value: { total: 12.5 } }
           cursor: c1ACAAA8xDej
           up_to_date: true
+    SkippedRecord:
+      type: object
+      required: [shard, offset, message]
+      additionalProperties: false
+      properties:
+        shard: { type: integer, minimum: 0 }
+        offset: { $ref: "#/components/schemas/Offset" }
+        message: { description: The error that the record raised., type: string }
     Event:
       description: |
         One server-sent event. `data` is JSON text. It contains a Record for `record` and `message` events, an array of
-        Records for `batch` events, and a Problem for `problem` events.
+        Records for `batch` events, a SkippedRecord for `skipped` events, and a Problem for `problem` events.
       type: object
       required: [event, data]
       properties:
-        event: { enum: [open, record, message, batch, gap, checkpoint, problem, end] }
+        event: { enum: [open, record, message, batch, gap, checkpoint, skipped, warning, problem, end] }
         data: { type: string }
         id: { description: The cursor from which to resume after this event., type: string }
         retry: { description: The number of milliseconds that the client should wait before reconnecting., type: integer }

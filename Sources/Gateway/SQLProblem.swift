@@ -59,7 +59,7 @@ extension Problem {
       case .pinned: "the ticket's condition"
       case .condition, .projection: "`\(clause.name)`"
       }
-    return "At position \(position) of \(subject): \(before)>>>\(after)"
+    return "At position \(position) of \(subject): \(before)[here]\(after)"
   }
 }
 

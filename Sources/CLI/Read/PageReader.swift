@@ -45,6 +45,11 @@ final class ReadSource {
 final class PageReader {
   struct Settings {
     var key: String?
+    /// The SQL of `--where` and `--select`.
+    var condition: String?
+    var projection: String?
+    /// Whether their warnings and skipped records are printed.
+    var printsReports = true
     var until: String?
     /// Whether to wait for new records after reaching the tail.
     var follows = false
@@ -64,6 +69,7 @@ final class PageReader {
   private let settings: Settings
   private(set) var sources: [ReadSource]
   private var remaining: Int
+  private var reporter = FilterReporter()
   /// Other work that shares the client, called in every iteration. It returns the time of its next step, and whether
   /// reading should pause.
   var otherWork: ((_ now: Duration) -> (next: Duration?, isFull: Bool))?
@@ -124,6 +130,8 @@ final class PageReader {
       ?? Request.path("streams", source.stream, "records")
     var query = [source.start]
     if let key = settings.key { query.append(("key", key)) }
+    if let condition = settings.condition { query.append(("where", condition)) }
+    if let projection = settings.projection { query.append(("select", projection)) }
     if let until = settings.until { query.append(("until", until)) }
     query.append(("limit", String(min(remaining - pending, Self.recordsMax))))
     query.append(("max_bytes", String(Self.bytesMax)))
@@ -162,12 +170,26 @@ final class PageReader {
       source.state = .due(.zero)
     }
     let isBounded = !source.ends.isEmpty
+    if settings.printsReports {
+      reporter.report(warnings: page.warnings, of: source.stream)
+      reporter.report(skipped: page.skipped, of: source.stream)
+    }
     for record in page.records where !isBounded || isBeforeEnd(record, of: source) {
       remaining -= 1
       guard try handler(source, record), remaining > 0 else { return false }
     }
+    if isBounded { removePassedEnds(of: source, at: page.cursor) }
     if isBounded, source.ends.isEmpty { source.state = .ended }
     return true
+  }
+
+  /// Finishes the shards whose last existing record the server has skipped because of a filter.
+  private func removePassedEnds(of source: ReadSource, at cursor: String) {
+    guard let cursor = try? Cursor(decoding: cursor) else { return }
+    for (slot, position) in cursor.positions.enumerated() {
+      let shard = cursor.shardIndex ?? slot
+      if let end = source.ends[shard], position.rawValue >= end { source.ends[shard] = nil }
+    }
   }
 
   /// Returns whether the record existed when the command started, and removes finished shards from `ends`.
@@ -201,6 +223,12 @@ final class PageReader {
       source.start = ("from", "earliest")
       source.state = .due(.zero)
       return
+    case "unknown_field":
+      guard let name = problem?.document["parameter"]?.asString, ["where", "select"].contains(name)
+      else { break }
+      throw CommandError(
+        "--\(name): the server at \(client.server.url) does not support SQL filters",
+        hint: "Upgrade the server, or filter with --key or --grep.")
     default: break
     }
     // If the server has never responded, a wrong URL is more likely than a restart.
@@ -212,7 +240,12 @@ final class PageReader {
       return
     }
     source.state = .ended
-    guard source.isCaughtUp, !sources.allSatisfy(\.hasEnded) else { throw failure.fault }
+    guard source.isCaughtUp, !sources.allSatisfy(\.hasEnded), problem?.document["clause"] == nil
+    else {
+      throw failure.fault.pointing(into: [
+        "where": settings.condition, "select": settings.projection,
+      ])
+    }
     Messages.notice("\(source.name): \(failure.fault.reason)")
   }
 
@@ -232,13 +265,19 @@ struct Page {
   let records: [JSONSlice]
   let cursor: String
   let isUpToDate: Bool
+  /// The records for which a SQL filter raised an error.
+  private(set) var skipped: [JSONSlice] = []
+  private(set) var warnings: [String] = []
 
   /// Returns nil if `body` is not a page.
   init?(_ body: [UInt8]) {
     var (records, cursor, isUpToDate): ([JSONSlice]?, String, Bool) = (nil, "", false)
+    var (skipped, warnings): ([JSONSlice], [JSONSlice]) = ([], [])
     JSONSlice(body[...]).forEachMember { name, member in
       switch name {
       case "records": records = member.elements
+      case "skipped": skipped = member.elements ?? []
+      case "warnings": warnings = member.elements ?? []
       case "cursor": cursor = member.text
       case "up_to_date": isUpToDate = member.source == "true"
       default: break
@@ -247,5 +286,6 @@ struct Page {
     }
     guard let records, !cursor.isEmpty else { return nil }
     (self.records, self.cursor, self.isUpToDate) = (records, cursor, isUpToDate)
+    (self.skipped, self.warnings) = (skipped, warnings.map(\.text))
   }
 }

@@ -8,6 +8,7 @@ struct ReadCommand: ClientCommand {
     discussion: """
         millrace read orders
         millrace read orders --since 1h --key ada
+        millrace read orders --where "total > 100 AND country = 'DE'" --select id,total
         millrace read orders --values | jq .total
         millrace read logs --raw --grep '^ERROR'
         millrace read orders --columns key,value.total > totals.csv
@@ -53,7 +54,8 @@ struct ReadCommand: ClientCommand {
     for one in shards where one.records > 0 && one.index == shard ?? one.index {
       ends[one.index] = UInt64(one.tail)
     }
-    var settings = PageReader.Settings(key: selection.key, until: end)
+    var settings = selection.readerSettings
+    settings.until = end
     if filter.patterns.isEmpty { settings.limit = limit }
     let source = ReadSource(
       stream, shard: shard, from: from, retryPolicy: settings.retryPolicy, ends: ends)

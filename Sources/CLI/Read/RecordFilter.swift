@@ -6,6 +6,18 @@ struct FilterOptions: ParsableArguments {
   @Option(help: ArgumentHelp("Print only records with this key.", valueName: "KEY"))
   var key: String?
   @Option(
+    name: .customLong("where"), parsing: .unconditional,
+    help: ArgumentHelp(
+      "Print only records that match this SQL condition, such as \"total > 100\". The server evaluates it.",
+      valueName: "CONDITION"))
+  var condition: String?
+  @Option(
+    name: .customLong("select"), parsing: .unconditional,
+    help: ArgumentHelp(
+      "Replace each value with these SQL expressions, such as \"id, total * 2 AS twice\".",
+      valueName: "COLUMNS"))
+  var projection: String?
+  @Option(
     help: ArgumentHelp(
       """
       Print only records whose value matches this extended regular expression (as in `grep -E`). \
@@ -14,6 +26,11 @@ struct FilterOptions: ParsableArguments {
   var grep: [String] = []
   @Flag(name: [.short, .long], help: "Make --grep case-insensitive.")
   var ignoreCase = false
+
+  /// The settings for the options that the server applies.
+  var readerSettings: PageReader.Settings {
+    PageReader.Settings(key: key, condition: condition, projection: projection)
+  }
 
   func filter(for output: OutputOptions) throws(CommandError) -> RecordFilter {
     Messages.ignored(
@@ -25,7 +42,7 @@ struct FilterOptions: ParsableArguments {
   }
 }
 
-/// Applies `--grep`. The server applies `--key`.
+/// Applies `--grep`. The server applies `--key`, `--where` and `--select` first.
 struct RecordFilter {
   let patterns: [TextPattern]
   /// Whether a JSON string also matches in its quoted form, which is what the output shows without `--raw`.

@@ -9,6 +9,7 @@ struct TailCommand: ClientCommand {
     discussion: """
         millrace tail orders
         millrace tail orders payments --since 10m
+        millrace tail orders --where 'total > 100'
         millrace tail logs --grep 'error|timeout' -i
         millrace tail orders --from earliest --key ada
         millrace tail orders -n 0 --json | jq .value
@@ -66,8 +67,10 @@ struct TailCommand: ClientCommand {
           from: position,
           retryPolicy: RetryPolicy.forever))
     }
-    let reader = PageReader(
-      client, sources, .init(key: selection.key, follows: true, retryPolicy: RetryPolicy.forever))
+    var settings = selection.readerSettings
+    settings.follows = true
+    settings.retryPolicy = RetryPolicy.forever
+    let reader = PageReader(client, sources, settings)
     var remaining = limit ?? .max
     var backlog: Backlog? = Backlog(last: from == nil ? last : nil)
     func write(_ record: JSONSlice, _ stream: String) throws(CommandError) {
@@ -98,12 +101,15 @@ struct TailCommand: ClientCommand {
     ofLast last: Int, in stream: String, _ filter: RecordFilter, _ client: Client
   ) throws(CommandError) -> String {
     guard last > 0 else { return "tail" }
-    guard selection.key != nil || !filter.patterns.isEmpty else { return "-\(last)" }
+    let isSelectedByServer = selection.key != nil || selection.condition != nil
+    guard isSelectedByServer || !filter.patterns.isEmpty else { return "-\(last)" }
     let longest = try client.shards(of: stream).map(\.records).max() ?? 0
     var window = 1000
     while window < longest {
       var matches = 0
-      let settings = PageReader.Settings(key: selection.key)
+      var settings = selection.readerSettings
+      // The same records are read again, and reported then.
+      settings.printsReports = false
       let source = ReadSource(
         stream, shard: start.shard, from: "-\(window)", retryPolicy: settings.retryPolicy)
       try PageReader(client, [source], settings).run(
@@ -113,7 +119,7 @@ struct TailCommand: ClientCommand {
         }, afterPage: { true })
       // The margin covers records that were appended during the search.
       if matches >= last { return "-\(2 * window)" }
-      if selection.key == nil, window >= Self.searchMax {
+      if !isSelectedByServer, window >= Self.searchMax {
         Messages.warning(
           "only the last \(Readable.number(window)) records of each shard of \(stream) were "
             + "searched; use --from earliest to search all")

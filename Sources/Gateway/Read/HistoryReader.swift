@@ -18,6 +18,12 @@ protocol HistoryConsumer: AnyObject {
   func reachedStops() -> Bool
 }
 
+extension HistoryConsumer {
+  func filterFailed(_ problem: Problem) {
+    preconditionFailure("a consumer that reads with a SQL filter must handle its failure")
+  }
+}
+
 /// Reads on behalf of one consumer, with at most one read in flight unless it has a SQL filter.
 final class HistoryReader {
   var scan: HistoryScan

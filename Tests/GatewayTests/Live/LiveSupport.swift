@@ -358,14 +358,15 @@ struct LiveFixture {
   @discardableResult
   func read(
     from offsets: [UInt64]? = nil, format: LiveFormat = events, filter: RecordFilter? = nil,
-    shardIndex: Int? = nil
+    shardIndex: Int? = nil, liveFilter: LiveFilter? = nil
   ) -> FakeExchange {
     let exchange = FakeExchange()
     exchange.start(200, Headers())
     let shards = shardIndex.map { [stream.shards[$0]] } ?? stream.shards
     let offsets = offsets?.map { Offset($0) } ?? shards.map(\.tail)
     let request = TailRequest(
-      stream: stream, shardIndex: shardIndex, format: format, filter: filter)
+      stream: stream, shardIndex: shardIndex, format: format, filter: filter, liveFilter: liveFilter
+    )
     TailReader(request, from: offsets, exchange, on: hub).start()
     return exchange
   }
