@@ -42,8 +42,8 @@ info:
     the response has not started by then, the server returns 504 `deadline_exceeded`. In that error, `applied` is
     `maybe` unless the request was read-only. A long poll returns before the deadline with the data that is available.
 
-    **Browsers.** The server never accepts form content types (`application/x-www-form-urlencoded` and
-    `multipart/form-data`). It rejects cross-origin requests unless the `Origin` is listed in `--cors-origins`. While
+    **Browsers.** Except for SQL statements, the server never accepts form content types
+    (`application/x-www-form-urlencoded` and `multipart/form-data`). It rejects cross-origin requests unless the `Origin` is listed in `--cors-origins`. While
     authentication is off, it also rejects requests whose `Host` is not a loopback name or address.
 
     **Authentication.** Once you [create the first token](#/paths/~1v1~1tokens~1{token}/put), requests must include the
@@ -63,7 +63,7 @@ info:
 
     **Audit log.** Once a token exists, the server records each administrative request as an
     [AuditEntry](#/components/schemas/AuditEntry) in the stream `_audit`, even if it rejects the request. Administrative
-    requests are backups and all non-GET requests except appends, pulls and acknowledgements. You read `_audit` like any
+    requests are backups and all non-GET requests except appends, pulls, acknowledgements and SQL statements. You read `_audit` like any
     other stream, but the token needs the explicit scope `streams:read:_audit`. The scope `admin` and the wildcard `*`
     do not grant access to it.
 
@@ -75,6 +75,7 @@ servers:
 tags:
   - { name: streams, description: Create and manage streams and their shards (partitions). }
   - { name: records, description: Append (produce) and read records. }
+  - { name: sql, description: Query streams with SQL. }
   - name: subscriptions
     description: |
       Create and manage subscriptions (consumer groups). A subscription durably tracks which records of a stream its
@@ -668,6 +669,76 @@ paths:
         "406": { $ref: "#/components/responses/Problem" }
         "410": { $ref: "#/components/responses/Problem" }
         "416": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+
+  /v1/sql:
+    post:
+      operationId: runSQL
+      security: [{ token: ["sql:run"] }]
+      tags: [sql]
+      summary: Run a SQL statement
+      description: |
+        Runs one read-only `SELECT` in the dialect of SQLite. Each stream is a table, and the top-level fields of its
+        JSON values are columns. The columns `_key`, `_time`, `_shard`, `_offset`, `_headers` and `_value` hold the rest
+        of a record, and conditions on the first four use indexes. The statement sees the records that existed when it
+        started. The token also needs `streams:read` for each stream.
+
+        The body is a JSON object or the statement itself, so plain `curl -d 'SELECT …'` works.
+
+        A JSON result can have 10,000 rows and 32 MiB. A larger one is an error, so use one of the other formats, which
+        are streamed. If a statement fails after its response has started, NDJSON ends with the line `{"problem":…}`,
+        and both NDJSON and CSV responses are aborted, which HTTP clients report as an error.
+
+        The statement is cancelled when the client disconnects.
+      parameters:
+        - name: format
+          in: query
+          description: The response format. It overrides the `Accept` header.
+          schema: { type: string, enum: [json, ndjson, csv, events] }
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [sql]
+              additionalProperties: false
+              properties:
+                sql: { description: The statement., type: string }
+                params:
+                  description: The values of named parameters (`:name`) as an object, or of positional ones (`?`) as an array.
+                  oneOf: [{ type: object }, { type: array, items: {} }]
+            example: { sql: "SELECT count(*) AS orders FROM orders WHERE total > :least", params: { least: 100 } }
+          text/plain:
+            schema: { type: string }
+            example: SELECT count(*) AS orders FROM orders
+      responses:
+        "200":
+          description: The result.
+          headers:
+            Millrace-Warnings:
+              description: The warnings of an NDJSON or CSV result of up to 256 KiB, as a JSON array of strings.
+              schema: { type: string }
+          content:
+            application/json:
+              schema: { $ref: "#/components/schemas/SQLResult" }
+            application/x-ndjson:
+              schema: { description: "One JSON object for each row, keyed by column name.", type: string }
+            text/csv:
+              schema:
+                description: A header line and the rows. Text that a spreadsheet would run as a formula gets a leading apostrophe.
+                type: string
+            text/event-stream:
+              schema:
+                description: |
+                  Server-sent events with JSON data. `columns` has the column names, and `rows` has an array of rows. Four
+                  times a second, `progress` has `scanned` and `remaining_records`. The last event is `end`, with the
+                  other fields of a JSON result, or `problem`.
+                type: object
+        "400": { $ref: "#/components/responses/Problem" }
+        "406": { $ref: "#/components/responses/Problem" }
+        "415": { $ref: "#/components/responses/Problem" }
+        "422": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
 
   /v1/subscriptions:
@@ -2870,9 +2941,33 @@ components:
             anyOf:
               - { type: string, maxLength: 255 }
               - { type: "null" }
+    SQLResult:
+      type: object
+      required: [columns, rows, row_count, scanned, elapsed, warnings]
+      additionalProperties: false
+      properties:
+        columns: { type: array, items: { type: string } }
+        rows:
+          description: Each row has one JSON value for each column.
+          type: array
+          items: { type: array, items: {} }
+        row_count: { type: integer }
+        scanned:
+          description: The records and stored bytes that the statement read.
+          type: object
+          required: [records, bytes]
+          additionalProperties: false
+          properties:
+            records: { type: string, pattern: "^[0-9]+$" }
+            bytes: { type: string, pattern: "^[0-9]+$" }
+        elapsed: { $ref: "#/components/schemas/Duration" }
+        warnings:
+          description: Likely mistakes, such as a field that occurs in no record.
+          type: array
+          items: { type: string }
     Scope:
       type: string
-      pattern: "^((streams:(read|append|manage)|subscriptions:(consume|manage)):([A-Za-z0-9][A-Za-z0-9._~-]{0,254}[*]?|[*])|streams:(read|manage):_audit|connectors:admin|cluster:admin|metrics:read|admin)$"
+      pattern: "^((streams:(read|append|manage)|subscriptions:(consume|manage)):([A-Za-z0-9][A-Za-z0-9._~-]{0,254}[*]?|[*])|streams:(read|manage):_audit|connectors:admin|cluster:admin|metrics:read|sql:run|admin)$"
       examples: ["streams:read:orders.*", "subscriptions:consume:mailer", admin]
     Scopes:
       type: array

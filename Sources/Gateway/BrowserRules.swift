@@ -5,7 +5,8 @@ import NIOCore
 /// A web page can make a browser send requests to any address, including loopback. Three rules prevent abuse:
 /// - The Origin must be this server or a configured origin.
 /// - Without authentication, the Host must be a loopback name, which prevents DNS rebinding.
-/// - Form content types are rejected, because browsers send them without a preflight request.
+/// - Form content types are rejected, because browsers send them without a preflight request. A route that
+///   changes nothing can opt out of this rule.
 struct BrowserRules: Sendable {
   private let origins: Set<String>
   private let anyOrigin: Bool
@@ -20,7 +21,9 @@ struct BrowserRules: Sendable {
   /// - Parameter allowsAnyHost: Skips the Host check. Safe when clients must authenticate, which a web page cannot do
   ///   on their behalf.
   /// - Throws: `foreign_host`, `foreign_origin` or `unsupported_media_type`.
-  func admit(_ head: RequestHead, allowsAnyHost: Bool = false) throws(Problem) {
+  func admit(_ head: RequestHead, to route: Route? = nil, allowsAnyHost: Bool = false)
+    throws(Problem)
+  {
     if !allowsAnyHost { try checkHost(head) }
     for (name, value) in head.sharedHeaders.fields {
       if value.utf8.count == 1, value == FieldText.undecodable {
@@ -28,7 +31,7 @@ struct BrowserRules: Sendable {
       }
       switch name.utf8.count {
       case 6 where name == "origin": try checkOrigin(value, head)
-      case 12 where name == "content-type": try checkType(value)
+      case 12 where name == "content-type": try checkType(value, route)
       default: break
       }
     }
@@ -60,8 +63,13 @@ struct BrowserRules: Sendable {
     }
   }
 
-  private func checkType(_ contentType: String) throws(Problem) {
-    guard contentType != "application/json", Self.isForm(contentType) else { return }
+  private func checkType(_ contentType: String, _ route: Route?) throws(Problem) {
+    guard contentType != "application/json" else { return }
+    let type = MediaType(contentType)
+    let isRejected =
+      type.isURLEncodedForm
+      ? route?.traits.contains(.acceptsForm) != true : type.essence == "multipart/form-data"
+    guard isRejected else { return }
     throw Problem(
       .unsupportedMediaType,
       "Form content types are not accepted; curl -d sends one by default. Use curl --json for "
@@ -135,11 +143,6 @@ struct BrowserRules: Sendable {
 
   private func isSameOrigin(_ origin: String, _ head: RequestHead) -> Bool {
     origin.lowercased() == (head.isTLS ? "https://" : "http://") + head.authority.lowercased()
-  }
-
-  private static func isForm(_ contentType: String) -> Bool {
-    let type = MediaType(contentType).essence
-    return type == "application/x-www-form-urlencoded" || type == "multipart/form-data"
   }
 
   /// Whether `authority` is `localhost`, an address in 127.0.0.0/8 or `[::1]`, with any port. Does not allocate,

@@ -25,10 +25,11 @@ final class HeadInfo: Sendable {
     let (method, path, headers) = (head.method, head.path, head.sharedHeaders)
     match = router.match(method: method, path: path)
     routeIndex = if case .route(let index) = match.outcome { index } else { nil }
-    route = routeIndex.map { router.routes[$0] }
+    let route = routeIndex.map { router.routes[$0] }
+    self.route = route
     name = match.first.flatMap { Self.plainName(in: path, at: $0) }
     isForPeers = path.hasPrefix(PeerPath.prefix)
-    hasValidFields = (try? browserRules.admit(head, allowsAnyHost: true)) != nil
+    hasValidFields = (try? browserRules.admit(head, to: route, allowsAnyHost: true)) != nil
     hasAllowedHost = browserRules.isAllowedHost(head)
     hasExpectation = headers["expect"] != nil
     maxWait = ClientDeadline(headers, isForwarded: false)
@@ -59,6 +60,6 @@ extension Gateway {
   /// - Throws: The errors of `BrowserRules.admit`.
   func checkBrowserRules(_ head: RequestHead, _ headInfo: HeadInfo) throws(Problem) {
     if headInfo.hasValidFields, headInfo.hasAllowedHost || requiresAuthentication { return }
-    try browserRules.admit(head, allowsAnyHost: requiresAuthentication)
+    try browserRules.admit(head, to: headInfo.route, allowsAnyHost: requiresAuthentication)
   }
 }

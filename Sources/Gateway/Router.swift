@@ -22,7 +22,7 @@ final class Route: Sendable {
   /// The resource that `needs` is checked against.
   let resource: Resource
   /// Whether requests are recorded in the audit trail. This covers routes marked `isAudited`, and all authenticated
-  /// writes except appending and consuming.
+  /// writes except appending, consuming and querying.
   let isAdministrative: Bool
 
   struct Traits: OptionSet {
@@ -41,6 +41,8 @@ final class Route: Sendable {
     /// The request makes its subscription or connector read or write streams, so the token also needs the scopes for
     /// those streams. `Request.subscription()` and `Request.connector()` check them.
     static let usesStreams = Traits(rawValue: 32)
+    /// The body may have the content type that `curl -d` sends. This is safe only for a route that changes nothing.
+    static let acceptsForm = Traits(rawValue: 64)
   }
 
   /// The route as used by a server whose `/metrics` requires no authentication.
@@ -90,7 +92,7 @@ final class Route: Sendable {
     isAdministrative =
       traits.contains(.isAudited)
       || method != "GET" && needs != nil && needs != .appendToStreams
-        && needs != .consumeSubscriptions
+        && needs != .consumeSubscriptions && needs != .runSQL
   }
 }
 

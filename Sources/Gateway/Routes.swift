@@ -52,6 +52,9 @@ enum Routes {
     Route(
       "PUT", "/v1/streams/{stream}/shards/{shard}/records", "uploadToShard",
       AppendHandlers.appendToShard, .acceptsOpenBody, on: .stream, needs: .appendToStreams),
+    Route(
+      "POST", "/v1/sql", "runSQL", StatementExecution.run, [.isBulk, .acceptsForm],
+      on: .checkedByHandler, needs: .runSQL),
   ]
 
   static let subscriptions: [Route] = [

@@ -67,7 +67,8 @@ RIGHTS = {
     "anyOfStreams": ["streams:read", "streams:append", "streams:manage"],
     "consumeSubscriptions": ["subscriptions:consume"], "manageSubscriptions": ["subscriptions:manage"],
     "anyOfSubscriptions": ["subscriptions:consume", "subscriptions:manage"], "connectors": ["connectors:admin"],
-    "cluster": ["cluster:admin"], "metrics": ["metrics:read"], "admin": ["admin"], "any": [None]}
+    "cluster": ["cluster:admin"], "metrics": ["metrics:read"], "runSQL": ["sql:run"],
+    "admin": ["admin"], "any": [None]}
 """How scopes call what routes need."""
 
 

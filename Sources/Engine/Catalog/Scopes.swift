@@ -17,8 +17,10 @@ public struct Rights: OptionSet, Hashable, Sendable {
   public static let metrics = Rights(rawValue: 128)
   /// Grants every action, including token management.
   public static let admin = Rights(rawValue: 256)
+  /// Runs ad-hoc SQL. The statement also needs the right to read each of its streams.
+  package static let runSQL = Rights(rawValue: 512)
 
-  public static let any = Rights(rawValue: 511)
+  public static let any = Rights(rawValue: 1023)
   public static let anyOfStreams: Rights = [.readStreams, .appendToStreams, .manageStreams]
   public static let anyOfSubscriptions: Rights = [.consumeSubscriptions, .manageSubscriptions]
 
@@ -29,7 +31,7 @@ public struct Rights: OptionSet, Hashable, Sendable {
     (.consumeSubscriptions, "subscriptions:consume", true),
     (.manageSubscriptions, "subscriptions:manage", true),
     (.connectors, "connectors:admin", false), (.cluster, "cluster:admin", false),
-    (.metrics, "metrics:read", false), (.admin, "admin", false),
+    (.metrics, "metrics:read", false), (.runSQL, "sql:run", false), (.admin, "admin", false),
   ]
 
   /// The names of the rights in this set.

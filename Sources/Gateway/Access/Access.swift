@@ -68,7 +68,11 @@ final class Access: Sendable {
   /// The header in which a forwarding node sends the client's name and scopes.
   static let header = "millrace-access"
 
-  var forwardedHeader: String { (holder ?? "-") + " " + scopes.text }
+  /// Omits `sql:run`, which no forwarded request needs. An older node would grant nothing if it saw an unknown scope.
+  var forwardedHeader: String {
+    (holder ?? "-") + " "
+      + scopes.all.filter { $0.right != .runSQL }.map(\.text).joined(separator: " ")
+  }
 
   /// - Parameter text: nil if the forwarding node's version has no tokens.
   fileprivate convenience init(forwardedHeader text: String?) {

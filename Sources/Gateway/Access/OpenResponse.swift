@@ -9,7 +9,8 @@ final class OpenResponse {
   fileprivate weak var exchange: (any Exchange)?
   fileprivate let needed: Rights
   fileprivate let name: String?
-  fileprivate var access: Access
+  /// The permissions as of the last check.
+  fileprivate(set) var access: Access
   /// The format of a response that has started.
   enum Form { case events, other }
   var form: Form?

@@ -30,6 +30,8 @@ struct MediaType {
     "newline-delimited-json", "line-delimited-json",
   ]
 
+  var isURLEncodedForm: Bool { essence == "application/x-www-form-urlencoded" }
+
   /// Whether the type is a JSON text sequence (RFC 7464, RFC 8091), which is not compatible with NDJSON.
   var isSequence: Bool { essence.hasSuffix("/json-seq") || essence.hasSuffix("+json-seq") }
 

@@ -75,11 +75,7 @@ enum ReadFormat: Equatable, Sendable {
 
   /// Whether `Accept` allows server-sent events. A missing header allows any format.
   static func acceptsEvents(_ accept: [String]) -> Bool {
-    let ranges = accept.flatMap { $0.split(separator: ",") }.compactMap { MediaRange($0) }
-    let acceptable = [eventStream, "text/*", "*/*"]
-    // The most specific media range takes precedence (RFC 9110 §12.5.1).
-    let best = acceptable.lazy.compactMap { type in ranges.first { $0.type == type } }.first
-    return ranges.isEmpty || (best?.quality ?? 0) > 0
+    MediaRange.best(of: [eventStream], type: { $0 }, for: accept) != nil
   }
 
   private static func format(for range: MediaRange, excluding excluded: [String]) -> ReadFormat? {
@@ -93,33 +89,5 @@ enum ReadFormat: Equatable, Sendable {
     case "text/*": excluded.contains(eventStream) ? nil : .events
     default: nil
     }
-  }
-}
-
-/// One media range of an Accept header.
-private struct MediaRange {
-  /// The media type in lower case, without parameters.
-  let type: String
-  var quality = 1.0
-  var framing: String?
-
-  init?(_ text: Substring) {
-    var parts = text.split(separator: ";", omittingEmptySubsequences: false).map { $0.trimmed() }
-    guard !parts[0].isEmpty else { return nil }
-    type = parts.removeFirst().lowercased()
-    for part in parts {
-      guard let equals = part.firstIndex(of: "=") else { continue }
-      let name = part[..<equals].trimmed().lowercased()
-      let value = part[part.index(after: equals)...].trimmed().filter { $0 != "\"" }
-      if name == "q" { quality = min(1, max(0, Double(value) ?? 1)) }
-      if name == "framing" { framing = value.lowercased() }
-    }
-  }
-
-  private var specificity: Int { type == "*/*" ? 0 : type.hasSuffix("/*") ? 1 : 2 }
-
-  func isBetter(than other: MediaRange) -> Bool {
-    if quality != other.quality { return quality > other.quality }
-    return specificity > other.specificity
   }
 }

@@ -1,0 +1,163 @@
+// Handles `POST /v1/sql`: connects a running statement to its streams and its client.
+import Engine
+import NIOCore
+import Wire
+
+/// The lifetime of one statement. The statement is cancelled as soon as its client disconnects or loses authorization.
+/// Must be used only on the request's event loop.
+final class StatementExecution {
+  private static let progressInterval = Duration.milliseconds(250)
+  /// A client that closes its side of the connection has almost always left. One that still reads gets this much time.
+  private static let halfCloseGrace = Duration.seconds(1)
+
+  private let request: Request
+  private let parsed: StatementRequest
+  private let source: StatementSource
+  private let writer: ResultWriter
+  /// Nil once the execution has ended.
+  private var running: (any RunningStatement)?
+  private var authorization: OpenResponse?
+  /// The steps that wait until the client has read the output, or until its rate limit allows more.
+  private var blocked: [() -> Void] = []
+  private var progressTimer: ScheduledJob?
+
+  static func run(_ request: Request) throws(Problem) {
+    let execution = StatementExecution(request, try StatementRequest(request))
+    execution.start(on: try request.statements())
+  }
+
+  private init(_ request: Request, _ parsed: StatementRequest) {
+    self.request = request
+    self.parsed = parsed
+    source = StatementSource(request)
+    writer = ResultWriter(request, parsed.format)
+  }
+
+  private func start(on runner: any StatementRunner) {
+    let confined = Confined(self, to: request.executor)
+    running = runner.run(parsed.statement, delegate: Relay(execution: confined))
+    request.exchange.onClose = { [self] in end() }
+    request.exchange.onDrain = { [self] in unblock() }
+    request.exchange.onInputEnd = { [self] in
+      request.executor.schedule(after: Self.halfCloseGrace) { confined.value.failIfUnstarted() }
+    }
+    authorization = request.staysOpen()
+    authorization?.onEnd = { [weak self] in self?.fail($0) }
+    if parsed.format == .events { scheduleProgress() }
+  }
+
+  private func open(_ stream: String, reply: @escaping @Sendable (SQLError?) -> Void) {
+    source.open(stream) { [self] failure in
+      switch failure {
+      case nil: reply(nil)
+      case .statement(let error): reply(error)
+      case .request(let problem): fail(problem)
+      }
+    }
+  }
+
+  private func next(_ scan: TableScan, reply: @escaping @Sendable (ScanBatch?) -> Void) {
+    whenWritable { [self] in
+      source.next(scan, scopes: (authorization?.access ?? request.access).scopes) { [self] result in
+        switch result {
+        case .success(let batch): reply(batch)
+        case .failure(let problem): fail(problem)
+        }
+      }
+    }
+  }
+
+  private func add(rows: ByteBuffer, count: Int, resume: @escaping @Sendable () -> Void) {
+    do throws(Problem) { try writer.add(rows: rows, count: count) } catch { return fail(error) }
+    whenWritable(resume)
+  }
+
+  private func finish(_ result: Result<FieldObservations, SQLError>) {
+    switch result {
+    case .failure(let error): fail(Problem(error, text: parsed.statement.text))
+    case .success(let fields):
+      guard end() else { return }
+      writer.finish(
+        source.totals, warnings: parsed.warnings + source.warnings + fields.warnings,
+        elapsed: request.loop.gateway.clock.monotonic - request.arrivalTime)
+    }
+  }
+
+  private func whenWritable(_ step: @escaping () -> Void) {
+    guard running != nil else { return }
+    guard request.exchange.unsentBytes > request.loop.tails.settings.unsentBytesMax else {
+      return step()
+    }
+    blocked.append(step)
+  }
+
+  private func unblock() {
+    let steps = blocked
+    blocked = []
+    steps.forEach(whenWritable)
+  }
+
+  private func scheduleProgress() {
+    let confined = Confined(self, to: request.executor)
+    progressTimer = request.executor.schedule(after: Self.progressInterval) {
+      let execution = confined.value
+      guard execution.running != nil else { return }
+      execution.scheduleProgress()
+      if execution.blocked.isEmpty { execution.writer.report(execution.source.totals) }
+    }
+  }
+
+  private func failIfUnstarted() {
+    guard !writer.isStarted else { return }
+    fail(
+      Problem(
+        .sqlFailed,
+        "The statement was cancelled, because the client closed its side of the connection."))
+  }
+
+  private func fail(_ problem: Problem) {
+    if end() { writer.fail(problem) }
+  }
+
+  /// Releases the worker and the scans. Returns false if the execution had already ended.
+  @discardableResult
+  private func end() -> Bool {
+    guard let statement = running else { return false }
+    running = nil
+    statement.cancel()
+    source.closeAll()
+    progressTimer?.cancel()
+    progressTimer = nil
+    blocked = []
+    request.exchange.onClose = nil
+    request.exchange.onDrain = nil
+    request.exchange.onInputEnd = nil
+    return true
+  }
+
+  /// Moves the runner's calls to the request's event loop, and drops those that arrive after the end.
+  private final class Relay: StatementDelegate {
+    private let execution: Confined<StatementExecution>
+
+    init(execution: Confined<StatementExecution>) { self.execution = execution }
+
+    func open(stream: String, reply: @escaping @Sendable (SQLError?) -> Void) {
+      relay { $0.open(stream, reply: reply) }
+    }
+    func next(_ scan: TableScan, reply: @escaping @Sendable (ScanBatch?) -> Void) {
+      relay { $0.next(scan, reply: reply) }
+    }
+    func close(_ scan: TableScan) { relay { $0.source.close(scan.id) } }
+    func columns(_ names: [String]) { relay { $0.writer.set(columns: names) } }
+    func rows(_ encoded: ByteBuffer, count: Int, resume: @escaping @Sendable () -> Void) {
+      relay { $0.add(rows: encoded, count: count, resume: resume) }
+    }
+    func finish(_ result: Result<FieldObservations, SQLError>) { relay { $0.finish(result) } }
+
+    private func relay(_ call: @escaping @Sendable (StatementExecution) -> Void) {
+      execution.executor.execute { [execution] in
+        if execution.value.running != nil { call(execution.value) }
+      }
+    }
+  }
+}

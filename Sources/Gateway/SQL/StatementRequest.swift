@@ -1,0 +1,150 @@
+// Parses the body and the response format of `POST /v1/sql`.
+import NIOCore
+import Wire
+
+/// The response formats of a statement.
+enum ResultFormat: String, CaseIterable {
+  /// One JSON document, which is sent when the statement has finished.
+  case json
+  case ndjson
+  case csv
+  /// Server-sent events, which also report progress.
+  case events
+
+  var mediaType: String {
+    switch self {
+    case .json: ReadFormat.json
+    case .ndjson: ReadFormat.ndjson
+    case .csv: "text/csv"
+    case .events: ReadFormat.eventStream
+    }
+  }
+
+  var rowFormat: SQLStatement.RowFormat {
+    switch self {
+    case .json, .events: .array
+    case .ndjson: .object
+    case .csv: .csv
+    }
+  }
+
+  /// Selects the format by the parameter `format`, or else by `Accept`.
+  fileprivate init(of request: Request) throws(Problem) {
+    if let name = try request.query(["format"])["format"] {
+      guard let format = Self(rawValue: name) else {
+        throw Query.invalid("format", "The value must be json, ndjson, csv or events.")
+      }
+      self = format
+      return
+    }
+    let accept = request.head.sharedHeaders.all("accept")
+    guard let format = MediaRange.best(of: Self.allCases, type: \.mediaType, for: accept) else {
+      let offered = Self.allCases.map(\.mediaType).joined(separator: ", ")
+      throw Problem(
+        .notAcceptable, "Results are available as \(offered).", facts: [("offered", .text(offered))]
+      )
+    }
+    self = format
+  }
+}
+
+/// A parsed request. The body is either the statement itself or a JSON object. Its first character decides which,
+/// because `curl -d` labels both as a form.
+struct StatementRequest {
+  static let bodyBytesMax = 256 << 10
+  /// The limits of a JSON result, which is held in memory.
+  static let documentRowsMax = 10_000
+  static let documentBytesMax = 32 << 20
+
+  let format: ResultFormat
+  let statement: SQLStatement
+  /// Warnings about the request itself.
+  private(set) var warnings: [String] = []
+
+  init(_ request: Request) throws(Problem) {
+    format = try ResultFormat(of: request)
+    var body = try request.limits.inflated(
+      request.exchange.body, encoding: try request.header("content-encoding"),
+      bytesMax: min(Self.bodyBytesMax, request.limits.bodyBytesMax))
+    try body.skipByteOrderMark()
+    guard var text = String(validating: body.readableBytesView, as: UTF8.self) else {
+      throw Problem(.invalidSQL, "The statement is not valid UTF-8.")
+    }
+    var parameters: [UInt8]?
+    let isForm = try request.header("content-type").map { MediaType($0).isURLEncodedForm } ?? false
+    if text.utf8.first(where: { $0 > 0x20 }) == UInt8(ascii: "{") {
+      (text, parameters) = try Self.fields(of: body)
+    } else if isForm, text.utf8.starts(with: "sql=".utf8) {
+      text = try Self.formField(in: text)
+    } else if isForm, !text.utf8.contains(0x0a), Self.hasLineComment(text) {
+      warnings.append(
+        "Everything after -- was ignored as a comment. curl -d @FILE removes line breaks; "
+          + "use --data-binary @FILE to keep them.")
+    }
+    guard text.utf8.contains(where: { $0 > 0x20 }) else {
+      throw Problem(
+        .invalidSQL,
+        "The request has no statement. Send one as the body, such as SELECT count(*) FROM orders.")
+    }
+    statement = SQLStatement(
+      text: text, parameters: parameters, format: format.rowFormat,
+      rowsMax: format == .json ? Self.documentRowsMax : nil)
+  }
+
+  /// Reads `{"sql":…,"params":…}`. The parameters stay JSON text, so that their numbers stay exact.
+  private static func fields(of body: ByteBuffer) throws(Problem) -> (String, [UInt8]?) {
+    try body.withUnsafeReadableBytes { bytes in
+      Result { () throws(Problem) in try fields(in: bytes) }
+    }.get()
+  }
+
+  private static func fields(in bytes: UnsafeRawBufferPointer) throws(Problem) -> (String, [UInt8]?)
+  {
+    let object = try JSONBody(bytes).value
+    var found: [String: UnsafeRawBufferPointer] = [:]
+    try JSONScanner.forEachMember(in: object) { name, range throws(Problem) in
+      let pointer = JSONFields.pointer("", name)
+      guard name == "sql" || name == "params" else {
+        throw JSONFields.unknown(pointer, known: ["sql", "params"])
+      }
+      guard found.updateValue(.init(rebasing: object[range]), forKey: name) == nil else {
+        throw JSONFields.duplicate(pointer)
+      }
+      return true
+    }
+    guard let text = found["sql"], text.first == UInt8(ascii: "\"") else {
+      throw JSONFields.wrongType("/sql", "a string with the statement")
+    }
+    guard found["params"].map({ "{[".utf8.contains($0[0]) }) ?? true else {
+      throw JSONFields.wrongType("/params", "an object or an array")
+    }
+    return (JSONScanner.text(of: text), found["params"].map(Array.init))
+  }
+
+  /// Reads the form that `curl --data-urlencode sql=…` sends.
+  private static func formField(in form: String) throws(Problem) -> String {
+    // In an unencoded form, decoding would silently turn `a + b` into `a   b`.
+    guard form.utf8.allSatisfy({ $0 > 0x20 }) else {
+      throw Problem(
+        .invalidSQL, "Send the statement without sql= before it, or use curl --data-urlencode.")
+    }
+    return try Query(form, known: ["sql"])["sql"] ?? ""
+  }
+
+  /// Whether `--` occurs outside quotes.
+  private static func hasLineComment(_ text: String) -> Bool {
+    var quote: UInt8?
+    var previous: UInt8 = 0
+    for byte in text.utf8 {
+      if byte == quote {
+        quote = nil
+      } else if quote == nil, "'\"`".utf8.contains(byte) {
+        quote = byte
+      } else if quote == nil, byte == UInt8(ascii: "-"), previous == byte {
+        return true
+      }
+      previous = byte
+    }
+    return false
+  }
+}

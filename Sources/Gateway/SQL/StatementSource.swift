@@ -1,0 +1,138 @@
+// Gives a SQL statement access to the streams that its client may read.
+import Engine
+import Wire
+
+/// How much a statement has read.
+struct ScanTotals {
+  var records = 0
+  var bytes = 0
+  /// The records that the scans in progress have not reached. Later scans can add to it.
+  var remainingRecords = 0
+}
+
+/// Opens streams and runs the scans of one statement. Must be used only on the request's event loop.
+final class StatementSource {
+  /// The number of stream names that are compared with a misspelled one.
+  private static let suggestionCandidatesMax = 2000
+
+  private let request: Request
+  private var snapshots: [String: StreamSnapshot] = [:]
+  private var scans: [Int: StreamScan] = [:]
+  private var scanned = ScanTotals()
+  private var trimmedCount = 0
+
+  init(_ request: Request) { self.request = request }
+
+  var totals: ScanTotals {
+    var totals = scanned
+    totals.remainingRecords = scans.values.reduce(0) { $0 + $1.remainingCount }
+    return totals
+  }
+
+  var warnings: [String] {
+    let count = scans.values.reduce(trimmedCount) { $0 + $1.trimmedCount }
+    return count == 0
+      ? [] : ["\(count) records were trimmed while the statement ran, and are not in the result."]
+  }
+
+  /// The reason that a stream cannot be opened.
+  enum OpenFailure {
+    /// An error in the statement, to which the runner adds the position.
+    case statement(SQLError)
+    case request(Problem)
+  }
+
+  /// Authorizes `name` and fixes the stream's tails. Calls `reply` with nil on success.
+  func open(_ name: String, reply: @escaping (OpenFailure?) -> Void) {
+    if snapshots[name] != nil { return reply(nil) }
+    guard ResourceName.isStream(name) else { return reportMissing(name, reply) }
+    do throws(Problem) {
+      try request.require(.readStreams, on: name)
+    } catch {
+      return suggestion(for: name) { hint in
+        var problem = error
+        problem.detail += hint
+        reply(.request(problem))
+      }
+    }
+    let engine = request.engine
+    guard engine.isOneOfSeveral else { return fixTails(of: name, reply) }
+    // Another node may have created or replaced the stream a moment ago.
+    let confined = Confined((self, reply), to: request.executor)
+    engine.learn(.stream, named: name, on: request.executor) { error in
+      let (source, reply) = confined.value
+      if let error, engine.stream(named: name) == nil {
+        return reply(.request(Problem(error, of: .stream)))
+      }
+      source.fixTails(of: name, reply)
+    }
+  }
+
+  /// Calls `reply` with the scan's next batch, or with nil at its end.
+  /// - Parameter scopes: The client's current scopes, which can be narrower than when the statement started.
+  func next(_ scan: TableScan, scopes: Scopes, reply: @escaping StreamScan.Reply) {
+    // The worker is not trusted to scan only the streams that it has opened.
+    guard let snapshot = snapshots[scan.stream], scopes.allow(.readStreams, on: scan.stream) else {
+      let detail = "The token does not have the scope streams:read:\(scan.stream)."
+      return reply(.failure(Problem(.forbidden, detail)))
+    }
+    let pass = scans[scan.id] ?? StreamScan(scan, of: snapshot, on: request.loop.tails)
+    scans[scan.id] = pass
+    pass.next { [self] result in
+      switch result {
+      case .success(let batch?):
+        let records = batch.range.upperBound.distance(from: batch.range.lowerBound)
+        scanned.records += records
+        scanned.bytes += batch.chunk.byteCount
+        request.loop.metrics.countRead(records: records)
+        request.metered?.countScanned(batch.chunk.byteCount)
+      case .success(nil), .failure: close(scan.id)
+      }
+      reply(result)
+    }
+  }
+
+  func close(_ id: Int) {
+    guard let scan = scans.removeValue(forKey: id) else { return }
+    trimmedCount += scan.trimmedCount
+    scan.end()
+  }
+
+  func closeAll() { scans.keys.forEach(close) }
+
+  private func fixTails(of name: String, _ reply: @escaping (OpenFailure?) -> Void) {
+    guard let stream = request.engine.stream(named: name) else { return reportMissing(name, reply) }
+    let confined = Confined((self, reply), to: request.executor)
+    request.loop.tails.source.refresh(stream.shards, on: request.executor) { error in
+      let (source, reply) = confined.value
+      if let error { return reply(.request(Problem(LogError(error)))) }
+      source.snapshots[name] = StreamSnapshot(stream)
+      reply(nil)
+    }
+  }
+
+  private func reportMissing(_ name: String, _ reply: @escaping (OpenFailure?) -> Void) {
+    suggestion(for: name) { hint in
+      reply(.statement(SQLError(.unknownStream, "The stream \"\(name)\" does not exist.\(hint)")))
+    }
+  }
+
+  /// Calls `then` with a sentence that names a similar stream that the client may read, or with an empty string.
+  private func suggestion(for name: String, then: @escaping (String) -> Void) {
+    // With many streams, the likely candidates are those that start like the misspelled name.
+    let prefixes = Set([0, 1, name.count / 2, name.count * 3 / 4].map { String(name.prefix($0)) })
+    let names = prefixes.sorted().flatMap { prefix in
+      request.access.scopes.visible(
+        .readStreams, prefix: prefix, after: nil, limit: Self.suggestionCandidatesMax / 4,
+        name: \.name, page: request.engine.streams
+      ).map(\.name)
+    }
+    request.offload({ () throws(Problem) -> String? in
+      names.first { $0.lowercased() == name.lowercased() }
+        ?? names.first { $0.hasPrefix(name + ".") || $0.hasPrefix(name + "-") }
+        ?? Spelling.nearest(to: name, among: names)
+    }) { _, nearest in
+      then(((try? nearest.get()) ?? nil).map { " Did you mean \"\($0)\"?" } ?? "")
+    }
+  }
+}

@@ -1,0 +1,147 @@
+// Reads the records of one stream for one pass of a SQL statement.
+import Engine
+import Wire
+
+/// A stream and the tails that its shards had when a statement opened it.
+struct StreamSnapshot {
+  let stream: Stream
+  let tails: [Offset]
+
+  init(_ stream: Stream) {
+    self.stream = stream
+    tails = stream.shards.map(\.tail)
+  }
+}
+
+/// Narrows a `TableScan` with the shard, offset, time and key indexes, and then reads one shard after another, one
+/// batch for each call of `next`. Must be used only on the hub's event loop.
+final class StreamScan: HistoryConsumer {
+  typealias Reply = (Result<ScanBatch?, Problem>) -> Void
+
+  /// The last millisecond of the year 9999. Larger bounds would overflow in a time search.
+  private static let timeMax: Int64 = 253_402_300_799_999
+
+  private let hub: TailHub
+  private let key: [UInt8]?
+  private var shards: [Shard] = []
+  private var starts: [Offset] = []
+  private var stops: [Offset] = []
+  /// The time searches in flight, plus one while they are being started.
+  private var pendingSearches = 1
+  private var failure: Problem?
+  private var history: HistoryReader?
+  private var reply: Reply?
+  /// The number of records that retention or a trim removed before the scan reached them.
+  private(set) var trimmedCount = 0
+
+  init(_ scan: TableScan, of snapshot: StreamSnapshot, on hub: TailHub) {
+    self.hub = hub
+    key = scan.key
+    let times = scan.timesMilliseconds
+    if scan.offsets.upperBound >= 0, times.upperBound >= 0, times.lowerBound <= Self.timeMax {
+      for shard in snapshot.stream.shards where scan.shards.contains(Int64(shard.index)) {
+        let start = max(shard.earliest, Offset(UInt64(max(0, scan.offsets.lowerBound))))
+        let stop = min(snapshot.tails[shard.index], Offset(UInt64(scan.offsets.upperBound) + 1))
+        guard start < stop else { continue }
+        shards.append(shard)
+        starts.append(start)
+        stops.append(stop)
+      }
+    }
+    if times.lowerBound > 0 {
+      search(for: times.lowerBound) { $0.starts[$1] = max($0.starts[$1], $2) }
+    }
+    if times.upperBound < Self.timeMax {
+      search(for: times.upperBound + 1) { $0.stops[$1] = min($0.stops[$1], $2) }
+    }
+    finishSearch()
+  }
+
+  /// The number of records that the scan has not reached yet.
+  var remainingCount: Int {
+    guard let scan = history?.scan else { return 0 }
+    return zip(scan.offsets, scan.stops).reduce(0) { $0 + max($1.0, $1.1).distance(from: $1.0) }
+  }
+
+  /// Calls `reply` with the next batch, or with nil at the end, possibly before returning.
+  func next(_ reply: @escaping Reply) {
+    self.reply = reply
+    proceed()
+  }
+
+  func end() {
+    reply = nil
+    history?.end()
+  }
+
+  private func search(for milliseconds: Int64, found: @escaping (StreamScan, Int, Offset) -> Void) {
+    let confined = Confined((self, found), to: hub.executor)
+    for (slot, shard) in shards.enumerated() {
+      pendingSearches += 1
+      hub.source.find(Timestamp(milliseconds: milliseconds), in: shard, on: hub.executor) {
+        result in
+        let (scan, found) = confined.value
+        switch result {
+        case .success(let offset): found(scan, slot, offset)
+        case .failure(let error): scan.failure = Problem(error)
+        }
+        scan.finishSearch()
+      }
+    }
+  }
+
+  private func finishSearch() {
+    pendingSearches -= 1
+    guard pendingSearches == 0 else { return }
+    if failure == nil, !shards.isEmpty {
+      history = HistoryReader(shards, HistoryScan(from: starts, to: stops), key: key, on: hub)
+      history?.consumer = self
+    }
+    proceed()
+  }
+
+  private func proceed() {
+    guard pendingSearches == 0 else { return }
+    if let failure { return deliver(.failure(failure)) }
+    guard let history else { return deliver(.success(nil)) }
+    history.pump()
+  }
+
+  private func deliver(_ result: Result<ScanBatch?, Problem>) {
+    let reply = reply
+    self.reply = nil
+    reply?(result)
+  }
+
+  // MARK: HistoryConsumer
+
+  var isReady: Bool { reply != nil }
+  var readBytesMax: Int { hub.historyBytesMax }
+
+  func skipped(scannedBytes: Int, hasMoved: Bool) {}
+
+  func reachedStops() -> Bool {
+    deliver(.success(nil))
+    return false
+  }
+
+  func handle(_ outcome: ReadOutcome, _ slot: Int) {
+    guard let history else { return }
+    let (start, stop) = (history.scan.offsets[slot], history.scan.stops[slot])
+    switch outcome {
+    case .frames(let chunk):
+      let end = min(chunk.end, stop)
+      history.scan.move(slot, to: end)
+      history.readAhead()
+      deliver(.success(ScanBatch(shard: shards[slot].index, chunk: chunk, range: start..<end)))
+    case .trimmed(let earliest):
+      let end = max(start, min(earliest, stop))
+      trimmedCount += end.distance(from: start)
+      history.scan.move(slot, to: end)
+    case .atTail, .beyondTail:
+      let detail = "The log of shard \(shards[slot].index) ended unexpectedly."
+      deliver(.failure(Problem(.internalError, detail)))
+    case .failed(let error): deliver(.failure(Problem(error)))
+    }
+  }
+}
