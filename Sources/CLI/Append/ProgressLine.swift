@@ -4,10 +4,9 @@ import Wire
 final class ProgressLine {
   private static let interval = Duration.milliseconds(200)
 
-  private let terminal = Terminal.error
+  private let line = StatusLine()
   private let totalBytes: Int?
   private var drawnAt = Duration.zero
-  private var isShown = false
   /// The totals of the last ten seconds, from which the current rate is calculated.
   private var samples: [(time: Duration, records: Int, bytes: Int)] = []
 
@@ -17,7 +16,7 @@ final class ProgressLine {
   /// - Parameter before: The number of records that interrupted runs appended.
   func show(records: Int, bytes: Int, before: Int) {
     let now = Clock.now
-    guard terminal.isTerminal, now - drawnAt >= Self.interval else { return }
+    guard Terminal.error.isTerminal, now - drawnAt >= Self.interval else { return }
     drawnAt = now
     samples.append((now, records, bytes))
     samples.removeAll { now - $0.time > .seconds(10) }
@@ -33,15 +32,9 @@ final class ProgressLine {
         parts.append("\(Readable.time(.milliseconds(Int64(min(left, 1e9) * 1000)))) left")
       }
     }
-    let text = parts.joined(separator: ", ").prefix(max(10, (terminal.width ?? 80) - 1))
-    terminal.write("\r\u{1b}[K\(text)")
-    isShown = true
+    line.show(parts.joined(separator: ", "))
   }
 
   /// Erases the line, so that other output can be printed.
-  func clear() {
-    guard isShown else { return }
-    terminal.write("\r\u{1b}[K")
-    isShown = false
-  }
+  func clear() { line.clear() }
 }

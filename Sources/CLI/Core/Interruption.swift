@@ -16,6 +16,14 @@ enum Interruption {
     return signal == 0 ? nil : signal
   }
 
+  /// Forgets a signal that has been handled, so that an interactive command can continue.
+  static func reset() {
+    guard signal != nil else { return }
+    var byte: UInt8 = 0
+    _ = read(watched, &byte, 1)
+    received.store(0, ordering: .releasing)
+  }
+
   /// The child processes that a second signal terminates.
   static let groups = ProcessGroups()
 

@@ -9,6 +9,7 @@ struct JSONSlice {
   init(_ bytes: ArraySlice<UInt8>) { self.bytes = bytes }
 
   var isString: Bool { bytes.first == UInt8(ascii: "\"") }
+  var isNull: Bool { bytes.first == UInt8(ascii: "n") }
   var isNumber: Bool { bytes.first.map { "-0123456789".utf8.contains($0) } ?? false }
   /// The JSON text itself.
   var source: String { String(decoding: bytes, as: UTF8.self) }

@@ -13,6 +13,11 @@ struct Table {
     self.titles = titles.map { $0.hasPrefix(">") ? String($0.dropFirst()) : $0 }
   }
 
+  init(_ titles: [String], rightAligned: Set<Int>) {
+    self.titles = titles
+    right = rightAligned
+  }
+
   mutating func add(_ row: [String]) {
     precondition(row.count == titles.count, "a row has a cell for each column")
     rows.append(

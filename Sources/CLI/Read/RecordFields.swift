@@ -106,7 +106,7 @@ struct RecordCSV {
     let names = columns.split(separator: ",", omittingEmptySubsequences: false)
       .map { $0.drop(while: \.isWhitespace) }
     fields = try names.map { name throws(CommandError) in try RecordField(name, flag: "--columns") }
-    header = names.map { Self.cell(String($0)) }.joined(separator: ",")
+    header = names.map { CSVText.cell(String($0)) }.joined(separator: ",")
   }
 
   mutating func row(_ record: StoredRecord, in stream: String) -> String {
@@ -119,22 +119,8 @@ struct RecordCSV {
         hasWarned = true
         text = bytes.withUnsafeBytes { Base64.encode($0) }
       }
-      cells.append(isNumber ? text ?? "" : Self.cell(text ?? ""))
+      cells.append(isNumber ? text ?? "" : CSVText.cell(text ?? ""))
     }
-    // CSV readers skip an empty line.
-    return cells == [""] ? "\"\"" : cells.joined(separator: ",")
-  }
-
-  /// Quotes the text where necessary. Text that a spreadsheet would run as a formula gets a leading apostrophe.
-  private static func cell(_ text: String) -> String {
-    let scalars = text.unicodeScalars
-    let first = scalars.first { $0 != " " }
-    let isFormula = first.map { "=+-@\t\r\n＝＋－＠".unicodeScalars.contains($0) } ?? false
-    guard isFormula || text.utf8.contains(where: { ",;\"\t\r\n".utf8.contains($0) }) else {
-      return text
-    }
-    var quoted = isFormula ? "\"'" : "\""
-    for scalar in scalars { quoted += scalar == "\"" ? "\"\"" : String(scalar) }
-    return quoted + "\""
+    return CSVText.line(cells)
   }
 }

@@ -1,0 +1,79 @@
+// `millrace sql`: runs a SQL statement over streams, or starts an interactive prompt.
+import ArgumentParser
+import Glibc
+import Wire
+
+struct SQLCommand: ClientCommand {
+  static let configuration = CommandConfiguration(
+    commandName: "sql", abstract: "Query streams with SQL.",
+    discussion: """
+        millrace sql 'SELECT country, sum(total) AS revenue FROM orders GROUP BY country'
+        millrace sql 'SELECT * FROM orders WHERE _key = :user' --param user=ada
+        millrace sql --csv < report.sql > report.csv
+        millrace sql
+
+      Each stream is a table, and the top-level fields of its records are columns. The columns \
+      _key, _time, _shard, _offset, _headers and _value hold the rest of a record.
+
+      Without a statement, the command reads one from standard input, or starts a prompt if that \
+      is a terminal.
+
+      \(ExitCodes.help)
+      """)
+
+  @Argument(help: "One SELECT statement.") var statement: String?
+  @Option(
+    name: .customLong("param"),
+    help: ArgumentHelp(
+      "Bind :NAME. A value that is valid JSON keeps its type; any other value is text. Repeatable.",
+      valueName: "NAME=VALUE"))
+  var parameters: [String] = []
+  @Flag(exclusivity: .exclusive) var format: RowPrinter.Format?
+  @OptionGroup(title: "Server") var serverOptions: ServerOptions
+
+  func execute() throws(CommandError) {
+    let parameters = try parameterObject()
+    let server = try serverOptions.server()
+    var text = statement
+    // Read before creating the client, whose signal handler would keep Ctrl-C from ending the read.
+    if text == nil, isatty(STDIN_FILENO) != 1 { text = try Self.standardInput() }
+    let session = StatementClient(
+      Client(server), parameters: parameters,
+      format: format ?? (Terminal.output.isTerminal ? .table : .json))
+    if let text { try session.run(text) } else { try SQLPrompt(session).run() }
+  }
+
+  /// Returns the parameters as the text of a JSON object, which keeps their numbers exact.
+  private func parameterObject() throws(CommandError) -> String? {
+    var members: [String] = []
+    for parameter in parameters {
+      guard let equals = parameter.firstIndex(of: "="), equals != parameter.startIndex else {
+        throw CommandError(
+          "--param \(parameter): expected NAME=VALUE", hint: "For example: --param user=ada",
+          code: ExitCodes.usage)
+      }
+      let value = String(parameter[equals...].dropFirst())
+      let isJSON = Array(value.utf8).withUnsafeBytes { (try? JSONScanner.value($0)) != nil }
+      members.append(
+        JSONValue.string(String(parameter[..<equals])).text() + ":"
+          + (isJSON ? value : JSONValue.string(value).text()))
+    }
+    return members.isEmpty ? nil : "{\(members.joined(separator: ","))}"
+  }
+
+  private static func standardInput() throws(CommandError) -> String {
+    let bytesMax = 256 << 10
+    var bytes: [UInt8] = []
+    while bytes.count <= bytesMax, case let byte = getchar(), byte != EOF {
+      bytes.append(UInt8(byte))
+    }
+    guard bytes.count <= bytesMax,
+      let text = String(validating: bytes.dropFirst(UTF8Check.markLength(bytes)), as: UTF8.self)
+    else {
+      throw CommandError(
+        "standard input must be one SQL statement in UTF-8, of at most 256 KiB",
+        code: ExitCodes.badInput)
+    }
+    return text
+  }
+}

@@ -1,0 +1,112 @@
+// Runs one statement on the server and shows its progress, rows and warnings.
+import NIOCore
+import Wire
+
+struct StatementClient {
+  let client: Client
+  /// The text of a JSON object.
+  private let parameters: String?
+  private let format: RowPrinter.Format
+
+  init(_ client: Client, parameters: String?, format: RowPrinter.Format) {
+    self.client = client
+    self.parameters = parameters
+    self.format = format
+  }
+
+  func run(_ statement: String) throws(CommandError) {
+    var request = Request("POST", Request.path("sql"), isIdempotent: true)
+    request.headers = [("content-type", "application/json"), ("accept", "text/event-stream")]
+    request.body = ByteBuffer(
+      string: "{\"sql\":\(JSONValue.string(statement).text())"
+        + (parameters.map { ",\"params\":\($0)" } ?? "") + "}")
+    request.timeout = nil
+    let events = ResultEvents(RowPrinter(format))
+    defer { events.progress.clear() }
+    do throws(CommandError) {
+      _ = try client.send(request, receive: events.receive)
+      try events.finish(client.server)
+    } catch {
+      guard error.problem?.code == "not_found" else {
+        throw error.pointing(into: ["sql": statement])
+      }
+      throw CommandError(
+        "the server at \(client.server.url) does not support SQL", hint: "Upgrade the server.")
+    }
+  }
+}
+
+/// Interprets the server-sent events of one result.
+private final class ResultEvents {
+  let progress = StatusLine()
+  private var printer: RowPrinter
+  private var line: [UInt8] = []
+  private var event = ""
+  private var summary: JSONSlice?
+  private var problem: Problem?
+
+  init(_ printer: RowPrinter) { self.printer = printer }
+
+  func receive(_ bytes: [UInt8]) -> Bool {
+    var remainder = bytes[...]
+    while let end = remainder.firstIndex(of: 0x0a) {
+      line += remainder[..<end]
+      remainder = remainder[(end + 1)...]
+      if line.starts(with: "event: ".utf8) {
+        event = String(decoding: line.dropFirst(7), as: UTF8.self)
+      } else if line.starts(with: "data: ".utf8) {
+        handle(JSONSlice(line.dropFirst(6)))
+      }
+      line = []
+    }
+    line += remainder
+    return true
+  }
+
+  /// Prints the remaining rows and the warnings.
+  /// - Throws: unless the result was complete.
+  func finish(_ server: Server) throws(CommandError) {
+    progress.clear()
+    if let problem { throw problem.fault(server) }
+    guard let summary else {
+      throw CommandError("the response ended before the result was complete")
+    }
+    printer.finish()
+    for warning in summary["warnings"]?.elements ?? [] { Messages.warning(warning.text) }
+    guard Terminal.error.isTerminal else { return }
+    let rows = Readable.count(Self.count(summary["row_count"]), "row")
+    let text = "\(rows); scanned \(Self.scanned(summary)) in \(summary["elapsed"]?.text ?? "")"
+    Terminal.error.write(Terminal.error.coloured(Terminal.error.escaped(text), .dim) + "\n")
+  }
+
+  private func handle(_ data: JSONSlice) {
+    switch event {
+    case "columns":
+      progress.clear()
+      printer.begin(columns: data.elements ?? [])
+    case "rows":
+      if Terminal.output.isTerminal { progress.clear() }
+      printer.add(rows: (data.elements ?? []).map { $0.elements ?? [] })
+    case "progress":
+      let done = Self.count(data["scanned"]?["records"])
+      let remaining = Self.count(data["remaining_records"])
+      let share =
+        remaining > 0 ? "\(Int(100 * Double(done) / (Double(done) + Double(remaining)))) %, " : ""
+      progress.show("\(share)scanned \(Self.scanned(data))")
+    case "end": summary = data
+    case "problem":
+      let status = Self.count(data["status"])
+      problem = Problem(Response(status: status, body: Array(data.bytes)))
+    default: break
+    }
+  }
+
+  private static func scanned(_ data: JSONSlice) -> String {
+    Readable.count(count(data["scanned"]?["records"]), "record")
+      + " (\(Readable.bytes(count(data["scanned"]?["bytes"]))))"
+  }
+
+  private static func count(_ value: JSONSlice?) -> Int {
+    max(0, value.flatMap { Int($0.text) } ?? 0)
+  }
+}
