@@ -72,6 +72,10 @@ public final class Engine: Sendable {
           PlacementMonitor(engine: engine, cluster: cluster).start()
           for lane in lanes { lane.execute { IdleShardOpener(engine, on: lane).schedule() } }
         }
+        engine.catalog.features.start(on: lanes[0]) { [weak engine] executor, then in
+          guard let engine else { return then(.stopping) }
+          engine.catalog.catchUp(on: executor, then: then)
+        }
         reply(.success(engine))
       }
     }
@@ -109,7 +113,7 @@ public final class Engine: Sendable {
     self.connectorChanges = connectorChanges
     catalog = Catalog(
       contents, meta: meta, maker: ShardFactory(log: log), index: cluster?.shards, time: time,
-      limits: settings.catalogLimits,
+      limits: settings.catalogLimits, cluster: cluster,
       streamRemoved: { stream in
         services.meters.streamsDeleted.wrappingAdd(1, ordering: .relaxed)
         for shard in stream.shards { services.remove(shard) }

@@ -334,7 +334,9 @@ extension Problem {
         .missingField, "The field \"\(field)\" is required for this \(noun).",
         facts: [("pointer", .text(Self.pointer(to: field)))])
     case .invalid(let field, let reason):
-      self = JSONFields.badValue(Self.pointer(to: field), reason)
+      self =
+        error.unsupportedFeature.map { Problem(.featureUnsupported, $0) }
+        ?? JSONFields.badValue(Self.pointer(to: field), reason)
     case .noStream(let stream, let field):
       self.init(
         .streamNotFound,

@@ -95,6 +95,7 @@ public enum ProblemCode: String, CaseIterable, Sendable {
 
   case nodeNotFound = "node_not_found"
   case lastNode = "last_node"
+  case featureUnsupported = "feature_unsupported"
   case nodeUnreachable = "node_unreachable"
   // The server.
   case overloaded
@@ -219,6 +220,7 @@ extension ProblemCode {
     case .backupRunning: Row(409, "Backup already in progress", retryable: true)
     case .keptElsewhere: Row(409, "Records are not stored on this node")
     case .nodeNotFound: Row(404, "Node not found")
+    case .featureUnsupported: Row(409, "Not all nodes support the feature")
     case .lastNode: Row(409, "No other node can take over")
     case .nodeUnreachable: Row(503, "Node unreachable", retryable: true)
     case .overloaded: Row(429, "Server overloaded", retryable: true)

@@ -72,7 +72,21 @@ extension StartFailure {
         """)
   }
 
+  /// Returns nil unless the catalog uses a feature of a later release.
+  init?(unknownFeatureIn damage: CatalogDamage) {
+    guard let reason = damage.unknownFeature else { return nil }
+    self.reason = reason
+    hint = """
+      Nothing was changed. Start a newer version of Millrace. To return to this version, first use \
+      the newer one to remove everything that uses the feature.
+      """
+  }
+
   init(_ damage: CatalogDamage, data: String) {
+    if let failure = StartFailure(unknownFeatureIn: damage) {
+      self = failure
+      return
+    }
     reason = "cannot read the catalog in \(data): \(damage)"
     hint = Self.restore(data)
   }

@@ -40,6 +40,7 @@ final class Catalog: Sendable {
   let operatorToken = Mutex<Token?>(nil)
   let ledger = CatalogLedger()
   let shardIDs: ShardIDs
+  let features: FeatureGate
   let time: any TimeSource
   let limits: CatalogLimits
   private let meta: any MetaStore
@@ -51,7 +52,7 @@ final class Catalog: Sendable {
   ///   - connectorChanged: Called for each change of a connector, in order per name.
   init(
     _ contents: CatalogContents, meta: any MetaStore, maker: ShardFactory, index: ShardIndex?,
-    time: any TimeSource, limits: CatalogLimits,
+    time: any TimeSource, limits: CatalogLimits, cluster: Cluster? = nil,
     streamRemoved: @escaping @Sendable (Stream) -> Void,
     subscriptionChanged: @escaping Directory<Subscription>.Watcher,
     connectorChanged: @escaping Directory<Connector>.Watcher
@@ -60,9 +61,10 @@ final class Catalog: Sendable {
     self.limits = limits
     self.meta = meta
     shardIDs = ShardIDs(contents.shardIDs, meta: meta)
+    features = FeatureGate(contents, meta: meta, cluster: cluster)
     let ledger = ledger
     streams = Directory(
-      contents.streams, meta: meta, isShared: index != nil,
+      contents.streams, meta: meta, gate: features, isShared: index != nil,
       make: { document, revision, before in
         document.stream(
           revision: revision,
@@ -79,7 +81,7 @@ final class Catalog: Sendable {
       [streams] in streams.reloadStale(on: $0, then: $1)
     }
     subscriptions = Directory(
-      contents.subscriptions, meta: meta, isShared: index != nil,
+      contents.subscriptions, meta: meta, gate: features, isShared: index != nil,
       make: { document, revision, before in
         document.subscription(
           revision: revision, journal: before?.journal ?? maker.shards([document.journal])[0],
@@ -91,7 +93,7 @@ final class Catalog: Sendable {
         subscriptionChanged(before, now)
       }, prepare: knowStreams)
     connectors = Directory(
-      contents.connectors, meta: meta, isShared: index != nil,
+      contents.connectors, meta: meta, gate: features, isShared: index != nil,
       make: { $0.connector(revision: $1, before: $2, maker: maker) },
       changed: { before, now in
         ledger.replace(before, with: now)
@@ -99,7 +101,7 @@ final class Catalog: Sendable {
         connectorChanged(before, now)
       }, prepare: knowStreams)
     tokens = Directory(
-      contents.tokens, meta: meta, isShared: index != nil,
+      contents.tokens, meta: meta, gate: features, isShared: index != nil,
       make: { Token($0, revision: $1, before: $2) },
       changed: { [tokenIndex] in tokenIndex.replace($0, with: $1) })
     for token in tokens.entries(prefix: "", after: nil, limit: .max) {

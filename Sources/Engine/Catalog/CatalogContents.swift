@@ -33,6 +33,8 @@ public struct CatalogContents: Sendable {
   var connectors: [(document: StoredConnector, revision: Revision)] = []
   var tokens: [(document: StoredToken, revision: Revision)] = []
   var shardIDs = ShardIDBlock()
+  /// The features that the store is marked with, and the revisions of their markers.
+  var features: [Feature: Revision] = [:]
 
   /// The buckets of the metadata store that make up the catalog.
   static let buckets = [
@@ -49,17 +51,20 @@ public struct CatalogContents: Sendable {
     _ list: (String) throws(MetaError) -> [MetaRecord]
   ) throws(CatalogDamage) -> CatalogContents {
     var contents = CatalogContents()
+    // An unknown feature is reported first, because it can make documents unreadable.
+    for record in try records(in: Feature.bucket, list) {
+      guard let name = Feature.name(ofKey: record.key) else { continue }
+      guard let feature = Feature(rawValue: name) else {
+        throw .document(key: record.key, reason: Feature.describeUnknown(name))
+      }
+      contents.features[feature] = record.revision
+    }
     contents.streams = try documents(list)
     contents.subscriptions = try documents(list)
     contents.connectors = try documents(list)
     contents.tokens = try documents(list)
-    let counters: [MetaRecord]
-    do {
-      counters = try list(ShardIDBlock.bucket)
-    } catch {
-      throw .store(error)
-    }
-    for record in counters {
+    for record in try records(in: ShardIDBlock.bucket, list)
+    where Feature.name(ofKey: record.key) == nil {
       guard let value = UInt64(String(decoding: record.value, as: UTF8.self)) else {
         throw .document(key: record.key, reason: "the value is not a number")
       }
@@ -74,15 +79,20 @@ public struct CatalogContents: Sendable {
     return contents
   }
 
-  private static func documents<Document: DirectoryDocument>(
-    _ list: (String) throws(MetaError) -> [MetaRecord]
-  ) throws(CatalogDamage) -> [(document: Document, revision: Revision)] {
-    let records: [MetaRecord]
+  private static func records(
+    in bucket: String, _ list: (String) throws(MetaError) -> [MetaRecord]
+  ) throws(CatalogDamage) -> [MetaRecord] {
     do {
-      records = try list(Document.bucket)
+      return try list(bucket)
     } catch {
       throw .store(error)
     }
+  }
+
+  private static func documents<Document: DirectoryDocument>(
+    _ list: (String) throws(MetaError) -> [MetaRecord]
+  ) throws(CatalogDamage) -> [(document: Document, revision: Revision)] {
+    let records = try records(in: Document.bucket, list)
     var documents: [(Document, Revision)] = []
     documents.reserveCapacity(records.count)
     for record in records {

@@ -13,7 +13,13 @@ protocol DirectoryDocument: Sendable, Equatable {
   /// Distinguishes this entry from all earlier and later ones with the same name.
   var incarnation: UInt64 { get }
   var encoded: [UInt8] { get }
+  /// The gated features that the entry uses. `FeatureGate` enables them before the entry is written.
+  var features: Set<Feature> { get }
   init(name: String, decoding bytes: [UInt8]) throws(CatalogDamage)
+}
+
+extension DirectoryDocument {
+  var features: Set<Feature> { [] }
 }
 
 /// The in-memory form of a catalog entry. It is immutable, so each change creates a new object.
@@ -55,6 +61,7 @@ final class Directory<Entry: DirectoryEntry>: Sendable {
   private let state: Mutex<State>
   private let queue = PerNameQueue()
   private let meta: any MetaStore
+  private let gate: FeatureGate
   private let make: Maker
   private let changed: Watcher
   private let prepare: Preparation
@@ -63,12 +70,13 @@ final class Directory<Entry: DirectoryEntry>: Sendable {
 
   /// `changed` is not called for the entries in `stored`.
   init(
-    _ stored: [(document: Document, revision: Revision)], meta: any MetaStore,
+    _ stored: [(document: Document, revision: Revision)], meta: any MetaStore, gate: FeatureGate,
     isShared: Bool, make: @escaping Maker, changed: @escaping Watcher,
     prepare: @escaping Preparation = { $1(nil) }
   ) {
     self.isShared = isShared
     self.meta = meta
+    self.gate = gate
     self.make = make
     self.changed = changed
     self.prepare = prepare
@@ -77,6 +85,7 @@ final class Directory<Entry: DirectoryEntry>: Sendable {
     for (document, revision) in stored {
       let entry = make(document, revision, nil)
       initial.entries[entry.name] = entry
+      gate.count(from: [], to: document.features)
     }
     initial.names = NameList(initial.entries.keys)
     state = Mutex(initial)
@@ -151,7 +160,11 @@ final class Directory<Entry: DirectoryEntry>: Sendable {
       case .failure(let error): finish(.failure(error))
       case .success(let document):
         precondition(document.name == name, "a drafted document must have the requested name")
-        create(document, on: executor, retry: retry) { finish($0.map { .created($0) }) }
+        write(adding: document.features, on: executor, retry: retry) {
+          finish($0.map { .created($0) })
+        } body: { [self] retry, reply in
+          create(document, on: executor, retry: retry, reply: reply)
+        }
       }
     }
   }
@@ -165,6 +178,26 @@ final class Directory<Entry: DirectoryEntry>: Sendable {
   ) -> Retry? {
     guard attempts > 1 else { return nil }
     return { attempt(attempts - 1) }
+  }
+
+  /// Runs the write in `body` after enabling `features`. A retry starts only after the gate has seen this attempt end.
+  private func write(
+    adding features: Set<Feature>, on executor: any Executor, retry: Retry?,
+    reply: @escaping Reply<Entry>,
+    body: @escaping @Sendable (Retry?, @escaping Reply<Entry>) -> Void
+  ) {
+    // A nil entry means that the attempt must be repeated.
+    let finish: Reply<Entry?> = { result in
+      switch result {
+      case .success(let entry?): reply(.success(entry))
+      case .success(nil): retry?()
+      case .failure(let error): reply(.failure(error))
+      }
+    }
+    gate.enable(features, on: executor, reply: finish) { written in
+      let conflicted: Retry = { written(.success(nil)) }
+      body(retry == nil ? nil : conflicted) { written($0.map { $0 }) }
+    }
   }
 
   private func create(
@@ -221,7 +254,10 @@ final class Directory<Entry: DirectoryEntry>: Sendable {
         precondition(
           document.name == name && document.incarnation == entry.incarnation,
           "a change must keep the name and incarnation of \(name)")
-        change(entry, to: document, on: executor, retry: retry, reply: finish)
+        let added = document.features.subtracting(entry.document.features)
+        write(adding: added, on: executor, retry: retry, reply: finish) { [self] retry, reply in
+          change(entry, to: document, on: executor, retry: retry, reply: reply)
+        }
       }
     }
   }
@@ -293,14 +329,14 @@ final class Directory<Entry: DirectoryEntry>: Sendable {
   }
 
   /// Runs `body` after all earlier operations on `name`. Later ones wait until `body` calls `finish`.
-  func withExclusiveAccess<Value>(
+  func withExclusiveAccess<Value: Sendable>(
     of name: String, on executor: any Executor, reply: @escaping Reply<Value>,
     _ body: @escaping @Sendable (_ finish: @escaping Reply<Value>) -> Void
   ) {
     let isQueued = queue.enqueue(name) { [self] done in
-      let finish: Reply<Value> = { outcome in
+      let finish: Reply<Value> = { [gate] outcome in
         done()
-        reply(outcome)
+        gate.updateMarkers(on: executor) { reply(outcome) }
       }
       guard isStale(name) else { return body(finish) }
       reload(name, on: executor) { reloaded in
@@ -323,6 +359,7 @@ final class Directory<Entry: DirectoryEntry>: Sendable {
       if before == nil { state.names.insert(name) }
       if now == nil { state.names.remove(name) }
     }
+    gate.count(from: before?.document.features ?? [], to: now?.document.features ?? [])
     changed(before, now)
   }
 }

@@ -119,6 +119,8 @@ struct StoredSubscription: DirectoryDocument {
   /// The journal's ID, which is unique because shard IDs are never reused.
   var incarnation: UInt64 { journal.rawValue }
 
+  var features: Set<Feature> { spec.filter == nil ? [] : [.filters] }
+
   func subscription(
     revision: Revision, journal: Shard, local: SubscriptionLocalState?
   ) -> Subscription {
@@ -129,7 +131,7 @@ struct StoredSubscription: DirectoryDocument {
   }
 
   var encoded: [UInt8] {
-    let document: JSONValue = [
+    var document: JSONObject = [
       "created_at": .integer(createdAt.milliseconds),
       "journal": .string(journal.description),
       "stream": .string(spec.stream),
@@ -145,7 +147,10 @@ struct StoredSubscription: DirectoryDocument {
       "webhook": spec.webhook.map(Self.encoded) ?? .null,
       "state": Self.encoded(spec.state),
     ]
-    return Array(document.text().utf8)
+    spec.filter?.write(into: &document)
+    // No stream has the incarnation 0, so an earlier release cannot resume or change the subscription.
+    if !features.isEmpty { document.gate(with: ["stream_incarnation": "0", "state": "paused"]) }
+    return Array(JSONValue.object(document).text().utf8)
   }
 
   private static func encoded(_ state: SubscriptionSpec.State) -> JSONValue {
@@ -204,6 +209,9 @@ extension StoredSubscription {
     spec.maxDeliveries = Int(try reader.integer("max_deliveries"))
     spec.backoff = try reader.durations("backoff_ms")
     spec.deadLetter = try reader.optional("dead_letter", \.asString)
+    spec.filter = FilterSpec(
+      condition: try reader.optional("where", \.asString),
+      projection: try reader.optional("select", \.asString))
     if let webhook = reader["webhook"], !webhook.isNull {
       spec.delivery = .webhook(try Self.webhook(StoredFields(name: name, value: webhook)))
     }
@@ -272,6 +280,10 @@ struct StoredConnector: DirectoryDocument {
   /// The journal's ID, which is unique because shard IDs are never reused.
   var incarnation: UInt64 { journal.rawValue }
 
+  var features: Set<Feature> {
+    spec.settings["sink"].flatMap { FilterSpec(in: $0) } == nil ? [] : [.filters]
+  }
+
   /// - Parameter before: The connector's previous revision, whose shards are carried over.
   func connector(revision: Revision, before: Connector?, maker: ShardFactory) -> Connector {
     Connector(
@@ -291,7 +303,7 @@ struct StoredConnector: DirectoryDocument {
   private static let logRetention = Retention(age: .seconds(7 * 86_400), bytes: 16 << 20)
 
   var encoded: [UInt8] {
-    let document: JSONValue = [
+    var document: JSONObject = [
       "created_at": .integer(createdAt.milliseconds),
       "journal": .string(journal.description),
       "log": .string(log.description),
@@ -301,7 +313,14 @@ struct StoredConnector: DirectoryDocument {
         }),
       "settings": spec.settings,
     ]
-    return Array(document.text().utf8)
+    if !features.isEmpty {
+      // No stream has the incarnation 0, so an earlier release cannot run the connector.
+      let deleted = spec.streams.map {
+        ["name": .string($0.name), "incarnation": "0"] as JSONValue
+      }
+      document.gate(with: ["streams": .array(deleted)])
+    }
+    return Array(JSONValue.object(document).text().utf8)
   }
 
   init(
@@ -404,7 +423,8 @@ extension StoredFields {
   init(name: String, parsing bytes: [UInt8]) throws(CatalogDamage) {
     self.name = name
     do {
-      value = try bytes.withUnsafeBytes { raw throws(JSONFault) in try JSONValue.parse(raw) }
+      let stored = try bytes.withUnsafeBytes { raw throws(JSONFault) in try JSONValue.parse(raw) }
+      value = stored.asObject?.ungated.map(JSONValue.object) ?? stored
     } catch {
       throw .document(key: name, reason: "\(error)")
     }

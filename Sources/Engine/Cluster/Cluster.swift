@@ -99,9 +99,10 @@ final class Cluster: Sendable {
   /// Applies a view. Returns the watchers to notify, or nil if the placement did not change.
   /// - Parameters:
   ///   - objection: A reason that this node must not serve with the view.
+  ///   - features: The features in use. A node that lacks one of them owns no shards.
   ///   - isNews: False when the last view is reapplied, which has no effect if a newer one has arrived.
   func apply(
-    _ view: ClusterView, conflict: String? = nil, isNew: Bool = true
+    _ view: ClusterView, conflict: String? = nil, features: [String] = [], isNew: Bool = true
   ) -> [@Sendable () -> Void]? {
     state.withLock { state in
       if !isNew, state.lastView != view { return nil }
@@ -119,7 +120,9 @@ final class Cluster: Sendable {
         defer { state.refusal = refusal }
         return state.refusal == refusal ? nil : state.watchers
       }
-      let nodes = view.nodes.filter { !$0.isDraining && !$0.isCutOff }.map(\.id)
+      let nodes = view.nodes.filter {
+        !$0.isDraining && !$0.isCutOff && $0.features.isSuperset(of: features)
+      }.map(\.id)
       if state.refusal == nil, nodes == state.map.nodes { return nil }
       state.refusal = nil
       state.map = PlacementMap(

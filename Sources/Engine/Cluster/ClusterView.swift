@@ -11,6 +11,8 @@ public struct ClusterNode: Sendable, Equatable {
   public var isCutOff: Bool
   /// The peer protocol version that the node supports: 1 for Millrace 0.1, and 2 for later releases.
   public var messages: Int
+  /// The names of the gated features that the node supports.
+  package var features = Feature.names
   public init(
     id: NodeID, isDraining: Bool = false, isCutOff: Bool = false, messages: Int = 2
   ) {

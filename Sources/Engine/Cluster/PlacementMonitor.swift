@@ -85,8 +85,11 @@ struct PlacementMonitor: Sendable {
 
   func apply(_ view: ClusterView, isNew: Bool) {
     services.log.setNodeCount(view.nodes.count)
-    let conflict = cluster.presence?.conflict(to: view, at: services.time.monotonic)
-    guard let watchers = cluster.apply(view, conflict: conflict, isNew: isNew) else { return }
+    let gate = engine.catalog.features
+    let conflict = gate.refusal ?? cluster.presence?.conflict(to: view, at: services.time.monotonic)
+    guard
+      let watchers = cluster.apply(view, conflict: conflict, features: gate.enabled, isNew: isNew)
+    else { return }
     if let conflict { services.notice("this node is not serving requests yet: \(conflict)") }
     releaseShards()
     for watcher in watchers { watcher() }

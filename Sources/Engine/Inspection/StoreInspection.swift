@@ -92,6 +92,8 @@ public struct StoreInspection: Sendable {
   /// The shards of deleted streams, subscriptions and connectors. The server removes them at its next start.
   public var strays: [Shard] = []
   public var lanes: [Lane] = []
+  /// The names of the gated features that the store uses, sorted.
+  package var features: [String] = []
   public var findings: [StoreFinding] = []
   public var shardNames: [ShardID: ShardName] = [:]
 

@@ -125,9 +125,14 @@ extension Migration {
   /// Makes the target's catalog equal to the source's, and removes the entries that were deleted since an earlier run.
   func writeCatalog() async throws(MigrationFailure) {
     let documents = try await readSource { $0.documents }
-    for bucket in CatalogContents.buckets where bucket != ShardIDBlock.bucket {
-      let wanted = documents[bucket] ?? []
-      let there = Dictionary(uniqueKeysWithValues: try list(bucket).map { ($0.key, $0.value) })
+    // Of the counters, only the feature markers are copied here.
+    for bucket in CatalogContents.buckets {
+      let isCopied: (MetaRecord) -> Bool = {
+        bucket != ShardIDBlock.bucket || Feature.name(ofKey: $0.key) != nil
+      }
+      let wanted = (documents[bucket] ?? []).filter(isCopied)
+      let there = Dictionary(
+        uniqueKeysWithValues: try list(bucket).filter(isCopied).map { ($0.key, $0.value) })
       let names = Set(wanted.map(\.key))
       for key in there.keys.sorted() where !names.contains(key) { try await delete(bucket, key) }
       try await putAll(bucket, wanted.filter { there[$0.key] != $0.value })

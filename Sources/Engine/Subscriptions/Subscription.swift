@@ -78,6 +78,8 @@ public struct SubscriptionSpec: Sendable, Equatable {
   public var deadLetter: String?
   public var delivery = Delivery.pull
   public var state = State.active
+  /// Selects and reshapes the records to deliver.
+  package var filter: FilterSpec?
 
   public init(
     stream: String, streamIncarnation: UInt64, start: SubscriptionStart, startPlaces: [Offset]

@@ -12,6 +12,7 @@ public struct SubscriptionFields: Sendable, Equatable {
   public var backoff: Field<[Duration]> = .absent
   public var deadLetter: Field<String?> = .absent
   public var delivery: Field<DeliveryFields> = .absent
+  package var filter = FilterFields()
   public init() {}
 }
 
@@ -54,6 +55,7 @@ extension SubscriptionFields {
       throw .fixed(field: "ordering")
     }
     maxInFlight.patch(&spec.maxInFlight)
+    filter.patch(&spec.filter)
     if case .set(let wanted) = deadLetter {
       guard wanted != spec.stream else {
         throw .invalid(
@@ -105,6 +107,7 @@ extension SubscriptionFields {
     different.compare(maxDeliveries, with: spec.maxDeliveries, "max_deliveries")
     different.compare(backoff, with: spec.backoff, "backoff")
     different.compare(deadLetter, with: spec.deadLetter, "dead_letter")
+    different.names += filter.differences(from: spec.filter)
     if case .set(let wanted) = delivery {
       different.names += wanted.differences(from: spec.delivery)
     }

@@ -25,6 +25,7 @@ extension Engine {
       counts.deadLetters += snapshot.counts.deadLetters
       counts.dropped += snapshot.counts.dropped
       counts.missed += snapshot.counts.missed
+      counts.filtered += snapshot.counts.filtered
     }
   }
 
@@ -124,6 +125,10 @@ extension Engine {
       sample(
         "missed_total", .counter, "Records trimmed before they were settled.",
         Double(sums.counts.missed)),
+      sample(
+        "filtered_total", .counter,
+        "Records skipped by the subscription's filter since the server started.",
+        Double(sums.counts.filtered)),
     ]
     return samples
   }

@@ -50,9 +50,11 @@ public struct SubscriptionStatus: Sendable {
   public var gaps: [Gap]
   public var blockedBy: Block?
   public var replays: [Replay]
+  /// The reason why the filter cannot be evaluated at the moment.
+  package var filterFailure: String?
 }
 
-/// `acked` and `redeliveries` count since the server started, and the others since the subscription was created.
+/// `acked`, `redeliveries` and `filtered` count since the server started, and the others since the subscription was created.
 public struct SubscriptionCounts: Sendable, Equatable {
   public var acked = 0
   public var redeliveries = 0
@@ -62,6 +64,8 @@ public struct SubscriptionCounts: Sendable, Equatable {
   public var dropped = 0
   /// Records that were trimmed before they were settled.
   public var missed = 0
+  /// Records that were settled without a delivery because they did not match the filter.
+  package var filtered = 0
   public init() {}
 }
 

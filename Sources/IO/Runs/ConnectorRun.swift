@@ -28,8 +28,10 @@ protocol RunClient: AnyObject {
   func run(logs level: LogLevel, _ message: String)
   /// The program sent a line that is not a protocol message, or a record of a stream that was not requested.
   func runSentInvalidLine(_ line: String)
-  /// A source's record was not appended, because it is malformed or its stream was not requested.
+  /// A source's record is malformed or its stream was not requested, or a sink's filter raised an error for a record.
   func runIgnoredRecord()
+  /// A sink skipped records that did not match its filter.
+  func run(filtered records: Int)
   /// A source's record was invalid JSON, and is appended with changed values.
   func runRepairedRecord()
   /// The connector changed the fields in `update` of its own configuration.

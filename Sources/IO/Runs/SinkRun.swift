@@ -12,6 +12,8 @@ final class SinkRun: ConnectorRun, ProcessClient {
   private static let silenceMax = Duration.seconds(15 * 60)
   /// How much of the stream is scanned to infer a schema before the program starts.
   private static let inferenceBytesMax = 64 << 20
+  /// The number of filter errors in one read that are logged individually.
+  private static let loggedFailuresMax = 10
 
   private let services: RunServices
   private let client: any RunClient
@@ -45,6 +47,8 @@ final class SinkRun: ConnectorRun, ProcessClient {
   private var finished: ConnectorCheckpoint.Finished?
 
   private var recordsSinceState = 0
+  /// Whether the filter has skipped records that the saved position may not include yet.
+  private var hasSkipped = false
   private var lastState: UInt64 = 0
   /// The states that the program has not echoed yet, oldest first.
   private var unechoed: [(number: UInt64, position: StreamPosition)] = []
@@ -94,7 +98,8 @@ final class SinkRun: ConnectorRun, ProcessClient {
     guard position.columns != nil else { return startProgram() }
     scan(
       RoundRobinReader(
-        reader.stream, at: reader.position, engine: services.engine, on: services.executor),
+        reader.stream, at: reader.position, filter: reader.filter, engine: services.engine,
+        on: services.executor),
       bytesLeft: isReplacing ? .max : Self.inferenceBytesMax)
   }
 
@@ -103,17 +108,33 @@ final class SinkRun: ConnectorRun, ProcessClient {
       guard !hasEnded else { return }
       switch item {
       case .records(_, let from, let chunk):
-        chunk.forEachRecord(from: from) { record in
-          _ = position.columns?.add(record)
-          return true
-        }
-        guard chunk.byteCount < bytesLeft else { return startProgram() }
-        scan(scanner, bytesLeft: bytesLeft - chunk.byteCount)
+        infer(from: [chunk], at: from, scanner, bytesLeft: bytesLeft - chunk.byteCount)
+      case .filtered(_, let filtered):
+        infer(from: filtered.matches, at: .zero, scanner, bytesLeft: bytesLeft - filtered.byteCount)
+      case .filterUnavailable(let reason):
+        logRetry(reason)
+        scan(scanner, bytesLeft: bytesLeft)
       case .gap: scan(scanner, bytesLeft: bytesLeft)
       // If the stream has ended, the main reader reports that.
       case .caughtUp, .ended: startProgram()
       }
     }
+  }
+
+  private func infer(
+    from chunks: [FrameChunk], at start: Offset, _ scanner: RoundRobinReader, bytesLeft: Int
+  ) {
+    for chunk in chunks {
+      chunk.forEachRecord(from: start) { record in
+        _ = position.columns?.add(record)
+        return true
+      }
+    }
+    if bytesLeft > 0 { scan(scanner, bytesLeft: bytesLeft) } else { startProgram() }
+  }
+
+  private func logRetry(_ reason: String) {
+    client.run(logs: .warn, "The filter could not be evaluated and is being retried: \(reason)")
   }
 
   private func startProgram() {
@@ -152,7 +173,9 @@ final class SinkRun: ConnectorRun, ProcessClient {
       guard !isFinishing, !hasEnded else { return }
       isCaughtUp = false
       switch item {
-      case .records(let shard, let from, let chunk): write(chunk, of: shard, from: from)
+      case .records(let shard, let from, let chunk): write([chunk], of: shard, from: from)
+      case .filtered(let shard, let filtered): write(filtered, of: shard)
+      case .filterUnavailable(let reason): logRetry(reason)
       case .gap(let shard, let lost):
         client.run(
           logs: .warn,
@@ -172,20 +195,58 @@ final class SinkRun: ConnectorRun, ProcessClient {
     }
   }
 
-  private func write(_ chunk: FrameChunk, of index: Int, from: Offset) {
+  private func write(_ filtered: RoundRobinReader.Filtered, of shard: Int) {
+    let start = filtered.evaluated.lowerBound
+    let written = filtered.matches.isEmpty ? 0 : write(filtered.matches, of: shard, from: start)
+    // The reader was rewound if a record did not fit the schema.
+    let end = reader.position.offsets[shard]
+    let failures = filtered.failures.prefix { $0.offset < end }
+    for _ in failures { client.runIgnoredRecord() }
+    for failure in failures.prefix(Self.loggedFailuresMax) {
+      client.run(
+        logs: .warn,
+        "The record at offset \(failure.offset) of shard \(shard) was skipped, because the filter "
+          + "raised an error: \(failure.message)")
+    }
+    if let last = failures.dropFirst(Self.loggedFailuresMax).last {
+      client.run(
+        logs: .warn,
+        "The filter raised an error for \(failures.count - Self.loggedFailuresMax) more records of "
+          + "shard \(shard), up to offset \(last.offset). They were skipped.")
+    }
+    let skipped = end.distance(from: start) - written
+    client.run(filtered: skipped - failures.count)
+    unconfirmed += skipped
+    hasSkipped = hasSkipped || skipped > 0
+  }
+
+  /// Saves the position after skipped records, once the destination has confirmed all records before them.
+  private func confirmSkipped() {
+    guard hasSkipped, process != nil, !isFinishing, recordsSinceState == 0, unechoed.isEmpty else {
+      return
+    }
+    hasSkipped = false
+    confirm(reader.position)
+  }
+
+  /// Returns the number of records that were written.
+  @discardableResult
+  private func write(_ chunks: [FrameChunk], of index: Int, from: Offset) -> Int {
     let shard = reader.stream.shards[index].id
     var buffer = ByteBuffer()
-    buffer.reserveCapacity(chunk.byteCount + chunk.byteCount / 2)
+    buffer.reserveCapacity(chunks.reduce(0) { $0 + $1.byteCount } * 3 / 2)
     var count = 0
     var firstMisfit: Offset?
-    chunk.forEachRecord(from: from) { record in
-      if position.columns?.add(record) == true {
-        firstMisfit = record.offset
-        return false
+    for chunk in chunks where firstMisfit == nil {
+      chunk.forEachRecord(from: from) { record in
+        if position.columns?.add(record) == true {
+          firstMisfit = record.offset
+          return false
+        }
+        text.write(record, of: shard, into: &buffer)
+        count += 1
+        return true
       }
-      text.write(record, of: shard, into: &buffer)
-      count += 1
-      return true
     }
     recordsSinceState += count
     unconfirmed += count
@@ -193,7 +254,7 @@ final class SinkRun: ConnectorRun, ProcessClient {
     pace.wrote(count, now: lastMoved)
     client.run(moved: count, bytes: buffer.readableBytes)
     process?.write(buffer)
-    guard let firstMisfit else { return }
+    guard let firstMisfit else { return count }
     reader.rewind(index, to: firstMisfit)
     needsLargerSchema = !isReplacing
     client.run(
@@ -201,6 +262,7 @@ final class SinkRun: ConnectorRun, ProcessClient {
       "A record does not fit the current schema. The destination will stop cleanly and restart "
         + "with an extended schema.")
     finish()
+    return count
   }
 
   private func decide() {
@@ -239,6 +301,7 @@ final class SinkRun: ConnectorRun, ProcessClient {
     ticker = services.executor.schedule(after: SinkPace.tick) {
       guard !run.value.hasEnded else { return }
       run.value.decide()
+      run.value.confirmSkipped()
       run.value.endIfHanging()
       run.value.tick()
     }

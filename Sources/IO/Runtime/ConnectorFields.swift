@@ -16,6 +16,7 @@ public struct ConnectorFields: Sendable {
   public var namespace: Field<String?> = .absent
   public var primaryKey: Field<[[String]]> = .absent
   public var schema: Field<JSONValue> = .absent
+  package var filter = FilterFields()
   public init() {}
 }
 
@@ -66,6 +67,7 @@ extension ConnectorFields {
     namespace.patch(&plan.namespace)
     primaryKey.patch(&plan.primaryKey)
     schema.patch(&plan.schema)
+    filter.patch(&plan.filter)
     if plan.mode == .appendDedup, plan.primaryKey.isEmpty { throw .missing(field: "primary_key") }
   }
 
@@ -76,7 +78,8 @@ extension ConnectorFields {
         [
           ("stream", stream != .absent), ("mode", mode != .absent), ("target", target != .absent),
           ("namespace", namespace != .absent), ("primary_key", primaryKey != .absent),
-          ("schema", schema != .absent),
+          ("schema", schema != .absent), ("where", filter.condition != .absent),
+          ("select", filter.projection != .absent),
         ]
       case .destination: [("streams", streams != .absent)]
       }
@@ -102,6 +105,7 @@ extension ConnectorFields {
       different.compare(namespace, with: plan.namespace, "namespace")
       different.compare(primaryKey, with: plan.primaryKey, "primary_key")
       different.compare(schema, with: plan.schema, "schema")
+      different.names += filter.differences(from: plan.filter)
     }
     return different.names
   }

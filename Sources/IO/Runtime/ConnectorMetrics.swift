@@ -9,8 +9,11 @@ public struct ConnectorCounters: Sendable, Equatable {
   public var bytes = 0
   /// Lines that were not protocol messages.
   public var badLines = 0
-  /// Records from a source that were malformed or belonged to a stream that was not requested.
+  /// Records from a source that were malformed or belonged to a stream that was not requested, and records for
+  /// which a sink's filter raised an error.
   public var ignoredRecords = 0
+  /// Records that did not match a sink's filter.
+  package var filteredRecords = 0
   /// Records from a source that were invalid JSON and were repaired.
   public var repairedRecords = 0
   /// When the connector's position last became durable.
@@ -44,6 +47,7 @@ final class ConnectorTotals: Sendable {
   private let failures = Atomic<Int>(0)
   let ignoredRecords = Atomic<Int>(0)
   let repairedRecords = Atomic<Int>(0)
+  let filteredRecords = Atomic<Int>(0)
 
   func add(records: Int, bytes: Int, _ work: ConnectorSettings.Work) {
     switch work {
@@ -65,6 +69,9 @@ final class ConnectorTotals: Sendable {
     return [
       MetricSample(
         "millrace_connectors", .gauge, "Number of connectors.", value: Double(connectors)),
+      MetricSample(
+        "millrace_connector_filtered_records_total", .counter,
+        "Records skipped by the filters of sinks.", value: value(filteredRecords)),
       MetricSample(
         "millrace_connector_records_total", .counter, "Records transferred by connectors.",
         labels: [("direction", "in")], value: value(recordsIn)),

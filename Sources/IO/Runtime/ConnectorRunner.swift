@@ -370,7 +370,8 @@ final class ConnectorRunner {
       position.stream
       ?? StreamPosition(incarnation: stream.incarnation, offsets: stream.shards.map(\.earliest))
     let reader = RoundRobinReader(
-      stream, at: start, engine: services.engine, on: self.runExecutor.executor)
+      stream, at: start, filter: plan.filter, engine: services.engine, on: self.runExecutor.executor
+    )
     let isEndless = settings.schedule == .continuous && plan.mode != .overwrite
     let run = SinkRun(
       opened, reader, plan, at: position, isEndless ? .never : .whenCaughtUp, runServices,
@@ -448,6 +449,11 @@ extension ConnectorRunner: RunClient {
   func runIgnoredRecord() {
     counters.ignoredRecords += 1
     services.totals.ignoredRecords.wrappingAdd(1, ordering: .relaxed)
+  }
+
+  func run(filtered records: Int) {
+    counters.filteredRecords += records
+    services.totals.filteredRecords.wrappingAdd(records, ordering: .relaxed)
   }
 
   func runRepairedRecord() {

@@ -42,6 +42,8 @@ public struct SinkPlan: Sendable, Equatable {
   public var primaryKey: [[String]] = []
   /// A JSON Schema of the records, for destinations that need one.
   public var schema: JSONValue = ["type": "object"]
+  /// Selects and reshapes the records that the destination receives.
+  package var filter: FilterSpec?
   public init(stream: String) {
     self.stream = stream
     name = stream
@@ -144,11 +146,13 @@ extension SourceStream {
 extension SinkPlan {
   /// The form that is used both in API responses and in the catalog.
   public var document: JSONValue {
-    [
+    var document: JSONObject = [
       "stream": .string(stream), "target": .string(name),
       "namespace": namespace.map { .string($0) } ?? .null, "mode": .string(mode.rawValue),
       "primary_key": .paths(primaryKey), "schema": schema,
     ]
+    filter?.write(into: &document)
+    return .object(document)
   }
 
   fileprivate init?(_ document: JSONValue) {
@@ -162,6 +166,7 @@ extension SinkPlan {
     self.mode = mode
     self.primaryKey = primaryKey
     self.schema = schema
+    filter = FilterSpec(in: document)
   }
 }
 

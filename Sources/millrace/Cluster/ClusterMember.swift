@@ -22,6 +22,8 @@ struct ClusterHooks: Sendable {
   var superseded: @Sendable () -> Void
   /// Returns whether this node's writes to the store are failing.
   var isStoreAway: @Sendable () -> Bool = { false }
+  /// Returns the names of the gated features that the store uses.
+  var features: @Sendable () -> [String]
   /// Returns the current ownership of shards, subscriptions and connectors.
   var homes: @Sendable () -> ShardHomes
   /// Asks another node to start or stop draining.
@@ -72,7 +74,7 @@ final class ClusterMember: ClusterSource {
     lifecycle = Confined(
       ClusterLifecycle(
         setup, state, keys: keyFile.map { KeyWatch($0, logger: logger) }, events: events,
-        clock: clock, logger: logger, on: executor.eventLoop),
+        clock: clock, logger: logger, on: executor),
       to: executor)
   }
 

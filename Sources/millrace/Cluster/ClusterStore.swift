@@ -75,6 +75,10 @@ extension OpenedStore {
       throw failure
     } catch {
       logs.close()
+      if let damage = error as? CatalogDamage, let failure = StartFailure(unknownFeatureIn: damage)
+      {
+        throw failure
+      }
       throw StartFailure(
         reason: "--store: cannot read the catalog at \(location.description): \(error)",
         hint:

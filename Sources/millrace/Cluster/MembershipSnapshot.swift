@@ -27,15 +27,19 @@ struct NodeAttributes: Sendable, Equatable {
   /// Whether the node has been unable to reach the store for several seconds.
   var isStoreAway = false
   var version: String
+  /// The names of the gated features that the node supports.
+  var features = Feature.names
 
   private static let address = "http"
   private static let zone = "zone"
   private static let draining = "draining"
   private static let version = "version"
   private static let store = "store"
+  private static let features = "features"
 
   var metadata: Metadata {
     var pairs = [(Self.address, address.description), (Self.version, version)]
+    pairs.append((Self.features, features.sorted().joined(separator: ",")))
     if let zone { pairs.append((Self.zone, zone)) }
     if isDraining { pairs.append((Self.draining, "true")) }
     if isStoreAway { pairs.append((Self.store, "away")) }
@@ -53,7 +57,8 @@ extension NodeAttributes {
     guard let address = metadata[Self.address].flatMap({ PeerAddress(url: $0) }) else { return nil }
     self.init(
       address: address, zone: metadata[Self.zone], isDraining: metadata[Self.draining] == "true",
-      isStoreAway: metadata[Self.store] == "away", version: metadata[Self.version] ?? "")
+      isStoreAway: metadata[Self.store] == "away", version: metadata[Self.version] ?? "",
+      features: Set((metadata[Self.features] ?? "").split(separator: ",").map(String.init)))
   }
 }
 
@@ -75,9 +80,11 @@ struct MembershipSnapshot {
     let isReached = nodes.contains { !$0.attributes.isStoreAway && !$0.attributes.isDraining }
     return ClusterView(
       nodes: nodes.map { id, attributes in
-        ClusterNode(
+        var node = ClusterNode(
           id: id, isDraining: attributes.isDraining, isCutOff: attributes.isStoreAway && isReached,
           messages: attributes.version.hasPrefix("0.1.") ? 1 : 2)
+        node.features = attributes.features
+        return node
       })
   }
 

@@ -11,6 +11,7 @@ enum InspectionJSON {
       "streams": .array(inspection.streams.map(stream)),
       "subscriptions": .array(inspection.subscriptions.map(subscription)),
       "connectors": .array(inspection.connectors.map(connector)),
+      "features": .array(inspection.features.map(JSONValue.string)),
       "strays": .array(inspection.strays.map { shard($0, index: nil) }),
       "lanes": .array(inspection.lanes.map(lane)),
       "findings": .array(inspection.findings.map { finding($0, inspection.shardNames) }),

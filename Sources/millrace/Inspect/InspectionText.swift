@@ -19,6 +19,10 @@ enum InspectionText {
     text += table.isEmpty ? "No streams.\n" : table.text
     if !inspection.subscriptions.isEmpty { text += "\n" + subscriptions(inspection).text }
     if !inspection.connectors.isEmpty { text += "\n" + connectors(inspection).text }
+    if !inspection.features.isEmpty {
+      text += "\nFeatures in use: \(inspection.features.joined(separator: ", ")). "
+      text += "Versions without them cannot open this store.\n"
+    }
     let all =
       inspection.streams.flatMap(\.shards) + inspection.subscriptions.map(\.journal)
       + inspection.connectors.flatMap { [$0.journal, $0.log] } + inspection.strays

@@ -22,6 +22,8 @@ struct DeliveryCursor {
   private var mask: UInt64 = 0
   /// The number of slots in the window whose state is `done`.
   private(set) var doneCount = 0
+  /// The number of slots at or above `scanOffset` that have `isRejected` set.
+  var rejectedAhead = 0
   var keyQueues = KeyQueues()
   /// The ready queue: records and key queues that became deliverable after `scanOffset` had passed them.
   var queue = Deque<UInt64>()
@@ -49,7 +51,8 @@ struct DeliveryCursor {
   }
 
   var isFinished: Bool { floor >= end }
-  var unscannedCount: Int { Int(fetched - scanOffset) }
+  /// The number of records that the scan must still consider.
+  var unscannedCount: Int { Int(fetched - scanOffset) - rejectedAhead }
 
   @inline(__always)
   private func index(_ offset: UInt64) -> Int { Int(offset & mask) }
@@ -119,15 +122,19 @@ struct DeliveryCursor {
   }
 
   /// Appends the slot of the next fetched record, with the state that the journal has for it.
+  /// - Parameter isRejected: Whether the filter rejected the record. If its slot is marked, the caller must settle it.
   /// - Returns: The index of the record's batch, if it belongs to one.
-  mutating func admit(_ offset: UInt64, key: UInt64, _ now: Instants) -> UInt32? {
+  mutating func admit(_ offset: UInt64, key: UInt64, isRejected: Bool, _ now: Instants) -> UInt32? {
     var slot = Slot()
     if only != nil, !includes(offset) {
       slot.state = .done
     } else if !restored.isEmpty {
       slot = restored.slot(at: offset, now)
     }
-    if key != 0, slot.state == .waiting || slot.state == .parked {
+    if isRejected, slot.state == .waiting {
+      slot.isRejected = true
+      rejectedAhead += 1
+    } else if key != 0, slot.state == .waiting || slot.state == .parked {
       slot.keyQueue = keyQueues.keyQueue(for: key)
       link(offset, toKeyQueue: slot.keyQueue, holds: slot.state == .parked)
     }
@@ -149,7 +156,7 @@ struct DeliveryCursor {
   /// Advances the floor to the first unsettled record, and shrinks the ring buffer if it is mostly empty.
   mutating func advanceFloor() {
     while floor < fetched, slots[index(floor)].state == .done {
-      floor += 1
+      leaveWindow()
       doneCount -= 1
     }
     if floor == fetched {
@@ -168,7 +175,7 @@ struct DeliveryCursor {
   mutating func drop(below offset: UInt64) {
     while floor < min(offset, fetched) {
       if slots[index(floor)].state == .done { doneCount -= 1 }
-      floor += 1
+      leaveWindow()
     }
     if fetched < offset {
       floor = offset
@@ -176,6 +183,13 @@ struct DeliveryCursor {
       restored.advance(to: offset)
     }
     advanceFloor()
+  }
+
+  /// Removes the record at the floor from the window.
+  @inline(__always)
+  private mutating func leaveWindow() {
+    if rejectedAhead > 0, floor >= scanOffset, slots[index(floor)].isRejected { rejectedAhead -= 1 }
+    floor += 1
   }
 
   private mutating func reserve(_ count: Int) {
@@ -335,14 +349,17 @@ struct DeliveryCursor {
     precondition(fetched <= end && fetched - floor <= slots.count, "the window is too large")
     precondition(floor == fetched || self[floor].state != .done, "the floor is settled")
     guard isSmallEnoughToCheck else { return }
-    var counts = (done: 0, inFlight: 0)
+    var counts = (done: 0, inFlight: 0, rejected: 0)
     for offset in floor..<fetched {
       let slot = self[offset]
       if slot.state == .done { counts.done += 1 }
       if slot.state == .inFlight { counts.inFlight += 1 }
+      if slot.isRejected, offset >= scanOffset { counts.rejected += 1 }
+      precondition(!slot.isRejected || slot.state != .waiting, "a rejected record is waiting")
       precondition(!slot.isQueued || slot.state == .waiting, "a queued record is not waiting")
     }
-    precondition(counts == (doneCount, inFlight), "the counters do not match the slots")
+    precondition(
+      counts == (doneCount, inFlight, rejectedAhead), "the counters do not match the slots")
   }
 
   /// Returns the unfetched offsets in `start..<end` that this cursor includes and that are neither settled nor

@@ -152,9 +152,15 @@ struct Dispatcher {
   mutating func takeScanCounts() -> (scanned: Int, leased: Int) { scheduler.takeScanCounts() }
 
   /// Adds fetched records, which must start at the offset that `fetchWindow` returned.
-  /// - Parameter keys: The key hash of each record, or 0 for no key. Only required for ordering by key.
-  mutating func arrived(_ cursor: CursorID, _ offsets: Range<Offset>, keys: [UInt64], now: Instants)
-  {
+  /// - Parameters:
+  ///   - keys: The key hash of each record, or 0 for no key. Only required for ordering by key.
+  ///   - matches: The records that pass the filter, in order, or nil if there is no filter. The others are settled
+  ///     without a delivery, unless they belong to a batch.
+  ///   - failures: The records that become undeliverable because the filter raised an error for them, in order.
+  mutating func arrived(
+    _ cursor: CursorID, _ offsets: Range<Offset>, keys: [UInt64], matches: [Offset]? = nil,
+    failures: ArraySlice<FilterResult.Failure> = [], now: Instants
+  ) {
     let index = scheduler.existingIndex(of: cursor)
     let start = offsets.lowerBound.rawValue
     let end = min(offsets.upperBound.rawValue, scheduler.cursors[index].end)
@@ -164,9 +170,23 @@ struct Dispatcher {
     precondition(
       ordering != .key || keys.count == offsets.upperBound.distance(from: offsets.lowerBound),
       "a key hash is required for each record")
-    scheduler.admit(start..<end, to: index, &batches, now) { offset in
+    scheduler.admit(start..<end, to: index, &batches, now, matches: matches) { offset in
       ordering == .key ? keys[Int(offset - start)] : ordering == .shard ? 1 : 0
     }
+    guard matches != nil else { return }
+    var failures = failures
+    for offset in start..<end {
+      let failure = failures.first?.offset.rawValue == offset ? failures.popFirst() : nil
+      let record = RecordRef(cursorIndex: index, offset: offset)
+      guard scheduler.cursors[index].holds(offset), scheduler[record].isRejected else { continue }
+      reject(record, reason: failure?.message, now)
+    }
+  }
+
+  /// Skips a record that does not match the filter, or makes it undeliverable if there is a `reason`.
+  private mutating func reject(_ record: RecordRef, reason: String?, _ now: Instants) {
+    guard let reason else { return scheduler.skip(record, now) }
+    markUndeliverable(record, reason: reason, now)
   }
 
   /// Handles a trim of the shard. Unsettled records below the offset become a gap, and their ack IDs become stale.
@@ -230,7 +250,7 @@ struct Dispatcher {
   ) -> DispatchLease? {
     let credit = credit(of: consumer)
     let countMax = min(countMax, credit)
-    guard countMax > 0, deadLetters.count < policy.undeliverableMax else { return nil }
+    guard countMax > 0, !isDeadLetterQueueFull else { return nil }
     if newFirst, scheduler.unscannedCount > 0 {
       var draft = leases.draft(for: consumer)
       scheduler.pickUnscanned(into: &draft, countMax: countMax, now)
@@ -385,6 +405,34 @@ struct Dispatcher {
       removeFromBatch(record)
       fail(record, .returned(delay: 0), now)
     }
+  }
+
+  /// Undoes a lease that never reached its consumer, because the filter rejects some of its records. Those are settled
+  /// as in `arrived`, and the others are available again immediately. A batch ends, because its members change.
+  mutating func giveBack(
+    _ serial: UInt64, rejecting rejected: [(id: AckID, reason: String?)], now: Instants
+  ) {
+    guard let lease = leases.index(of: serial) else { return }
+    if let batch = leases[lease].batch {
+      var members = members(ofLease: lease)
+      let state = batches[batch]
+      batches.end(batch, &changeLog)
+      leases[lease].batch = nil
+      while let record = members.next(&scheduler) {
+        scheduler[record].deliveries = UInt16(clamping: state.deliveries)
+        scheduler[record].failures = UInt16(clamping: state.failures)
+        if state.deliveries > 0 { journalAttempt(of: record, now) }
+        // The lease counts as a delivery until it is undone below.
+        scheduler[record].deliveries = UInt16(clamping: state.deliveries + 1)
+      }
+    }
+    for (id, reason) in rejected {
+      guard let record = leasedRecord(id) else { continue }
+      removeFromLease(record)
+      scheduler[record].deliveries -= 1
+      reject(record, reason: reason, now)
+    }
+    giveBack(serial, now: now)
   }
 
   /// Returns the record if the ID belongs to its current delivery.
@@ -671,6 +719,8 @@ struct Dispatcher {
   var history: DispatchHistory { changeLog.history }
   var nextLease: UInt64 { leases.nextSerial }
   var inFlight: Int { leases.inFlight }
+  /// Whether delivery is paused until more dead letters have been appended.
+  var isDeadLetterQueueFull: Bool { deadLetters.count >= policy.undeliverableMax }
 
   func inFlight(of consumer: ConsumerID) -> Int { leases.inFlight(of: consumer) }
 

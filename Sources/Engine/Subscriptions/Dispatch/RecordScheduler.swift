@@ -47,6 +47,8 @@ struct RecordScheduler {
   /// The number of records in all ready queues.
   private(set) var queuedCount = 0
   private(set) var redeliveries = 0
+  /// The number of records that were skipped because they did not match the filter.
+  private(set) var filtered = 0
   /// The number of slots and queue entries visited. Tests use it to measure the work per record.
   var steps = 0
 
@@ -145,15 +147,24 @@ struct RecordScheduler {
   // MARK: Adding and removing records
 
   /// Adds fetched records to a cursor's window.
-  /// - Parameter key: Returns the ordering key of the record at an offset, or 0 if the record is unordered.
+  /// - Parameters:
+  ///   - key: Returns the ordering key of the record at an offset, or 0 if the record is unordered.
+  ///   - matches: The records that pass the filter, in order, or nil if there is no filter.
   mutating func admit(
     _ offsets: Range<UInt64>, to index: Int, _ batches: inout BatchTable, _ now: Instants,
-    key: (UInt64) -> UInt64
+    matches: [Offset]?, key: (UInt64) -> UInt64
   ) {
     let before = cursors[index].unscannedCount
     cursors[index].extend(from: offsets.lowerBound, to: offsets.upperBound)
+    var nextMatch = 0
     for offset in offsets {
-      guard let batch = cursors[index].admit(offset, key: key(offset), now) else { continue }
+      var isRejected = false
+      if let matches {
+        isRejected = nextMatch == matches.count || matches[nextMatch].rawValue != offset
+        if !isRejected { nextMatch += 1 }
+      }
+      guard let batch = cursors[index].admit(offset, key: key(offset), isRejected: isRejected, now)
+      else { continue }
       batches.memberFetched(RecordRef(cursorIndex: index, offset: offset), of: batch, &timers, now)
     }
     steps &+= offsets.count
@@ -254,12 +265,12 @@ struct RecordScheduler {
   mutating func pickUnscanned(into draft: inout LeaseDraft, countMax: Int, _ now: Instants) {
     let present = now.monotonic.nanoseconds
     while draft.count < countMax, !draft.isClosed, let index = scanRotation.popFirst() {
-      let (start, countBefore) = (cursors[index].scanOffset, draft.count)
+      let (unscannedBefore, countBefore) = (cursors[index].unscannedCount, draft.count)
       while draft.count < countMax, !draft.isClosed, cursors[index].unscannedCount > 0 {
         steps &+= 1
         scanNext(in: index, into: &draft, present: present, now)
       }
-      let scanned = Int(cursors[index].scanOffset - start)
+      let scanned = unscannedBefore - cursors[index].unscannedCount
       unscannedCount -= scanned
       scanCounts.scanned += scanned
       scanCounts.leased += draft.count - countBefore
@@ -286,7 +297,10 @@ struct RecordScheduler {
     let isDue = slot.due <= present
     if isEligible, isDue, !draft.accepts(slot) { return }
     cursors[index].scanOffset += 1
-    guard isEligible else { return }
+    guard isEligible else {
+      if slot.isRejected { cursors[index].rejectedAhead -= 1 }
+      return
+    }
     if isDue {
       pick(record, into: &draft)
     } else if slot.keyQueue != 0 {
@@ -396,6 +410,15 @@ struct RecordScheduler {
     self[record].state = .settling
     if cursors[record.cursorIndex].acked.isEmpty { acknowledgedIndices.append(record.cursorIndex) }
     cursors[record.cursorIndex].acked.append(record.offset)
+  }
+
+  /// Settles a record that does not match the filter. Its key is released at once, because no consumer has processed
+  /// the record, and a crash therefore cannot change the order of deliveries.
+  mutating func skip(_ record: RecordRef, _ now: Instants) {
+    acknowledge(record)
+    releaseKey(of: record, now)
+    self[record].keyQueue = 0
+    filtered += 1
   }
 
   /// Returns the acknowledgements since the last call, sorted by cursor ID.

@@ -9,7 +9,7 @@ struct Slot {
     case inFlight
     /// The record belongs to a batch that is not leased.
     case parked
-    /// The record was acknowledged or dropped, but that is not durable yet.
+    /// The record was acknowledged, dropped or filtered out, but that is not durable yet.
     case settling
     /// The record is waiting to be appended to the dead-letter stream.
     case undeliverable
@@ -35,6 +35,8 @@ struct Slot {
   var isQueued = false
   /// Whether the record must be delivered on its own, because it failed together with others and may be the cause.
   var isIsolated = false
+  /// Whether the subscription's filter rejected the record when it was fetched, so that it is never leased.
+  var isRejected = false
 
   func isHeld(as state: State, by holder: UInt32) -> Bool {
     self.state == state && self.holder == holder

@@ -62,6 +62,7 @@ final class ActiveSubscription {
   let session: DispatchSession
   let journal: SubscriptionJournal
   let trimWatches: [Shard.TrimWatch]
+  let filter: SubscriptionFilter
   let fetcher: RecordFetcher
   let deadLetters: DeadLetterWriter
   private let builder: DeliveryBuilder
@@ -71,9 +72,10 @@ final class ActiveSubscription {
     self.session = session
     self.journal = journal
     self.trimWatches = trimWatches
-    fetcher = RecordFetcher(session)
+    filter = SubscriptionFilter(session)
+    fetcher = RecordFetcher(session, filter)
     deadLetters = DeadLetterWriter(session)
-    builder = DeliveryBuilder(session, fetcher, journal)
+    builder = DeliveryBuilder(session, fetcher, filter, journal)
   }
 
   var hasWritesInFlight: Bool { journal.owesReplies || deadLetters.isWriting }
@@ -84,6 +86,7 @@ final class ActiveSubscription {
     var due = session.dispatcher.nextDue
     due.lower(to: fetcher.nextDue)
     due.lower(to: builder.nextDue)
+    due.lower(to: filter.retry.retryAt)
     if !session.owner.isStopping { due.lower(to: deadLetters.retry.retryAt) }
     return due
   }
@@ -97,6 +100,7 @@ final class ActiveSubscription {
       owner.stats.markChanged()
     }
     fetcher.tick(now.monotonic)
+    filter.tick(now.monotonic)
     // Fetch before serving if consumers want more than is available, and otherwise afterwards to read ahead.
     let wasShort = fetcher.isShortOfRecords
     if wasShort { fetcher.fetch(now) }

@@ -20,6 +20,9 @@ final class ChunkCache {
     var chunk: FrameChunk
     /// The value of `lastSerial` when the chunk was inserted.
     var serial: UInt64
+    /// The filter's result for some or all of the chunk's records.
+    var evaluation: Evaluation?
+    var byteCount: Int { chunk.byteCount + (evaluation?.byteCount ?? 0) }
   }
 
   private let budget: CacheBudget
@@ -46,21 +49,38 @@ final class ChunkCache {
     return entries[index].chunk
   }
 
-  func put(_ chunk: FrameChunk, _ shard: Int) {
+  /// Returns the evaluation that includes the record at `offset`.
+  func evaluation(_ shard: Int, at offset: Offset) -> Evaluation? {
+    let index = rows[shard].partitionPoint { $0.chunk.end <= offset }
+    guard index < rows[shard].count, let evaluation = rows[shard][index].evaluation,
+      evaluation.range.contains(offset)
+    else { return nil }
+    return evaluation
+  }
+
+  /// Removes the chunk that contains the record at `offset`.
+  func remove(_ shard: Int, at offset: Offset) {
+    let index = rows[shard].partitionPoint { $0.chunk.end <= offset }
+    guard index < rows[shard].count, rows[shard][index].chunk.start <= offset else { return }
+    count(-rows[shard].remove(at: index).byteCount)
+    entryCount -= 1
+  }
+
+  func put(_ chunk: FrameChunk, _ shard: Int, evaluation: Evaluation? = nil) {
     guard !chunk.isEmpty else { return }
     let entries = rows[shard]
     // The chunk replaces all chunks that it overlaps, because two reads can split the same records differently.
     let first = entries.partitionPoint { $0.chunk.end <= chunk.start }
     var last = first
     while last < entries.count, entries[last].chunk.start < chunk.end { last += 1 }
-    for entry in entries[first..<last] { count(-entry.chunk.byteCount) }
+    for entry in entries[first..<last] { count(-entry.byteCount) }
     entryCount += 1 - (last - first)
     lastSerial += 1
-    rows[shard].replaceSubrange(
-      first..<last, with: CollectionOfOne(Entry(chunk: chunk, serial: lastSerial)))
+    let entry = Entry(chunk: chunk, serial: lastSerial, evaluation: evaluation)
+    rows[shard].replaceSubrange(first..<last, with: CollectionOfOne(entry))
     insertions.append((shard, chunk.start, lastSerial))
-    count(chunk.byteCount)
-    while byteCount > bytesMax || budget.isExceeded && byteCount > chunk.byteCount {
+    count(entry.byteCount)
+    while byteCount > bytesMax || budget.isExceeded && byteCount > entry.byteCount {
       guard dropOldest(but: lastSerial) else { break }
     }
     if insertions.count > 2 * entryCount + 64 { insertions.removeAll { index(of: $0) == nil } }
@@ -78,7 +98,7 @@ final class ChunkCache {
   func drop(_ shard: Int, below offset: Offset) {
     let expired = rows[shard].partitionPoint { $0.chunk.end <= offset }
     guard expired > 0 else { return }
-    for entry in rows[shard][..<expired] { count(-entry.chunk.byteCount) }
+    for entry in rows[shard][..<expired] { count(-entry.byteCount) }
     rows[shard].removeFirst(expired)
     entryCount -= expired
   }
@@ -94,7 +114,7 @@ final class ChunkCache {
     while let insertion = insertions.first, insertion.serial != newest {
       insertions.removeFirst()
       guard let index = index(of: insertion) else { continue }
-      count(-rows[insertion.shard].remove(at: index).chunk.byteCount)
+      count(-rows[insertion.shard].remove(at: index).byteCount)
       entryCount -= 1
       return true
     }

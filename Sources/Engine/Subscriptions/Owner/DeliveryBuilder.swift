@@ -10,9 +10,14 @@ final class DeliveryBuilder {
   private let session: DispatchSession
   private let owner: SubscriptionOwner
   private let fetcher: RecordFetcher
+  private let filter: SubscriptionFilter
   private let journal: SubscriptionJournal
 
-  init(_ session: DispatchSession, _ fetcher: RecordFetcher, _ journal: SubscriptionJournal) {
+  init(
+    _ session: DispatchSession, _ fetcher: RecordFetcher, _ filter: SubscriptionFilter,
+    _ journal: SubscriptionJournal
+  ) {
+    self.filter = filter
     self.session = session
     owner = session.owner
     self.fetcher = fetcher
@@ -32,7 +37,7 @@ final class DeliveryBuilder {
 
   /// Serves the consumers in turn until none of them can get a record.
   func serveConsumers(_ now: Instants) {
-    guard owner.isDelivering, !fetcher.blocksDelivery else { return }
+    guard owner.isDelivering, !fetcher.blocksDelivery, !filter.retry.isBackingOff else { return }
     let consumers = owner.consumers
     var budget = Self.recordsPerPassMax
     var consecutiveMisses = 0
@@ -118,7 +123,15 @@ final class DeliveryBuilder {
           state.value.builder.rereadCompleted($0, shard, cursor, for: state.value.delivery)
         }
       }
-      delivery.add(chunk)
+      guard add(chunk, to: delivery) else { return }
+    }
+    guard delivery.rejected.isEmpty else {
+      // A rejection by an earlier filter does not count.
+      let isCurrent = delivery.filter == filter.spec
+      session.dispatcher.giveBack(
+        delivery.lease.serial, rejecting: isCurrent ? delivery.rejected : [], now: owner.now)
+      owner.schedulePass()
+      return owner.sender.abandon(delivery)
     }
     if delivery.lease.batch == nil || mayShrink, case let excess = delivery.removeExcess(),
       !excess.isEmpty
@@ -131,6 +144,32 @@ final class DeliveryBuilder {
     owner.sender.sendIfReady(delivery)
   }
 
+  /// Adds the chunk of the delivery's next record. Returns false if the filter must evaluate the records first, after
+  /// which `findChunks` continues.
+  private func add(_ chunk: FrameChunk, to delivery: PendingDelivery) -> Bool {
+    guard let spec = delivery.filter, let (piece, offset) = delivery.nextMissingRecord() else {
+      delivery.add(chunk)
+      return true
+    }
+    if let evaluation = filter.evaluation(piece.shardIndex, at: offset) {
+      delivery.add(chunk, evaluation)
+      return true
+    }
+    filter.evaluate(spec, chunk, offset..<chunk.end, shard: piece.shardIndex) {
+      [self] evaluation in
+      guard session.isOpen else { return owner.sender.abandon(delivery) }
+      if let evaluation {
+        delivery.add(chunk, evaluation)
+        findChunks(for: delivery)
+      } else {
+        session.dispatcher.giveBack(delivery.lease.serial, now: owner.now)
+        owner.sender.abandon(delivery)
+      }
+      owner.schedulePass()
+    }
+    return false
+  }
+
   private func rereadCompleted(
     _ outcome: ReadOutcome, _ shard: Shard, _ cursor: CursorID, for delivery: PendingDelivery
   ) {
@@ -138,8 +177,7 @@ final class DeliveryBuilder {
     switch outcome {
     case .frames(let chunk):
       session.cache.put(chunk, shard.index)
-      delivery.add(chunk)
-      findChunks(for: delivery)
+      if add(chunk, to: delivery) { findChunks(for: delivery) }
     case .trimmed(let earliest):
       fetcher.applyTrim(to: cursor, below: earliest)
       delivery.skipRecords(below: earliest)

@@ -42,6 +42,11 @@ final class DeliverySender {
     guard session.isOpen, session.dispatcher.recordCount(ofLease: lease.serial) > 0 else {
       return abandon(pending)
     }
+    guard pending.filter == owner.subscription.spec.filter else {
+      session.dispatcher.giveBack(lease.serial, now: owner.now)
+      owner.schedulePass()
+      return abandon(pending)
+    }
     pending.removeTrimmed()
     guard !pending.pieces.isEmpty else { return abandon(pending) }
     let delivery = Delivery(

@@ -8,6 +8,10 @@ final class PendingDelivery {
   let lease: DispatchLease
   let recipient: ConsumerQueue.Entry
   let session: DispatchSession
+  /// The subscription's filter when the records were leased.
+  let filter: FilterSpec?
+  /// The records that the filter rejects, with a reason if it raised an error.
+  private(set) var rejected: [(id: AckID, reason: String?)] = []
   private(set) var pieces: [Delivery.Piece] = []
   /// Whether every record has its chunk.
   var isComplete = false
@@ -21,6 +25,7 @@ final class PendingDelivery {
     self.lease = lease
     self.recipient = recipient
     self.session = session
+    filter = session.owner.subscription.spec.filter
     isDurable = !lease.isNewBatch
   }
 
@@ -34,15 +39,34 @@ final class PendingDelivery {
     return nil
   }
 
-  func add(_ chunk: FrameChunk) {
+  func add(_ chunk: FrameChunk) { pieces.append(takePiece(of: chunk, below: chunk.end)) }
+
+  /// Adds the next records that `evaluation` covers, with their projected values.
+  func add(_ chunk: FrameChunk, _ evaluation: Evaluation) {
+    let piece = takePiece(of: chunk, below: min(chunk.end, evaluation.range.upperBound))
+    var matches: [FilterResult.Match] = []
+    for pick in piece.picks {
+      let record = pick.offset..<(pick.offset + 1)
+      if let match = evaluation.matches(in: record).first {
+        matches.append(match)
+      } else {
+        let id = AckID(
+          track: piece.track, offset: pick.offset, lease: lease.serial,
+          epoch: session.dispatcher.epoch)
+        rejected.append((id, evaluation.failures(in: record).first?.message))
+      }
+    }
+    if rejected.isEmpty { pieces += piece.keeping(matches) }
+  }
+
+  private func takePiece(of chunk: FrameChunk, below end: Offset) -> Delivery.Piece {
     let (piece, start) = (lease.pieces[pieceIndex], pickIndex)
-    skipRecords(below: chunk.end)
+    skipRecords(below: end)
     let picks = piece.picks[start..<pickIndex].map {
       Delivery.Pick(offset: $0.offset, delivery: UInt32(clamping: $0.delivery))
     }
-    pieces.append(
-      Delivery.Piece(
-        track: piece.cursor.rawValue, shardIndex: piece.shardIndex, chunk: chunk, picks: picks))
+    return Delivery.Piece(
+      track: piece.cursor.rawValue, shardIndex: piece.shardIndex, chunk: chunk, picks: picks)
   }
 
   func skipRecords(below end: Offset) {

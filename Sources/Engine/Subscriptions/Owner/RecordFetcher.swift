@@ -4,9 +4,13 @@ import Wire
 
 final class RecordFetcher {
   private struct CursorFetch {
-    /// Whether a read, or a request to follow the tail, is in flight.
+    /// Whether a read, an evaluation of the filter, or a request to follow the tail, is in flight.
     var isBusy = false
     var following: Following?
+    /// With a filter: the records from the live tail that wait to be evaluated together.
+    var unevaluated: FrameChunk?
+    /// With a filter: the end of the records that the live tail has delivered.
+    var receivedEnd = Offset.zero
   }
 
   private static let readsMax = 8
@@ -14,13 +18,16 @@ final class RecordFetcher {
   private static let bytesAheadMax = 1 << 20
   private static let recordsAheadMax = 1000
 
-  /// The number of reads in flight.
+  /// The number of reads and evaluations in flight.
   private(set) var reads = 0
   /// The time since which no consumer has wanted records, while tails are followed or chunks are cached.
   private(set) var idleSince: Duration?
 
   private let session: DispatchSession
   private let owner: SubscriptionOwner
+  private let filter: SubscriptionFilter
+  /// The size of all `unevaluated` chunks.
+  private var unevaluatedBytes = 0
   private var shardFetches: [CursorFetch]
   private var replayFetches: [CursorID: CursorFetch] = [:]
   /// The position, among the shards and replays, at which the next round-robin search starts.
@@ -34,7 +41,8 @@ final class RecordFetcher {
   private var prefetch = PrefetchGate()
   private var size = FetchSize()
 
-  init(_ session: DispatchSession) {
+  init(_ session: DispatchSession, _ filter: SubscriptionFilter) {
+    self.filter = filter
     self.session = session
     owner = session.owner
     shardFetches = Array(repeating: CursorFetch(), count: session.stream.shards.count)
@@ -91,6 +99,10 @@ final class RecordFetcher {
 
   var pullGrace: PullGrace {
     if reads > 0 { return .reading(burstStart: size.burstStart) }
+    // A filter can need many fetches to find a match, and the next one starts in the next pass.
+    if filter.spec != nil, owner.isDelivering, isBehind, matchesWanted > 0, failure == nil {
+      return .reading(burstStart: size.burstStart)
+    }
     guard owner.services.cluster != nil else { return .none }
     let isAwaited = session.stream.shards.contains {
       shardFetches[$0.index].following != nil && isBehind($0)
@@ -137,7 +149,9 @@ final class RecordFetcher {
     let (shards, replays) = (session.stream.shards, session.replays)
     let count = shards.count + replays.count
     var visited = 0
-    while visited < count, reads < Self.readsMax, session.isOpen {
+    while visited < count, reads < Self.readsMax, session.isOpen,
+      filter.spec == nil || matchesWanted > 0
+    {
       let index = (nextCursor + visited) % count
       visited += 1
       if index < shards.count {
@@ -171,10 +185,14 @@ final class RecordFetcher {
     guard !self[cursor].isBusy, let offset = session.dispatcher.fetchWindow(cursor)?.offset else {
       return
     }
-    if let chunk = session.cache.chunk(shard.index, at: offset) {
+    if let chunk = session.cache.chunk(shard.index, at: offset) ?? takeUnevaluated(cursor, offset) {
       updateSize(now)
       admit(chunk, cursor, shard, end: end)
       return owner.schedulePass()
+    }
+    // The live tail does not repeat records that were evicted before they were admitted.
+    if self[cursor].following != nil, offset < self[cursor].receivedEnd {
+      stopFollowing(shard.index)
     }
     guard self[cursor].following == nil, cursorRetries[cursor]?.isBackingOff != true else { return }
     let fetcher = Confined(self, to: owner.executor)
@@ -235,9 +253,12 @@ final class RecordFetcher {
     guard let start = session.dispatcher.fetchWindow(cursor)?.offset, chunk.start <= start,
       start < chunk.end
     else { return }
+    cursorRetries[cursor] = nil
+    if let spec = filter.spec {
+      return admit(start..<min(chunk.end, end ?? chunk.end), of: chunk, cursor, shard, spec)
+    }
     let offsets = start..<min(chunk.end, end ?? chunk.end, start + size.records)
     let count = offsets.upperBound.distance(from: start)
-    cursorRetries[cursor] = nil
     size.recordsInBurst += count
     bytesAhead += chunk.byteCount * count / chunk.end.distance(from: chunk.start)
     evictSettledChunks(of: shard)
@@ -247,6 +268,86 @@ final class RecordFetcher {
     }
     let keys = session.dispatcher.policy.ordering == .key ? chunk.keyHashes(of: offsets) : []
     session.dispatcher.arrived(cursor, offsets, keys: keys, now: owner.now)
+  }
+
+  // MARK: Filters
+
+  /// The number of further matches to admit. A filtered subscription does not admit records ahead of its consumers,
+  /// because it settles those that do not match.
+  private var matchesWanted: Int {
+    guard !filter.retry.isBackingOff, !session.dispatcher.isDeadLetterQueueFull,
+      owner.active?.journal.isFull == false
+    else { return 0 }
+    let wanted = min(
+      owner.consumers.queue.requestedRecords - session.dispatcher.ready, session.dispatcher.demand)
+    // If most matches are blocked by their keys, many are needed to find one that can be delivered.
+    return wanted > 0 && !prefetch.isProductive ? max(wanted, size.records) : wanted
+  }
+
+  /// Admits the first of `offsets` if their result is cached, and otherwise evaluates them first.
+  private func admit(
+    _ offsets: Range<Offset>, of chunk: FrameChunk, _ cursor: CursorID, _ shard: Shard,
+    _ spec: FilterSpec
+  ) {
+    if let evaluation = filter.evaluation(shard.index, at: offsets.lowerBound) {
+      return admit(offsets, of: chunk, evaluation, cursor, shard)
+    }
+    evictSettledChunks(of: shard)
+    self[cursor].isBusy = true
+    reads += 1
+    filter.evaluate(spec, chunk, offsets, shard: shard.index) { [self] evaluation in
+      guard session.isOpen else { return }
+      self[cursor].isBusy = false
+      reads -= 1
+      if let evaluation { admit(offsets, of: chunk, evaluation, cursor, shard) }
+      owner.schedulePass()
+    }
+  }
+
+  private func admit(
+    _ offsets: Range<Offset>, of chunk: FrameChunk, _ evaluation: Evaluation, _ cursor: CursorID,
+    _ shard: Shard
+  ) {
+    // A trim may have moved the cursor during the evaluation.
+    let (start, wanted) = (offsets.lowerBound, matchesWanted)
+    guard wanted > 0, owner.isDelivering, !session.isSeeking,
+      session.dispatcher.fetchWindow(cursor)?.offset == start
+    else { return }
+    if start == session.dispatcher.floor(of: CursorID(shard)) {
+      owner.stats.setOldest(start, inShard: shard.index, from: chunk)
+    }
+    let (end, matches) = filter.admit(
+      offsets.clamped(to: evaluation.range), of: chunk, evaluation, to: cursor, matchesMax: wanted)
+    size.recordsInBurst += matches
+    bytesAhead += chunk.byteCount * matches / chunk.end.distance(from: chunk.start)
+    // Chunks without a match would otherwise evict those that deliveries need.
+    let all = chunk.start..<chunk.end
+    if end == chunk.end, evaluation.range == all, evaluation.matches(in: all).isEmpty,
+      evaluation.failures(in: all).isEmpty
+    {
+      session.cache.remove(shard.index, at: start)
+    }
+  }
+
+  /// Removes and returns the records from the live tail, if they include `offset`.
+  private func takeUnevaluated(_ cursor: CursorID, _ offset: Offset) -> FrameChunk? {
+    guard let chunk = self[cursor].unevaluated, chunk.start <= offset else { return nil }
+    self[cursor].unevaluated = nil
+    unevaluatedBytes -= chunk.byteCount
+    return offset < chunk.end ? chunk : nil
+  }
+
+  /// Collects records from the live tail, so that those that arrive during an evaluation share the next one.
+  private func addUnevaluated(_ chunk: FrameChunk, _ shardIndex: Int) {
+    var all = shardFetches[shardIndex].unevaluated.take() ?? FrameChunk(emptyAt: chunk.start)
+    let isAccepted = unevaluatedBytes <= Self.bytesAheadMax && all.end == chunk.start
+    if isAccepted {
+      all.append(chunk)
+      unevaluatedBytes += chunk.byteCount
+    }
+    shardFetches[shardIndex].unevaluated = all
+    shardFetches[shardIndex].receivedEnd = chunk.end
+    if !isAccepted { stopFollowing(shardIndex) }
   }
 
   // MARK: Trims
@@ -281,7 +382,9 @@ final class RecordFetcher {
     }
     shardFetches[shard.index].isBusy = false
     switch outcome {
-    case .following(let following): shardFetches[shard.index].following = following
+    case .following(let following):
+      shardFetches[shard.index].following = following
+      shardFetches[shard.index].receivedEnd = following.start
     case .behind: owner.schedulePass()
     case .gone: if shard.isRemoved { owner.streamRemoved() }
     }
@@ -292,7 +395,9 @@ final class RecordFetcher {
     guard session.isOpen, shardFetches[shard.index].following != nil else { return }
     switch event {
     case .records(let chunk):
-      if bytesAhead <= Self.bytesAheadMax, mayPrefetch(owner.now),
+      if filter.spec != nil {
+        addUnevaluated(chunk, shard.index)
+      } else if bytesAhead <= Self.bytesAheadMax, mayPrefetch(owner.now),
         session.dispatcher.fetchWindow(CursorID(shard))?.offset == chunk.start
       {
         updateSize(owner.now)
@@ -315,6 +420,7 @@ final class RecordFetcher {
   private func stopFollowing(_ shardIndex: Int) {
     shardFetches[shardIndex].following?.cancel()
     shardFetches[shardIndex].following = nil
+    unevaluatedBytes -= shardFetches[shardIndex].unevaluated.take()?.byteCount ?? 0
   }
 }
 

@@ -11,6 +11,7 @@ final class StatsPublisher {
   /// Whether the floors, from which the backlog is computed, may have changed too.
   private var haveFloorsMoved = true
   private var earlierRedeliveries = 0
+  private var earlierFiltered = 0
 
   init(_ owner: SubscriptionOwner) { self.owner = owner }
 
@@ -21,6 +22,7 @@ final class StatsPublisher {
   /// Keeps the counters of a dispatcher that is being discarded.
   func addTotals(of dispatcher: Dispatcher) {
     earlierRedeliveries += dispatcher.scheduler.redeliveries
+    earlierFiltered += dispatcher.scheduler.filtered
   }
 
   func publish() {
@@ -50,6 +52,7 @@ final class StatsPublisher {
     var counts = SubscriptionCounts()
     counts.acked = acked
     counts.redeliveries = earlierRedeliveries + summary.redeliveries
+    counts.filtered = earlierFiltered + (owner.active?.session.dispatcher.scheduler.filtered ?? 0)
     counts.deadLetters = history.deadLetterCount
     counts.dropped = history.droppedCount
     counts.missed = history.gapRecords

@@ -27,7 +27,8 @@ struct SubscriptionInspector {
       inFlight: summary.inFlight, consumers: owner.consumers.registry.count,
       counts: owner.stats.counts(summary, history),
       gaps: history.gaps.map { .init(shard: $0.shardIndex, offsets: $0.offsets) },
-      blockedBy: blocker(of: active, summary), replays: session.replayStatus)
+      blockedBy: blocker(of: active, summary), replays: session.replayStatus,
+      filterFailure: active.filter.retry.reason)
   }
 
   private func blocker(of active: ActiveSubscription, _ summary: DispatchSummary)

@@ -344,7 +344,12 @@ final class SubscriptionOwner: SubscriptionService {
   func changed(to changed: Subscription) {
     guard endError == nil, changed.revision > subscription.revision else { return }
     let wasWebhook = subscription.spec.webhook != nil
+    let isFilterChanged = subscription.spec.filter != changed.spec.filter
     subscription = changed
+    if isFilterChanged {
+      active?.filter.specChanged()
+      active?.fetcher.stopFollowing()
+    }
     active?.session.dispatcher.policy = policy
     if wasWebhook != (changed.spec.webhook != nil) { consumers.disconnectWrongKinds() }
     schedulePass()

@@ -6,7 +6,7 @@ import Wire
 enum ConnectorParser {
   private static let known = [
     "type", "config", "streams", "stream", "mode", "target", "namespace", "primary_key", "schema",
-    "schedule",
+    "schedule", "where", "select",
   ]
   private static let streamFields = [
     "name", "namespace", "stream", "sync_mode", "cursor_field", "primary_key",
@@ -39,6 +39,7 @@ enum ConnectorParser {
       _ = try JSONFields(schema, at: "/schema", known: nil)
       fields.schema = .set(schema)
     }
+    fields.filter = try FilterFields(object)
     return fields
   }
 
@@ -163,6 +164,7 @@ enum ConnectorDocument {
     document["bad_lines"] = .string(String(statistics.badLines))
     document["ignored_records"] = .string(String(statistics.ignoredRecords))
     document["repaired_records"] = .string(String(statistics.repairedRecords))
+    document["filtered_records"] = .string(String(statistics.filteredRecords))
     document["lag"] = view?.lag.map { .string(String($0)) } ?? .null
     document["guarantee"] = view?.isAtLeastOnce == true ? "at_least_once" : "exactly_once"
   }

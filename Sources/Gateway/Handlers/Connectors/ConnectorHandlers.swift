@@ -13,8 +13,10 @@ enum ConnectorHandlers {
     let createOnly = try request.createsOnly()
     try request.withDocument(ConnectorParser.fields) { request, fields throws(Problem) in
       try request.requireStreams(of: fields)
-      try request.connectors().ensure(
-        name, fields, createOnly: createOnly, at: request.runLocation, reply: responder(request))
+      try request.afterChecking(fields.filter) { request throws(Problem) in
+        try request.connectors().ensure(
+          name, fields, createOnly: createOnly, at: request.runLocation, reply: responder(request))
+      }
     }
   }
 
@@ -32,8 +34,11 @@ enum ConnectorHandlers {
     ) { request, fields throws(Problem) in
       try request.requireStreams(of: fields)
       let revision = try request.expectedRevision(of: connector.version, .connector)
-      try request.connectors().change(
-        connector, fields, ifRevision: revision, at: request.runLocation, reply: responder(request))
+      try request.afterChecking(fields.filter) { request throws(Problem) in
+        try request.connectors().change(
+          connector, fields, ifRevision: revision, at: request.runLocation,
+          reply: responder(request))
+      }
     }
   }
 

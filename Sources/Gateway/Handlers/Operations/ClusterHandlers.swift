@@ -22,6 +22,7 @@ enum ClusterHandlers {
       "unready": request.engine.unready.map(JSONValue.string) ?? .null,
       "warnings": .array(request.engine.warnings.map(JSONValue.string)),
       "remarks": .array(request.engine.remarks.map(JSONValue.string)),
+      "features": .array(request.engine.features.map(JSONValue.string)),
       "log_servers": request.engine.logServers.map { servers in
         [
           "total": servers.total.map { .int($0) } ?? .null,

@@ -21,6 +21,7 @@ enum SubscriptionDocument {
       "stream": .string(spec.stream), "stream_incarnation": "\(spec.streamIncarnation)",
       "start": "\(spec.start)", "ordering": .string(spec.ordering.rawValue),
     ]
+    spec.filter?.write(into: &document)
     if spec.webhook == nil {
       document["ack_deadline"] = .duration(spec.ackDeadline)
       document["max_deliveries"] = .int(spec.maxDeliveries)
@@ -62,7 +63,7 @@ enum SubscriptionDocument {
 
   private static let known = [
     "stream", "start", "ordering", "ack_deadline", "max_in_flight", "max_deliveries", "backoff",
-    "dead_letter", "delivery",
+    "dead_letter", "delivery", "where", "select",
   ]
 
   /// Parses the body of a PUT or PATCH.
@@ -102,6 +103,7 @@ enum SubscriptionDocument {
     {
       fields.backoff = .set(backoff)
     }
+    fields.filter = try FilterFields(object)
     fields.deadLetter = try deadLetter(object)
     if let delivery = try object.object("delivery", known: DeliveryParser.known) {
       fields.delivery = .set(try DeliveryParser.fields(of: delivery, isPatch: isPatch, policy))

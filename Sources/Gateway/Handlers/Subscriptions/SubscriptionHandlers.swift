@@ -15,19 +15,21 @@ enum SubscriptionHandlers {
       try SubscriptionDocument.fields(of: body, isPatch: false, egress)
     } then: { request, fields throws(Problem) in
       try request.requireStreams(of: fields)
-      let fresh = SigningSecret.generate()
-      let confined = request.confined
-      request.engine.ensureSubscription(
-        name, fields, createOnly: createOnly, freshSecret: fresh, on: request.executor
-      ) {
-        let request = confined.value
-        switch $0 {
-        case .success(.created(let subscription)):
-          show(
-            subscription, status: 201, headers: [("location", "/v1/subscriptions/\(name)")],
-            secret: subscription.spec.webhook?.secrets[0].key, request)
-        case .success(.exists(let subscription)): show(subscription, request)
-        case .failure(let error): request.fail(Problem(error, of: .subscription))
+      try request.afterChecking(fields.filter) { request in
+        let fresh = SigningSecret.generate()
+        let confined = request.confined
+        request.engine.ensureSubscription(
+          name, fields, createOnly: createOnly, freshSecret: fresh, on: request.executor
+        ) {
+          let request = confined.value
+          switch $0 {
+          case .success(.created(let subscription)):
+            show(
+              subscription, status: 201, headers: [("location", "/v1/subscriptions/\(name)")],
+              secret: subscription.spec.webhook?.secrets[0].key, request)
+          case .success(.exists(let subscription)): show(subscription, request)
+          case .failure(let error): request.fail(Problem(error, of: .subscription))
+          }
         }
       }
     }
@@ -59,17 +61,19 @@ enum SubscriptionHandlers {
     } then: { request, fields throws(Problem) in
       try request.requireStreams(of: fields)
       let revision = try request.expectedRevision(of: subscription.version, .subscription)
-      let fresh = SigningSecret.generate()
-      let confined = request.confined
-      request.engine.changeSubscription(
-        subscription.name, fields, ifRevision: revision, freshSecret: fresh, on: request.executor
-      ) {
-        switch $0 {
-        case .success(let changed):
-          // Reveal the secret only if this request created it by turning the subscription into a webhook.
-          let isFresh = changed.spec.webhook?.secrets[0].key == fresh
-          show(changed, secret: isFresh ? fresh : nil, confined.value)
-        case .failure(let error): confined.value.fail(Problem(error, of: .subscription))
+      try request.afterChecking(fields.filter) { request in
+        let fresh = SigningSecret.generate()
+        let confined = request.confined
+        request.engine.changeSubscription(
+          subscription.name, fields, ifRevision: revision, freshSecret: fresh, on: request.executor
+        ) {
+          switch $0 {
+          case .success(let changed):
+            // Reveal the secret only if this request created it by turning the subscription into a webhook.
+            let isFresh = changed.spec.webhook?.secrets[0].key == fresh
+            show(changed, secret: isFresh ? fresh : nil, confined.value)
+          case .failure(let error): confined.value.fail(Problem(error, of: .subscription))
+          }
         }
       }
     }

@@ -24,11 +24,12 @@ enum SubscriptionStatusDocument {
         "oldest_age": status.backlog.roundedAge.map(JSONValue.duration) ?? .null,
       ],
       "in_flight": .int(status.inFlight), "consumers": .int(status.consumers),
-      "blocked_by": status.blockedBy.map(block) ?? .null,
+      "blocked_by": status.filterFailure.map { ["reason": "filter", "detail": .string($0)] }
+        ?? status.blockedBy.map(block) ?? .null,
       "counts": [
         "acked": "\(counts.acked)", "redeliveries": "\(counts.redeliveries)",
         "dead_letters": "\(counts.deadLetters)", "dropped": "\(counts.dropped)",
-        "missed": "\(counts.missed)",
+        "missed": "\(counts.missed)", "filtered": "\(counts.filtered)",
       ],
       "shards": .array(shards), "gaps": .array(gaps), "replays": .array(status.replays.map(replay)),
     ]

@@ -86,8 +86,14 @@ enum WebhookHandlers {
         }
         return runner.postUnsettled(.resend, message) { respond($0, confined) }
       }
-      AttemptRecordLoader(attempt.records, engine, stream, on: confinedRunner.executor) {
+      AttemptRecordLoader(
+        attempt.records, engine, stream, filter: runner.subscription.spec.filter,
+        on: confinedRunner.executor
+      ) {
         switch $0 {
+        case .success(let pieces) where pieces.isEmpty:
+          let detail = "No record of attempt \(id) passes the subscription's current filter."
+          fail(confined, Problem(.attemptNotFound, detail, facts: [("attempt", .text(id))]))
         case .success(let pieces):
           guard let messages = confinedRunner.value.messages else {
             return fail(confined, streamDeleted(subscription))
@@ -146,22 +152,25 @@ enum WebhookHandlers {
   }
 }
 
-/// Reads the records of an attempt from the stream again. Must be used only on `executor`.
+/// Reads the records of an attempt from the stream again, and applies the filter. Must be used only on `executor`.
 private final class AttemptRecordLoader {
   private let engine: Engine
   private let stream: Stream
+  private let filter: FilterSpec?
+  private lazy var filterRunner = FilterRunner(engine, on: executor)
   private let executor: any Executor
   private let reply: (Result<[Delivery.Piece], Problem>) -> Void
   private var remaining: [AttemptRecords]
   private var pieces: [Delivery.Piece] = []
 
   init(
-    _ records: [AttemptRecords], _ engine: Engine, _ stream: Stream,
+    _ records: [AttemptRecords], _ engine: Engine, _ stream: Stream, filter: FilterSpec?,
     on executor: any Executor, reply: @escaping (Result<[Delivery.Piece], Problem>) -> Void
   ) {
     remaining = records
     self.engine = engine
     self.stream = stream
+    self.filter = filter
     self.executor = executor
     self.reply = reply
   }
@@ -177,15 +186,21 @@ private final class AttemptRecordLoader {
   private func receive(_ outcome: ReadOutcome, _ run: AttemptRecords) {
     switch outcome {
     case .frames(let chunk):
-      let found = run.offsets.prefix { $0 < chunk.end }
-      pieces.append(
-        Delivery.Piece(
-          track: UInt32(run.shard), shardIndex: run.shard, chunk: chunk,
-          picks: found.map { Delivery.Pick(offset: $0, delivery: 1) }))
-      let left = Array(run.offsets[found.count...])
-      remaining[0].offsets = left
-      if left.isEmpty { remaining.removeFirst() }
-      next()
+      guard let filter else {
+        pieces.append(takePiece(of: chunk, below: chunk.end))
+        return next()
+      }
+      let range = run.offsets[0]..<min(chunk.end, run.offsets[run.offsets.count - 1] + 1)
+      filterRunner.evaluate(filter, chunk: chunk, range: range, shard: run.shard) { [self] in
+        switch $0 {
+        case .success(let result):
+          let piece = takePiece(of: chunk, below: result.end)
+          let offsets = Set(piece.picks.map(\.offset))
+          pieces += piece.keeping(result.matches.filter { offsets.contains($0.offset) })
+          next()
+        case .failure(let error): reply(.failure(Problem(error, in: filter)))
+        }
+      }
     case .trimmed(let earliest):
       reply(
         .failure(
@@ -196,6 +211,17 @@ private final class AttemptRecordLoader {
     case .atTail, .beyondTail:
       preconditionFailure("a delivered record must be before the tail of its shard")
     }
+  }
+
+  /// Removes the records below `end` from the first remaining run.
+  private func takePiece(of chunk: FrameChunk, below end: Offset) -> Delivery.Piece {
+    let run = remaining[0]
+    let found = run.offsets.prefix { $0 < end }
+    remaining[0].offsets.removeFirst(found.count)
+    if remaining[0].offsets.isEmpty { remaining.removeFirst() }
+    return Delivery.Piece(
+      track: UInt32(run.shard), shardIndex: run.shard, chunk: chunk,
+      picks: found.map { Delivery.Pick(offset: $0, delivery: 1) })
   }
 
   private static let bytesMax = 1 << 20

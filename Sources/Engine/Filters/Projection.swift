@@ -1,0 +1,83 @@
+// Builds the frames that consumers of a filter receive, so that their encoders need no knowledge of filters.
+import NIOCore
+import Wire
+
+extension FrameChunk {
+  /// Returns copies of the matching records, with their projected values if they have any. Each returned chunk is a
+  /// run of consecutive offsets, and the records keep their keys, headers and timestamps.
+  /// - Parameter matches: Records of this chunk, in offset order.
+  package func copy(_ matches: [FilterResult.Match]) -> [FrameChunk] {
+    guard let first = matches.first else { return [] }
+    var runs = RunBuilder()
+    var next = 0
+    forEachRecord(from: first.offset) { record in
+      guard record.offset == matches[next].offset else { return true }
+      if let value = matches[next].value {
+        value.withUnsafeReadableBytes { runs.append(record, value: $0, contentType: nil) }
+      } else {
+        runs.append(record, value: record.value, contentType: record.contentType)
+      }
+      next += 1
+      return next < matches.count
+    }
+    runs.finishFrame()
+    return runs.chunks
+  }
+}
+
+private struct RunBuilder {
+  private(set) var chunks: [FrameChunk] = []
+  private var builder: FrameBuilder?
+  private var start = Offset.zero
+  private var timestamp = Timestamp(milliseconds: 0)
+
+  mutating func append(
+    _ record: RecordView, value: UnsafeRawBufferPointer, contentType: UnsafeRawBufferPointer?
+  ) {
+    if builder.map({ start + $0.count }) != record.offset || timestamp != record.timestamp {
+      finishFrame()
+      builder = FrameBuilder(valuesBytesHint: value.count)
+      (start, timestamp) = (record.offset, record.timestamp)
+    }
+    var attributes = RecordAttributes()
+    attributes.key = record.key
+    attributes.contentType = contentType
+    record.forEachHeader { name, value in attributes.headers.append((name, value)) }
+    builder?.append(value, attributes)
+  }
+
+  mutating func finishFrame() {
+    guard let draft = builder?.finish() else { return }
+    builder = nil
+    // The frame is never stored, so its shard and epoch are not used.
+    let frame = draft.seal(
+      shard: ShardID(0), baseOffset: start, epoch: Epoch(0), timestamp: timestamp)
+    if chunks.last?.end == start {
+      chunks[chunks.count - 1].append(frame)
+    } else {
+      chunks.append(FrameChunk([frame]))
+    }
+  }
+}
+
+extension Delivery.Piece {
+  /// Returns the picks that are in `matches`, with their projected values.
+  /// - Parameter matches: A subset of the picks, in offset order.
+  package func keeping(_ matches: [FilterResult.Match]) -> [Delivery.Piece] {
+    var remaining = picks[...]
+    let kept = matches.map { match in
+      remaining = remaining.drop { $0.offset < match.offset }
+      return remaining.removeFirst()
+    }
+    guard matches.first?.value != nil else {
+      return kept.isEmpty
+        ? [] : [Self(track: track, shardIndex: shardIndex, chunk: chunk, picks: kept)]
+    }
+    var end = 0
+    return chunk.copy(matches).map { run in
+      let start = end
+      end += run.end.distance(from: run.start)
+      return Self(track: track, shardIndex: shardIndex, chunk: run, picks: Array(kept[start..<end]))
+    }
+  }
+}

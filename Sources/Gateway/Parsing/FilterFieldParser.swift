@@ -1,0 +1,43 @@
+// Parses and validates the fields `where` and `select` of subscriptions and sinks.
+import Engine
+import Wire
+
+extension FilterFields {
+  init(_ object: JSONFields) throws(Problem) {
+    self.init()
+    condition = try Self.expression("where", in: object)
+    projection = try Self.expression("select", in: object)
+  }
+
+  private static func expression(_ name: String, in object: JSONFields) throws(Problem)
+    -> Field<String?>
+  {
+    if object[name] == .null { return .set(nil) }
+    guard let text = try object.text(name) else { return .absent }
+    // An empty condition is often an unset variable, and must not deliver every record.
+    guard !text.allSatisfy(\.isWhitespace) else {
+      throw JSONFields.badValue(
+        "/\(name)", "the expression is empty. Omit the field, or set it to null to remove it.")
+    }
+    return .set(text)
+  }
+}
+
+extension Request {
+  /// Calls `body` once a worker has accepted the expressions in `fields`, and otherwise fails the request.
+  func afterChecking(
+    _ fields: FilterFields, _ body: @escaping (Request) throws(Problem) -> Void
+  ) throws(Problem) {
+    var requested: FilterSpec?
+    fields.patch(&requested)
+    guard let spec = requested else { return try body(self) }
+    let state = Confined((request: self, body: body), to: executor)
+    try filters().check(spec) { error in
+      state.executor.execute {
+        let (request, body) = state.value
+        if let error { return request.fail(Problem(error, in: spec)) }
+        do throws(Problem) { try body(request) } catch { request.fail(error) }
+      }
+    }
+  }
+}
