@@ -3062,6 +3062,20 @@ components:
           maxItems: 32
           items: { $ref: "#/components/schemas/DurationOrZero" }
           default: [1s, 5s, 30s]
+        where: &sub_where
+          description: |
+            A SQL condition of up to 4 KiB. Records that do not match are settled without a delivery. A record for which
+            the filter raises an error is dead-lettered. A change applies to all later deliveries, including
+            redeliveries, and null removes the condition. In a cluster, the request fails with 409
+            `feature_unsupported` while a node runs a version without filters.
+          type: [string, "null"]
+          examples: [total > 100]
+        select: &sub_select
+          description: |
+            SQL expressions of up to 4 KiB, whose results replace each delivered value with a JSON object. The key,
+            headers and offset are unchanged. Null removes the projection.
+          type: [string, "null"]
+          examples: ["id, total"]
         dead_letter: &sub_dead_letter { $ref: "#/components/schemas/DeadLetter" }
         delivery:
           allOf: [ { $ref: "#/components/schemas/Delivery" } ]
@@ -3077,6 +3091,8 @@ components:
         max_in_flight: *sub_max_in_flight
         max_deliveries: *sub_max_deliveries
         backoff: *sub_backoff
+        where: *sub_where
+        select: *sub_select
         dead_letter: *sub_dead_letter
         delivery: { $ref: "#/components/schemas/DeliveryPatch" }
     Delivery:
@@ -3207,6 +3223,8 @@ components:
           description: |
             The time allowed for settling a message. Omitted for webhooks, as are `max_deliveries` and `backoff`.
           $ref: "#/components/schemas/Duration"
+        where: { description: The SQL condition. Omitted if there is none., type: string }
+        select: { description: The SQL projection. Omitted if there is none., type: string }
         max_in_flight: { type: integer, minimum: 1, maximum: 1000000 }
         max_deliveries: { type: integer, minimum: 1, maximum: 1000 }
         backoff:
@@ -3706,18 +3724,19 @@ components:
             - `dead_letter`: A record cannot be appended to the dead-letter stream.
             - `journal`: The progress of the subscription cannot be written to storage.
             - `log`: The stream cannot be read.
+            - `filter`: The filter cannot be evaluated, for example because no SQL worker can start.
           anyOf:
             - type: object
               required: [reason, detail]
               additionalProperties: false
               properties:
-                reason: { enum: [window, dead_letter, journal, log] }
+                reason: { enum: [window, dead_letter, journal, log, filter] }
                 detail: { type: string }
             - { type: "null" }
         counts:
           description: |
-            `acked` and `redeliveries` are counted since the server started. The other values are counted since the
-            subscription was created.
+            `acked`, `redeliveries` and `filtered` are counted since the server started. The other values are counted
+            since the subscription was created.
           type: object
           required: [acked, redeliveries, dead_letters, dropped, missed]
           additionalProperties: false
@@ -3726,6 +3745,7 @@ components:
             redeliveries: { $ref: "#/components/schemas/UInt64" }
             dead_letters: { $ref: "#/components/schemas/UInt64" }
             dropped: { description: The number of failed records that were discarded because there is no dead-letter stream., $ref: "#/components/schemas/UInt64" }
+            filtered: { description: The number of records that were skipped because they did not match `where`., $ref: "#/components/schemas/UInt64" }
             missed: { description: The number of records that were trimmed before they could be delivered., $ref: "#/components/schemas/UInt64" }
         shards:
           type: array
@@ -3788,6 +3808,10 @@ components:
         unready: { description: "The reason why this node cannot accept appends, or null if it is ready.", type: [string, "null"] }
         warnings: { description: "Conditions that an operator should fix even though this node is still serving requests, as in `/readyz`.", type: array, items: { type: string } }
         remarks: { description: Informational notices that require no action., type: array, items: { type: string } }
+        features:
+          description: The gated features that the store uses, such as `filters`. Versions without them cannot open the store.
+          type: array
+          items: { type: string }
         log_servers:
           description: The NATS servers that store the records. Null for a standalone server.
           anyOf:
@@ -3946,6 +3970,12 @@ components:
         target: { description: "The name of the target in the destination, usually a table. The default is the name of the stream.", type: string }
         namespace: { description: The namespace of the target in the destination., type: [string, "null"] }
         primary_key: { $ref: "#/components/schemas/MemberPaths" }
+        where:
+          description: For a destination, a SQL condition that selects the records to export. Null removes it.
+          type: [string, "null"]
+        select:
+          description: For a destination, SQL expressions whose results replace each value. Null removes them.
+          type: [string, "null"]
         schema:
           description: |
             A JSON Schema for the records, for destinations that need one. If it has no `properties`, the server infers
@@ -4008,7 +4038,11 @@ components:
         ignored_records:
           description: |
             The number of records from a source that were not appended, because they were malformed or their stream is
-            not in `streams`. They also count in `bad_lines`.
+            not in `streams`. They also count in `bad_lines`. For a destination, the number of records that were skipped
+            because its filter raised an error.
+          $ref: "#/components/schemas/UInt64"
+        filtered_records:
+          description: The number of records that a destination skipped because they did not match `where`.
           $ref: "#/components/schemas/UInt64"
         repaired_records:
           description: The number of records from a source that were invalid JSON and were repaired, for example by replacing `NaN` with `null`.
@@ -4239,6 +4273,7 @@ components:
         - kept_elsewhere
         - node_not_found
         - last_node
+        - feature_unsupported
         - node_unreachable
         - overloaded
         - rate_limited
@@ -4336,6 +4371,7 @@ x-problem-codes:
   kept_elsewhere: { status: 409, title: "Records are not stored on this node", retryable: false }
   node_not_found: { status: 404, title: "Node not found", retryable: false }
   last_node: { status: 409, title: "No other node can take over", retryable: false }
+  feature_unsupported: { status: 409, title: "Not all nodes support the feature", retryable: false }
   node_unreachable: { status: 503, title: "Node unreachable", retryable: true }
   overloaded: { status: 429, title: "Server overloaded", retryable: true }
   rate_limited: { status: 429, title: "Rate limit exceeded", retryable: true }

@@ -16,6 +16,9 @@ struct ConsumeCommand: ClientCommand {
 
       Without --exec, each record is printed and then acknowledged.
 
+      A filter belongs to the subscription. With --stream, --where and --select create the \
+      subscription with that filter. An existing subscription must already have it.
+
       With --exec, your command receives the record's value on standard input and its metadata in \
       environment variables: \
       MILLRACE_KEY, MILLRACE_STREAM, MILLRACE_SHARD, MILLRACE_OFFSET, \
@@ -75,6 +78,7 @@ struct ConsumeCommand: ClientCommand {
     name: [.short, .long], help: ArgumentHelp("Exit after this many records.", valueName: "N"))
   var limit: Int?
   @Flag(help: "Exit when the subscription has no backlog.") var untilEmpty = false
+  @OptionGroup(title: "Filter") var filter: FilterFlags
   @OptionGroup(title: "Output (without --exec)") var output: OutputOptions
   @OptionGroup(title: "Server") var serverOptions: ServerOptions
 
@@ -182,7 +186,9 @@ struct ConsumeCommand: ClientCommand {
             "Add --stream STREAM to create it, starting at the earliest record of that stream.",
           code: ExitCodes.absent)
       }
-      found = try client.json(Request("PUT", path, json: ["stream": .string(stream)]))
+      var fields = filter.fields
+      fields["stream"] = .string(stream)
+      found = try client.json(Request("PUT", path, json: .object(fields)))
       Terminal.error.write("millrace: created subscription \(subscription) on stream \(stream)\n")
     }
     let actualStream = found["stream"]?.asString ?? ""
@@ -199,6 +205,14 @@ struct ConsumeCommand: ClientCommand {
           "Use a new subscription name, and add --stream \(actualStream) to create that "
           + "subscription."
       )
+    }
+    for (name, wanted) in filter.fields where wanted != found[name] ?? .null {
+      let actual = found[name].map { "--\(name) \($0.text())" } ?? "no --\(name)"
+      throw CommandError(
+        "subscription \"\(subscription)\" has \(actual), and a filter applies to all of its consumers",
+        hint:
+          "Use a new subscription name with --stream \(actualStream), or change the filter with "
+          + "`millrace subscriptions change \(subscription) --\(name)`.")
     }
     return found
   }

@@ -73,6 +73,11 @@ struct Problem: Sendable {
         "Run `millrace \(kind)s list` to see what exists, or `millrace \(kind)s create \(name)` "
           + "to create it."
       )
+    case "unknown_field" where field == "/where" || field == "/select":
+      return (
+        "--\(field.dropFirst()): this server does not support SQL filters.",
+        "Nothing was changed. Upgrade the server."
+      )
     case "connector_type_not_found":
       return (
         "The connector type \"\(text("connector_type"))\" is not registered on this server.",

@@ -111,10 +111,12 @@ struct ConnectorFields: ParsableArguments {
       """,
       valueName: "TEXT"))
   var schedule: String?
+  @OptionGroup(title: "Filter (destinations)") var filter: FilterFlags
   @OptionGroup var extra: SettingOptions
 
   func body(_ more: JSONObject = [:]) throws(CommandError) -> JSONValue {
     var fields = more
+    for (name, value) in filter.fields { fields[name] = value }
     if let config { fields["config"] = try SettingOptions.object(config, "--config") }
     if !read.isEmpty {
       fields["streams"] = .array(

@@ -122,10 +122,12 @@ struct SubscriptionFields: ParsableArguments {
     help: ArgumentHelp(
       "Webhooks: an additional request header. Can be repeated.", valueName: "NAME=VALUE"))
   var header: [NameValue] = []
+  @OptionGroup var filter: FilterFlags
   @OptionGroup var extra: SettingOptions
 
   func body(_ more: JSONObject = [:], isChange: Bool) throws(CommandError) -> JSONValue {
     var fields = more
+    for (name, value) in filter.fields { fields[name] = value }
     if let ackDeadline { fields["ack_deadline"] = DurationArgument.json(ackDeadline) }
     if let maxInFlight { fields["max_in_flight"] = .integer(Int64(maxInFlight)) }
     if let maxDeliveries { fields["max_deliveries"] = .integer(Int64(maxDeliveries)) }
@@ -152,6 +154,7 @@ struct SubscriptionsCreate: ClientCommand {
     abstract: "Create a subscription. Also succeeds if it already exists with the same settings.",
     discussion: """
         millrace subscriptions create billing --stream orders --dead-letter dead
+        millrace subscriptions create large --stream orders --where 'total > 100'
         millrace subscriptions create mailer --stream orders --start tail \\
           --webhook https://example.com/hook
 

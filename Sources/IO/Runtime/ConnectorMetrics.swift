@@ -89,7 +89,8 @@ final class ConnectorTotals: Sendable {
         value: value(failures)),
       MetricSample(
         "millrace_connector_ignored_records_total", .counter,
-        "Records from sources that were malformed or belonged to a stream that was not requested.",
+        "Records from sources that were malformed or belonged to a stream that was not requested, "
+          + "and records for which the filter of a sink raised an error.",
         value: value(ignoredRecords)),
       MetricSample(
         "millrace_connector_repaired_records_total", .counter,

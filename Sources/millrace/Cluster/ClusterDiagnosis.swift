@@ -212,8 +212,10 @@ struct ClusterDiagnosis {
         })
     }
     let findings = findings.map { ($0.isWrong ? "! " : "  ") + $0.text + "\n" }.joined()
+    let features = (cluster["features"]?.asArray ?? []).compactMap(\.asString)
+    let inUse = features.isEmpty ? "" : " Features in use: \(features.joined(separator: ", "))."
     return """
-      \(name), with streams stored \(store), as reported by \(node).
+      \(name), with streams stored \(store), as reported by \(node).\(inUse)
 
       \(table.text)
       \(findings.isEmpty ? "No problems found.\n" : findings)\

@@ -290,7 +290,8 @@ codes() -> [
     invalid_sql, sql_unknown_stream, sql_failed, sql_limit_exceeded, sql_busy, sql_unavailable,
     secret_missing, token_not_found, last_admin, trimmed, beyond_tail, tail_moved, sequence_reused, sequence_too_old,
     sequence_gap, stale_producer, producers_full, idempotency_mismatch, idempotency_in_progress, idempotency_full,
-    node_not_found, last_node, node_unreachable, overloaded, rate_limited, quota_full, too_many_connections,
+    node_not_found, last_node, feature_unsupported, node_unreachable,
+    overloaded, rate_limited, quota_full, too_many_connections,
     owner_moved, owner_unavailable, deadline_exceeded, stopping, not_ready, disk_full, storage_failed, damaged,
     partly_applied, backup_running, kept_elsewhere, internal
 ].
