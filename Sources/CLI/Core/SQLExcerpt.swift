@@ -16,8 +16,8 @@ enum SQLExcerpt {
     let end = min(lineEnd, position + contextMax)
     let before = (start > lineStart ? "..." : "") + printable(scalars[start..<position])
     let after = printable(scalars[position..<end]) + (end < lineEnd ? "..." : "")
-    return
-      "  \(before)\(after)\n  \(String(repeating: " ", count: before.reduce(0) { $0 + columns(of: $1) }))^"
+    let indent = before.reduce(0) { $0 + columns(of: $1) }
+    return "  \(before)\(after)\n  \(String(repeating: " ", count: indent))^"
   }
 
   /// Emoji and East Asian characters take two columns.

@@ -8,7 +8,7 @@ struct FilterOptions: ParsableArguments {
   @Option(
     name: .customLong("where"), parsing: .unconditional,
     help: ArgumentHelp(
-      "Print only records that match this SQL condition, such as \"total > 100\". The server evaluates it.",
+      "Print only records that match this SQL condition, such as \"total > 100\".",
       valueName: "CONDITION"))
   var condition: String?
   @Option(

@@ -27,8 +27,8 @@ struct AccessSeal: Sendable {
   /// Keeps a URL with the ticket within the size limit of a request line.
   static let conditionBytesMax = 2048
   private static let textBytesMax = 8192
-  /// Replaces the purpose of a ticket that has a condition. Older nodes do not know this value, so they reject the ticket
-  /// instead of ignoring the condition.
+  /// Replaces the purpose of a ticket that has a condition. Older nodes do not know this value, so they reject the
+  /// ticket instead of ignoring the condition.
   private static let pinnedTicket: UInt8 = 3
   private static let nonceBytes = 16
   private static let codeBytes = 16

@@ -56,8 +56,8 @@ final class TailPoller: SlotListMember {
 /// One round runs at a time, and records committed meanwhile wait for a later round. A reader that joins during a round
 /// takes part from the next one, so every reader gets each record once and in order.
 ///
-/// A tail with a SQL filter evaluates each round's records before the round begins. They stay in `pending` meanwhile, so
-/// a slow filter causes an overrun of its own tail and affects no other.
+/// A tail with a SQL filter evaluates each round's records before the round begins. They stay in `pending` meanwhile,
+/// so a slow filter causes an overrun of its own tail and affects no other.
 ///
 /// Invariants: `pendingBytes` is the size of `pending`, and never stays above its limit. `pending` is empty during an
 /// overrun. An open tail follows all of its shards.

@@ -61,8 +61,8 @@ final class FilterPipeline {
     batches = Array(repeating: [], count: shards.count)
   }
 
-  /// Returns the records at the scan's offset in `slot`, or nil if they are not ready. The pipeline then pumps the reader
-  /// when they are.
+  /// Returns the records at the scan's offset in `slot`, or nil if they are not ready. The pipeline then pumps the
+  /// reader when they are.
   func next(_ slot: Int, of scan: HistoryScan, bytesMax: Int) -> Output? {
     let offset = scan.offsets[slot]
     dropConsumed(slot, before: offset)

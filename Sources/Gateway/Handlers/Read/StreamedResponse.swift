@@ -6,8 +6,8 @@ import Wire
 /// The end is known in advance and is sent in the `Millrace-Cursor` header. If the end cannot be reached, because of a
 /// trim or a disk error, the connection is aborted so that the client notices.
 ///
-/// Raw values can report the records that a SQL filter skipped only in the headers. Their first bytes are therefore held
-/// back, and a record that raises an error after that aborts the response.
+/// Raw values can report the records that a SQL filter skipped only in the headers. Their first bytes are therefore
+/// held back, and a record that raises an error after that aborts the response.
 final class StreamedResponse: HistoryConsumer {
   private static let heldBytesMax = 1 << 20
 
