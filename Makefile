@@ -104,7 +104,7 @@ upgrade-test: deps-test build ## Upgrade a loaded cluster from an older commit a
 	[ -e $(OLDER) ] || git worktree add --detach $(OLDER) $(BEFORE)
 	$(MAKE) -C $(OLDER) build
 	MILLRACE_LONG=1 MILLRACE_BEFORE=$(OLDER)/$(MILLRACE) .venv/bin/python -m pytest -q -rP --durations=0 \
-	  Tests/AcceptanceTests/cluster/test_upgrade.py
+	  Tests/AcceptanceTests/cluster/test_upgrade.py Tests/AcceptanceTests/sql/test_feature_gate.py
 
 compat-test: deps-test $(if $(BINARY),,build) ## Compare behaviour and the Swift API with commit 2cacb39 (TEST=test_read, BINARY=)
 	.venv/bin/python scripts/compat/compare.py $(if $(BINARY),--binary "$(BINARY)" --only tests) $(TEST)

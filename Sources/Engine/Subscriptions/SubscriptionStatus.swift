@@ -54,7 +54,8 @@ public struct SubscriptionStatus: Sendable {
   package var filterFailure: String?
 }
 
-/// `acked`, `redeliveries` and `filtered` count since the server started, and the others since the subscription was created.
+/// `acked`, `redeliveries` and `filtered` count since the server started, and the others since the subscription was
+/// created.
 public struct SubscriptionCounts: Sendable, Equatable {
   public var acked = 0
   public var redeliveries = 0

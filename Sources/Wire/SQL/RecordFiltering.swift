@@ -18,6 +18,16 @@ package struct FilterSpec: Hashable, Sendable {
     self.condition = condition
     self.projection = projection
   }
+
+  /// Compares bytes, as SQL does. `String` would treat the composed and decomposed forms of a character as equal.
+  package static func == (left: Self, right: Self) -> Bool {
+    func isSame(_ left: String?, _ right: String?) -> Bool {
+      guard let left, let right else { return left == right }
+      return left.utf8.elementsEqual(right.utf8)
+    }
+    return isSame(left.pinned, right.pinned) && isSame(left.condition, right.condition)
+      && isSame(left.projection, right.projection)
+  }
 }
 
 /// The outcome of a filter for a range of one shard's records. Records that are not listed did not match.
