@@ -188,7 +188,9 @@ struct ConsumeCommand: ClientCommand {
       }
       var fields = filter.fields
       fields["stream"] = .string(stream)
-      found = try client.json(Request("PUT", path, json: .object(fields)))
+      found = try filter.explainingErrors { () throws(CommandError) in
+        try client.json(Request("PUT", path, json: .object(fields)))
+      }
       Terminal.error.write("millrace: created subscription \(subscription) on stream \(stream)\n")
     }
     let actualStream = found["stream"]?.asString ?? ""

@@ -156,8 +156,10 @@ struct ConnectorsCreate: ClientCommand {
 
   func execute() throws(CommandError) {
     let body = try fields.body(["type": .string(type)])
-    try response.show(
-      withConnectorTimeout(Request("PUT", Request.path("connectors", name), json: body)))
+    try fields.filter.explainingErrors { () throws(CommandError) in
+      try response.show(
+        withConnectorTimeout(Request("PUT", Request.path("connectors", name), json: body)))
+    }
   }
 }
 
@@ -172,7 +174,9 @@ struct ConnectorsChange: ClientCommand {
 
   func execute() throws(CommandError) {
     let path = Request.path("connectors", name)
-    try response.change(path, try fields.body(), timeout: .seconds(300))
+    try fields.filter.explainingErrors { () throws(CommandError) in
+      try response.change(path, try fields.body(), timeout: .seconds(300))
+    }
   }
 }
 

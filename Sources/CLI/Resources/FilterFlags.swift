@@ -28,4 +28,15 @@ struct FilterFlags: ParsableArguments {
     }
     return fields
   }
+
+  /// Runs a request with these flags, and points to the position of a SQL error.
+  func explainingErrors<Value>(_ request: () throws(CommandError) -> Value) throws(CommandError)
+    -> Value
+  {
+    do {
+      return try request()
+    } catch {
+      throw error.pointing(into: ["where": condition, "select": projection])
+    }
+  }
 }

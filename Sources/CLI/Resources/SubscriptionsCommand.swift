@@ -188,7 +188,9 @@ struct SubscriptionsCreate: ClientCommand {
     if let start { more["start"] = .string(try PositionArgument.parse(start, "--start")) }
     if let ordering { more["ordering"] = .string(ordering) }
     let body = try fields.body(more, isChange: false)
-    try response.show(Request("PUT", Request.path("subscriptions", name), json: body))
+    try fields.filter.explainingErrors { () throws(CommandError) in
+      try response.show(Request("PUT", Request.path("subscriptions", name), json: body))
+    }
   }
 }
 
@@ -209,7 +211,9 @@ struct SubscriptionsChange: ClientCommand {
 
   func execute() throws(CommandError) {
     let body = try fields.body(isChange: true)
-    try response.change(Request.path("subscriptions", name), body)
+    try fields.filter.explainingErrors { () throws(CommandError) in
+      try response.change(Request.path("subscriptions", name), body)
+    }
   }
 }
 

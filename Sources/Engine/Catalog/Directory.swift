@@ -124,7 +124,7 @@ final class Directory<Entry: DirectoryEntry>: Sendable {
     draft: @escaping @Sendable (_ reply: @escaping Reply<Document>) -> Void,
     reply: @escaping Reply<Ensured>
   ) {
-    withExclusiveAccess(of: name, on: executor, reply: reply) { [self] finish in
+    modify(name, on: executor, reply: reply) { [self] finish in
       ensure(
         name, createOnly: createOnly, attempts: Self.attemptsMax, on: executor,
         differences: differences, draft: draft, finish: finish)
@@ -223,7 +223,7 @@ final class Directory<Entry: DirectoryEntry>: Sendable {
     edit: @escaping @Sendable (Entry, _ reply: @escaping Reply<Document>) -> Void,
     reply: @escaping Reply<Entry>
   ) {
-    withExclusiveAccess(of: name, on: executor, reply: reply) { [self] finish in
+    modify(name, on: executor, reply: reply) { [self] finish in
       change(
         name, ifRevision: ifRevision, attempts: Self.attemptsMax, on: executor, edit: edit,
         finish: finish)
@@ -292,7 +292,7 @@ final class Directory<Entry: DirectoryEntry>: Sendable {
     _ name: String, ifRevision: Revision?, on executor: any Executor,
     allow: @escaping @Sendable (Entry) throws(CatalogError) -> Void, reply: @escaping Reply<Void>
   ) {
-    withExclusiveAccess(of: name, on: executor, reply: reply) { [self] finish in
+    modify(name, on: executor, reply: reply) { [self] finish in
       delete(
         name, ifRevision: ifRevision, attempts: Self.attemptsMax, on: executor, allow: allow,
         finish: finish)
@@ -328,15 +328,26 @@ final class Directory<Entry: DirectoryEntry>: Sendable {
     }
   }
 
+  /// Runs `body` with exclusive access to `name`, and updates the feature markers before it replies.
+  private func modify<Value: Sendable>(
+    _ name: String, on executor: any Executor, reply: @escaping Reply<Value>,
+    _ body: @escaping @Sendable (_ finish: @escaping Reply<Value>) -> Void
+  ) {
+    let finish: Reply<Value> = { [gate] outcome in
+      gate.updateMarkers(on: executor) { reply(outcome) }
+    }
+    withExclusiveAccess(of: name, on: executor, reply: finish, body)
+  }
+
   /// Runs `body` after all earlier operations on `name`. Later ones wait until `body` calls `finish`.
-  func withExclusiveAccess<Value: Sendable>(
+  func withExclusiveAccess<Value>(
     of name: String, on executor: any Executor, reply: @escaping Reply<Value>,
     _ body: @escaping @Sendable (_ finish: @escaping Reply<Value>) -> Void
   ) {
     let isQueued = queue.enqueue(name) { [self] done in
-      let finish: Reply<Value> = { [gate] outcome in
+      let finish: Reply<Value> = { outcome in
         done()
-        gate.updateMarkers(on: executor) { reply(outcome) }
+        reply(outcome)
       }
       guard isStale(name) else { return body(finish) }
       reload(name, on: executor) { reloaded in

@@ -320,6 +320,9 @@ final class RecordFetcher {
       offsets.clamped(to: evaluation.range), of: chunk, evaluation, to: cursor, matchesMax: wanted)
     size.recordsInBurst += matches
     bytesAhead += chunk.byteCount * matches / chunk.end.distance(from: chunk.start)
+    bytesAhead += evaluation.matches(in: start..<end).reduce(0) {
+      $0 + ($1.value?.readableBytes ?? 0)
+    }
     // Chunks without a match would otherwise evict those that deliveries need.
     let all = chunk.start..<chunk.end
     if end == chunk.end, evaluation.range == all, evaluation.matches(in: all).isEmpty,
