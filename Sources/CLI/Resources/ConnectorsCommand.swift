@@ -111,10 +111,12 @@ struct ConnectorFields: ParsableArguments {
       """,
       valueName: "TEXT"))
   var schedule: String?
+  @OptionGroup(title: "Filter (destinations)") var filter: FilterFlags
   @OptionGroup var extra: SettingOptions
 
   func body(_ more: JSONObject = [:]) throws(CommandError) -> JSONValue {
     var fields = more
+    for (name, value) in filter.fields { fields[name] = value }
     if let config { fields["config"] = try SettingOptions.object(config, "--config") }
     if !read.isEmpty {
       fields["streams"] = .array(
@@ -154,8 +156,10 @@ struct ConnectorsCreate: ClientCommand {
 
   func execute() throws(CommandError) {
     let body = try fields.body(["type": .string(type)])
-    try response.show(
-      withConnectorTimeout(Request("PUT", Request.path("connectors", name), json: body)))
+    try fields.filter.explainingErrors { () throws(CommandError) in
+      try response.show(
+        withConnectorTimeout(Request("PUT", Request.path("connectors", name), json: body)))
+    }
   }
 }
 
@@ -170,7 +174,9 @@ struct ConnectorsChange: ClientCommand {
 
   func execute() throws(CommandError) {
     let path = Request.path("connectors", name)
-    try response.change(path, try fields.body(), timeout: .seconds(300))
+    try fields.filter.explainingErrors { () throws(CommandError) in
+      try response.change(path, try fields.body(), timeout: .seconds(300))
+    }
   }
 }
 

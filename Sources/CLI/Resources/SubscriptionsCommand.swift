@@ -122,10 +122,12 @@ struct SubscriptionFields: ParsableArguments {
     help: ArgumentHelp(
       "Webhooks: an additional request header. Can be repeated.", valueName: "NAME=VALUE"))
   var header: [NameValue] = []
+  @OptionGroup var filter: FilterFlags
   @OptionGroup var extra: SettingOptions
 
   func body(_ more: JSONObject = [:], isChange: Bool) throws(CommandError) -> JSONValue {
     var fields = more
+    for (name, value) in filter.fields { fields[name] = value }
     if let ackDeadline { fields["ack_deadline"] = DurationArgument.json(ackDeadline) }
     if let maxInFlight { fields["max_in_flight"] = .integer(Int64(maxInFlight)) }
     if let maxDeliveries { fields["max_deliveries"] = .integer(Int64(maxDeliveries)) }
@@ -152,6 +154,7 @@ struct SubscriptionsCreate: ClientCommand {
     abstract: "Create a subscription. Also succeeds if it already exists with the same settings.",
     discussion: """
         millrace subscriptions create billing --stream orders --dead-letter dead
+        millrace subscriptions create large --stream orders --where 'total > 100'
         millrace subscriptions create mailer --stream orders --start tail \\
           --webhook https://example.com/hook
 
@@ -185,7 +188,9 @@ struct SubscriptionsCreate: ClientCommand {
     if let start { more["start"] = .string(try PositionArgument.parse(start, "--start")) }
     if let ordering { more["ordering"] = .string(ordering) }
     let body = try fields.body(more, isChange: false)
-    try response.show(Request("PUT", Request.path("subscriptions", name), json: body))
+    try fields.filter.explainingErrors { () throws(CommandError) in
+      try response.show(Request("PUT", Request.path("subscriptions", name), json: body))
+    }
   }
 }
 
@@ -206,7 +211,9 @@ struct SubscriptionsChange: ClientCommand {
 
   func execute() throws(CommandError) {
     let body = try fields.body(isChange: true)
-    try response.change(Request.path("subscriptions", name), body)
+    try fields.filter.explainingErrors { () throws(CommandError) in
+      try response.change(Request.path("subscriptions", name), body)
+    }
   }
 }
 
