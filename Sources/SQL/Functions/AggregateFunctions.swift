@@ -1,0 +1,159 @@
+// The aggregates that SQLite lacks, and those that build JSON.
+import CSQLite
+import Glibc
+import NIOCore
+import Wire
+
+enum AggregateFunctions {
+  static let all = [
+    SQLFunction("first", 1, finalize: { ChosenValue.finalize($0) }) {
+      FunctionCall.run($0, $1, $2, ChosenValue.first)
+    },
+    SQLFunction("last", 1, finalize: { ChosenValue.finalize($0) }) {
+      FunctionCall.run($0, $1, $2, ChosenValue.last)
+    },
+    SQLFunction("max_by", 2, finalize: { ChosenValue.finalize($0) }) {
+      FunctionCall.run($0, $1, $2, ChosenValue.maxBy)
+    },
+    SQLFunction("min_by", 2, finalize: { ChosenValue.finalize($0) }) {
+      FunctionCall.run($0, $1, $2, ChosenValue.minBy)
+    },
+    SQLFunction("percentile", 2, finalize: { FunctionCall.run($0, 0, nil, Percentile.finalize) }) {
+      FunctionCall.run($0, $1, $2, Percentile.step)
+    },
+    SQLFunction("json_group_array", 1, finalize: { JSONGroup.finalize($0, empty: "[]") }) {
+      FunctionCall.run($0, $1, $2, JSONGroup.step)
+    },
+    SQLFunction("json_group_object", 2, finalize: { JSONGroup.finalize($0, empty: "{}") }) {
+      FunctionCall.run($0, $1, $2, JSONGroup.step)
+    },
+  ]
+}
+
+/// The state of the aggregates that pick one row's value.
+private struct ChosenValue: BitwiseCopyable {
+  private var value: OpaquePointer?
+  private var rank: OpaquePointer?
+
+  static func first(_ call: FunctionCall) throws(SQLError) {
+    guard let state = try call.state(Self.self), state.pointee.value == nil else { return }
+    try last(call)
+  }
+
+  static func last(_ call: FunctionCall) throws(SQLError) {
+    guard sqlite3_value_type(call.arguments[0]) != SQLITE_NULL,
+      let state = try call.state(Self.self)
+    else { return }
+    try store(call.arguments[0], in: &state.pointee.value)
+  }
+
+  static func maxBy(_ call: FunctionCall) throws(SQLError) { try choose(call, highest: true) }
+  static func minBy(_ call: FunctionCall) throws(SQLError) { try choose(call, highest: false) }
+
+  static func finalize(_ context: OpaquePointer?) {
+    FunctionCall.run(context) { call throws(SQLError) in
+      guard let state = try call.state(Self.self)?.pointee else { return }
+      if let value = state.value { call.finish(SQLValue(value)) }
+      sqlite3_value_free(state.value)
+      sqlite3_value_free(state.rank)
+    }
+  }
+
+  private static func choose(_ call: FunctionCall, highest: Bool) throws(SQLError) {
+    guard sqlite3_value_type(call.arguments[1]) != SQLITE_NULL,
+      let state = try call.state(Self.self)
+    else { return }
+    if let best = state.pointee.rank.map(SQLValue.init) {
+      guard highest ? precedes(best, call[1]) : precedes(call[1], best) else { return }
+    }
+    try store(call.arguments[0], in: &state.pointee.value)
+    try store(call.arguments[1], in: &state.pointee.rank)
+  }
+
+  private static func store(_ value: OpaquePointer?, in slot: inout OpaquePointer?) throws(SQLError)
+  {
+    sqlite3_value_free(slot)
+    slot = sqlite3_value_dup(value)
+    if slot == nil { throw .outOfMemory }
+  }
+
+  /// SQLite's order of values other than NULL: numbers, text, blobs.
+  private static func precedes(_ left: SQLValue, _ right: SQLValue) -> Bool {
+    func sortKey(_ value: SQLValue) -> (kind: Int, bytes: RawBytes) {
+      switch value {
+      case .text(let bytes): (1, bytes)
+      case .json(let bytes), .blob(let bytes): (2, bytes)
+      default: (0, .empty)
+      }
+    }
+    if case (.integer(let left), .integer(let right)) = (left, right) { return left < right }
+    if let left = left.number, let right = right.number { return left < right }
+    let (left, right) = (sortKey(left), sortKey(right))
+    guard left.kind == right.kind else { return left.kind < right.kind }
+    return left.bytes.lexicographicallyPrecedes(right.bytes)
+  }
+}
+
+/// An exact percentile, interpolated between the two nearest values.
+private struct Percentile: BitwiseCopyable {
+  private var numbers: HeapBytes
+  private var percent: Double
+
+  static func step(_ call: FunctionCall) throws(SQLError) {
+    guard let state = try call.state(Self.self) else { return }
+    guard let percent = call[1].number, (0...100).contains(percent),
+      state.pointee.numbers.count == 0 || percent == state.pointee.percent
+    else {
+      throw SQLError(
+        .failed, "The second argument of percentile() must be a constant from 0 to 100.")
+    }
+    if percent > 0, percent < 1, state.pointee.numbers.count == 0 {
+      call.connection.notes.insert(
+        "percentile() takes a percentage. For the median, pass 50, not 0.5.")
+    }
+    state.pointee.percent = percent
+    if case .null = call[0] { return }
+    guard let number = call[0].number, number.isFinite else {
+      throw SQLError(
+        .failed, "percentile() received a value that is not a number. Use CAST(... AS REAL).")
+    }
+    try state.pointee.numbers.append(element: number)
+  }
+
+  static func finalize(_ call: FunctionCall) throws(SQLError) {
+    guard var state = try call.state(Self.self)?.pointee else { return }
+    defer { state.numbers.free() }
+    var numbers = state.numbers.elements(of: Double.self)
+    guard !numbers.isEmpty else { return }
+    numbers.sort()
+    let position = state.percent / 100 * Double(numbers.count - 1)
+    let (low, high) = (numbers[Int(position)], numbers[Int(position.rounded(.up))])
+    call.finish(.real(low + (high - low) * (position - position.rounded(.down))))
+  }
+}
+
+/// The state is the JSON text so far, without its closing bracket.
+private enum JSONGroup {
+  static func step(_ call: FunctionCall) throws(SQLError) {
+    guard let text = try call.state(HeapBytes.self) else { return }
+    let isObject = call.count == 2
+    let item = try call.build { buffer throws(SQLError) in
+      buffer.writeASCII(text.pointee.count > 0 ? "," : isObject ? "{" : "[")
+      if isObject { try JSONFunctions.writeName(0, of: call, into: &buffer) }
+      try call.writeJSON(call.count - 1, into: &buffer)
+    }
+    try text.pointee.append(item)
+  }
+
+  static func finalize(_ context: OpaquePointer?, empty: StaticString) {
+    FunctionCall.run(context) { call throws(SQLError) in
+      let brackets = RawBytes(literal: empty)
+      guard var text = try call.state(HeapBytes.self)?.pointee, text.count > 0 else {
+        return call.finish(.json(brackets))
+      }
+      defer { text.free() }
+      try text.append(element: brackets[1])
+      try JSONFunctions.finish(call, built: text.bytes)
+    }
+  }
+}

@@ -1,0 +1,76 @@
+// The functions that SQL may call. The list does not depend on the version or build options of the system's SQLite.
+import CSQLite
+import Wire
+
+enum FunctionCatalog {
+  /// The functions that this module implements. Some replace those of SQLite.
+  private static let own =
+    JSONFunctions.all + TextFunctions.all + TimeFunctions.all + AggregateFunctions.all
+
+  private static let builtInScalars = StatementOutline.words(
+    """
+    abs acos acosh asin asinh atan atan2 atanh ceil ceiling char coalesce cos cosh date datetime \
+    degrees exp floor format hex ifnull iif instr julianday length likelihood likely ln log log10 \
+    log2 lower ltrim max min mod nullif pi pow power printf quote radians replace round rtrim sign \
+    sin sinh sqrt strftime substr substring tan tanh time trim trunc typeof unicode unixepoch \
+    unlikely upper
+    """)
+
+  /// The aggregate and window functions, except `min` and `max`, which are also scalar functions.
+  static let aggregates = StatementOutline.words(
+    """
+    avg count group_concat sum total cume_dist dense_rank first_value lag last_value lead \
+    nth_value ntile percent_rank rank row_number
+    """
+  ).union(AggregateFunctions.all.map(\.name))
+
+  static let clockKeywords = StatementOutline.words("current_date current_time current_timestamp")
+  /// The functions that read the clock if their time is 'now' or is omitted.
+  static let timeFunctions = StatementOutline.words(
+    "date datetime iso julianday ms strftime time tumble unixepoch")
+
+  private static let deterministic = builtInScalars.union(aggregates).union(own.map(\.name))
+
+  /// The functions of other databases, and what to write instead.
+  private static let alternatives = [
+    "now": "ms('now')", "concat": "a || b", "len": "length()", "char_length": "length()",
+    "string_agg": "group_concat()", "array_agg": "json_group_array()", "if": "iif()",
+    "median": "percentile(x, 50)", "date_trunc": "tumble(time, '1h')", "greatest": "max(a, b)",
+    "time_bucket": "tumble(time, '1h')", "least": "min(a, b)", "nvl": "coalesce()",
+    "arg_max": "max_by()", "arg_min": "min_by()", "regexp_like": "text REGEXP pattern",
+    "regexp_matches": "text REGEXP pattern", "contains": "instr()", "strpos": "instr()",
+    "starts_with": "LIKE 'prefix%'", "to_timestamp": "iso()", "unnest": "json_each() in FROM",
+    "json_each": "json_each() in FROM", "json_tree": "json_tree() in FROM",
+  ]
+
+  /// - Parameter name: In lowercase.
+  static func allows(_ name: String, isDeterministic: Bool) -> Bool {
+    deterministic.contains(name)
+      || (!isDeterministic && (name == "random" || clockKeywords.contains(name)))
+  }
+
+  static func explainUnknown(_ name: String) -> String {
+    let folded = name.asciiLowercased
+    let hint =
+      alternatives[folded].map { " Use \($0)." }
+      ?? Spelling.nearest(to: folded, among: deterministic.sorted()).map {
+        " Did you mean \($0)()?"
+      }
+    return "The function \(name)() is unknown or not allowed.\(hint ?? "")"
+  }
+
+  static func register(on connection: SQLConnection) throws(SQLError) {
+    // SQLITE_RESULT_SUBTYPE, which versions before 3.45 neither define nor need.
+    let resultSubtype: Int32 = 0x100_0000
+    let flags = SQLITE_UTF8 | SQLITE_DETERMINISTIC | SQLITE_SUBTYPE | resultSubtype
+    for function in own {
+      let isAggregate = function.finalize != nil
+      for arity in function.arities {
+        let status = sqlite3_create_function(
+          connection.handle, function.name, arity, flags, connection.pointer,
+          isAggregate ? nil : function.step, isAggregate ? function.step : nil, function.finalize)
+        guard status == SQLITE_OK else { throw connection.takeError(status: status) }
+      }
+    }
+  }
+}

@@ -1,0 +1,97 @@
+// Locates a fixed set of top-level fields in records, and notes which types they had.
+import Wire
+
+/// The state is in manually managed memory, so that scanning causes no reference counting. The owner calls `free`.
+struct FieldScanner {
+  struct Types: OptionSet {
+    let rawValue: UInt8
+    static var text: Types { Types(rawValue: 1) }
+    static var number: Types { Types(rawValue: 2) }
+    static var boolean: Types { Types(rawValue: 4) }
+    static var other: Types { Types(rawValue: 8) }
+    /// A number that was read and did not fit a SQL number.
+    static var bigNumber: Types { Types(rawValue: 16) }
+  }
+
+  struct Slot {
+    let name: RawBytes
+    /// The JSON text in the latest record. It is empty if the field is missing.
+    var value = RawBytes.empty
+    var types: Types = []
+  }
+
+  let slots: UnsafeMutableBufferPointer<Slot>
+  /// The number of records scanned.
+  private(set) var records = 0
+  /// For each slot whose field has not occurred, a similar name that has.
+  private(set) var similarNames: [Int: String] = [:]
+  /// One bit for each name's length modulo 64, which rejects most other members without a comparison.
+  private let lengths: UInt64
+
+  init(names: [String]) {
+    slots = .allocate(capacity: names.count)
+    for (index, name) in names.enumerated() {
+      let copy = UnsafeMutableRawBufferPointer.allocate(byteCount: name.utf8.count, alignment: 1)
+      copy.copyBytes(from: name.utf8)
+      slots.initializeElement(at: index, to: Slot(name: RawBytes(copy)))
+    }
+    lengths = names.reduce(0) { $0 | 1 &<< UInt64($1.utf8.count) }
+  }
+
+  func free() {
+    for slot in slots { slot.name.deallocate() }
+    slots.deallocate()
+  }
+
+  /// Sets each slot's value. The whole record is scanned, because the last of repeated names counts.
+  mutating func scan(_ json: RawBytes) {
+    let (slots, lengths) = (slots, lengths)
+    for index in slots.indices { slots[index].value = .empty }
+    records &+= 1
+    guard var members = JSONMembers(object: json) else { return }
+    while let member = members.next() {
+      member.withName { name in
+        guard lengths &>> UInt64(truncatingIfNeeded: name.count) & 1 != 0 else { return }
+        for index in slots.indices where slots[index].name.hasSameBytes(as: name) {
+          slots[index].value = member.value
+          break
+        }
+      }
+    }
+    for index in slots.indices where !slots[index].value.isEmpty {
+      slots[index].types.formUnion(Self.type(startingWith: slots[index].value[0]))
+    }
+    // Records 1, 2, 4, 8 and so on are sampled.
+    if records & (records &- 1) == 0 { findSimilarNames(in: json) }
+  }
+
+  mutating func resetObservations() {
+    records = 0
+    if !similarNames.isEmpty { similarNames = [:] }
+    for index in slots.indices { slots[index].types = [] }
+  }
+
+  @inline(always)
+  private static func type(startingWith byte: UInt8) -> Types {
+    if byte == UInt8(ascii: "\"") { return .text }
+    if byte <= UInt8(ascii: "9") { return .number }
+    return byte == UInt8(ascii: "t") || byte == UInt8(ascii: "f") ? .boolean : .other
+  }
+
+  @inline(never)
+  private mutating func findSimilarNames(in json: RawBytes) {
+    for index in slots.indices where slots[index].types.isEmpty && similarNames[index] == nil {
+      guard var members = JSONMembers(object: json) else { return }
+      let wanted = slots[index].name
+      var candidates: [String] = []
+      while candidates.count < 64, let member = members.next() {
+        guard abs(member.rawName.count - wanted.count) <= max(1, wanted.count / 3) else { continue }
+        candidates.append(member.withName { $0.string })
+      }
+      let folded = wanted.string.asciiLowercased
+      similarNames[index] =
+        candidates.first { $0.asciiLowercased == folded }
+        ?? (wanted.count > 2 ? Spelling.nearest(to: wanted.string, among: candidates) : nil)
+    }
+  }
+}

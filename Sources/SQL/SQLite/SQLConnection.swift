@@ -1,0 +1,164 @@
+// A SQLite connection that can only run queries, with its authorizer, deadline and error reporting.
+import CSQLite
+import NIOCore
+import Wire
+
+final class SQLConnection {
+  let handle: OpaquePointer
+  /// Whether the clock and `random()` are unavailable.
+  let isDeterministic: Bool
+  var deadline = Deadline.never
+  /// The value of `ms('now')`, which is the same throughout a statement.
+  var statementTime = Timestamp(milliseconds: 0)
+  /// The error of a callback, which takes precedence over SQLite's own description.
+  var callbackError: SQLError?
+  /// Warnings from functions and encoders.
+  var notes: Set<String> = []
+  /// Reused by functions for their results.
+  var scratch = ByteBuffer()
+  /// The internal names of the tables that statements may read.
+  var readableTables: Set<String> = ["json_each", "json_tree"]
+  private var isDeclaringTable = false
+  private var helper: HelperDatabase?
+
+  init(isDeterministic: Bool) throws(SQLError) {
+    self.isDeterministic = isDeterministic
+    handle = try HelperDatabase.open(":memory:", vfs: isDeterministic ? Self.vfsWithoutClock : nil)
+    var status = millrace_sqlite_restrict(handle)
+    if status == SQLITE_OK, !isDeterministic {
+      // The cache size is also the size of the runs that a sort writes to its temporary file.
+      status = sqlite3_exec(
+        handle, "PRAGMA temp_store = FILE; PRAGMA cache_size = -4096", nil, nil, nil)
+    }
+    guard status == SQLITE_OK else { throw SQLError(sqliteStatus: status, of: handle) }
+    sqlite3_drop_modules(handle, nil)
+    sqlite3_limit(handle, SQLITE_LIMIT_ATTACHED, 0)
+    sqlite3_limit(handle, SQLITE_LIMIT_WORKER_THREADS, 0)
+    sqlite3_limit(handle, SQLITE_LIMIT_LENGTH, 256 << 20)
+    try FunctionCatalog.register(on: self)
+    try JSONEachTable.register(on: self)
+    sqlite3_progress_handler(
+      handle, 100, { SQLConnection.from($0).deadline.hasPassed() ? 1 : 0 }, pointer)
+    sqlite3_set_authorizer(
+      handle,
+      { pointer, action, first, second, database, _ in
+        SQLConnection.from(pointer).allows(action, first, second, in: database)
+          ? SQLITE_OK : SQLITE_DENY
+      }, pointer)
+  }
+
+  deinit { sqlite3_close_v2(handle) }
+
+  /// An unretained reference for SQLite's callbacks.
+  var pointer: UnsafeMutableRawPointer { Unmanaged.passUnretained(self).toOpaque() }
+
+  @inline(always)
+  static func from(_ pointer: UnsafeMutableRawPointer?) -> SQLConnection {
+    Unmanaged.fromOpaque(pointer.unsafelyUnwrapped).takeUnretainedValue()
+  }
+
+  /// A second connection for the engine's own statements, which user SQL cannot reach.
+  func helperDatabase() throws(SQLError) -> HelperDatabase {
+    if let helper { return helper }
+    let opened = try HelperDatabase(isInMemory: isDeterministic, owner: self)
+    helper = opened
+    return opened
+  }
+
+  /// Declares the columns of the virtual table that is being connected, and returns SQLite's result code.
+  func declareVirtualTable(_ definition: String) -> Int32 {
+    isDeclaringTable = true
+    defer { isDeclaringTable = false }
+    return sqlite3_declare_vtab(handle, definition)
+  }
+
+  /// Records the error of a callback, and returns the result code that stops the statement.
+  func fail(_ error: SQLError) -> Int32 {
+    callbackError = callbackError ?? error
+    return SQLITE_ERROR
+  }
+
+  /// Returns the error behind a result code of this connection.
+  func takeError(status: Int32) -> SQLError {
+    defer { callbackError = nil }
+    return callbackError ?? SQLError(sqliteStatus: status, of: handle)
+  }
+
+  /// Returns the value that SQLite gives a numeric literal.
+  func evaluateReal(_ literal: String) -> Double? {
+    var statement: OpaquePointer?
+    defer { sqlite3_finalize(statement) }
+    guard sqlite3_prepare_v2(handle, "SELECT " + literal, -1, &statement, nil) == SQLITE_OK,
+      sqlite3_step(statement) == SQLITE_ROW
+    else { return nil }
+    return sqlite3_column_double(statement, 0)
+  }
+
+  private func allows(
+    _ action: Int32, _ first: UnsafePointer<CChar>?, _ second: UnsafePointer<CChar>?,
+    in database: UnsafePointer<CChar>?
+  ) -> Bool {
+    if isDeclaringTable { return true }
+    switch action {
+    case SQLITE_SELECT, SQLITE_RECURSIVE: return true
+    case SQLITE_FUNCTION:
+      let name = second.map { String(cString: $0).asciiLowercased } ?? ""
+      return FunctionCatalog.allows(name, isDeterministic: isDeterministic)
+    case SQLITE_READ:
+      let table = first.map { String(cString: $0).asciiLowercased } ?? ""
+      // Counting the rows of a common table expression is reported as a read without a database.
+      return readableTables.contains(table) || (database == nil && !Self.isBuiltInTable(table))
+    default: return false
+    }
+  }
+
+  /// Whether SQLite itself may provide a table with this lowercase name.
+  static func isBuiltInTable(_ name: String) -> Bool {
+    ["sqlite_", "pragma_", "json_", "jsonb_"].contains { name.hasPrefix($0) }
+  }
+
+  /// The name of a copy of the default file system whose clock always fails, so that `date(x)` is NULL even if a record
+  /// supplies the text 'now'.
+  private static let vfsWithoutClock: String = {
+    let name: StaticString = "millrace-without-clock"
+    guard let standard = sqlite3_vfs_find(nil) else { return name.description }
+    let vfs = UnsafeMutablePointer<sqlite3_vfs>.allocate(capacity: 1)
+    vfs.initialize(to: standard.pointee)
+    vfs.pointee.zName = UnsafeRawPointer(name.utf8Start).assumingMemoryBound(to: CChar.self)
+    vfs.pointee.xCurrentTime = { _, _ in SQLITE_ERROR }
+    vfs.pointee.xCurrentTimeInt64 = { _, _ in SQLITE_ERROR }
+    sqlite3_vfs_register(vfs, 0)
+    return name.description
+  }()
+}
+
+extension SQLError {
+  /// Stands for an expired deadline until the caller, which knows the limit, replaces it.
+  static let interrupted = SQLError(.limitExceeded, "The time limit was exceeded.")
+
+  static var outOfMemory: SQLError {
+    let limit = Int(sqlite3_hard_heap_limit64(-1))
+    let amount = limit >= 1 << 20 ? " of \(limit >> 20)MiB" : ""
+    return SQLError(
+      .limitExceeded,
+      "The memory limit\(amount) was exceeded. Select fewer records or build smaller values.")
+  }
+
+  init(sqliteStatus status: Int32, of handle: OpaquePointer?) {
+    switch status & 0xff {
+    case SQLITE_INTERRUPT: self = .interrupted
+    case SQLITE_NOMEM: self = .outOfMemory
+    case SQLITE_TOOBIG:
+      self.init(.limitExceeded, "A value exceeds the size limit of 256MiB.")
+    case SQLITE_FULL, SQLITE_IOERR:
+      self.init(
+        .limitExceeded,
+        "The statement exceeded the space for temporary files. Sort, group or join fewer records.")
+    case SQLITE_CANTOPEN:
+      self.init(.unavailable, "The SQL worker cannot create a temporary file.")
+    default:
+      let message = SQLText.restoringNames(in: String(cString: sqlite3_errmsg(handle)))
+      self.init(.failed, SQLText.sentence(message))
+    }
+  }
+}

@@ -1,0 +1,175 @@
+// Runs one ad-hoc statement and sends its rows to the host.
+import Glibc
+import NIOCore
+import Wire
+
+final class StatementExecution {
+  static let textBytesMax = 256 << 10
+  /// The size at which encoded rows are sent.
+  private static let sendBytes = 64 << 10
+  /// The longest that rows wait for more while the statement reads records.
+  private static let sendDelayNanoseconds: Int64 = 200_000_000
+  /// A result with `*` is held until its columns are known. A larger one is computed a second time instead.
+  var heldBytesMax = 32 << 20
+
+  private let request: SQLStatement
+  private let host: any StatementHost
+  private let timeLimit: Duration
+  private let connection: SQLConnection
+  private let source: StreamSource
+  private var output = ByteBuffer()
+  private var outputRows = 0
+  private var lastSendNanoseconds = Deadline.nowNanoseconds
+
+  init(_ request: SQLStatement, host: any StatementHost, timeLimit: Duration) throws(SQLError) {
+    self.request = request
+    self.host = host
+    self.timeLimit = timeLimit
+    connection = try SQLConnection(isDeterministic: false)
+    source = StreamSource(host: host, connection: connection)
+    connection.deadline = .wallTime(timeLimit)
+    var now = timespec()
+    clock_gettime(CLOCK_REALTIME, &now)
+    connection.statementTime.milliseconds =
+      Int64(now.tv_sec) * 1000 + Int64(now.tv_nsec) / 1_000_000
+  }
+
+  func run() throws(SQLError) -> FieldObservations {
+    do {
+      let statement = try compile()
+      defer { statement.reset() }
+      let encoder = RowEncoder(statement)
+      if request.format == .object {
+        try host.columns(encoder.columns.map(\.name))
+        try forEachRow(of: statement) { () throws(SQLError) in
+          try encoder.writeObject(into: &output)
+          output.writeASCII("\n")
+          try finishRow()
+        }
+      } else {
+        try writeTable(of: statement, encoder: encoder)
+      }
+      try send()
+      encoder.noteBooleans()
+      return statement.takeObservations()
+    } catch {
+      guard error == .interrupted else { throw error }
+      throw SQLError(
+        .limitExceeded,
+        "The statement exceeded the time limit of \(DurationText.format(timeLimit)). Conditions on "
+          + "_time, _offset, _shard or _key reduce the records that it reads.")
+    }
+  }
+
+  private func compile() throws(SQLError) -> CompiledStatement {
+    guard request.text.utf8.count <= Self.textBytesMax else {
+      throw SQLError(
+        .invalid,
+        "The statement has \(request.text.utf8.count) bytes. The limit is \(Self.textBytesMax).")
+    }
+    let text = SQLText(request.text, in: .statement)
+    try text.checkTokens()
+    try text.checkIsSingleQuery()
+    let parameters = try StatementParameters(json: request.parameters)
+    source.willRead = { [unowned self] () throws(SQLError) in
+      let waited = Deadline.nowNanoseconds - lastSendNanoseconds
+      if outputRows > 0, waited > Self.sendDelayNanoseconds { try send() }
+    }
+    let statement = try CompiledStatement(
+      text, on: connection, source: source, parameterKinds: parameters.kinds(in: text.tokens),
+      openStream: host.open)
+    try parameters.bind(to: statement)
+    let outline = text.outline
+    if outline.scopes.contains(where: {
+      $0.isNested && !$0.isExistenceTest && $0.stars.contains("")
+        && $0.tables.count(where: outline.isStream) > 1
+    }) {
+      connection.notes.insert(
+        "A subquery selects * from several streams. Outside it, a field's name refers to the first "
+          + "of them. Name the other fields in the subquery.")
+    }
+    return statement
+  }
+
+  /// Writes the formats whose columns must be known before the first row.
+  private func writeTable(of statement: CompiledStatement, encoder: RowEncoder) throws(SQLError) {
+    var layout = TableLayout(encoder.columns)
+    let isCSV = request.format == .csv
+    var row = ByteBuffer()
+    func write(_ row: RawBytes) throws(SQLError) {
+      try layout.write(row, asCSV: isCSV, into: &output)
+      try finishRow()
+    }
+    let held = layout.hasStar ? try discoverColumns(of: statement, encoder, &layout) : nil
+    try host.columns(layout.names)
+    if isCSV { CSVLine.write(header: layout.names, into: &output) }
+    if var held {
+      while let length = held.readInteger(as: Int.self), let row = held.readSlice(length: length) {
+        if connection.deadline.hasPassed() { throw .interrupted }
+        try row.withUnsafeReadableBytes(write)
+      }
+    } else if isCSV || layout.hasStar {
+      try forEachRow(of: statement) { () throws(SQLError) in
+        row.clear()
+        try encoder.writeArray(into: &row)
+        try row.withUnsafeReadableBytes(write)
+      }
+    } else {
+      try forEachRow(of: statement) { () throws(SQLError) in
+        try encoder.writeArray(into: &output)
+        output.writeASCII("\n")
+        try finishRow()
+      }
+    }
+  }
+
+  /// Runs the statement to find the members of `*`. Returns its rows, each after its length, unless they are too large.
+  private func discoverColumns(
+    of statement: CompiledStatement, _ encoder: RowEncoder, _ layout: inout TableLayout
+  ) throws(SQLError) -> ByteBuffer? {
+    var held: ByteBuffer? = ByteBuffer()
+    var row = ByteBuffer()
+    try forEachRow(of: statement) { () throws(SQLError) in
+      row.clear()
+      try encoder.writeArray(into: &row)
+      try row.withUnsafeReadableBytes { bytes throws(SQLError) in try layout.include(bytes) }
+      if (held?.readableBytes ?? 0) + row.readableBytes > heldBytesMax - 8 { held = nil }
+      held?.writeInteger(row.readableBytes)
+      held?.writeImmutableBuffer(row)
+    }
+    statement.reset()
+    source.restart()
+    return held
+  }
+
+  private func forEachRow(
+    of statement: CompiledStatement, _ body: () throws(SQLError) -> Void
+  ) throws(SQLError) {
+    var count = 0
+    while try statement.step() {
+      count += 1
+      if let limit = request.rowsMax, count > limit {
+        throw SQLError(
+          .limitExceeded,
+          "The result has more than \(limit) rows. Add LIMIT, or request NDJSON or CSV, which are "
+            + "streamed.")
+      }
+      try body()
+    }
+  }
+
+  private func finishRow() throws(SQLError) {
+    outputRows += 1
+    if output.readableBytes >= Self.sendBytes { try send() }
+  }
+
+  private func send() throws(SQLError) {
+    guard output.readableBytes > 0 else { return }
+    let start = Deadline.nowNanoseconds
+    try host.rows(output, count: outputRows)
+    lastSendNanoseconds = Deadline.nowNanoseconds
+    connection.deadline.extend(byNanoseconds: lastSendNanoseconds - start)
+    output.clear()
+    outputRows = 0
+  }
+}

@@ -1,0 +1,79 @@
+// Binds the parameters of a statement from a JSON object or array.
+import CSQLite
+import Wire
+
+struct StatementParameters {
+  /// The JSON text of each value, by its name without a prefix.
+  private var named: [String: [UInt8]] = [:]
+  private var positional: [[UInt8]] = []
+
+  init(json: [UInt8]?) throws(SQLError) {
+    guard let json else { return }
+    let isValid = json.withUnsafeBytes { bytes in
+      guard (try? JSONScanner.value(bytes)) != nil, var members = JSONMembers(bytes) else {
+        return false
+      }
+      while let member = members.next() {
+        if members.isObject {
+          named[Self.withoutPrefix(member.withName { $0.string })] = Self.oneLine(member.value)
+        } else {
+          positional.append(Self.oneLine(member.value))
+        }
+      }
+      return true
+    }
+    guard isValid else {
+      throw SQLError(.invalid, "The parameters must be a JSON object or array.")
+    }
+  }
+
+  /// Returns `.string` or `.number` for the named parameters of those types.
+  func kinds(in tokens: [Token]) -> [String: Token.Kind] {
+    var kinds: [String: Token.Kind] = [:]
+    for token in tokens where token.kind == .parameter {
+      guard let first = named[Self.withoutPrefix(token.text)]?.first else { continue }
+      if first <= UInt8(ascii: "9") { kinds[token.text] = first == 0x22 ? .string : .number }
+    }
+    return kinds
+  }
+
+  /// Throws if a parameter has no value, or if there are more positional values than parameters.
+  func bind(to statement: CompiledStatement) throws(SQLError) {
+    let count = Int(sqlite3_bind_parameter_count(statement.handle))
+    guard positional.count <= count else {
+      throw SQLError(
+        .invalid, "The statement has \(count) parameters, but \(positional.count) values were sent."
+      )
+    }
+    for index in 0..<count {
+      let name = sqlite3_bind_parameter_name(statement.handle, Int32(index + 1)).map {
+        String(cString: $0)
+      }
+      let value =
+        index < positional.count
+        ? positional[index] : name.flatMap { named[Self.withoutPrefix($0)] }
+      guard let value else {
+        let tokens = statement.text.tokens
+        let uses = tokens.indices.filter {
+          tokens[$0].kind == .parameter && tokens[$0].text == name ?? "?"
+        }
+        throw statement.text.error(
+          "The parameter \(name ?? "?\(index + 1)") has no value. Send it in `params`.",
+          at: name == nil ? uses.dropFirst(index).first ?? uses.last : uses.first)
+      }
+      let status = value.withUnsafeBytes { json in
+        SQLValue.decoding(json: json) { $0.bind(to: statement.handle, at: index + 1) }
+      }
+      guard status == SQLITE_OK else { throw statement.connection.takeError(status: status) }
+    }
+  }
+
+  private static func withoutPrefix(_ name: String) -> String {
+    [":", "@", "$", "?"].lazy.compactMap(name.removing).first ?? name
+  }
+
+  /// Line breaks can occur only between the tokens of valid JSON.
+  private static func oneLine(_ json: RawBytes) -> [UInt8] {
+    json.map { $0 == 0x0a || $0 == 0x0d ? 0x20 : $0 }
+  }
+}

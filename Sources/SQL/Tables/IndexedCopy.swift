@@ -1,0 +1,168 @@
+// A temporary copy of the records of one scan, indexed on the columns that its plan compares.
+import CSQLite
+import NIOCore
+import Wire
+
+/// A lookup returns a superset of the matching rows, which SQLite then checks.
+///
+/// SQLite does not say whether a comparison converts text such as '5' to a number, which it does if the other operand
+/// is a `CAST` or a numeric metadata column. The index therefore stores converted values. Equal values stay equal, but
+/// their order can change, so a range is used only if neither side has such text.
+final class IndexedCopy: RowSupply {
+  private let database: HelperDatabase
+  private let table: String
+  private let constraints: [ScanPlan.Constraint]
+  /// The indexed columns: those compared for equality, and then at most one that is compared with a range.
+  private let columns: [Int]
+  /// The indexed columns that contain text that looks like a number.
+  private var columnsWithNumericText: Set<Int> = []
+  /// The lookup for each set of constraints, which has one bit for each.
+  private var lookups: [Int: OpaquePointer] = [:]
+  private var lookup: OpaquePointer?
+  private let row = UnsafeMutablePointer<RecordRow>.allocate(capacity: 1)
+
+  /// The number of columns before the indexed ones.
+  private static let storedColumns = 7
+
+  init(of records: any RowSupply, plan: ScanPlan, in database: HelperDatabase) throws(SQLError) {
+    self.database = database
+    table = database.newTableName()
+    constraints = plan.constraints
+    let ranges = constraints.filter { $0.comparison == .atLeast || $0.comparison == .atMost }
+    let equal = Set(constraints.filter { $0.comparison == .equal }.map(\.column)).sorted()
+    let range = ranges.first { !$0.isLiteral && !equal.contains($0.column) }
+    columns = equal + (range.map { [$0.column] } ?? [])
+
+    let keys = columns.map { ", c\($0) NUMERIC" }.joined()
+    try database.execute("CREATE TABLE \(table)(value, key, headers, at, time, shard, json\(keys))")
+    try fill(from: records, plan: plan)
+    guard !columns.isEmpty else { return }
+    let names = columns.map { "c\($0)" }.joined(separator: ", ")
+    try database.execute("CREATE INDEX \(table)_index ON \(table)(\(names))")
+  }
+
+  deinit { row.deallocate() }
+
+  /// Frees the copy's space for reuse.
+  func drop() throws(SQLError) { try database.execute("DELETE FROM \(table)") }
+
+  /// Starts a pass. The previous pass must have been closed.
+  func lookUp(_ arguments: [OpaquePointer?]) throws(SQLError) -> any RowSupply {
+    var used = 0
+    for (index, constraint) in constraints.enumerated()
+    where constraint.comparison != .list && columns.contains(constraint.column) {
+      let isOrderKept =
+        !columnsWithNumericText.contains(constraint.column)
+        && !Self.isNumericText(SQLValue(arguments[index]))
+      if constraint.comparison == .equal || isOrderKept { used |= 1 << index }
+    }
+    if lookups[used] == nil {
+      let conditions = constraints.enumerated().filter { used >> $0.offset & 1 != 0 }.map {
+        " AND c\($1.column) \($1.comparison.rawValue) ?\($0 + 1)"
+      }
+      lookups[used] = try database.statement(
+        "SELECT value, key, headers, at, time, shard, json FROM \(table) WHERE 1"
+          + conditions.joined())
+    }
+    lookup = lookups[used]
+    sqlite3_reset(lookup)
+    for index in constraints.indices where used >> index & 1 != 0 {
+      try database.check(sqlite3_bind_value(lookup, Int32(index + 1), arguments[index]))
+    }
+    return self
+  }
+
+  func nextRows() throws(SQLError) -> UnsafeBufferPointer<RecordRow> {
+    guard try database.step(lookup) else { return UnsafeBufferPointer(start: nil, count: 0) }
+    func bytes(_ column: Int32) -> RawBytes {
+      SQLValue.bytes(of: sqlite3_column_value(lookup, column))
+    }
+    row.initialize(
+      to: RecordRow(
+        value: bytes(0), key: sqlite3_column_type(lookup, 1) == SQLITE_NULL ? nil : bytes(1),
+        headers: bytes(2), offset: sqlite3_column_int64(lookup, 3),
+        timeMilliseconds: sqlite3_column_int64(lookup, 4), shard: sqlite3_column_int(lookup, 5),
+        isJSON: sqlite3_column_int(lookup, 6) != 0))
+    return UnsafeBufferPointer(start: row, count: 1)
+  }
+
+  func close(at index: Int) { sqlite3_reset(lookup) }
+
+  private func fill(from records: any RowSupply, plan: ScanPlan) throws(SQLError) {
+    let places = Array(repeating: "?", count: Self.storedColumns + columns.count)
+    let insert = try database.statement(
+      "INSERT INTO \(table) VALUES (\(places.joined(separator: ", ")))")
+    var reduced = ByteBuffer()
+    while case let rows = try records.nextRows(), !rows.isEmpty {
+      for row in rows {
+        plan.scanner.pointee.scan(row.isJSON ? row.value : .empty)
+        var status = SQLITE_OK
+        func bind(_ value: SQLValue, _ position: Int) {
+          status = max(status, value.bind(to: insert, at: position))
+        }
+        if plan.usesWholeValue {
+          bind(.blob(row.value), 1)
+        } else {
+          Self.writeFields(of: plan.scanner.pointee, into: &reduced)
+          reduced.withUnsafeReadableBytes { bind(.blob($0), 1) }
+        }
+        bind(row.key.map(SQLValue.blob) ?? .null, 2)
+        bind(.blob(row.headers), 3)
+        bind(.integer(row.offset), 4)
+        bind(.integer(row.timeMilliseconds), 5)
+        bind(.integer(Int64(row.shard)), 6)
+        bind(.boolean(row.isJSON), 7)
+        for (index, column) in columns.enumerated() {
+          Self.withValue(of: column, in: row, plan: plan) { value in
+            if Self.isNumericText(value) { columnsWithNumericText.insert(column) }
+            bind(value, Self.storedColumns + 1 + index)
+          }
+        }
+        try database.check(status)
+        _ = try database.step(insert)
+        sqlite3_reset(insert)
+      }
+    }
+  }
+
+  /// Writes an object with only the scanned fields, which keeps the copy small.
+  private static func writeFields(of scanner: FieldScanner, into buffer: inout ByteBuffer) {
+    buffer.clear()
+    buffer.writeASCII("{")
+    for slot in scanner.slots where !slot.value.isEmpty {
+      if buffer.readableBytes > 1 { buffer.writeASCII(",") }
+      JSONText.writeEscapedString(slot.name, into: &buffer)
+      buffer.writeASCII(":")
+      buffer.writeBytes(slot.value)
+    }
+    buffer.writeASCII("}")
+  }
+
+  private static func withValue(
+    of column: Int, in row: RecordRow, plan: ScanPlan, _ body: (SQLValue) -> Void
+  ) {
+    switch RecordColumns.Metadata(rawValue: column) {
+    case .key: body(row.key.map(SQLValue.text) ?? .null)
+    case .time: body(.integer(row.timeMilliseconds))
+    case .shard: body(.integer(Int64(row.shard)))
+    case .offset: body(.integer(row.offset))
+    default:
+      let slot = plan.slotOfField[column - RecordColumns.firstField]
+      SQLValue.decoding(json: plan.scanner.pointee.slots[slot].value, body)
+    }
+  }
+
+  /// Whether SQLite might convert the value to a number. It is false for dates such as '2026-01-31'.
+  private static func isNumericText(_ value: SQLValue) -> Bool {
+    guard case .text(let bytes) = value else { return false }
+    var isAfterDigit = false
+    for byte in bytes {
+      switch Unicode.Scalar(byte) {
+      case "-" where isAfterDigit: return false
+      case "0"..."9", "-", "+", ".", "e", "E", "\0"..." ": isAfterDigit = byte &- 0x30 <= 9
+      default: return false
+      }
+    }
+    return true
+  }
+}

@@ -1,0 +1,102 @@
+// A record as a virtual table reads it, and a reusable buffer of such rows.
+import NIOCore
+import Wire
+
+/// The bytes are borrowed from a batch or from a temporary copy.
+struct RecordRow {
+  var value: RawBytes
+  var key: RawBytes?
+  /// A JSON object.
+  var headers = RawBytes(literal: "{}")
+  var offset: Int64
+  var timeMilliseconds: Int64
+  var shard: Int32
+  var isJSON: Bool
+
+  /// Calls `body` with the value of the column `_value`.
+  @inline(always)
+  func withValue(_ body: (SQLValue) -> Void) {
+    guard !isJSON else { return SQLValue.decoding(json: value, body) }
+    body(value.isValidUTF8 ? .text(value) : .blob(value))
+  }
+}
+
+final class RowBuffer {
+  /// Bounds the buffer at a few megabytes, however small the records are.
+  static let rowsMax = 65_536
+
+  /// Valid until the next `load`.
+  private(set) var rows = UnsafeMutableBufferPointer<RecordRow>(start: nil, count: 0)
+  private var storage = UnsafeMutableBufferPointer<RecordRow>(start: nil, count: 0)
+  /// Keeps the bytes of `rows` alive.
+  private var chunk: FrameChunk?
+  private var headers = ByteBuffer()
+
+  deinit { storage.deallocate() }
+
+  /// Loads the first records of the batch's range, and returns the offset after them.
+  func load(_ batch: ScanBatch, includingHeaders: Bool) -> Offset {
+    let start = batch.range.lowerBound
+    let end = min(batch.range.upperBound, start + Self.rowsMax)
+    if storage.count < end.distance(from: start) {
+      storage.deallocate()
+      storage = .allocate(capacity: end.distance(from: start))
+    }
+    chunk = batch.chunk
+    let (storage, shard) = (storage, Int32(batch.shard))
+    var count = 0
+    batch.chunk.forEachRecord(from: start) { record in
+      guard record.offset.rawValue < end.rawValue, count < storage.count else { return false }
+      storage[count] = RecordRow(
+        value: record.value, key: record.key,
+        offset: Int64(truncatingIfNeeded: record.offset.rawValue),
+        timeMilliseconds: record.timestamp.milliseconds, shard: shard,
+        isJSON: record.contentType == nil)
+      count &+= 1
+      return true
+    }
+    rows = UnsafeMutableBufferPointer(rebasing: storage[..<count])
+    if includingHeaders { loadHeaders(of: batch) }
+    return end
+  }
+
+  private func loadHeaders(of batch: ScanBatch) {
+    headers.clear()
+    var ends: [Int] = []
+    batch.chunk.forEachRecord(from: batch.range.lowerBound) { record in
+      guard ends.count < rows.count else { return false }
+      var separator: Unicode.Scalar = "{"
+      record.forEachHeader { name, value in
+        headers.writeASCII(separator)
+        separator = ","
+        JSONText.writeEscapedString(name, into: &headers)
+        headers.writeASCII(":")
+        JSONText.writeEscapedString(value, into: &headers)
+      }
+      headers.writeStaticString(separator == "{" ? "{}" : "}")
+      ends.append(headers.readableBytes)
+      return true
+    }
+    headers.withUnsafeReadableBytes { bytes in
+      for (index, end) in ends.enumerated() {
+        rows[index].headers = bytes.part(from: index == 0 ? 0 : ends[index - 1], to: end)
+      }
+    }
+  }
+}
+
+/// Provides the rows of one pass over a table.
+protocol RowSupply: AnyObject {
+  /// Returns the next rows, which stay valid until the next call. The result is empty only at the end.
+  func nextRows() throws(SQLError) -> UnsafeBufferPointer<RecordRow>
+  /// Ends the pass, while the cursor is at `index` of the latest rows.
+  func close(at index: Int)
+}
+
+/// Starts passes over the tables of a statement.
+protocol RecordSource: AnyObject {
+  /// If false, plans have no constraints, and a statement over one table makes a single pass in order.
+  var acceptsConstraints: Bool { get }
+  /// - Parameter arguments: The SQLite value for each of the plan's constraints, valid during the call.
+  func open(_ plan: ScanPlan, arguments: [OpaquePointer?]) throws(SQLError) -> any RowSupply
+}

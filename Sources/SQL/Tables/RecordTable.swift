@@ -1,0 +1,176 @@
+// The virtual table that presents a stream's records as rows.
+import CSQLite
+import Wire
+
+final class RecordTable {
+  let stream: String
+  let internalName: String
+  /// The plans that were offered for the latest compilation. A cursor finds its plan by index.
+  private(set) var plans: [ScanPlan] = []
+  private var columns = RecordColumns()
+  private let source: any RecordSource
+  private unowned let connection: SQLConnection
+
+  init(stream: String, internalName: String, source: any RecordSource, connection: SQLConnection) {
+    self.stream = stream
+    self.internalName = internalName
+    self.source = source
+    self.connection = connection
+  }
+
+  /// Makes the table available with these columns, replacing an earlier declaration. No statement may be using it.
+  func declare(_ columns: RecordColumns) throws(SQLError) {
+    self.columns = columns
+    plans = []
+    connection.readableTables.insert(internalName.asciiLowercased)
+    // A module without xCreate is a table of the same name, so nothing is written to the schema.
+    let status = sqlite3_create_module(
+      connection.handle, internalName, Self.module.pointer,
+      Unmanaged.passUnretained(self).toOpaque())
+    guard status == SQLITE_OK else { throw connection.takeError(status: status) }
+  }
+
+  private static func of(_ table: UnsafeMutablePointer<sqlite3_vtab>?) -> RecordTable {
+    Unmanaged.fromOpaque(VirtualTable.owner(of: table)).takeUnretainedValue()
+  }
+
+  private static let module = VirtualTable.Module { module in
+    module.xConnect = { _, owner, _, _, result, _ in
+      let table = Unmanaged<RecordTable>.fromOpaque(owner.unsafelyUnwrapped).takeUnretainedValue()
+      let status = table.connection.declareVirtualTable(table.columns.definition(for: table.stream))
+      if status == SQLITE_OK { result?.pointee = VirtualTable.allocate(owner: owner) }
+      return status
+    }
+    module.xBestIndex = { table, info in
+      guard let info else { return SQLITE_MISUSE }
+      let table = RecordTable.of(table)
+      info.pointee.idxNum = Int32(table.plans.count)
+      table.plans.append(
+        ScanPlan(
+          stream: table.stream, columns: table.columns,
+          acceptsConstraints: table.source.acceptsConstraints, info: info))
+      return SQLITE_OK
+    }
+    module.xOpen = { _, result in
+      result?.pointee = VirtualTable.allocate(cursor: RecordCursor())
+      return SQLITE_OK
+    }
+    module.xClose = { cursor in
+      RecordCursor.at(cursor).pointee.endPass()
+      RecordCursor.at(cursor).deinitialize(count: 1).deallocate()
+      return SQLITE_OK
+    }
+    module.xFilter = { cursor, planIndex, _, count, arguments in
+      let table = RecordTable.of(cursor?.pointee.pVtab)
+      let plan = table.plans[Int(planIndex)]
+      let cursor = RecordCursor.at(cursor)
+      cursor.pointee.endPass()
+      do throws(SQLError) {
+        let arguments = Array(UnsafeBufferPointer(start: arguments, count: Int(count)))
+        cursor.pointee.startPass(plan, supply: try table.source.open(plan, arguments: arguments))
+        try cursor.pointee.refill()
+        return SQLITE_OK
+      } catch {
+        return table.connection.fail(error)
+      }
+    }
+    module.xNext = { base in
+      let cursor = RecordCursor.at(base)
+      if cursor.pointee.advance() { return SQLITE_OK }
+      do throws(SQLError) {
+        try cursor.pointee.refill()
+        return SQLITE_OK
+      } catch {
+        return RecordTable.of(base?.pointee.pVtab).connection.fail(error)
+      }
+    }
+    module.xEof = { RecordCursor.at($0).pointee.isAtEnd ? 1 : 0 }
+    module.xColumn = { RecordCursor.at($0).pointee.setResult(of: $1, column: Int($2)) }
+  }
+}
+
+/// The position of one pass. SQLite calls it for each row and column, so those paths touch no class instance.
+private struct RecordCursor {
+  /// Must be first, because SQLite addresses the cursor through it.
+  private var base = sqlite3_vtab_cursor()
+  private var rows = UnsafeBufferPointer<RecordRow>(start: nil, count: 0)
+  private var index = 0
+  /// Whether the scanner holds the fields of the current row. Rows whose fields are not read are not scanned.
+  private var isScanned = false
+  private var scanner: UnsafeMutablePointer<FieldScanner>?
+  private var slotOfField = UnsafeMutableBufferPointer<Int>(start: nil, count: 0)
+  private var supply: (any RowSupply)?
+
+  @inline(always)
+  static func at(
+    _ cursor: UnsafeMutablePointer<sqlite3_vtab_cursor>?
+  ) -> UnsafeMutablePointer<RecordCursor> {
+    UnsafeMutableRawPointer(cursor.unsafelyUnwrapped).assumingMemoryBound(to: RecordCursor.self)
+  }
+
+  var isAtEnd: Bool { index >= rows.count }
+
+  mutating func startPass(_ plan: ScanPlan, supply: any RowSupply) {
+    scanner = plan.scanner
+    slotOfField = plan.slotOfField
+    self.supply = supply
+  }
+
+  mutating func endPass() {
+    supply?.close(at: index)
+    supply = nil
+    (rows, index) = (UnsafeBufferPointer(start: nil, count: 0), 0)
+  }
+
+  /// Returns false if the rows are used up.
+  @inline(always)
+  mutating func advance() -> Bool {
+    index &+= 1
+    isScanned = false
+    return index < rows.count
+  }
+
+  mutating func refill() throws(SQLError) {
+    (rows, index, isScanned) = (UnsafeBufferPointer(start: nil, count: 0), 0, false)
+    if let next = try supply?.nextRows() { rows = next }
+  }
+
+  @inline(always)
+  mutating func setResult(of context: OpaquePointer?, column: Int) -> Int32 {
+    guard let start = rows.baseAddress, index < rows.count, let scanner else { return SQLITE_OK }
+    let row = start + index
+    let field = column &- RecordColumns.firstField
+    guard field >= 0 else {
+      Self.setResult(of: context, metadata: column, of: row.pointee)
+      return SQLITE_OK
+    }
+    // The column that ends the star is always NULL.
+    guard field < slotOfField.count else { return SQLITE_OK }
+    let slot = slotOfField[field]
+    guard slot >= 0 else { return SQLITE_INTERNAL }
+    if !isScanned {
+      scanner.pointee.scan(row.pointee.isJSON ? row.pointee.value : .empty)
+      isScanned = true
+    }
+    SQLValue.decoding(json: scanner.pointee.slots[slot].value) { value in
+      if case .json(let text) = value, text[0] <= UInt8(ascii: "9") {
+        scanner.pointee.slots[slot].types.insert(.bigNumber)
+      }
+      value.setResult(of: context)
+    }
+    return SQLITE_OK
+  }
+
+  private static func setResult(of context: OpaquePointer?, metadata column: Int, of row: RecordRow)
+  {
+    switch RecordColumns.Metadata(rawValue: column) {
+    case nil where row.isJSON: SQLValue.json(row.value).setResult(of: context)
+    case nil, .value: row.withValue { $0.setResult(of: context) }
+    case .key: row.key.map(SQLValue.text)?.setResult(of: context)
+    case .time: sqlite3_result_int64(context, row.timeMilliseconds)
+    case .shard: sqlite3_result_int(context, row.shard)
+    case .offset: sqlite3_result_int64(context, row.offset)
+    case .headers: SQLValue.json(row.headers).setResult(of: context)
+    }
+  }
+}

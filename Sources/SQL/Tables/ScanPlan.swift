@@ -1,0 +1,106 @@
+// One way to read a table that was offered to SQLite's planner: the columns it needs and the conditions it can use.
+import CSQLite
+import Wire
+
+final class ScanPlan {
+  /// A condition that narrows a scan. SQLite checks it again for each row, so a source may return more rows.
+  struct Constraint {
+    enum Comparison: String {
+      case equal = "="
+      case atLeast = ">="
+      case atMost = "<="
+      /// An `IN` list, which arrives as a whole.
+      case list = "IN"
+    }
+
+    var column: Int
+    var comparison: Comparison
+    /// Whether the value is a literal, and so is the same in each pass.
+    var isLiteral: Bool
+
+    var isOnField: Bool { column >= RecordColumns.firstField }
+  }
+
+  let stream: String
+  let constraints: [Constraint]
+  /// The indices of the fields that the statement reads through this plan, in the order of the scanner's slots.
+  let fields: [Int]
+  /// The scanner's slot for each field of the statement, or -1.
+  let slotOfField: UnsafeMutableBufferPointer<Int>
+  let scanner = UnsafeMutablePointer<FieldScanner>.allocate(capacity: 1)
+  /// Whether the statement reads `_value` or `*`.
+  let usesWholeValue: Bool
+  let usesHeaders: Bool
+
+  /// Chooses the constraints, and reports them and the cost in `info`.
+  init(
+    stream: String, columns: RecordColumns, acceptsConstraints: Bool,
+    info: UnsafeMutablePointer<sqlite3_index_info>
+  ) {
+    func isUsed(_ column: Int) -> Bool { info.pointee.colUsed >> min(column, 63) & 1 != 0 }
+    self.stream = stream
+    usesWholeValue = isUsed(RecordColumns.star) || isUsed(RecordColumns.Metadata.value.rawValue)
+    usesHeaders = isUsed(RecordColumns.Metadata.headers.rawValue)
+    fields = columns.fields.indices.filter { isUsed(RecordColumns.firstField + $0) }
+    slotOfField = .allocate(capacity: columns.fields.count)
+    slotOfField.initialize(repeating: -1)
+    for (slot, field) in fields.enumerated() { slotOfField[field] = slot }
+    scanner.initialize(to: FieldScanner(names: fields.map { columns.fields[$0].name }))
+
+    var constraints: [Constraint] = []
+    var rows = 1e6
+    for index in 0..<Int(info.pointee.nConstraint) where constraints.count < 16 {
+      guard acceptsConstraints,
+        info.pointee.aConstraint[index].iColumn < RecordColumns.firstField + columns.fields.count,
+        let constraint = Self.constraint(index, of: info)
+      else { continue }
+      constraints.append(constraint)
+      info.pointee.aConstraintUsage[index].argvIndex = Int32(constraints.count)
+      let isShard = constraint.column == RecordColumns.Metadata.shard.rawValue
+      rows /= constraint.comparison == .equal && !isShard ? 100_000 : 4
+    }
+    self.constraints = constraints
+    info.pointee.estimatedRows = Int64(max(rows, 2))
+    // Every plan costs more than half of a full scan, because it may have to read or copy the whole stream. SQLite then
+    // never answers an OR with several scans, and prefers to stream a table past a small subquery.
+    info.pointee.estimatedCost = 1e6 * (0.6 + 0.4 / Double(1 + 2 * constraints.count))
+  }
+
+  deinit {
+    slotOfField.deallocate()
+    scanner.pointee.free()
+    scanner.deinitialize(count: 1).deallocate()
+  }
+
+  private static func constraint(
+    _ index: Int, of info: UnsafeMutablePointer<sqlite3_index_info>
+  ) -> Constraint? {
+    let offered = info.pointee.aConstraint[index]
+    let column = Int(offered.iColumn)
+    let metadata = RecordColumns.Metadata(rawValue: column)
+    guard offered.usable != 0, column > RecordColumns.star, metadata != .value, metadata != .headers
+    else { return nil }
+    var comparison: Constraint.Comparison
+    switch Int32(offered.op) {
+    case SQLITE_INDEX_CONSTRAINT_EQ: comparison = .equal
+    case SQLITE_INDEX_CONSTRAINT_GT, SQLITE_INDEX_CONSTRAINT_GE: comparison = .atLeast
+    case SQLITE_INDEX_CONSTRAINT_LT, SQLITE_INDEX_CONSTRAINT_LE: comparison = .atMost
+    default: return nil
+    }
+    guard sqlite3_stricmp(sqlite3_vtab_collation(info, Int32(index)), "BINARY") == 0 else {
+      return nil
+    }
+    var value: OpaquePointer?
+    let isLiteral = sqlite3_vtab_rhs_value(info, Int32(index), &value) == SQLITE_OK
+    // No index helps with a field and a constant.
+    if metadata == nil, isLiteral { return nil }
+    if metadata == .key, comparison != .equal { return nil }
+    if sqlite3_vtab_in(info, Int32(index), -1) != 0 {
+      // SQLite would otherwise start one pass for each item.
+      guard metadata != nil, metadata != .key else { return nil }
+      sqlite3_vtab_in(info, Int32(index), 1)
+      comparison = .list
+    }
+    return Constraint(column: column, comparison: comparison, isLiteral: isLiteral)
+  }
+}

@@ -1,0 +1,107 @@
+// Reads the tables of an ad-hoc statement from its host, and copies a table that is read repeatedly.
+import Wire
+
+/// The inner table of a join and the table of a correlated subquery get one pass for each outer row. Their plan is
+/// answered from an `IndexedCopy`, so that the number of scans does not depend on the number of rows.
+final class StreamSource: RecordSource {
+  /// Runs before each request for records, which may block.
+  var willRead: () throws(SQLError) -> Void = {}
+  let acceptsConstraints = true
+
+  private struct PlanState {
+    /// The bounds of the first pass, or of `copy`.
+    var bounds: ScanBounds
+    var copy: IndexedCopy?
+  }
+
+  private let host: any StatementHost
+  private let connection: SQLConnection
+  private var states: [ObjectIdentifier: PlanState] = [:]
+  private var scanCount = 0
+  /// The number of scans that have started and not ended.
+  private var activeScans = 0
+
+  init(host: any StatementHost, connection: SQLConnection) {
+    self.host = host
+    self.connection = connection
+  }
+
+  func open(_ plan: ScanPlan, arguments: [OpaquePointer?]) throws(SQLError) -> any RowSupply {
+    var bounds = ScanBounds(plan.constraints, arguments: arguments)
+    guard !bounds.isEmpty else { return NoRows() }
+    let id = ObjectIdentifier(plan)
+    if let state = states[id] {
+      if let copy = state.copy, state.bounds.covers(bounds) { return try copy.lookUp(arguments) }
+      bounds = state.bounds.widened(for: bounds)
+      try state.copy?.drop()
+    } else if activeScans == 0 || !plan.constraints.contains(where: \.isOnField) {
+      // Nothing suggests that another pass will follow.
+      states[id] = PlanState(bounds: bounds)
+      return scan(plan, bounds)
+    }
+    let records = scan(plan, bounds)
+    defer { records.close(at: 0) }
+    let copy = try IndexedCopy(of: records, plan: plan, in: connection.helperDatabase())
+    states[id] = PlanState(bounds: bounds, copy: copy)
+    return try copy.lookUp(arguments)
+  }
+
+  /// Prepares for another run of the statement, in which a first pass is again a first pass. Copies stay valid.
+  func restart() { states = states.filter { $0.value.copy != nil } }
+
+  private func scan(_ plan: ScanPlan, _ bounds: ScanBounds) -> Scan {
+    scanCount += 1
+    activeScans += 1
+    let request = bounds.tableScan(id: scanCount, stream: plan.stream)
+    return Scan(request, includingHeaders: plan.usesHeaders, source: self)
+  }
+
+  private final class NoRows: RowSupply {
+    func nextRows() -> UnsafeBufferPointer<RecordRow> { UnsafeBufferPointer(start: nil, count: 0) }
+    func close(at index: Int) {}
+  }
+
+  private final class Scan: RowSupply {
+    private let request: TableScan
+    private let includingHeaders: Bool
+    private let source: StreamSource
+    private let buffer = RowBuffer()
+    /// The records of the latest batch that are not yet loaded.
+    private var remainder: ScanBatch?
+    private var hasEnded = false
+
+    init(_ request: TableScan, includingHeaders: Bool, source: StreamSource) {
+      self.request = request
+      self.includingHeaders = includingHeaders
+      self.source = source
+    }
+
+    func nextRows() throws(SQLError) -> UnsafeBufferPointer<RecordRow> {
+      while !hasEnded {
+        if source.connection.deadline.hasPassed() { throw .interrupted }
+        guard var batch = remainder, !batch.range.isEmpty else {
+          try source.willRead()
+          remainder = try source.host.next(request)
+          if remainder == nil { end() }
+          continue
+        }
+        batch.range =
+          buffer.load(batch, includingHeaders: includingHeaders)..<batch.range.upperBound
+        remainder = batch
+        if !buffer.rows.isEmpty { return UnsafeBufferPointer(buffer.rows) }
+      }
+      return UnsafeBufferPointer(start: nil, count: 0)
+    }
+
+    func close(at index: Int) {
+      guard !hasEnded else { return }
+      end()
+      source.host.close(request)
+    }
+
+    private func end() {
+      hasEnded = true
+      source.activeScans -= 1
+    }
+  }
+}

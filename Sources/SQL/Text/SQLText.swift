@@ -1,0 +1,109 @@
+// The user's SQL text, the rewritten form that SQLite compiles, and the mapping of positions between them.
+import Wire
+
+struct SQLText {
+  let outline: StatementOutline
+  let clause: SQLError.Clause
+  private let bytes: [UInt8]
+  /// The bytes that the user wrote. The others wrap an expression in a statement.
+  private let userRange: Range<Int>
+  /// New text for tokens, by their index.
+  private var replacements: [Int: String] = [:]
+  /// The names by which SQLite knows tokens that `distinguish` renamed.
+  private var internalNames: [Int: String] = [:]
+
+  /// A Unicode noncharacter, which marks internal names and is rejected in the user's.
+  static let marker = Unicode.Scalar(0xfdd0 as UInt16).unsafelyUnwrapped
+
+  init(_ text: String, in clause: SQLError.Clause, prefix: String = "", suffix: String = "") {
+    self.clause = clause
+    bytes = Array(prefix.utf8) + text.utf8 + suffix.utf8
+    userRange = prefix.utf8.count..<(bytes.count - suffix.utf8.count)
+    outline = StatementOutline(Token.all(in: bytes))
+    for index in outline.indices(with: .table) where tokens[index].kind == .quotedName {
+      replacements[index] = tokens[index].text.sqlQuoted
+    }
+  }
+
+  var tokens: [Token] { outline.tokens }
+
+  /// The indices of the tokens that the user wrote.
+  var userTokens: [Int] {
+    tokens.indices.filter { userRange.contains(tokens[$0].range.lowerBound) }
+  }
+
+  /// The text for SQLite.
+  var rewritten: [UInt8] {
+    var result: [UInt8] = []
+    var position = 0
+    for (index, text) in replacements.sorted(by: { $0.key < $1.key }) {
+      result += bytes[position..<tokens[index].range.lowerBound] + text.utf8
+      position = tokens[index].range.upperBound
+    }
+    return result + bytes[position...]
+  }
+
+  mutating func replace(_ index: Int, with text: String) { replacements[index] = text }
+
+  /// Appends `number` to a name, so that SQLite, which ignores case, tells it from other spellings.
+  mutating func distinguish(_ index: Int, number: Int) {
+    let token = tokens[index]
+    let name = "\(token.text)\(Self.marker)\(number)\(Self.marker)"
+    internalNames[index] = name
+    replacements[index] = token.kind == .word ? name : name.sqlQuoted
+  }
+
+  func internalName(_ index: Int) -> String { internalNames[index] ?? tokens[index].text }
+
+  /// Removes what `distinguish` appended from a column name or message of SQLite.
+  static func restoringNames(in text: String) -> String {
+    let parts = text.unicodeScalars.split(separator: marker, omittingEmptySubsequences: false)
+    return stride(from: 0, to: parts.count, by: 2).map { String(parts[$0]) }.joined()
+  }
+
+  /// Returns the token at a byte offset of `rewritten`.
+  func token(atRewrittenOffset offset: Int) -> Int? {
+    var growth = 0
+    return tokens.indices.first { index in
+      let range = tokens[index].range
+      growth += replacements[index].map { $0.utf8.count - range.count } ?? 0
+      return offset < range.upperBound + growth
+    }
+  }
+
+  /// Whether a token follows the user's text.
+  func isAfterUserText(_ index: Int) -> Bool {
+    index >= tokens.count || tokens[index].range.lowerBound >= userRange.upperBound
+  }
+
+  /// Returns the position of a token in the user's text, in Unicode scalars.
+  func position(of index: Int) -> Int {
+    let offset = index < tokens.count ? tokens[index].range.lowerBound : bytes.count
+    let end = min(max(offset, userRange.lowerBound), userRange.upperBound)
+    return bytes[userRange.lowerBound..<end].count { !UTF8.isContinuation($0) }
+  }
+
+  func error(_ message: String, at index: Int?) -> SQLError {
+    SQLError(.invalid, message, in: clause, at: index.map(position))
+  }
+
+  /// Rejects text that SQLite would read differently from how it appears.
+  func checkTokens() throws(SQLError) {
+    if let end = bytes[userRange].firstIndex(of: 0) {
+      let position = bytes[userRange.lowerBound..<end].count { !UTF8.isContinuation($0) }
+      throw SQLError(
+        .invalid, "SQL cannot contain a NUL character. Use char(0).", in: clause, at: position)
+    }
+    for (index, token) in tokens.enumerated() {
+      if token.kind == .unterminated {
+        let message =
+          token.text == "/*"
+          ? "The comment is not closed." : "The closing \(token.text) is missing."
+        throw error(message, at: index)
+      }
+      if token.text.unicodeScalars.contains(Self.marker) {
+        throw error("SQL cannot contain the noncharacter U+FDD0. Use char(64976).", at: index)
+      }
+    }
+  }
+}

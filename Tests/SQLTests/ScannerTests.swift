@@ -1,0 +1,87 @@
+// Compares the field scanner with jansson on seeded random records, and feeds it invalid text.
+import NIOCore
+import Samples
+import Testing
+import Wire
+
+@testable import SQL
+
+@Suite struct ScannerTests {
+  /// The names as they appear in JSON. Some are different spellings of the same name.
+  static let spellings = [
+    "a", "\\u0061", "A", "", "é", "\\u00e9", "a\\\"b", "a\\\\", "0123456789abcdefgh", "🌊",
+    "\\ud83c\\udf0a",
+  ]
+  static let names = ["a", "A", "", "é", "a\"b", "a\\", "0123456789abcdefgh", "🌊", "missing"]
+
+  @Test(arguments: seeds(40)) func findsTheSameValuesAsJansson(seed: UInt64) throws {
+    var random = Random(seed: seed)
+    var scanner = FieldScanner(names: Self.names)
+    defer { scanner.free() }
+    for _ in 0..<200 {
+      // jansson rejects repeated names and big integers, so it gets each member separately.
+      var expected: [String: String] = [:]
+      let members = try (0..<random.below(8)).map { _ in
+        let (name, value) = (
+          random.element(of: Self.spellings), random.oneIn(3) ? number(&random) : random.json()
+        )
+        expected[try #require(JSONValue.parse("\"\(name)\"").asString)] = value
+        let space = random.element(of: ["", "", " ", "\t "])
+        return "\(space)\"\(name)\"\(space):\(space)\(value)\(space)"
+      }
+      try Array("{\(members.joined(separator: ","))}".utf8).withUnsafeBytes { record in
+        scanner.scan(record)
+        for (name, slot) in zip(Self.names, scanner.slots) {
+          #expect(slot.value.string == expected[name] ?? "", "\(name) in \(record.string)")
+          guard !slot.value.isEmpty else { continue }
+          var written = ByteBuffer()
+          _ = SQLValue.decoding(json: slot.value) { $0.writeJSON(into: &written) }
+          if let parsed = try? JSONValue.parse(slot.value) {
+            #expect(try JSONValue.parse(written) == parsed, "\(slot.value.string)")
+          } else {
+            #expect(String(buffer: written) == slot.value.string)
+          }
+        }
+      }
+    }
+  }
+
+  @Test(arguments: seeds(40)) func staysInsideInvalidText(seed: UInt64) {
+    var random = Random(seed: seed)
+    var scanner = FieldScanner(names: Self.names)
+    defer { scanner.free() }
+    for _ in 0..<400 {
+      var text = Array(
+        "{\"\(random.element(of: Self.spellings))\":\(random.json()),\"a\":\(random.json())}".utf8)
+      for _ in 0..<random.below(4) {
+        text[random.below(text.count)] = random.element(of: Array("{}[]\"\\,:u-".utf8) + [0, 0xff])
+      }
+      text.prefix(1 + random.below(text.count)).withUnsafeBytes { record in
+        scanner.scan(record)
+        for slot in scanner.slots {
+          guard let start = slot.value.baseAddress else { continue }
+          let offset = start - record.baseAddress!
+          #expect(offset >= 0 && offset + slot.value.count <= record.count)
+          SQLValue.decoding(json: slot.value) { _ in }
+        }
+      }
+    }
+  }
+
+  @Test func skipsDeepNestingWithoutRecursion() {
+    var scanner = FieldScanner(names: ["a"])
+    defer { scanner.free() }
+    let deep = String(repeating: "[", count: 100_000) + String(repeating: "]", count: 100_000)
+    Array("{\"x\":\(deep),\"a\":1}".utf8).withUnsafeBytes {
+      scanner.scan($0)
+      #expect(scanner.slots[0].value.string == "1")
+    }
+  }
+
+  private func number(_ random: inout Random) -> String {
+    let whole = random.oneIn(9) ? UInt64(Int64.max) - 1 + UInt64(random.below(4)) : random.anySize()
+    return (random.oneIn(2) ? "-" : "") + "\(whole)"
+      + (random.oneIn(2) ? ".\(random.anySize())" : "")
+      + (random.oneIn(5) ? random.element(of: ["e", "E+", "e-"]) + "\(random.below(330))" : "")
+  }
+}
