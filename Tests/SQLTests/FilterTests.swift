@@ -112,7 +112,7 @@ import Wire
 
   @Test(arguments: [
     "max(n, 1) > 0", "n IS NOT DISTINCT FROM 1", "\"user\" = \"user\"", "user = `user`",
-    "user <> ');--'", "key IS NULL", "n <= \"max-n\" OR 1", "user NOT LIKE 'b' ESCAPE '!'",
+    "user <> ');--'", "key IS NULL", "n <= \"limit\" OR 1", "user NOT LIKE 'b' ESCAPE '!'",
   ])
   func acceptsACondition(text: String) throws {
     #expect(try CompiledFilter(where: text).evaluate(records).offsets.first == 0)

@@ -29,7 +29,7 @@ import Wire
         let space = random.element(of: ["", "", " ", "\t "])
         return "\(space)\"\(name)\"\(space):\(space)\(value)\(space)"
       }
-      try Array("{\(members.joined(separator: ","))}".utf8).withUnsafeBytes { record in
+      Array("{\(members.joined(separator: ","))}".utf8).withUnsafeBytes { record in
         scanner.scan(record)
         for (name, slot) in zip(Self.names, scanner.slots) {
           #expect(slot.value.string == expected[name] ?? "", "\(name) in \(record.string)")
@@ -37,7 +37,7 @@ import Wire
           var written = ByteBuffer()
           _ = SQLValue.decoding(json: slot.value) { $0.writeJSON(into: &written) }
           if let parsed = try? JSONValue.parse(slot.value) {
-            #expect(try JSONValue.parse(written) == parsed, "\(slot.value.string)")
+            #expect((try? JSONValue.parse(written)) == parsed, "\(slot.value.string)")
           } else {
             #expect(String(buffer: written) == slot.value.string)
           }

@@ -48,7 +48,8 @@ final class ScanPlan {
     scanner.initialize(to: FieldScanner(names: fields.map { columns.fields[$0].name }))
 
     var constraints: [Constraint] = []
-    var rows = 1e6
+    // A row costs ten times as much as a step in one of SQLite's own tables.
+    var rows = 1e5
     for index in 0..<Int(info.pointee.nConstraint) where constraints.count < 16 {
       guard acceptsConstraints,
         info.pointee.aConstraint[index].iColumn < RecordColumns.firstField + columns.fields.count,
@@ -57,7 +58,7 @@ final class ScanPlan {
       constraints.append(constraint)
       info.pointee.aConstraintUsage[index].argvIndex = Int32(constraints.count)
       let isShard = constraint.column == RecordColumns.Metadata.shard.rawValue
-      rows /= constraint.comparison == .equal && !isShard ? 100_000 : 4
+      rows /= constraint.comparison == .equal && !isShard ? 10_000 : 4
     }
     self.constraints = constraints
     info.pointee.estimatedRows = Int64(max(rows, 2))

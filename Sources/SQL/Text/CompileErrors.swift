@@ -115,7 +115,7 @@ extension SQLText {
       return "If \(name) is the name of a field, write \(name.sqlQuoted)."
     }
     // A misspelled keyword is often read as an alias, so that the error is at the next token.
-    for position in [index, index - 1] where position >= 0 && !isAfterUserText(position) {
+    for position in [index - 1, index] where position >= 0 && !isAfterUserText(position) {
       guard tokens[position].kind == .word, !tokens[position].isKeyword,
         outline.contexts[position].role != .column, outline.contexts[position].role != .table,
         let keyword = Spelling.nearest(to: tokens[position].syntax, among: Self.commonKeywords)

@@ -123,7 +123,7 @@ extension SQLText {
   }
 
   /// Rejects `country = "DE"`, which would compare two fields and silently match nothing. A subscription has no way to
-  /// show a warning. Quotes that are needed, or that the text also uses for other names, are accepted.
+  /// show a warning. The quotes are accepted around a keyword, or if the text also quotes other names.
   private func checkDoubleQuotes() throws(SQLError) {
     let candidates = FieldComparisons(outline).likelyStrings
     guard candidates.count == tokens.count(where: \.isDoubleQuoted) else { return }
