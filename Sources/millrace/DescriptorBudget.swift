@@ -12,12 +12,14 @@ struct DescriptorBudget {
   let limit: Int
   private let loops: Int
   private let configuredConnections: Int
+  private let sqlWorkers: Int
 
   /// Raises the soft limit to the hard limit first.
   init(_ configuration: Configuration) {
     limit = HTTPServer.raiseOpenFilesLimit()
     loops = configuration.loops ?? Cores.allowed
     configuredConnections = configuration.connectionsMax
+    sqlWorkers = configuration.sql.statementsMax + configuration.sql.filterWorkersMax
   }
 
   /// Segment files that are cached for reading.
@@ -29,12 +31,14 @@ struct DescriptorBudget {
   /// Connections above the limit that are open only to receive their 503 response.
   var rejectedConnections: Int { share(16, atMost: 1024) }
   private var connectorPipes: Int { share(32, atMost: 1024) }
+  /// Each SQL worker needs a socket and an eventfd, and one more descriptor while it starts.
+  private var sqlWorkerSockets: Int { share(16, atMost: 3 * sqlWorkers) }
 
   /// At least a sixteenth of the limit, so that a server with very many loops is still reachable.
   var connections: Int {
     let reserved =
       Self.fixed + loops * (Self.perLoop + checkpointFiles) + segmentFiles + 2 * webhookRequests
-      + connectorPipes + rejectedConnections
+      + connectorPipes + sqlWorkerSockets + rejectedConnections
     return min(configuredConnections, max(limit - reserved, limit / 16, 1))
   }
 

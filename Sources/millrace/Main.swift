@@ -3,6 +3,7 @@ import ArgumentParser
 import CLI
 import Glibc
 import IO
+import SQL
 
 @main
 enum Program {
@@ -17,6 +18,10 @@ enum Program {
         var memory = ProcessMemory()
         memory.releasePages()
       }
+    }
+    if CommandLine.argc >= 2, let name = CommandLine.unsafeArgv[1], strcmp(name, "sql-worker") == 0
+    {
+      SQLWorker.run()
     }
     reserveStandardOutput()
     do {

@@ -6,6 +6,7 @@ import IO
 import Logging
 import NIOCore
 import NIOPosix
+import SQL
 import Wire
 
 final class Server: Sendable {
@@ -17,6 +18,7 @@ final class Server: Sendable {
   private let gateway: Gateway
   private let webhooks: Webhooks
   private let connectors: Connectors
+  private let sql: SQLPools
   private let http: HTTPServer
   private let store: OpenedStore
   private let tokens: TokenInbox
@@ -66,17 +68,19 @@ final class Server: Sendable {
     if let recovery = store.recovery {
       Self.logRecovery(recovery, store.catalog.shardNames, logger)
     }
+    sql = SQLPools(configuration, executor: lanes[0], logger: logger)
     engine = try await Self.openEngine(
-      store, configuration, cluster: cluster?.engineConfiguration, lanes: lanes, clock: clock,
-      logger: logger)
+      store, configuration, cluster: cluster?.engineConfiguration, filters: sql.filters,
+      lanes: lanes, clock: clock, logger: logger)
     if case .nats(let location) = configuration.storeLocation {
       try await OpenedStore.checkMigrationIsComplete(store.meta, location)
     } else {
       try await Self.detectRestore(in: configuration.data, engine, store, on: lanes[0], logger)
     }
     let gateway = Gateway(
-      engine: engine, configuration: configuration.gateway, clock: clock, logger: logger,
-      loopWatch: loopWatch, otherMetrics: { ProcessMetrics.samples + loopWatch.samples })
+      engine: engine, configuration: configuration.gateway(sql), clock: clock, logger: logger,
+      loopWatch: loopWatch,
+      otherMetrics: { [sql] in ProcessMetrics.samples + loopWatch.samples + sql.samples })
     self.gateway = gateway
     if let backups = store.backups { gateway.attach(backups) }
     signedTokens = try configuration.signedTokens(clock: clock, logger: logger)
@@ -157,12 +161,14 @@ final class Server: Sendable {
 
   private static func openEngine(
     _ store: OpenedStore, _ configuration: Configuration, cluster: ClusterConfiguration?,
-    lanes: [EventLoopExecutor], clock: any TimeSource, logger: Logger
+    filters: any FilterEvaluator, lanes: [EventLoopExecutor], clock: any TimeSource, logger: Logger
   ) async throws(StartFailure) -> Engine {
+    var settings = configuration.engine(logger)
+    settings.filters = filters
     let opened = await withCheckedContinuation { continuation in
       Engine.open(
         store.catalog, meta: store.meta, log: store.log, time: clock, lanes: lanes,
-        settings: configuration.engine(logger), cluster: cluster, on: lanes[0]
+        settings: settings, cluster: cluster, on: lanes[0]
       ) { continuation.resume(returning: $0) }
     }
     do {
@@ -220,6 +226,7 @@ final class Server: Sendable {
     await cluster?.leave()
     tokens.close()
     signedTokens?.stop()
+    sql.statements.removeDirectories()
     store.release()
     for thread in store.threads { thread.stop() }
   }
@@ -336,6 +343,13 @@ extension Configuration {
     gateway.egressPolicy = egressPolicy
     gateway.nodeName = nodeName
     gateway.version = Version.number
+    return gateway
+  }
+
+  func gateway(_ pools: SQLPools) -> GatewayConfiguration {
+    var gateway = self.gateway
+    gateway.filters = pools.filters
+    gateway.statements = pools.statements
     return gateway
   }
 

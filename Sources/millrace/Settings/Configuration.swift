@@ -220,6 +220,7 @@ struct Configuration: Sendable, Equatable {
   @Declared(.choice("log-format", "Format of the log on standard error.", \.logFormat))
   var logFormat: LogFormat = .human
 
+  var sql: SQLSettings = .init()
   var signed: SignedTokenSettings = .init()
   @Declared(
     .value(

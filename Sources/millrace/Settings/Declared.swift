@@ -25,8 +25,9 @@ extension Configuration {
 
 extension Setting {
   /// Every setting, in the order in which `--help` lists them.
-  static let all = general + signedTokens + cluster
+  static let all = general + sql + signedTokens + cluster
   static let general = declared(in: Configuration.defaults).filter { $0.name != "store" }
+  static let sql = declared(in: Configuration.defaults.sql)
   static let signedTokens = declared(in: Configuration.defaults.signed)
   static let cluster =
     declared(in: Configuration.defaults).filter { $0.name == "store" }

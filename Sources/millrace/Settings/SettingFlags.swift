@@ -16,12 +16,16 @@ struct ServeOptions: ParsableArguments {
   var printConfig = false
 
   @OptionGroup(title: "Settings") var general: SettingFlags<General>
+  @OptionGroup(title: "SQL settings") var sql: SettingFlags<SQLLimits>
   @OptionGroup(title: "JWT authentication settings") var signed: SettingFlags<JWT>
   @OptionGroup(title: "Cluster settings") var cluster: SettingFlags<Clustering>
 
-  var given: [(setting: String, text: String)] { general.given + signed.given + cluster.given }
+  var given: [(setting: String, text: String)] {
+    general.given + sql.given + signed.given + cluster.given
+  }
 
   enum General: SettingGroup { static let settings = Setting.general }
+  enum SQLLimits: SettingGroup { static let settings = Setting.sql }
   enum JWT: SettingGroup { static let settings = Setting.signedTokens }
   enum Clustering: SettingGroup { static let settings = Setting.cluster }
 }

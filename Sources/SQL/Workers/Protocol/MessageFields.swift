@@ -1,0 +1,156 @@
+// Encodes and decodes the primitive fields of worker messages. Decoding never trusts a length or a value.
+import NIOCore
+import Wire
+
+/// A value that can be part of a message's body.
+protocol MessageField {
+  func write(to body: inout ByteBuffer)
+  init(from body: inout ByteBuffer) throws(SocketFailure)
+}
+
+extension ByteBuffer {
+  mutating func put(_ field: some MessageField) { field.write(to: &self) }
+
+  mutating func take<Field: MessageField>(
+    _ type: Field.Type = Field.self
+  ) throws(SocketFailure) -> Field {
+    try Field(from: &self)
+  }
+
+  mutating func readCase<Case: RawRepresentable<UInt8>>() throws(SocketFailure) -> Case {
+    guard let value = readInteger(as: UInt8.self).flatMap(Case.init) else { throw .malformed }
+    return value
+  }
+}
+
+extension Int64: MessageField {
+  func write(to body: inout ByteBuffer) { body.writeInteger(self, endianness: .little) }
+
+  init(from body: inout ByteBuffer) throws(SocketFailure) {
+    guard let value: Int64 = body.readInteger(endianness: .little) else { throw .malformed }
+    self = value
+  }
+}
+
+/// A count, size or position. It is never negative, and small enough that sums of such values do not overflow.
+extension Int: MessageField {
+  func write(to body: inout ByteBuffer) { body.put(Int64(self)) }
+
+  init(from body: inout ByteBuffer) throws(SocketFailure) {
+    self = Int(try body.take(Int64.self))
+    guard (0...1 << 48).contains(self) else { throw .malformed }
+  }
+}
+
+extension Bool: MessageField {
+  func write(to body: inout ByteBuffer) { body.writeInteger(UInt8(self ? 1 : 0)) }
+
+  init(from body: inout ByteBuffer) throws(SocketFailure) {
+    guard let value: UInt8 = body.readInteger(), value <= 1 else { throw .malformed }
+    self = value == 1
+  }
+}
+
+extension Offset: MessageField {
+  func write(to body: inout ByteBuffer) { body.put(Int64(bitPattern: rawValue)) }
+
+  init(from body: inout ByteBuffer) throws(SocketFailure) {
+    self.init(UInt64(bitPattern: try body.take()))
+  }
+}
+
+extension Duration: MessageField {
+  func write(to body: inout ByteBuffer) { body.put(nanoseconds) }
+
+  init(from body: inout ByteBuffer) throws(SocketFailure) {
+    self = .nanoseconds(try body.take(Int64.self))
+  }
+}
+
+extension ByteBuffer: MessageField {
+  func write(to body: inout ByteBuffer) {
+    body.put(readableBytes)
+    body.writeImmutableBuffer(self)
+  }
+
+  init(from body: inout ByteBuffer) throws(SocketFailure) {
+    let length: Int = try body.take()
+    guard let slice = body.readSlice(length: length) else { throw .malformed }
+    self = slice
+  }
+}
+
+extension String: MessageField {
+  func write(to body: inout ByteBuffer) {
+    body.put(utf8.count)
+    body.writeString(self)
+  }
+
+  init(from body: inout ByteBuffer) throws(SocketFailure) {
+    self.init(buffer: try body.take())
+  }
+}
+
+extension Optional: MessageField where Wrapped: MessageField {
+  func write(to body: inout ByteBuffer) {
+    body.put(self != nil)
+    self?.write(to: &body)
+  }
+
+  init(from body: inout ByteBuffer) throws(SocketFailure) {
+    self = try body.take(Bool.self) ? .some(try Wrapped(from: &body)) : .none
+  }
+}
+
+extension Array: MessageField where Element: MessageField {
+  func write(to body: inout ByteBuffer) {
+    body.put(count)
+    for element in self { body.put(element) }
+  }
+
+  init(from body: inout ByteBuffer) throws(SocketFailure) {
+    self.init()
+    for _ in 0..<(try body.take(Int.self)) { append(try Element(from: &body)) }
+  }
+}
+
+extension Range: MessageField where Bound: MessageField {
+  func write(to body: inout ByteBuffer) {
+    body.put(lowerBound)
+    body.put(upperBound)
+  }
+
+  init(from body: inout ByteBuffer) throws(SocketFailure) {
+    let (lower, upper) = (try Bound(from: &body), try Bound(from: &body))
+    guard lower <= upper else { throw .malformed }
+    self = lower..<upper
+  }
+}
+
+extension ClosedRange: MessageField where Bound: MessageField {
+  func write(to body: inout ByteBuffer) { body.put(lowerBound..<upperBound) }
+
+  init(from body: inout ByteBuffer) throws(SocketFailure) {
+    let bounds = try Range<Bound>(from: &body)
+    self = bounds.lowerBound...bounds.upperBound
+  }
+}
+
+extension Result: MessageField where Success: MessageField, Failure: MessageField {
+  func write(to body: inout ByteBuffer) {
+    switch self {
+    case .success(let value):
+      body.put(true)
+      body.put(value)
+    case .failure(let error):
+      body.put(false)
+      body.put(error)
+    }
+  }
+
+  init(from body: inout ByteBuffer) throws(SocketFailure) {
+    self =
+      try body.take(Bool.self)
+      ? .success(try Success(from: &body)) : .failure(try Failure(from: &body))
+  }
+}

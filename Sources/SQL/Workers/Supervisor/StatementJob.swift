@@ -1,0 +1,53 @@
+// The state of a statement that its caller and its supervising thread share.
+import Synchronization
+import Wire
+
+/// A statement ends exactly once, by `finish` or `cancel`. It then releases its delegate, which usually retains it.
+final class StatementJob: RunningStatement {
+  private struct State {
+    var delegate: (any StatementDelegate)?
+    var wakeup: Wakeup?
+  }
+
+  let statement: SQLStatement
+  private let state: Mutex<State>
+  private let ended: @Sendable (StatementJob, StatementOutcome) -> Void
+
+  /// - Parameter ended: Called before the delegate learns of the end, so that its client can start another statement.
+  init(
+    _ statement: SQLStatement, delegate: any StatementDelegate,
+    ended: @escaping @Sendable (StatementJob, StatementOutcome) -> Void
+  ) {
+    self.statement = statement
+    state = Mutex(State(delegate: delegate))
+    self.ended = ended
+  }
+
+  /// Nil after the statement has ended.
+  var delegate: (any StatementDelegate)? { state.withLock { $0.delegate } }
+
+  func signalOnCancel(_ wakeup: Wakeup) {
+    state.withLock { if $0.delegate != nil { $0.wakeup = wakeup } }
+  }
+
+  func cancel() {
+    let last = end()
+    guard last.delegate != nil else { return }
+    ended(self, .cancelled)
+    last.wakeup?.signal()
+  }
+
+  /// Does nothing if the statement has been cancelled.
+  func finish(_ result: Result<FieldObservations, SQLError>) {
+    guard let delegate = end().delegate else { return }
+    switch result {
+    case .success: ended(self, .succeeded)
+    case .failure(let error): ended(self, error.kind == .limitExceeded ? .limitExceeded : .failed)
+    }
+    delegate.finish(result)
+  }
+
+  private func end() -> State {
+    state.withLock { State(delegate: $0.delegate.take(), wakeup: $0.wakeup.take()) }
+  }
+}

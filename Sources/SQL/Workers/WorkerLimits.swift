@@ -1,0 +1,33 @@
+// The settings of the worker pools, and what the pools need from the server.
+
+/// docs/configuration.md describes these limits.
+package struct WorkerLimits: Sendable {
+  package var statementTimeout = Duration.seconds(30)
+  /// The total time that a statement may wait for its client to read rows.
+  package var outputTimeout = Duration.seconds(300)
+  package var statementMemoryBytesMax = 256 << 20
+  package var temporaryBytesMax = 1 << 30
+  package var statementsMax = 4
+  /// The CPU time for a batch of up to 1 MiB. A larger batch gets proportionally more.
+  package var filterTimeout = Duration.milliseconds(100)
+  package var filterMemoryBytesMax = 16 << 20
+  package var filterWorkersMax = 4
+  package var idleTimeout = Duration.seconds(60)
+
+  package init() {}
+}
+
+package struct WorkerHost: Sendable {
+  /// Runs a job on another thread or after the current call, so that a rejection is never a reply within its call.
+  let later: @Sendable (@escaping @Sendable () -> Void) -> Void
+  /// Logs a warning, which never contains SQL text or records.
+  let warn: @Sendable (String) -> Void
+
+  package init(
+    later: @escaping @Sendable (@escaping @Sendable () -> Void) -> Void,
+    warn: @escaping @Sendable (String) -> Void
+  ) {
+    self.later = later
+    self.warn = warn
+  }
+}

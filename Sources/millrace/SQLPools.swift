@@ -1,0 +1,77 @@
+// Creates the pools of SQL workers, and exports their metrics.
+import Engine
+import Logging
+import SQL
+
+struct SQLPools: Sendable {
+  let filters: FilterPool
+  let statements: StatementPool
+
+  /// Starts no process. The data directory must already be locked.
+  init(_ configuration: Configuration, executor: any Executor, logger: Logger) {
+    let host = WorkerHost(later: { executor.execute($0) }, warn: { logger.warning("\($0)") })
+    let limits = configuration.sql.workerLimits
+    filters = FilterPool(limits, host: host)
+    statements = StatementPool(limits, directory: "\(configuration.data)/sql-temp", host: host)
+  }
+
+  var samples: [MetricSample] { workerSamples + statementSamples + filterSamples }
+
+  private var workerSamples: [MetricSample] {
+    let pools = [("filters", filters.workers), ("statements", statements.workers)]
+    func byPool(
+      _ name: String, _ kind: MetricSample.Kind, _ help: String, _ value: (WorkerStatistics) -> Int
+    ) -> [MetricSample] {
+      pools.map { MetricSample(name, kind, help, labels: [("pool", $0)], value: Double(value($1))) }
+    }
+    let kills = pools.flatMap { pool, workers in
+      WorkerKillReason.allCases.map { reason in
+        MetricSample(
+          "millrace_sql_worker_kills_total", .counter,
+          "SQL workers that were killed or that crashed, by reason.",
+          labels: [("pool", pool), ("reason", reason.rawValue)],
+          value: Double(workers.kills[reason] ?? 0))
+      }
+    }
+    return byPool("millrace_sql_workers", .gauge, "Running SQL worker processes.", \.running)
+      + byPool("millrace_sql_worker_starts_total", .counter, "SQL workers started.", \.started)
+      + byPool(
+        "millrace_sql_worker_start_failures_total", .counter,
+        "Failed attempts to start an SQL worker.", \.startFailures) + kills
+  }
+
+  private var statementSamples: [MetricSample] {
+    let outcomes = statements.outcomes
+    let running = MetricSample(
+      "millrace_sql_statements_running", .gauge, "SQL statements that are running.",
+      value: Double(statements.runningStatements))
+    return [running]
+      + StatementOutcome.allCases.map {
+        MetricSample(
+          "millrace_sql_statements_total", .counter, "SQL statements that have ended, by outcome.",
+          labels: [("outcome", $0.rawValue)], value: Double(outcomes[$0] ?? 0))
+      }
+  }
+
+  private var filterSamples: [MetricSample] {
+    let counts = filters.statistics
+    return [
+      MetricSample(
+        "millrace_filter_batches_total", .counter, "Batches of records that filters evaluated.",
+        value: Double(counts.batches)),
+      MetricSample(
+        "millrace_filter_records_total", .counter, "Records that filters evaluated.",
+        value: Double(counts.records)),
+      MetricSample(
+        "millrace_filter_matches_total", .counter, "Records that matched a filter.",
+        value: Double(counts.matches)),
+      MetricSample(
+        "millrace_filter_batches_queued", .gauge, "Batches that are waiting for a filter worker.",
+        value: Double(filters.queuedJobs)),
+      MetricSample(
+        "millrace_filter_batches_rejected_total", .counter,
+        "Batches that were rejected because the filter queue was full.",
+        value: Double(counts.rejected)),
+    ]
+  }
+}

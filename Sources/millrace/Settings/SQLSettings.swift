@@ -1,0 +1,67 @@
+// Declares the limits of SQL statements and filters.
+import SQL
+
+struct SQLSettings: Sendable, Equatable {
+  @Declared(
+    .duration(
+      "sql-timeout",
+      "Maximum run time of an SQL statement, excluding time spent waiting for the client.",
+      \.sql.timeout, in: .milliseconds(100) ... .seconds(86_400)))
+  var timeout: Duration = WorkerLimits().statementTimeout
+  @Declared(
+    .duration(
+      "sql-output-timeout",
+      "Maximum total time that an SQL statement waits for the client to read its rows.",
+      \.sql.outputTimeout, in: .milliseconds(100) ... .seconds(86_400)))
+  var outputTimeout: Duration = WorkerLimits().outputTimeout
+  @Declared(
+    .bytes(
+      "sql-memory-bytes-max", "Maximum memory of an SQL statement.", \.sql.memoryBytesMax,
+      in: 8 << 20...64 << 30))
+  var memoryBytesMax: Int = WorkerLimits().statementMemoryBytesMax
+  @Declared(
+    .bytes(
+      "sql-temp-bytes-max", "Maximum total size of the temporary files of an SQL statement.",
+      \.sql.temporaryBytesMax, in: 0...1 << 40))
+  var temporaryBytesMax: Int = WorkerLimits().temporaryBytesMax
+  @Declared(
+    .count(
+      "sql-statements-max",
+      "Maximum number of concurrent SQL statements. Additional statements are rejected.",
+      \.sql.statementsMax, in: 1...256))
+  var statementsMax: Int = WorkerLimits().statementsMax
+  @Declared(
+    .duration(
+      "sql-idle-timeout", "Stop a statement or filter worker that has been idle for this long.",
+      \.sql.idleTimeout, in: .milliseconds(100) ... .seconds(86_400)))
+  var idleTimeout: Duration = WorkerLimits().idleTimeout
+  @Declared(
+    .duration(
+      "filter-timeout", "Maximum CPU time of a filter (where and select) per MiB of records.",
+      \.sql.filterTimeout, in: .milliseconds(10) ... .seconds(60)))
+  var filterTimeout: Duration = WorkerLimits().filterTimeout
+  @Declared(
+    .bytes(
+      "filter-memory-bytes-max", "Maximum memory of a filter.", \.sql.filterMemoryBytesMax,
+      in: 1 << 20...1 << 30))
+  var filterMemoryBytesMax: Int = WorkerLimits().filterMemoryBytesMax
+  @Declared(
+    .count(
+      "filter-workers-max", "Maximum number of processes that evaluate filters.",
+      \.sql.filterWorkersMax, in: 1...256))
+  var filterWorkersMax: Int = WorkerLimits().filterWorkersMax
+
+  var workerLimits: WorkerLimits {
+    var limits = WorkerLimits()
+    limits.statementTimeout = timeout
+    limits.outputTimeout = outputTimeout
+    limits.statementMemoryBytesMax = memoryBytesMax
+    limits.temporaryBytesMax = temporaryBytesMax
+    limits.statementsMax = statementsMax
+    limits.idleTimeout = idleTimeout
+    limits.filterTimeout = filterTimeout
+    limits.filterMemoryBytesMax = filterMemoryBytesMax
+    limits.filterWorkersMax = filterWorkersMax
+    return limits
+  }
+}
