@@ -13,7 +13,7 @@ struct FilterCache {
   private static let bytesMax = 64 << 20
   private static let unusedTime = Duration.seconds(5)
 
-  /// Keyed by the encoded `FilterSpec`, because strings that differ in Unicode normalization compare as equal.
+  /// Keyed by the encoded `FilterSpec`.
   private var entries: [ByteBuffer: Entry] = [:]
   private var nextEviction = Duration.zero
 

@@ -18,7 +18,7 @@ enum Sandbox {
     millrace_name_thread("millrace-sql")
     volunteerForOOMKiller()
     if setup.isLowPriority { lowerPriority() }
-    loadSystemFiles()
+    seedRandomGenerator()
     guard chdir(setup.directory ?? "/") == 0 else {
       throw .cannotStartWorker("entering its temporary directory")
     }
@@ -62,10 +62,8 @@ enum Sandbox {
     }
   }
 
-  /// Initializes the time zone and the random generator, which would otherwise read files on first use.
-  private static func loadSystemFiles() {
-    setenv("TZ", "UTC0", 1)
-    tzset()
+  /// SQLite would otherwise try to read /dev/urandom on first use.
+  private static func seedRandomGenerator() {
     var byte: UInt8 = 0
     sqlite3_randomness(1, &byte)
   }

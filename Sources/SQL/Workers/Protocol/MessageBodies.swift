@@ -54,6 +54,7 @@ extension SQLError: MessageField {
 extension FieldObservations: MessageField {
   func write(to body: inout ByteBuffer) {
     body.put(records)
+    body.put(Array(notes))
     body.put(fields.count)
     for (name, field) in fields {
       body.put(name)
@@ -69,6 +70,7 @@ extension FieldObservations: MessageField {
   init(from body: inout ByteBuffer) throws(SocketFailure) {
     self.init()
     records = try body.take()
+    notes = Set(try body.take([String].self))
     for _ in 0..<(try body.take(Int.self)) {
       let name: String = try body.take()
       var field = Field()
