@@ -160,7 +160,8 @@ private final class FilterStage {
   }
 
   private static func explainTimeout(_ limit: Duration) -> String {
-    "The expression exceeded the time limit of \(DurationText.format(limit)) for this record."
+    let text = SQLEngine.limitTexts.withLock { $0?.time } ?? DurationText.format(limit)
+    return "The expression exceeded the time limit of \(text) for this record."
   }
 }
 

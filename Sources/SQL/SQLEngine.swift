@@ -12,6 +12,7 @@
 import CSQLite
 import Glibc
 import NIOCore
+import Synchronization
 import Wire
 
 /// Supplies a statement's records and receives its result. Methods may block, and an error ends the statement.
@@ -43,6 +44,13 @@ package enum SQLEngine {
     // Near the soft limit, SQLite reuses cache pages and spills sorts to files instead of growing.
     sqlite3_soft_heap_limit64(Int64(bytes / 4 * 3))
   }
+
+  /// Sets how errors state the limits, for example "16MiB (--filter-memory-bytes-max)".
+  package static func describeLimits(memory: String, time: String) {
+    limitTexts.withLock { $0 = (memory, time) }
+  }
+
+  static let limitTexts = Mutex<(memory: String, time: String)?>(nil)
 
   package static var memoryUsedBytes: Int { Int(sqlite3_memory_used()) }
 

@@ -138,7 +138,8 @@ extension SQLError {
 
   static var outOfMemory: SQLError {
     let limit = Int(sqlite3_hard_heap_limit64(-1))
-    let amount = limit >= 1 << 20 ? " of \(limit >> 20)MiB" : ""
+    let text = SQLEngine.limitTexts.withLock { $0?.memory } ?? "\(limit >> 20)MiB"
+    let amount = limit >= 1 << 20 ? " of \(text)" : ""
     return SQLError(
       .limitExceeded,
       "The memory limit\(amount) was exceeded. Select fewer records or build smaller values.")
