@@ -128,8 +128,20 @@ def test_index_conditions_read_less_and_lose_nothing(server, name):
         sql = f"{select} WHERE {' AND '.join(conditions)}"
         assert sorted(result(server, sql)["rows"]) == sorted(expected), (seed, sql)
     newest = max(row[2] for row in rows)
-    for condition in (f"_time >= {newest}", "_shard = 1 AND _offset < 5", "_key = 'absent'"):
+    for condition in (f"_time >= {newest}", "_shard = 1 AND _offset < 5"):
         assert int(result(server, f"{select} WHERE {condition}")["scanned"]["records"]) < 240, condition
+
+
+def test_a_key_condition_uses_the_index_of_checkpointed_records(fresh):
+    server = fresh().start()
+    server.create("events")
+    for key in range(20):
+        lines = (json.dumps({"k": f"k{key}", "text": "x" * 1000}) + "\n") * 200
+        headers = {"Content-Type": "application/x-ndjson"}
+        assert server.append("events", lines, headers, raw=True, query="?key_pointer=/k").status == 200
+    server.stop()
+    document = result(server.start(), "SELECT count(*) FROM events WHERE _key = 'k7'")
+    assert document["rows"] == [[200]] and int(document["scanned"]["records"]) < 2000
 
 
 def test_a_misspelled_stream_gets_a_position_and_a_suggestion(server, stream):
