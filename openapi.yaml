@@ -42,8 +42,8 @@ info:
     the response has not started by then, the server returns 504 `deadline_exceeded`. In that error, `applied` is
     `maybe` unless the request was read-only. A long poll returns before the deadline with the data that is available.
 
-    **Browsers.** The server never accepts form content types (`application/x-www-form-urlencoded` and
-    `multipart/form-data`). It rejects cross-origin requests unless the `Origin` is listed in `--cors-origins`. While
+    **Browsers.** Except for SQL statements, the server never accepts form content types
+    (`application/x-www-form-urlencoded` and `multipart/form-data`). It rejects cross-origin requests unless the `Origin` is listed in `--cors-origins`. While
     authentication is off, it also rejects requests whose `Host` is not a loopback name or address.
 
     **Authentication.** Once you [create the first token](#/paths/~1v1~1tokens~1{token}/put), requests must include the
@@ -63,7 +63,7 @@ info:
 
     **Audit log.** Once a token exists, the server records each administrative request as an
     [AuditEntry](#/components/schemas/AuditEntry) in the stream `_audit`, even if it rejects the request. Administrative
-    requests are backups and all non-GET requests except appends, pulls and acknowledgements. You read `_audit` like any
+    requests are backups and all non-GET requests except appends, pulls, acknowledgements and SQL statements. You read `_audit` like any
     other stream, but the token needs the explicit scope `streams:read:_audit`. The scope `admin` and the wildcard `*`
     do not grant access to it.
 
@@ -75,6 +75,7 @@ servers:
 tags:
   - { name: streams, description: Create and manage streams and their shards (partitions). }
   - { name: records, description: Append (produce) and read records. }
+  - { name: sql, description: Query streams with SQL. }
   - name: subscriptions
     description: |
       Create and manage subscriptions (consumer groups). A subscription durably tracks which records of a stream its
@@ -552,9 +553,14 @@ paths:
         - `gap` reports records that were trimmed before the client could read them.
         - `checkpoint` reports a new cursor when the position has advanced but no record matched the filter. It is sent
           at most once every 15 seconds.
+        - `skipped` reports a record for which `where` or `select` raised an error.
+        - `warning` reports a likely mistake in `where` or `select`, such as a field that never occurred.
         - `problem` reports an error just before the server closes the connection. Its `retry:` field specifies when to
           reconnect.
         - `end` means that no more records will follow. A client that reconnects after this event receives 204.
+
+        With a SQL filter, NDJSON has the lines `{"skipped":{…}}` and `{"warning":{"message":"…"}}` among its records,
+        and `{"problem":{…}}` before the response is aborted. Blank lines are heartbeats.
       parameters: &read
         - $ref: "#/components/parameters/from"
         - $ref: "#/components/parameters/cursor"
@@ -562,6 +568,8 @@ paths:
         - $ref: "#/components/parameters/maxBytes"
         - $ref: "#/components/parameters/wait"
         - $ref: "#/components/parameters/key"
+        - $ref: "#/components/parameters/where"
+        - $ref: "#/components/parameters/select"
         - $ref: "#/components/parameters/until"
         - $ref: "#/components/parameters/incarnation"
         - $ref: "#/components/parameters/live"
@@ -580,6 +588,15 @@ paths:
               schema: { type: string }
             Millrace-Cursor:
               description: For NDJSON responses, the cursor from which to continue reading.
+              schema: { type: string }
+            Millrace-Skipped-Count:
+              description: For raw values, the number of records for which `where` or `select` raised an error.
+              schema: { type: integer }
+            Millrace-Skipped:
+              description: For raw values, the first of those records, as a JSON array of SkippedRecord.
+              schema: { type: string }
+            Millrace-Warnings:
+              description: For raw values, the first warnings about `where` and `select`, as a JSON array of strings.
               schema: { type: string }
           content:
             application/json:
@@ -746,6 +763,76 @@ paths:
         "406": { $ref: "#/components/responses/Problem" }
         "410": { $ref: "#/components/responses/Problem" }
         "416": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+
+  /v1/sql:
+    post:
+      operationId: runSQL
+      security: [{ token: ["sql:run"] }]
+      tags: [sql]
+      summary: Run a SQL statement
+      description: |
+        Runs one read-only `SELECT` in the dialect of SQLite. Each stream is a table, and the top-level fields of its
+        JSON values are columns. The columns `_key`, `_time`, `_shard`, `_offset`, `_headers` and `_value` hold the rest
+        of a record, and conditions on the first four use indexes. The statement sees the records that existed when it
+        started. The token also needs `streams:read` for each stream.
+
+        The body is a JSON object or the statement itself, so plain `curl -d 'SELECT …'` works.
+
+        A JSON result can have 10,000 rows and 32 MiB. A larger one is an error, so use one of the other formats, which
+        are streamed. If a statement fails after its response has started, NDJSON ends with the line `{"problem":…}`,
+        and both NDJSON and CSV responses are aborted, which HTTP clients report as an error.
+
+        The statement is cancelled when the client disconnects.
+      parameters:
+        - name: format
+          in: query
+          description: The response format. It overrides the `Accept` header.
+          schema: { type: string, enum: [json, ndjson, csv, events] }
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [sql]
+              additionalProperties: false
+              properties:
+                sql: { description: The statement., type: string }
+                params:
+                  description: The values of named parameters (`:name`) as an object, or of positional ones (`?`) as an array.
+                  oneOf: [{ type: object }, { type: array, items: {} }]
+            example: { sql: "SELECT count(*) AS orders FROM orders WHERE total > :least", params: { least: 100 } }
+          text/plain:
+            schema: { type: string }
+            example: SELECT count(*) AS orders FROM orders
+      responses:
+        "200":
+          description: The result.
+          headers:
+            Millrace-Warnings:
+              description: The warnings of an NDJSON or CSV result of up to 256 KiB, as a JSON array of strings.
+              schema: { type: string }
+          content:
+            application/json:
+              schema: { $ref: "#/components/schemas/SQLResult" }
+            application/x-ndjson:
+              schema: { description: "One JSON object for each row, keyed by column name.", type: string }
+            text/csv:
+              schema:
+                description: A header line and the rows. Text that a spreadsheet would run as a formula gets a leading apostrophe.
+                type: string
+            text/event-stream:
+              schema:
+                description: |
+                  Server-sent events with JSON data. `columns` has the column names, and `rows` has an array of rows. Four
+                  times a second, `progress` has `scanned` and `remaining_records`. The last event is `end`, with the
+                  other fields of a JSON result, or `problem`.
+                type: object
+        "400": { $ref: "#/components/responses/Problem" }
+        "406": { $ref: "#/components/responses/Problem" }
+        "415": { $ref: "#/components/responses/Problem" }
+        "422": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
 
   /v1/subscriptions:
@@ -2435,6 +2522,13 @@ paths:
                 ttl:
                   description: The time within which the ticket must first be used, from 1s to 10m. The default is 60s.
                   $ref: "#/components/schemas/Duration"
+                where:
+                  description: |
+                    A SQL condition of up to 2,048 bytes that restricts every read with the ticket, such as
+                    `user = 'ada'`. The reader's own `where` and `select`, and their errors and warnings, see only the
+                    records that match it. It is signed but not encrypted. It requires authentication to be on.
+                  type: string
+                  minLength: 1
             example: { path: /v1/streams/orders/records, ttl: 60s }
       responses:
         "201":
@@ -2934,6 +3028,25 @@ components:
       in: query
       description: Return only records with this key.
       schema: { type: string }
+    where:
+      name: where
+      in: query
+      description: |
+        Return only records that match this SQL condition, such as `total > 100 AND country = 'DE'`. The top-level JSON
+        fields of a record are its columns. The text may have up to 4 KiB, and no subqueries or aggregates. Invalid SQL
+        returns 422 `invalid_sql` before the response starts.
+
+        Cursors advance over records that do not match, and `limit` counts matches. `from=-N` counts all records. A page
+        scans at most 64 MiB, so it may be empty although `up_to_date` is false. Scanned bytes count against the token's
+        byte rate. A node serves at most 4,096 distinct filters on live reads, and then returns 429 `sql_busy`.
+      schema: { type: string, minLength: 1 }
+    select:
+      name: select
+      in: query
+      description: |
+        Replace the value of each record with a JSON object of these SQL expressions, such as `id, total * 2 AS twice`.
+        The shard, offset, timestamp, key and headers remain.
+      schema: { type: string, minLength: 1 }
     until:
       name: until
       in: query
@@ -3223,9 +3336,33 @@ components:
             anyOf:
               - { type: string, maxLength: 255 }
               - { type: "null" }
+    SQLResult:
+      type: object
+      required: [columns, rows, row_count, scanned, elapsed, warnings]
+      additionalProperties: false
+      properties:
+        columns: { type: array, items: { type: string } }
+        rows:
+          description: Each row has one JSON value for each column.
+          type: array
+          items: { type: array, items: {} }
+        row_count: { type: integer }
+        scanned:
+          description: The records and stored bytes that the statement read.
+          type: object
+          required: [records, bytes]
+          additionalProperties: false
+          properties:
+            records: { type: string, pattern: "^[0-9]+$" }
+            bytes: { type: string, pattern: "^[0-9]+$" }
+        elapsed: { $ref: "#/components/schemas/Duration" }
+        warnings:
+          description: Likely mistakes, such as a field that occurs in no record.
+          type: array
+          items: { type: string }
     Scope:
       type: string
-      pattern: "^((streams:(read|append|manage)|subscriptions:(consume|manage)):([A-Za-z0-9][A-Za-z0-9._~-]{0,254}[*]?|[*])|streams:(read|manage):_audit|connectors:admin|cluster:admin|metrics:read|admin)$"
+      pattern: "^((streams:(read|append|manage)|subscriptions:(consume|manage)):([A-Za-z0-9][A-Za-z0-9._~-]{0,254}[*]?|[*])|streams:(read|manage):_audit|connectors:admin|cluster:admin|metrics:read|sql:run|admin)$"
       examples: ["streams:read:orders.*", "subscriptions:consume:mailer", admin]
     Scopes:
       type: array
@@ -3533,6 +3670,20 @@ components:
           maxItems: 32
           items: { $ref: "#/components/schemas/DurationOrZero" }
           default: [1s, 5s, 30s]
+        where: &sub_where
+          description: |
+            A SQL condition of up to 4 KiB. Records that do not match are settled without a delivery. A record for which
+            the filter raises an error is dead-lettered. A change applies to all later deliveries, including
+            redeliveries, and null removes the condition. In a cluster, the request fails with 409
+            `feature_unsupported` while a node runs a version without filters.
+          type: [string, "null"]
+          examples: [total > 100]
+        select: &sub_select
+          description: |
+            SQL expressions of up to 4 KiB, whose results replace each delivered value with a JSON object. The key,
+            headers and offset are unchanged. Null removes the projection.
+          type: [string, "null"]
+          examples: ["id, total"]
         dead_letter: &sub_dead_letter { $ref: "#/components/schemas/DeadLetter" }
         delivery:
           allOf: [ { $ref: "#/components/schemas/Delivery" } ]
@@ -3548,6 +3699,8 @@ components:
         max_in_flight: *sub_max_in_flight
         max_deliveries: *sub_max_deliveries
         backoff: *sub_backoff
+        where: *sub_where
+        select: *sub_select
         dead_letter: *sub_dead_letter
         delivery: { $ref: "#/components/schemas/DeliveryPatch" }
     Delivery:
@@ -3678,6 +3831,8 @@ components:
           description: |
             The time allowed for settling a message. Omitted for webhooks, as are `max_deliveries` and `backoff`.
           $ref: "#/components/schemas/Duration"
+        where: { description: The SQL condition. Omitted if there is none., type: string }
+        select: { description: The SQL projection. Omitted if there is none., type: string }
         max_in_flight: { type: integer, minimum: 1, maximum: 1000000 }
         max_deliveries: { type: integer, minimum: 1, maximum: 1000 }
         backoff:
@@ -3806,6 +3961,14 @@ components:
         records:
           type: array
           items: { $ref: "#/components/schemas/Record" }
+        skipped:
+          description: The records for which `where` or `select` raised an error. Absent if there are none.
+          type: array
+          items: { $ref: "#/components/schemas/SkippedRecord" }
+        warnings:
+          description: Likely mistakes in `where` or `select`, judged by the records that this page scanned. Absent if there are none.
+          type: array
+          items: { type: string }
         cursor: { description: Pass this value as `cursor` to continue reading., type: string }
         up_to_date:
           description: True if no more records were available when the server sent this response.
@@ -3816,14 +3979,22 @@ components:
                 headers: { trace: a }, value: { total: 12.5 } }
           cursor: c1ACAAA8xDej
           up_to_date: true
+    SkippedRecord:
+      type: object
+      required: [shard, offset, message]
+      additionalProperties: false
+      properties:
+        shard: { type: integer, minimum: 0 }
+        offset: { $ref: "#/components/schemas/Offset" }
+        message: { description: The error that the record raised., type: string }
     Event:
       description: |
         One server-sent event. `data` is JSON text. It contains a Record for `record` and `message` events, an array of
-        Records for `batch` events, and a Problem for `problem` events.
+        Records for `batch` events, a SkippedRecord for `skipped` events, and a Problem for `problem` events.
       type: object
       required: [event, data]
       properties:
-        event: { enum: [open, record, message, batch, gap, checkpoint, problem, end] }
+        event: { enum: [open, record, message, batch, gap, checkpoint, skipped, warning, problem, end] }
         data: { type: string }
         id: { description: The cursor from which to resume after this event., type: string }
         retry: { description: The number of milliseconds that the client should wait before reconnecting., type: integer }
@@ -4166,18 +4337,19 @@ components:
             - `dead_letter`: A record cannot be appended to the dead-letter stream.
             - `journal`: The progress of the subscription cannot be written to storage.
             - `log`: The stream cannot be read.
+            - `filter`: The filter cannot be evaluated, for example because no SQL worker can start.
           anyOf:
             - type: object
               required: [reason, detail]
               additionalProperties: false
               properties:
-                reason: { enum: [window, dead_letter, journal, log] }
+                reason: { enum: [window, dead_letter, journal, log, filter] }
                 detail: { type: string }
             - { type: "null" }
         counts:
           description: |
-            `acked` and `redeliveries` are counted since the server started. The other values are counted since the
-            subscription was created.
+            `acked`, `redeliveries` and `filtered` are counted since the server started. The other values are counted
+            since the subscription was created.
           type: object
           required: [acked, redeliveries, dead_letters, dropped, missed]
           additionalProperties: false
@@ -4186,6 +4358,7 @@ components:
             redeliveries: { $ref: "#/components/schemas/UInt64" }
             dead_letters: { $ref: "#/components/schemas/UInt64" }
             dropped: { description: The number of failed records that were discarded because there is no dead-letter stream., $ref: "#/components/schemas/UInt64" }
+            filtered: { description: The number of records that were skipped because they did not match `where`., $ref: "#/components/schemas/UInt64" }
             missed: { description: The number of records that were trimmed before they could be delivered., $ref: "#/components/schemas/UInt64" }
         shards:
           type: array
@@ -4248,6 +4421,10 @@ components:
         unready: { description: "The reason why this node cannot accept appends, or null if it is ready.", type: [string, "null"] }
         warnings: { description: "Conditions that an operator should fix even though this node is still serving requests, as in `/readyz`.", type: array, items: { type: string } }
         remarks: { description: Informational notices that require no action., type: array, items: { type: string } }
+        features:
+          description: The gated features that the store uses, such as `filters`. Versions without them cannot open the store.
+          type: array
+          items: { type: string }
         log_servers:
           description: The NATS servers that store the records. Null for a standalone server.
           anyOf:
@@ -4406,6 +4583,12 @@ components:
         target: { description: "The name of the target in the destination, usually a table. The default is the name of the stream.", type: string }
         namespace: { description: The namespace of the target in the destination., type: [string, "null"] }
         primary_key: { $ref: "#/components/schemas/MemberPaths" }
+        where:
+          description: For a destination, a SQL condition that selects the records to export. Null removes it.
+          type: [string, "null"]
+        select:
+          description: For a destination, SQL expressions whose results replace each value. Null removes them.
+          type: [string, "null"]
         schema:
           description: |
             A JSON Schema for the records, for destinations that need one. If it has no `properties`, the server infers
@@ -4468,7 +4651,11 @@ components:
         ignored_records:
           description: |
             The number of records from a source that were not appended, because they were malformed or their stream is
-            not in `streams`. They also count in `bad_lines`.
+            not in `streams`. They also count in `bad_lines`. For a destination, the number of records that were skipped
+            because its filter raised an error.
+          $ref: "#/components/schemas/UInt64"
+        filtered_records:
+          description: The number of records that a destination skipped because they did not match `where`.
           $ref: "#/components/schemas/UInt64"
         repaired_records:
           description: The number of records from a source that were invalid JSON and were repaired, for example by replacing `NaN` with `null`.
@@ -4552,7 +4739,12 @@ components:
         record: { description: "The index of the invalid record, starting at 0.", type: integer }
         lines: { description: "For an upload, the number of lines that were processed, counted from the start of the body.", type: integer }
         appended: { description: "For an upload, the number of records that the processed lines produced.", type: integer }
-        position: { description: The byte position of the error., $ref: "#/components/schemas/UInt64" }
+        position:
+          description: The position of the error, starting at 0. It counts Unicode code points in SQL, and bytes elsewhere.
+          $ref: "#/components/schemas/UInt64"
+        clause:
+          description: For SQL errors, the text that `position` refers to. `ticket` is the condition that a ticket pins.
+          enum: [sql, where, select, ticket]
         limit: { description: The name of the limit that was exceeded., type: string }
         max: { description: The maximum value that the limit allows., $ref: "#/components/schemas/UInt64" }
         fields: { description: The fields whose values differ from the existing settings., type: array, items: { type: string } }
@@ -4672,6 +4864,12 @@ components:
         - connector_refused
         - connector_program_failed
         - secret_missing
+        - invalid_sql
+        - sql_unknown_stream
+        - sql_failed
+        - sql_limit_exceeded
+        - sql_busy
+        - sql_unavailable
         - token_not_found
         - last_admin
         - trimmed
@@ -4689,6 +4887,7 @@ components:
         - kept_elsewhere
         - node_not_found
         - last_node
+        - feature_unsupported
         - node_unreachable
         - overloaded
         - rate_limited
@@ -4763,6 +4962,12 @@ x-problem-codes:
   connector_refused: { status: 422, title: "Connector rejected the configuration", retryable: false }
   connector_program_failed: { status: 502, title: "Connector program failed", retryable: true }
   secret_missing: { status: 422, title: "No stored secret to keep", retryable: false }
+  invalid_sql: { status: 422, title: "Invalid SQL", retryable: false }
+  sql_unknown_stream: { status: 422, title: "SQL names an unknown stream", retryable: false }
+  sql_failed: { status: 422, title: "SQL raised an error", retryable: false }
+  sql_limit_exceeded: { status: 422, title: "SQL exceeded a limit", retryable: false }
+  sql_busy: { status: 429, title: "Too many SQL statements or filters", retryable: true }
+  sql_unavailable: { status: 503, title: "SQL worker unavailable", retryable: true }
   token_not_found: { status: 404, title: "Token not found", retryable: false }
   last_admin: { status: 409, title: "Cannot remove the last admin token", retryable: false }
   trimmed: { status: 410, title: "Requested records were trimmed", retryable: false }
@@ -4780,6 +4985,7 @@ x-problem-codes:
   kept_elsewhere: { status: 409, title: "Records are not stored on this node", retryable: false }
   node_not_found: { status: 404, title: "Node not found", retryable: false }
   last_node: { status: 409, title: "No other node can take over", retryable: false }
+  feature_unsupported: { status: 409, title: "Not all nodes support the feature", retryable: false }
   node_unreachable: { status: 503, title: "Node unreachable", retryable: true }
   overloaded: { status: 429, title: "Server overloaded", retryable: true }
   rate_limited: { status: 429, title: "Rate limit exceeded", retryable: true }

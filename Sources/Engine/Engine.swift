@@ -20,11 +20,13 @@ public struct EngineSettings: Sendable {
   /// Mixed into ack IDs. Set it to a random number in each process: a restored store repeats its epochs, so that ack
   /// IDs from after the backup would otherwise be issued again.
   public var ackNonce: UInt32 = 0
+  /// Evaluates the filters of subscriptions and sinks. If it is nil, those with a filter deliver nothing.
+  package var filters: (any FilterEvaluator)?
   public init() {}
 }
 
-/// The one entry point that the other modules and embedding programs use. It is large because that interface is. Its
-/// extensions only look up a resource and call the type that does the work, and new logic belongs in those types.
+/// The one entry point that the other modules and embedding programs use. It is large because that interface is. A
+/// typical method looks up a resource and calls the type that does the work. New logic belongs in those types.
 public final class Engine: Sendable {
   let catalog: Catalog
   let meta: any MetaStore
@@ -74,6 +76,10 @@ public final class Engine: Sendable {
           PlacementMonitor(engine: engine, cluster: cluster).start()
           for lane in lanes { lane.execute { IdleShardOpener(engine, on: lane).schedule() } }
         }
+        engine.catalog.features.start(on: lanes[0]) { [weak engine] executor, then in
+          guard let engine else { return then(.stopping) }
+          engine.catalog.catchUp(on: executor, then: then)
+        }
         reply(.success(engine))
       }
     }
@@ -111,7 +117,7 @@ public final class Engine: Sendable {
     self.connectorChanges = connectorChanges
     catalog = Catalog(
       contents, meta: meta, maker: ShardFactory(log: log), index: cluster?.shards, time: time,
-      limits: settings.catalogLimits,
+      limits: settings.catalogLimits, cluster: cluster,
       streamRemoved: { stream in
         services.meters.streamsDeleted.wrappingAdd(1, ordering: .relaxed)
         for shard in stream.shards { services.remove(shard) }

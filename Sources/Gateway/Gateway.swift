@@ -18,6 +18,7 @@ public final class Gateway: Sendable {
   let metrics: GatewayMetrics
   let metricsPage = MetricsPage()
   let monitor = Monitor()
+  let liveFilters = LiveFilterRegistry()
   let tickets = UnusedTickets()
   let audit: AuditTrail
   private let server = Mutex<HTTPServer?>(nil)

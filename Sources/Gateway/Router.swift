@@ -22,7 +22,7 @@ final class Route: Sendable {
   /// The resource that `needs` is checked against.
   let resource: Resource
   /// Whether requests are recorded in the audit trail. This covers routes marked `isAudited`, and all authenticated
-  /// writes except appending and consuming.
+  /// writes except appending, consuming and querying.
   let isAdministrative: Bool
 
   struct Traits: OptionSet {
@@ -43,6 +43,8 @@ final class Route: Sendable {
     static let usesStreams = Traits(rawValue: 32)
     /// With `dry_run=true`, which must be its only parameter, the handler changes nothing. The audit entry says so.
     static let hasDryRun = Traits(rawValue: 64)
+    /// The body may have the content type that `curl -d` sends. This is safe only for a route that changes nothing.
+    static let acceptsForm = Traits(rawValue: 128)
   }
 
   /// The route as used by a server whose `/metrics` requires no authentication.
@@ -92,7 +94,7 @@ final class Route: Sendable {
     isAdministrative =
       traits.contains(.isAudited)
       || method != "GET" && needs != nil && needs != .appendToStreams
-        && needs != .consumeSubscriptions
+        && needs != .consumeSubscriptions && needs != .runSQL
   }
 }
 

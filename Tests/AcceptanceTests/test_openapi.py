@@ -68,7 +68,7 @@ RIGHTS = {
     "consumeSubscriptions": ["subscriptions:consume"], "manageSubscriptions": ["subscriptions:manage"],
     "anyOfSubscriptions": ["subscriptions:consume", "subscriptions:manage"], "connectors": ["connectors:admin"],
     "cluster": ["cluster:admin"], "metrics": ["metrics:read"], "admin": ["admin"], "any": [None],
-    "monitoring": ["metrics:read", "cluster:admin"]}
+    "runSQL": ["sql:run"], "monitoring": ["metrics:read", "cluster:admin"]}
 """How scopes call what routes need."""
 
 

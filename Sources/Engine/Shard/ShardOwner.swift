@@ -6,6 +6,8 @@ import Storage
 import Synchronization
 import Wire
 
+/// Appends, reads, trims and ownership changes stay in one type, because each of them must wait for or interrupt the
+/// same opening, fencing and closing of the log. `ShardCore` makes the decisions about offsets and duplicates.
 final class ShardOwner: LogClient, StoppableOwner {
   private enum State {
     case closed

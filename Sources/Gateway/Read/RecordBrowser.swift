@@ -150,12 +150,13 @@ final class RecordBrowser {
   {
     var steps: Deque<Step> = []
     var bytes = 0
+    var selection = SelectionCursor(nil)
     var encoder = RecordEncoder(shard: shard.index)
     chunk.forEachRecord(from: offsets.lowerBound) { record in
       guard record.offset < offsets.upperBound else { return false }
       var step = Step(
         position: isBackward ? record.offset : record.offset + 1, timestamp: record.timestamp)
-      if filter.matches(record) {
+      if filter.verdict(for: record, &selection) == .match {
         var buffer = ByteBuffer()
         encoder.write(record, into: &buffer)
         bytes += buffer.readableBytes
