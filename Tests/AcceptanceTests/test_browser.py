@@ -250,6 +250,3 @@ def test_a_foreign_page_tails_by_a_ticket_through_a_restart(page, foreign, fresh
     assert server.request("DELETE", "/v1/tokens/root?force=true", headers=root).status == 204
     assert server.request("PUT", "/v1/tokens/root", {"scopes": ["admin"]}).status == 201
     page.wait(f"source.readyState == {CLOSED}", 60)
-
-
-# The interface as a page

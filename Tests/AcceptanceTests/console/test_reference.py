@@ -44,7 +44,8 @@ def test_the_reference_shows_the_whole_description(console, server):
 
     # Every Markdown link is rendered, and has an existing target.
     assert "](" not in page.text_content("#content")
-    links = dict(page.eval_on_selector_all("#content a", "all => all.map(a => [a.textContent, a.getAttribute('href')])"))
+    links = dict(
+        page.eval_on_selector_all("#content a", "all => all.map(a => [a.textContent, a.getAttribute('href')])"))
     assert set(links) == set(re.findall(r"\[([^][]+)\]\((?:#|http)", text))
     assert links["create the first token"] == "#ensureToken" and links["AuditEntry"] == "#schema-AuditEntry"
     anchors = page.eval_on_selector_all("[id]", "all => all.map(one => '#' + one.id)")

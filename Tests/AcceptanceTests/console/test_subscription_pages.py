@@ -107,7 +107,8 @@ def test_inspect_consumers_and_replay_dead_letters(console, server, jobs):
 
 
 def test_seek_and_pause_show_their_effect_first(console, server, jobs):
-    post(server, jobs, "ack", {"ack": [one["ack_id"] for one in post(server, jobs, "pull", {"max_messages": 4})["messages"]]})
+    messages = post(server, jobs, "pull", {"max_messages": 4})["messages"]
+    post(server, jobs, "ack", {"ack": [one["ack_id"] for one in messages]})
     page = console.open(server, f"/console/subscriptions/{jobs}")
     expect(stat(page, "Lag")).to_have_text("6")
     console.screenshot("subscription")
@@ -146,7 +147,8 @@ def test_diagnose_and_repair_a_failing_webhook(console, hook_server, name):
         console.fill({"Name": name, "Delivery": "webhook", "Endpoint URL": receiver.url})
         page.get_by_text("Retries and limits").click()
         console.click("Add header")
-        console.fill({"Retry delays": "1h", "Name of the header": "authorization", "Value of the header": "Key hunter2"})
+        console.fill({"Retry delays": "1h"})
+        console.fill({"Name of the header": "authorization", "Value of the header": "Key hunter2"})
         console.check_accessibility()
         console.screenshot("webhook-create")
         console.click("Create")
