@@ -23,8 +23,16 @@ const EVENTS = {
   draining: ["Draining", "info", ({ node }) => `${node} is handing over its work.`],
   resumed: ["Resumed", "good", ({ node }) => `${node} is back in service.`],
   view: ["Membership", "neutral", ({ nodes }) => `The members are now ${nodes.join(", ")}.`],
-  ownership: ["Ownership", "neutral", data =>
-    (data.node ? `${data.node} owns ${describeWork(data) || "nothing"}.` : describeWork(data) ? `No node owns ${describeWork(data)}.` : "Everything has an owner.")],
+  ownership: [
+    "Ownership",
+    "neutral",
+    data =>
+      data.node
+        ? `${data.node} owns ${describeWork(data) || "nothing"}.`
+        : describeWork(data)
+          ? `No node owns ${describeWork(data)}.`
+          : "Everything has an owner.",
+  ],
   moved: ["Rebalanced", "info", ({ node, stream, shard }) => `Shard ${shard} of ${stream} is moving to ${node}.`],
   superseded: ["Replaced", "bad", ({ node, by }) => `A newer process at ${by} is using the name ${node}.`],
   gap: ["Gap", "warn", () => "Earlier events are no longer available."],
@@ -44,14 +52,24 @@ export function eventsSection(signal, onChange) {
     timer = 0;
     if (signal.aborted) return;
     onChange();
-    update(body, rows.length === 0 ? emptyState("No events yet", "Changes of membership and ownership appear here as they happen.") : table({
-      label: "Cluster events", rows, key: row => row.key,
-      columns: [
-        { title: "Time", cell: ({ at }) => at && h("time", { datetime: at, title: fullTime(at) }, localTime(at).slice(5, 19)) },
-        { title: "Event", secondary: true, cell: row => badge(row.title, row.tone) },
-        { title: "Description", grow: true, wrap: true, cell: row => row.text },
-      ],
-    }));
+    update(
+      body,
+      rows.length === 0
+        ? emptyState("No events yet", "Changes of membership and ownership appear here as they happen.")
+        : table({
+            label: "Cluster events",
+            rows,
+            key: row => row.key,
+            columns: [
+              {
+                title: "Time",
+                cell: ({ at }) => at && h("time", { datetime: at, title: fullTime(at) }, localTime(at).slice(0, 19)),
+              },
+              { title: "Event", secondary: true, cell: row => badge(row.title, row.tone) },
+              { title: "Description", grow: true, wrap: true, cell: row => row.text },
+            ],
+          }),
+    );
   }
 
   follow(request, signal, {
@@ -59,14 +77,27 @@ export function eventsSection(signal, onChange) {
     onEvent(kind, data, id) {
       if (!["open", "problem", "end"].includes(kind)) {
         const [title, tone, describe] = EVENTS[kind] ?? [kind, "neutral", stringify];
-        rows = [{ key: id, at: data.at, title, tone, text: describe(data) }, ...rows.filter(row => row.key !== id)].slice(0, EVENTS_MAX);
+        rows = [
+          { key: id, at: data.at, title, tone, text: describe(data) },
+          ...rows.filter(row => row.key !== id),
+        ].slice(0, EVENTS_MAX);
       }
       timer ||= setTimeout(redraw, REDRAW_MS);
     },
   }).catch(error => {
     clearTimeout(timer);
     replace(state);
-    replace(body, errorState(error, () => navigate()));
+    replace(
+      body,
+      errorState(error, () => navigate()),
+    );
   });
-  return section({ title: "Events", description: `The last ${EVENTS_MAX} events that this node has seen, newest first.`, actions: [state, curlButton(request)] }, body);
+  return section(
+    {
+      title: "Events",
+      description: `The last ${EVENTS_MAX} events that this node has seen, newest first.`,
+      actions: [state, curlButton(request)],
+    },
+    body,
+  );
 }

@@ -29,8 +29,13 @@ import { badge, facts, notice, section, withCode } from "../ui/basics.js";
  * @param {Work} work
  */
 export function describeWork({ shards, subscriptions, connectors }) {
-  return [shards && plural(shards, "shard"), subscriptions && plural(subscriptions, "subscription"), connectors && plural(connectors, "connector")]
-    .filter(Boolean).join(", ");
+  return [
+    shards && plural(shards, "shard"),
+    subscriptions && plural(subscriptions, "subscription"),
+    connectors && plural(connectors, "connector"),
+  ]
+    .filter(Boolean)
+    .join(", ");
 }
 
 /**
@@ -48,10 +53,20 @@ function spareNodes({ view }, nodes) {
 /** @param {ClusterNode} node */
 export function nodeNotice({ id, status, since, reaches_store: reachesStore }) {
   if (status === "dead") {
-    return notice("bad", `Node ${id} went down `, ago(since), ". Restart it. If it was removed permanently, no data is lost, and it leaves this list after three days.");
+    return notice(
+      "bad",
+      `Node ${id} went down `,
+      ago(since),
+      ". Restart it. If it was removed permanently, no data is lost, and it leaves this list after three days.",
+    );
   }
-  if (status === "suspect") return notice("warn", `Node ${id} has stopped responding. It will be marked alive or down within a few seconds.`);
-  return status === "alive" && reachesStore === false && notice("bad", `Node ${id} cannot write to NATS. Check the network between them.`);
+  if (status === "suspect")
+    return notice("warn", `Node ${id} has stopped responding. It will be marked alive or down within a few seconds.`);
+  return (
+    status === "alive" &&
+    reachesStore === false &&
+    notice("bad", `Node ${id} cannot write to NATS. Check the network between them.`)
+  );
 }
 
 /** @param {Cluster} cluster @param {ClusterNode[]} nodes */
@@ -62,18 +77,51 @@ export function healthNotices(cluster, nodes) {
   const isCluster = cluster.store === "nats";
   const problems = [
     unready && notice("bad", `Node ${node} cannot accept appends: ${unready}. Check its log.`),
-    isCluster && !cluster.view && notice("bad", `Node ${node} has not found the other nodes. Check its settings `, h("code", null, "join"), " and ", h("code", null, "cluster-key"), "."),
-    unowned && notice("bad", `No node owns ${unowned}${reason ? `: ${reason}` : ""}. If this lasts longer than 15 seconds, start the missing nodes.`),
+    isCluster &&
+      !cluster.view &&
+      notice(
+        "bad",
+        `Node ${node} has not found the other nodes. Check its settings `,
+        h("code", null, "join"),
+        " and ",
+        h("code", null, "cluster-key"),
+        ".",
+      ),
+    unowned &&
+      notice(
+        "bad",
+        `No node owns ${unowned}${reason ? `: ${reason}` : ""}. If this lasts longer than 15 seconds, start the missing nodes.`,
+      ),
     ...nodes.map(nodeNotice),
-    ...absent.map(server => notice("bad", `NATS server ${server} is unavailable. Restart it.`)),
-    ...warnings.map(text => notice("warn", `Node ${node} reports: `, withCode(text), ".")),
+    // The warnings include each unavailable NATS server.
+    ...warnings.map(text =>
+      notice(
+        absent.some(server => text.includes(server)) ? "bad" : "warn",
+        `Node ${node} reports: `,
+        withCode(text),
+        ".",
+      ),
+    ),
   ].filter(Boolean);
   const spare = spareNodes(cluster, nodes);
-  const tolerance = spare > 0 ? `${plural(spare, "more node")} can fail without an outage.` : "If one more node fails, the cluster becomes unavailable.";
-  return h("div", { class: "notices" },
+  const tolerance =
+    spare > 0
+      ? `${plural(spare, "more node")} can fail without an outage.`
+      : "If one more node fails, the cluster becomes unavailable.";
+  return h(
+    "div",
+    { class: "notices" },
     problems,
-    isCluster && cluster.view && !unready && notice(spare === 0 ? "warn" : problems.length ? "info" : "good", problems.length === 0 && spare > 0 && "The cluster is healthy. ", tolerance),
-    remarks.map(text => notice("info", `Node ${node} reports: `, withCode(text), ".")));
+    isCluster &&
+      cluster.view &&
+      !unready &&
+      notice(
+        spare === 0 ? "warn" : problems.length ? "info" : "good",
+        problems.length === 0 && spare > 0 && "The cluster is healthy. ",
+        tolerance,
+      ),
+    remarks.map(text => notice("info", `Node ${node} reports: `, withCode(text), ".")),
+  );
 }
 
 /** @param {Cluster} cluster */
@@ -82,13 +130,32 @@ export function natsSection({ log_servers: servers }) {
   const { total, copies, absent } = servers;
   const quorum = Math.floor(copies / 2) + 1;
   const spare = copies - absent.length - quorum;
-  return section({ title: "NATS servers" }, h("div", { class: "card" }, facts([
-    ["Status", total === null ? badge("Unknown") : absent.length ? badge(`${total - absent.length} of ${total} available`, "bad")
-      : badge(total === copies ? `All ${total} available` : `No failure known among ${total}`, "good")],
-    absent.length > 0 && ["Unavailable", absent.join(", ")],
-    ["Replication", `${plural(copies, "copy", "copies")} of each record. An append requires ${quorum}.`],
-    // The number of tolerable failures is known only if every server stores every record.
-    total === copies && ["Next failure", spare > 0 ? `${plural(spare, "more server")} can fail without stopping appends.`
-      : spare === 0 ? "Appends stop if one more server fails." : "Too few servers are available, so appends fail."],
-  ])));
+  return section(
+    { title: "NATS servers" },
+    h(
+      "div",
+      { class: "card" },
+      facts([
+        [
+          "Status",
+          total === null
+            ? badge("Unknown")
+            : absent.length
+              ? badge(`${total - absent.length} of ${total} available`, "bad")
+              : badge(total === copies ? `All ${total} available` : `No failure known among ${total}`, "good"),
+        ],
+        absent.length > 0 && ["Unavailable", `${absent.join(", ")}. Restart ${absent.length === 1 ? "it" : "them"}.`],
+        ["Replication", `${plural(copies, "copy", "copies")} of each record. An append requires ${quorum}.`],
+        // The number of tolerable failures is known only if every server stores every record.
+        total === copies && [
+          "Next failure",
+          spare > 0
+            ? `${plural(spare, "more server")} can fail without stopping appends.`
+            : spare === 0
+              ? "Appends stop if one more server fails."
+              : "Too few servers are available, so appends fail.",
+        ],
+      ]),
+    ),
+  );
 }

@@ -33,32 +33,62 @@ function drainButton(node, refresh, small) {
     toast(`Node ${node.id} is back in service.`);
     await refresh();
   };
-  const drain = () => confirmDialog({
-    title: `Drain node ${node.id}?`, submitLabel: "Drain", request: () => request(":drain"), done: refresh,
-    consequences: [
-      describeWork(node) ? `The other nodes take over its ${describeWork(node)}.` : "The node owns nothing now, and is assigned nothing new.",
-      "It still accepts requests and forwards them.",
-      "It stays drained until you resume it or it restarts.",
-    ],
+  const drain = () =>
+    confirmDialog({
+      title: `Drain node ${node.id}?`,
+      submitLabel: "Drain",
+      request: () => request(":drain"),
+      done: refresh,
+      consequences: [
+        describeWork(node)
+          ? `The other nodes take over its ${describeWork(node)}.`
+          : "The node owns nothing now, and is assigned nothing new.",
+        "It still accepts requests and forwards them.",
+        "It stays drained until you resume it or it restarts.",
+      ],
+    });
+  return button(node.draining ? "Resume" : "Drain", node.draining ? resume : drain, {
+    small,
+    label: `${node.draining ? "Resume" : "Drain"} ${node.id}`,
   });
-  return button(node.draining ? "Resume" : "Drain", node.draining ? resume : drain, { small, label: `${node.draining ? "Resume" : "Drain"} ${node.id}` });
 }
 
 /** @param {import("./health.js").Cluster} cluster @param {ClusterNode[]} nodes @param {() => unknown} refresh */
 export function nodesTable(cluster, nodes, refresh) {
   return table({
-    label: "Nodes", rows: nodes, key: node => node.id,
+    label: "Nodes",
+    rows: nodes,
+    key: node => node.id,
     columns: [
       { title: "Node", grow: true, cell: ({ id }) => h("a", { href: href("cluster", id), title: id }, id) },
       { title: "Status", cell: statusBadge },
       { title: "Since", secondary: true, cell: node => ago(node.since) },
-      { title: "Address", secondary: true, cell: ({ address }) => h("div", { class: "clipped", title: address }, address?.replace(/^https?:\/\//, "")) },
-      nodes.some(node => node.zone) && { title: "Zone", secondary: true, cell: ({ zone }) => h("div", { class: "clipped" }, zone) },
+      {
+        title: "Address",
+        secondary: true,
+        cell: ({ address }) => h("div", { class: "clipped", title: address }, address?.replace(/^https?:\/\//, "")),
+      },
+      nodes.some(node => node.zone) && {
+        title: "Zone",
+        secondary: true,
+        cell: ({ zone }) => h("div", { class: "clipped" }, zone),
+      },
       { title: "Version", secondary: true, cell: node => node.version },
-      { title: "Shards", numeric: true, cell: node => [h("progress", { class: "share", max: cluster.shards || 1, value: node.shards, "aria-hidden": true }), count(node.shards)] },
+      {
+        title: "Shards",
+        numeric: true,
+        cell: node => [
+          h("progress", { class: "share", max: cluster.shards || 1, value: node.shards, "aria-hidden": true }),
+          count(node.shards),
+        ],
+      },
       { title: "Subscriptions", numeric: true, secondary: true, cell: node => count(node.subscriptions) },
       { title: "Connectors", numeric: true, secondary: true, cell: node => count(node.connectors) },
-      { title: "Actions", hideTitle: true, cell: node => h("div", { class: "actions" }, drainButton(node, refresh, true)) },
+      {
+        title: "Actions",
+        hideTitle: true,
+        cell: node => h("div", { class: "actions" }, drainButton(node, refresh, true)),
+      },
     ],
   });
 }
@@ -66,11 +96,24 @@ export function nodesTable(cluster, nodes, refresh) {
 /** @param {string} id @param {AbortSignal} signal */
 function shardsSection(id, signal) {
   const request = pageRequest(path`/v1/cluster/nodes/${id}/shards`);
-  return section({ title: "Owned shards", description: "Only streams that your token can access are listed.", actions: curlButton(request) }, listView({
-    signal, label: "Owned shards", load: attempt => call(request, attempt), key: (/** @type {{stream: string, shards: number[]}} */ row) => row.stream,
-    columns: [{ title: "Stream", wrap: true, cell: row => streamLink(row.stream) }, { title: "Shards", wrap: true, cell: row => row.shards.join(", ") }],
-    empty: () => emptyState("No shards to show", "The node owns no shard of a stream that your token can access."),
-  }).node);
+  return section(
+    {
+      title: "Owned shards",
+      description: "Only streams that your token can access are listed.",
+      actions: curlButton(request),
+    },
+    listView({
+      signal,
+      label: "Owned shards",
+      load: attempt => call(request, attempt),
+      key: (/** @type {{stream: string, shards: number[]}} */ row) => row.stream,
+      columns: [
+        { title: "Stream", wrap: true, cell: row => streamLink(row.stream) },
+        { title: "Shards", wrap: true, cell: row => row.shards.join(", ") },
+      ],
+      empty: () => emptyState("No shards to show", "The node owns no shard of a stream that your token can access."),
+    }).node,
+  );
 }
 
 /** @param {import("../core/router.js").Route} route */
@@ -81,19 +124,33 @@ export function nodePage({ name, signal }) {
   /** @type {() => unknown} */
   const refresh = () => content.refresh();
   const content = view({
-    signal, load: attempt => allItems("/v1/cluster/nodes", attempt),
+    signal,
+    load: attempt => allItems("/v1/cluster/nodes", attempt),
     render(/** @type {ClusterNode[]} */ nodes) {
       const node = nodes.find(({ id }) => id === name);
-      update(top, pageHeader({
-        ...title, badges: node && statusBadge(node), actions: node && drainButton(node, refresh, false),
-        description: [node?.address, node?.zone && `zone ${node.zone}`, node?.version && `version ${node.version}`].filter(Boolean).join(" · "),
-      }));
-      if (!node) return emptyState("Node not found", "The cluster has no node with this name. Nodes leave the list three days after they stop.");
+      update(
+        top,
+        pageHeader({
+          ...title,
+          badges: node && statusBadge(node),
+          actions: node && drainButton(node, refresh, false),
+          description: [node?.address, node?.zone && `zone ${node.zone}`, node?.version && `version ${node.version}`]
+            .filter(Boolean)
+            .join(" · "),
+        }),
+      );
+      if (!node)
+        return emptyState(
+          "Node not found",
+          "The cluster has no node with this name. Nodes leave the list three days after they stop.",
+        );
       return [
         nodeNotice(node),
         stats([
-          { label: "Shards", value: count(node.shards) }, { label: "Subscriptions", value: count(node.subscriptions) },
-          { label: "Connectors", value: count(node.connectors) }, { label: "Status changed", value: ago(node.since) },
+          { label: "Shards", value: count(node.shards) },
+          { label: "Subscriptions", value: count(node.subscriptions) },
+          { label: "Connectors", value: count(node.connectors) },
+          { label: "Status changed", value: ago(node.since) },
         ]),
         retain(lifetime => shardsSection(name, lifetime)),
       ];

@@ -31,10 +31,17 @@ export function configurationEditor(schema, initial) {
   /** @param {Record<string, any>} value */
   function showJSON(value) {
     generated = null;
-    replace(node, field({
-      name: "config", label: "Configuration as JSON", type: "textarea", value: pretty(value), attributes: { rows: 16 },
-      hint: "The value **** keeps a stored secret.",
-    }));
+    replace(
+      node,
+      field({
+        name: "config",
+        label: "Configuration as JSON",
+        type: "textarea",
+        value: pretty(value),
+        attributes: { rows: 16 },
+        hint: "The value **** keeps a stored secret.",
+      }),
+    );
   }
 
   /** @returns {Record<string, any>} @throws {FieldError} */
@@ -50,17 +57,21 @@ export function configurationEditor(schema, initial) {
     return reveal(value);
   }
 
-  const toggle = button("Edit as JSON", () => {
-    const form = /** @type {HTMLFormElement} */ (node.closest("form"));
-    showError(form, null);
-    try {
-      if (generated) showJSON(generated.read({ validate: false, conceal }));
-      else replace(node, (generated = schemaForm(schema, read()))?.node);
-      replace(toggle, generated ? "Edit as JSON" : "Edit as a form");
-    } catch (error) {
-      showError(form, error);
-    }
-  }, { small: true });
+  const toggle = button(
+    "Edit as JSON",
+    () => {
+      const form = /** @type {HTMLFormElement} */ (node.closest("form"));
+      showError(form, null);
+      try {
+        if (generated) showJSON(generated.read({ validate: false, conceal }));
+        else replace(node, (generated = schemaForm(schema, read()))?.node);
+        replace(toggle, generated ? "Edit as JSON" : "Edit as a form");
+      } catch (error) {
+        showError(form, error);
+      }
+    },
+    { small: true },
+  );
 
   if (generated) replace(node, generated.node);
   else showJSON(initial);

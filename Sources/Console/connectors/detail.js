@@ -21,10 +21,13 @@ import { missingScopes, pathOf, pathsText, qualifiedName, stateBadge } from "./m
 /** @param {Connector} connector @param {() => unknown} refresh */
 function reset(connector, refresh) {
   confirmDialog({
-    title: "Reset the connector?", submitLabel: "Reset", typeToConfirm: connector.name,
+    title: "Reset the connector?",
+    submitLabel: "Reset",
+    typeToConfirm: connector.name,
     consequences: [
       "Its checkpoints are discarded, and it starts again from the beginning.",
-      connector.kind === "source" ? "Imported records stay in their streams and are appended again, which creates duplicates."
+      connector.kind === "source"
+        ? "Imported records stay in their streams and are appended again, which creates duplicates."
         : "Exported records stay in the destination, and the whole stream is sent again.",
     ],
     request: () => ({ method: "POST", path: pathOf(connector, ":reset") }),
@@ -38,8 +41,13 @@ function reset(connector, refresh) {
 /** @param {Connector} connector @param {string} etag */
 function remove(connector, etag) {
   confirmDialog({
-    title: "Delete the connector?", submitLabel: "Delete", typeToConfirm: connector.name,
-    consequences: ["It stops, and its configuration, checkpoints and log are deleted permanently.", "Records that it has already transferred are not affected."],
+    title: "Delete the connector?",
+    submitLabel: "Delete",
+    typeToConfirm: connector.name,
+    consequences: [
+      "It stops, and its configuration, checkpoints and log are deleted permanently.",
+      "Records that it has already transferred are not affected.",
+    ],
     request: () => ({ method: "DELETE", path: pathOf(connector), headers: { "If-Match": etag } }),
     done() {
       navigate(href("connectors"));
@@ -60,7 +68,8 @@ function actions(connector, etag, refresh) {
   return [
     curlButton({ path: pathOf(connector) }),
     missingScopes(connector).length === 0 && [
-      isPaused ? button("Resume", command(":resume", "Resumed the connector."), { icon: "play", kind: "primary" })
+      isPaused
+        ? button("Resume", command(":resume", "Resumed the connector."), { icon: "play", kind: "primary" })
         : button("Pause", command(":pause", "Paused the connector. Its progress is kept."), { icon: "pause" }),
       button("Restart", command(":restart", "Started a new run from the last checkpoint."), { disabled: isPaused }),
       button("Reset", () => reset(connector, refresh)),
@@ -74,67 +83,130 @@ function warnings(connector) {
   const { name, state, last_error: error, ignored_records: ignored = "0" } = connector;
   const missing = missingScopes(connector);
   return [
-    error && (state === "failed" || state === "backoff") && notice(state === "failed" ? "bad" : "warn",
-      h("p", null, h("strong", null, "The last run failed ", ago(error.at), ". "),
-        state === "failed" ? "Fix the cause, and then restart the connector. " : ["The next attempt is ", ago(connector.next_run_at), ". "],
-        h("a", { href: href("connectors", name, { tab: "log" }) }, "See the log")),
-      h("pre", { class: "excerpt", tabindex: 0, role: "group", "aria-label": "Error message" }, error.message)),
-    ignored !== "0" && notice("warn", `The server did not append ${plural(ignored, "record")} from the source, because they were malformed or their stream is not selected.`),
-    missing.length > 0 && notice("info", "Changing this connector also requires ", h("code", null, missing.join(", ")), "."),
+    error &&
+      (state === "failed" || state === "backoff") &&
+      notice(
+        state === "failed" ? "bad" : "warn",
+        h(
+          "p",
+          null,
+          h("strong", null, "The last run failed ", ago(error.at), ". "),
+          state === "failed"
+            ? "Fix the cause, and then restart the connector. "
+            : ["The next attempt is ", ago(connector.next_run_at), ". "],
+          h("a", { href: href("connectors", name, { tab: "log" }) }, "See the log"),
+        ),
+        h("pre", { class: "excerpt", tabindex: 0, role: "group", "aria-label": "Error message" }, error.message),
+      ),
+    ignored !== "0" &&
+      notice(
+        "warn",
+        `The server did not append ${plural(ignored, "record")} from the source, because they were malformed or their stream is not selected.`,
+      ),
+    missing.length > 0 &&
+      notice("info", "Changing this connector also requires ", h("code", null, missing.join(", ")), "."),
   ];
 }
 
 /** @param {Connector} connector */
 function summary(connector) {
   const { streams, stream, last_error: error, repaired_records: repaired = "0" } = connector;
-  return h("div", { class: "panels" },
-    h("div", { class: "stack" },
-      section({ title: "Details" }, h("div", { class: "card" }, facts([
-        stream ? ["Stream", streamLink(stream)] : null,
-        stream ? ["Target", qualifiedName({ name: connector.target ?? stream, namespace: connector.namespace })] : null,
-        stream ? ["Mode", connector.mode] : null,
-        connector.primary_key?.length ? ["Primary key", pathsText(connector.primary_key)] : null,
-        ["Schedule", connector.schedule],
-        ["Guarantee", connector.guarantee === "exactly_once" ? "Exactly once" : "At least once"],
-        caller.server.mode === "cluster" && ["Node", connector.node],
-        connector.bad_lines !== "0" && ["Invalid output lines", count(connector.bad_lines)],
-        repaired !== "0" && ["Repaired records", count(repaired)],
-        error && ["Last error", ago(error.at)],
-        ["Created", ago(connector.created_at)],
-      ]))),
-      streams && section({ title: "Streams" }, table({
-        label: "Imported streams", rows: streams, key: qualifiedName,
-        columns: [
-          { title: "In the source", wrap: true, cell: qualifiedName },
-          { title: "In Millrace", wrap: true, cell: one => streamLink(one.stream) },
-          { title: "Sync", secondary: true, cell: one => (one.sync_mode === "full_refresh" ? "Full refresh" : one.sync_mode ? "Incremental" : "Default") },
-        ],
-      }))),
-    section({ title: "Configuration" }, connector.config ? jsonView(connector.config, "Configuration")
-      : notice("warn", "The configuration is hidden, because the connector's program did not report which fields are secret.")));
+  return h(
+    "div",
+    { class: "panels" },
+    h(
+      "div",
+      { class: "stack" },
+      section(
+        { title: "Details" },
+        h(
+          "div",
+          { class: "card" },
+          facts([
+            stream ? ["Stream", streamLink(stream)] : null,
+            stream
+              ? ["Target", qualifiedName({ name: connector.target ?? stream, namespace: connector.namespace })]
+              : null,
+            stream ? ["Mode", connector.mode] : null,
+            connector.primary_key?.length ? ["Primary key", pathsText(connector.primary_key)] : null,
+            ["Schedule", connector.schedule],
+            ["Guarantee", connector.guarantee === "exactly_once" ? "Exactly once" : "At least once"],
+            caller.server.mode === "cluster" && ["Node", connector.node],
+            connector.bad_lines !== "0" && ["Invalid output lines", count(connector.bad_lines)],
+            repaired !== "0" && ["Repaired records", count(repaired)],
+            error && ["Last error", ago(error.at)],
+            ["Created", ago(connector.created_at)],
+          ]),
+        ),
+      ),
+      streams &&
+        section(
+          { title: "Streams" },
+          table({
+            label: "Imported streams",
+            rows: streams,
+            key: qualifiedName,
+            columns: [
+              { title: "In the source", wrap: true, cell: qualifiedName },
+              { title: "In Millrace", wrap: true, cell: one => streamLink(one.stream) },
+              {
+                title: "Sync",
+                secondary: true,
+                cell: one =>
+                  one.sync_mode === "full_refresh" ? "Full refresh" : one.sync_mode ? "Incremental" : "Default",
+              },
+            ],
+          }),
+        ),
+    ),
+    section(
+      { title: "Configuration" },
+      connector.config
+        ? jsonView(connector.config, "Configuration")
+        : notice(
+            "warn",
+            "The configuration is hidden, because the connector's program did not report which fields are secret.",
+          ),
+    ),
+  );
 }
 
 /** @param {Connector} connector @param {AbortSignal} signal */
 function checkpointPanel(connector, signal) {
   const request = { path: pathOf(connector, "/state") };
-  return section({ title: "Saved state", description: "The next run resumes from this checkpoint.", actions: curlButton(request) }, view({
-    signal, load: attempt => call(request, attempt),
-    render: ({ checkpoint }) => (checkpoint ? jsonView(checkpoint, "Checkpoint") : emptyState("No checkpoint yet", "The next run starts from the beginning.")),
-  }).node);
+  return section(
+    { title: "Saved state", description: "The next run resumes from this checkpoint.", actions: curlButton(request) },
+    view({
+      signal,
+      load: attempt => call(request, attempt),
+      render: ({ checkpoint }) =>
+        checkpoint
+          ? jsonView(checkpoint, "Checkpoint")
+          : emptyState("No checkpoint yet", "The next run starts from the beginning."),
+    }).node,
+  );
 }
 
 /** @param {import("../core/router.js").Route} route */
 export function connectorPage(route) {
   const retain = retained(route.signal);
   const panels = [
-    { id: "summary", title: "Summary", panel: null }, { id: "log", title: "Log", panel: logPanel },
-    { id: "state", title: "State", panel: checkpointPanel }, { id: "settings", title: "Settings", panel: settingsPanel },
+    { id: "summary", title: "Summary", panel: null },
+    { id: "log", title: "Log", panel: logPanel },
+    { id: "state", title: "State", panel: checkpointPanel },
+    { id: "settings", title: "Settings", panel: settingsPanel },
   ];
   /** @type {() => Promise<unknown>} */
   const refresh = () => page.refresh();
   const page = resourcePage({
-    route, parent: { title: "Connectors", href: href("connectors") }, request: { path: pathOf(route) },
-    header: (/** @type {Connector} */ connector, etag) => ({ badges: stateBadge(connector), description: connector.type, actions: actions(connector, etag, refresh) }),
+    route,
+    parent: { title: "Connectors", href: href("connectors") },
+    request: { path: pathOf(route) },
+    header: (/** @type {Connector} */ connector, etag) => ({
+      badges: stateBadge(connector),
+      description: connector.type,
+      actions: actions(connector, etag, refresh),
+    }),
     render(connector) {
       const offered = panels.filter(({ id }) => id !== "settings" || missingScopes(connector).length === 0);
       const { id, panel } = offered.find(one => one.id === route.query.get("tab")) ?? offered[0];
@@ -142,7 +214,11 @@ export function connectorPage(route) {
         warnings(connector),
         stats([
           { label: "Records", value: count(connector.records), detail: `${bytes(connector.bytes)} since server start` },
-          connector.kind === "destination" && { label: "Lag", value: connector.lag === null ? "–" : count(connector.lag), detail: "unconfirmed records" },
+          connector.kind === "destination" && {
+            label: "Lag",
+            value: connector.lag === null ? "–" : count(connector.lag),
+            detail: "unconfirmed records",
+          },
           { label: "Last checkpoint", value: ago(connector.checkpoint?.at) },
           { label: "Next run", value: ago(connector.next_run_at) },
           { label: "Retries", value: count(connector.restarts), detail: "after a failed run" },

@@ -1,6 +1,6 @@
 // The form that creates or edits a connector, with its connection check and stream discovery.
 import { ApiError, call, path, send } from "../core/api.js";
-import { mergePatch } from "../core/documents.js";
+import { equal, mergePatch } from "../core/documents.js";
 import { h, replace } from "../core/dom.js";
 import { plural } from "../core/format.js";
 import { href, navigate } from "../core/router.js";
@@ -20,22 +20,58 @@ import { streamSelection } from "./stream-selection.js";
 /** @typedef {import("../ui/form.js").Values} Values */
 /** @typedef {{name: string, kind: string, spec: Record<string, any>}} ConnectorType */
 
+const SETTINGS = /** @type {const} */ ([
+  "created_at",
+  "config",
+  "schedule",
+  "streams",
+  "stream",
+  "mode",
+  "target",
+  "namespace",
+  "primary_key",
+]);
+
 /** @type {[string, string][]} */
-const MODES = [["append", "Append every record"], ["append_dedup", "Keep the latest record for each primary key"], ["overwrite", "Replace the target on every run"]];
+const MODES = [
+  ["append", "Append every record"],
+  ["append_dedup", "Keep the latest record for each primary key"],
+  ["overwrite", "Replace the target on every run"],
+];
 
 /** @param {ConnectorType} type @param {Connector} [stored] */
 function destinationFields({ spec }, stored) {
   const supported = spec.supported_destination_sync_modes;
   return [
     streamField({ name: "stream", label: "Stream to export", value: stored?.stream, required: true }),
-    h("div", { class: "columns" },
+    h(
+      "div",
+      { class: "columns" },
       field({ name: "target", label: "Target table", value: stored?.target, placeholder: "The name of the stream" }),
-      field({ name: "namespace", label: "Target namespace", value: stored?.namespace, placeholder: "The destination's default" })),
-    field({ name: "mode", label: "Mode", value: stored?.mode, options: MODES.filter(([mode]) => !supported?.length || supported.includes(mode) || mode === stored?.mode) }),
-    conditional("mode=append_dedup", field({
-      name: "primary_key", label: "Primary key", value: pathsText(stored?.primary_key), required: true, placeholder: "id",
-      hint: "Separate several fields with commas, and nested fields with dots.",
-    })),
+      field({
+        name: "namespace",
+        label: "Target namespace",
+        value: stored?.namespace,
+        placeholder: "The destination's default",
+      }),
+    ),
+    field({
+      name: "mode",
+      label: "Mode",
+      value: stored?.mode,
+      options: MODES.filter(([mode]) => !supported?.length || supported.includes(mode) || mode === stored?.mode),
+    }),
+    conditional(
+      "mode=append_dedup",
+      field({
+        name: "primary_key",
+        label: "Primary key",
+        value: pathsText(stored?.primary_key),
+        required: true,
+        placeholder: "id",
+        hint: "Separate several fields with commas, and nested fields with dots.",
+      }),
+    ),
   ];
 }
 
@@ -43,21 +79,58 @@ function destinationFields({ spec }, stored) {
 function destinationFrom(values, stored) {
   const stream = values.stream.trim();
   return {
-    stream, mode: values.mode, target: values.target.trim() || stream, namespace: values.namespace.trim() || undefined,
-    primary_key: values.mode === "append_dedup" ? pathsFrom(values.primary_key, stored?.primary_key) : stored?.primary_key,
+    stream,
+    mode: values.mode,
+    target: values.target.trim() || stream,
+    namespace: values.namespace.trim() || undefined,
+    primary_key:
+      values.mode === "append_dedup" ? pathsFrom(values.primary_key, stored?.primary_key) : stored?.primary_key,
   };
 }
 
 function scheduleFields(schedule = "continuous") {
-  const kind = ["continuous", "once"].includes(schedule) ? schedule : schedule.startsWith("every ") ? "interval" : "cron";
-  return h("div", { class: "columns" },
-    field({ name: "runs", label: "Run", value: kind, options: [["continuous", "Continuously"], ["once", "Once"], ["interval", "At an interval"], ["cron", "On a cron schedule"]] }),
-    conditional("runs=interval", field({
-      name: "interval", pointer: "/schedule", label: "Interval", required: true, value: kind === "interval" ? schedule.slice(6) : "1h", hint: "Such as 30s, 5m, 1h or 7d.",
-    })),
-    conditional("runs=cron", field({
-      name: "cron", pointer: "/schedule", label: "Cron expression", required: true, value: kind === "cron" ? schedule : "0 3 * * *", hint: "Five fields, in UTC.",
-    })));
+  const kind = ["continuous", "once"].includes(schedule)
+    ? schedule
+    : schedule.startsWith("every ")
+      ? "interval"
+      : "cron";
+  return h(
+    "div",
+    { class: "columns" },
+    field({
+      name: "runs",
+      label: "Run",
+      value: kind,
+      options: [
+        ["continuous", "Continuously"],
+        ["once", "Once"],
+        ["interval", "At an interval"],
+        ["cron", "On a cron schedule"],
+      ],
+    }),
+    conditional(
+      "runs=interval",
+      field({
+        name: "interval",
+        pointer: "/schedule",
+        label: "Interval",
+        required: true,
+        value: kind === "interval" ? schedule.slice(6) : "1h",
+        hint: "Such as 30s, 5m, 1h or 7d.",
+      }),
+    ),
+    conditional(
+      "runs=cron",
+      field({
+        name: "cron",
+        pointer: "/schedule",
+        label: "Cron expression",
+        required: true,
+        value: kind === "cron" ? schedule : "0 3 * * *",
+        hint: "Five fields, in UTC.",
+      }),
+    ),
+  );
 }
 
 /** @param {Values} values */
@@ -90,16 +163,27 @@ async function save(request, createsStreams) {
  */
 function connectorForm(type, signal, stored, etag = "") {
   const schema = type.spec.connectionSpecification ?? {};
-  const configuration = configurationEditor(schema, (stored ? stored.config : initialValue(resolve(schema, schema), schema)) ?? {});
+  const configuration = configurationEditor(
+    schema,
+    (stored ? stored.config : initialValue(resolve(schema, schema), schema)) ?? {},
+  );
   const selection = type.kind === "source" ? streamSelection(stored?.streams ?? []) : null;
 
   /** @param {Values} values */
   function request(values) {
     const name = stored?.name ?? nameFrom(values);
     const settings = {
-      config: configuration.read(), ...selection ? { streams: selection.read(values) } : destinationFrom(values, stored), schedule: scheduleFrom(values),
+      config: configuration.read(),
+      ...(selection ? { streams: selection.read(values) } : destinationFrom(values, stored)),
+      schedule: scheduleFrom(values),
     };
-    if (!stored) return { method: "PUT", path: pathOf({ name }), headers: /** @type {{}} */ ({ "If-None-Match": "*" }), body: { type: type.name, ...settings } };
+    if (!stored)
+      return {
+        method: "PUT",
+        path: pathOf({ name }),
+        headers: /** @type {{}} */ ({ "If-None-Match": "*" }),
+        body: { type: type.name, ...settings },
+      };
     const before = Object.fromEntries(Object.entries(stored).filter(([key]) => key in settings));
     return { method: "PATCH", path: pathOf(stored), headers: { "If-Match": etag }, body: mergePatch(before, settings) };
   }
@@ -117,8 +201,14 @@ function connectorForm(type, signal, stored, etag = "") {
       showError(element, null);
       try {
         const body = { config: configuration.read(), connector: stored?.name };
-        replace(result, h("p", { class: "muted" }, "Waiting for the connector. An unreachable host can take 30 seconds…"));
-        replace(result, show(await call({ method: "POST", path: path`/v1/connector_types/${type.name}` + verb, body }, signal)));
+        replace(
+          result,
+          h("p", { class: "muted" }, "Waiting for the connector. An unreachable host can take 30 seconds…"),
+        );
+        replace(
+          result,
+          show(await call({ method: "POST", path: path`/v1/connector_types/${type.name}` + verb, body }, signal)),
+        );
       } catch (error) {
         replace(result, !(error instanceof FieldError) && notice("bad", /** @type {Error} */ (error).message));
         if (error instanceof FieldError) showError(element, error);
@@ -128,27 +218,57 @@ function connectorForm(type, signal, stored, etag = "") {
   }
 
   const documentation = String(type.spec.documentationUrl ?? "");
-  const body = showSections(h("div", { class: "editor" },
-    !stored && nameField("my-connector"),
-    section({
-      title: "Configuration", actions: configuration.toggle,
-      description: /^https?:\/\//.test(documentation) && h("a", { href: documentation, target: "_blank", rel: "noreferrer" }, "Documentation of this connector"),
-    }, configuration.node, probe("Check connection", ":check", ({ status, message }) =>
-      (status === "succeeded" ? notice("good", "The check succeeded.") : notice("bad", `The check failed: ${message ?? "The connector gave no reason."}`)))),
-    selection
-      ? section({ title: "Streams to import" },
-        probe("Discover streams", ":discover", ({ streams }) => {
-          selection.offer(streams);
-          return h("p", { class: "muted" }, `The source offers ${plural(streams.length, "stream")}.`);
-        }),
-        selection.nodes,
-        can("streams:manage") && field({ name: "create_streams", type: "checkbox", value: true, label: "Create missing Millrace streams with the default settings" }))
-      : section({ title: "Export" }, destinationFields(type, stored)),
-    section({ title: "Schedule", description: stored && "Saving a change that affects the current run restarts it from the last checkpoint." }, scheduleFields(stored?.schedule))));
+  const body = showSections(
+    h(
+      "div",
+      { class: "editor" },
+      !stored && nameField("my-connector"),
+      section(
+        {
+          title: "Configuration",
+          actions: configuration.toggle,
+          description:
+            /^https?:\/\//.test(documentation) &&
+            h("a", { href: documentation, target: "_blank", rel: "noreferrer" }, "Documentation of this connector"),
+        },
+        configuration.node,
+        probe("Check connection", ":check", ({ status, message }) =>
+          status === "succeeded"
+            ? notice("good", "The check succeeded.")
+            : notice("bad", `The check failed: ${message ?? "The connector gave no reason."}`),
+        ),
+      ),
+      selection
+        ? section(
+            { title: "Streams to import" },
+            probe("Discover streams", ":discover", ({ streams }) => {
+              selection.offer(streams);
+              return h("p", { class: "muted" }, `The source offers ${plural(streams.length, "stream")}.`);
+            }),
+            selection.nodes,
+            can("streams:manage") &&
+              field({
+                name: "create_streams",
+                type: "checkbox",
+                value: true,
+                label: "Create missing Millrace streams with the default settings",
+              }),
+          )
+        : section({ title: "Export" }, destinationFields(type, stored)),
+      section(
+        {
+          title: "Schedule",
+          description: stored && "Saving a change that affects the current run restarts it from the last checkpoint.",
+        },
+        scheduleFields(stored?.schedule),
+      ),
+    ),
+  );
 
   /** @type {HTMLFormElement} */
   const element = form({
-    body, submitLabel: stored ? "Save" : "Create and start",
+    body,
+    submitLabel: stored ? "Save" : "Create and start",
     actions: [
       curlButton(() => {
         showError(element, null);
@@ -162,6 +282,11 @@ function connectorForm(type, signal, stored, etag = "") {
       button("Cancel", href("connectors", stored?.name)),
     ],
     async submit(values) {
+      // Pausing or restarting also changes the ETag. Only changed settings are a conflict.
+      if (stored) {
+        const { data, headers } = await send({ path: pathOf(stored) });
+        if (SETTINGS.every(key => equal(data[key], stored[key]))) etag = headers.get("ETag") ?? etag;
+      }
       const { name } = await save(request(values), Boolean(values.create_streams));
       toast(stored ? "Saved the settings." : `Created the connector ${name}.`);
       if (!signal.aborted) navigate(href("connectors", name, { tab: stored ? null : "log" }));
@@ -169,7 +294,11 @@ function connectorForm(type, signal, stored, etag = "") {
   });
   element.classList.add("narrow");
   // Enter in the filter of the streams must not create the connector.
-  element.addEventListener("keydown", event => event.key === "Enter" && /** @type {Element} */ (event.target).matches(".search") && event.preventDefault());
+  element.addEventListener(
+    "keydown",
+    event =>
+      event.key === "Enter" && /** @type {Element} */ (event.target).matches(".search") && event.preventDefault(),
+  );
   return element;
 }
 
@@ -180,8 +309,17 @@ const loadType = (type, signal) => call({ path: path`/v1/connector_types/${type}
 export function newConnectorPage(type, signal) {
   const retain = retained(signal);
   return [
-    pageHeader({ title: "Create a connector", description: type, parent: { title: "Connector types", href: href("connectors", "", { new: "choose" }) } }),
-    view({ signal, everyMs: 0, load: attempt => loadType(type, attempt), render: loaded => retain(() => connectorForm(loaded, signal)) }).node,
+    pageHeader({
+      title: "Create a connector",
+      description: type,
+      parent: { title: "Connector types", href: href("connectors", "", { new: "choose" }) },
+    }),
+    view({
+      signal,
+      everyMs: 0,
+      load: attempt => loadType(type, attempt),
+      render: loaded => retain(() => connectorForm(loaded, signal)),
+    }).node,
   ];
 }
 
@@ -189,7 +327,8 @@ export function newConnectorPage(type, signal) {
 export function settingsPanel(connector, signal) {
   const retain = retained(signal);
   return view({
-    signal, everyMs: 0,
+    signal,
+    everyMs: 0,
     load: attempt => Promise.all([loadType(connector.type, attempt), send({ path: pathOf(connector) }, attempt)]),
     render: ([type, { data, headers }]) => retain(() => connectorForm(type, signal, data, headers.get("ETag") ?? "")),
   }).node;

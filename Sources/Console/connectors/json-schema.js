@@ -17,7 +17,8 @@ export const DEPTH_MAX = 8;
 function combine(base, more) {
   const combined = { ...base, ...more };
   if (base.properties && more.properties) combined.properties = { ...base.properties, ...more.properties };
-  if (Array.isArray(base.required) && Array.isArray(more.required)) combined.required = [...base.required, ...more.required];
+  if (Array.isArray(base.required) && Array.isArray(more.required))
+    combined.required = [...base.required, ...more.required];
   return combined;
 }
 
@@ -39,7 +40,9 @@ export function resolve(node, root, depth = 0) {
   }
   for (const part of Array.isArray(allOf) ? allOf : []) schema = combine(schema, resolve(part, root, depth + 1));
   const listed = oneOf ?? anyOf;
-  const alternatives = (Array.isArray(listed) ? listed : []).map(one => resolve(one, root, depth + 1)).filter(one => one.type !== "null");
+  const alternatives = (Array.isArray(listed) ? listed : [])
+    .map(one => resolve(one, root, depth + 1))
+    .filter(one => one.type !== "null");
   if (alternatives.length === 1) schema = combine(schema, alternatives[0] ?? {});
   schema = combine(schema, own);
   if (alternatives.length > 1) {
@@ -64,7 +67,8 @@ export function kindOf(schema, root) {
   if (schema.airbyte_secret) return "secret";
   if ("const" in schema) return "const";
   if (Array.isArray(schema.enum)) return "enum";
-  if (schema.oneOf) return schema.oneOf.every((/** @type {Schema} */ one) => isObject(one.properties)) ? "variants" : "json";
+  if (schema.oneOf)
+    return schema.oneOf.every((/** @type {Schema} */ one) => isObject(one.properties)) ? "variants" : "json";
   if (schema.type === "boolean" || schema.type === "string") return schema.type;
   if (schema.type === "integer" || schema.type === "number") return "number";
   if (schema.type === "array" && isObject(schema.items)) {
@@ -118,7 +122,8 @@ export function variantIndex(variants, value, root) {
   const scores = variants.map(variant => {
     let score = 0;
     for (const { name, schema, required } of fieldsOf(variant, root)) {
-      const constant = constantOf(schema), given = member(value, name);
+      const constant = constantOf(schema),
+        given = member(value, name);
       if (given === undefined) score -= required ? 0.5 : 0;
       else if (constant === undefined) score += 1;
       else if (equal(constant, given)) score += 1000;
@@ -137,19 +142,26 @@ export function variantIndex(variants, value, root) {
  * @returns {any}
  */
 export function initialValue(schema, root, required = true, depth = 0) {
-  const kind = kindOf(schema, root), preset = schema.default ?? undefined;
+  const kind = kindOf(schema, root),
+    preset = schema.default ?? undefined;
   if (kind === "const") return schema.const;
   if (kind === "secret" || depth > DEPTH_MAX) return undefined;
   if (kind === "variants") {
-    const variants = variantsOf(schema), index = variantIndex(variants, preset, root);
+    const variants = variantsOf(schema),
+      index = variantIndex(variants, preset, root);
     if (index < 0 && !required) return undefined;
     return { ...initialValue(variants[Math.max(index, 0)] ?? {}, root, true, depth + 1), ...(index < 0 ? {} : preset) };
   }
   if (kind !== "object") return preset ?? (required ? constantOf(schema) : undefined);
   if (!required && !isObject(preset)) return undefined;
   const entries = fieldsOf(schema, root).map(field => [
-    field.name, initialValue(field.schema, root, field.required || constantOf(field.schema) !== undefined, depth + 1)]);
-  return { ...Object.fromEntries(entries.filter(([, value]) => value !== undefined)), ...(isObject(preset) ? preset : {}) };
+    field.name,
+    initialValue(field.schema, root, field.required || constantOf(field.schema) !== undefined, depth + 1),
+  ]);
+  return {
+    ...Object.fromEntries(entries.filter(([, value]) => value !== undefined)),
+    ...(isObject(preset) ? preset : {}),
+  };
 }
 
 /**
@@ -161,10 +173,15 @@ export function plainText(html) {
   if (typeof html !== "string") return "";
   /** @type {Record<string, string>} */
   const entities = { lt: "<", gt: ">", amp: "&", quot: '"', "#39": "'", nbsp: " " };
-  return html.slice(0, 4000)
-    .replace(/<a\s[^<>]*?href=["'](https?:[^"'<>]*)["'][^<>]*>([^<]*)<\/a>/gi, (_, url, label) => (label === url ? url : `${label} (${url})`))
-    .replace(/<(br\s*\/?|\/p|\/?[uo]l)>/gi, "\n").replace(/<li>/gi, "\n• ")
+  return html
+    .slice(0, 4000)
+    .replace(/<a\s[^<>]*?href=["'](https?:[^"'<>]*)["'][^<>]*>([^<]*)<\/a>/gi, (_, url, label) =>
+      label === url ? url : `${label} (${url})`,
+    )
+    .replace(/<(br\s*\/?|\/p|\/?[uo]l)>/gi, "\n")
+    .replace(/<li>/gi, "\n• ")
     .replace(/<\/?(b|i|em|strong|code|pre|p|li|tt)>/gi, "")
     .replace(/&(lt|gt|amp|quot|#39|nbsp);/g, (_, name) => entities[name] ?? "")
-    .replace(/\s*\n\s*/g, "\n").trim();
+    .replace(/\s*\n\s*/g, "\n")
+    .trim();
 }

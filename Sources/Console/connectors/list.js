@@ -15,9 +15,12 @@ import { stateBadge } from "./model.js";
 export function connectorList({ query, signal }) {
   let prefix = query.get("prefix") ?? "";
   const request = () => pageRequest("/v1/connectors", { prefix });
-  const createButton = () => button("Create connector", href("connectors", "", { new: "choose" }), { kind: "primary", icon: "plus" });
+  const createButton = () =>
+    button("Create connector", href("connectors", "", { new: "choose" }), { kind: "primary", icon: "plus" });
   const list = listView({
-    signal, label: "Connectors", load: attempt => call(request(), attempt),
+    signal,
+    label: "Connectors",
+    load: attempt => call(request(), attempt),
     key: (/** @type {import("./model.js").Connector} */ connector) => connector.name,
     columns: [
       { title: "Name", grow: true, cell: ({ name }) => h("a", { href: href("connectors", name), title: name }, name) },
@@ -28,17 +31,26 @@ export function connectorList({ query, signal }) {
       { title: "Checkpoint", secondary: true, cell: ({ checkpoint }) => ago(checkpoint?.at) },
       { title: "Next run", secondary: true, cell: connector => ago(connector.next_run_at) },
     ],
-    empty: () => (prefix
-      ? emptyState("No matching connectors", `No name starts with “${prefix}”.`)
-      : emptyState("No connectors yet", "A connector imports records from another system into a stream, or exports a stream to one.", createButton())),
+    empty: () =>
+      prefix
+        ? emptyState("No matching connectors", `No name starts with “${prefix}”.`)
+        : emptyState(
+            "No connectors yet",
+            "A connector imports records from another system into a stream, or exports a stream to one.",
+            createButton(),
+          ),
   });
   return [
     pageHeader({ title: "Connectors", actions: [curlButton(request), createButton()] }),
-    h("div", { class: "toolbar" }, searchBox("Name starts with", prefix, text => {
-      prefix = text;
-      rememberQuery({ prefix, page_token: null });
-      list.refresh();
-    })),
+    h(
+      "div",
+      { class: "toolbar" },
+      searchBox("Name starts with", prefix, text => {
+        prefix = text;
+        rememberQuery({ prefix, page_token: null });
+        list.refresh();
+      }),
+    ),
     list.node,
   ];
 }
@@ -46,19 +58,45 @@ export function connectorList({ query, signal }) {
 /** @param {import("../core/router.js").Route} route */
 export function typeChooser({ signal }) {
   /** @param {{name: string, kind: string}[]} types @param {string} title @param {string} description */
-  const group = (types, title, description) => types.length > 0 && section({ title, description },
-    h("div", { class: "choices" }, types.map(({ name }) =>
-      h("a", { class: "card", href: href("connectors", "", { new: name }) }, h("span", null, name), icon("right")))));
+  const group = (types, title, description) =>
+    types.length > 0 &&
+    section(
+      { title, description },
+      h(
+        "div",
+        { class: "choices" },
+        types.map(({ name }) =>
+          h("a", { class: "card", href: href("connectors", "", { new: name }) }, h("span", null, name), icon("right")),
+        ),
+      ),
+    );
   return [
-    pageHeader({ title: "Choose a connector type", parent: { title: "Connectors", href: href("connectors") }, actions: curlButton({ path: "/v1/connector_types" }) }),
+    pageHeader({
+      title: "Choose a connector type",
+      parent: { title: "Connectors", href: href("connectors") },
+      actions: curlButton({ path: "/v1/connector_types" }),
+    }),
     view({
-      signal, everyMs: 0, load: attempt => allItems("/v1/connector_types", attempt),
+      signal,
+      everyMs: 0,
+      load: attempt => allItems("/v1/connector_types", attempt),
       render: types => [
-        group(types.filter(({ kind }) => kind === "source"), "Sources", "Import records into streams."),
-        group(types.filter(({ kind }) => kind === "destination"), "Destinations", "Export a stream."),
-        types.length === 0 && emptyState("No connector types are registered", [
-          "The operator chooses which programs the server may run. Put one file per type in a directory, and start the server with ",
-          h("code", null, "--connectors DIRECTORY"), "."]),
+        group(
+          types.filter(({ kind }) => kind === "source"),
+          "Sources",
+          "Import records into streams.",
+        ),
+        group(
+          types.filter(({ kind }) => kind === "destination"),
+          "Destinations",
+          "Export a stream.",
+        ),
+        types.length === 0 &&
+          emptyState("No connector types are registered", [
+            "The operator chooses which programs the server may run. Put one file per type in a directory, and start the server with ",
+            h("code", null, "--connectors DIRECTORY"),
+            ".",
+          ]),
       ],
     }).node,
   ];

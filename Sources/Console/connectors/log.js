@@ -21,11 +21,19 @@ const toneOf = level => (/^(error|fatal|critical)/.test(level) ? "bad" : level.s
 
 /** @param {Line} line */
 function lineView({ offset, timestamp, level, message }) {
-  return h("div", { key: offset, class: `log-line ${toneOf(level)}` },
-    h("time", { datetime: timestamp, title: fullTime(timestamp) }, localTime(timestamp).slice(5, 19)),
+  return h(
+    "div",
+    { key: offset, class: `log-line ${toneOf(level)}` },
+    h("time", { datetime: timestamp, title: fullTime(timestamp) }, localTime(timestamp).slice(0, 19)),
     h("span", { class: "log-level" }, level),
-    h("span", null, cut(message, LINE_LENGTH_MAX),
-      message.length > LINE_LENGTH_MAX && h("span", { class: "muted" }, ` … (${count(message.length)} characters in all)`)));
+    h(
+      "span",
+      null,
+      cut(message, LINE_LENGTH_MAX),
+      message.length > LINE_LENGTH_MAX &&
+        h("span", { class: "muted" }, ` … (${count(message.length)} characters in all)`),
+    ),
+  );
 }
 
 /** @param {import("./model.js").Connector} connector @param {AbortSignal} signal */
@@ -38,7 +46,13 @@ export function logPanel(connector, signal) {
   let lines = [];
   let stateBadge = () => badge("Connecting");
   let timer = 0;
-  const output = h("div", { class: "log", tabindex: 0, role: "group", "aria-label": "Log lines", onscroll: () => scheduleRedraw() });
+  const output = h("div", {
+    class: "log",
+    tabindex: 0,
+    role: "group",
+    "aria-label": "Log lines",
+    onscroll: () => scheduleRedraw(),
+  });
   const state = h("span", { role: "status" }, stateBadge());
   const body = h("div", null, output);
 
@@ -48,8 +62,14 @@ export function logPanel(connector, signal) {
     const isFollowing = isForced || output.scrollHeight - output.scrollTop - output.clientHeight < 24;
     update(state, isFollowing ? stateBadge() : badge("Paused: scroll down to follow"));
     if (!isFollowing) return;
-    const shown = lines.filter(line => (!level || toneOf(line.level) !== "neutral") && line.message.toLowerCase().includes(search.toLowerCase()));
-    update(output, shown.map(lineView), shown.length === 0 && h("p", { class: "muted" }, lines.length ? "No line matches." : "The log is empty."));
+    const shown = lines.filter(
+      line => (!level || toneOf(line.level) !== "neutral") && line.message.toLowerCase().includes(search.toLowerCase()),
+    );
+    update(
+      output,
+      shown.map(lineView),
+      shown.length === 0 && h("p", { class: "muted" }, lines.length ? "No line matches." : "The log is empty."),
+    );
     output.scrollTop = output.scrollHeight;
   }
 
@@ -65,23 +85,48 @@ export function logPanel(connector, signal) {
     onEvent(kind, data) {
       if (kind === "end") stateBadge = () => badge("Ended");
       if (kind === "batch") {
-        lines = [...lines, ...data.slice(-LINES_MAX).map((/** @type {any} */ record) => ({ ...record, ...JSON.parse(record.value.text) }))].slice(-LINES_MAX);
+        lines = [
+          ...lines,
+          ...data
+            .slice(-LINES_MAX)
+            .map((/** @type {any} */ record) => ({ ...record, ...JSON.parse(record.value.text) })),
+        ].slice(-LINES_MAX);
       }
       scheduleRedraw();
     },
   }).catch(error => {
     stateBadge = () => badge("Disconnected", "bad");
     redraw();
-    replace(body, errorState(error, () => navigate()));
+    replace(
+      body,
+      errorState(error, () => navigate()),
+    );
   });
 
-  return section({ title: "Log", description: `The last ${LINES_MAX} lines. Secrets are redacted.`, actions: [state, curlButton(request)] },
-    h("div", { class: "toolbar" },
+  return section(
+    {
+      title: "Log",
+      description: `The last ${LINES_MAX} lines. Secrets are redacted.`,
+      actions: [state, curlButton(request)],
+    },
+    h(
+      "div",
+      { class: "toolbar" },
       searchBox("Filter lines", search, text => {
         search = text;
         rememberQuery({ search });
         redraw(true);
       }),
-      segments("Level", "level", [["", "All"], ["warning", "Warnings and errors"]], level)),
-    body);
+      segments(
+        "Level",
+        "level",
+        [
+          ["", "All"],
+          ["warning", "Warnings and errors"],
+        ],
+        level,
+      ),
+    ),
+    body,
+  );
 }

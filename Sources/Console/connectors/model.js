@@ -44,13 +44,18 @@ import { badge } from "../ui/basics.js";
 
 /** @type {Record<string, [string, import("../ui/basics.js").Tone]>} */
 const STATES = {
-  created: ["Starting", "info"], checking: ["Checking", "info"], running: ["Running", "good"], completed: ["Completed", "good"],
-  paused: ["Paused", "neutral"], backoff: ["Retrying", "warn"], failed: ["Failed", "bad"],
+  created: ["Starting", "info"],
+  checking: ["Checking", "info"],
+  running: ["Running", "good"],
+  completed: ["Completed", "good"],
+  paused: ["Paused", "neutral"],
+  backoff: ["Retrying", "warn"],
+  failed: ["Failed", "bad"],
 };
 
 /** @param {Connector} connector */
 export function stateBadge({ state, desired_state: desired }) {
-  return desired === "paused" && state !== "paused" ? badge("Pausing") : badge(...STATES[state] ?? [state]);
+  return desired === "paused" && state !== "paused" ? badge("Pausing") : badge(...(STATES[state] ?? [state]));
 }
 
 /** @param {{name: string}} connector */
@@ -90,5 +95,9 @@ export function pathsText(paths) {
  */
 export function pathsFrom(text, original) {
   if (original && text === pathsText(original)) return original;
-  return text.split(",").map(one => one.trim()).filter(Boolean).map(one => one.split("."));
+  return text
+    .split(",")
+    .map(one => one.trim())
+    .filter(Boolean)
+    .map(one => one.split("."));
 }

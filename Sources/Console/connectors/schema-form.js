@@ -4,8 +4,28 @@ import { h, replace } from "../core/dom.js";
 import { RawJSON, stringify } from "../core/json.js";
 import { button } from "../ui/basics.js";
 import { FieldError } from "../ui/form.js";
-import { DEPTH_MAX, MASK, constantOf, fieldsOf, initialValue, kindOf, plainText, resolve, variantIndex, variantsOf } from "./json-schema.js";
-import { booleanControl, enumControl, jsonControl, labelOf, numberControl, secretControl, slotField, stringControl } from "./schema-inputs.js";
+import {
+  DEPTH_MAX,
+  MASK,
+  constantOf,
+  fieldsOf,
+  initialValue,
+  kindOf,
+  plainText,
+  resolve,
+  variantIndex,
+  variantsOf,
+} from "./json-schema.js";
+import {
+  booleanControl,
+  enumControl,
+  jsonControl,
+  labelOf,
+  numberControl,
+  secretControl,
+  slotField,
+  stringControl,
+} from "./schema-inputs.js";
 
 /** @typedef {import("./schema-inputs.js").Slot} Slot */
 /** @typedef {import("./schema-inputs.js").Control} Control */
@@ -32,7 +52,9 @@ function controlFor(slot) {
     return { node: null, read: () => (value === undefined && required ? constantOf(schema) : value) };
   }
   const [control, accepts] = CONTROLS[kind] ?? [jsonControl, () => true];
-  return slot.depth <= DEPTH_MAX && (value === undefined || value === null || accepts(value)) ? control(slot) : jsonControl(slot);
+  return slot.depth <= DEPTH_MAX && (value === undefined || value === null || accepts(value))
+    ? control(slot)
+    : jsonControl(slot);
 }
 
 /**
@@ -50,24 +72,49 @@ function titleFor(name) {
  * @returns {Control}
  */
 function membersControl({ schema, root, value, pointer, depth }) {
-  const controls = new Map(fieldsOf(schema, root).map(one => [one.name, controlFor({
-    schema: one.schema, root, required: one.required, depth: depth + 1, value: member(value, one.name),
-    title: plainText(one.schema.title) || titleFor(one.name), pointer: `${pointer}/${one.name.replaceAll("~", "~0").replaceAll("/", "~1")}`,
-  })]));
+  const controls = new Map(
+    fieldsOf(schema, root).map(one => [
+      one.name,
+      controlFor({
+        schema: one.schema,
+        root,
+        required: one.required,
+        depth: depth + 1,
+        value: member(value, one.name),
+        title: plainText(one.schema.title) || titleFor(one.name),
+        pointer: `${pointer}/${one.name.replaceAll("~", "~0").replaceAll("/", "~1")}`,
+      }),
+    ]),
+  );
   const others = Object.entries(isObject(value) ? value : {}).filter(([name]) => !controls.has(name));
   return {
     node: [
       [...controls.values()].map(({ node }) => node),
-      others.length > 0 && h("p", { class: "hint" }, `Also set: ${others.map(([name]) => name).join(", ")}. Edit as JSON to change these fields.`),
+      others.length > 0 &&
+        h(
+          "p",
+          { class: "hint" },
+          `Also set: ${others.map(([name]) => name).join(", ")}. Edit as JSON to change these fields.`,
+        ),
     ],
-    read: reading => Object.fromEntries([...[...controls].map(([name, control]) => [name, control.read(reading)]), ...others]
-      .filter(([, entry]) => entry !== undefined)),
+    read: reading =>
+      Object.fromEntries(
+        [...[...controls].map(([name, control]) => [name, control.read(reading)]), ...others].filter(
+          ([, entry]) => entry !== undefined,
+        ),
+      ),
   };
 }
 
 /** @param {Slot} slot @param {...import("../core/dom.js").Child} children */
 function group(slot, ...children) {
-  return h("fieldset", { class: "group" }, h("legend", null, labelOf(slot)), h("p", { class: "hint" }, plainText(slot.schema.description)), children);
+  return h(
+    "fieldset",
+    { class: "group" },
+    h("legend", null, labelOf(slot)),
+    h("p", { class: "hint" }, plainText(slot.schema.description)),
+    children,
+  );
 }
 
 /**
@@ -76,7 +123,8 @@ function group(slot, ...children) {
  * @returns {Control}
  */
 function objectControl(slot) {
-  const create = () => membersControl({ ...slot, value: slot.value ?? initialValue(slot.schema, slot.root, true, slot.depth) });
+  const create = () =>
+    membersControl({ ...slot, value: slot.value ?? initialValue(slot.schema, slot.root, true, slot.depth) });
   if (slot.required) {
     const members = create();
     return { node: group(slot, members.node), read: members.read };
@@ -85,9 +133,16 @@ function objectControl(slot) {
   let members;
   const content = h("div", { class: "nested" });
   const show = () => replace(content, input.checked && (members ??= create()).node);
-  const { node, input } = slotField(slot, { type: "checkbox", value: isObject(slot.value), attributes: { onchange: show } });
+  const { node, input } = slotField(slot, {
+    type: "checkbox",
+    value: isObject(slot.value),
+    attributes: { onchange: show },
+  });
   show();
-  return { node: h("div", null, node, content), read: reading => (input.checked ? members?.read(reading) : slot.value === null ? null : undefined) };
+  return {
+    node: h("div", null, node, content),
+    read: reading => (input.checked ? members?.read(reading) : slot.value === null ? null : undefined),
+  };
 }
 
 /**
@@ -108,15 +163,22 @@ function variantsControl(slot) {
     if (input.value === "") return replace(content);
     const index = Number(input.value);
     const schema = variants[index];
-    controls[index] ??= membersControl({ ...slot, schema, value: index === original ? slot.value : initialValue(schema, slot.root, true, slot.depth) });
+    controls[index] ??= membersControl({
+      ...slot,
+      schema,
+      value: index === original ? slot.value : initialValue(schema, slot.root, true, slot.depth),
+    });
     const description = plainText(schema.description);
     return replace(content, description && h("p", { class: "hint" }, description), controls[index].node);
   }
 
   const titles = variants.map((one, index) => [String(index), plainText(one.title) || `Option ${index + 1}`]);
   const { node, input, error } = slotField(slot, {
-    value: original < 0 ? "" : original, attributes: { onchange: show },
-    options: /** @type {[string, string][]} */ (slot.required && original >= 0 ? titles : [["", slot.required ? "Choose…" : "Not set"], ...titles]),
+    value: original < 0 ? "" : original,
+    attributes: { onchange: show },
+    options: /** @type {[string, string][]} */ (
+      slot.required && original >= 0 ? titles : [["", slot.required ? "Choose…" : "Not set"], ...titles]
+    ),
   });
   show();
   return {
@@ -144,13 +206,27 @@ function choicesControl(slot) {
   /** @type {unknown[]} */
   const listed = resolve(slot.schema.items, slot.root).enum;
   const isIn = (/** @type {unknown[]} */ list, /** @type {unknown} */ item) => list.some(one => equal(one, item));
-  const choices = [...listed, ...stored.filter(item => !isIn(listed, item))].map(item => ({ item, box: h("input", { type: "checkbox", checked: isIn(stored, item) }) }));
+  const choices = [...listed, ...stored.filter(item => !isIn(listed, item))].map(item => ({
+    item,
+    box: h("input", { type: "checkbox", checked: isIn(stored, item) }),
+  }));
   return {
-    node: group(slot, h("div", { class: "checkboxes" }, choices.map(({ item, box }) =>
-      h("label", { class: "row" }, box, typeof item === "string" ? item : stringify(item))))),
+    node: group(
+      slot,
+      h(
+        "div",
+        { class: "checkboxes" },
+        choices.map(({ item, box }) =>
+          h("label", { class: "row" }, box, typeof item === "string" ? item : stringify(item)),
+        ),
+      ),
+    ),
     read() {
       const checked = choices.filter(({ box }) => box.checked).map(({ item }) => item);
-      return arrayValue(slot, [...stored.filter(item => isIn(checked, item)), ...checked.filter(item => !isIn(stored, item))]);
+      return arrayValue(slot, [
+        ...stored.filter(item => isIn(checked, item)),
+        ...checked.filter(item => !isIn(stored, item)),
+      ]);
     },
   };
 }
@@ -169,31 +245,66 @@ function listControl(slot) {
   function add(value, storedIndex) {
     added += 1;
     const title = `${slot.title} ${added}`;
-    const item = { storedIndex, control: controlFor({ ...slot, schema, value, title, required: true, depth: slot.depth + 1, pointer: `${slot.pointer}/${added - 1}` }) };
-    const row = h("div", { class: "item" }, item.control.node, button(null, () => {
-      items = items.filter(one => one !== item);
-      row.remove();
-      addButton.focus();
-    }, { icon: "close", kind: "quiet", label: `Remove ${title}` }));
+    const item = {
+      storedIndex,
+      control: controlFor({
+        ...slot,
+        schema,
+        value,
+        title,
+        required: true,
+        depth: slot.depth + 1,
+        pointer: `${slot.pointer}/${added - 1}`,
+      }),
+    };
+    const row = h(
+      "div",
+      { class: "item" },
+      item.control.node,
+      button(
+        null,
+        () => {
+          items = items.filter(one => one !== item);
+          row.remove();
+          addButton.focus();
+        },
+        { icon: "close", kind: "quiet", label: `Remove ${title}` },
+      ),
+    );
     items.push(item);
     content.append(row);
     return row;
   }
 
-  const addButton = button("Add", () => add(initialValue(schema, slot.root, true, slot.depth), -1).querySelector(/** @type {"input"} */ ("[name]"))?.focus(),
-    { icon: "plus", small: true, label: `Add to ${slot.title}` });
+  const addButton = button(
+    "Add",
+    () =>
+      add(initialValue(schema, slot.root, true, slot.depth), -1)
+        .querySelector(/** @type {"input"} */ ("[name]"))
+        ?.focus(),
+    { icon: "plus", small: true, label: `Add to ${slot.title}` },
+  );
   stored.forEach(add);
   return {
     node: group(slot, content, h("div", null, addButton)),
-    read: reading => arrayValue(slot, items.flatMap(({ control, storedIndex }, index) => {
-      const value = control.read(reading);
-      // The server finds the secret for a mask by the item's position, or else by its unchanged, unique content.
-      const isRecognizable = index === storedIndex || (equal(value, stored[storedIndex]) && stored.filter(one => equal(one, value)).length === 1);
-      if (!isRecognizable && stringify(value).includes(`"${MASK}"`)) {
-        throw new FieldError("", `Enter the secrets of item ${index + 1} of ${slot.title} again. The server cannot match them after an earlier item is removed.`);
-      }
-      return value === undefined ? [] : [value];
-    })),
+    read: reading =>
+      arrayValue(
+        slot,
+        items.flatMap(({ control, storedIndex }, index) => {
+          const value = control.read(reading);
+          // The server finds the secret for a mask by the item's position, or else by its unchanged, unique content.
+          const isRecognizable =
+            index === storedIndex ||
+            (equal(value, stored[storedIndex]) && stored.filter(one => equal(one, value)).length === 1);
+          if (!isRecognizable && stringify(value).includes(`"${MASK}"`)) {
+            throw new FieldError(
+              "",
+              `Enter the secrets of item ${index + 1} of ${slot.title} again. The server cannot match them after an earlier item is removed.`,
+            );
+          }
+          return value === undefined ? [] : [value];
+        }),
+      ),
   };
 }
 
@@ -204,7 +315,15 @@ function listControl(slot) {
  * @returns {Control | null}
  */
 export function schemaForm(root, value) {
-  const slot = { schema: resolve(root, root), root, value, title: "Configuration", pointer: "/config", required: true, depth: 0 };
+  const slot = {
+    schema: resolve(root, root),
+    root,
+    value,
+    title: "Configuration",
+    pointer: "/config",
+    required: true,
+    depth: 0,
+  };
   const kind = kindOf(slot.schema, root);
   return kind === "object" ? membersControl(slot) : kind === "variants" ? variantsControl(slot) : null;
 }

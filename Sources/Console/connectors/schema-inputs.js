@@ -37,7 +37,11 @@ const textOf = value => (typeof value === "string" ? value : stringify(value));
 export function slotField(slot, options) {
   const name = uniqueID();
   const node = field({
-    name, label: labelOf(slot), pointer: slot.pointer, hint: plainText(slot.schema.description), ...options,
+    name,
+    label: labelOf(slot),
+    pointer: slot.pointer,
+    hint: plainText(slot.schema.description),
+    ...options,
     attributes: { "aria-required": slot.required && options.type !== "checkbox" ? true : null, ...options.attributes },
   });
   const input = /** @type {HTMLInputElement} */ (node.querySelector("[name]"));
@@ -53,18 +57,29 @@ export function slotField(slot, options) {
 function textControl(slot, options, convert) {
   const { default: preset, examples } = slot.schema;
   const example = Array.isArray(examples) ? examples[0] : examples;
-  const placeholder = preset !== undefined && preset !== null && preset !== "" ? `Default: ${textOf(preset)}` : example === undefined ? "" : `Example: ${textOf(example)}`;
+  const placeholder =
+    preset !== undefined && preset !== null && preset !== ""
+      ? `Default: ${textOf(preset)}`
+      : example === undefined
+        ? ""
+        : `Example: ${textOf(example)}`;
   const { node, input, error } = slotField(slot, { placeholder, ...options });
   const initial = input.value;
   return {
-    node, input,
+    node,
+    input,
     read(reading) {
       try {
-        const value = input.value === initial ? slot.value : input.value === "" ? undefined : convert(input.value, reading);
+        const value =
+          input.value === initial ? slot.value : input.value === "" ? undefined : convert(input.value, reading);
         if (value === undefined && slot.required && reading.validate) throw new Error(`${slot.title} is required.`);
         return value;
       } catch (cause) {
-        throw error(cause instanceof SyntaxError ? `This is not valid JSON: ${cause.message}` : /** @type {Error} */ (cause).message);
+        throw error(
+          cause instanceof SyntaxError
+            ? `This is not valid JSON: ${cause.message}`
+            : /** @type {Error} */ (cause).message,
+        );
       }
     },
   };
@@ -86,10 +101,15 @@ function matches(pattern, text) {
 /** @param {Slot} slot */
 export function stringControl(slot) {
   const { multiline, pattern, pattern_descriptor: descriptor } = slot.schema;
-  return textControl(slot, { value: slot.value, type: multiline || slot.value?.includes("\n") ? "textarea" : "text" }, (text, { validate }) => {
-    if (validate && !matches(pattern, text)) throw new Error(`The value must have the form ${descriptor ?? pattern}.`);
-    return text;
-  });
+  return textControl(
+    slot,
+    { value: slot.value, type: multiline || slot.value?.includes("\n") ? "textarea" : "text" },
+    (text, { validate }) => {
+      if (validate && !matches(pattern, text))
+        throw new Error(`The value must have the form ${descriptor ?? pattern}.`);
+      return text;
+    },
+  );
 }
 
 /**
@@ -114,7 +134,11 @@ export function numberControl(slot) {
  */
 export function jsonControl(slot) {
   const hint = [plainText(slot.schema.description), "Enter JSON."].filter(Boolean).join(" ");
-  return textControl(slot, { type: "textarea", value: slot.value === undefined ? "" : pretty(slot.value), hint }, parse);
+  return textControl(
+    slot,
+    { type: "textarea", value: slot.value === undefined ? "" : pretty(slot.value), hint },
+    parse,
+  );
 }
 
 /**
@@ -127,8 +151,15 @@ export function enumControl(slot) {
   if (slot.value !== undefined && !choices.some(one => equal(one, slot.value))) choices.push(slot.value);
   const preset = slot.schema.default === undefined || slot.required ? "" : ` (default: ${textOf(slot.schema.default)})`;
   const index = slot.value === undefined ? -1 : choices.findIndex(one => equal(one, slot.value));
-  const options = [["", slot.required ? "Choose…" : `Not set${preset}`], ...choices.map((one, position) => [String(position), textOf(one)])];
-  return textControl(slot, { value: index < 0 ? "" : index, placeholder: undefined, options: /** @type {[string, string][]} */ (options) }, text => choices[Number(text)]);
+  const options = [
+    ["", slot.required ? "Choose…" : `Not set${preset}`],
+    ...choices.map((one, position) => [String(position), textOf(one)]),
+  ];
+  return textControl(
+    slot,
+    { value: index < 0 ? "" : index, placeholder: undefined, options: /** @type {[string, string][]} */ (options) },
+    text => choices[Number(text)],
+  );
 }
 
 /** @param {Slot} slot @returns {Control} */
@@ -148,32 +179,49 @@ export function secretControl(slot) {
   const isText = [slot.schema.type ?? "string"].flat().includes("string");
   /** A password field drops line breaks, which a pasted private key needs. */
   let pasted = "";
-  const control = textControl(slot, {
-    type: slot.schema.multiline ? "textarea" : "password", placeholder: isStored ? "Stored. Leave empty to keep it." : "",
-    attributes: {
-      class: "secret", autocomplete: "new-password",
-      onpaste(/** @type {ClipboardEvent} */ event) {
-        const text = event.clipboardData?.getData("text") ?? "";
-        if (slot.schema.multiline || !/[\r\n]/.test(text.trim())) return;
-        event.preventDefault();
-        control.input.value = pasted = text;
+  const control = textControl(
+    slot,
+    {
+      type: slot.schema.multiline ? "textarea" : "password",
+      placeholder: isStored ? "Stored. Leave empty to keep it." : "",
+      attributes: {
+        class: "secret",
+        autocomplete: "new-password",
+        onpaste(/** @type {ClipboardEvent} */ event) {
+          const text = event.clipboardData?.getData("text") ?? "";
+          if (slot.schema.multiline || !/[\r\n]/.test(text.trim())) return;
+          event.preventDefault();
+          control.input.value = pasted = text;
+        },
       },
     },
-  }, text => {
-    const exact = text === pasted.replace(/[\r\n]/g, "") ? pasted : text;
-    return isText ? exact : parse(exact);
-  });
-  if (!isStored && slot.value !== undefined && slot.value !== null) control.input.placeholder = "Entered. Type to replace it.";
+    text => {
+      const exact = text === pasted.replace(/[\r\n]/g, "") ? pasted : text;
+      return isText ? exact : parse(exact);
+    },
+  );
+  if (!isStored && slot.value !== undefined && slot.value !== null)
+    control.input.placeholder = "Entered. Type to replace it.";
   /** @type {HTMLInputElement} */
   const removal = h("input", { type: "checkbox", onchange: () => (control.input.disabled = removal.checked) });
   if (slot.value !== undefined && slot.value !== null && !slot.required) {
-    control.node.append(h("label", { class: "row hint" }, removal, "Remove this secret", h("span", { class: "visually-hidden" }, `: ${slot.title}`)));
+    control.node.append(
+      h(
+        "label",
+        { class: "row hint" },
+        removal,
+        "Remove this secret",
+        h("span", { class: "visually-hidden" }, `: ${slot.title}`),
+      ),
+    );
   }
   return {
     node: control.node,
     read(reading) {
       const value = removal.checked ? undefined : control.read(reading);
-      return value === undefined || value === null || value === MASK || !reading.conceal ? value : reading.conceal(value);
+      return value === undefined || value === null || value === MASK || !reading.conceal
+        ? value
+        : reading.conceal(value);
     },
   };
 }

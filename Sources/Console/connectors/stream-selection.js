@@ -14,7 +14,12 @@ import { pathsFrom, pathsText, qualifiedName } from "./model.js";
 
 /** @param {string} text */
 function suggestedName(text) {
-  return text.replace(/[^\w.~-]+/g, "_").replace(/^[^A-Za-z0-9]+|_+$/g, "").slice(0, 255) || "imported";
+  return (
+    text
+      .replace(/[^\w.~-]+/g, "_")
+      .replace(/^[^A-Za-z0-9]+|_+$/g, "")
+      .slice(0, 255) || "imported"
+  );
 }
 
 /**
@@ -25,7 +30,7 @@ function suggestedName(text) {
 function streamRow(offer, stored) {
   const id = uniqueID();
   const options = h("div", { class: "columns" });
-  const note = h("span", { class: "badge warn", hidden: true }, "Not in the source");
+  const note = h("span", { class: "badge warn", hidden: true });
   const box = h("input", { type: "checkbox", checked: stored !== undefined, onchange: () => show() });
   const storedCursor = stored?.cursor_field?.length ? [stored.cursor_field] : null;
 
@@ -36,29 +41,68 @@ function streamRow(offer, stored) {
     const modes = offer.supported_sync_modes ?? ["incremental", "full_refresh"];
     const defaultCursor = offer.default_cursor_field?.join(".");
     /** @type {[string, string][]} */
-    const titles = [["incremental", "Incremental"], ["full_refresh", "Full refresh"]];
+    const titles = [
+      ["incremental", "Incremental"],
+      ["full_refresh", "Full refresh"],
+    ];
     const needsCursor = offer.supported_sync_modes && !offer.source_defined_cursor && !defaultCursor;
-    replace(options,
+    replace(
+      options,
       field({ name: `${id}-stream`, label: "Millrace stream", value: stored?.stream ?? suggestedName(offer.name) }),
       field({
-        name: `${id}-mode`, label: "Sync mode", value: stored ? stored.sync_mode ?? "" : needsCursor ? "full_refresh" : modes.includes("incremental") ? "incremental" : "",
-        options: [...stored && !stored.sync_mode ? [/** @type {[string, string]} */ (["", "Default"])] : [], ...titles.filter(([mode]) => modes.includes(mode))],
+        name: `${id}-mode`,
+        label: "Sync mode",
+        value: stored
+          ? (stored.sync_mode ?? "")
+          : needsCursor
+            ? "full_refresh"
+            : modes.includes("incremental")
+              ? "incremental"
+              : "",
+        options: [
+          ...(stored && !stored.sync_mode ? [/** @type {[string, string]} */ (["", "Default"])] : []),
+          ...titles.filter(([mode]) => modes.includes(mode)),
+        ],
       }),
-      modes.includes("incremental") && (storedCursor || !offer.source_defined_cursor)
-        && field({ name: `${id}-cursor`, label: "Cursor field", value: pathsText(storedCursor), placeholder: defaultCursor ?? "For incremental sync" }),
-      field({ name: `${id}-key`, label: "Record key", value: pathsText(stored?.primary_key), placeholder: pathsText(offer.source_defined_primary_key) || "Source's default" }));
+      modes.includes("incremental") &&
+        (storedCursor || !offer.source_defined_cursor) &&
+        field({
+          name: `${id}-cursor`,
+          label: "Cursor field",
+          value: pathsText(storedCursor),
+          placeholder: defaultCursor ?? "For incremental sync",
+        }),
+      field({
+        name: `${id}-key`,
+        label: "Record key",
+        value: pathsText(stored?.primary_key),
+        placeholder: pathsText(offer.source_defined_primary_key) || "Source's default",
+      }),
+    );
   }
 
   show();
   return {
-    offer, box, note, show,
-    node: h("div", { class: "source-stream" }, h("label", { class: "row" }, box, h("span", null, qualifiedName(offer)), note), options),
+    offer,
+    box,
+    note,
+    show,
+    node: h(
+      "div",
+      { class: "source-stream" },
+      h("label", { class: "row" }, box, h("span", null, qualifiedName(offer)), note),
+      options,
+    ),
     /** @param {import("../ui/form.js").Values} values @returns {SourceStream} */
     read(values) {
       const key = pathsFrom(values[`${id}-key`], stored?.primary_key);
       return {
-        name: offer.name, namespace: offer.namespace ?? null, stream: nameFrom(values, `${id}-stream`), sync_mode: values[`${id}-mode`] || null,
-        cursor_field: pathsFrom(values[`${id}-cursor`] ?? "", storedCursor)[0] ?? [], primary_key: key.length || key === stored?.primary_key ? key : null,
+        name: offer.name,
+        namespace: offer.namespace ?? null,
+        stream: nameFrom(values, `${id}-stream`),
+        sync_mode: values[`${id}-mode`] || null,
+        cursor_field: pathsFrom(values[`${id}-cursor`] ?? "", storedCursor)[0] ?? [],
+        primary_key: key.length || key === stored?.primary_key ? key : null,
       };
     },
   };
@@ -72,8 +116,18 @@ export function streamSelection(stored) {
   const search = searchBox("Filter streams", "", text => {
     for (const row of rows) row.node.hidden = !qualifiedName(row.offer).toLowerCase().includes(text.toLowerCase());
   });
-  const toolbar = h("div", { class: "toolbar" }, search, h("div", { class: "actions" }, summary,
-    button("Select all", () => select(true), { small: true }), button("Select none", () => select(false), { small: true })));
+  const toolbar = h(
+    "div",
+    { class: "toolbar" },
+    search,
+    h(
+      "div",
+      { class: "actions" },
+      summary,
+      button("Select all", () => select(true), { small: true }),
+      button("Select none", () => select(false), { small: true }),
+    ),
+  );
   const selected = () => rows.filter(({ box }) => box.checked);
 
   function summarize() {
@@ -101,20 +155,31 @@ export function streamSelection(stored) {
      * @param {Offer} own
      * @param {Offer} offered
      */
-    const matches = (own, offered) => own.name === offered.name && (!own.namespace || own.namespace === offered.namespace);
-    for (const row of kept) row.note.hidden = offers.some(one => matches(row.offer, one));
+    const matches = (own, offered) =>
+      own.name === offered.name && (!own.namespace || own.namespace === offered.namespace);
+    for (const row of kept) {
+      row.note.hidden = offers.some(one => matches(row.offer, one));
+      replace(row.note, !row.note.hidden && "Not in the source");
+    }
     rows = [...kept, ...offers.filter(one => !kept.some(row => matches(row.offer, one))).map(one => streamRow(one))];
-    replace(list, rows.map(({ node }) => node));
+    replace(
+      list,
+      rows.map(({ node }) => node),
+    );
     summarize();
   }
 
   /** @param {import("../ui/form.js").Values} values */
   function read(values) {
-    if (selected().length === 0) throw new FieldError("", "Select at least one stream. Use “Discover streams” to list the streams of the source.");
+    if (selected().length === 0)
+      throw new FieldError("", "Select at least one stream. Use “Discover streams” to list the streams of the source.");
     return selected().map(row => row.read(values));
   }
 
-  replace(list, rows.map(({ node }) => node));
+  replace(
+    list,
+    rows.map(({ node }) => node),
+  );
   summarize();
   return { nodes: [toolbar, list], offer, read };
 }

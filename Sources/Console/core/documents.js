@@ -22,7 +22,10 @@ export function member(object, name) {
  */
 export function lookUp(root, pointer) {
   if (!pointer.startsWith("#")) return undefined;
-  return pointer.split("/").slice(1).reduce((node, key) => node?.[key.replaceAll("~1", "/").replaceAll("~0", "~")], root);
+  return pointer
+    .split("/")
+    .slice(1)
+    .reduce((node, key) => node?.[key.replaceAll("~1", "/").replaceAll("~0", "~")], root);
 }
 
 /**
@@ -32,7 +35,8 @@ export function lookUp(root, pointer) {
  * @returns {boolean}
  */
 export function equal(a, b) {
-  if (Array.isArray(a) && Array.isArray(b)) return a.length === b.length && a.every((item, index) => equal(item, b[index]));
+  if (Array.isArray(a) && Array.isArray(b))
+    return a.length === b.length && a.every((item, index) => equal(item, b[index]));
   if (!isObject(a) || !isObject(b)) return JSON.stringify(a) === JSON.stringify(b);
   return [...Object.keys(a), ...Object.keys(b)].every(name => equal(member(a, name), member(b, name)));
 }
@@ -45,9 +49,12 @@ export function equal(a, b) {
  * @returns {Record<string, any>}
  */
 export function mergePatch(before, after) {
-  return Object.fromEntries([...new Set([...Object.keys(after), ...Object.keys(before)])].flatMap(name => {
-    const old = member(before, name), value = member(after, name);
-    if (equal(old ?? null, value ?? null)) return [];
-    return [[name, isObject(old) && isObject(value) ? mergePatch(old, value) : value ?? null]];
-  }));
+  return Object.fromEntries(
+    [...new Set([...Object.keys(after), ...Object.keys(before)])].flatMap(name => {
+      const old = member(before, name),
+        value = member(after, name);
+      if (equal(old ?? null, value ?? null)) return [];
+      return [[name, isObject(old) && isObject(value) ? mergePatch(old, value) : (value ?? null)]];
+    }),
+  );
 }

@@ -51,12 +51,19 @@ function entryDetails(entry) {
     ["Request", h("span", { class: "mono" }, `${entry.method} ${entry.path}`)],
     entry.target ? ["Target", h("span", { class: "mono" }, entry.target)] : null,
     ["Operation", h("a", { href: `/docs#${encodeURIComponent(entry.operation)}` }, entry.operation || "Unknown")],
-    ["Result", entry.status === null ? "The client disconnected first. The request may have been applied." : [entry.status, entry.code && ` ${entry.code}`]],
+    [
+      "Result",
+      entry.status === null
+        ? "The client disconnected first. The request may have been applied."
+        : [entry.status, entry.code && ` ${entry.code}`],
+    ],
     ["Token", entry.token ?? "None"],
     ["Client address", entry.address ?? "None: written by the command line"],
     ["Node", entry.node],
     ["Request ID", h("span", { class: "mono" }, entry.request_id)],
-    entry.refusals_omitted ? ["Not recorded", `${plural(entry.refusals_omitted, "rejected request")} before this one`] : null,
+    entry.refusals_omitted
+      ? ["Not recorded", `${plural(entry.refusals_omitted, "rejected request")} before this one`]
+      : null,
     entry.entries_lost ? ["Only in the node's log", `${plural(entry.entries_lost, "request")} before this one`] : null,
   ]);
 }
@@ -68,13 +75,37 @@ function filterForm(query) {
   const onsubmit = event => {
     event.preventDefault();
     const values = valuesOf(event.currentTarget);
-    navigate(href("audit", "", { search: values.search.trim(), result: values.result, before: values.before && timeFrom(values, "before") }));
+    navigate(
+      href("audit", "", {
+        search: values.search.trim(),
+        result: values.result,
+        before: values.before && timeFrom(values, "before"),
+      }),
+    );
   };
-  return h("form", { class: "filters", role: "search", onsubmit },
-    field({ name: "search", label: "Search", type: "search", value: query.get("search"), placeholder: "Token, path, address or request ID" }),
-    field({ name: "result", label: "Result", value: query.get("result"), options: [["", "All"], ["failed", "Failed"], ["succeeded", "Succeeded"]] }),
+  return h(
+    "form",
+    { class: "filters", role: "search", onsubmit },
+    field({
+      name: "search",
+      label: "Search",
+      type: "search",
+      value: query.get("search"),
+      placeholder: "Token, path, address or request ID",
+    }),
+    field({
+      name: "result",
+      label: "Result",
+      value: query.get("result"),
+      options: [
+        ["", "All"],
+        ["failed", "Failed"],
+        ["succeeded", "Succeeded"],
+      ],
+    }),
     timeField({ name: "before", label: "Before", value: Number.isNaN(Date.parse(before)) ? null : before }),
-    h("button", { type: "submit", class: "button" }, "Apply"));
+    h("button", { type: "submit", class: "button" }, "Apply"),
+  );
 }
 
 /** @param {import("../core/router.js").Route} route */
@@ -87,11 +118,25 @@ export default function audit({ query, signal }) {
    * The log has one shard, so an offset serves as the page token.
    * @param {string} from
    */
-  const request = from => ({ path: "/v1/streams/_audit/records:browse", query: { shard: 0, from, limit: isFiltered ? 1000 : PAGE_SIZE } });
+  const request = from => ({
+    path: "/v1/streams/_audit/records:browse",
+    query: { shard: 0, from, limit: isFiltered ? 1000 : PAGE_SIZE },
+  });
 
   /** @param {Entry} entry */
   function matches(entry) {
-    const text = [entry.token, entry.method, entry.path, entry.operation, entry.status, entry.code, entry.address, entry.request_id].join(" ").toLowerCase();
+    const text = [
+      entry.token,
+      entry.method,
+      entry.path,
+      entry.operation,
+      entry.status,
+      entry.code,
+      entry.address,
+      entry.request_id,
+    ]
+      .join(" ")
+      .toLowerCase();
     return words.every(word => text.includes(word)) && (!result || isFailure(entry) === (result === "failed"));
   }
 
@@ -113,25 +158,65 @@ export default function audit({ query, signal }) {
       searched += used;
       from = used > 0 && (hasOlder || used < records.length) ? records[used - 1].offset : "";
     }
-    const summary = isFiltered && `Searched ${plural(searched, "entry", "entries")}.${from ? " The next page continues with older ones." : ""}`;
+    const summary =
+      isFiltered &&
+      `Searched ${plural(searched, "entry", "entries")}.${from ? " The next page continues with older ones." : ""}`;
     return { items, next_page_token: from, summary };
   }
 
   const list = listView({
-    signal, label: "Audit log", load, everyMs: isFiltered ? 0 : 5000, key: entry => entry.offset, details: entryDetails,
+    signal,
+    label: "Audit log",
+    load,
+    everyMs: isFiltered ? 0 : 5000,
+    key: entry => entry.offset,
+    details: entryDetails,
     columns: [
-      { title: "Time", secondary: true, cell: ({ time }) => h("time", { datetime: time, title: fullTime(time) }, localTime(time).slice(0, 19)) },
-      { title: "Token", secondary: true, cell: ({ token }) => (token === null ? h("span", { class: "muted" }, "None")
-        : h("a", { class: "clipped", href: withQuery({ search: token, page_token: null, open: null }), title: token }, token)) },
-      { title: "Request", grow: true, cell: entry => h("span", { class: "mono", title: entry.path }, `${entry.method} ${entry.path}`) },
+      {
+        title: "Time",
+        secondary: true,
+        cell: ({ time }) => h("time", { datetime: time, title: fullTime(time) }, localTime(time).slice(0, 19)),
+      },
+      {
+        title: "Token",
+        secondary: true,
+        cell: ({ token }) =>
+          token === null
+            ? h("span", { class: "muted" }, "None")
+            : h(
+                "a",
+                { class: "clipped", href: withQuery({ search: token, page_token: null, open: null }), title: token },
+                token,
+              ),
+      },
+      {
+        title: "Request",
+        grow: true,
+        cell: entry => h("span", { class: "mono", title: entry.path }, `${entry.method} ${entry.path}`),
+      },
       { title: "Result", cell: resultBadges },
       { title: "Address", secondary: true, cell: entry => entry.address },
     ],
-    empty: () => (isFiltered || start !== "tail" ? emptyState("No matching entries", "No entry in this part of the log matches.", button("Clear the filters", href("audit")))
-      : emptyState("No entries yet", ["The server records administrative requests once a token exists, or if it runs with ", h("code", null, "--audit"), "."])),
+    empty: () =>
+      isFiltered || start !== "tail"
+        ? emptyState(
+            "No matching entries",
+            "No entry in this part of the log matches.",
+            button("Clear the filters", href("audit")),
+          )
+        : emptyState("No entries yet", [
+            "The server records administrative requests once a token exists, or if it runs with ",
+            h("code", null, "--audit"),
+            ".",
+          ]),
   });
   return [
-    pageHeader({ title: "Audit log", description: "Administrative requests, including rejected ones.", actions: curlButton(request(start)) }),
-    filterForm(query), list.node,
+    pageHeader({
+      title: "Audit log",
+      description: "Administrative requests, including rejected ones.",
+      actions: curlButton(request(start)),
+    }),
+    filterForm(query),
+    list.node,
   ];
 }

@@ -24,11 +24,25 @@ function standalone(cluster, node) {
       { label: "Subscriptions", value: count(node.subscriptions) },
       { label: "Connectors", value: count(node.connectors) },
     ]),
-    section({ title: "This server" }, h("div", { class: "card" }, facts([
-      ["Node name", node.id], ["Storage", "Local disk"], node.version ? ["Version", node.version] : null, ["Started", ago(node.since)],
-    ]))),
-    notice("info", "A single server has no failover, so take regular backups. To replicate the data, move it to a cluster of three or more nodes with ",
-      h("code", null, "millrace migrate"), "."),
+    section(
+      { title: "This server" },
+      h(
+        "div",
+        { class: "card" },
+        facts([
+          ["Node name", node.id],
+          ["Storage", "Local disk"],
+          node.version ? ["Version", node.version] : null,
+          ["Started", ago(node.since)],
+        ]),
+      ),
+    ),
+    notice(
+      "info",
+      "A single server has no failover, so take regular backups. To replicate the data, move it to a cluster of three or more nodes with ",
+      h("code", null, "millrace migrate"),
+      ".",
+    ),
   ];
 }
 
@@ -42,9 +56,16 @@ function clustered(cluster, nodes, refresh) {
     stats([
       { label: "Cluster", value: cluster.id, detail: `as seen by ${cluster.node}` },
       { label: "Nodes in service", value: `${serving.length} of ${members.length}` },
-      { label: "Shards", value: count(cluster.shards), detail: unowned ? `${count(unowned)} without an owner` : "all have an owner" },
+      {
+        label: "Shards",
+        value: count(cluster.shards),
+        detail: unowned ? `${count(unowned)} without an owner` : "all have an owner",
+      },
     ]),
-    section({ title: "Nodes", actions: curlButton({ path: "/v1/cluster/nodes" }) }, nodesTable(cluster, nodes, refresh)),
+    section(
+      { title: "Nodes", actions: curlButton({ path: "/v1/cluster/nodes" }) },
+      nodesTable(cluster, nodes, refresh),
+    ),
     natsSection(cluster),
   ];
 }
@@ -58,10 +79,15 @@ export default function clusterPage(route) {
   const content = view({
     signal: route.signal,
     load: signal => Promise.all([call({ path: "/v1/cluster" }, signal), allItems("/v1/cluster/nodes", signal)]),
-    render: ([cluster, nodes]) => (cluster.store === "file" ? standalone(cluster, nodes[0]) : clustered(cluster, nodes, refresh)),
+    render: ([cluster, nodes]) =>
+      cluster.store === "file" ? standalone(cluster, nodes[0]) : clustered(cluster, nodes, refresh),
   });
   return [
-    pageHeader({ title: "Cluster", description: !isCluster && "Millrace is running as a single server.", actions: curlButton({ path: "/v1/cluster" }) }),
+    pageHeader({
+      title: "Cluster",
+      description: !isCluster && "Millrace is running as a single server.",
+      actions: curlButton({ path: "/v1/cluster" }),
+    }),
     content.node,
     isCluster && eventsSection(route.signal, refresh),
   ];

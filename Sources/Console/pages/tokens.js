@@ -17,14 +17,20 @@ const SCOPES_SHOWN = 3;
 
 /** @param {Token} token */
 function badges({ id, expires_at: expiry }) {
-  return [expiry && Date.parse(expiry) <= serverNow() ? badge("Expired", "bad") : badge("Active", "good"), id === caller.name && [" ", badge("You", "info")]];
+  return [
+    expiry && Date.parse(expiry) <= serverNow() ? badge("Expired", "bad") : badge("Active", "good"),
+    id === caller.name && [" ", badge("You", "info")],
+  ];
 }
 
 /** @param {Token} token */
 function scopeList({ scopes }) {
-  return h("div", { class: "row" },
+  return h(
+    "div",
+    { class: "row" },
     scopes.slice(0, SCOPES_SHOWN).map(scope => h("code", { class: "clipped", title: scope }, scope)),
-    scopes.length > SCOPES_SHOWN && h("span", { class: "muted" }, `and ${scopes.length - SCOPES_SHOWN} more`));
+    scopes.length > SCOPES_SHOWN && h("span", { class: "muted" }, `and ${scopes.length - SCOPES_SHOWN} more`),
+  );
 }
 
 /** @param {import("../core/router.js").Route} route */
@@ -33,7 +39,10 @@ function tokenList({ query, signal }) {
   const request = () => pageRequest("/v1/tokens", { prefix });
   const createButton = () => button("Create token", createToken, { kind: "primary", icon: "plus" });
   const list = listView({
-    signal, label: "Tokens", load: attempt => call(request(), attempt), key: (/** @type {Token} */ token) => token.id,
+    signal,
+    label: "Tokens",
+    load: attempt => call(request(), attempt),
+    key: (/** @type {Token} */ token) => token.id,
     columns: [
       { title: "Name", cell: ({ id }) => h("a", { class: "clipped", href: href("tokens", id), title: id }, id) },
       { title: "Status", cell: badges },
@@ -41,21 +50,36 @@ function tokenList({ query, signal }) {
       { title: "Expires", secondary: true, cell: token => (token.expires_at ? ago(token.expires_at) : "Never") },
       { title: "Created", secondary: true, cell: token => ago(token.created_at) },
     ],
-    empty: () => (prefix ? emptyState("No matching tokens", `No name starts with “${prefix}”.`) : emptyState("No tokens yet",
-      caller.authentication ? "A token lets a client use the API with the scopes that you choose."
-        : "Authentication is off, so every client that can reach this server has full access. Creating the first token turns it on.",
-      createButton())),
+    empty: () =>
+      prefix
+        ? emptyState("No matching tokens", `No name starts with “${prefix}”.`)
+        : emptyState(
+            "No tokens yet",
+            caller.authentication
+              ? "A token lets a client use the API with the scopes that you choose."
+              : "Authentication is off, so every client that can reach this server has full access. Creating the first token turns it on.",
+            createButton(),
+          ),
   });
   return [
     pageHeader({
-      title: "Tokens", actions: [curlButton(request), createButton()],
-      description: !can("streams:read", "_audit") && ["To see the audit log, use a token with the scope ", h("code", null, "streams:read:_audit"), "."],
+      title: "Tokens",
+      actions: [curlButton(request), createButton()],
+      description: !can("streams:read", "_audit") && [
+        "To see the audit log, use a token with the scope ",
+        h("code", null, "streams:read:_audit"),
+        ".",
+      ],
     }),
-    h("div", { class: "toolbar" }, searchBox("Name starts with", prefix, text => {
-      prefix = text;
-      rememberQuery({ prefix, page_token: null });
-      list.refresh();
-    })),
+    h(
+      "div",
+      { class: "toolbar" },
+      searchBox("Name starts with", prefix, text => {
+        prefix = text;
+        rememberQuery({ prefix, page_token: null });
+        list.refresh();
+      }),
+    ),
     list.node,
   ];
 }
@@ -63,22 +87,58 @@ function tokenList({ query, signal }) {
 /** @param {Token} token */
 function tokenDetails({ scopes, limits = {}, labels, secrets, expires_at: expiry, created_at: creation }) {
   return [
-    section({ title: "Scopes" }, table({
-      label: "Scopes", rows: scopes, key: scope => scope,
-      columns: [{ title: "Scope", wrap: true, cell: scope => h("code", null, scope) }, { title: "Permission", wrap: true, cell: describeScope }],
-    })),
-    h("div", { class: "panels" },
-      section({ title: "Details" }, h("div", { class: "card" }, facts([
-        ["Created", fullTime(creation)],
-        ["Expires", expiry ? fullTime(expiry) : "Never"],
-        ["Current secret", ["Generated ", ago(secrets[0]?.created_at)]],
-        secrets[1] && ["Previous secret", ["Expires ", ago(secrets[1].expires_at)]],
-        Object.keys(labels).length > 0 && ["Labels", h("pre", null, Object.entries(labels).map(pair => pair.join("=")).join("\n"))],
-      ]))),
-      section({ title: "Limits" }, h("div", { class: "card" }, facts(LIMITS.map(({ key, label, isSize }) => {
-        const limit = limits[key];
-        return [label, limit ? (isSize ? bytes : count)(limit) : "No limit"];
-      }))))),
+    section(
+      { title: "Scopes" },
+      table({
+        label: "Scopes",
+        rows: scopes,
+        key: scope => scope,
+        columns: [
+          { title: "Scope", wrap: true, cell: scope => h("code", null, scope) },
+          { title: "Permission", wrap: true, cell: describeScope },
+        ],
+      }),
+    ),
+    h(
+      "div",
+      { class: "panels" },
+      section(
+        { title: "Details" },
+        h(
+          "div",
+          { class: "card" },
+          facts([
+            ["Created", fullTime(creation)],
+            ["Expires", expiry ? fullTime(expiry) : "Never"],
+            ["Current secret", ["Generated ", ago(secrets[0]?.created_at)]],
+            secrets[1] && ["Previous secret", ["Expires ", ago(secrets[1].expires_at)]],
+            Object.keys(labels).length > 0 && [
+              "Labels",
+              h(
+                "pre",
+                null,
+                Object.entries(labels)
+                  .map(pair => pair.join("="))
+                  .join("\n"),
+              ),
+            ],
+          ]),
+        ),
+      ),
+      section(
+        { title: "Limits" },
+        h(
+          "div",
+          { class: "card" },
+          facts(
+            LIMITS.map(({ key, label, isSize }) => {
+              const limit = limits[key];
+              return [label, limit ? (isSize ? bytes : count)(limit) : "No limit"];
+            }),
+          ),
+        ),
+      ),
+    ),
   ];
 }
 
@@ -89,7 +149,10 @@ export default function tokens(route) {
   const refresh = () => page.refresh();
   const request = { path: pathOf(route.name) };
   const page = resourcePage({
-    route, request, parent: { title: "Tokens", href: href("tokens") }, render: tokenDetails,
+    route,
+    request,
+    parent: { title: "Tokens", href: href("tokens") },
+    render: tokenDetails,
     header: (token, etag) => ({
       badges: badges(token),
       actions: [

@@ -51,13 +51,22 @@ export class Description {
   /** @param {string} tag @returns {Operation[]} */
   operations(tag) {
     return Object.entries(this.document.paths).flatMap(([path, item]) =>
-      Object.entries(item).filter(([, definition]) => definition.tags?.includes(tag)).map(([method, definition]) => ({
-        id: definition.operationId, method: method.toUpperCase(), path, definition,
-        parameters: [...item.parameters ?? [], ...definition.parameters ?? []].map(parameter => this.follow(parameter)),
-        body: this.follow(definition.requestBody),
-        responses: Object.entries(definition.responses).filter(([, response]) => response.$ref !== "#/components/responses/Problem")
-          .map(([code, response]) => /** @type {[string, Part]} */ ([code, this.follow(response)])),
-      })));
+      Object.entries(item)
+        .filter(([, definition]) => definition.tags?.includes(tag))
+        .map(([method, definition]) => ({
+          id: definition.operationId,
+          method: method.toUpperCase(),
+          path,
+          definition,
+          parameters: [...(item.parameters ?? []), ...(definition.parameters ?? [])].map(parameter =>
+            this.follow(parameter),
+          ),
+          body: this.follow(definition.requestBody),
+          responses: Object.entries(definition.responses)
+            .filter(([, response]) => response.$ref !== "#/components/responses/Problem")
+            .map(([code, response]) => /** @type {[string, Part]} */ ([code, this.follow(response)])),
+        })),
+    );
   }
 }
 

@@ -25,12 +25,13 @@ export function typeOf(api, node) {
   const alternatives = schema.oneOf ?? schema.anyOf;
   if (alternatives) return [...new Set(alternatives.map(one => typeOf(api, one)))].join(" or ");
   if (schema.type === "array") {
-    const items = [schema, ...schema.allOf ?? []].find(one => one.items)?.items;
+    const items = [schema, ...(schema.allOf ?? [])].find(one => one.items)?.items;
     return `array of ${items ? typeOf(api, items) : "any JSON"}`;
   }
   let text = [schema.type ?? (schema.properties ? "object" : "any JSON")].flat().join(" or ");
   if (text === "object" && schemaName(node)) text = schemaName(node);
-  if (schema.minimum !== undefined || schema.maximum !== undefined) text += ` ${schema.minimum ?? "…"} to ${schema.maximum ?? "…"}`;
+  if (schema.minimum !== undefined || schema.maximum !== undefined)
+    text += ` ${schema.minimum ?? "…"} to ${schema.maximum ?? "…"}`;
   return schema.default === undefined ? text : `${text} (default: ${JSON.stringify(schema.default)})`;
 }
 
@@ -40,10 +41,18 @@ export function typeOf(api, node) {
  *   HTMLElement[], open?: boolean}} parts
  */
 export function fieldRow(api, { name, required, location, schema, description, nested = [], open }) {
-  return h("tr", null,
+  return h(
+    "tr",
+    null,
     h("td", null, name, required && [" ", h("em", null, "required")], location && h("div", { class: "in" }, location)),
-    h("td", null, h("div", { class: "type" }, typeOf(api, schema)), api.prose(description),
-      nested.length > 0 && h("details", { open }, h("summary", null, "Fields"), nested)));
+    h(
+      "td",
+      null,
+      h("div", { class: "type" }, typeOf(api, schema)),
+      api.prose(description),
+      nested.length > 0 && h("details", { open }, h("summary", null, "Fields"), nested),
+    ),
+  );
 }
 
 /**
@@ -59,8 +68,17 @@ export function fieldTables(api, node, ancestors = []) {
   const trail = [...ancestors, schemaName(node)];
   /** @type {unknown[]} */
   const parts = schema.oneOf ?? schema.anyOf ?? schema.allOf ?? (schema.items ? [schema.items] : []);
-  const rows = Object.entries(schema.properties ?? {}).map(([name, value]) => fieldRow(api, {
-    name, required: schema.required?.includes(name), schema: value, description: api.follow(value).description, nested: fieldTables(api, value, trail),
-  }));
-  return [...rows.length ? [h("table", { class: "fields" }, rows)] : [], ...parts.flatMap(one => fieldTables(api, one, trail))];
+  const rows = Object.entries(schema.properties ?? {}).map(([name, value]) =>
+    fieldRow(api, {
+      name,
+      required: schema.required?.includes(name),
+      schema: value,
+      description: api.follow(value).description,
+      nested: fieldTables(api, value, trail),
+    }),
+  );
+  return [
+    ...(rows.length ? [h("table", { class: "fields" }, rows)] : []),
+    ...parts.flatMap(one => fieldTables(api, one, trail)),
+  ];
 }

@@ -26,8 +26,19 @@ export function markdown(text, anchorOf) {
     });
   }
 
-  return (text ?? "").trim().split(/\n\s*\n/).map(block => {
-    const [paragraph, ...items] = block.split(/^- /m);
-    return [paragraph && h("p", null, inline(paragraph)), items.length > 0 && h("ul", null, items.map(item => h("li", null, inline(item))))];
-  });
+  return (text ?? "")
+    .trim()
+    .split(/\n\s*\n/)
+    .map(block => {
+      const [paragraph, ...items] = block.split(/^- /m);
+      return [
+        paragraph && h("p", null, inline(paragraph)),
+        items.length > 0 &&
+          h(
+            "ul",
+            null,
+            items.map(item => h("li", null, inline(item))),
+          ),
+      ];
+    });
 }

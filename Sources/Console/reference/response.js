@@ -23,11 +23,16 @@ const active = new Set();
  * @throws {Error} if the browser cannot send a header.
  */
 function browserRequest(request, token) {
-  const entries = Object.entries({ ...token && { Authorization: `Bearer ${token}` }, ...request.headers });
+  const entries = Object.entries({ ...(token && { Authorization: `Bearer ${token}` }), ...request.headers });
   // Header values are bytes, which the server reads as UTF-8.
   const headers = new Headers();
   for (const [name, value] of entries) headers.set(name, String.fromCharCode(...new TextEncoder().encode(value)));
-  const result = new Request(target(request), { method: request.method, headers, body: request.body === undefined ? undefined : stringify(request.body), cache: "no-store" });
+  const result = new Request(target(request), {
+    method: request.method,
+    headers,
+    body: request.body === undefined ? undefined : stringify(request.body),
+    cache: "no-store",
+  });
   const [dropped] = entries.find(([name]) => !result.headers.has(name)) ?? [];
   if (dropped) throw new Error(`A browser cannot send the header ${dropped}. Use the curl command instead.`);
   return result;
@@ -46,7 +51,11 @@ async function showStream(body, place) {
     const isFollowing = output.scrollHeight - output.scrollTop - output.clientHeight < 24;
     output.textContent = text;
     if (isFollowing) output.scrollTop = output.scrollHeight;
-    replace(note, `${bytes(size)} received.`, isCut && ` Only the last ${count(STREAMED_LENGTH_MAX)} characters are shown.`);
+    replace(
+      note,
+      `${bytes(size)} received.`,
+      isCut && ` Only the last ${count(STREAMED_LENGTH_MAX)} characters are shown.`,
+    );
   };
   try {
     for (let chunk = await reader.read(); !chunk.done; chunk = await reader.read()) {
@@ -68,7 +77,15 @@ async function showBody(response, place) {
   if (!response.body || [204, 304].includes(response.status)) return;
   if (type.startsWith("application/x-tar")) {
     await response.body.cancel();
-    replace(place, notice("info", "The response is an archive, so the download was cancelled. To save it, add ", h("code", null, "-o backup.tar"), " to the curl command."));
+    replace(
+      place,
+      notice(
+        "info",
+        "The response is an archive, so the download was cancelled. To save it, add ",
+        h("code", null, "-o backup.tar"),
+        " to the curl command.",
+      ),
+    );
   } else if (/^application\/([\w.]+\+)?json/.test(type)) {
     replace(place, jsonView(new RawJSON(await response.text()), "Response body"));
   } else {
@@ -82,7 +99,11 @@ export function responseViewer() {
 
   /** @param {Request} request @param {AbortController} controller */
   async function run(request, controller) {
-    const summary = h("div", { class: "row", role: "status" }, h("span", { class: "muted" }, "Waiting for the response…"));
+    const summary = h(
+      "div",
+      { class: "row", role: "status" },
+      h("span", { class: "muted" }, "Waiting for the response…"),
+    );
     const stop = button("Stop", () => controller.abort(), { small: true, icon: "close" });
     const [headers, body] = [h("div", { hidden: true }), h("div", { class: "view" })];
     replace(node, h("div", { class: "toolbar" }, summary, stop), body, headers);
@@ -91,18 +112,34 @@ export function responseViewer() {
     let response;
     try {
       response = await fetch(request, { signal: controller.signal });
-      replace(summary, badge(`${response.status} ${response.statusText}`.trim(), response.status < 400 ? "good" : "bad"),
-        h("span", { class: "muted" }, `after ${count(Math.round(performance.now() - start))} ms`));
-      replace(headers, h("details", null, h("summary", null, "Response headers"), h("pre", null, [...response.headers].map(pair => pair.join(": ")).join("\n"))));
+      replace(
+        summary,
+        badge(`${response.status} ${response.statusText}`.trim(), response.status < 400 ? "good" : "bad"),
+        h("span", { class: "muted" }, `after ${count(Math.round(performance.now() - start))} ms`),
+      );
+      replace(
+        headers,
+        h(
+          "details",
+          null,
+          h("summary", null, "Response headers"),
+          h("pre", null, [...response.headers].map(pair => pair.join(": ")).join("\n")),
+        ),
+      );
       headers.hidden = false;
       await showBody(response, body);
     } catch {
       if (!response) replace(summary);
-      summary.append(controller.signal.aborted ? badge("Stopped") : badge(response ? "Connection lost" : "Cannot reach the server", "bad"));
+      summary.append(
+        controller.signal.aborted
+          ? badge("Stopped")
+          : badge(response ? "Connection lost" : "Cannot reach the server", "bad"),
+      );
       if (!response && request.method !== "GET") replace(body, notice("warn", "The request may have taken effect."));
     } finally {
       active.delete(controller);
-      if (document.activeElement === stop) node.parentElement?.querySelector(/** @type {"button"} */ ("[type=submit]"))?.focus();
+      if (document.activeElement === stop)
+        node.parentElement?.querySelector(/** @type {"button"} */ ("[type=submit]"))?.focus();
       stop.remove();
     }
   }
@@ -120,7 +157,7 @@ export function responseViewer() {
       current.abort();
       active.delete(current);
       for (const old of [...active].slice(0, 1 - CONNECTIONS_MAX)) old.abort();
-      active.add(current = new AbortController());
+      active.add((current = new AbortController()));
       run(prepared, current);
     },
   };

@@ -26,7 +26,11 @@ const fieldNameOf = parameter => `${parameter.in}:${parameter.name}`;
  */
 function needsConfirmation({ method = "GET", path, query }) {
   if (query?.dry_run === "true") return false;
-  return ["DELETE", "PATCH"].includes(method) || /:(trim|seek|reset|replay|drain|rotate|pause|ack)$/.test(path) || (method === "PUT" && path.startsWith("/v1/tokens/"));
+  return (
+    ["DELETE", "PATCH"].includes(method) ||
+    /:(trim|seek|reset|replay|drain|rotate|pause|ack)$/.test(path) ||
+    (method === "PUT" && path.startsWith("/v1/tokens/"))
+  );
 }
 
 /** @param {Description} api @param {Part} parameter */
@@ -34,8 +38,11 @@ function parameterField(api, parameter) {
   const schema = api.follow(parameter.schema);
   const choices = schema.type === "boolean" ? [true, false] : schema.enum;
   return field({
-    name: fieldNameOf(parameter), label: parameter.in === "header" ? `${parameter.name} (header)` : parameter.name, required: parameter.required,
-    value: parameter.required ? parameter.example : "", placeholder: choices ? undefined : String(schema.default ?? ""),
+    name: fieldNameOf(parameter),
+    label: parameter.in === "header" ? `${parameter.name} (header)` : parameter.name,
+    required: parameter.required,
+    value: parameter.required ? parameter.example : "",
+    placeholder: choices ? undefined : String(schema.default ?? ""),
     options: choices && [["", "Not set"], ...choices.filter((/** @type {unknown} */ one) => one !== "").map(String)],
   });
 }
@@ -46,7 +53,13 @@ function bodyFields({ body: { content } }) {
   const types = Object.keys(content);
   const exampleFor = (/** @type {string} */ type) => exampleText(content[type], type.endsWith("ndjson") ? 0 : 2) ?? "";
   let example = exampleFor(types[0]);
-  const editor = field({ name: "body", label: "Body", type: "textarea", value: example, attributes: { rows: Math.min(12, example.split("\n").length + 2) } });
+  const editor = field({
+    name: "body",
+    label: "Body",
+    type: "textarea",
+    value: example,
+    attributes: { rows: Math.min(12, example.split("\n").length + 2) },
+  });
   const textarea = /** @type {HTMLTextAreaElement} */ (editor.querySelector("textarea"));
   /** @param {{currentTarget: HTMLSelectElement}} event */
   const onchange = ({ currentTarget: select }) => {
@@ -63,7 +76,12 @@ function bodyFields({ body: { content } }) {
  */
 function requestFrom({ method, path, parameters }, values, otherHeaders) {
   /** @param {string} place @returns {Record<string, string>} */
-  const valuesIn = place => Object.fromEntries(parameters.filter(one => one.in === place && values[fieldNameOf(one)]).map(one => [one.name, values[fieldNameOf(one)]]));
+  const valuesIn = place =>
+    Object.fromEntries(
+      parameters
+        .filter(one => one.in === place && values[fieldNameOf(one)])
+        .map(one => [one.name, values[fieldNameOf(one)]]),
+    );
   const filled = path.replace(/\{(\w+)\}/g, (_, name) => {
     const value = values[`path:${name}`].trim();
     // The browser would resolve these to the path of another operation.
@@ -72,10 +90,20 @@ function requestFrom({ method, path, parameters }, values, otherHeaders) {
   });
   const hasBody = Boolean(values.body);
   const headers = {
-    ...hasBody && { "Content-Type": values.type.replace("*/*", "application/octet-stream").replace("text/*", "text/plain") },
-    ...values.accept && { Accept: values.accept }, ...valuesIn("header"), ...otherHeaders,
+    ...(hasBody && {
+      "Content-Type": values.type.replace("*/*", "application/octet-stream").replace("text/*", "text/plain"),
+    }),
+    ...(values.accept && { Accept: values.accept }),
+    ...valuesIn("header"),
+    ...otherHeaders,
   };
-  return { method, path: filled, query: valuesIn("query"), headers, body: hasBody ? new RawJSON(values.body.replace(/\r\n/g, "\n")) : undefined };
+  return {
+    method,
+    path: filled,
+    query: valuesIn("query"),
+    headers,
+    body: hasBody ? new RawJSON(values.body.replace(/\r\n/g, "\n")) : undefined,
+  };
 }
 
 /** @param {Description} api @param {Operation} operation */
@@ -85,11 +113,23 @@ export function tryPanel(api, operation) {
   // A header such as Record-Header-NAME has no fixed name, so it goes in the list of other headers.
   const parameters = operation.parameters.filter(one => !one.name.endsWith("-NAME"));
   const optional = parameters.filter(one => !one.required);
-  const offered = [...new Set(operation.responses.filter(([code]) => code.startsWith("2")).flatMap(([, response]) => Object.keys(response.content ?? {})))];
+  const offered = [
+    ...new Set(
+      operation.responses
+        .filter(([code]) => code.startsWith("2"))
+        .flatMap(([, response]) => Object.keys(response.content ?? {})),
+    ),
+  ];
   const tokenField = field({
-    name: "token", label: "Token", type: "password", attributes: { autocomplete: "new-password" },
-    hint: caller.name ? `If empty, the request uses your console session as ${caller.name}.`
-      : caller.authentication ? "This server requires a token. It is not stored." : "Authentication is off, so no token is needed.",
+    name: "token",
+    label: "Token",
+    type: "password",
+    attributes: { autocomplete: "new-password" },
+    hint: caller.name
+      ? `If empty, the request uses your console session as ${caller.name}.`
+      : caller.authentication
+        ? "This server requires a token. It is not stored."
+        : "Authentication is off, so no token is needed.",
   });
   /** @type {HTMLInputElement} */ (tokenField.querySelector("input")).value = lastToken;
   const needsToken = caller.authentication && !caller.name;
@@ -98,15 +138,31 @@ export function tryPanel(api, operation) {
   const element = form({
     submitLabel: "Send",
     body: [
-      h("div", { class: "columns" }, parameters.filter(one => one.required).map(one => parameterField(api, one))),
+      h(
+        "div",
+        { class: "columns" },
+        parameters.filter(one => one.required).map(one => parameterField(api, one)),
+      ),
       bodyFields(operation),
       needsToken && tokenField,
-      h("details", null, h("summary", null, optional.length ? "Optional parameters and headers" : "Headers"), h("div", { class: "stack" },
-        h("div", { class: "columns" },
-          optional.map(one => parameterField(api, one)),
-          offered.length > 1 && field({ name: "accept", label: "Accept (header)", options: [["", "Not set"], ...offered] })),
-        headers.node,
-        !needsToken && tokenField)),
+      h(
+        "details",
+        null,
+        h("summary", null, optional.length ? "Optional parameters and headers" : "Headers"),
+        h(
+          "div",
+          { class: "stack" },
+          h(
+            "div",
+            { class: "columns" },
+            optional.map(one => parameterField(api, one)),
+            offered.length > 1 &&
+              field({ name: "accept", label: "Accept (header)", options: [["", "Not set"], ...offered] }),
+          ),
+          headers.node,
+          !needsToken && tokenField,
+        ),
+      ),
     ],
     actions: curlButton(() => {
       showError(element, null);
@@ -122,8 +178,13 @@ export function tryPanel(api, operation) {
       lastToken = values.token.trim();
       if (!needsConfirmation(request)) return viewer.send(request, lastToken);
       return confirmDialog({
-        title: `${operation.definition.summary}?`, submitLabel: "Send", submit: async () => viewer.send(request, lastToken),
-        consequences: [["This sends ", h("code", null, `${request.method} ${request.path}`), ` to ${location.host}.`], "The request changes real data, and may be impossible to undo."],
+        title: `${operation.definition.summary}?`,
+        submitLabel: "Send",
+        submit: async () => viewer.send(request, lastToken),
+        consequences: [
+          ["This sends ", h("code", null, `${request.method} ${request.path}`), ` to ${location.host}.`],
+          "The request changes real data, and may be impossible to undo.",
+        ],
       });
     },
   });

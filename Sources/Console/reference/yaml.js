@@ -1,7 +1,11 @@
 // Parses the subset of YAML 1.2 in which openapi.yaml is written.
 
 const KEY = /^("(?:[^"\\]|\\.)*"|[^\s"'#&*[\]{},|>-][^:]*(?::\S[^:]*)*):(?: +(.*)|)$/;
-const WORDS = new Map([["true", true], ["false", false], ["null", null]]);
+const WORDS = new Map([
+  ["true", true],
+  ["false", false],
+  ["null", null],
+]);
 
 /** @param {string} text */
 const scalar = text => (WORDS.has(text) ? WORDS.get(text) : /^-?\d+(\.\d+)?$/.test(text) ? Number(text) : text);
@@ -37,7 +41,11 @@ function flow(text, start, fail) {
   const close = isList ? "]" : "}";
   /** @type {any} */
   const collection = isList ? [] : {};
-  for (index = skipSpaces(index + 1); text[index] !== close; index = skipSpaces(text[index] === "," ? index + 1 : index)) {
+  for (
+    index = skipSpaces(index + 1);
+    text[index] !== close;
+    index = skipSpaces(text[index] === "," ? index + 1 : index)
+  ) {
     if (index >= text.length) fail(`missing ${close}`);
     const [item, end] = flow(text, index, fail);
     index = skipSpaces(end);
@@ -141,7 +149,10 @@ export function parseYAML(text) {
     const body = [];
     for (; !isAtEnd() && (!line().trim() || indentOf(line()) > indent); position++) body.push(line());
     const margin = Math.min(...body.filter(one => one.trim()).map(indentOf));
-    const content = body.map(one => one.slice(margin)).join("\n").trimEnd();
+    const content = body
+      .map(one => one.slice(margin))
+      .join("\n")
+      .trimEnd();
     return (header[0] === ">" ? content.replace(/([^\n])\n(?=[^\n])/g, "$1 ") : content) + (header[1] ? "" : "\n");
   }
 

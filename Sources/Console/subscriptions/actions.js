@@ -19,8 +19,10 @@ function retentionRisk(stream, oldestAge) {
   if (!age && !size) return ["The stream keeps its records forever, so none are lost."];
   const leftMs = age && Math.max(0, durationMs(age) - durationMs(oldestAge ?? "0s"));
   return [
-    age && `The stream keeps records for ${age}. Resume within ${duration(leftMs)}, or undelivered records are deleted.`,
-    size && `Undelivered records are deleted when the stream exceeds ${bytes(size)}. It now holds ${bytes(stream.stats.bytes)}.`,
+    age &&
+      `The stream keeps records for ${age}. Resume within ${duration(leftMs)}, or undelivered records are deleted.`,
+    size &&
+      `Undelivered records are deleted when the stream exceeds ${bytes(size)}. It now holds ${bytes(stream.stats.bytes)}.`,
   ];
 }
 
@@ -32,9 +34,12 @@ export async function pauseSubscription(subscription, refresh) {
   ]);
   const rate = stream?.stats.records_per_second;
   confirmDialog({
-    title: "Pause delivery?", submitLabel: "Pause", danger: false,
+    title: "Pause delivery?",
+    submitLabel: "Pause",
+    danger: false,
     consequences: [
-      status && `The lag is now ${plural(status.backlog.records, "record")}.${rate ? ` It will grow by about ${compact(rate * 60)} per minute.` : ""}`,
+      status &&
+        `The lag is now ${plural(status.backlog.records, "record")}.${rate ? ` It will grow by about ${compact(rate * 60)} per minute.` : ""}`,
       status?.in_flight > 0 && `${plural(status.in_flight, "message")} in flight can still be acknowledged.`,
       ...retentionRisk(stream, status?.backlog.oldest_age),
     ],
@@ -47,11 +52,15 @@ export async function pauseSubscription(subscription, refresh) {
 export function deleteSubscription(subscription, etag) {
   const lag = subscription.status?.backlog.records ?? "0";
   confirmDialog({
-    title: "Delete the subscription?", submitLabel: "Delete", typeToConfirm: subscription.name,
+    title: "Delete the subscription?",
+    submitLabel: "Delete",
+    typeToConfirm: subscription.name,
     consequences: [
       "Its delivery progress and its list of dead letters are deleted permanently.",
       lag !== "0" && `${plural(lag, "unsettled record")} will not be delivered.`,
-      subscription.delivery.type === "webhook" ? "The endpoint receives no more requests." : "Its consumers get an error.",
+      subscription.delivery.type === "webhook"
+        ? "The endpoint receives no more requests."
+        : "Its consumers get an error.",
       "The records in the stream are not affected.",
     ],
     request: () => ({ method: "DELETE", path: pathOf(subscription), headers: { "If-Match": etag } }),

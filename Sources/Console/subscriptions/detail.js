@@ -9,7 +9,7 @@ import { resourcePage, retained } from "../ui/resource.js";
 import { deleteSubscription, pauseSubscription } from "./actions.js";
 import { editSubscription } from "./form.js";
 import { consumersPanel, deadLettersPanel, inFlightPanel } from "./messages.js";
-import { canManage, canRedeliver, healthBadge, pathOf, streamLink, sum } from "./model.js";
+import { canManage, canRedeliver, healthBadge, isFailing, pathOf, streamLink, sum } from "./model.js";
 import { seekSubscription } from "./seek.js";
 import { summaryPanel } from "./summary.js";
 import { attemptsPanel } from "./webhook.js";
@@ -21,30 +21,76 @@ function warnings(subscription) {
   const { name, state, disabled, status, webhook } = subscription;
   const isDown = webhook?.circuit !== "closed";
   return [
-    state === "stream_replaced" && notice("bad", "The stream was deleted, so this subscription delivers nothing. Delete it, and create a new one if you need it."),
-    disabled && notice("bad", "The server disabled delivery ", ago(disabled.at), `: ${disabled.reason.replace(/\.$/, "")}. Fix the cause, and then resume. No records are lost.`),
-    state === "paused" && notice("info", "Delivery is paused. Records wait in the stream until you resume or retention deletes them."),
+    state === "stream_replaced" &&
+      notice(
+        "bad",
+        "The stream was deleted, so this subscription delivers nothing. Delete it, and create a new one if you need it.",
+      ),
+    disabled &&
+      notice(
+        "bad",
+        "The server disabled delivery ",
+        ago(disabled.at),
+        `: ${disabled.reason.replace(/\.$/, "")}. Fix the cause, and then resume. No records are lost.`,
+      ),
+    state === "paused" &&
+      notice("info", "Delivery is paused. Records wait in the stream until you resume or retention deletes them."),
     status?.blocked_by && notice("bad", `Delivery is blocked: ${status.blocked_by.detail}`),
-    state === "active" && webhook && (isDown || webhook.consecutive_failures > 0) && notice(isDown ? "bad" : "warn",
-      webhook.consecutive_failures === 1 ? "The last request failed" : `The last ${count(webhook.consecutive_failures)} requests failed`,
-      webhook.last_error && `: ${webhook.last_error.error.replace(/\.$/, "")}`, ". ",
-      isDown && "Delivery is suspended until a probe succeeds. ",
-      canManage(subscription) && h("a", { href: href("subscriptions", name, { tab: "attempts", status: "failed" }) }, "See the failed attempts")),
-    status && status.counts.missed !== "0" && notice("warn", `Retention or a trim deleted ${plural(status.counts.missed, "record")} before delivery.`),
-    status && status.replays.length > 0 && notice("info", `A replay is in progress, with ${plural(sum(status.replays.map(({ left }) => left)), "record")} left.`),
+    state === "active" &&
+      webhook &&
+      (isDown || isFailing(webhook)) &&
+      notice(
+        isDown ? "bad" : "warn",
+        webhook.consecutive_failures <= 1
+          ? "The last request failed"
+          : `The last ${count(webhook.consecutive_failures)} requests failed`,
+        webhook.last_error && `: ${webhook.last_error.error.replace(/\.$/, "")}`,
+        ". ",
+        isDown && "Delivery is suspended until a probe succeeds. ",
+        canManage(subscription) &&
+          h(
+            "a",
+            { href: href("subscriptions", name, { tab: "attempts", status: "failed" }) },
+            "See the failed attempts",
+          ),
+      ),
+    status &&
+      status.counts.missed !== "0" &&
+      notice("warn", `Retention or a trim deleted ${plural(status.counts.missed, "record")} before delivery.`),
+    status &&
+      status.replays.length > 0 &&
+      notice(
+        "info",
+        `A replay is in progress, with ${plural(sum(status.replays.map(({ left }) => left)), "record")} left.`,
+      ),
   ];
 }
 
 /** @param {Subscription} subscription */
 function headline({ status, delivery, max_in_flight: limit }) {
-  return status && stats([
-    { label: "Lag", value: count(status.backlog.records), detail: "unsettled records" },
-    { label: "Time lag", value: status.backlog.oldest_age ? duration(status.backlog.oldest_age) : "–", detail: "age of the oldest" },
-    { label: "In flight", value: count(status.in_flight), detail: `limit ${count(limit)}` },
-    delivery.type === "pull" && { label: "Consumers", value: count(status.consumers), detail: "in the last minute" },
-    { label: "Acknowledged", value: count(status.counts.acked), detail: plural(status.counts.redeliveries, "redelivery", "redeliveries") },
-    { label: "Dead letters", value: count(sum([status.counts.dead_letters, status.counts.dropped])), detail: "since creation" },
-  ]);
+  return (
+    status &&
+    stats([
+      { label: "Lag", value: count(status.backlog.records), detail: "unsettled records" },
+      {
+        label: "Time lag",
+        value: status.backlog.oldest_age ? duration(status.backlog.oldest_age) : "–",
+        detail: "age of the oldest",
+      },
+      { label: "In flight", value: count(status.in_flight), detail: `limit ${count(limit)}` },
+      delivery.type === "pull" && { label: "Consumers", value: count(status.consumers), detail: "in the last minute" },
+      {
+        label: "Acknowledged",
+        value: count(status.counts.acked),
+        detail: plural(status.counts.redeliveries, "redelivery", "redeliveries"),
+      },
+      {
+        label: "Dead letters",
+        value: count(sum([status.counts.dead_letters, status.counts.dropped])),
+        detail: "since creation",
+      },
+    ])
+  );
 }
 
 /** @param {Subscription} subscription @param {string} etag @param {() => Promise<unknown>} refresh */
@@ -56,9 +102,11 @@ function actions(subscription, etag, refresh) {
   };
   return [
     curlButton({ path: pathOf(subscription) }),
-    canManage(subscription) && subscription.state !== "stream_replaced" && (subscription.state === "active"
-      ? button("Pause", () => pauseSubscription(subscription, refresh), { icon: "pause" })
-      : button("Resume", resume, { icon: "play", kind: "primary" })),
+    canManage(subscription) &&
+      subscription.state !== "stream_replaced" &&
+      (subscription.state === "active"
+        ? button("Pause", () => pauseSubscription(subscription, refresh), { icon: "pause" })
+        : button("Resume", resume, { icon: "play", kind: "primary" })),
     canRedeliver(subscription) && [
       button("Seek", () => seekSubscription(subscription, refresh)),
       button("Edit", () => editSubscription(subscription, etag, refresh)),
@@ -72,8 +120,8 @@ function panelsOf(subscription) {
   const isWebhook = subscription.delivery.type === "webhook";
   return [
     { id: "summary", title: "Summary", panel: null },
-    ...isWebhook && canManage(subscription) ? [{ id: "attempts", title: "Attempts", panel: attemptsPanel }] : [],
-    ...isWebhook ? [] : [{ id: "consumers", title: "Consumers", panel: consumersPanel }],
+    ...(isWebhook && canManage(subscription) ? [{ id: "attempts", title: "Attempts", panel: attemptsPanel }] : []),
+    ...(isWebhook ? [] : [{ id: "consumers", title: "Consumers", panel: consumersPanel }]),
     { id: "in_flight", title: "In flight", panel: inFlightPanel },
     { id: "dead_letters", title: "Dead letters", panel: deadLettersPanel },
   ];
@@ -85,17 +133,25 @@ export function subscriptionPage(route) {
   /** @type {() => Promise<unknown>} */
   const refresh = () => page.refresh();
   const page = resourcePage({
-    route, parent: { title: "Subscriptions", href: href("subscriptions") }, request: { path: pathOf(route) },
+    route,
+    parent: { title: "Subscriptions", href: href("subscriptions") },
+    request: { path: pathOf(route) },
     header: (/** @type {Subscription} */ subscription, etag) => ({
       badges: healthBadge(subscription),
-      description: [subscription.delivery.type === "pull" ? "Pull subscription to " : "Webhook for ", streamLink(subscription.stream)],
+      description: [
+        subscription.delivery.type === "pull" ? "Pull subscription to " : "Webhook for ",
+        streamLink(subscription.stream),
+      ],
       actions: actions(subscription, etag, refresh),
     }),
     render(subscription) {
-      const panels = subscription.state === "stream_replaced" ? panelsOf(subscription).slice(0, 1) : panelsOf(subscription);
+      const panels =
+        subscription.state === "stream_replaced" ? panelsOf(subscription).slice(0, 1) : panelsOf(subscription);
       const { id, panel } = panels.find(one => one.id === route.query.get("tab")) ?? panels[0];
       return [
-        warnings(subscription), headline(subscription), tabs("Subscription", panels, id),
+        warnings(subscription),
+        headline(subscription),
+        tabs("Subscription", panels, id),
         panel ? retain(signal => panel(subscription, signal, refresh)) : summaryPanel(subscription, refresh),
       ];
     },

@@ -7,7 +7,14 @@ import { toast } from "../ui/basics.js";
 import { formDialog } from "../ui/dialog.js";
 import { field } from "../ui/form.js";
 import {
-  conditional, integerFrom, nameField, nameFrom, showSections, streamField, timeField, timeFrom,
+  conditional,
+  integerFrom,
+  nameField,
+  nameFrom,
+  showSections,
+  streamField,
+  timeField,
+  timeFrom,
 } from "../ui/inputs.js";
 import { pairsField } from "../ui/pairs.js";
 import { pathOf } from "./model.js";
@@ -21,9 +28,21 @@ import { showSigningSecret } from "./webhook.js";
  * @type {Values}
  */
 const DEFAULTS = {
-  type: "pull", dead_letter: "", max_in_flight: "1000", ack_deadline: "30s", max_deliveries: "16", backoff: "1s, 5s, 30s",
-  url: "", format: "record", timeout: "15s", concurrency: "8", rate_limit: "", retry: "5s, 5m, 30m, 2h, 5h, 10h, 14h, 20h, 24h",
-  disable_after: "120h", max_records: "100", linger: "100ms",
+  type: "pull",
+  dead_letter: "",
+  max_in_flight: "1000",
+  ack_deadline: "30s",
+  max_deliveries: "16",
+  backoff: "1s, 5s, 30s",
+  url: "",
+  format: "record",
+  timeout: "15s",
+  concurrency: "8",
+  rate_limit: "",
+  retry: "5s, 5m, 30m, 2h, 5h, 10h, 14h, 20h, 24h",
+  disable_after: "120h",
+  max_records: "100",
+  linger: "100ms",
 };
 
 /**
@@ -35,7 +54,12 @@ function valuesFor(subscription) {
   const { delivery } = subscription;
   /** @type {Record<string, any>} */
   const stored = { ...subscription, ...delivery, ...delivery.batch, dead_letter: subscription.dead_letter?.stream };
-  return Object.fromEntries(Object.entries(DEFAULTS).map(([key, preset]) => [key, stored[key] === undefined ? preset : [stored[key]].flat().join(", ")]));
+  return Object.fromEntries(
+    Object.entries(DEFAULTS).map(([key, preset]) => [
+      key,
+      stored[key] === undefined ? preset : [stored[key]].flat().join(", "),
+    ]),
+  );
 }
 
 /**
@@ -47,15 +71,30 @@ function settingsFrom(values, readHeaders) {
   const text = (/** @type {string} */ key) => values[key].trim() || DEFAULTS[key];
   const integer = (/** @type {string} */ key) => integerFrom(values, key) ?? Number(DEFAULTS[key]);
   const delays = (/** @type {string} */ key) => values[key].split(/[\s,]+/).filter(Boolean);
-  const common = { max_in_flight: integer("max_in_flight"), dead_letter: text("dead_letter") ? { stream: text("dead_letter") } : null };
+  const common = {
+    max_in_flight: integer("max_in_flight"),
+    dead_letter: text("dead_letter") ? { stream: text("dead_letter") } : null,
+  };
   if (values.type === "pull") {
-    return { ...common, ack_deadline: text("ack_deadline"), max_deliveries: integer("max_deliveries"), backoff: delays("backoff"), delivery: { type: "pull" } };
+    return {
+      ...common,
+      ack_deadline: text("ack_deadline"),
+      max_deliveries: integer("max_deliveries"),
+      backoff: delays("backoff"),
+      delivery: { type: "pull" },
+    };
   }
   return {
     ...common,
     delivery: {
-      type: "webhook", url: text("url"), format: values.format, timeout: text("timeout"), concurrency: integer("concurrency"),
-      rate_limit: integerFrom(values, "rate_limit"), retry: delays("retry"), disable_after: values.disable_after.trim() || null,
+      type: "webhook",
+      url: text("url"),
+      format: values.format,
+      timeout: text("timeout"),
+      concurrency: integer("concurrency"),
+      rate_limit: integerFrom(values, "rate_limit"),
+      retry: delays("retry"),
+      disable_after: values.disable_after.trim() || null,
       headers: readHeaders(),
       batch: values.format === "batch" ? { max_records: integer("max_records"), linger: text("linger") } : undefined,
     },
@@ -74,32 +113,74 @@ function settingsFields(values, headers) {
   /** @type {typeof setting} */
   const delivery = (key, label, options) => setting(key, label, { pointer: `/delivery/${key}`, ...options });
   return [
-    delivery("type", "Delivery", { options: [["pull", "Pull: workers request records"], ["webhook", "Webhook: the server sends records to a URL"]] }),
-    conditional("type=webhook",
+    delivery("type", "Delivery", {
+      options: [
+        ["pull", "Pull: workers request records"],
+        ["webhook", "Webhook: the server sends records to a URL"],
+      ],
+    }),
+    conditional(
+      "type=webhook",
       delivery("url", "Endpoint URL", { required: true, placeholder: "https://example.com/webhooks" }),
-      delivery("format", "Body", { options: [["record", "The record's value"], ["cloudevents", "One CloudEvent"], ["batch", "A batch of CloudEvents"]] }),
-      conditional("format=batch", h("div", { class: "columns" },
-        setting("max_records", "Records per batch", { pointer: "/delivery/batch/max_records" }),
-        setting("linger", "Wait to fill a batch", { pointer: "/delivery/batch/linger" })))),
+      delivery("format", "Body", {
+        options: [
+          ["record", "The record's value"],
+          ["cloudevents", "One CloudEvent"],
+          ["batch", "A batch of CloudEvents"],
+        ],
+      }),
+      conditional(
+        "format=batch",
+        h(
+          "div",
+          { class: "columns" },
+          setting("max_records", "Records per batch", { pointer: "/delivery/batch/max_records" }),
+          setting("linger", "Wait to fill a batch", { pointer: "/delivery/batch/linger" }),
+        ),
+      ),
+    ),
     streamField({
-      name: "dead_letter", label: "Dead-letter stream", value: values.dead_letter, placeholder: "None",
+      name: "dead_letter",
+      label: "Dead-letter stream",
+      value: values.dead_letter,
+      placeholder: "None",
       hint: "An existing stream that receives a copy of each record that cannot be delivered.",
     }),
-    h("details", null, h("summary", null, "Retries and limits"), h("div", { class: "stack" },
-      conditional("type=pull",
-        h("div", { class: "columns" },
-          setting("ack_deadline", "Acknowledgement deadline", { hint: "From 100ms to 12h." }),
-          setting("max_deliveries", "Maximum deliveries", { hint: "Then the record is dead-lettered." })),
-        setting("backoff", "Redelivery delays", { hint: "The last delay repeats. If empty, records are redelivered immediately." })),
-      conditional("type=webhook",
-        delivery("retry", "Retry delays", { hint: "After the last retry, the record is dead-lettered." }),
-        h("div", { class: "columns" },
-          delivery("timeout", "Timeout", { hint: "From 100ms to 2m." }),
-          delivery("concurrency", "Concurrent requests", { hint: "From 1 to 256." }),
-          delivery("rate_limit", "Requests per second", { placeholder: "No limit" }),
-          delivery("disable_after", "Disable after failing for", { placeholder: "Never" })),
-        headers),
-      setting("max_in_flight", "Maximum records in flight"))),
+    h(
+      "details",
+      null,
+      h("summary", null, "Advanced settings"),
+      h(
+        "div",
+        { class: "stack" },
+        conditional(
+          "type=pull",
+          h(
+            "div",
+            { class: "columns" },
+            setting("ack_deadline", "Acknowledgement deadline", { hint: "From 100ms to 12h." }),
+            setting("max_deliveries", "Maximum deliveries", { hint: "Then the record is dead-lettered." }),
+          ),
+          setting("backoff", "Redelivery delays", {
+            hint: "The last delay repeats. If empty, records are redelivered immediately.",
+          }),
+        ),
+        conditional(
+          "type=webhook",
+          delivery("retry", "Retry delays", { hint: "After the last retry, the record is dead-lettered." }),
+          h(
+            "div",
+            { class: "columns" },
+            delivery("timeout", "Timeout", { hint: "From 100ms to 2m." }),
+            delivery("concurrency", "Concurrent requests", { hint: "From 1 to 256." }),
+            delivery("rate_limit", "Requests per second", { placeholder: "No limit" }),
+            delivery("disable_after", "Disable after failing for", { placeholder: "Never" }),
+          ),
+          headers,
+        ),
+        setting("max_in_flight", "Maximum records in flight"),
+      ),
+    ),
   ];
 }
 
@@ -112,20 +193,53 @@ function showNewSecret({ delivery: { secret } }) {
 export function createSubscription(stream) {
   const headers = headersField();
   formDialog({
-    title: "Create a subscription", submitLabel: "Create",
-    body: showSections(h("div", { class: "stack" },
-      h("div", { class: "columns" },
-        nameField("billing"),
-        streamField({ name: "stream", label: "Stream", value: stream, required: true }),
-        field({ name: "start", label: "Start at", options: [["earliest", "The oldest record"], ["tail", "New records only"], ["time", "A time"]] }),
-        field({ name: "ordering", label: "Ordering", options: [["key", "By key"], ["shard", "By shard"], ["none", "None"]], hint: "Cannot be changed later." })),
-      conditional("start=time", timeField({ name: "time", label: "Start time", value: serverNow() - 3_600_000, required: true })),
-      settingsFields(DEFAULTS, headers.node))),
+    title: "Create a subscription",
+    submitLabel: "Create",
+    body: showSections(
+      h(
+        "div",
+        { class: "stack" },
+        h(
+          "div",
+          { class: "columns" },
+          nameField("billing"),
+          streamField({ name: "stream", label: "Stream", value: stream, required: true }),
+          field({
+            name: "start",
+            label: "Start at",
+            options: [
+              ["earliest", "The oldest record"],
+              ["tail", "New records only"],
+              ["time", "A time"],
+            ],
+          }),
+          field({
+            name: "ordering",
+            label: "Ordering",
+            options: [
+              ["key", "By key"],
+              ["shard", "By shard"],
+              ["none", "None"],
+            ],
+            hint: "Cannot be changed later.",
+          }),
+        ),
+        conditional(
+          "start=time",
+          timeField({ name: "time", label: "Start time", value: serverNow() - 3_600_000, required: true }),
+        ),
+        settingsFields(DEFAULTS, headers.node),
+      ),
+    ),
     request: values => ({
-      method: "PUT", path: pathOf({ name: nameFrom(values) }), headers: { "If-None-Match": "*" },
+      method: "PUT",
+      path: pathOf({ name: nameFrom(values) }),
+      headers: { "If-None-Match": "*" },
       body: {
-        stream: values.stream.trim(), start: values.start === "time" ? `@${timeFrom(values, "time")}` : values.start,
-        ordering: values.ordering, ...settingsFrom(values, headers.read),
+        stream: values.stream.trim(),
+        start: values.start === "time" ? `@${timeFrom(values, "time")}` : values.start,
+        ordering: values.ordering,
+        ...settingsFrom(values, headers.read),
       },
     }),
     done(created) {
@@ -145,13 +259,19 @@ export function editSubscription(subscription, etag, refresh) {
   const initial = valuesFor(subscription);
   const headers = headersField(subscription.delivery.headers);
   formDialog({
-    title: "Edit the subscription", submitLabel: "Save",
+    title: "Edit the subscription",
+    submitLabel: "Save",
     body: showSections(h("div", { class: "stack" }, settingsFields(initial, headers.node))),
     request(values) {
       // Settings that no longer apply, such as those of the other delivery type, are left out instead of being removed.
       const isSameType = values.type === initial.type;
       const settings = settingsFrom(values, headers.read);
-      const patch = isSameType ? mergePatch(settingsFrom(initial, () => subscription.delivery.headers ?? {}), settings) : settings;
+      const patch = isSameType
+        ? mergePatch(
+            settingsFrom(initial, () => subscription.delivery.headers ?? {}),
+            settings,
+          )
+        : settings;
       if (patch.delivery?.batch === null) delete patch.delivery.batch;
       return { method: "PATCH", path: pathOf(subscription), headers: { "If-Match": etag }, body: patch };
     },

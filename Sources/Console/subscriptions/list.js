@@ -22,9 +22,24 @@ const COLUMNS = [
   { title: "Stream", secondary: true, cell: ({ stream }) => h("div", { class: "clipped", title: stream }, stream) },
   { title: "Delivery", secondary: true, cell: ({ delivery }) => (delivery.type === "pull" ? "Pull" : "Webhook") },
   { title: "Lag", numeric: true, cell: ({ stats }) => (stats ? count(stats.backlog.records) : unknown()) },
-  { title: "Time lag", numeric: true, secondary: true, cell: ({ stats }) => (stats?.backlog.oldest_age ? duration(stats.backlog.oldest_age) : unknown()) },
-  { title: "In flight", numeric: true, secondary: true, cell: ({ stats }) => (stats ? count(stats.in_flight) : unknown()) },
-  { title: "Dead letters", numeric: true, secondary: true, cell: ({ stats }) => (stats ? count(sum([stats.dead_letters, stats.dropped])) : unknown()) },
+  {
+    title: "Time lag",
+    numeric: true,
+    secondary: true,
+    cell: ({ stats }) => (stats?.backlog.oldest_age ? duration(stats.backlog.oldest_age) : unknown()),
+  },
+  {
+    title: "In flight",
+    numeric: true,
+    secondary: true,
+    cell: ({ stats }) => (stats ? count(stats.in_flight) : unknown()),
+  },
+  {
+    title: "Dead letters",
+    numeric: true,
+    secondary: true,
+    cell: ({ stats }) => (stats ? count(sum([stats.dead_letters, stats.dropped])) : unknown()),
+  },
 ];
 
 /** @param {import("../core/router.js").Route} route */
@@ -32,27 +47,42 @@ export function subscriptionList({ query, signal }) {
   let prefix = query.get("prefix") ?? "";
   const stream = query.get("stream") ?? "";
   const request = () => pageRequest("/v1/subscriptions", { stats: true, prefix, stream });
-  const createButton = () => can("subscriptions:manage")
-    && button("Create subscription", () => createSubscription(stream), { kind: "primary", icon: "plus" });
+  const createButton = () =>
+    can("subscriptions:manage") &&
+    button("Create subscription", () => createSubscription(stream), { kind: "primary", icon: "plus" });
   const list = listView({
-    signal, label: "Subscriptions", columns: COLUMNS, key: ({ name }) => name,
+    signal,
+    label: "Subscriptions",
+    columns: COLUMNS,
+    key: ({ name }) => name,
     load: attempt => call(request(), attempt),
-    empty: () => (prefix
-      ? emptyState("No matching subscriptions", `No name starts with “${prefix}”.`)
-      : emptyState("No subscriptions yet",
-        "A subscription is a consumer group. It distributes a stream's records among workers or sends them to a webhook, and tracks the progress.",
-        createButton())),
+    empty: () =>
+      prefix
+        ? emptyState("No matching subscriptions", `No name starts with “${prefix}”.`)
+        : emptyState(
+            "No subscriptions yet",
+            "A subscription is a consumer group. It distributes a stream's records among workers or sends them to a webhook, and tracks the progress.",
+            createButton(),
+          ),
   });
   return [
     pageHeader({ title: "Subscriptions", actions: [curlButton(request), createButton()] }),
-    h("div", { class: "toolbar" },
+    h(
+      "div",
+      { class: "toolbar" },
       searchBox("Name starts with", prefix, text => {
         prefix = text;
         rememberQuery({ prefix, page_token: null });
         list.refresh();
       }),
-      stream && h("div", { class: "row" }, h("span", { class: "clipped muted" }, "Stream: ", stream),
-        button("Show all", withQuery({ stream: null, page_token: null }), { small: true }))),
+      stream &&
+        h(
+          "div",
+          { class: "row" },
+          h("span", { class: "clipped muted" }, "Stream: ", stream),
+          button("Show all", withQuery({ stream: null, page_token: null }), { small: true }),
+        ),
+    ),
     list.node,
   ];
 }

@@ -1,5 +1,5 @@
 // The tabs that list a subscription's consumers, in-flight messages and dead letters.
-import { call, path } from "../core/api.js";
+import { ApiError, call, path } from "../core/api.js";
 import { curl } from "../core/curl.js";
 import { h } from "../core/dom.js";
 import { ago, count, fullTime, plural } from "../core/format.js";
@@ -19,58 +19,123 @@ import { canRedeliver, pathOf, streamLink, sum } from "./model.js";
 const PAGE_SIZE = 50;
 
 /** @param {string} consumer */
-const consumerName = consumer => (consumer ? h("span", { title: consumer }, consumer) : h("span", { class: "muted" }, "Unnamed"));
+const consumerName = consumer =>
+  consumer ? h("span", { title: consumer }, consumer) : h("span", { class: "muted" }, "Unnamed");
 
 /**
- * Loads and shows one record.
- * @param {string} stream
- * @param {Position} position
+ * Loads and shows one record. If the stream no longer has it, shows its copy in the dead-letter stream.
+ * @param {Subscription} subscription
+ * @param {Position & {place?: Position | null}} position
  * @param {AbortSignal} signal
  */
-function recordView(stream, { shard, offset }, signal) {
-  if (!can("streams:read", stream)) return notice("info", "Showing the record requires the scope ", h("code", null, `streams:read:${stream}`), ".");
+function recordView({ stream, dead_letter: deadLetter }, position, signal) {
+  const copies = [
+    { ...position, stream },
+    ...(deadLetter && position.place ? [{ ...position.place, stream: deadLetter.stream }] : []),
+  ].filter(copy => can("streams:read", copy.stream));
+  if (copies.length === 0)
+    return notice("info", "Showing the record requires the scope ", h("code", null, `streams:read:${stream}`), ".");
+
+  /** @param {AbortSignal} attempt */
+  async function load(attempt) {
+    for (const copy of copies) {
+      const request = {
+        path: path`/v1/streams/${copy.stream}/shards/${copy.shard}/records`,
+        query: { from: copy.offset, limit: 1 },
+      };
+      const { records } = await call(request, attempt).catch(error => {
+        if (error instanceof ApiError && error.code === "trimmed") return { records: [] };
+        throw error;
+      });
+      if (records.length > 0) return { source: copy.stream, record: records[0] };
+    }
+    return null;
+  }
+
   return view({
-    signal, everyMs: 0,
-    load: attempt => call({ path: path`/v1/streams/${stream}/shards/${shard}/records`, query: { from: offset, limit: 1 } }, attempt),
-    render: ({ records: [record] }) => record && recordDetails(stream, record),
+    signal,
+    everyMs: 0,
+    load,
+    render: found =>
+      found
+        ? [
+            found.source !== stream && h("p", { class: "muted" }, "This is the copy in the dead-letter stream."),
+            recordDetails(found.source, found.record),
+          ]
+        : notice("warn", "Retention or a trim has deleted this record."),
   }).node;
 }
 
 /** @param {Subscription} subscription @param {AbortSignal} signal */
 export function consumersPanel(subscription, signal) {
   const request = pageRequest(pathOf(subscription, "/consumers"));
-  return section({ title: "Consumers", description: "Connected now, or active within the last minute.", actions: curlButton(request) }, listView({
-    signal, label: "Consumers", load: attempt => call(request, attempt),
-    key: (/** @type {Record<string, any>} */ row) => `${row.consumer} ${row.since}`,
-    columns: [
-      { title: "Consumer", grow: true, cell: row => consumerName(row.consumer) },
-      { title: "State", cell: row => (row.in_flight ? badge("Processing", "info") : row.waiting ? badge("Waiting", "good") : badge("Idle")) },
-      { title: "Protocol", secondary: true, cell: row => (row.kind === "sse" ? "SSE" : "Pull") },
-      { title: "In flight", numeric: true, cell: row => count(row.in_flight) + (row.max_in_flight ? ` of ${count(row.max_in_flight)}` : "") },
-      { title: "First seen", secondary: true, cell: row => ago(row.since) },
-      { title: "Last seen", secondary: true, cell: row => ago(row.last_seen) },
-    ],
-    empty: () => emptyState("No consumers", "A worker appears here when it requests records:",
-      codeBlock(curl({ method: "POST", path: pathOf(subscription, ":pull"), body: { wait: "20s", consumer: "worker-1" } }))),
-  }).node);
+  return section(
+    {
+      title: "Consumers",
+      description: "Connected now, or active within the last minute.",
+      actions: curlButton(request),
+    },
+    listView({
+      signal,
+      label: "Consumers",
+      load: attempt => call(request, attempt),
+      key: (/** @type {Record<string, any>} */ row) => `${row.consumer} ${row.since}`,
+      columns: [
+        { title: "Consumer", grow: true, cell: row => consumerName(row.consumer) },
+        {
+          title: "State",
+          cell: row =>
+            row.in_flight ? badge("Processing", "info") : row.waiting ? badge("Waiting", "good") : badge("Idle"),
+        },
+        { title: "Protocol", secondary: true, cell: row => (row.kind === "sse" ? "SSE" : "Pull") },
+        {
+          title: "In flight",
+          numeric: true,
+          cell: row => count(row.in_flight) + (row.max_in_flight ? ` of ${count(row.max_in_flight)}` : ""),
+        },
+        { title: "First seen", secondary: true, cell: row => ago(row.since) },
+        { title: "Last seen", secondary: true, cell: row => ago(row.last_seen) },
+      ],
+      empty: () =>
+        emptyState(
+          "No consumers",
+          "A worker appears here when it requests records:",
+          codeBlock(
+            curl({ method: "POST", path: pathOf(subscription, ":pull"), body: { wait: "20s", consumer: "worker-1" } }),
+          ),
+        ),
+    }).node,
+  );
 }
 
 /** @param {Subscription} subscription @param {AbortSignal} signal */
 export function inFlightPanel(subscription, signal) {
   const request = pageRequest(pathOf(subscription, "/in_flight"));
-  return section({ title: "In-flight messages", description: "Delivered, but not yet acknowledged.", actions: curlButton(request) }, listView({
-    signal, label: "In-flight messages", load: attempt => call(request, attempt),
-    key: (/** @type {Position & {consumer: string, delivery: number, deadline: string | null}} */ row) => `${row.shard}/${row.offset}`,
-    columns: [
-      { title: "Shard", cell: row => row.shard },
-      { title: "Offset", numeric: true, cell: row => row.offset },
-      { title: "Consumer", grow: true, cell: row => consumerName(row.consumer) },
-      { title: "Delivery", numeric: true, secondary: true, cell: row => (row.delivery > 1 ? badge(row.delivery, "warn") : row.delivery) },
-      { title: "Deadline", secondary: true, cell: row => ago(row.deadline) },
-    ],
-    details: (row, lifetime) => recordView(subscription.stream, row, lifetime),
-    empty: () => emptyState("Nothing is in flight", "Messages appear here between their delivery and their acknowledgement."),
-  }).node);
+  return section(
+    { title: "In-flight messages", description: "Delivered, but not yet acknowledged.", actions: curlButton(request) },
+    listView({
+      signal,
+      label: "In-flight messages",
+      load: attempt => call(request, attempt),
+      key: (/** @type {Position & {consumer: string, delivery: number, deadline: string | null}} */ row) =>
+        `${row.shard}/${row.offset}`,
+      columns: [
+        { title: "Shard", cell: row => row.shard },
+        { title: "Offset", numeric: true, cell: row => row.offset },
+        { title: "Consumer", grow: true, cell: row => consumerName(row.consumer) },
+        {
+          title: "Delivery",
+          numeric: true,
+          secondary: true,
+          cell: row => (row.delivery > 1 ? badge(row.delivery, "warn") : row.delivery),
+        },
+        { title: "Deadline", secondary: true, cell: row => ago(row.deadline) },
+      ],
+      details: (row, lifetime) => recordView(subscription, row, lifetime),
+      empty: () =>
+        emptyState("Nothing is in flight", "Messages appear here between their delivery and their acknowledgement."),
+    }).node,
+  );
 }
 
 /**
@@ -79,11 +144,16 @@ export function inFlightPanel(subscription, signal) {
  * @param {() => unknown} refresh
  */
 function replay(subscription, only, refresh) {
-  const body = only ? { from: { [only.shard]: only.offset }, to: { [only.shard]: String(BigInt(only.offset) + BigInt(1)) } } : {};
+  const body = only
+    ? { from: { [only.shard]: only.offset }, to: { [only.shard]: String(BigInt(only.offset) + BigInt(1)) } }
+    : {};
   confirmDialog({
-    title: only ? `Replay offset ${only.offset} of shard ${only.shard}?` : "Replay all dead letters?", submitLabel: "Replay", danger: false,
+    title: only ? `Replay offset ${only.offset} of shard ${only.shard}?` : "Replay all dead letters?",
+    submitLabel: "Replay",
+    danger: false,
     consequences: [
-      only ? "The record is delivered again, while normal delivery continues."
+      only
+        ? "The record is delivered again, while normal delivery continues."
         : "Every dead-lettered record that is still in the source stream is delivered again, while normal delivery continues.",
       "A record that fails again is dead-lettered again, so fix the cause first.",
       subscription.dead_letter && "The copies in the dead-letter stream are not removed.",
@@ -106,12 +176,17 @@ export function deadLettersPanel(subscription, signal, refreshStatus) {
   /** @type {() => unknown} */
   const refresh = () => Promise.all([list.refresh(), refreshStatus()]);
   const list = listView({
-    signal, label: "Dead letters",
+    signal,
+    label: "Dead letters",
     async load(attempt) {
       const { items } = await call(request, attempt);
       return {
-        items: items.reverse().slice(start, start + PAGE_SIZE), next_page_token: start + PAGE_SIZE < items.length ? String(start + PAGE_SIZE) : "",
-        summary: items.length === 1000 ? "The last 1,000 dead letters, newest first." : items.length > 0 && `${plural(items.length, "dead letter")}, newest first.`,
+        items: items.reverse().slice(start, start + PAGE_SIZE),
+        next_page_token: start + PAGE_SIZE < items.length ? String(start + PAGE_SIZE) : "",
+        summary:
+          items.length === 1000
+            ? "The last 1,000 dead letters, newest first."
+            : items.length > 0 && `${plural(items.length, "dead letter")}, newest first.`,
       };
     },
     key: (/** @type {DeadLetter} */ row) => `${row.shard}/${row.offset} at ${row.at}`,
@@ -119,21 +194,48 @@ export function deadLettersPanel(subscription, signal, refreshStatus) {
       { title: "Time", secondary: true, cell: row => ago(row.at) },
       { title: "Shard", secondary: true, cell: row => row.shard },
       { title: "Offset", numeric: true, cell: row => row.offset },
-      { title: "Reason", grow: true, cell: row => h("span", { title: row.reason }, row.reason === "max_deliveries" ? "Too many failed deliveries" : row.reason) },
+      {
+        title: "Reason",
+        grow: true,
+        cell: row =>
+          h("span", { title: row.reason }, row.reason === "max_deliveries" ? "Too many failed deliveries" : row.reason),
+      },
       { title: "Deliveries", numeric: true, secondary: true, cell: row => row.deliveries },
       canRedeliver(subscription) && {
-        title: "Actions", hideTitle: true,
-        cell: row => h("div", { class: "actions" },
-          button("Replay", () => replay(subscription, row, refresh), { small: true, label: `Replay offset ${row.offset} of shard ${row.shard}` })),
+        title: "Actions",
+        hideTitle: true,
+        cell: row =>
+          h(
+            "div",
+            { class: "actions" },
+            button("Replay", () => replay(subscription, row, refresh), {
+              small: true,
+              label: `Replay offset ${row.offset} of shard ${row.shard}`,
+            }),
+          ),
       },
     ],
-    details: (row, lifetime) => [facts([["Reason", row.reason], ["Dead-lettered", fullTime(row.at)]]), recordView(subscription.stream, row, lifetime)],
-    empty: () => emptyState("No dead letters", "Records appear here when a consumer rejects them or their last delivery fails."),
+    details: (row, lifetime) => [
+      facts([
+        ["Reason", row.reason],
+        ["Dead-lettered", fullTime(row.at)],
+      ]),
+      recordView(subscription, row, lifetime),
+    ],
+    empty: () =>
+      emptyState("No dead letters", "Records appear here when a consumer rejects them or their last delivery fails."),
   });
-  return section({
-    title: "Dead letters",
-    description: subscription.dead_letter ? ["Copies are appended to ", streamLink(subscription.dead_letter.stream), "."]
-      : "There is no dead-letter stream, so these records can be replayed only while the source stream retains them.",
-    actions: [curlButton(request), canRedeliver(subscription) && button("Replay all", () => replay(subscription, null, refresh))],
-  }, list.node);
+  return section(
+    {
+      title: "Dead letters",
+      description: subscription.dead_letter
+        ? ["Copies are appended to ", streamLink(subscription.dead_letter.stream), "."]
+        : "There is no dead-letter stream, so these records can be replayed only while the source stream retains them.",
+      actions: [
+        curlButton(request),
+        canRedeliver(subscription) && button("Replay all", () => replay(subscription, null, refresh)),
+      ],
+    },
+    list.node,
+  );
 }

@@ -65,7 +65,17 @@ export function canManage({ name }) {
  * @param {Subscription} subscription
  */
 export function canRedeliver(subscription) {
-  return canManage(subscription) && can("streams:read", subscription.stream) && subscription.state !== "stream_replaced";
+  return (
+    canManage(subscription) && can("streams:read", subscription.stream) && subscription.state !== "stream_replaced"
+  );
+}
+
+/**
+ * Whether the last request failed. `consecutive_failures` does not count responses that blame the record, such as 422.
+ * @param {WebhookStatus} webhook
+ */
+export function isFailing({ consecutive_failures: failures, last_error: error, last_success_at: success = "" }) {
+  return failures > 0 || (error !== undefined && error.at > success);
 }
 
 /**
@@ -80,7 +90,7 @@ export function healthBadge({ state, status, stats, webhook = stats?.webhook }) 
   if (!current) return badge("Unknown");
   if (current.blocked_by) return badge("Blocked", "bad");
   if (webhook && webhook.circuit !== "closed") return badge("Endpoint down", "bad");
-  if (webhook?.consecutive_failures) return badge("Failing", "warn");
+  if (webhook && isFailing(webhook)) return badge("Failing", "warn");
   if (!webhook && current.consumers === 0 && current.backlog.records !== "0") return badge("No consumers", "warn");
   return badge("Active", "good");
 }

@@ -24,15 +24,21 @@ function positionFrom(values) {
  * @param {boolean} isOneShard
  */
 function effect(shards, isOneShard) {
-  const [skipped, redelivered, backlog] = /** @type {const} */ (["skipped", "redelivered", "backlog"]).map(key => sum(shards.map(shard => shard[key])));
+  const [skipped, redelivered, backlog] = /** @type {const} */ (["skipped", "redelivered", "backlog"]).map(key =>
+    sum(shards.map(shard => shard[key])),
+  );
   const bound = shards.every(({ exact }) => exact) ? "" : "up to ";
   return [
     stats([
       { label: "Redelivered", value: bound + count(redelivered) },
       { label: "Skipped", value: bound + count(skipped) },
-      { label: isOneShard && shards.length === 1 ? "Shard's lag afterwards" : "Lag afterwards", value: count(backlog) },
+      { label: isOneShard && shards.length === 1 ? "New lag of shard" : "New lag", value: count(backlog) },
     ]),
-    skipped > 0 && notice("warn", `Seeking skips ${bound}${plural(skipped, "unsettled record")}. Skipped records stay in the stream, but are not delivered.`),
+    skipped > 0 &&
+      notice(
+        "warn",
+        `Seeking skips ${bound}${plural(skipped, "unsettled record")}. Skipped records stay in the stream, but are not delivered.`,
+      ),
   ];
 }
 
@@ -40,18 +46,23 @@ function effect(shards, isOneShard) {
 export function seekSubscription(subscription, refresh) {
   const preview = h("div", { class: "stack preview", role: "status" });
   /** @param {import("../ui/form.js").Values} values */
-  const request = values => ({ method: "POST", path: pathOf(subscription, ":seek"), body: { to: positionFrom(values) } });
+  const request = values => ({
+    method: "POST",
+    path: pathOf(subscription, ":seek"),
+    body: { to: positionFrom(values) },
+  });
   let pending = new AbortController();
   let timer = 0;
 
   async function showPreview() {
-    const { signal } = pending = new AbortController();
+    const { signal } = (pending = new AbortController());
     try {
       const values = valuesOf(/** @type {HTMLFormElement} */ (preview.closest("form")));
       const { items } = await call({ ...request(values), query: { dry_run: true } }, signal);
       if (!signal.aborted) replace(preview, effect(items, values.to === "offset"));
     } catch (error) {
-      if (!signal.aborted) replace(preview, notice(error instanceof FieldError ? "info" : "bad", /** @type {Error} */ (error).message));
+      if (!signal.aborted)
+        replace(preview, notice(error instanceof FieldError ? "info" : "bad", /** @type {Error} */ (error).message));
     }
   }
 
@@ -63,18 +74,45 @@ export function seekSubscription(subscription, refresh) {
   }
 
   formDialog({
-    title: "Seek to another position", submitLabel: "Seek", danger: true, request,
-    body: showSections(h("div", { class: "stack", oninput: schedulePreview },
-      field({
-        name: "to", label: "Continue from",
-        options: [["earliest", "The oldest record"], ["tail", "New records only"], ["time", "A time"], ["offset", "An offset in one shard"]],
-      }),
-      conditional("to=time", timeField({ name: "time", label: "Time", value: serverNow() - 3_600_000, required: true })),
-      conditional("to=offset", h("div", { class: "columns" },
-        field({ name: "shard", label: "Shard", options: (subscription.status?.shards ?? []).map(({ shard }) => String(shard)) }),
-        field({ name: "offset", label: "Offset", required: true, attributes: { inputmode: "numeric" } }))),
-      preview,
-      h("p", { class: "muted" }, "Messages that are in flight can no longer be acknowledged after the seek."))),
+    title: "Seek to another position",
+    submitLabel: "Seek",
+    danger: true,
+    request,
+    body: showSections(
+      h(
+        "div",
+        { class: "stack", oninput: schedulePreview },
+        field({
+          name: "to",
+          label: "Continue from",
+          options: [
+            ["earliest", "The oldest record"],
+            ["tail", "New records only"],
+            ["time", "A time"],
+            ["offset", "An offset in one shard"],
+          ],
+        }),
+        conditional(
+          "to=time",
+          timeField({ name: "time", label: "Time", value: serverNow() - 3_600_000, required: true }),
+        ),
+        conditional(
+          "to=offset",
+          h(
+            "div",
+            { class: "columns" },
+            field({
+              name: "shard",
+              label: "Shard",
+              options: (subscription.status?.shards ?? []).map(({ shard }) => String(shard)),
+            }),
+            field({ name: "offset", label: "Offset", required: true, attributes: { inputmode: "numeric" } }),
+          ),
+        ),
+        preview,
+        h("p", { class: "muted" }, "Messages that are in flight can no longer be acknowledged after the seek."),
+      ),
+    ),
     done() {
       toast("Moved the subscription.");
       return refresh();

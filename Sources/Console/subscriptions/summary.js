@@ -15,73 +15,127 @@ const SHARDS_MAX = 64;
 function endpoint(subscription, refresh) {
   const { delivery, webhook } = subscription;
   const headers = Object.entries(delivery.headers ?? {});
-  return section({
-    title: "Endpoint",
-    actions: canManage(subscription) && subscription.state !== "stream_replaced" && [
-      button("Send test event", () => sendTest(subscription, refresh), { small: true }),
-      button("Rotate secret", () => rotateSecret(subscription, refresh), { small: true }),
-    ],
-  }, h("div", { class: "card" }, facts([
-    ["URL", h("span", { class: "mono" }, delivery.url)],
-    webhook && ["Circuit breaker", webhook.circuit === "closed" ? badge("Closed: delivering", "good")
-      : badge(webhook.circuit === "open" ? "Open: suspended" : "Half open: probing", "bad")],
-    webhook?.held_until ? ["Next request", ago(webhook.held_until)] : null,
-    ["Last success", webhook?.last_success_at ? ago(webhook.last_success_at) : "None since the server started"],
-    webhook?.last_error && ["Last failure", [ago(webhook.last_error.at), `: ${webhook.last_error.error}`]],
-    ["Concurrency", webhook ? `${webhook.concurrency} now, at most ${delivery.concurrency}` : delivery.concurrency],
-    ["Rate limit", delivery.rate_limit ? `${count(delivery.rate_limit)} per second` : "None"],
-    ["Body", delivery.format === "batch" ? `Batches of up to ${plural(delivery.batch.max_records, "record")}`
-      : delivery.format === "record" ? "The record's value" : "One CloudEvent"],
-    headers.length > 0 && ["Custom headers", h("pre", null, headers.map(pair => pair.join(": ")).join("\n"))],
-  ])));
+  return section(
+    {
+      title: "Endpoint",
+      actions: canManage(subscription) &&
+        subscription.state !== "stream_replaced" && [
+          button("Send test event", () => sendTest(subscription, refresh), { small: true }),
+          button("Rotate secret", () => rotateSecret(subscription, refresh), { small: true }),
+        ],
+    },
+    h(
+      "div",
+      { class: "card" },
+      facts([
+        ["URL", h("span", { class: "mono" }, delivery.url)],
+        webhook && [
+          "Circuit breaker",
+          webhook.circuit === "closed"
+            ? badge("Closed: delivering", "good")
+            : badge(webhook.circuit === "open" ? "Open: suspended" : "Half open: probing", "bad"),
+        ],
+        webhook?.held_until ? ["Next request", ago(webhook.held_until)] : null,
+        ["Last success", webhook?.last_success_at ? ago(webhook.last_success_at) : "None since the server started"],
+        webhook?.last_error && ["Last failure", [ago(webhook.last_error.at), `: ${webhook.last_error.error}`]],
+        ["Concurrency", webhook ? `${webhook.concurrency} now, at most ${delivery.concurrency}` : delivery.concurrency],
+        ["Rate limit", delivery.rate_limit ? `${count(delivery.rate_limit)} per second` : "None"],
+        [
+          "Body",
+          delivery.format === "batch"
+            ? `Batches of up to ${plural(delivery.batch.max_records, "record")}`
+            : delivery.format === "record"
+              ? "The record's value"
+              : "One CloudEvent",
+        ],
+        headers.length > 0 && ["Custom headers", h("pre", null, headers.map(pair => pair.join(": ")).join("\n"))],
+      ]),
+    ),
+  );
 }
 
 /** @param {Subscription} subscription */
 function settings({ delivery, ordering, start, dead_letter: deadLetter, ...rest }) {
   const isPull = delivery.type === "pull";
-  return section({ title: "Settings" }, h("div", { class: "card" }, facts([
-    ["Ordering", ordering === "none" ? "None" : `By ${ordering}`],
-    ["Started at", start === "earliest" ? "The oldest record" : start === "tail" ? "New records only" : start.slice(1)],
-    isPull ? ["Ack deadline", rest.ack_deadline] : ["Timeout", delivery.timeout],
-    isPull && ["Maximum deliveries", rest.max_deliveries],
-    isPull ? ["Redelivery delays", rest.backoff?.join(", ") || "None"] : ["Retry delays", delivery.retry.join(", ") || "No retries"],
-    !isPull && ["Disabled after", delivery.disable_after ? `${delivery.disable_after} of failures` : "Never"],
-    ["Dead-letter stream", deadLetter ? streamLink(deadLetter.stream) : "None"],
-    ["Created", ago(rest.created_at)],
-  ])));
+  return section(
+    { title: "Settings" },
+    h(
+      "div",
+      { class: "card" },
+      facts([
+        ["Ordering", ordering === "none" ? "None" : `By ${ordering}`],
+        [
+          "Started at",
+          start === "earliest" ? "The oldest record" : start === "tail" ? "New records only" : start.slice(1),
+        ],
+        isPull ? ["Ack deadline", rest.ack_deadline] : ["Timeout", delivery.timeout],
+        isPull && ["Maximum deliveries", rest.max_deliveries],
+        isPull
+          ? ["Redelivery delays", rest.backoff?.join(", ") || "None"]
+          : ["Retry delays", delivery.retry.join(", ") || "No retries"],
+        !isPull && ["Disabled after", delivery.disable_after ? `${delivery.disable_after} of failures` : "Never"],
+        ["Dead-letter stream", deadLetter ? streamLink(deadLetter.stream) : "None"],
+        ["Created", ago(rest.created_at)],
+      ]),
+    ),
+  );
 }
 
 /** @param {import("./model.js").Status} status */
 function shards(status) {
-  const rows = status.shards.map(shard => ({ ...shard, lag: BigInt(shard.tail) - BigInt(shard.floor) - BigInt(shard.settled_above) }));
+  const rows = status.shards.map(shard => ({
+    ...shard,
+    lag: BigInt(shard.tail) - BigInt(shard.floor) - BigInt(shard.settled_above),
+  }));
   const isCut = rows.length > SHARDS_MAX;
   if (isCut) rows.sort((a, b) => Number(b.lag - a.lag));
   const largest = Math.max(1, ...rows.map(({ lag }) => Number(lag)));
-  return section({ title: "Shards", description: isCut && `The ${SHARDS_MAX} of ${count(rows.length)} shards with the most lag.` }, table({
-    label: "Position in each shard", rows: rows.slice(0, SHARDS_MAX), key: ({ shard }) => String(shard),
-    columns: [
-      { title: "Shard", cell: ({ shard }) => shard },
-      { title: "Committed offset", numeric: true, cell: ({ floor }) => floor },
-      { title: "Tail", numeric: true, cell: ({ tail }) => tail },
-      { title: "Lag", numeric: true, cell: ({ lag }) => count(lag) },
-      { title: "Relative lag", hideTitle: true, grow: true, secondary: true, cell: ({ lag }) => h("progress", { max: largest, value: Number(lag), "aria-hidden": true }) },
-    ],
-  }));
+  return section(
+    { title: "Shards", description: isCut && `The ${SHARDS_MAX} of ${count(rows.length)} shards with the most lag.` },
+    table({
+      label: "Position in each shard",
+      rows: rows.slice(0, SHARDS_MAX),
+      key: ({ shard }) => String(shard),
+      columns: [
+        { title: "Shard", cell: ({ shard }) => shard },
+        { title: "Committed offset", numeric: true, cell: ({ floor }) => floor },
+        { title: "Tail", numeric: true, cell: ({ tail }) => tail },
+        { title: "Lag", numeric: true, cell: ({ lag }) => count(lag) },
+        {
+          title: "Relative lag",
+          hideTitle: true,
+          grow: true,
+          secondary: true,
+          cell: ({ lag }) => h("progress", { max: largest, value: Number(lag), "aria-hidden": true }),
+        },
+      ],
+    }),
+  );
 }
 
 /** @param {Subscription} subscription @param {() => unknown} refresh */
 export function summaryPanel(subscription, refresh) {
   const { status, delivery } = subscription;
-  return h("div", { class: "panels" },
+  return h(
+    "div",
+    { class: "panels" },
     delivery.type === "webhook" && endpoint(subscription, refresh),
     settings(subscription),
     status && shards(status),
-    status && status.gaps.length > 0 && section({ title: "Deleted before delivery" }, table({
-      label: "Deleted ranges", rows: status.gaps, key: gap => `${gap.shard}/${gap.from}`,
-      columns: [
-        { title: "Shard", cell: gap => gap.shard },
-        { title: "From offset", numeric: true, cell: gap => gap.from },
-        { title: "To offset", numeric: true, cell: gap => gap.to },
-      ],
-    })));
+    status &&
+      status.gaps.length > 0 &&
+      section(
+        { title: "Deleted before delivery" },
+        table({
+          label: "Deleted ranges",
+          rows: status.gaps,
+          key: gap => `${gap.shard}/${gap.from}`,
+          columns: [
+            { title: "Shard", cell: gap => gap.shard },
+            { title: "From offset", numeric: true, cell: gap => gap.from },
+            { title: "To offset", numeric: true, cell: gap => gap.to },
+          ],
+        }),
+      ),
+  );
 }

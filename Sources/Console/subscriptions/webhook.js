@@ -34,13 +34,20 @@ import { canRedeliver, pathOf } from "./model.js";
 
 /** @param {Attempt} attempt */
 function resultBadge({ status, http_status: code }) {
-  return badge(code ? `${code} ${status === "failed" ? "Failed" : "OK"}` : "No response", status === "failed" ? "bad" : "good");
+  return badge(
+    code ? `${code} ${status === "failed" ? "Failed" : "OK"}` : "No response",
+    status === "failed" ? "bad" : "good",
+  );
 }
 
 /** @param {Attempt} attempt */
 function contentOf({ records }) {
   const total = records.reduce((sum, { offsets }) => sum + offsets.length, 0);
-  return total === 0 ? "Test event" : total === 1 ? `Shard ${records[0].shard}, offset ${records[0].offsets[0]}` : plural(total, "record");
+  return total === 0
+    ? "Test event"
+    : total === 1
+      ? `Shard ${records[0].shard}, offset ${records[0].offsets[0]}`
+      : plural(total, "record");
 }
 
 /**
@@ -58,7 +65,16 @@ function bodyView(label, text, base64, isCut) {
   } catch {
     content = textView(text ?? base64 ?? "", label);
   }
-  return [content, (isCut || !text) && h("p", { class: "hint" }, !text && "The body is binary and shown in base64. ", isCut && "Only the start of the body is shown.")];
+  return [
+    content,
+    (isCut || !text) &&
+      h(
+        "p",
+        { class: "hint" },
+        !text && "The body is binary and shown in base64. ",
+        isCut && "Only the start of the body is shown.",
+      ),
+  ];
 }
 
 /** @param {Attempt} attempt */
@@ -71,28 +87,53 @@ function responseView(attempt) {
       ["Webhook ID", h("span", { class: "mono" }, attempt.webhook_id)],
       attempt.next_attempt ? ["Retry", fullTime(attempt.next_attempt)] : null,
     ]),
-    attempt.http_status !== undefined && bodyView("Response body", attempt.answer, attempt.answer_base64, attempt.answer_cut),
+    attempt.http_status !== undefined &&
+      bodyView("Response body", attempt.answer, attempt.answer_base64, attempt.answer_cut),
   ];
 }
 
 /** @param {Subscription} subscription @param {Attempt} attempt @param {AbortSignal} signal */
 function requestView(subscription, attempt, signal) {
-  if (!canRedeliver(subscription)) return notice("info", "Showing the request requires the scope ", h("code", null, `streams:read:${subscription.stream}`), ".");
+  if (!canRedeliver(subscription))
+    return notice(
+      "info",
+      "Showing the request requires the scope ",
+      h("code", null, `streams:read:${subscription.stream}`),
+      ".",
+    );
   return view({
-    signal, everyMs: 0,
+    signal,
+    everyMs: 0,
     load: loading => call({ path: pathOf(subscription, path`/attempts/${attempt.id}/request`) }, loading),
     render: request => [
-      textView([`POST ${request.url}`, ...Object.entries(request.headers).map(pair => pair.join(": "))].join("\n"), "Request headers"),
+      h("p", { class: "mono" }, `POST ${request.url}`),
       bodyView("Request body", request.body, request.body_base64, request.body_cut),
-      h("p", { class: "hint" }, "Rebuilt from the stored records and the current settings. Credentials and the signature are hidden."),
+      textView(
+        Object.entries(request.headers)
+          .map(pair => pair.join(": "))
+          .join("\n"),
+        "Request headers",
+      ),
+      h(
+        "p",
+        { class: "hint" },
+        "Rebuilt from the stored records and the current settings. Credentials and the signature are hidden.",
+      ),
     ],
   }).node;
 }
 
 /** @param {string} subject @param {Attempt} attempt */
 function showResult(subject, attempt) {
-  const element = dialog({ title: `${subject} ${attempt.status}` }, responseView(attempt),
-    h("div", { class: "form-actions" }, button("Done", () => element.close(), { kind: "primary" })));
+  const element = dialog(
+    { title: `${subject} ${attempt.status}` },
+    responseView(attempt),
+    h(
+      "div",
+      { class: "form-actions" },
+      button("Done", () => element.close(), { kind: "primary" }),
+    ),
+  );
 }
 
 /** @param {Subscription} subscription @param {() => unknown} refresh */
@@ -104,7 +145,9 @@ export async function sendTest(subscription, refresh) {
 /** @param {Subscription} subscription @param {Attempt} attempt @param {() => unknown} refresh */
 function resend(subscription, attempt, refresh) {
   confirmDialog({
-    title: "Resend this request?", submitLabel: "Resend", danger: false,
+    title: "Resend this request?",
+    submitLabel: "Resend",
+    danger: false,
     consequences: [
       "The endpoint receives the same records with the same webhook ID now, regardless of ordering.",
       "A successful resend does not acknowledge the records, so a scheduled retry still takes place.",
@@ -119,19 +162,40 @@ function resend(subscription, attempt, refresh) {
 
 /** @param {string} secret */
 export function showSigningSecret(secret) {
-  showSecret("Signing secret", secret, "Your endpoint needs it to verify the webhook-signature header, for example with a Standard Webhooks library.");
+  showSecret(
+    "Signing secret",
+    secret,
+    "Your endpoint needs it to verify the webhook-signature header, for example with a Standard Webhooks library.",
+  );
 }
 
 /** @param {Subscription} subscription @param {() => unknown} refresh */
 export function rotateSecret(subscription, refresh) {
   confirmDialog({
-    title: "Rotate the signing secret?", submitLabel: "Rotate",
-    consequences: ["The server generates a new secret and shows it once.", "A secret from before the previous rotation stops being used now."],
+    title: "Rotate the signing secret?",
+    submitLabel: "Rotate",
+    consequences: [
+      "The server generates a new secret and shows it once.",
+      "A secret from before the previous rotation stops being used now.",
+    ],
     body: field({
-      name: "expire_after", label: "Also sign with the current secret", value: "24h", hint: "Update your endpoint within this time.",
-      options: [["0s", "No, stop using it now"], ["1h", "For 1 hour"], ["24h", "For 24 hours"], ["7d", "For 7 days"], ["", "Until the next rotation"]],
+      name: "expire_after",
+      label: "Also sign with the current secret",
+      value: "24h",
+      hint: "Update your endpoint within this time.",
+      options: [
+        ["0s", "No, stop using it now"],
+        ["1h", "For 1 hour"],
+        ["24h", "For 24 hours"],
+        ["7d", "For 7 days"],
+        ["", "Until the next rotation"],
+      ],
     }),
-    request: values => ({ method: "POST", path: pathOf(subscription, "/secrets:rotate"), body: { expire_after: values.expire_after || undefined } }),
+    request: values => ({
+      method: "POST",
+      path: pathOf(subscription, "/secrets:rotate"),
+      body: { expire_after: values.expire_after || undefined },
+    }),
     done({ secret }) {
       showSigningSecret(secret);
       return refresh();
@@ -146,30 +210,73 @@ export function attemptsPanel(subscription, signal) {
   /** @type {() => unknown} */
   const refresh = () => list.refresh();
   const list = listView({
-    signal, label: "Attempts", load: loading => call(request, loading), key: (/** @type {Attempt} */ attempt) => attempt.id,
+    signal,
+    label: "Attempts",
+    load: loading => call(request, loading),
+    key: (/** @type {Attempt} */ attempt) => attempt.id,
     columns: [
       { title: "Result", cell: resultBadge },
       { title: "Sent", cell: attempt => ago(attempt.started_at) },
       { title: "Content", secondary: true, cell: contentOf },
-      { title: "Attempt", secondary: true, cell: ({ cause, delivery }) => (cause === "delivery" ? delivery : cause === "test" ? "Test" : "Resend") },
-      { title: "Error", grow: true, secondary: true, cell: ({ error }) => h("span", { class: "muted", title: error }, error) },
+      {
+        title: "Attempt",
+        secondary: true,
+        cell: ({ cause, delivery }) => (cause === "delivery" ? delivery : cause === "test" ? "Test" : "Resend"),
+      },
+      {
+        title: "Error",
+        grow: true,
+        secondary: true,
+        cell: ({ error }) => h("span", { class: "muted", title: error }, error),
+      },
       { title: "Latency", numeric: true, secondary: true, cell: attempt => attempt.latency },
       canRedeliver(subscription) && {
-        title: "Actions", hideTitle: true,
-        cell: attempt => attempt.records.length > 0 && h("div", { class: "actions" },
-          button("Resend", () => resend(subscription, attempt, refresh), { small: true, label: `Resend attempt ${attempt.id}` })),
+        title: "Actions",
+        hideTitle: true,
+        cell: attempt =>
+          attempt.records.length > 0 &&
+          h(
+            "div",
+            { class: "actions" },
+            button("Resend", () => resend(subscription, attempt, refresh), {
+              small: true,
+              label: `Resend attempt ${attempt.id}`,
+            }),
+          ),
       },
     ],
-    details: (attempt, lifetime) => h("div", { class: "panels" },
-      h("div", { class: "stack" }, h("h3", null, "Request"), requestView(subscription, attempt, lifetime)),
-      h("div", { class: "stack" }, h("h3", null, "Response"), responseView(attempt))),
-    empty: () => emptyState(filter ? `No ${filter} attempts` : "No attempts yet", "Append a record to the stream, or send a test event."),
+    details: (attempt, lifetime) =>
+      h(
+        "div",
+        { class: "panels" },
+        h("div", { class: "stack" }, h("h3", null, "Request"), requestView(subscription, attempt, lifetime)),
+        h("div", { class: "stack" }, h("h3", null, "Response"), responseView(attempt)),
+      ),
+    empty: () =>
+      emptyState(
+        filter ? `No ${filter} attempts` : "No attempts yet",
+        "Append a record to the stream, or send a test event.",
+      ),
   });
-  return section({
-    title: "Attempts", description: "The most recent requests since the server started.",
-    actions: [
-      curlButton(request), segments("Result", "status", [["", "All"], ["failed", "Failed"], ["succeeded", "Succeeded"]], filter),
-      button("Send test event", () => sendTest(subscription, refresh)),
-    ],
-  }, list.node);
+  return section(
+    {
+      title: "Attempts",
+      description: "The most recent requests since the server started.",
+      actions: [
+        curlButton(request),
+        segments(
+          "Result",
+          "status",
+          [
+            ["", "All"],
+            ["failed", "Failed"],
+            ["succeeded", "Succeeded"],
+          ],
+          filter,
+        ),
+        button("Send test event", () => sendTest(subscription, refresh)),
+      ],
+    },
+    list.node,
+  );
 }

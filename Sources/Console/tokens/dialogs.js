@@ -43,31 +43,74 @@ function settingsEditor(scopes, stored) {
   const editor = scopeEditor(scopes);
   const labels = pairsField({ title: "Labels", noun: "label", pointer: "/labels", initial: stored?.labels });
   /** @type {[string, string][]} */
-  const expiries = [["never", "Never"], ["7", "In 7 days"], ["30", "In 30 days"], ["365", "In 1 year"], ["time", "At a time"]];
+  const expiries = [
+    ["never", "Never"],
+    ["7", "In 7 days"],
+    ["30", "In 30 days"],
+    ["365", "In 1 year"],
+    ["time", "At a time"],
+  ];
   if (stored?.expires_at) expiries.unshift(["keep", "Keep the current expiry"]);
-  const node = showSections(h("div", { class: "stack" },
-    editor.node,
-    h("div", { class: "columns" },
-      field({ name: "expires_at", label: "Expires", options: expiries }),
-      conditional("expires_at=time", timeField({ name: "time", label: "Expiry time", value: serverNow() + 30 * DAY_MS, required: true }))),
-    h("details", null, h("summary", null, "Limits and labels"), h("div", { class: "stack" },
-      h("div", { class: "columns" }, LIMITS.map(({ key, label, isSize }) =>
-        field({ name: key, label, pointer: `/limits/${key}`, value: stored?.limits?.[key], placeholder: isSize ? "No limit, or such as 10MiB" : "No limit" }))),
-      labels.node))));
+  const node = showSections(
+    h(
+      "div",
+      { class: "stack" },
+      editor.node,
+      h(
+        "div",
+        { class: "columns" },
+        field({ name: "expires_at", label: "Expires", options: expiries }),
+        conditional(
+          "expires_at=time",
+          timeField({ name: "time", label: "Expiry time", value: serverNow() + 30 * DAY_MS, required: true }),
+        ),
+      ),
+      h(
+        "details",
+        null,
+        h("summary", null, "Limits and labels"),
+        h(
+          "div",
+          { class: "stack" },
+          h(
+            "div",
+            { class: "columns" },
+            LIMITS.map(({ key, label, isSize }) =>
+              field({
+                name: key,
+                label,
+                pointer: `/limits/${key}`,
+                value: stored?.limits?.[key],
+                placeholder: isSize ? "No limit, or such as 10MiB" : "No limit",
+              }),
+            ),
+          ),
+          labels.node,
+        ),
+      ),
+    ),
+  );
 
   /** @param {import("../ui/form.js").Values} values */
   function expiryFrom(values) {
     if (values.expires_at === "never") return null;
     if (values.expires_at === "keep") return stored?.expires_at;
-    return values.expires_at === "time" ? timeFrom(values, "time") : new Date(serverNow() + Number(values.expires_at) * DAY_MS).toISOString();
+    return values.expires_at === "time"
+      ? timeFrom(values, "time")
+      : new Date(serverNow() + Number(values.expires_at) * DAY_MS).toISOString();
   }
 
   /** @param {import("../ui/form.js").Values} values */
   const read = values => ({
-    scopes: editor.read(values), expires_at: expiryFrom(values),
+    scopes: editor.read(values),
+    expires_at: expiryFrom(values),
     labels: labels.read(),
-    limits: Object.fromEntries(LIMITS.map(({ key, isSize }) => [key, isSize ? values[key].replace(/\s/g, "") || null : integerFrom(values, key)])
-      .filter(([, limit]) => limit !== null)),
+    limits: Object.fromEntries(
+      LIMITS.map(({ key, isSize }) => [
+        key,
+        isSize ? values[key].replace(/\s/g, "") || null : integerFrom(values, key),
+      ]).filter(([, limit]) => limit !== null),
+    ),
   });
   return { node, read };
 }
@@ -78,21 +121,39 @@ function settingsEditor(scopes, stored) {
  * @param {boolean} isOwn Whether the console must continue with this secret.
  */
 async function adoptSecret({ id, secret }, isOwn) {
-  showSecret(`Secret of ${id}`, secret, ["Clients send it in the header ", h("code", null, "Authorization: Bearer SECRET"), "."]);
-  if (isOwn) await signIn(secret).catch(error => toast(`Could not sign in with the new secret. ${error.message}`, "bad"));
+  showSecret(`Secret of ${id}`, secret, [
+    "Clients send it in the header ",
+    h("code", null, "Authorization: Bearer SECRET"),
+    ".",
+  ]);
+  if (isOwn)
+    await signIn(secret).catch(error => toast(`Could not sign in with the new secret. ${error.message}`, "bad"));
 }
 
 export function createToken() {
   const isFirst = !caller.authentication;
   const settings = settingsEditor(isFirst ? ["admin", "streams:read:_audit"] : ["streams:read:"]);
   formDialog({
-    title: "Create a token", submitLabel: "Create",
+    title: "Create a token",
+    submitLabel: "Create",
     body: [
-      isFirst && notice("warn", "The first token turns on authentication, so every client without a token is rejected from then on. ",
-        "It must have the scope ", h("code", null, "admin"), ". The console signs you in with it."),
-      nameField(isFirst ? "admin" : "ci"), settings.node,
+      isFirst &&
+        notice(
+          "warn",
+          "The first token turns on authentication, so every client without a token is rejected from then on. ",
+          "It must have the scope ",
+          h("code", null, "admin"),
+          ". The console signs you in with it.",
+        ),
+      nameField(isFirst ? "admin" : "ci"),
+      settings.node,
     ],
-    request: values => ({ method: "PUT", path: pathOf(nameFrom(values)), headers: { "If-None-Match": "*" }, body: settings.read(values) }),
+    request: values => ({
+      method: "PUT",
+      path: pathOf(nameFrom(values)),
+      headers: { "If-None-Match": "*" },
+      body: settings.read(values),
+    }),
     async done(token) {
       await adoptSecret(token, isFirst);
       navigate(href("tokens", token.id));
@@ -105,10 +166,17 @@ export function editToken(token, etag, refresh) {
   const { id, scopes, expires_at: expiry, labels, limits = {} } = token;
   const settings = settingsEditor(scopes, token);
   formDialog({
-    title: `Edit ${id}`, submitLabel: "Save",
-    body: [id === caller.name && notice("warn", "You are signed in with this token, so changes also apply to this console."), settings.node],
+    title: `Edit ${id}`,
+    submitLabel: "Save",
+    body: [
+      id === caller.name && notice("warn", "You are signed in with this token, so changes also apply to this console."),
+      settings.node,
+    ],
     request: values => ({
-      method: "PATCH", path: pathOf(id), headers: { "If-Match": etag }, body: mergePatch({ scopes, expires_at: expiry, labels, limits }, settings.read(values)),
+      method: "PATCH",
+      path: pathOf(id),
+      headers: { "If-Match": etag },
+      body: mergePatch({ scopes, expires_at: expiry, labels, limits }, settings.read(values)),
     }),
     async done() {
       toast("Saved the token.");
@@ -122,13 +190,30 @@ export function editToken(token, etag, refresh) {
 export function rotateToken({ id }, refresh) {
   const isOwn = id === caller.name;
   confirmDialog({
-    title: `Rotate the secret of ${id}?`, submitLabel: "Rotate",
-    consequences: ["The server generates a new secret and shows it once. The scopes do not change.", isOwn && "The console signs you in with the new secret."],
+    title: `Rotate the secret of ${id}?`,
+    submitLabel: "Rotate",
+    consequences: [
+      "The server generates a new secret and shows it once. The scopes do not change.",
+      isOwn && "The console signs you in with the new secret.",
+    ],
     body: field({
-      name: "expire_after", label: "The current secret stays valid", value: "24h", hint: "Update the clients within this time.",
-      options: [["0s", "No, reject it now"], ["1h", "For 1 hour"], ["24h", "For 24 hours"], ["7d", "For 7 days"], ["30d", "For 30 days"]],
+      name: "expire_after",
+      label: "The current secret stays valid",
+      value: "24h",
+      hint: "Update the clients within this time.",
+      options: [
+        ["0s", "No, reject it now"],
+        ["1h", "For 1 hour"],
+        ["24h", "For 24 hours"],
+        ["7d", "For 7 days"],
+        ["30d", "For 30 days"],
+      ],
     }),
-    request: values => ({ method: "POST", path: `${pathOf(id)}/secrets:rotate`, body: { expire_after: values.expire_after } }),
+    request: values => ({
+      method: "POST",
+      path: `${pathOf(id)}/secrets:rotate`,
+      body: { expire_after: values.expire_after },
+    }),
     async done(token) {
       await adoptSecret(token, isOwn);
       await refresh();
@@ -143,23 +228,38 @@ export function rotateToken({ id }, refresh) {
  */
 export function revokeToken({ id }, etag) {
   const force = field({
-    name: "force", type: "checkbox", label: "Revoke the last admin token anyway",
+    name: "force",
+    type: "checkbox",
+    label: "Revoke the last admin token anyway",
     hint: "If no token remains, a server that is reachable only from its own machine stops requiring authentication.",
   });
   force.hidden = true;
   /** @param {import("../ui/form.js").Values} values */
-  const request = values => ({ method: "DELETE", path: pathOf(id), query: { force: values.force && true }, headers: { "If-Match": etag } });
+  const request = values => ({
+    method: "DELETE",
+    path: pathOf(id),
+    query: { force: values.force && true },
+    headers: { "If-Match": etag },
+  });
   confirmDialog({
-    title: "Revoke the token?", submitLabel: "Revoke", typeToConfirm: id, body: force, request,
+    title: "Revoke the token?",
+    submitLabel: "Revoke",
+    typeToConfirm: id,
+    body: force,
+    request,
     consequences: [
       "Within one second, its clients are rejected and their open connections end. This cannot be undone.",
       id === caller.name && "You are signed in with this token, so you will be signed out.",
     ],
-    submit: values => call(request(values)).catch(error => {
-      if (!(error instanceof ApiError && error.code === "last_admin")) throw error;
-      force.hidden = false;
-      throw new FieldError("force", "This is the last token with the scope admin. Without one, no token can manage tokens.");
-    }),
+    submit: values =>
+      call(request(values)).catch(error => {
+        if (!(error instanceof ApiError && error.code === "last_admin")) throw error;
+        force.hidden = false;
+        throw new FieldError(
+          "force",
+          "This is the last token with the scope admin. Without one, no token can manage tokens.",
+        );
+      }),
     async done() {
       toast(`Revoked the token ${id}.`);
       await refreshCaller().catch(() => {}); // A rejection leads to the sign-in page.

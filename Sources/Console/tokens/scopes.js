@@ -10,7 +10,7 @@ import { FieldError, field } from "../ui/form.js";
 const PERMISSIONS = [
   ["streams:read:", "Read streams"],
   ["streams:append:", "Append to streams"],
-  ["streams:manage:", "Create, edit and delete streams"],
+  ["streams:manage:", "Manage streams"],
   ["subscriptions:consume:", "Consume from subscriptions"],
   ["subscriptions:manage:", "Manage subscriptions"],
   ["connectors:admin", "Manage connectors"],
@@ -23,7 +23,10 @@ const PERMISSIONS = [
 
 /** @param {string} scope */
 function permissionOf(scope) {
-  return PERMISSIONS.find(([id]) => id === scope) ?? PERMISSIONS.find(([id]) => id.endsWith(":") && scope.startsWith(id)) ?? [scope, scope];
+  return (
+    PERMISSIONS.find(([id]) => id === scope) ??
+    PERMISSIONS.find(([id]) => id.endsWith(":") && scope.startsWith(id)) ?? [scope, scope]
+  );
 }
 
 /** @param {string} scope */
@@ -44,36 +47,63 @@ export function scopeEditor(initial) {
     added += 1;
     const permission = permissionOf(scope);
     const [id] = permission;
-    const names = field({ name: `names-${added}`, label: "Name or prefix*", value: scope.slice(id.length), placeholder: "orders.*" });
+    const names = field({
+      name: `names-${added}`,
+      label: "Name or pattern",
+      value: scope.slice(id.length),
+      placeholder: "orders, orders.* or *",
+    });
     names.hidden = !id.endsWith(":");
-    const row = h("div", { class: "item" },
-      h("div", { class: "columns" },
+    const row = h(
+      "div",
+      { class: "item" },
+      h(
+        "div",
+        { class: "columns" },
         field({
-          name: `permission-${added}`, label: "Permission", value: id, options: PERMISSIONS.includes(permission) ? PERMISSIONS : [...PERMISSIONS, permission],
+          name: `permission-${added}`,
+          label: "Permission",
+          value: id,
+          options: PERMISSIONS.includes(permission) ? PERMISSIONS : [...PERMISSIONS, permission],
           attributes: { onchange: event => (names.hidden = !event.currentTarget.value.endsWith(":")) },
-        }), names),
-      button(null, () => {
-        row.remove();
-        addButton.focus();
-      }, { icon: "close", kind: "quiet", label: `Remove scope ${added}` }));
+        }),
+        names,
+      ),
+      button(
+        null,
+        () => {
+          row.remove();
+          addButton.focus();
+        },
+        { icon: "close", kind: "quiet", label: `Remove scope ${added}` },
+      ),
+    );
     rows.append(row);
     return row;
   }
 
   /** @param {import("../ui/form.js").Values} values */
   function read(values) {
-    const scopes = Object.entries(values).filter(([key]) => key.startsWith("permission-")).map(([key, id]) => {
-      const fieldName = key.replace("permission", "names");
-      const pattern = values[fieldName].trim();
-      if (!id.endsWith(":")) return id;
-      if (/^([A-Za-z0-9][\w.~-]{0,254}\*?|\*|_audit)$/.test(pattern)) return id + pattern;
-      throw new FieldError(fieldName, "Enter a name, a prefix followed by *, or * for all.");
-    });
+    const scopes = Object.entries(values)
+      .filter(([key]) => key.startsWith("permission-"))
+      .map(([key, id]) => {
+        const fieldName = key.replace("permission", "names");
+        const pattern = values[fieldName].trim();
+        if (!id.endsWith(":")) return id;
+        if (/^([A-Za-z0-9][\w.~-]{0,254}\*?|\*|_audit)$/.test(pattern)) return id + pattern;
+        throw new FieldError(fieldName, "Enter a name, a prefix followed by *, or * for all.");
+      });
     if (scopes.length === 0) throw new FieldError("", "Add at least one scope.");
     return [...new Set(scopes)];
   }
 
-  const addButton = button("Add scope", () => add("streams:read:").querySelector("select")?.focus(), { icon: "plus", small: true });
+  const addButton = button("Add scope", () => add("streams:read:").querySelector("select")?.focus(), {
+    icon: "plus",
+    small: true,
+  });
   initial.forEach(add);
-  return { node: h("fieldset", { class: "group" }, h("legend", null, "Scopes"), rows, h("div", null, addButton)), read };
+  return {
+    node: h("fieldset", { class: "group" }, h("legend", null, "Scopes"), rows, h("div", null, addButton)),
+    read,
+  };
 }

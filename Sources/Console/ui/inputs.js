@@ -22,7 +22,10 @@ export function nameField(placeholder) {
 export function nameFrom(values, fieldName = "name") {
   const text = values[fieldName].trim();
   if (/^[A-Za-z0-9][\w.~-]{0,254}$/.test(text)) return text;
-  throw new FieldError(fieldName, "Start with a letter or digit, and use at most 255 letters, digits and the characters . _ ~ -");
+  throw new FieldError(
+    fieldName,
+    "Start with a letter or digit, and use at most 255 letters, digits and the characters . _ ~ -",
+  );
 }
 
 /**
@@ -36,10 +39,23 @@ export function streamField(options) {
   const suggest = ({ currentTarget: input }) => {
     clearTimeout(timer);
     // The field works without suggestions, so a failure is not reported.
-    timer = setTimeout(() => call({ path: "/v1/streams", query: { prefix: input.value.trim(), page_size: 20 } }).then(
-      ({ items }) => replace(list, items.map((/** @type {{name: string}} */ stream) => h("option", { value: stream.name }))), () => {}), 150);
+    timer = setTimeout(
+      () =>
+        call({ path: "/v1/streams", query: { prefix: input.value.trim(), page_size: 20 } }).then(
+          ({ items }) =>
+            replace(
+              list,
+              items.map((/** @type {{name: string}} */ stream) => h("option", { value: stream.name })),
+            ),
+          () => {},
+        ),
+      150,
+    );
   };
-  const element = field({ ...options, attributes: { list: list.id, onfocus: suggest, oninput: suggest, ...options.attributes } });
+  const element = field({
+    ...options,
+    attributes: { list: list.id, onfocus: suggest, oninput: suggest, ...options.attributes },
+  });
   element.append(list);
   return element;
 }
@@ -50,8 +66,11 @@ export function streamField(options) {
  */
 export function timeField({ value, hint, ...options }) {
   return field({
-    ...options, type: "datetime-local", value: value && localTime(value).slice(0, 19).replace(" ", "T"),
-    hint: [hint, hint && " ", `Time zone: ${Intl.DateTimeFormat().resolvedOptions().timeZone}.`], attributes: { step: 1, max: "9999-12-31T00:00" },
+    ...options,
+    type: "datetime-local",
+    value: value && localTime(value).slice(0, 19).replace(" ", "T"),
+    hint: [hint, hint && " ", `Time zone: ${Intl.DateTimeFormat().resolvedOptions().timeZone}.`],
+    attributes: { step: 1, max: "9999-12-31T00:00" },
   });
 }
 
@@ -95,7 +114,9 @@ export function showSections(root) {
   const apply = () => {
     for (const section of root.querySelectorAll("fieldset")) {
       const [fieldName, value] = section.dataset.when?.split("=") ?? [];
-      if (fieldName) section.hidden = section.disabled = root.querySelector(/** @type {"select"} */ (`[name=${fieldName}]`))?.value !== value;
+      if (fieldName)
+        section.hidden = section.disabled =
+          root.querySelector(/** @type {"select"} */ (`[name=${fieldName}]`))?.value !== value;
     }
   };
   root.addEventListener("change", apply);

@@ -17,11 +17,12 @@ import { view } from "./view.js";
  * @returns {(create: (signal: AbortSignal) => Child) => HTMLElement}
  */
 export function retained(signal) {
-  const key = uniqueID();
+  let key = "";
   let node = h("div");
   let lifetime = new AbortController();
   return create => {
     if (node.isConnected) return stateful(key, h("div"));
+    key = uniqueID();
     lifetime.abort();
     lifetime = childController(signal);
     node = stateful(key, h("div", { class: "stack" }, create(lifetime.signal)));
@@ -41,10 +42,11 @@ export function resourcePage({ route, parent, request, header, render }) {
   const top = h("div", null, pageHeader(title));
   const content = view({
     signal: route.signal,
-    load: signal => send(request, signal).catch(error => {
-      if (error instanceof ApiError && !error.isTransient) update(top, pageHeader(title));
-      throw error;
-    }),
+    load: signal =>
+      send(request, signal).catch(error => {
+        if (error instanceof ApiError && !error.isTransient) update(top, pageHeader(title));
+        throw error;
+      }),
     render({ data, headers }) {
       const etag = headers.get("ETag") ?? "";
       update(top, pageHeader({ ...title, ...header(data, etag) }));
@@ -94,12 +96,13 @@ export function listView({ signal, label, load, columns, key, empty, details, ev
     },
   };
   const content = view({
-    signal, everyMs,
+    signal,
+    everyMs,
     load: async attempt => (page = page?.items.some(isOpen) ? page : await load(attempt)),
     render: ({ items, next_page_token: next, missing_nodes: missing, summary }) => [
       missingNodesNotice(missing),
       items.length ? table({ label, columns, rows: items, key, expand }) : empty(),
-      pager(next, items.some(isOpen) ? "Updates are paused while a row is expanded." : summary),
+      pager(next, everyMs !== 0 && items.some(isOpen) ? "Updates are paused while a row is expanded." : summary),
     ],
   });
   return {
@@ -118,7 +121,10 @@ export function listView({ signal, label, load, columns, key, empty, details, ev
  * @returns {Request}
  */
 export function pageRequest(path, query) {
-  return { path, query: { ...query, page_size: 50, page_token: new URLSearchParams(location.search).get("page_token") } };
+  return {
+    path,
+    query: { ...query, page_size: 50, page_token: new URLSearchParams(location.search).get("page_token") },
+  };
 }
 
 /**

@@ -11,10 +11,16 @@ import { dialog } from "./dialog.js";
  * @param {import("../core/dom.js").Child} usage
  */
 export function showSecret(title, secret, usage) {
-  const element = dialog({ title },
+  const element = dialog(
+    { title },
     notice("warn", "Copy this secret now. It cannot be shown again."),
     codeBlock(secret, "Copy the secret"),
     h("p", { class: "muted" }, usage),
-    h("div", { class: "form-actions" }, button("Done", () => element.close(), { kind: "primary" })));
+    h(
+      "div",
+      { class: "form-actions" },
+      button("Done", () => element.close(), { kind: "primary" }),
+    ),
+  );
   element.classList.add("persistent");
 }

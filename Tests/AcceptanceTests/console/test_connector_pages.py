@@ -23,8 +23,8 @@ def server():
         yield running
 
 
-def control(page, name, role="textbox"):
-    return page.get_by_role(role, name=name, exact=True)
+def control(console, name, role="textbox"):
+    return console.front.get_by_role(role, name=name, exact=True)
 
 
 def test_create_and_edit_a_source_with_a_generated_form(console, server):
@@ -36,15 +36,15 @@ def test_create_and_edit_a_source_with_a_generated_form(console, server):
     console.see(f"setup guide (https://example.org/setup).\nNo port. {MARKUP}")
     console.click("Check connection")
     console.see("Host is required.")
-    control(page, "Host").fill("db")
-    control(page, "Password").fill("wrong")
+    control(console, "Host").fill("db")
+    control(console, "Password").fill("wrong")
     console.click("Check connection")
     console.see(f"The check failed: Login rejected {MARKUP}")
-    control(page, "Password").fill(PASSWORD)
+    control(console, "Password").fill(PASSWORD)
     console.fill({"Name": "shop", "Account ID": "9007199254740993", "refunded": True, "Compress": False, "Run": "once"})
     console.click("Add to Reports")
-    control(page, "Report name").fill("daily")
-    control(page, "Report token").fill("report-secret")
+    control(console, "Report name").fill("daily")
+    control(console, "Report token").fill("report-secret")
 
     console.click("Edit as JSON")
     text = page.get_by_label("Configuration as JSON").input_value()
@@ -75,10 +75,10 @@ def test_create_and_edit_a_source_with_a_generated_form(console, server):
     assert received(0) == expected
 
     console.click("Settings")
-    expect(control(page, "Password")).to_have_value("")
-    assert console.copied(within=page.locator("form")).endswith("'{}'")
-    control(page, "Host").fill("replica")
-    control(page, "Report name").fill("weekly")
+    expect(control(console, "Password")).to_have_value("")
+    assert console.copied(within=console.front.locator("form")).endswith("'{}'")
+    control(console, "Host").fill("replica")
+    control(console, "Report name").fill("weekly")
     console.click("Check connection")
     console.see("The check succeeded.")
     console.click("Save")
@@ -88,8 +88,8 @@ def test_create_and_edit_a_source_with_a_generated_form(console, server):
     console.screenshot("connector")
 
     console.click("Settings")
-    control(page, "Authentication", "combobox").select_option(label="Private key")
-    control(page, "Key").fill("line 1\nline 2")
+    control(console, "Authentication", "combobox").select_option(label="Private key")
+    control(console, "Key").fill("line 1\nline 2")
     console.click("Remove Reports 1")
     console.click("Save")
     assert received(2) == expected | {"credentials": {"method": "key", "key": "line 1\nline 2"}, "reports": []}
@@ -100,15 +100,17 @@ def test_operate_the_sqlite_destination(console, server, tmp_path):
     server.create("orders")
     server.append_lines("orders", [{"id": 1, "total": 5}, {"id": 1, "total": 7}])
     page = console.open(server, "/console/connectors?new=destination-sqlite")
-    control(page, "Database file").fill(str(tmp_path / "missing/orders.db"))
+    control(console, "Database file").fill("relative.db")
     console.fill({"Name": "export", "Stream to export": "orders", "Mode": "append_dedup", "Primary key": "id"})
     console.screenshot("destination-create")
     console.click("Create and start")
-    server.wait_for("export", "failed")
+    server.wait_for("export", "failed", seconds=60)
     console.click("Settings")
     console.see("The last run failed")
     console.screenshot("connector-failed")
-    control(page, "Database file").fill(str(tmp_path / "orders.db"))
+    control(console, "Database file").fill(str(tmp_path / "orders.db"))
+    console.click("Restart")
+    console.see("Started a new run")
     console.click("Save")
     server.wait_for("export", lambda connector: connector["checkpoint"])
     with contextlib.closing(sqlite3.connect(tmp_path / "orders.db")) as database:
@@ -117,8 +119,6 @@ def test_operate_the_sqlite_destination(console, server, tmp_path):
     expect(page.get_by_label("Checkpoint", exact=True)).to_contain_text("offsets")
     console.check_accessibility()
 
-    console.click("Restart")
-    console.see("Started a new run")
     console.click("Pause")
     server.wait_for("export", "paused")
     console.click("Reset")

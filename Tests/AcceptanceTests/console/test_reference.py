@@ -63,6 +63,14 @@ def test_the_reference_shows_the_whole_description(console, server):
         result = subprocess.run(["bash", "-c", command], capture_output=True, text=True, timeout=60, check=True)
         assert expected in result.stdout, command
 
+    # Every operation has a form. They are counted and removed in one step, because laying them out is slow.
+    assert page.evaluate("""() => {
+      for (const button of document.querySelectorAll("article > .toolbar button")) button.click();
+      const missing = [...document.querySelectorAll("article:not(:has(.try form))")].map(one => one.id);
+      document.getElementById("content").remove();
+      return missing;
+    }""") == []
+
 
 def test_search_matches_all_words_and_lists_title_matches_first(console, server):
     page = open_reference(console, server)
@@ -103,6 +111,9 @@ def test_html_and_unsafe_links_stay_text(console, server):
 def test_try_operations_with_a_token(console, server):
     secret = server.request("PUT", "/v1/tokens/root", {"scopes": ["admin"]}).json["secret"]
     page = open_reference(console, server)
+    # The other articles have the same structure, and would make every step slow.
+    unused = "article:not(#ensureStream, #readStream, #appendToStream, #deleteStream), section.card"
+    page.eval_on_selector_all(unused, "all => all.forEach(one => one.remove())")
 
     def start(operation):
         page.click(f"#{operation} > .toolbar button")
@@ -139,8 +150,6 @@ def test_try_operations_with_a_token(console, server):
         ["bash", "-c", f"MILLRACE_TOKEN={secret}; {command}"], capture_output=True, text=True, timeout=60, check=True)
     assert '"start":"1"' in result.stdout
 
-    # The other articles have the same structure, and would make the accessibility check slow.
-    page.eval_on_selector_all("article:not(#readStream, #deleteStream)", "all => all.forEach(one => one.remove())")
     console.check_accessibility()
     delete = start("deleteStream")
     send(delete)
@@ -148,9 +157,3 @@ def test_try_operations_with_a_token(console, server):
     assert server.get("/v1/streams/orders", headers={"Authorization": f"Bearer {secret}"}).status == 200
     console.click("Send")
     expect(delete).to_contain_text("204")
-
-
-def test_every_operation_can_be_tried(console, server):
-    page = open_reference(console, server)
-    page.eval_on_selector_all("article > .toolbar button", "all => all.forEach(one => one.click())")
-    assert page.locator(".try form").count() == page.locator("article").count()

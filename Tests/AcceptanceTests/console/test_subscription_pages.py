@@ -5,6 +5,7 @@ import subprocess
 import pytest
 from playwright.sync_api import expect
 
+from connectors import wait
 from console.form_source import MARKUP
 from receiver import Receiver
 
@@ -49,7 +50,7 @@ def test_create_edit_list_and_delete_a_pull_subscription(console, server, stream
     assert (before["stream"], before["ordering"], before["backoff"]) == (stream, "shard", ["1s", "5s", "30s"])
 
     console.click("Edit")
-    page.get_by_text("Retries and limits").click()
+    page.get_by_text("Advanced settings").click()
     console.fill({"Acknowledgement deadline": "2m", "Redelivery delays": ""})
     assert console.copied().endswith("""'{"ack_deadline":"2m","backoff":[]}'""")
     console.click("Save")
@@ -57,7 +58,7 @@ def test_create_edit_list_and_delete_a_pull_subscription(console, server, stream
     assert [show(server, name)[key] for key in ("ack_deadline", "backoff", "max_deliveries")] == ["2m", [], 16]
 
     console.click("Subscriptions")
-    page.get_by_label("Name starts with").fill(name)
+    console.fill({"Name starts with": name})
     page.wait_for_url(f"**?prefix={name}")
     expect(console.rows("Subscriptions").filter(has_text=name)).to_contain_text("1,200")
     command = subprocess.run(["bash", "-c", console.copied()], capture_output=True, text=True, check=True)
@@ -106,6 +107,19 @@ def test_inspect_consumers_and_replay_dead_letters(console, server, jobs):
     assert page.evaluate("window.harmed") is None
 
 
+def test_a_trimmed_dead_letter_is_shown_from_the_dead_letter_stream(console, server, jobs, name):
+    server.create(name)
+    server.request("PATCH", f"/v1/subscriptions/{jobs}", {"dead_letter": {"stream": name}})
+    message = post(server, jobs, "pull", {"max_messages": 1})["messages"][0]
+    post(server, jobs, "ack", {"term": [{"ack_id": message["ack_id"]}]})
+    wait(lambda: any(one["place"] for one in server.get(f"/v1/subscriptions/{jobs}/dead_letters").json["items"]))
+    assert server.request("POST", f"/v1/streams/{jobs}/shards/0:trim", {"before": "5"}).status == 200
+    console.open(server, f"/console/subscriptions/{jobs}?tab=dead_letters")
+    console.rows("Dead letters").get_by_role("button", name="Details").click()
+    console.see("This is the copy in the dead-letter stream.")
+    console.see('"job": 0')
+
+
 def test_seek_and_pause_show_their_effect_first(console, server, jobs):
     messages = post(server, jobs, "pull", {"max_messages": 4})["messages"]
     post(server, jobs, "ack", {"ack": [one["ack_id"] for one in messages]})
@@ -117,7 +131,7 @@ def test_seek_and_pause_show_their_effect_first(console, server, jobs):
     console.fill({"Continue from": "tail"})
     expect(stat(console.dialog, "Skipped")).to_have_text("6")
     console.fill({"Continue from": "time", "Time": "2020-01-01T00:00"})
-    expect(stat(console.dialog, "Lag afterwards")).to_have_text("10")
+    expect(stat(console.dialog, "New lag")).to_have_text("10")
     console.fill({"Continue from": "offset", "Offset": "99"})
     expect(console.dialog).to_contain_text("beyond the tail")
     console.fill({"Offset": "7"})
@@ -145,7 +159,7 @@ def test_diagnose_and_repair_a_failing_webhook(console, hook_server, name):
         page = console.open(server, f"/console/subscriptions?stream={name}")
         console.click("Create subscription")
         console.fill({"Name": name, "Delivery": "webhook", "Endpoint URL": receiver.url})
-        page.get_by_text("Retries and limits").click()
+        page.get_by_text("Advanced settings").click()
         console.click("Add header")
         console.fill({"Retry delays": "1h"})
         console.fill({"Name of the header": "authorization", "Value of the header": "Key hunter2"})
@@ -161,7 +175,8 @@ def test_diagnose_and_repair_a_failing_webhook(console, hook_server, name):
         console.click("Attempts")
         console.rows("Attempts").filter(has_text="422").get_by_role("button", name="Details").click()
         expect(page.get_by_label("Request body")).to_contain_text("12345678901234567890")
-        expect(page.get_by_label("Request headers")).to_contain_text(f"POST {receiver.url}")
+        expect(page.get_by_label("Request headers")).to_contain_text(f"webhook-id: {receiver.posts[0].id}")
+        console.see("The last request failed: the endpoint returned 422.")
         expect(page.get_by_label("Response body")).to_have_text(MARKUP)
         assert "hunter2" not in page.content() and first_secret not in page.content()
         console.check_accessibility()
