@@ -5,14 +5,14 @@ import Wire
 /// Counts the live readers of each distinct filter, across all event loops.
 final class LiveFilterRegistry: Sendable {
   private let filtersMax: Int
-  private let readers = Mutex<[SQLFilter: Int]>([:])
+  private let readers = Mutex<[FilterSpec: Int]>([:])
 
   init(filtersMax: Int = 4096) { self.filtersMax = filtersMax }
 
   /// Whether a live reader uses `filter`, which is therefore known to be valid.
-  func contains(_ filter: SQLFilter) -> Bool { readers.withLock { $0[filter] != nil } }
+  func contains(_ filter: FilterSpec) -> Bool { readers.withLock { $0[filter] != nil } }
 
-  fileprivate func add(_ filter: SQLFilter) throws(Problem) {
+  fileprivate func add(_ filter: FilterSpec) throws(Problem) {
     let isAdded = readers.withLock { readers in
       guard readers.count < filtersMax || readers[filter] != nil else { return false }
       readers[filter, default: 0] += 1
@@ -26,7 +26,7 @@ final class LiveFilterRegistry: Sendable {
       facts: Problem.limit("live_filters_max", filtersMax))
   }
 
-  fileprivate func remove(_ filter: SQLFilter) {
+  fileprivate func remove(_ filter: FilterSpec) {
     readers.withLock { readers in
       let count = readers[filter, default: 0] - 1
       precondition(count >= 0, "a live filter was released twice")
@@ -45,13 +45,13 @@ final class LiveFilter {
 
   /// - Throws: `sql_busy` if the node has too many distinct filters.
   init(_ sql: SQLFilter, meter: MeteredExchange?, in registry: LiveFilterRegistry) throws(Problem) {
-    try registry.add(sql)
+    try registry.add(sql.spec)
     self.sql = sql
     self.meter = meter
     self.registry = registry
   }
 
-  deinit { registry.remove(sql) }
+  deinit { registry.remove(sql.spec) }
 
   /// Returns the warnings that the reader has not received yet, and marks them as sent.
   func takeUnsent(_ warnings: [String]) -> [String] {

@@ -55,7 +55,7 @@ final class TailHub {
     var stream: ObjectIdentifier
     var shardIndex: Int?
     var mark: String?
-    var sql: SQLFilter?
+    var filter: FilterSpec?
   }
 
   init(
@@ -78,7 +78,8 @@ final class TailHub {
     // Changing a stream's settings replaces the `Stream` object but keeps its shards, so the first shard is the
     // identity.
     let key = TailKey(
-      stream: ObjectIdentifier(stream.shards[0]), shardIndex: shardIndex, mark: mark, sql: sql)
+      stream: ObjectIdentifier(stream.shards[0]), shardIndex: shardIndex, mark: mark,
+      filter: sql?.spec)
     if let known = tails[key], known.isUsable { return known }
     let scope = ReadScope(
       incarnation: stream.incarnation, shardIndex: shardIndex, mark: mark, restores: stream.restores

@@ -15,7 +15,7 @@ struct ReadPlan {
     _ query: ReadQuery, _ target: ReadTarget, on hub: TailHub,
     done: @escaping (Result<ReadPlan, Problem>) -> Void
   ) {
-    guard let sql = query.filter.sql, !hub.liveFilters.contains(sql) else {
+    guard let sql = query.filter.sql, !hub.liveFilters.contains(sql.spec) else {
       return resolveRange(query, target, on: hub, done: done)
     }
     sql.check(on: hub.executor) { problem in

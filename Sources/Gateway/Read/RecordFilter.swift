@@ -80,7 +80,7 @@ struct RecordFilter {
   /// Writes everything that determines which records of an offset range match. The bounds are omitted, because an ETag
   /// already covers the range. A new predicate must write bytes that no other combination of predicates can produce.
   func writeETagInput(into buffer: inout ByteBuffer) {
-    if let sql { buffer.writeBytes(sql.identity) }
+    sql?.writeETagInput(into: &buffer)
     for predicate in predicates {
       switch predicate {
       case .key(let key): buffer.writeBytes(key)

@@ -3,12 +3,9 @@ import Engine
 import NIOCore
 import Wire
 
-/// The SQL expressions of a read. Two filters are equal only if their texts have the same bytes, because SQL
-/// distinguishes strings that Swift considers equivalent.
-struct SQLFilter: Hashable, Sendable {
+/// The SQL expressions of a read, and the evaluator that runs them.
+struct SQLFilter: Sendable {
   let spec: FilterSpec
-  /// An unambiguous encoding of `spec`. Its first byte never occurs in UTF-8.
-  let identity: [UInt8]
   private let evaluator: any FilterEvaluator
 
   /// A busy evaluator is retried for about five seconds, so that a burst does not end responses.
@@ -18,16 +15,16 @@ struct SQLFilter: Hashable, Sendable {
   init(_ spec: FilterSpec, _ evaluator: any FilterEvaluator) {
     self.spec = spec
     self.evaluator = evaluator
-    var bytes = ByteBuffer(bytes: [0xff])
-    for text in [spec.pinned, spec.condition, spec.projection] {
-      bytes.writeInteger(Int32(text?.utf8.count ?? -1))
-      bytes.writeString(text ?? "")
-    }
-    identity = Array(bytes.readableBytesView)
   }
 
-  static func == (left: Self, right: Self) -> Bool { left.identity == right.identity }
-  func hash(into hasher: inout Hasher) { identity.withUnsafeBytes { hasher.combine(bytes: $0) } }
+  /// Writes an unambiguous encoding of the expressions. Its first byte never occurs in UTF-8, and so in no `key`.
+  func writeETagInput(into buffer: inout ByteBuffer) {
+    buffer.writeInteger(UInt8.max)
+    for text in [spec.pinned, spec.condition, spec.projection] {
+      buffer.writeInteger(Int32(text?.utf8.count ?? -1))
+      buffer.writeString(text ?? "")
+    }
+  }
 
   /// Checks the expressions without reading a record. Calls `done` on `executor`, and never within this call.
   func check(on executor: any Executor, done: @escaping (Problem?) -> Void) {
