@@ -51,6 +51,7 @@ final class FilterPipeline {
   private var batches: [Deque<Batch>]
   private var nextReadBytes = readBytesMin
   private var deliveries = 0
+  private var chargedBytes = 0
 
   /// - Parameter meter: Is charged for the scanned bytes.
   init(_ filter: SQLFilter, _ shards: [Shard], meter: MeteredExchange?, on hub: TailHub) {
@@ -84,6 +85,7 @@ final class FilterPipeline {
     if !batch.isDelivered {
       batch.isDelivered = true
       deliveries += 1
+      charge()
       observations.merge(selection.result.fields)
     }
     return output
@@ -116,7 +118,15 @@ final class FilterPipeline {
   /// Discards all batches, including those in flight.
   func end() {
     reader = nil
+    charge()
     for slot in batches.indices { batches[slot] = [] }
+  }
+
+  /// Runs on delivery rather than after the evaluation, so that throttling delays the next batch and not this one.
+  private func charge() {
+    guard scannedBytes > chargedBytes else { return }
+    meter?.countScanned(scannedBytes - chargedBytes)
+    chargedBytes = scannedBytes
   }
 
   private func makeRoom() {
@@ -169,7 +179,6 @@ final class FilterPipeline {
         batch.output = .selected(chunk, selection)
         batch.bytes = chunk.byteCount + selection.projectedBytes
         scannedBytes += selection.scannedBytes
-        meter?.countScanned(selection.scannedBytes)
       case .failure(let error): batch.output = .failed(Problem(error, in: filter.spec))
       }
       reader?.pump()

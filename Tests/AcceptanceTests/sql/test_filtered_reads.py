@@ -22,6 +22,7 @@ from tokens import bearer
 NDJSON = {"Accept": "application/x-ndjson"}
 RAW = {"Accept": "application/octet-stream;framing=newline"}
 LENGTHS = {"Accept": "application/octet-stream;framing=length"}
+ENVELOPE = "application/vnd.millrace.records+json"
 # abs() of this integer overflows, which is how these tests make one record raise an error.
 POISON = -(2**63)
 
@@ -73,7 +74,10 @@ class Model:
             batch = [
                 {"n": POISON if self.chance.random() < 0.02 else self.chance.randrange(100), "padding": padding}
                 for _ in range(self.chance.randint(1, 40))]
-            assert self.server.append_lines(self.stream, batch, {"Record-Key": key}, shard).status == 200
+            path = f"/v1/streams/{self.stream}/shards/{shard}/records"
+            envelope = json.dumps({"records": [{"key": key, "value": value} for value in batch]})
+            response = self.server.request("POST", path, envelope, {"Content-Type": ENVELOPE})
+            assert response.status == 200, response
             self.shards[shard] += [(key, value) for value in batch]
 
     def draw_query(self):

@@ -111,7 +111,9 @@ final class StreamedResponse: HistoryConsumer {
       return exchange.abort()
     }
     if let encoded { write(encoded) }
-    if hasSQL { keepAlive(hasWritten: encoded != nil) }
+    guard hasSQL, !isFinished else { return }
+    // Finish here, because a throttled response would otherwise wait although nothing is left to scan.
+    if history.scan.isAtStops { finish() } else { keepAlive(hasWritten: encoded != nil) }
   }
 
   private func write(_ chunk: BodyChunk) {
@@ -135,7 +137,6 @@ final class StreamedResponse: HistoryConsumer {
   private func keepAlive(hasWritten: Bool) {
     let now = tails.clock.monotonic
     if hasWritten { lastWriteTime = now }
-    guard !isFinished, !history.scan.isAtStops else { return }
     if isInputEnded { begin() }
     guard !isRaw, now - lastWriteTime > tails.settings.heartbeatInterval else { return }
     lastWriteTime = now
