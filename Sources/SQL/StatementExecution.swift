@@ -151,8 +151,8 @@ final class StatementExecution {
       if let limit = request.rowsMax, count > limit {
         throw SQLError(
           .limitExceeded,
-          "The result has more than \(limit) rows. Add LIMIT, or request NDJSON or CSV, which are "
-            + "streamed.")
+          "The result has more than \(limit) rows. Add LIMIT, or stream the rows with "
+            + "?format=ndjson or ?format=csv.")
       }
       try body()
     }

@@ -21,12 +21,15 @@ import Wire
       #"{"n":-18446744073709551615}"#,
       #"{"n":1e999}"#, #"{"n":0.1}"#, #"{"n":2.0}"#, #"{"n":1,"n":[1, 2.50]}"#,
     ],
+    "decimals": [#"{"n":0.1234567890123456789,"m":1.5000000000000000000,"type":"t"}"#],
     "scalars": ["5", "\"text\"", "null", "[1]"], "empty": [],
   ])
 
   @Test(arguments: [
     ("SELECT id, total FROM orders WHERE total > 0", "[1,10.5] [2,200]"),
     ("SELECT user, sum(total) s FROM orders GROUP BY user ORDER BY s;", #"["a",5.5] ["b",200]"#),
+    ("SELECT count(*) AS total FROM orders WHERE total > 0", "[2]"),
+    ("SELECT upper(user) u, count(*) AS n FROM orders GROUP BY u HAVING n > 1", #"["A",2]"#),
     ("SELECT paid FROM orders", "[true] [false] [null]"),
     ("SELECT paid, paid + 0 FROM orders ORDER BY total", "[null,null] [true,1] [false,0]"),
     ("SELECT id FROM orders WHERE paid = true OR paid IS false", "[1] [2]"),
@@ -162,7 +165,9 @@ import Wire
     #expect(host.scans.count == 2)
   }
 
-  @Test func namesColumnsAsWritten() throws {
+  @Test func namesColumnsAsWrittenAndUniquely() throws {
+    _ = try host.query("SELECT *, id, id FROM Users")
+    #expect(host.names == ["id:2", "id", "id:1"])
     _ = try host.query("SELECT userId, userid, userId + 1, \"a b\" AS \"x\"\"y\" FROM cases")
     #expect(host.names == ["userId", "userid", "userId + 1", "x\"y"])
   }
@@ -226,6 +231,9 @@ import Wire
     ("SELECT n FROM numbers WHERE n < 0", "beyond 64 bits"),
     ("SELECT o.name FROM orders o JOIN users u ON u.id = o.user", "name does not occur"),
     ("SELECT ms(user) FROM orders", "returned NULL"),
+    ("SELECT n, m FROM decimals", "n contains numbers with more than 17 digits"),
+    ("SELECT id * 2 AS total FROM orders WHERE total > 2", "has a field total"),
+    ("SELECT m, type FROM decimals, json_each('[1]')", "has a field type"),
   ])
   func warns(statement: String, warning: String) throws {
     _ = try host.query(statement)

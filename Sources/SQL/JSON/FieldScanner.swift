@@ -11,6 +11,8 @@ struct FieldScanner {
     static var other: Types { Types(rawValue: 8) }
     /// A number that was read and did not fit a SQL number.
     static var bigNumber: Types { Types(rawValue: 16) }
+    /// A number that was read and had more digits than a real can hold.
+    static var roundedNumber: Types { Types(rawValue: 32) }
   }
 
   struct Slot {

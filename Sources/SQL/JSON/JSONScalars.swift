@@ -83,6 +83,16 @@ enum JSONNumber {
     text.allSatisfy { $0 &- UInt8(ascii: "0") <= 9 || $0 == UInt8(ascii: "-") }
   }
 
+  /// Counts the digits from the first to the last one that is not zero, excluding the exponent.
+  static func significantDigits(of text: RawBytes) -> Int {
+    var (seen, significant) = (0, 0)
+    for byte in text.prefix(while: { $0 <= UInt8(ascii: "9") }) where byte >= UInt8(ascii: "0") {
+      if seen > 0 || byte != UInt8(ascii: "0") { seen += 1 }
+      if byte != UInt8(ascii: "0") { significant = seen }
+    }
+    return significant
+  }
+
   private static func longValue(of text: RawBytes) -> SQLValue {
     withUnsafeTemporaryAllocation(of: CChar.self, capacity: text.count + 1) { terminated in
       UnsafeMutableRawBufferPointer(terminated).copyMemory(from: text)

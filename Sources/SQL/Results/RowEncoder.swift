@@ -6,6 +6,7 @@ import Wire
 final class RowEncoder {
   /// One item of the user's result list.
   struct Column {
+    /// Unique among the columns other than `*`.
     var name: String
     /// Whether the item is `*`, which stands for the members of a record.
     var isStar: Bool
@@ -13,7 +14,7 @@ final class RowEncoder {
     fileprivate var index: Int32
     /// The field that the column shows unchanged, if any.
     fileprivate var field: Int?
-    /// The quoted name and the colon, made unique for use in an object.
+    /// The quoted name and the colon.
     fileprivate var label: [UInt8] = []
   }
 
@@ -28,6 +29,8 @@ final class RowEncoder {
   /// The names that the columns other than `*` have in an object.
   private let fixedNames: [[UInt8]]
   private var scratch = ByteBuffer()
+  /// Whether a 0 or 1 from a field with booleans was written as a number.
+  private var wroteNumberForBoolean = false
 
   /// Bounds the buffer for one row, which escapes can make six times as large as its values.
   private static let rowBytesMax = 256 << 20
@@ -38,13 +41,14 @@ final class RowEncoder {
 
   init(_ statement: CompiledStatement, isProjection: Bool = false) {
     var columns = Self.columns(of: statement.handle, from: isProjection ? 1 : 0)
-    var taken: Set<[UInt8]> = []
+    var taken = UniqueNames()
     var fixedNames: [[UInt8]] = []
     for index in columns.indices where !columns[index].isStar {
-      let name = Self.claim(Array(columns[index].name.utf8), in: &taken)
+      let name = taken.claim(Array(columns[index].name.utf8))
       var label = ByteBuffer()
       name.withUnsafeBytes { JSONText.writeEscapedString($0, into: &label) }
       columns[index].label = Array(label.readableBytesView) + ":".utf8
+      columns[index].name = String(decoding: name, as: UTF8.self)
       fixedNames.append(name)
     }
     self.columns = columns
@@ -73,7 +77,7 @@ final class RowEncoder {
       return try writeValue(of: 0, into: &buffer, rowStart: start)
     }
     buffer.writeASCII("{")
-    var taken = hasSeveralStars ? Set(fixedNames) : []
+    var taken = UniqueNames()
     for index in columns.indices {
       guard columns[index].isStar else {
         if buffer.writerIndex > start + 1 { buffer.writeASCII(",") }
@@ -101,9 +105,6 @@ final class RowEncoder {
           + "turns true and false into 1 and 0.")
     }
   }
-
-  /// Whether a 0 or 1 from a field with booleans was written as a number.
-  private var wroteNumberForBoolean = false
 
   private func writeValue(of index: Int, into buffer: inout ByteBuffer, rowStart: Int)
     throws(SQLError)
@@ -141,7 +142,7 @@ final class RowEncoder {
   }
 
   private func writeMembers(
-    of object: RawBytes, into buffer: inout ByteBuffer, rowStart: Int, taken: inout Set<[UInt8]>
+    of object: RawBytes, into buffer: inout ByteBuffer, rowStart: Int, taken: inout UniqueNames
   ) {
     guard var members = JSONMembers(object: object) else { return }
     while let member = members.next() {
@@ -150,8 +151,8 @@ final class RowEncoder {
         if isFixed, isProjection { return }
         if buffer.writerIndex > rowStart + 1 { buffer.writeASCII(",") }
         if isFixed || hasSeveralStars {
-          if taken.isEmpty { taken = Set(fixedNames) }
-          Self.claim(Array(name), in: &taken).withUnsafeBytes {
+          if taken.isEmpty { taken = UniqueNames(taken: fixedNames) }
+          taken.claim(Array(name)).withUnsafeBytes {
             JSONText.writeEscapedString($0, into: &buffer)
           }
         } else {
@@ -171,17 +172,6 @@ final class RowEncoder {
       JSONMembers(object: bytes) != nil && (try? JSONScanner.value(bytes)) != nil
     default: false
     }
-  }
-
-  /// Adds `name` to `taken`, with a suffix if it is already there, and returns what was added.
-  private static func claim(_ name: [UInt8], in taken: inout Set<[UInt8]>) -> [UInt8] {
-    var (candidate, number) = (name, 0)
-    while !taken.insert(candidate).inserted {
-      // Skipping ahead keeps the work linear for a record that repeats a name many times.
-      number = number < 8 ? number + 1 : max(number + 1, taken.count)
-      candidate = name + ":\(number)".utf8
-    }
-    return candidate
   }
 
   private static func columns(of statement: OpaquePointer?, from first: Int32) -> [Column] {

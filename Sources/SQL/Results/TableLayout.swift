@@ -32,8 +32,9 @@ struct TableLayout {
   var hasStar: Bool { columns.contains(where: \.isStar) }
 
   var names: [String] {
-    zip(columns, stars).flatMap { column, star in
-      star?.names.map { String(decoding: $0, as: UTF8.self) } ?? [column.name]
+    var taken = UniqueNames(taken: columns.filter { !$0.isStar }.map { Array($0.name.utf8) })
+    return zip(columns, stars).flatMap { column, star in
+      star?.names.map { String(decoding: taken.claim($0), as: UTF8.self) } ?? [column.name]
     }
   }
 

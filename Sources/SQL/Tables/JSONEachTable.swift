@@ -9,6 +9,8 @@ enum JSONEachTable {
     case key, value, type, atom, fullkey, path, id, parent, document, root
   }
 
+  static let columnNames = StatementOutline.words("key value type atom fullkey path")
+
   static func register(on connection: SQLConnection) throws(SQLError) {
     for name in ["json_each", "json_tree"] {
       let status = sqlite3_create_module(

@@ -48,6 +48,9 @@ struct RecordColumns {
   static let starEndName = "\(SQLText.marker)end"
 
   var fields: [Field] = []
+  /// The names that refer to a result column or to `json_each`, where the user could also have meant a field. Records
+  /// are searched for them, so that a warning can point out the conflict.
+  var hiddenNames: [String] = []
   /// The metadata that a statement reads through a subquery's `*`. The rest is hidden, so that it does not affect
   /// `SELECT DISTINCT *`.
   var visibleMetadata: Set<Metadata> = []

@@ -152,9 +152,14 @@ private struct RecordCursor {
       scanner.pointee.scan(row.pointee.isJSON ? row.pointee.value : .empty)
       isScanned = true
     }
-    SQLValue.decoding(json: scanner.pointee.slots[slot].value) { value in
-      if case .json(let text) = value, text[0] <= UInt8(ascii: "9") {
+    let json = scanner.pointee.slots[slot].value
+    SQLValue.decoding(json: json) { value in
+      switch value {
+      case .json where json[0] <= UInt8(ascii: "9"):
         scanner.pointee.slots[slot].types.insert(.bigNumber)
+      case .real where json.count > 18 && JSONNumber.significantDigits(of: json) > 17:
+        scanner.pointee.slots[slot].types.insert(.roundedNumber)
+      default: break
       }
       value.setResult(of: context)
     }

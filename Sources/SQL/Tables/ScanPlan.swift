@@ -25,6 +25,8 @@ final class ScanPlan {
   let constraints: [Constraint]
   /// The indices of the fields that the statement reads through this plan, in the order of the scanner's slots.
   let fields: [Int]
+  /// The names in the scanner's remaining slots. See `RecordColumns.hiddenNames`.
+  let hiddenNames: [String]
   /// The scanner's slot for each field of the statement, or -1.
   let slotOfField: UnsafeMutableBufferPointer<Int>
   let scanner = UnsafeMutablePointer<FieldScanner>.allocate(capacity: 1)
@@ -45,7 +47,9 @@ final class ScanPlan {
     slotOfField = .allocate(capacity: columns.fields.count)
     slotOfField.initialize(repeating: -1)
     for (slot, field) in fields.enumerated() { slotOfField[field] = slot }
-    scanner.initialize(to: FieldScanner(names: fields.map { columns.fields[$0].name }))
+    let names = fields.map { columns.fields[$0].name }
+    hiddenNames = columns.hiddenNames.filter { !names.contains($0) }
+    scanner.initialize(to: FieldScanner(names: names + hiddenNames))
 
     var constraints: [Constraint] = []
     // A row costs ten times as much as a step in one of SQLite's own tables.

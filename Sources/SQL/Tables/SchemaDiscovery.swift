@@ -23,6 +23,7 @@ struct SchemaDiscovery {
       }
     }
     try declareSubqueryFields()
+    try findHiddenFields()
   }
 
   /// Reacts to "no such column". Throws if the statement already had every chance to find the column.
@@ -101,6 +102,48 @@ struct SchemaDiscovery {
       else { continue }
       try declare(token.text, at: index)
     }
+  }
+
+  /// Handles the names that SQLite resolves without an error although they could be fields.
+  private mutating func findHiddenFields() throws(SQLError) {
+    let aliases = Set(outline.indices(with: .alias).map { text.tokens[$0].text.asciiLowercased })
+    let tableFunctionScopes = outline.indices(with: .tableFunction).map {
+      outline.contexts[$0].scope
+    }
+    for index in outline.indices(with: .column) where !outline.isQualified(index) {
+      let (name, context) = (text.tokens[index].text, outline.contexts[index])
+      guard let scope = context.scope,
+        outline.scopes[scope].tables.contains(where: outline.isStream),
+        !columns.hiddenNames.contains(name), columns.hiddenNames.count < Self.fieldsMax
+      else { continue }
+      if tableFunctionScopes.contains(scope),
+        JSONEachTable.columnNames.contains(name.asciiLowercased)
+      {
+        columns.hiddenNames.append(name)
+      } else if [.other, .from, .groupBy].contains(context.clause),
+        aliases.contains(name.asciiLowercased), let alias = alias(of: name, in: scope)
+      {
+        guard isAggregate(before: alias) else {
+          columns.hiddenNames.append(name)
+          continue
+        }
+        // The result of an aggregate does not exist yet in these clauses.
+        while try add(name, qualifier: nil, at: index) {}
+      }
+    }
+  }
+
+  /// Whether the result column with this alias calls an aggregate, and not as a window function.
+  private func isAggregate(before alias: Int) -> Bool {
+    var isAggregate = false
+    for index in (0..<alias).reversed()
+    where outline.contexts[index].scope == outline.contexts[alias].scope {
+      let syntax = outline.syntax(at: index)
+      if syntax == "over" { return false }
+      if syntax == "," && outline.contexts[index].isTopLevel { break }
+      isAggregate = isAggregate || outline.isAggregateCall(index)
+    }
+    return isAggregate
   }
 
   /// Returns the streams in which a column `name` would hide a result column of the same `SELECT`, although nothing

@@ -14,7 +14,7 @@ struct StatementOutline {
   }
 
   enum Clause {
-    case other, with, result, from, groupBy, orderBy
+    case other, with, result, from, groupBy, having, orderBy
   }
 
   /// One `SELECT`.
@@ -120,6 +120,14 @@ struct StatementOutline {
     return starts.filter { $0 < tokens.count }
   }
 
+  /// Whether the token is the name in a call of an aggregate or window function.
+  func isAggregateCall(_ index: Int) -> Bool {
+    guard contexts[index].role == .function else { return false }
+    let name = tokens[index].text.asciiLowercased
+    return FunctionCatalog.aggregates.contains(name)
+      || (["min", "max"].contains(name) && arguments(ofCall: index).count == 1)
+  }
+
   // MARK: Building
 
   /// The keywords that SQLite never accepts as unquoted names.
@@ -199,7 +207,8 @@ struct StatementOutline {
     case "join", ",": expectsTable = current.clause == .from
     case "group": current.clause = .groupBy
     case "order": current.clause = .orderBy
-    case "where", "having", "window", "limit", "union", "except", "intersect":
+    case "having": current.clause = .having
+    case "where", "window", "limit", "union", "except", "intersect":
       current.clause = .other
     case "*" where current.clause == .result && isAtOperand:
       let qualifier = previous == "." ? tokens[tokens.count - 3].text.asciiLowercased : ""

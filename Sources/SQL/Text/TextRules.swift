@@ -105,9 +105,7 @@ extension SQLText {
     let isClockKeyword = token.kind == .word && FunctionCatalog.clockKeywords.contains(name)
     guard role == .function || isClockKeyword else { return nil }
     let arguments = isClockKeyword ? [] : outline.arguments(ofCall: index)
-    if FunctionCatalog.aggregates.contains(name)
-      || (["min", "max"].contains(name) && arguments.count == 1)
-    {
+    if outline.isAggregateCall(index) {
       return "A filter sees one record at a time, so it cannot use \(name)(). Use POST /v1/sql."
     }
     let readsClock =
