@@ -82,22 +82,13 @@ final class CompiledStatement {
         let types = plan.scanner.pointee.slots[slot].types
         observations.fields[name] = field(
           name, types: types, similarName: plan.scanner.pointee.similarNames[slot])
-        if types.contains(.roundedNumber) {
-          observations.notes.insert(
-            "The field \(name) contains numbers with more than 17 digits, which are rounded. To "
-              + "keep all digits, select _value->'\(name)'.")
-        }
-        if types.contains(.bigNumber), comparisons.ordered.contains(name) {
-          observations.notes.insert(
-            "The field \(name) contains numbers beyond 64 bits, which sort after all other values. "
-              + "Use CAST(\(name) AS REAL) to order them by size.")
-        }
+        observations.notes.formUnion(comparisons.notes(about: name, types: types))
       }
       for (name, slot) in zip(plan.hiddenNames, plan.scanner.pointee.slots[plan.fields.count...])
       where !slot.types.isEmpty {
         observations.notes.insert(
           "The stream \(plan.stream) has a field \(name), but that name refers to a result column "
-            + "or to json_each() here. For the field, qualify the name with the stream or its alias."
+            + "or to json_each() here. For the field, qualify it with the stream or its alias."
         )
       }
       plan.scanner.pointee.resetObservations()

@@ -54,7 +54,8 @@ import Wire
         + "[[1, 2.50]]"
     ),
     (
-      "SELECT _offset FROM numbers WHERE n = 18446744073709551615 OR n IN (5, -18446744073709551615)",
+      "SELECT _offset FROM numbers WHERE n = 18446744073709551615 OR n IN (5, "
+        + "-18446744073709551615)",
       "[1] [2]"
     ),
     ("SELECT json_object('n', n) FROM numbers WHERE _offset = 1", #"[{"n":18446744073709551615}]"#),
@@ -63,7 +64,8 @@ import Wire
       #"[[1,2,3],{"1":true,"2":false,"3":null}]"#
     ),
     (
-      "SELECT json_set(json_remove(_value, '$.name'), '$.x', json_array(1, 'a')) FROM users LIMIT 1",
+      "SELECT json_set(json_remove(_value, '$.name'), '$.x', json_array(1, "
+        + "'a')) FROM users LIMIT 1",
       #"[{"id":"a","x":[1,"a"]}]"#
     ),
     ("SELECT _value, x FROM scalars", #"[5,null] ["text",null] [null,null] [[1],null]"#),
@@ -93,12 +95,14 @@ import Wire
       #"["Ann",2]"#
     ),
     (
-      "WITH j AS (SELECT o.*, u.name FROM orders o JOIN users u ON u.id = o.user) SELECT id, name FROM j",
+      "WITH j AS (SELECT o.*, u.name FROM orders o JOIN users u ON u.id = "
+        + "o.user) SELECT id, name FROM j",
       #"[1,"Ann"] [3,"Ann"]"#
     ),
     ("SELECT user AS id FROM orders WHERE user IN (SELECT id FROM users)", #"["a"] ["a"]"#),
     (
-      "WITH c AS (SELECT user AS id FROM orders) SELECT count(*) FROM c WHERE id IN (SELECT id FROM users)",
+      "WITH c AS (SELECT user AS id FROM orders) SELECT count(*) FROM c WHERE "
+        + "id IN (SELECT id FROM users)",
       "[2]"
     ),
     (
@@ -111,15 +115,18 @@ import Wire
     ),
     ("SELECT DISTINCT * FROM (SELECT * FROM Users UNION ALL SELECT * FROM Users)", #"["upper"]"#),
     (
-      "SELECT id FROM (SELECT *, row_number() OVER (PARTITION BY user ORDER BY id DESC) r FROM orders) WHERE r = 1",
+      "SELECT id FROM (SELECT *, row_number() OVER (PARTITION BY user ORDER BY "
+        + "id DESC) r FROM orders) WHERE r = 1",
       "[3] [2]"
     ),
     (
-      "WITH RECURSIVE c(x) AS (VALUES (1) UNION ALL SELECT x + 1 FROM c WHERE x < 3) SELECT count(*) FROM c",
+      "WITH RECURSIVE c(x) AS (VALUES (1) UNION ALL SELECT x + 1 FROM c WHERE x "
+        + "< 3) SELECT count(*) FROM c",
       "[3]"
     ),
     (
-      "SELECT max(user), first(id), last(paid), max_by(id, total), min_by(user, total), percentile(id, 75) FROM orders",
+      "SELECT max(user), first(id), last(paid), max_by(id, total), min_by(user, "
+        + "total), percentile(id, 75) FROM orders",
       #"["b",1,0,2,"a",2.5]"#
     ),
     (
@@ -127,11 +134,13 @@ import Wire
       "[0,null,null,[]]"
     ),
     (
-      "SELECT ms('1970-01-02'), ms('5m'), iso(1500), tumble(-1, '1s'), tumble('1970-01-01 01:30:00', '1h')",
+      "SELECT ms('1970-01-02'), ms('5m'), iso(1500), tumble(-1, '1s'), "
+        + "tumble('1970-01-01 01:30:00', '1h')",
       #"[86400000,300000,"1970-01-01T00:00:01.500Z",-1000,3600000]"#
     ),
     (
-      "SELECT split_part('a::b::c', '::', 2), split_part('a,b', ',', -1), split_part('a', ',', 2), split_part('a', ',', -2)",
+      "SELECT split_part('a::b::c', '::', 2), split_part('a,b', ',', -1), "
+        + "split_part('a', ',', 2), split_part('a', ',', -2)",
       #"["b","b","",""]"#
     ),
   ])
@@ -231,6 +240,8 @@ import Wire
     ("SELECT n FROM numbers WHERE n < 0", "beyond 64 bits"),
     ("SELECT o.name FROM orders o JOIN users u ON u.id = o.user", "name does not occur"),
     ("SELECT ms(user) FROM orders", "returned NULL"),
+    ("SELECT id FROM orders WHERE paid = 'true'", "without quotes"),
+    ("SELECT id FROM orders WHERE items = 'x'", "objects or arrays"),
     ("SELECT n, m FROM decimals", "n contains numbers with more than 17 digits"),
     ("SELECT id * 2 AS total FROM orders WHERE total > 2", "has a field total"),
     ("SELECT m, type FROM decimals, json_each('[1]')", "has a field type"),
@@ -254,7 +265,8 @@ import Wire
     ("SELECT * FROM orders ORDER BY 2", 30, "Name the field"),
     ("SELECT * FROM orders NATURAL JOIN users", 21, "USING"),
     ("SELECT id REGEXP '(' FROM empty", 17, "regular expression"),
-    ("SELECT 1; SELECT 2", 10, "one statement"),
+    ("SELECT 1; SELECT 2", 10, "one statement"), ("SELECT id::text FROM orders", 9, "CAST"),
+    ("WITH c(a, b) AS (SELECT * FROM users) SELECT a FROM c", 24, "Name the fields"),
     (" -- nothing", 11, "empty"),
     ("ATTACH 'x' AS y", 0, "Only SELECT"), ("PRAGMA table_list", 0, "Only SELECT"),
     ("EXPLAIN SELECT 1", 0, "Only SELECT"), ("DELETE FROM orders", 0, "Only SELECT"),

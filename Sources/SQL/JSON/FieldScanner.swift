@@ -8,7 +8,9 @@ struct FieldScanner {
     static var text: Types { Types(rawValue: 1) }
     static var number: Types { Types(rawValue: 2) }
     static var boolean: Types { Types(rawValue: 4) }
-    static var other: Types { Types(rawValue: 8) }
+    static var null: Types { Types(rawValue: 8) }
+    /// An object or an array.
+    static var container: Types { Types(rawValue: 64) }
     /// A number that was read and did not fit a SQL number.
     static var bigNumber: Types { Types(rawValue: 16) }
     /// A number that was read and had more digits than a real can hold.
@@ -77,7 +79,8 @@ struct FieldScanner {
   private static func type(startingWith byte: UInt8) -> Types {
     if byte == UInt8(ascii: "\"") { return .text }
     if byte <= UInt8(ascii: "9") { return .number }
-    return byte == UInt8(ascii: "t") || byte == UInt8(ascii: "f") ? .boolean : .other
+    if byte | 0x20 == UInt8(ascii: "{") { return .container }
+    return byte == UInt8(ascii: "n") ? .null : .boolean
   }
 
   @inline(never)

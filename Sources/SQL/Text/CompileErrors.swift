@@ -2,12 +2,17 @@
 import Wire
 
 extension SQLText {
+  static let misplacedStar =
+    "A stream has no fixed columns, so * cannot be used here. Name the fields."
+
   /// - Parameter offset: The byte offset that SQLite reported in the rewritten text, if any.
   func explain(_ sqliteMessage: String, offset: Int?) -> SQLError {
     let message = Self.restoringNames(in: sqliteMessage)
     let index = offset.flatMap(token(atRewrittenOffset:))
     if message == "incomplete input" { return syntaxError(at: tokens.count) }
-    if message.hasSuffix("syntax error") { return syntaxError(at: index ?? tokens.count) }
+    if message.hasSuffix("syntax error") || message.hasPrefix("unrecognized token") {
+      return syntaxError(at: index ?? tokens.count)
+    }
     if let name = message.removing(prefix: "no such function: ")
       ?? message.removing(prefix: "not authorized to use function: ")
     {
@@ -18,7 +23,7 @@ extension SQLText {
         "Wrong number of arguments for \(name).", at: index ?? call(of: String(name.dropLast(2))))
     }
     if let name = message.removing(prefix: "ambiguous column name: ") {
-      guard !name.hasSuffix(RecordColumns.starName) else {
+      guard !sqliteMessage.hasSuffix(RecordColumns.starName) else {
         return error("A stream that is used twice needs an alias, as in FROM s a, s b.", at: nil)
       }
       let column = columns(named: name).first { index == nil || $0 >= index ?? 0 }
@@ -27,6 +32,11 @@ extension SQLText {
       return error(
         "The name \(name) is ambiguous, because any stream can have such a field. Qualify it, "
           + "as in \(qualifier).\(name).", at: column ?? index)
+    }
+    if outline.selectsStreamStar,
+      message.hasPrefix("sub-select returns") || message.hasSuffix("number of result columns")
+    {
+      return error(Self.misplacedStar, at: index)
     }
     return error(Self.sentence(message), at: index)
   }

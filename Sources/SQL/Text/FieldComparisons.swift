@@ -4,7 +4,7 @@ struct FieldComparisons {
   private(set) var withText: Set<String> = []
   private(set) var withNumber: Set<String> = []
   /// The fields whose order matters.
-  private(set) var ordered: Set<String> = []
+  private var ordered: Set<String> = []
   /// The double-quoted names in positions where a string is likely, by token index.
   private(set) var likelyStrings: [Int] = []
   private(set) var notes: Set<String> = []
@@ -57,6 +57,29 @@ struct FieldComparisons {
       guard [.string, .number].contains(literal(at: index + 3, step: 1)) else { continue }
       notes.insert("The operator -> returns JSON, which never equals text or a number. Use ->>.")
     }
+  }
+
+  /// Returns the warnings about a field that has had these types, other than those of `FieldObservations`.
+  func notes(about name: String, types: FieldScanner.Types) -> [String] {
+    var notes: [String] = []
+    if types.contains(.roundedNumber) {
+      notes.append(
+        "numbers with more than 17 digits, which are rounded. To keep all digits, select "
+          + "_value->'\(name)'.")
+    }
+    if types.contains(.bigNumber), ordered.contains(name) {
+      notes.append(
+        "numbers beyond 64 bits, which sort after all other values. Use CAST(... AS REAL) to "
+          + "order them by size.")
+    }
+    if types.contains(.boolean), withText.contains(name) {
+      notes.append("booleans but is compared with text. Write true or false without quotes.")
+    }
+    if types.contains(.container), withText.contains(name) || withNumber.contains(name) {
+      notes.append(
+        "objects or arrays, which never equal text or a number. Use ->> to compare a part.")
+    }
+    return notes.map { "The field \(name) contains " + $0 }
   }
 
   private static func isComparison(_ syntax: String) -> Bool {

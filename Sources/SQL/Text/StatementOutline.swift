@@ -103,6 +103,13 @@ struct StatementOutline {
     !commonTables.contains(tokens[table.token].text.asciiLowercased)
   }
 
+  /// Whether a `*` stands for the fields of a stream, other than in `EXISTS`.
+  var selectsStreamStar: Bool {
+    scopes.contains {
+      !$0.stars.isEmpty && !$0.isExistenceTest && $0.tables.contains(where: isStream)
+    }
+  }
+
   /// Returns the first token of each argument of the function whose name is at `index`.
   func arguments(ofCall index: Int) -> [Int] {
     guard syntax(at: index + 2) != ")" else { return [] }

@@ -32,6 +32,18 @@ extension SQLText {
         at: natural)
     }
     try checkOrdinals()
+    try checkColumnLists()
+  }
+
+  /// Rejects `WITH c(a, b) AS (SELECT * FROM stream)`, which would name columns by position.
+  private func checkColumnLists() throws(SQLError) {
+    for index in tokens.indices.dropFirst(4) where outline.syntax(at: index - 1) == "select" {
+      guard (2...4).map({ outline.syntax(at: index - $0) }) == ["(", "as", ")"],
+        let scope = outline.contexts[index].scope.map({ outline.scopes[$0] }), !scope.stars.isEmpty,
+        scope.tables.contains(where: outline.isStream)
+      else { continue }
+      throw error(Self.misplacedStar, at: index)
+    }
   }
 
   /// Rejects `ORDER BY 2` after `*`, which stands for different columns in each record.
@@ -49,10 +61,7 @@ extension SQLText {
 
   /// Returns the number of result columns before a `*` that can stand for a stream's fields, or nil if there is none.
   private func columnsBeforeStreamStar(in scope: Int) -> Int? {
-    let readsAllFields = outline.scopes.contains {
-      !$0.stars.isEmpty && !$0.isExistenceTest && $0.tables.contains(where: outline.isStream)
-    }
-    guard readsAllFields, !outline.scopes[scope].stars.isEmpty else { return nil }
+    guard !outline.scopes[scope].stars.isEmpty, outline.selectsStreamStar else { return nil }
     var count = 0
     for (index, context) in outline.contexts.enumerated()
     where context.scope == scope && context.clause == .result && context.isTopLevel {
