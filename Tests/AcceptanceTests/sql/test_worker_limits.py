@@ -154,13 +154,13 @@ def test_a_statement_past_its_time_limit_fails_and_its_worker_is_replaced(start,
 
 
 def test_memory_and_temporary_files_are_limited_for_each_statement(start):
-    server = start("--sql-memory-bytes-max", "32MiB", "--sql-temp-bytes-max", "96MiB", "--sql-statements-max", "1")
+    server = start("--sql-memory-bytes-max", "16MiB", "--sql-temp-bytes-max", "48MiB", "--sql-statements-max", "1")
     response = sql(server, "SELECT group_concat(i || hay) FROM hay, (" + ENDLESS + "SELECT i FROM n LIMIT 100)")
-    assert_problem(response, 422, "sql_limit_exceeded", "32MiB", "--sql-memory-bytes-max")
-    # The sort and the table are about 64 MB each, so only their total exceeds the limit.
-    assert_problem(sql(server, sorted_rows(16_000)), 422, "sql_limit_exceeded", "96MiB", "--sql-temp-bytes-max")
-    # These rows do not fit in memory.
-    assert rows(server, sorted_rows(9000)) == [[9000]]
+    assert_problem(response, 422, "sql_limit_exceeded", "16MiB", "--sql-memory-bytes-max")
+    # The sort needs about 40 MB and the table about 20 MB, so only their total exceeds the limit.
+    assert_problem(sql(server, sorted_rows(5000)), 422, "sql_limit_exceeded", "48MiB", "--sql-temp-bytes-max")
+    # A smaller sort also spills to files, in the same worker.
+    assert rows(server, sorted_rows(3000)) == [[3000]]
     assert metric(server, "millrace_sql_worker_starts_total", pool="statements") == 1
 
 
@@ -274,6 +274,15 @@ def test_a_suspended_filter_worker_is_replaced_and_the_wait_does_not_fail_the_fi
     assert kills(server, reason="stalled") == 1
 
 
+def test_a_batch_that_needs_more_than_the_time_limit_is_evaluated_in_parts(start):
+    server = start("--filter-timeout", "10ms")
+    server.create("large")
+    server.append_lines("large", [{"n": n, "text": "a" * 3000} for n in range(1000)])
+    where = "instr(replace(replace(replace(text, 'a', 'bb'), 'b', 'cc'), 'c', 'dd'), 'e') = n % 400"
+    assert matches(server, where, "large") == [0, 400, 800]
+    assert metric(server, "millrace_filter_batches_total") > 1 and kills(server) == 0
+
+
 def test_a_record_that_exceeds_the_filter_memory_limit_is_reported(start):
     server = start("--filter-memory-bytes-max", "4MiB")
     server.append("hay", {"hay": "a"})
@@ -311,7 +320,7 @@ def test_workers_die_with_the_server_and_leave_no_files(start):
             assert not [name for name in backup.getnames() if "sql-temp" in name]
         server.kill()
     until(lambda: not any(map(is_running, pids)))
-    verified = subprocess.run([BINARY, "verify", "--data", server.directory / "data"], capture_output=True, text=True)
+    verified = subprocess.run([BINARY, "verify", server.directory / "data"], capture_output=True, text=True)
     assert verified.returncode == 0 and "sql-temp" not in verified.stdout, verified
     server.start()
     assert temporary_directories(server) == []
@@ -360,7 +369,7 @@ def test_the_sandbox_as_the_kernel_reports_it(start, pool):
 @pytest.mark.parametrize("fault", ["error=ENOSYS", "error=ENOSYS:signal=SIGSYS"], ids=["old kernel", "old unit"])
 def test_statements_run_with_a_warning_where_landlock_is_unavailable(start, fault):
     call = "landlock_create_ruleset"
-    server = start(wrap=["strace", "-D", "-f", "-o", "/dev/null", "-e", f"trace={call}", "-e", f"inject={call}:{fault}"])
+    server = start(wrap=["strace", "-Df", "-o", "/dev/null", "-e", f"trace={call}", "-e", f"inject={call}:{fault}"])
     assert rows(server, "SELECT max(n) FROM numbers") == [[9]] and matches(server, "n = 2") == [2]
     assert server.log_text().count("Landlock is not available") == 1
 

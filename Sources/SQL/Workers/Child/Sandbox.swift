@@ -79,7 +79,7 @@ enum Sandbox {
 
   /// Denies all file access except to regular files in the working directory. Returns false if the kernel or the
   /// container runtime does not offer Landlock.
-  private static func confine(toWorkingDirectory isAllowed: Bool) throws(SQLError) -> Bool {
+  static func confine(toWorkingDirectory isAllowed: Bool) throws(SQLError) -> Bool {
     let versionFlag = 1
     let version = SystemCall.landlockCreateRuleset(0, 0, versionFlag)
     guard version >= 1 else { return false }
