@@ -14,7 +14,7 @@ struct StatementOutline {
   }
 
   enum Clause {
-    case other, with, result, from, groupBy, orderBy
+    case other, with, result, from, groupBy, having, orderBy
   }
 
   /// One `SELECT`.
@@ -103,6 +103,13 @@ struct StatementOutline {
     !commonTables.contains(tokens[table.token].text.asciiLowercased)
   }
 
+  /// Whether a `*` stands for the fields of a stream, other than in `EXISTS`.
+  var selectsStreamStar: Bool {
+    scopes.contains {
+      !$0.stars.isEmpty && !$0.isExistenceTest && $0.tables.contains(where: isStream)
+    }
+  }
+
   /// Returns the first token of each argument of the function whose name is at `index`.
   func arguments(ofCall index: Int) -> [Int] {
     guard syntax(at: index + 2) != ")" else { return [] }
@@ -118,6 +125,14 @@ struct StatementOutline {
       if depth == 0 { break }
     }
     return starts.filter { $0 < tokens.count }
+  }
+
+  /// Whether the token is the name in a call of an aggregate or window function.
+  func isAggregateCall(_ index: Int) -> Bool {
+    guard contexts[index].role == .function else { return false }
+    let name = tokens[index].text.asciiLowercased
+    return FunctionCatalog.aggregates.contains(name)
+      || (["min", "max"].contains(name) && arguments(ofCall: index).count == 1)
   }
 
   // MARK: Building
@@ -199,7 +214,8 @@ struct StatementOutline {
     case "join", ",": expectsTable = current.clause == .from
     case "group": current.clause = .groupBy
     case "order": current.clause = .orderBy
-    case "where", "having", "window", "limit", "union", "except", "intersect":
+    case "having": current.clause = .having
+    case "where", "window", "limit", "union", "except", "intersect":
       current.clause = .other
     case "*" where current.clause == .result && isAtOperand:
       let qualifier = previous == "." ? tokens[tokens.count - 3].text.asciiLowercased : ""
