@@ -630,7 +630,7 @@ paths:
         requires `shard`.
 
         A page holds about 1 MiB at most, and one request scans a limited amount of data. A page can therefore be short,
-        or empty if `key` is set, although more records follow. Use `has_older` and `has_newer` to detect the ends.
+        or empty if `key` or `where` is set, although more records follow. Use `has_older` and `has_newer` to detect the ends.
       parameters:
         - name: direction
           in: query
@@ -652,6 +652,13 @@ paths:
           description: Read only this shard.
           schema: { type: integer, minimum: 0, maximum: 1023 }
         - $ref: "#/components/parameters/key"
+        - name: where
+          in: query
+          description: |
+            Return only records that match this SQL condition, such as `total > 100`. It has the same rules as in an
+            ordinary read, and scanned bytes count against the token's byte rate.
+          schema: { type: string, minLength: 1 }
+        - $ref: "#/components/parameters/select"
         - name: limit
           in: query
           description: The maximum number of records to return.
@@ -663,24 +670,39 @@ paths:
             application/json:
               schema:
                 type: object
-                required: [records, older, newer, has_older, has_newer]
+                required: [records, scanned_records, remaining_records, older, newer, has_older, has_newer]
                 additionalProperties: false
                 properties:
                   records:
                     type: array
                     items: { $ref: "#/components/schemas/Record" }
+                  skipped:
+                    description: The records for which `where` or `select` raised an error. Absent if there are none.
+                    type: array
+                    items: { $ref: "#/components/schemas/SkippedRecord" }
+                  warnings:
+                    description: Likely mistakes in `where` or `select`, judged by the records that this request read. Absent if there are none.
+                    type: array
+                    items: { type: string }
+                  scanned_records:
+                    description: The number of records between `older` and `newer`, whether they match or not.
+                    $ref: "#/components/schemas/UInt64"
+                  remaining_records:
+                    description: The number of records that follow this page in the direction of travel, whether they match or not.
+                    $ref: "#/components/schemas/UInt64"
                   older: { description: The cursor before this page. Pass it with `direction=backward`., type: string }
                   newer:
                     description: |
                       The cursor after this page. Pass it with `direction=forward`, or to a live read of the same stream
                       or shard.
                     type: string
-                  has_older: { description: "Whether there are records before `older`, with any key.", type: boolean }
-                  has_newer: { description: "Whether there are records after `newer`, with any key.", type: boolean }
+                  has_older: { description: "Whether there are records before `older`, whether they match or not.", type: boolean }
+                  has_newer: { description: "Whether there are records after `newer`, whether they match or not.", type: boolean }
         "400": { $ref: "#/components/responses/Problem" }
         "404": { $ref: "#/components/responses/Problem" }
         "410": { $ref: "#/components/responses/Problem" }
         "416": { $ref: "#/components/responses/Problem" }
+        "422": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
 
   /v1/streams/{stream}/shards/{shard}/records:
@@ -3476,7 +3498,7 @@ components:
         consumers: { type: integer, minimum: 0 }
         blocked_by:
           description: The `reason` in the subscription's `status.blocked_by`, or null.
-          enum: [window, dead_letter, journal, log, null]
+          enum: [window, dead_letter, journal, log, filter, null]
         dead_letters: { description: Counted since the subscription was created., $ref: "#/components/schemas/UInt64" }
         dropped: { $ref: "#/components/schemas/UInt64" }
         missed: { $ref: "#/components/schemas/UInt64" }

@@ -15,6 +15,8 @@ package struct SubscriptionSummary: Sendable {
   package var counts: SubscriptionCounts
   package var consumers = 0
   package var blockedBy: SubscriptionStatus.Block?
+  /// The reason why the SQL filter cannot be evaluated, which also blocks delivery.
+  package var filterFailure: String?
   /// The earliest time since which a shard has had unsettled records without its floor moving.
   package var stalledSince: Timestamp?
   package var isLagGrowing = false
@@ -148,8 +150,9 @@ private struct SubscriptionSurvey: Sendable {
       stats.begin(subscription.spec.startPlaces)
     }
     let blockedBy = owner.flatMap { SubscriptionInspector(owner: $0).blocker }
+    let filterFailure = owner?.active?.filter.retry.reason
     guard let snapshot = stats.snapshot,
-      blockedBy != nil || isCurrent(snapshot, owner, view),
+      blockedBy != nil || filterFailure != nil || isCurrent(snapshot, owner, view),
       let backlog = engine.backlog(of: subscription, in: stream, view, readsLeft: &work.readsLeft)
     else {
       if work.wakesLeft > 0 { engine.wake(subscription) }
@@ -159,7 +162,7 @@ private struct SubscriptionSurvey: Sendable {
     var summary = SubscriptionSummary(
       backlog: backlog, inFlight: snapshot.inFlight, counts: snapshot.counts,
       consumers: owner?.consumers.registry.count ?? 0, blockedBy: blockedBy,
-      failures: owner?.stats.failures)
+      filterFailure: filterFailure, failures: owner?.stats.failures)
     let trend = owner?.stats.trend ?? SubscriptionTrend()
     summary.stalledSince = stats.oldestTimes(view).map { shard, time in
       max(time, trend.unchangedSince(shard) ?? subscription.createdAt)

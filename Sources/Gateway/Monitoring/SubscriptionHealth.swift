@@ -38,11 +38,14 @@ struct SubscriptionHealth: Sendable {
   /// The field `stats` in a list of subscriptions.
   var document: JSONValue? {
     guard let summary else { return .none }
+    let blockedBy: JSONValue? =
+      summary.filterFailure != nil
+      ? .string("filter")
+      : summary.blockedBy.flatMap { SubscriptionStatusDocument.block($0)["reason"] }
     var document: JSONObject = [
       "backlog": SubscriptionStatusDocument.backlog(summary.backlog),
       "in_flight": .int(summary.inFlight), "consumers": .int(summary.consumers),
-      "blocked_by": summary.blockedBy.flatMap { SubscriptionStatusDocument.block($0)["reason"] }
-        ?? .null,
+      "blocked_by": blockedBy ?? .null,
       "dead_letters": "\(summary.counts.deadLetters)", "dropped": "\(summary.counts.dropped)",
       "missed": "\(summary.counts.missed)",
     ]
@@ -85,6 +88,15 @@ struct SubscriptionHealth: Sendable {
         next: "Fix the cause, and then run \(command("resume")).")
     }
     guard subscription.spec.state == .active, let summary else { return nil }
+    if let failure = summary.filterFailure {
+      return problem(
+        .subscriptionBlocked, .critical, since: now,
+        "Delivery is blocked, because the SQL filter cannot be evaluated. "
+          + HealthProblem.sentence(failure),
+        next:
+          "Check the server's log for failing SQL workers. The server retries the filter, and delivery then resumes automatically."
+      )
+    }
     if let block = summary.blockedBy {
       let detail = SubscriptionStatusDocument.block(block)["detail"]?.asString ?? ""
       let isWindow = if case .window = block { true } else { false }

@@ -4,7 +4,7 @@ import Wire
 
 struct PageBody {
   /// A page ends when it has reported this many skipped records.
-  private static let skippedMax = 1000
+  static let skippedMax = 1000
 
   private let format: ReadFormat
   private let recordsMax: Int

@@ -30,7 +30,7 @@ final class PageReader: HistoryConsumer {
   /// The same limit for a SQL filter. With the batches that are read ahead, a page stays within 64 MiB.
   private static let evaluatedBytesMax = 48 << 20
   /// The time after which a page with a slow SQL filter is returned with what it has.
-  private static let evaluationTimeMax = Duration.seconds(5)
+  static let evaluationTimeMax = Duration.seconds(5)
   /// The memory to reserve for the batches of a SQL filter.
   private static let evaluationBytes = 2 << 20
   /// The milliseconds after which encoding yields to other work. Records with many headers are slow to encode.

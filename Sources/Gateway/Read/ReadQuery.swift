@@ -41,12 +41,18 @@ struct ReadQuery {
     try self.init(
       query, request.head.headers, waitMax: request.loop.configuration.waitMax,
       clock: request.loop.gateway.clock)
+    filter.sql = try Self.sqlFilter(query, of: request)
+  }
+
+  /// Returns the filter for `where`, `select` and the condition of a ticket, or nil if the request has none of them.
+  static func sqlFilter(_ query: Query, of request: Request) throws(Problem) -> SQLFilter? {
     // A ticket is not verified while authentication is off, but its condition still applies.
     let spec = FilterSpec(
       pinned: request.access.pinnedCondition ?? query["ticket"].flatMap(AccessSeal.condition(in:)),
       condition: try Self.expression("where", in: query),
       projection: try Self.expression("select", in: query))
-    if let spec { filter.sql = SQLFilter(spec, try request.filters()) }
+    guard let spec else { return nil }
+    return SQLFilter(spec, try request.filters())
   }
 
   /// An empty expression is rejected, because it usually comes from an unset variable and would return every record.

@@ -12,14 +12,23 @@ final class RecordBrowser {
     var records: [ByteBuffer] = []
     /// The offset in each shard that divides the records that were passed from the others.
     var positions: [Offset]
+    /// The passed records for which the SQL filter raised an error, in the direction of travel.
+    var skipped: [SkippedRecord] = []
+    /// The fields of all records that the SQL filter has evaluated.
+    var observations = FieldObservations()
   }
 
-  /// One matching record, or a run of records that the filter rejected.
+  /// One matching record, one skipped record, or a run of records that the filter rejected.
   private struct Step {
     /// The shard's position after this step.
     var position: Offset
     var timestamp: Timestamp
     var record: ByteBuffer?
+    var skipped: SkippedRecord?
+
+    var isRejected: Bool { record == nil && skipped == nil }
+    /// The approximate size of this step in the response.
+    var bytes: Int { record?.readableBytes ?? skipped.map { $0.message.utf8.count + 64 } ?? 0 }
   }
 
   private static let pageBytesMax = 1 << 20
@@ -33,6 +42,9 @@ final class RecordBrowser {
   private let limit: Int
   private let engine: Engine
   private let executor: any Executor
+  private let meter: MeteredExchange?
+  private let clock: any TimeSource
+  private let evaluationDeadline: Duration
   private let reply: (Result<Page, Problem>) -> Void
   /// The offset at which each shard ends in the direction of travel.
   private var ends: [Offset]
@@ -42,18 +54,24 @@ final class RecordBrowser {
   private var pageBytes = 0
   private var scannedBytes = 0
   private var hasAdvanced = false
+  /// The most records to give to the SQL filter at once. It starts small, so that a short page does little work, and
+  /// then follows what the filter manages in one evaluation.
+  private var evaluationCountMax = 256
 
   /// - Parameter start: An offset in each of `shards`, which must not be beyond its tail.
   init(
     _ shards: [Shard], from start: [Offset], isBackward: Bool, filter: RecordFilter, limit: Int,
-    _ engine: Engine, on executor: any Executor, reply: @escaping (Result<Page, Problem>) -> Void
+    for request: Request, reply: @escaping (Result<Page, Problem>) -> Void
   ) {
     self.shards = shards
     self.isBackward = isBackward
     self.filter = filter
     self.limit = limit
-    self.engine = engine
-    self.executor = executor
+    engine = request.engine
+    executor = request.executor
+    meter = request.metered
+    clock = request.loop.gateway.clock
+    evaluationDeadline = request.loop.gateway.clock.monotonic + PageReader.evaluationTimeMax
     self.reply = reply
     ends = shards.map { isBackward ? $0.earliest : $0.tail }
     windows = Array(repeating: [], count: shards.count)
@@ -62,19 +80,26 @@ final class RecordBrowser {
 
   /// Takes records until the page is complete or a window must be loaded.
   func run() {
-    while page.records.count < limit, pageBytes < Self.pageBytesMax {
+    while page.records.count < limit, pageBytes < Self.pageBytesMax,
+      page.skipped.count < PageBody.skippedMax
+    {
       if let slot = shards.indices.first(where: { windows[$0].isEmpty && remaining(in: $0) > 0 }) {
-        if hasAdvanced, scannedBytes >= Self.scanBytesMax { break }
+        if hasAdvanced, scannedBytes >= Self.scanBytesMax || isEvaluationOver { break }
         return load(slot, count: windowCount(of: slot))
       }
       guard let slot = nearestSlot() else { break }
       take(from: slot)
     }
     // Passing rejected records now saves the next request from scanning them again.
-    for slot in shards.indices where windows[slot].first.map({ $0.record == nil }) == true {
+    for slot in shards.indices where windows[slot].first?.isRejected == true {
       take(from: slot)
     }
     reply(.success(page))
+  }
+
+  /// Whether a SQL filter has used up the page's time or the token's byte rate.
+  private var isEvaluationOver: Bool {
+    filter.sql != nil && (meter?.isThrottled == true || clock.monotonic > evaluationDeadline)
   }
 
   private func remaining(in slot: Int) -> Int {
@@ -94,9 +119,9 @@ final class RecordBrowser {
     let step = windows[slot].removeFirst()
     page.positions[slot] = step.position
     hasAdvanced = true
-    guard let record = step.record else { return }
-    page.records.append(record)
-    pageBytes += record.readableBytes
+    pageBytes += step.bytes
+    if let record = step.record { page.records.append(record) }
+    if let skipped = step.skipped { page.skipped.append(skipped) }
   }
 
   // MARK: Loading
@@ -104,7 +129,8 @@ final class RecordBrowser {
   /// The number of records to load, estimated from the average size of the shard's records.
   private func windowCount(of slot: Int) -> Int {
     let fitting = Self.windowBytes / averageBytes(in: slot)
-    let wanted = filter.allowsFrameCopy ? limit - page.records.count : fitting
+    var wanted = filter.allowsFrameCopy ? limit - page.records.count : fitting
+    if filter.sql != nil { wanted = evaluationCountMax }
     return max(1, min(wanted, fitting, remaining(in: slot)))
   }
 
@@ -129,11 +155,12 @@ final class RecordBrowser {
     case .frames(let chunk):
       scannedBytes += chunk.byteCount
       if isBackward, chunk.end < offsets.upperBound {
-        // The chunk does not reach the position, so try again with only as many records as it had.
-        let unread = offsets.upperBound.distance(from: chunk.end)
-        return load(slot, count: min(unread, max(1, chunk.end.distance(from: offsets.lowerBound))))
+        return loadFewer(slot, offsets, reached: chunk.end)
       }
-      windows[slot] = steps(in: chunk, offsets, of: shards[slot])
+      if let sql = filter.sql {
+        return evaluate(sql, chunk, slot, offsets.lowerBound..<min(offsets.upperBound, chunk.end))
+      }
+      windows[slot] = steps(in: chunk, offsets, nil, of: shards[slot])
     case .trimmed(let earliest):
       if isBackward { ends[slot] = earliest } else { page.positions[slot] = earliest }
     case .atTail, .beyondTail:
@@ -145,30 +172,60 @@ final class RecordBrowser {
     run()
   }
 
+  /// A backward window must reach the position. This one ended at `end`, so try again with only as many records.
+  private func loadFewer(_ slot: Int, _ offsets: Range<Offset>, reached end: Offset) {
+    let unread = offsets.upperBound.distance(from: end)
+    load(slot, count: min(unread, max(1, end.distance(from: offsets.lowerBound))))
+  }
+
+  private func evaluate(
+    _ sql: SQLFilter, _ chunk: FrameChunk, _ slot: Int, _ offsets: Range<Offset>
+  ) {
+    sql.evaluate(chunk, offsets, shard: shards[slot].index, on: executor) { [self] result in
+      switch result {
+      case .failure(let error): reply(.failure(Problem(error, in: sql.spec)))
+      case .success(let selection):
+        meter?.countScanned(selection.scannedBytes)
+        page.observations.merge(selection.result.fields)
+        let count = selection.end.distance(from: offsets.lowerBound)
+        let isComplete = selection.end >= offsets.upperBound
+        evaluationCountMax = isComplete ? max(evaluationCountMax, 2 * count) : count
+        if isBackward, !isComplete { return loadFewer(slot, offsets, reached: selection.end) }
+        let evaluated = offsets.lowerBound..<min(offsets.upperBound, selection.end)
+        windows[slot] = steps(in: chunk, evaluated, selection, of: shards[slot])
+        run()
+      }
+    }
+  }
+
   /// Returns the steps through `offsets`, nearest first. Their encoded size is limited to about `windowBytes`.
-  private func steps(in chunk: FrameChunk, _ offsets: Range<Offset>, of shard: Shard) -> Deque<Step>
-  {
+  private func steps(
+    in chunk: FrameChunk, _ offsets: Range<Offset>, _ selection: Selection?, of shard: Shard
+  ) -> Deque<Step> {
     var steps: Deque<Step> = []
     var bytes = 0
-    var selection = SelectionCursor(nil)
+    var selection = SelectionCursor(selection)
     var encoder = RecordEncoder(shard: shard.index)
     chunk.forEachRecord(from: offsets.lowerBound) { record in
       guard record.offset < offsets.upperBound else { return false }
       var step = Step(
         position: isBackward ? record.offset : record.offset + 1, timestamp: record.timestamp)
-      if filter.verdict(for: record, &selection) == .match {
+      switch filter.verdict(for: record, &selection) {
+      case .match:
         var buffer = ByteBuffer()
-        encoder.write(record, into: &buffer)
-        bytes += buffer.readableBytes
+        encoder.write(record, selection.projection, into: &buffer)
         step.record = buffer
-      } else if let last = steps.last, last.record == nil {
+      case .failure: step.skipped = selection.skippedRecord(shard: shard.index)
+      case .noMatch:
+        guard steps.last?.isRejected == true else { break }
         // A run is represented by its farthest record.
         if !isBackward { steps[steps.count - 1] = step }
         return true
       }
+      bytes += step.bytes
       steps.append(step)
       while isBackward, bytes > Self.windowBytes, steps.count > 1 {
-        bytes -= steps.removeFirst().record?.readableBytes ?? 0
+        bytes -= steps.removeFirst().bytes
       }
       return isBackward || bytes <= Self.windowBytes
     }
