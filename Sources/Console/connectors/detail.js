@@ -84,7 +84,7 @@ function warnings(connector) {
   const missing = missingScopes(connector);
   return [
     error &&
-      (state === "failed" || state === "backoff") &&
+      ["failed", "backoff", "checking"].includes(state) &&
       notice(
         state === "failed" ? "bad" : "warn",
         h(
@@ -93,7 +93,9 @@ function warnings(connector) {
           h("strong", null, "The last run failed ", ago(error.at), ". "),
           state === "failed"
             ? "Fix the cause, and then restart the connector. "
-            : ["The next attempt is ", ago(connector.next_run_at), ". "],
+            : state === "checking"
+              ? "A new attempt is in progress. "
+              : ["The next attempt is ", ago(connector.next_run_at), ". "],
           h("a", { href: href("connectors", name, { tab: "log" }) }, "See the log"),
         ),
         h("pre", { class: "excerpt", tabindex: 0, role: "group", "aria-label": "Error message" }, error.message),
@@ -219,7 +221,7 @@ export function connectorPage(route) {
             value: connector.lag === null ? "–" : count(connector.lag),
             detail: "unconfirmed records",
           },
-          { label: "Last checkpoint", value: ago(connector.checkpoint?.at) },
+          { label: "Checkpoint", value: ago(connector.checkpoint?.at) },
           { label: "Next run", value: ago(connector.next_run_at) },
           { label: "Retries", value: count(connector.restarts), detail: "after a failed run" },
         ]),

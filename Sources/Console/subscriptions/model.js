@@ -47,6 +47,8 @@ import { badge } from "../ui/basics.js";
  *   dropped: string, webhook?: WebhookStatus} | null} [stats] Only in lists.
  */
 
+const NAME_LENGTH_SHOWN = 60;
+
 /** @param {{name: string}} subscription */
 export function pathOf({ name }, suffix = "") {
   return path`/v1/subscriptions/${name}` + suffix;
@@ -100,7 +102,10 @@ export function healthBadge({ state, status, stats, webhook = stats?.webhook }) 
  * @param {string} stream
  */
 export function streamLink(stream) {
-  return can("streams:read", stream) ? h("a", { href: href("streams", stream), title: stream }, stream) : stream;
+  const text = stream.length > NAME_LENGTH_SHOWN ? `${stream.slice(0, NAME_LENGTH_SHOWN)}…` : stream;
+  return can("streams:read", stream)
+    ? h("a", { href: href("streams", stream), title: stream }, text)
+    : h("span", { title: stream }, text);
 }
 
 /** @param {string[]} counts Decimal strings. */

@@ -104,7 +104,7 @@ def test_operate_the_sqlite_destination(console, server, tmp_path):
     console.fill({"Name": "export", "Stream to export": "orders", "Mode": "append_dedup", "Primary key": "id"})
     console.screenshot("destination-create")
     console.click("Create and start")
-    server.wait_for("export", "failed", seconds=60)
+    server.wait_for("export", lambda connector: connector["last_error"])
     console.click("Settings")
     console.see("The last run failed")
     console.screenshot("connector-failed")
