@@ -1,5 +1,12 @@
 """The frame around the pages: URLs, signing in, scopes, outages, hidden tabs, the keyboard and phones."""
 
+import contextlib
+import itertools
+import re
+import socket
+import socketserver
+import threading
+
 import pytest
 from playwright.sync_api import expect
 
@@ -157,3 +164,38 @@ def test_keyboard_history_theme_and_phone(console, server, stream):
     console.click("Menu")
     console.click("Overview")
     expect(page.get_by_role("navigation", name="Main")).to_be_hidden()
+
+
+@contextlib.contextmanager
+def reverse_proxy(server):
+    """Yields the URL of a proxy that replaces Host, as the configurations in docs/reverse-proxy.md do."""
+
+    class Forwarder(socketserver.StreamRequestHandler):
+        def handle(self):
+            head = b"".join(itertools.takewhile(bytes.strip, self.rfile))
+            head = re.sub(rb"(?im)^(host|connection):.*\n", b"", head)
+            length = re.search(rb"(?im)^content-length: (\d+)", head)
+            body = self.rfile.read(int(length[1])) if length else b""
+            with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", server.port)) as upstream:
+                upstream.sendall(head + b"Host: 127.0.0.1\r\nConnection: close\r\n\r\n" + body)
+                while chunk := upstream.recv(65536):
+                    self.wfile.write(chunk)
+
+    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Forwarder) as proxy:
+        proxy.daemon_threads = True
+        threading.Thread(target=proxy.serve_forever, args=[0.05], daemon=True).start()
+        try:
+            yield f"http://127.0.0.1:{proxy.server_address[1]}"
+        finally:
+            proxy.shutdown()
+
+
+def test_behind_a_proxy_the_console_reads_and_explains_how_to_allow_changes(console, server, stream):
+    with reverse_proxy(server) as url:
+        console.open(url, f"/?stream={stream}")
+        expect(console.page.locator(".record-state")).to_have_text("Live")
+        server.append(stream, {"n": 1})
+        expect(console.rows("Records")).to_have_count(1)
+        console.click("Edit")
+        console.click("Save")
+        console.see("--cors-origins")
