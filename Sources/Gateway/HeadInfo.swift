@@ -28,7 +28,9 @@ final class HeadInfo: Sendable {
     route = routeIndex.map { router.routes[$0] }
     name = match.first.flatMap { Self.plainName(in: path, at: $0) }
     isForPeers = path.hasPrefix(PeerPath.prefix)
-    hasValidFields = (try? browserRules.admit(head, allowsAnyHost: true)) != nil
+    hasValidFields =
+      route?.traits.contains(.isStaticFile) == true
+      || (try? browserRules.admit(head, allowsAnyHost: true)) != nil
     hasAllowedHost = browserRules.isAllowedHost(head)
     hasExpectation = headers["expect"] != nil
     maxWait = ClientDeadline(headers, isForwarded: false)

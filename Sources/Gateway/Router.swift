@@ -41,6 +41,9 @@ final class Route: Sendable {
     /// The request makes its subscription or connector read or write streams, so the token also needs the scopes for
     /// those streams. `Request.subscription()` and `Request.connector()` check them.
     static let usesStreams = Traits(rawValue: 32)
+    /// The response is a public file, so the request's Origin is not checked. Browsers send that header even for a
+    /// page's own JavaScript modules, and it looks foreign behind a proxy that replaces Host.
+    static let isStaticFile = Traits(rawValue: 64)
     /// With `dry_run=true`, which must be its only parameter, the handler changes nothing. The audit entry says so.
     static let hasDryRun = Traits(rawValue: 64)
   }

@@ -259,6 +259,8 @@ enum Routes {
     Route("GET", "/console/tail.html", "tailPage", ConsolePage.home, needs: nil),
     Route("GET", "/console/{page}", "consolePage", ConsolePage.page, needs: nil),
     Route("GET", "/console/{page}/{name}", "consoleDetailPage", ConsolePage.page, needs: nil),
-    Route("GET", "/console/assets/{folder}/{file}", "consoleAsset", ConsolePage.asset, needs: nil),
+    Route(
+      "GET", "/console/assets/{folder}/{file}", "consoleAsset", ConsolePage.asset, .isStaticFile,
+      needs: nil),
   ]
 }

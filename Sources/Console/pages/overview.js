@@ -66,7 +66,9 @@ function problemItem(problem) {
   return h("li", { key: `${kind} ${resource.type} ${resource.name}` },
     severity === "critical" ? badge("Critical", "bad") : badge("Warning", "warn"),
     h("div", null,
-      h("h3", null, `${RESOURCES[resource.type]?.[0] ?? resource.type} ${resource.name}`, h("span", { class: "muted small" }, " · began ", ago(since))),
+      h("div", { class: "problem-title" },
+        h("h3", { class: "truncate", title: resource.name }, `${RESOURCES[resource.type]?.[0] ?? resource.type} ${resource.name}`),
+        h("span", { class: "muted small" }, "began ", ago(since))),
       h("p", null, withCode(message)),
       h("p", { class: "muted" }, withCode(problem.next_step))),
     fixLink(problem));

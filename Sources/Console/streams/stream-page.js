@@ -145,7 +145,7 @@ function subscriptionsTab(name, query, signal) {
     load: loading => call(request, loading),
     /** @param {{items: Record<string, any>[], next_page_token: string, missing_nodes?: any[]}} page */
     render: page => (page.items.length === 0
-      ? emptyState("No subscriptions", "No subscription that your token can access uses this stream.", button("Go to subscriptions", href("subscriptions")))
+      ? emptyState("No subscriptions", "No subscription that your token can access uses this stream.", button("Go to subscriptions", href("subscriptions", "", { stream: name })))
       : [
         missingNodesNotice(page.missing_nodes),
         table({
