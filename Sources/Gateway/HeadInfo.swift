@@ -29,7 +29,9 @@ final class HeadInfo: Sendable {
     self.route = route
     name = match.first.flatMap { Self.unescapedName(in: path, at: $0) }
     isForPeers = path.hasPrefix(PeerPath.prefix)
-    hasValidFields = (try? browserRules.admit(head, to: route, allowsAnyHost: true)) != nil
+    hasValidFields =
+      route?.traits.contains(.isStaticFile) == true
+      || (try? browserRules.admit(head, to: route, allowsAnyHost: true)) != nil
     hasAllowedHost = browserRules.isAllowedHost(head)
     hasExpectation = headers["expect"] != nil
     maxWait = ClientDeadline(headers, isForwarded: false)
