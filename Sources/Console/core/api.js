@@ -74,7 +74,10 @@ export function headersOf({ body, headers = {} }) {
 function unreachable({ method = "GET" }) {
   reportLost();
   return new ApiError({
-    status: 0, code: "unreachable", title: "Cannot reach the server", applied: method === "GET" ? "no" : "maybe",
+    status: 0,
+    code: "unreachable",
+    title: "Cannot reach the server",
+    applied: method === "GET" ? "no" : "maybe",
     detail: "The server did not respond. Check that it is running.",
   });
 }
@@ -90,10 +93,15 @@ export async function open(request, signal) {
   const hasOwnToken = headers.has("Authorization");
   if (bearerToken && !hasOwnToken) headers.set("Authorization", `Bearer ${bearerToken}`);
   const body = request.body === undefined ? undefined : stringify(request.body);
-  const response = await fetch(target(request), { method: request.method, headers, body, signal, cache: "no-store" })
-    .catch(error => {
-      throw signal?.aborted ? error : unreachable(request);
-    });
+  const response = await fetch(target(request), {
+    method: request.method,
+    headers,
+    body,
+    signal,
+    cache: "no-store",
+  }).catch(error => {
+    throw signal?.aborted ? error : unreachable(request);
+  });
   if (response.ok) return response;
   const problem = await response.json().catch(() => null);
   if (response.status === 401 && !hasOwnToken) connection.dispatchEvent(new Event("unauthenticated"));
@@ -101,7 +109,9 @@ export async function open(request, signal) {
   // Millrace always sends a problem document, so this response is from a proxy.
   if ([502, 503, 504].includes(response.status)) throw unreachable(request);
   throw new ApiError({
-    status: response.status, code: "unexpected_response", title: "Unexpected response",
+    status: response.status,
+    code: "unexpected_response",
+    title: "Unexpected response",
     detail: `The request failed with HTTP status ${response.status}. Check the proxy in front of the server.`,
   });
 }

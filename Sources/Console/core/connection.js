@@ -15,7 +15,10 @@ export async function reportLost() {
     if (document.hidden) continue;
     const probe = new AbortController();
     const timer = setTimeout(() => probe.abort(), 5000);
-    isLost = await fetch("/livez", { cache: "no-store", signal: probe.signal }).then(({ status }) => status >= 500, () => true);
+    isLost = await fetch("/livez", { cache: "no-store", signal: probe.signal }).then(
+      ({ status }) => status >= 500,
+      () => true,
+    );
     clearTimeout(timer);
   }
   connection.dispatchEvent(new Event("restored"));

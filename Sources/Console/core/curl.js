@@ -11,7 +11,8 @@ export function shellQuote(word) {
   if (/^[\w%+,./:@-]+$/.test(word)) return word;
   if (!/[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/u.test(word)) return `'${word.replaceAll("'", "'\\''")}'`;
   const escaped = word.replace(/[\p{Cc}\p{Cf}\p{Zl}\p{Zp}'\\!]/gu, character =>
-    Array.from(new TextEncoder().encode(character), byte => `\\${byte.toString(8).padStart(3, "0")}`).join(""));
+    Array.from(new TextEncoder().encode(character), byte => `\\${byte.toString(8).padStart(3, "0")}`).join(""),
+  );
   return `$'${escaped}'`;
 }
 

@@ -8,8 +8,9 @@
 /** @typedef {Record<string, string | number | boolean | null | undefined | ((event: any) => unknown)>} Attributes */
 
 /** Characters that are invisible or that reorder their neighbours. Joiners are absent, because emoji need them. */
-// eslint-disable-next-line no-control-regex
-const INVISIBLE = /(\r(?!\n)|[\0-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\xad\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u2069\ufeff\ufff9-\ufffb])/;
+const INVISIBLE =
+  // eslint-disable-next-line no-control-regex
+  /(\r(?!\n)|[\0-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\xad\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u2069\ufeff\ufff9-\ufffb])/;
 
 /**
  * The names of each element's event handler properties.
@@ -54,7 +55,7 @@ function fill(element, attributes, children) {
     if (value === null || value === undefined || (value === false && !name.startsWith("aria-"))) continue;
     if (typeof value === "function") {
       Reflect.set(element, name, value);
-      handlerNames.set(element, [...handlerNames.get(element) ?? [], name]);
+      handlerNames.set(element, [...(handlerNames.get(element) ?? []), name]);
     } else if (name === "href" && !/^(\/(?![/\\])|[?#]|https?:\/\/|blob:)/.test(String(value))) {
       continue; // Other schemes, such as javascript:, could run code.
     } else {
@@ -75,11 +76,13 @@ function toNodes(children) {
   return /** @type {Leaf[]} */ (/** @type {unknown[]} */ (children).flat(20)).flatMap(child => {
     if (child instanceof Node) return [child];
     if (child === null || child === undefined || typeof child === "boolean") return [];
-    return String(child).split(INVISIBLE).flatMap((part, index) => {
-      if (index % 2 === 0) return part ? [/** @type {Node} */ (document.createTextNode(part))] : [];
-      const escape = "\\u" + part.charCodeAt(0).toString(16).padStart(4, "0");
-      return [h("span", { class: "escape", title: "Invisible character" }, escape)];
-    });
+    return String(child)
+      .split(INVISIBLE)
+      .flatMap((part, index) => {
+        if (index % 2 === 0) return part ? [/** @type {Node} */ (document.createTextNode(part))] : [];
+        const escape = "\\u" + part.charCodeAt(0).toString(16).padStart(4, "0");
+        return [h("span", { class: "escape", title: "Invisible character" }, escape)];
+      });
   });
 }
 
@@ -162,7 +165,7 @@ function updateNode(old, wanted) {
     if (name !== "open" && old.getAttribute(name) !== value) old.setAttribute(name, value);
   }
   const names = handlerNames.get(wanted) ?? [];
-  for (const name of [...handlerNames.get(old) ?? [], ...names]) Reflect.set(old, name, Reflect.get(wanted, name));
+  for (const name of [...(handlerNames.get(old) ?? []), ...names]) Reflect.set(old, name, Reflect.get(wanted, name));
   handlerNames.set(old, names);
   updateChildren(old, [...wanted.childNodes]);
 }

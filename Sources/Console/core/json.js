@@ -27,7 +27,8 @@ export function tokenizer(text) {
     position.end = pattern.lastIndex;
     if (token !== '"') return token;
     // A regular expression would overflow its stack on a very long string.
-    while (position.end < text.length && text[position.end] !== '"') position.end += text[position.end] === "\\" ? 2 : 1;
+    while (position.end < text.length && text[position.end] !== '"')
+      position.end += text[position.end] === "\\" ? 2 : 1;
     position.end += 1;
     return text.slice(position.start, position.end);
   };
@@ -35,7 +36,7 @@ export function tokenizer(text) {
 }
 
 /**
- * Like `JSON.parse`, with two differences. A number that JavaScript would print differently, such as
+ * Like `JSON.parse`, with two differences. A number whose value JavaScript cannot hold, such as
  * 12345678901234567890, becomes a `RawJSON`. So does the `value` of a record, which preserves its key order and
  * duplicate keys too.
  * @param {string} text
@@ -73,15 +74,21 @@ export function parse(text) {
         const isRecordValue = name === "value" && typeof object.shard === "number" && "offset" in object;
         // Assignment would treat the name `__proto__` specially.
         Object.defineProperty(object, name, {
-          value: isRecordValue ? raw(next()) : value(next()), enumerable: true, writable: true, configurable: true,
+          value: isRecordValue ? raw(next()) : value(next()),
+          enumerable: true,
+          writable: true,
+          configurable: true,
         });
       }
       return object;
     }
     const plain = JSON.parse(token);
-    // The fields of the API have at most 17 digits, and stay numbers in any notation.
-    const isExact = typeof plain !== "number" || String(plain) === token
-      || (Math.abs(plain) < 1e15 && plain !== 0 && token.replace(/e.*|\D/gi, "").length <= 15) || /^0(\.0+)?$/.test(token);
+    // A double holds any 15 significant digits, so `1.50` and `2.0` stay numbers.
+    const isExact =
+      typeof plain !== "number" ||
+      String(plain) === token ||
+      (Math.abs(plain) < 1e15 && plain !== 0 && token.replace(/e.*|\D/gi, "").length <= 15) ||
+      /^0(\.0+)?$/.test(token);
     return isExact ? plain : new RawJSON(token);
   }
 
@@ -113,7 +120,11 @@ export function* formatted(text) {
   const { next } = tokenizer(text);
   let depth = 0;
   const lineBreak = () => "\n" + "  ".repeat(Math.min(depth, INDENT_LEVELS_MAX));
-  for (let previous = "", token = next(), following = next(); token; [previous, token, following] = [token, following, next()]) {
+  for (
+    let previous = "", token = next(), following = next();
+    token;
+    [previous, token, following] = [token, following, next()]
+  ) {
     if (token === "{" || token === "[") {
       depth += 1;
       yield { kind: "syntax", text: following === "}" || following === "]" ? token : token + lineBreak() };

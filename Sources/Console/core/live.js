@@ -51,7 +51,8 @@ export async function follow(request, signal, { onEvent, onState }) {
           if (name === "end") return;
         }
       } catch (error) {
-        if (!attempt.signal.aborted && !(error instanceof ApiError && error.isTransient && error.code !== "damaged")) throw error;
+        if (!attempt.signal.aborted && !(error instanceof ApiError && error.isTransient && error.code !== "damaged"))
+          throw error;
       } finally {
         attempt.abort();
       }

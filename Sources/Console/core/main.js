@@ -19,11 +19,17 @@ let renderedPath = "";
 async function content(route) {
   if (phase === "signedOut") return (await import("./sign-in.js")).signInPage();
   const page = PAGES.find(({ id }) => id === route.page);
-  if (!page) return [pageHeader({ title: "Page not found" }), emptyState("The console has no such page", "Choose a page from the menu.")];
+  if (!page)
+    return [
+      pageHeader({ title: "Page not found" }),
+      emptyState("The console has no such page", "Choose a page from the menu."),
+    ];
   if (canOpen(page.id)) return (await import(`../pages/${page.id}.js`)).default(route);
   const scopes = page.needs.map(right => (page.name ? `${right}:${page.name}` : right)).join(" or ");
-  return [pageHeader({ title: page.title }),
-    emptyState("Your token cannot use this page", `It requires the scope ${scopes}. Sign out to use another token.`)];
+  return [
+    pageHeader({ title: page.title }),
+    emptyState("Your token cannot use this page", `It requires the scope ${scopes}. Sign out to use another token.`),
+  ];
 }
 
 /**
@@ -32,11 +38,16 @@ async function content(route) {
  */
 function failedPage(error) {
   if (error instanceof TypeError) {
-    fetch("/livez", { cache: "no-store" }).then(({ ok }) => ok, () => false).then(isUp => {
-      if (isUp) return console.error(error);
-      connection.addEventListener("restored", () => location.reload());
-      return reportLost();
-    });
+    fetch("/livez", { cache: "no-store" })
+      .then(
+        ({ ok }) => ok,
+        () => false,
+      )
+      .then(isUp => {
+        if (isUp) return console.error(error);
+        connection.addEventListener("restored", () => location.reload());
+        return reportLost();
+      });
   }
   return [pageHeader({ title: "Cannot load this page" }), errorState(error, () => location.reload())];
 }
@@ -79,7 +90,9 @@ async function render() {
   const title = phase === "ready" ? [route.name, PAGES.find(({ id }) => id === route.page)?.title] : ["Sign in"];
   document.title = [...title, "Millrace"].filter(Boolean).join(" · ");
   if (renderedPath === location.pathname) {
-    const same = [...main.querySelectorAll("a, button, input, select")].find(control => focusName(control) === focusedName);
+    const same = [...main.querySelectorAll("a, button, input, select")].find(
+      control => focusName(control) === focusedName,
+    );
     if (same instanceof HTMLElement) same.focus({ preventScroll: true });
     else main.focus({ preventScroll: true });
   } else if (renderedPath) {
@@ -99,7 +112,7 @@ function focusName(control) {
 }
 
 async function start() {
-  for (phase = "starting"; phase === "starting";) {
+  for (phase = "starting"; phase === "starting"; ) {
     try {
       await refreshCaller();
       phase = "ready";
@@ -107,7 +120,11 @@ async function start() {
     } catch (error) {
       if (error instanceof ApiError && error.status === 401) return;
       main.inert = false;
-      replace(main, pageHeader({ title: "Millrace" }), errorState(error, () => location.reload()));
+      replace(
+        main,
+        pageHeader({ title: "Millrace" }),
+        errorState(error, () => location.reload()),
+      );
       await sleep(3000);
     }
   }

@@ -29,7 +29,10 @@ export function href(page, name, query) {
  * @param {Query} changes
  */
 export function withQuery(changes) {
-  return target({ path: location.pathname, query: { ...Object.fromEntries(new URLSearchParams(location.search)), ...changes } });
+  return target({
+    path: location.pathname,
+    query: { ...Object.fromEntries(new URLSearchParams(location.search)), ...changes },
+  });
 }
 
 /**
@@ -53,7 +56,11 @@ export function navigate(url = location.href) {
 export function currentRoute() {
   if (["/", "/console", "/console/tail.html"].includes(location.pathname)) {
     const { stream, ...query } = Object.fromEntries(new URLSearchParams(location.search));
-    history.replaceState(null, "", stream?.trim() ? href("streams", stream.trim(), query) : href("overview", "", query));
+    history.replaceState(
+      null,
+      "",
+      stream?.trim() ? href("streams", stream.trim(), query) : href("overview", "", query),
+    );
   }
   const [, , page = "overview", name = ""] = location.pathname.split("/");
   const query = new URLSearchParams(location.search);

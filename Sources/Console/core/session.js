@@ -11,7 +11,10 @@ import { ApiError, call, setBearerToken } from "./api.js";
 
 /** @type {Caller} */
 export let caller = {
-  authentication: false, name: null, scopes: [], server: { version: null, mode: "standalone", node: "", time: "" },
+  authentication: false,
+  name: null,
+  scopes: [],
+  server: { version: null, mode: "standalone", node: "", time: "" },
 };
 
 /** Whether the session ends when the page is reloaded, because the browser cannot use the session cookie. */
@@ -66,10 +69,13 @@ export async function signIn(token) {
   const headers = { Authorization: `Bearer ${token}` };
   // Browsers use the cookie only over TLS and on localhost. The server refuses to issue it to a foreign origin, which
   // includes a proxy that is not in `cors-origins`. The token then stays in this page's memory.
-  const hasCookie = await call({ method: "PUT", path: "/console/session", headers }).then(() => isSecureContext, error => {
-    if (error instanceof ApiError && error.status === 403) return false;
-    throw error;
-  });
+  const hasCookie = await call({ method: "PUT", path: "/console/session", headers }).then(
+    () => isSecureContext,
+    error => {
+      if (error instanceof ApiError && error.status === 403) return false;
+      throw error;
+    },
+  );
   isSessionTemporary = !hasCookie || !(await fetch("/v1/whoami", { cache: "no-store" })).ok;
   setBearerToken(isSessionTemporary ? token : "");
   await refreshCaller();

@@ -27,13 +27,18 @@ export const PAGES = [
  * @param {string} id
  */
 export function canOpen(id) {
-  return PAGES.some(page => page.id === id && (page.needs.length === 0 || page.needs.some(right => can(right, page.name))));
+  return PAGES.some(
+    page => page.id === id && (page.needs.length === 0 || page.needs.some(right => can(right, page.name))),
+  );
 }
 
 export const main = h("main", { id: "main", tabindex: -1 });
 const menu = h("div", { class: "menu", id: "menu" });
 const banner = h("div", { class: "banner", role: "status" });
-const menuButton = button("Menu", () => setMenuOpen(menuButton.getAttribute("aria-expanded") !== "true"), { icon: "menu", kind: "quiet" });
+const menuButton = button("Menu", () => setMenuOpen(menuButton.getAttribute("aria-expanded") !== "true"), {
+  icon: "menu",
+  kind: "quiet",
+});
 
 /**
  * On a phone, the navigation is behind a button.
@@ -52,16 +57,35 @@ export function mountShell() {
     event.preventDefault();
     main.focus();
   };
-  replace(document.body,
+  replace(
+    document.body,
     h("a", { class: "skip", href: "#main", onclick: skip }, "Skip to content"),
-    h("header", { class: "sidebar" },
-      h("a", { class: "brand", href: href("overview") },
-        h("img", { src: "/console/assets/style/icon.svg", alt: "", width: 24, height: 24 }), "Millrace"),
-      menuButton, menu),
+    h(
+      "header",
+      { class: "sidebar" },
+      h(
+        "a",
+        { class: "brand", href: href("overview") },
+        h("img", { src: "/console/assets/style/icon.svg", alt: "", width: 24, height: 24 }),
+        "Millrace",
+      ),
+      menuButton,
+      menu,
+    ),
     h("div", { class: "content" }, banner, main),
-    h("div", { class: "toasts", id: "toasts", role: "status" }));
-  connection.addEventListener("lost", () => replace(banner, h("p", null, icon("warning"),
-    "Connection to the server lost. Reconnecting… The data on this page may be out of date.")));
+    h("div", { class: "toasts", id: "toasts", role: "status" }),
+  );
+  connection.addEventListener("lost", () =>
+    replace(
+      banner,
+      h(
+        "p",
+        null,
+        icon("warning"),
+        "Connection to the server lost. Reconnecting… The data on this page may be out of date.",
+      ),
+    ),
+  );
   connection.addEventListener("restored", () => replace(banner));
 }
 
@@ -69,18 +93,36 @@ export function mountShell() {
 export function updateNavigation(current) {
   setMenuOpen(false);
   const leave = () => signOut().catch(error => toast(`Could not sign out. ${error.message}`, "bad"));
-  update(menu,
-    h("nav", { "aria-label": "Main" },
-      current !== null && PAGES.filter(({ id }) => canOpen(id)).map(({ id, title }) =>
-        h("a", { key: id, href: href(id), "aria-current": id === current ? "page" : null }, icon(id), title)),
-      h("a", { class: "apart", href: "/docs" }, icon("reference"), "API reference")),
-    h("div", { class: "account" },
+  update(
+    menu,
+    h(
+      "nav",
+      { "aria-label": "Main" },
+      current !== null &&
+        PAGES.filter(({ id }) => canOpen(id)).map(({ id, title }) =>
+          h("a", { key: id, href: href(id), "aria-current": id === current ? "page" : null }, icon(id), title),
+        ),
+      h("a", { class: "apart", href: "/docs" }, icon("reference"), "API reference"),
+    ),
+    h(
+      "div",
+      { class: "account" },
       button("Switch theme", toggleTheme, { icon: "theme", kind: "quiet" }),
       current !== null && [
         caller.authentication && button("Sign out", leave, { icon: "leave", kind: "quiet" }),
-        h("p", { class: "truncate", title: caller.name }, caller.authentication ? `Signed in as ${caller.name}` : "Authentication is off"),
+        h(
+          "p",
+          { class: "truncate", title: caller.name },
+          caller.authentication ? `Signed in as ${caller.name}` : "Authentication is off",
+        ),
         isSessionTemporary && h("p", null, "Reloading signs you out."),
-        h("p", { class: "truncate" }, caller.server.mode === "cluster" ? `Node ${caller.server.node}` : "Single server",
-          caller.server.version && ` · ${caller.server.version}`),
-      ]));
+        h(
+          "p",
+          { class: "truncate" },
+          caller.server.mode === "cluster" ? `Node ${caller.server.node}` : "Single server",
+          caller.server.version && ` · ${caller.server.version}`,
+        ),
+      ],
+    ),
+  );
 }

@@ -63,15 +63,28 @@ function fixLink({ kind, resource: { type, name } }) {
 /** @param {Problem} problem */
 function problemItem(problem) {
   const { kind, severity, resource, since, message } = problem;
-  return h("li", { key: `${kind} ${resource.type} ${resource.name}` },
+  return h(
+    "li",
+    { key: `${kind} ${resource.type} ${resource.name}` },
     severity === "critical" ? badge("Critical", "bad") : badge("Warning", "warn"),
-    h("div", null,
-      h("div", { class: "problem-title" },
-        h("h3", { class: "truncate", title: resource.name }, `${RESOURCES[resource.type]?.[0] ?? resource.type} ${resource.name}`),
-        h("span", { class: "muted small" }, "began ", ago(since))),
+    h(
+      "div",
+      null,
+      h(
+        "div",
+        { class: "problem-title" },
+        h(
+          "h3",
+          { class: "truncate", title: resource.name },
+          `${RESOURCES[resource.type]?.[0] ?? resource.type} ${resource.name}`,
+        ),
+        h("span", { class: "muted small" }, "began ", ago(since)),
+      ),
       h("p", null, withCode(message)),
-      h("p", { class: "muted" }, withCode(problem.next_step))),
-    fixLink(problem));
+      h("p", { class: "muted" }, withCode(problem.next_step)),
+    ),
+    fixLink(problem),
+  );
 }
 
 /** @param {AbortSignal} signal */
@@ -94,10 +107,23 @@ function problems(signal) {
       return [
         missingNodesNotice(missing),
         total === 0 && missing.length === 0 && notice("good", `No problems found${scope}.`),
-        total > 0 && h("ul", { class: "problems card" }, (showsAll ? items : items.slice(0, PROBLEMS_SHOWN_AT_FIRST)).map(problemItem)),
-        total > PROBLEMS_SHOWN_AT_FIRST && h("div", { class: "pager" },
-          h("span", { class: "muted" }, `Showing ${count(showsAll ? items.length : PROBLEMS_SHOWN_AT_FIRST)} of ${plural(total, "problem")}`),
-          button(showsAll ? "Show fewer" : "Show more", toggle, { small: true })),
+        total > 0 &&
+          h(
+            "ul",
+            { class: "problems card" },
+            (showsAll ? items : items.slice(0, PROBLEMS_SHOWN_AT_FIRST)).map(problemItem),
+          ),
+        total > PROBLEMS_SHOWN_AT_FIRST &&
+          h(
+            "div",
+            { class: "pager" },
+            h(
+              "span",
+              { class: "muted" },
+              `Showing ${count(showsAll ? items.length : PROBLEMS_SHOWN_AT_FIRST)} of ${plural(total, "problem")}`,
+            ),
+            button(showsAll ? "Show fewer" : "Show more", toggle, { small: true }),
+          ),
       ];
     },
   });
@@ -114,21 +140,50 @@ function charts(period, signal) {
     /** @param {{points: Record<string, any>[], missing_nodes: any[]}} history */
     render({ points, missing_nodes: missing }) {
       const times = points.map(point => Date.parse(point.time));
-      const series = (/** @type {string} */ title, /** @type {string} */ name) => ({ title, values: points.map(point => Number(point[name])) });
-      const traffic = (/** @type {string} */ unit) => [series("Appended", `appended_${unit}_per_second`), series("Read", `read_${unit}_per_second`)];
+      const series = (/** @type {string} */ title, /** @type {string} */ name) => ({
+        title,
+        values: points.map(point => Number(point[name])),
+      });
+      const traffic = (/** @type {string} */ unit) => [
+        series("Appended", `appended_${unit}_per_second`),
+        series("Read", `read_${unit}_per_second`),
+      ];
       const free = points.at(-1)?.free_bytes;
       return [
         missingNodesNotice(missing),
-        h("div", { class: "charts" },
+        h(
+          "div",
+          { class: "charts" },
           chart({ title: "Records per second", times, series: traffic("records"), format: compact }),
           chart({ title: "Bytes per second", times, series: traffic("bytes"), format: bytes, base: 1024 }),
-          chart({ title: "Storage", times, series: [series("Stored", "stored_bytes")], format: bytes, base: 1024, note: free && `${bytes(free)} free` })),
-        points.some(point => !point.complete) && h("p", { class: "muted small" }, "Some points lack the data of a node, so the real values may be higher."),
+          chart({
+            title: "Storage",
+            times,
+            series: [series("Stored", "stored_bytes")],
+            format: bytes,
+            base: 1024,
+            note: free && `${bytes(free)} free`,
+          }),
+        ),
+        points.some(point => !point.complete) &&
+          h("p", { class: "muted small" }, "Some points lack the data of a node, so the real values may be higher."),
       ];
     },
   });
-  const periods = segments("Period", "window", [["5m", "5 min"], ["15m", "15 min"], ["1h", "1 hour"]], period);
-  return section({ title: "Throughput and storage", actions: [curlButton(request, { small: true }), periods] }, content.node);
+  const periods = segments(
+    "Period",
+    "window",
+    [
+      ["5m", "5 min"],
+      ["15m", "15 min"],
+      ["1h", "1 hour"],
+    ],
+    period,
+  );
+  return section(
+    { title: "Throughput and storage", actions: [curlButton(request, { small: true }), periods] },
+    content.node,
+  );
 }
 
 /**

@@ -21,12 +21,17 @@ export default async function streamsPage(route) {
   const request = () => ({
     path: "/v1/streams",
     query: {
-      stats: true, search: query.get("search"), sort: query.get("sort"), order: query.get("order"),
-      page_size: PAGE_SIZE, page_token: query.get("page_token"),
+      stats: true,
+      search: query.get("search"),
+      sort: query.get("sort"),
+      order: query.get("order"),
+      page_size: PAGE_SIZE,
+      page_token: query.get("page_token"),
     },
   });
   /** @param {string} by */
-  const changeSort = by => navigate(withQuery({ sort: by, order: by === sortBy ? (descending ? "asc" : "desc") : null, page_token: null }));
+  const changeSort = by =>
+    navigate(withQuery({ sort: by, order: by === sortBy ? (descending ? "asc" : "desc") : null, page_token: null }));
   /** @param {string} text */
   const search = text => {
     query.set("search", text);
@@ -49,13 +54,19 @@ export default async function streamsPage(route) {
       streamCount = Math.max(streamCount, total);
       if (total === 0 && !query.get("search")) return noStreamsState();
       if (items.length === 0) {
-        return emptyState("No streams match", total ? "This page is past the end of the list." : `No stream's name contains “${query.get("search")}”.`,
-          button("Show all streams", href("streams")));
+        return emptyState(
+          "No streams match",
+          total ? "This page is past the end of the list." : `No stream's name contains “${query.get("search")}”.`,
+          button("Show all streams", href("streams")),
+        );
       }
       return [
         missingNodesNotice(missing),
         streamTable(items, { sort: { by: sortBy, descending, change: changeSort }, onChange: list.refresh }),
-        pager(nextToken, items.length < total ? `${count(items.length)} of ${plural(total, "stream")}` : plural(total, "stream")),
+        pager(
+          nextToken,
+          items.length < total ? `${count(items.length)} of ${plural(total, "stream")}` : plural(total, "stream"),
+        ),
       ];
     },
   });

@@ -25,8 +25,12 @@ function valueFields({ format, value }) {
     JSON.parse(value);
     return { value: new RawJSON(value.trim()) };
   } catch (error) {
-    throw new FieldError("value", format === "base64" ? "The value is not valid base64."
-      : `The value is not valid JSON. Correct it, or choose the format Text. ${/** @type {Error} */ (error).message}`);
+    throw new FieldError(
+      "value",
+      format === "base64"
+        ? "The value is not valid base64."
+        : `The value is not valid JSON. Correct it, or choose the format Text. ${/** @type {Error} */ (error).message}`,
+    );
   }
 }
 
@@ -35,22 +39,58 @@ export function appendRecord({ name, shards }, onAppend) {
   const headersField = pairsField({ title: "Headers", noun: "header", pointer: "/records/0/headers" });
   /** @param {Values} values @returns {import("../core/api.js").Request} */
   function request(values) {
-    const address = values.shard ? path`/v1/streams/${name}/shards/${values.shard}/records` : path`/v1/streams/${name}/records`;
+    const address = values.shard
+      ? path`/v1/streams/${name}/shards/${values.shard}/records`
+      : path`/v1/streams/${name}/records`;
     const headers = headersField.read();
-    const record = { key: values.key || undefined, headers: Object.keys(headers).length ? headers : undefined, ...valueFields(values) };
+    const record = {
+      key: values.key || undefined,
+      headers: Object.keys(headers).length ? headers : undefined,
+      ...valueFields(values),
+    };
     if (record.value && !record.key && !record.headers) return { method: "POST", path: address, body: record.value };
-    return { method: "POST", path: address, headers: { "Content-Type": "application/vnd.millrace.records+json" }, body: { records: [record] } };
+    return {
+      method: "POST",
+      path: address,
+      headers: { "Content-Type": "application/vnd.millrace.records+json" },
+      body: { records: [record] },
+    };
   }
   // Submitting the same record again after a lost response reuses the idempotency key, so it is not appended twice.
   let attempt = { content: "", key: "" };
   formDialog({
-    title: `Append a record to ${name}`, submitLabel: "Append", request,
+    title: `Append a record to ${name}`,
+    submitLabel: "Append",
+    request,
     body: [
-      field({ label: "Value", name: "value", type: "textarea", pointer: "/records/0/value", placeholder: '{"item": "teapot"}', attributes: { rows: 7 } }),
-      h("div", { class: "columns" },
-        field({ label: "Format", name: "format", options: [["json", "JSON"], ["text", "Text"], ["base64", "Binary, as base64"]] }),
+      field({
+        label: "Value",
+        name: "value",
+        type: "textarea",
+        pointer: "/records/0/value",
+        placeholder: '{"item": "teapot"}',
+        attributes: { rows: 7 },
+      }),
+      h(
+        "div",
+        { class: "columns" },
+        field({
+          label: "Format",
+          name: "format",
+          options: [
+            ["json", "JSON"],
+            ["text", "Text"],
+            ["base64", "Binary, as base64"],
+          ],
+        }),
         field({ label: "Key", name: "key", pointer: "/records/0/key", placeholder: "None" }),
-        shards > 1 && field({ label: "Shard", name: "shard", options: [["", "Chosen by the key"], ...Array.from({ length: shards }, (_, shard) => String(shard))] })),
+        shards > 1 &&
+          field({
+            label: "Shard",
+            name: "shard",
+            options: [["", "Chosen by the key"], ...Array.from({ length: shards }, (_, shard) => String(shard))],
+          }),
+      ),
       headersField.node,
     ],
     submit(values) {
@@ -60,7 +100,9 @@ export function appendRecord({ name, shards }, onAppend) {
       return call({ ...append, headers: { ...append.headers, "Idempotency-Key": attempt.key } });
     },
     done({ ranges: [{ shard, start }] }) {
-      const link = can("streams:read", name) && h("a", { href: href("streams", name, { shard, from: start, open: true }) }, "View");
+      const link =
+        can("streams:read", name) &&
+        h("a", { href: href("streams", name, { shard, from: start, open: true }) }, "View");
       toast([`Appended at offset ${start} of shard ${shard}. `, link]);
       onAppend();
     },

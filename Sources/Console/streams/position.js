@@ -7,7 +7,13 @@ import { FieldError, field } from "../ui/form.js";
 /** @param {string} label @param {number} ms */
 export function timeField(label, ms) {
   const value = localTime(ms).replace(" ", "T").slice(0, 19);
-  return field({ label: `${label} (${Intl.DateTimeFormat().resolvedOptions().timeZone})`, name: "time", type: "datetime-local", value, attributes: { step: "any" } });
+  return field({
+    label: `${label} (${Intl.DateTimeFormat().resolvedOptions().timeZone})`,
+    name: "time",
+    type: "datetime-local",
+    value,
+    attributes: { step: "any" },
+  });
 }
 
 /**

@@ -90,21 +90,59 @@ export function recordDetails(stream, record) {
   const link = href("streams", stream, { shard, from: offset, open: true });
   const request = { path: path`/v1/streams/${stream}/shards/${shard}/records`, query: { from: offset, limit: 1 } };
   const quiet = /** @type {const} */ ({ small: true, kind: "quiet" });
-  return h("div", { class: "record" },
-    h("div", { class: "stack" },
-      value ? jsonView(value, "Value") : text !== null ? textView(text, "Value")
-        : h("div", { class: "hex" }, textView(hexDump(data.subarray(0, HEX_BYTES_MAX)), "Value in hexadecimal")),
-      text === null && data.length > HEX_BYTES_MAX && h("p", { class: "muted" }, `Showing the first ${count(HEX_BYTES_MAX)} of ${count(data.length)} bytes. Download the value to get all of it.`),
-      h("div", { class: "row" },
+  return h(
+    "div",
+    { class: "record" },
+    h(
+      "div",
+      { class: "stack" },
+      value
+        ? jsonView(value, "Value")
+        : text !== null
+          ? textView(text, "Value")
+          : h("div", { class: "hex" }, textView(hexDump(data.subarray(0, HEX_BYTES_MAX)), "Value in hexadecimal")),
+      text === null &&
+        data.length > HEX_BYTES_MAX &&
+        h(
+          "p",
+          { class: "muted" },
+          `Showing the first ${count(HEX_BYTES_MAX)} of ${count(data.length)} bytes. Download the value to get all of it.`,
+        ),
+      h(
+        "div",
+        { class: "row" },
         copyButton(text === null ? "Copy as base64" : "Copy value", text ?? record.value_base64 ?? "", quiet),
-        button("Download", () => download(data, `${stream}-${shard}-${offset}.${value ? "json" : text === null ? "bin" : "txt"}`), { ...quiet, icon: "download" }),
+        button(
+          "Download",
+          () => download(data, `${stream}-${shard}-${offset}.${value ? "json" : text === null ? "bin" : "txt"}`),
+          { ...quiet, icon: "download" },
+        ),
         copyButton("Copy link", location.origin + link, { ...quiet, icon: "link" }),
-        curlButton(request, quiet))),
+        curlButton(request, quiet),
+      ),
+    ),
     facts([
       ["Time", h("time", { datetime: record.timestamp, title: record.timestamp }, fullTime(record.timestamp))],
       ["Position", `Shard ${shard}, offset ${offset}`],
-      ["Key", key === undefined ? h("span", { class: "muted" }, "None") : h("a", { class: "mono exact", href: href("streams", stream, { key }), title: "Show the records with this key" }, key || '""')],
+      [
+        "Key",
+        key === undefined
+          ? h("span", { class: "muted" }, "None")
+          : h(
+              "a",
+              { class: "mono exact", href: href("streams", stream, { key }), title: "Show the records with this key" },
+              key || '""',
+            ),
+      ],
       ["Value", `${record.content_type ?? "JSON"}, ${bytes(data.length)}`],
-      ["Headers", headers.length ? headers.map(([name, content]) => h("div", { class: "mono exact" }, h("bdi", { class: "muted" }, name), ": ", h("bdi", null, content))) : none],
-    ]));
+      [
+        "Headers",
+        headers.length
+          ? headers.map(([name, content]) =>
+              h("div", { class: "mono exact" }, h("bdi", { class: "muted" }, name), ": ", h("bdi", null, content)),
+            )
+          : none,
+      ],
+    ]),
+  );
 }

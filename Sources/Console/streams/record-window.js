@@ -52,13 +52,20 @@ export async function loadPage(selection, position, signal) {
   const isBackward = direction === "backward";
   /** @type {Page} */
   const page = await call(browseRequest(selection, position), signal);
-  const isShort = () => page.records.length < limit && characters(page.records) < 500_000 && (isBackward ? page.has_older : page.has_newer);
+  const isShort = () =>
+    page.records.length < limit && characters(page.records) < 500_000 && (isBackward ? page.has_older : page.has_newer);
   for (let scans = 1; selection.key && scans < SCANS_PER_PAGE_MAX && isShort(); scans += 1) {
     const cursor = isBackward ? page.older : page.newer;
     /** @type {Page} */
-    const more = await call(browseRequest(selection, { direction, cursor, limit: limit - page.records.length }), signal);
+    const more = await call(
+      browseRequest(selection, { direction, cursor, limit: limit - page.records.length }),
+      signal,
+    );
     page.records.push(...more.records);
-    Object.assign(page, isBackward ? { older: more.older, has_older: more.has_older } : { newer: more.newer, has_newer: more.has_newer });
+    Object.assign(
+      page,
+      isBackward ? { older: more.older, has_older: more.has_older } : { newer: more.newer, has_newer: more.has_newer },
+    );
   }
   if (isBackward) page.records.reverse();
   return page;
@@ -166,7 +173,8 @@ export class RecordWindow {
           if (performance.now() - second.start > 1000) second = { start: performance.now(), records: 0, characters: 0 };
           second.records += data.length;
           second.characters += characters(data);
-          const isTooFast = second.records > LIVE_RECORDS_PER_SECOND_MAX || second.characters > LIVE_CHARACTERS_PER_SECOND_MAX;
+          const isTooFast =
+            second.records > LIVE_RECORDS_PER_SECOND_MAX || second.characters > LIVE_CHARACTERS_PER_SECOND_MAX;
           if (isTooFast || data.length > ROWS_MAX) return reading.abort();
           this.#add(data);
         }

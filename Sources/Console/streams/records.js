@@ -45,9 +45,12 @@ function positionOf(query) {
   const last = /^-\d+$/.test(from ?? "") ? -Number(from) : null;
   const onlyNew = !cursor && (from === "tail" || last === 0);
   const isOldestFirst = from !== null && from !== "tail" && last === null;
-  const position = cursor ? { cursor, direction: query.get("direction") ?? "backward", limit: PAGE_SIZE }
-    : isOldestFirst ? { from, direction: "forward", limit: PAGE_SIZE }
-      : onlyNew ? { from: "tail", direction: "forward", limit: 1 }
+  const position = cursor
+    ? { cursor, direction: query.get("direction") ?? "backward", limit: PAGE_SIZE }
+    : isOldestFirst
+      ? { from, direction: "forward", limit: PAGE_SIZE }
+      : onlyNew
+        ? { from: "tail", direction: "forward", limit: 1 }
         : { direction: "backward", limit: Math.min(last ?? PAGE_SIZE, ROWS_MAX) };
   return { position, isOldestFirst: isOldestFirst || query.get("order") === "oldest" };
 }
@@ -66,48 +69,91 @@ function filters(stream, { shard, key }, from) {
   };
   showFieldsFor(start, fields);
   const shards = Array.from({ length: stream.shards }, (_, index) => String(index));
-  return h("div", { class: "record-filters" }, form({
-    submitLabel: "Apply",
-    body: [
-      field({ label: "Key", name: "key", value: key, placeholder: "Any key" }),
-      stream.shards > 1 && field({ label: "Shard", name: "shard", value: shard, options: stream.shards > SHARDS_TOGETHER_MAX ? shards : [["", "All shards"], ...shards] }),
-      field({
-        label: "Start at", name: "start", value: start,
-        options: [["latest", "Latest"], ["earliest", "Earliest"], ["time", "A time"], ["offset", "An offset"]],
-        attributes: { onchange: event => showFieldsFor(event.target.value, fields) },
-      }),
-      fields.time, fields.offset,
-    ],
-    submit(values) {
-      if (values.start === "offset" && values.shard === "") throw new FieldError("shard", "Choose the shard of this offset.");
-      const position = values.start === "time" ? readTime(values) : values.start === "offset" ? readOffset(values) : values.start;
-      navigate(href("streams", stream.name, { key: values.key, shard: values.shard, from: position === "latest" ? null : position }));
-    },
-  }));
+  return h(
+    "div",
+    { class: "record-filters" },
+    form({
+      submitLabel: "Apply",
+      body: [
+        field({ label: "Key", name: "key", value: key, placeholder: "Any key" }),
+        stream.shards > 1 &&
+          field({
+            label: "Shard",
+            name: "shard",
+            value: shard,
+            options: stream.shards > SHARDS_TOGETHER_MAX ? shards : [["", "All shards"], ...shards],
+          }),
+        field({
+          label: "Start at",
+          name: "start",
+          value: start,
+          options: [
+            ["latest", "Latest"],
+            ["earliest", "Earliest"],
+            ["time", "A time"],
+            ["offset", "An offset"],
+          ],
+          attributes: { onchange: event => showFieldsFor(event.target.value, fields) },
+        }),
+        fields.time,
+        fields.offset,
+      ],
+      submit(values) {
+        if (values.start === "offset" && values.shard === "")
+          throw new FieldError("shard", "Choose the shard of this offset.");
+        const position =
+          values.start === "time" ? readTime(values) : values.start === "offset" ? readOffset(values) : values.start;
+        navigate(
+          href("streams", stream.name, {
+            key: values.key,
+            shard: values.shard,
+            from: position === "latest" ? null : position,
+          }),
+        );
+      },
+    }),
+  );
 }
 
 /** @param {Selection} selection @param {RecordWindow} shown */
 function noRecordsState({ stream, shard, key }, shown) {
   const waiting = shown.isFollowing ? " New records appear here as they arrive." : "";
   if (key) {
-    const text = shown.hasOlder || !shown.isFollowing ? "The part of the stream that was searched has no record with this key. Select Older or Newer to search further." : "The key must match exactly.";
+    const text =
+      shown.hasOlder || !shown.isFollowing
+        ? "The part of the stream that was searched has no record with this key. Select Older or Newer to search further."
+        : "The key must match exactly.";
     return emptyState("No records with this key", text + waiting);
   }
-  if (shown.hasOlder || shown.state === "history") return emptyState("No records at this position", `Use the links above to see other records.${waiting}`);
+  if (shown.hasOlder || shown.state === "history")
+    return emptyState("No records at this position", `Use the links above to see other records.${waiting}`);
   const example = { method: "POST", path: path`/v1/streams/${stream}/records`, body: { item: "teapot" } };
-  return emptyState(shard ? "This shard has no records" : "This stream has no records", waiting,
-    !shard && can("streams:append", stream) && codeBlock(curl(example), "Copy the command"));
+  return emptyState(
+    shard ? "This shard has no records" : "This stream has no records",
+    waiting,
+    !shard && can("streams:append", stream) && codeBlock(curl(example), "Copy the command"),
+  );
 }
 
 /** @param {Selection} selection @param {RecordWindow} shown @param {boolean} isOldestFirst */
 function pageLinks({ stream, shard, key }, shown, isOldestFirst) {
   /** @param {string} direction @param {string} cursor */
-  const link = (direction, cursor) => withQuery({ from: null, open: null, cursor, direction, order: isOldestFirst ? "oldest" : null });
-  return h("nav", { class: "actions", "aria-label": "Pages" },
-    button("Earliest", href("streams", stream, { shard, key, from: "earliest" }), { small: true, disabled: !shown.hasOlder }),
+  const link = (direction, cursor) =>
+    withQuery({ from: null, open: null, cursor, direction, order: isOldestFirst ? "oldest" : null });
+  return h(
+    "nav",
+    { class: "actions", "aria-label": "Pages" },
+    button("Earliest", href("streams", stream, { shard, key, from: "earliest" }), {
+      small: true,
+      disabled: !shown.hasOlder,
+    }),
     button("Older", link("backward", shown.older), { small: true, icon: "left", disabled: !shown.hasOlder }),
     button(["Newer", icon("right")], link("forward", shown.newer), { small: true, disabled: shown.isFollowing }),
-    button("Latest", href("streams", stream, { shard, key }), { small: true, disabled: shown.isFollowing && !isOldestFirst }));
+    button("Latest", href("streams", stream, { shard, key }), {
+      small: true,
+      disabled: shown.isFollowing && !isOldestFirst,
+    }),
+  );
 }
 
 /**
@@ -158,23 +204,54 @@ export function recordsTab(stream, query, signal, onEnd) {
       if (shown.state === "history") return browseRequest(selection, position);
       return browseRequest(selection, { cursor: shown.newer, limit: shown.records.length || null });
     };
-    return h("div", { class: "toolbar" },
-      h("div", { class: "row" },
+    return h(
+      "div",
+      { class: "record-controls toolbar" },
+      h(
+        "div",
+        { class: "row" },
         h("span", { role: "status", class: "record-state" }, badge(...STATES[shown.state])),
-        shown.state !== "history" && button(shown.isFollowing ? "Pause" : "Resume", toggle, { small: true, icon: shown.isFollowing ? "pause" : "play" }),
-        h("span", { class: "muted small" }, `${plural(shown.records.length, "record")}, ${isOldestFirst ? "oldest" : "newest"} first`)),
-      h("div", { class: "row" }, curlButton(request, { small: true }), pageLinks(selection, shown, isOldestFirst)));
+        shown.state !== "history" &&
+          button(shown.isFollowing ? "Pause" : "Resume", toggle, {
+            small: true,
+            icon: shown.isFollowing ? "pause" : "play",
+          }),
+        h("span", { class: "muted small" }, isOldestFirst ? "Oldest first" : "Newest first"),
+      ),
+      curlButton(request, { small: true }),
+      pageLinks(selection, shown, isOldestFirst),
+    );
   }
 
   /** @param {RecordWindow} shown */
   function recordTable(shown) {
     return table({
-      label: "Records", rows: isOldestFirst ? shown.records : shown.records.reverse(), key: recordID,
+      label: "Records",
+      rows: isOldestFirst ? shown.records : shown.records.reverse(),
+      key: recordID,
       columns: [
-        { title: "Time", cell: ({ timestamp }) => h("time", { datetime: timestamp }, h("span", { class: "secondary muted" }, localTime(timestamp).slice(0, 11)), localTime(timestamp).slice(11)) },
+        {
+          title: "Time",
+          cell: ({ timestamp }) =>
+            h(
+              "time",
+              { datetime: timestamp },
+              h("span", { class: "secondary muted" }, localTime(timestamp).slice(0, 11)),
+              localTime(timestamp).slice(11),
+            ),
+        },
         stream.shards > 1 && { title: "Shard", numeric: true, secondary: true, cell: record => record.shard },
         { title: "Offset", numeric: true, secondary: true, cell: record => record.offset },
-        { title: "Key", secondary: true, cell: ({ key }) => h("div", { class: "record-key mono truncate" }, key === undefined ? h("span", { class: "muted" }, "–") : cut(key, 100)) },
+        {
+          title: "Key",
+          secondary: true,
+          cell: ({ key }) =>
+            h(
+              "div",
+              { class: "record-key mono truncate" },
+              key === undefined ? h("span", { class: "muted" }, "–") : cut(key, 100),
+            ),
+        },
         { title: "Value", grow: true, cell: valuePreview },
       ],
       expand: {
@@ -192,19 +269,31 @@ export function recordsTab(stream, query, signal, onEnd) {
   }
 
   const list = view({
-    signal, everyMs: 0, load,
+    signal,
+    everyMs: 0,
+    load,
     /** @returns {import("../core/dom.js").Child} */
     render: shown => [
       controls(shown),
-      shown.state === "sampling" && notice("warn", `Records arrive too fast to show them all. This is a sample: the newest ${PAGE_SIZE}, once per second. Pause to page through every record.`),
-      shown.trimmed > 0n && notice("warn", `${plural(shown.trimmed, "record")} could not be shown, because the stream was trimmed first.`),
+      shown.state === "sampling" &&
+        notice(
+          "warn",
+          `Records arrive too fast to show them all. This is a sample: the newest ${PAGE_SIZE}, once per second. ` +
+            "Pause to page through every record.",
+        ),
+      shown.trimmed > 0n &&
+        notice("warn", `${plural(shown.trimmed, "record")} could not be shown, because the stream was trimmed first.`),
       shown.failure instanceof Error && notice("bad", `Following has stopped. ${shown.failure.message}`),
       shown.records.length ? recordTable(shown) : noRecordsState(selection, shown),
     ],
   });
   return [
     filters(stream, selection, query.get("from") ?? ""),
-    isWide && notice("info", `This stream has more than ${SHARDS_TOGETHER_MAX} shards, so it is shown one shard at a time. This is shard ${selection.shard}.`),
+    isWide &&
+      notice(
+        "info",
+        `This stream has more than ${SHARDS_TOGETHER_MAX} shards, so it is shown one shard at a time. This is shard ${selection.shard}.`,
+      ),
     list.node,
   ];
 }

@@ -20,36 +20,67 @@ export async function trimStream(name, onChange) {
   const { stream, address } = await loadForChange(name);
   const fields = {
     time: timeField("Time", serverNow() - 86_400_000),
-    offset: h("div", { class: "columns" },
-      field({ label: "Shard", name: "shard", options: Array.from({ length: stream.shards }, (_, shard) => String(shard)) }), offsetField("Offset", "")),
+    offset: h(
+      "div",
+      { class: "columns" },
+      field({
+        label: "Shard",
+        name: "shard",
+        options: Array.from({ length: stream.shards }, (_, shard) => String(shard)),
+      }),
+      offsetField("Offset", ""),
+    ),
   };
   showFieldsFor("time", fields);
   /** @param {Values} values */
-  const request = values => (values.mode === "offset"
-    ? { method: "POST", path: `${address}/shards/${values.shard}:trim`, body: { before: readOffset(values) } }
-    : { method: "POST", path: `${address}:trim`, body: { before: values.mode === "all" ? "tail" : readTime(values) } });
+  const request = values =>
+    values.mode === "offset"
+      ? { method: "POST", path: `${address}/shards/${values.shard}:trim`, body: { before: readOffset(values) } }
+      : {
+          method: "POST",
+          path: `${address}:trim`,
+          body: { before: values.mode === "all" ? "tail" : readTime(values) },
+        };
   formDialog({
-    title: `Trim ${name}`, submitLabel: "Review",
+    title: `Trim ${name}`,
+    submitLabel: "Review",
     body: [
       field({
-        label: "Delete", name: "mode", hint: "The next step shows how many records this deletes.",
-        options: [["time", "Records before a time"], ["offset", "Records before an offset"], ["all", "All records"]],
+        label: "Delete",
+        name: "mode",
+        hint: "The next step shows how many records this deletes.",
+        options: [
+          ["time", "Records before a time"],
+          ["offset", "Records before an offset"],
+          ["all", "All records"],
+        ],
         attributes: { onchange: event => showFieldsFor(event.target.value, fields) },
       }),
-      fields.time, fields.offset,
+      fields.time,
+      fields.offset,
     ],
     submit: values => call({ ...request(values), query: { dry_run: true } }),
     done(preview, values) {
       /** @type {Record<string, string>[]} */
       const shards = preview.items ?? [preview];
       const total = (/** @type {string} */ part) => shards.reduce((sum, shard) => sum + BigInt(shard[part]), 0n);
-      const which = values.mode === "time" ? ` from before ${fullTime(values.time)}`
-        : values.mode === "offset" ? ` before offset ${readOffset(values)} of shard ${values.shard}` : "";
+      const which =
+        values.mode === "time"
+          ? ` from before ${fullTime(values.time)}`
+          : values.mode === "offset"
+            ? ` before offset ${readOffset(values)} of shard ${values.shard}`
+            : "";
       confirmDialog({
-        title: `Trim ${name}?`, submitLabel: "Delete records", request: () => request(values),
+        title: `Trim ${name}?`,
+        submitLabel: "Delete records",
+        request: () => request(values),
         typeToConfirm: total("remaining") === 0n && total("deleted") > 0n ? name : undefined,
         consequences: [
-          [h("strong", null, plural(total("deleted"), "record")), `${which} will be deleted, and ${count(total("remaining"))} will remain${values.mode === "offset" ? " in that shard" : ""}.`],
+          [
+            h("strong", null, plural(total("deleted"), "record")),
+            `${which} will be deleted, and ${count(total("remaining"))} will remain`,
+            values.mode === "offset" ? " in that shard." : ".",
+          ],
           values.mode === "all" && "Records that arrive before you confirm are deleted too.",
           "Subscriptions skip the deleted records that they have not received.",
           "This cannot be undone.",
@@ -86,22 +117,43 @@ export async function deleteStream(name, onDelete) {
   };
   const { records, bytes: size, complete } = stream.stats;
   confirmDialog({
-    title: `Delete ${name}?`, submitLabel: "Delete stream", typeToConfirm: name, request: () => request,
+    title: `Delete ${name}?`,
+    submitLabel: "Delete stream",
+    typeToConfirm: name,
+    request: () => request,
     consequences: [
-      ["The stream and its ", h("strong", null, `${complete ? "" : "at least "}${plural(records, "record")}`), ` (${bytes(size)}) will be deleted.`],
+      [
+        "The stream and its ",
+        h("strong", null, `${complete ? "" : "at least "}${plural(records, "record")}`),
+        ` (${bytes(size)}) will be deleted.`,
+      ],
       "Appends to it will fail, and live readers will be disconnected.",
       "This cannot be undone. A new stream with the same name starts empty.",
     ],
-    submit: () => call(request).then(() => null, error => (error.code === "stream_in_use" ? error.problem : explainConflict(error))),
-    done: users => (!users ? deleted() : confirmDialog({
-      title: `${name} is still in use`, submitLabel: "Delete anyway", done: deleted,
-      request: () => ({ ...request, query: { force: true } }),
-      consequences: [
-        users.subscription_count > 0 && `${plural(users.subscription_count, "subscription")} will stop working: ${listed(users.subscriptions ?? [], users.subscription_count)}.`,
-        users.subscription_count > 0 && "A subscription that reads this stream cannot be resumed, even if you create the stream again.",
-        users.connector_count > 0 && `${plural(users.connector_count, "connector")} will lose this stream: ${listed(users.connectors ?? [], users.connector_count)}.`,
-        "Nothing has been deleted yet.",
-      ],
-    })),
+    submit: () =>
+      call(request).then(
+        () => null,
+        error => (error.code === "stream_in_use" ? error.problem : explainConflict(error)),
+      ),
+    done: users =>
+      !users
+        ? deleted()
+        : confirmDialog({
+            title: `${name} is still in use`,
+            submitLabel: "Delete anyway",
+            done: deleted,
+            request: () => ({ ...request, query: { force: true } }),
+            consequences: [
+              users.subscription_count > 0 &&
+                `${plural(users.subscription_count, "subscription")} will stop working: ` +
+                  `${listed(users.subscriptions ?? [], users.subscription_count)}.`,
+              users.subscription_count > 0 &&
+                "A subscription that reads this stream cannot be resumed, even if you create the stream again.",
+              users.connector_count > 0 &&
+                `${plural(users.connector_count, "connector")} will lose this stream: ` +
+                  `${listed(users.connectors ?? [], users.connector_count)}.`,
+              "Nothing has been deleted yet.",
+            ],
+          }),
   });
 }

@@ -12,7 +12,12 @@ import { pairsField } from "../ui/pairs.js";
 /** @typedef {import("./stream-table.js").Stream} Stream */
 /** @typedef {import("../ui/form.js").Values} Values */
 
-const SIZE_UNITS = /** @type {const} */ ([["TiB", 2n ** 40n], ["GiB", 2n ** 30n], ["MiB", 2n ** 20n], ["KiB", 1024n]]);
+const SIZE_UNITS = /** @type {const} */ ([
+  ["TiB", 2n ** 40n],
+  ["GiB", 2n ** 30n],
+  ["MiB", 2n ** 20n],
+  ["KiB", 1024n],
+]);
 
 /**
  * Writes a size in the largest unit that is exact.
@@ -45,18 +50,60 @@ function settingsFields({ retention, labels, limits }) {
   const labelsField = pairsField({ title: "Labels", noun: "label", pointer: "/labels", initial: labels });
   const placeholder = "No limit";
   const nodes = [
-    h("div", { class: "columns" },
-      field({ label: "Keep records for", name: "age", pointer: "/retention/age", value: retention.age, placeholder, hint: "For example 12h or 30d." }),
-      field({ label: "Keep at most", name: "size", pointer: "/retention/bytes", value: sizeText(retention.bytes), placeholder, hint: "For example 10GiB." })),
+    h(
+      "div",
+      { class: "columns" },
+      field({
+        label: "Keep records for",
+        name: "age",
+        pointer: "/retention/age",
+        value: retention.age,
+        placeholder,
+        hint: "For example 12h or 30d.",
+      }),
+      field({
+        label: "Keep at most",
+        name: "size",
+        pointer: "/retention/bytes",
+        value: sizeText(retention.bytes),
+        placeholder,
+        hint: "For example 10GiB.",
+      }),
+    ),
     h("p", { class: "hint" }, "At either limit, the oldest records are deleted, even if no consumer has read them."),
     labelsField.node,
-    h("details", { open: limits !== undefined },
+    h(
+      "details",
+      { open: limits !== undefined },
       h("summary", null, "Append limits"),
       h("p", { class: "hint" }, "Appends beyond these limits are rejected. No records are deleted."),
-      h("div", { class: "columns" },
-        field({ label: "Requests per second", name: "requests", type: "number", pointer: "/limits/requests_per_second", value: limits?.requests_per_second, placeholder }),
-        field({ label: "Bytes per second", name: "rate", pointer: "/limits/bytes_per_second", value: sizeText(limits?.bytes_per_second), placeholder }),
-        field({ label: "Storage quota", name: "quota", pointer: "/limits/stored_bytes", value: sizeText(limits?.stored_bytes), placeholder }))),
+      h(
+        "div",
+        { class: "columns" },
+        field({
+          label: "Requests per second",
+          name: "requests",
+          type: "number",
+          pointer: "/limits/requests_per_second",
+          value: limits?.requests_per_second,
+          placeholder,
+        }),
+        field({
+          label: "Bytes per second",
+          name: "rate",
+          pointer: "/limits/bytes_per_second",
+          value: sizeText(limits?.bytes_per_second),
+          placeholder,
+        }),
+        field({
+          label: "Storage quota",
+          name: "quota",
+          pointer: "/limits/stored_bytes",
+          value: sizeText(limits?.stored_bytes),
+          placeholder,
+        }),
+      ),
+    ),
   ];
   /** @param {Values} values */
   const read = values => {
@@ -80,24 +127,36 @@ export function createStream() {
   /** @param {Values} values */
   const request = values => {
     if (!/^[A-Za-z0-9][\w.~-]{0,254}$/.test(values.name.trim())) {
-      throw new FieldError("name", "Use 1 to 255 letters, digits and the characters . _ ~ -, starting with a letter or digit.");
+      throw new FieldError(
+        "name",
+        "Use 1 to 255 letters, digits and the characters . _ ~ -, starting with a letter or digit.",
+      );
     }
     const body = { shards: Number(values.shards), ...settings.read(values) };
     return { method: "PUT", path: path`/v1/streams/${values.name.trim()}`, headers: { "If-None-Match": "*" }, body };
   };
   formDialog({
-    title: "Create stream", submitLabel: "Create stream", request,
+    title: "Create stream",
+    submitLabel: "Create stream",
+    request,
     body: [
       field({ label: "Name", name: "name", required: true, placeholder: "orders" }),
       field({
-        label: "Shards", name: "shards", type: "number", value: 1, required: true,
+        label: "Shards",
+        name: "shards",
+        type: "number",
+        value: 1,
+        required: true,
         hint: "Records with the same key stay in order within one shard (partition). The number cannot be changed later.",
       }),
       settings.nodes,
     ],
-    submit: values => call(request(values)).catch(error => {
-      throw error.code === "already_exists" ? new FieldError("name", "A stream with this name already exists.") : error;
-    }),
+    submit: values =>
+      call(request(values)).catch(error => {
+        throw error.code === "already_exists"
+          ? new FieldError("name", "A stream with this name already exists.")
+          : error;
+      }),
     done({ name }) {
       toast(`Created the stream ${name}.`);
       navigate(href("streams", name));
@@ -116,7 +175,12 @@ async function retentionLosses(stream, { age, bytes: size }) {
   if (ageMs < (stream.retention.age ? durationMs(stream.retention.age) : Infinity) && ageMs < serverNow()) {
     const body = { before: `@${new Date(serverNow() - ageMs).toISOString()}` };
     /** @type {{items: {deleted: string}[]}} */
-    const { items } = await call({ method: "POST", path: path`/v1/streams/${stream.name}:trim`, query: { dry_run: true }, body });
+    const { items } = await call({
+      method: "POST",
+      path: path`/v1/streams/${stream.name}:trim`,
+      query: { dry_run: true },
+      body,
+    });
     const deleted = items.reduce((sum, shard) => sum + BigInt(shard.deleted), 0n);
     if (deleted > 0n) losses.push(`${plural(deleted, "record")} older than ${age} will be deleted.`);
   }
@@ -148,7 +212,9 @@ export async function loadForChange(name) {
  */
 export function explainConflict(error) {
   if (!(error instanceof ApiError) || error.code !== "revision_mismatch") throw error;
-  throw new Error("Another client changed this stream after you opened this dialog. Nothing was changed. Close the dialog and try again.");
+  throw new Error(
+    "Another client changed this stream after you opened this dialog. Nothing was changed. Close the dialog and try again.",
+  );
 }
 
 /** @param {string} name @param {() => unknown} onChange */
@@ -162,17 +228,30 @@ export async function editStream(name, onChange) {
   /** @param {Values} values */
   const request = values => ({ method: "PATCH", path: address, headers: precondition, body: settings.read(values) });
   formDialog({
-    title: `Edit ${name}`, submitLabel: "Save", body: settings.nodes, request,
+    title: `Edit ${name}`,
+    submitLabel: "Save",
+    body: settings.nodes,
+    request,
     async submit(values) {
       const change = request(values);
       const losses = await retentionLosses(stream, change.body.retention);
       if (losses.length === 0) await call(change).catch(explainConflict);
       return { change, losses };
     },
-    done: ({ change, losses }) => (losses.length === 0 ? saved() : confirmDialog({
-      title: `Reduce the retention of ${name}?`, submitLabel: "Save and delete records",
-      consequences: [...losses, "Subscriptions skip the deleted records that they have not received.", "This cannot be undone."],
-      request: () => change, submit: () => call(change).catch(explainConflict), done: saved,
-    })),
+    done: ({ change, losses }) =>
+      losses.length === 0
+        ? saved()
+        : confirmDialog({
+            title: `Reduce the retention of ${name}?`,
+            submitLabel: "Save and delete records",
+            consequences: [
+              ...losses,
+              "Subscriptions skip the deleted records that they have not received.",
+              "This cannot be undone.",
+            ],
+            request: () => change,
+            submit: () => call(change).catch(explainConflict),
+            done: saved,
+          }),
   });
 }

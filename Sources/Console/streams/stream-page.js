@@ -38,13 +38,23 @@ export function streamPage({ name, query, signal }) {
   /** @param {Stream | null} stream */
   function showStream(stream) {
     const append = async () => stream && (await import("./append.js")).appendRecord(stream, summary.refresh);
-    update(header, pageHeader({
-      title: name, parent: { title: "Streams", href: href("streams") },
-      actions: stream && [
-        manageButtons(name, () => navigate(), () => navigate(href("streams"))),
-        name !== "_audit" && can("streams:append", name) && button("Append record", append, { kind: "primary", icon: "plus" }),
-      ],
-    }));
+    update(
+      header,
+      pageHeader({
+        title: name,
+        parent: { title: "Streams", href: href("streams") },
+        actions: stream && [
+          manageButtons(
+            name,
+            () => navigate(),
+            () => navigate(href("streams")),
+          ),
+          name !== "_audit" &&
+            can("streams:append", name) &&
+            button("Append record", append, { kind: "primary", icon: "plus" }),
+        ],
+      }),
+    );
     if (stream && tab === "settings") update(panel, settingsTab(stream, request));
     if (stream?.incarnation === incarnation) return;
     incarnation = stream?.incarnation;
@@ -59,10 +69,11 @@ export function streamPage({ name, query, signal }) {
   const summary = view({
     signal,
     /** @returns {Promise<Stream>} */
-    load: loading => call(request, loading).catch(error => {
-      if (error instanceof ApiError && !error.isTransient) showStream(null);
-      throw error;
-    }),
+    load: loading =>
+      call(request, loading).catch(error => {
+        if (error instanceof ApiError && !error.isTransient) showStream(null);
+        throw error;
+      }),
     /** @returns {import("../core/dom.js").Child} */
     render(stream) {
       showStream(stream);
@@ -78,7 +89,15 @@ function summaryOf(stream) {
   return stats([
     { label: "Records", value: atLeast(stream, count(stream.stats.records)) },
     { label: "Size", value: atLeast(stream, bytes(stream.stats.bytes)) },
-    { label: "Rate", value: h("span", { class: "rate" }, `${compact(stream.stats.records_per_second)}/s`, sparkline(stream.stats.history)) },
+    {
+      label: "Rate",
+      value: h(
+        "span",
+        { class: "rate" },
+        `${compact(stream.stats.records_per_second)}/s`,
+        sparkline(stream.stats.history),
+      ),
+    },
     { label: "Last record", value: ago(stream.stats.last_record_at) },
     { label: "Retention", value: retentionText(stream) },
   ]);
@@ -95,17 +114,21 @@ function settingsTab({ shards, retention, limits, labels, created_at: createdAt,
   const badges = Object.entries(labels).map(([name, value]) => badge(`${name}: ${value}`));
   return [
     tabToolbar(request, "Retention deletes the oldest records. The other limits reject appends."),
-    h("div", { class: "card" }, facts([
-      ["Shards", count(shards)],
-      ["Keep records for", retention.age ?? "No limit"],
-      ["Keep at most", size(retention.bytes)],
-      ["Requests per second", limits?.requests_per_second ? count(limits.requests_per_second) : "No limit"],
-      ["Bytes per second", size(limits?.bytes_per_second)],
-      ["Storage quota", size(limits?.stored_bytes)],
-      ["Labels", badges.length ? h("div", { class: "row" }, badges) : "None"],
-      ["Created", fullTime(createdAt)],
-      ["Incarnation", incarnation],
-    ])),
+    h(
+      "div",
+      { class: "card" },
+      facts([
+        ["Shards", count(shards)],
+        ["Keep records for", retention.age ?? "No limit"],
+        ["Keep at most", size(retention.bytes)],
+        ["Requests per second", limits?.requests_per_second ? count(limits.requests_per_second) : "No limit"],
+        ["Bytes per second", size(limits?.bytes_per_second)],
+        ["Storage quota", size(limits?.stored_bytes)],
+        ["Labels", badges.length ? h("div", { class: "row" }, badges) : "None"],
+        ["Created", fullTime(createdAt)],
+        ["Incarnation", incarnation],
+      ]),
+    ),
   ];
 }
 
@@ -121,9 +144,17 @@ function shardsTab(name, query, signal) {
      */
     render: page => [
       table({
-        label: "Shards", rows: page.items, key: ({ shard }) => String(shard),
+        label: "Shards",
+        rows: page.items,
+        key: ({ shard }) => String(shard),
         columns: [
-          { title: "Shard", cell: ({ shard }) => (can("streams:read", name) ? h("a", { href: href("streams", name, { shard }) }, `Shard ${shard}`) : `Shard ${shard}`) },
+          {
+            title: "Shard",
+            cell: ({ shard }) =>
+              can("streams:read", name)
+                ? h("a", { href: href("streams", name, { shard }) }, `Shard ${shard}`)
+                : `Shard ${shard}`,
+          },
           { title: "Records", numeric: true, cell: shard => count(BigInt(shard.tail) - BigInt(shard.earliest)) },
           { title: "Size", numeric: true, cell: shard => bytes(shard.bytes) },
           { title: "Earliest offset", numeric: true, cell: shard => shard.earliest },
@@ -139,26 +170,52 @@ function shardsTab(name, query, signal) {
 
 /** @param {string} name @param {URLSearchParams} query @param {AbortSignal} signal */
 function subscriptionsTab(name, query, signal) {
-  const request = { path: "/v1/subscriptions", query: { stream: name, stats: true, page_token: query.get("page_token") } };
+  const request = {
+    path: "/v1/subscriptions",
+    query: { stream: name, stats: true, page_token: query.get("page_token") },
+  };
   const list = view({
     signal,
     load: loading => call(request, loading),
     /** @param {{items: Record<string, any>[], next_page_token: string, missing_nodes?: any[]}} page */
-    render: page => (page.items.length === 0
-      ? emptyState("No subscriptions", "No subscription that your token can access uses this stream.", button("Go to subscriptions", href("subscriptions", "", { stream: name })))
-      : [
-        missingNodesNotice(page.missing_nodes),
-        table({
-          label: "Subscriptions", rows: page.items, key: item => item.name,
-          columns: [
-            { title: "Name", grow: true, cell: item => h("a", { href: href("subscriptions", item.name), title: item.name }, item.name) },
-            { title: "Use", secondary: true, cell: item => (item.stream === name ? "Reads this stream" : "Sends dead letters here") },
-            { title: "Lag", numeric: true, cell: item => (item.stats ? plural(item.stats.backlog.records, "record") : "–") },
-            { title: "Oldest", numeric: true, cell: item => (item.stats?.backlog.oldest_age ? duration(item.stats.backlog.oldest_age) : "–") },
+    render: page =>
+      page.items.length === 0
+        ? emptyState(
+            "No subscriptions",
+            "No subscription that your token can access uses this stream.",
+            button("Go to subscriptions", href("subscriptions", "", { stream: name })),
+          )
+        : [
+            missingNodesNotice(page.missing_nodes),
+            table({
+              label: "Subscriptions",
+              rows: page.items,
+              key: item => item.name,
+              columns: [
+                {
+                  title: "Name",
+                  grow: true,
+                  cell: item => h("a", { href: href("subscriptions", item.name), title: item.name }, item.name),
+                },
+                {
+                  title: "Use",
+                  secondary: true,
+                  cell: item => (item.stream === name ? "Reads this stream" : "Sends dead letters here"),
+                },
+                {
+                  title: "Lag",
+                  numeric: true,
+                  cell: item => (item.stats ? plural(item.stats.backlog.records, "record") : "–"),
+                },
+                {
+                  title: "Oldest",
+                  numeric: true,
+                  cell: item => (item.stats?.backlog.oldest_age ? duration(item.stats.backlog.oldest_age) : "–"),
+                },
+              ],
+            }),
+            pager(page.next_page_token),
           ],
-        }),
-        pager(page.next_page_token),
-      ]),
   });
   return [tabToolbar(request, "The subscriptions (consumer groups) that use this stream."), list.node];
 }

@@ -46,7 +46,10 @@ export function atLeast({ stats }, text) {
 }
 
 export function createButton() {
-  return button("Create stream", async () => (await import("./settings.js")).createStream(), { kind: "primary", icon: "plus" });
+  return button("Create stream", async () => (await import("./settings.js")).createStream(), {
+    kind: "primary",
+    icon: "plus",
+  });
 }
 
 /**
@@ -59,13 +62,16 @@ export function createButton() {
 export function manageButtons(name, onChange, onDelete, inRow = false) {
   /** @param {string} verb @param {import("../ui/icon.js").IconName} icon @param {() => Promise<unknown>} action */
   const make = (verb, icon, action) =>
-    inRow ? button(null, action, { icon, kind: "quiet", small: true, label: `${verb} ${name}` })
+    inRow
+      ? button(null, action, { icon, kind: "quiet", small: true, label: `${verb} ${name}` })
       : button(verb, action, { kind: verb === "Delete" ? "danger" : undefined });
-  return can("streams:manage", name) && [
-    make("Edit", "edit", async () => (await import("./settings.js")).editStream(name, onChange)),
-    make("Trim", "trim", async () => (await import("./removal.js")).trimStream(name, onChange)),
-    make("Delete", "delete", async () => (await import("./removal.js")).deleteStream(name, onDelete)),
-  ];
+  return (
+    can("streams:manage", name) && [
+      make("Edit", "edit", async () => (await import("./settings.js")).editStream(name, onChange)),
+      make("Trim", "trim", async () => (await import("./removal.js")).trimStream(name, onChange)),
+      make("Delete", "delete", async () => (await import("./removal.js")).deleteStream(name, onDelete)),
+    ]
+  );
 }
 
 /**
@@ -74,29 +80,58 @@ export function manageButtons(name, onChange, onDelete, inRow = false) {
  */
 export function streamTable(streams, { sort, onChange } = {}) {
   return table({
-    label: "Streams", rows: streams, key: stream => stream.name, sort,
+    label: "Streams",
+    rows: streams,
+    key: stream => stream.name,
+    sort,
     columns: [
-      { title: "Name", sort: "name", grow: true, cell: ({ name }) => h("a", { href: href("streams", name), title: name }, name) },
+      {
+        title: "Name",
+        sort: "name",
+        grow: true,
+        cell: ({ name }) => h("a", { href: href("streams", name), title: name }, name),
+      },
       { title: "Shards", numeric: true, secondary: true, cell: stream => count(stream.shards) },
-      { title: "Records", sort: "records", numeric: true, cell: stream => atLeast(stream, count(stream.stats.records)) },
+      {
+        title: "Records",
+        sort: "records",
+        numeric: true,
+        cell: stream => atLeast(stream, count(stream.stats.records)),
+      },
       { title: "Size", sort: "bytes", numeric: true, cell: stream => atLeast(stream, bytes(stream.stats.bytes)) },
       {
-        title: "Rate", sort: "rate", numeric: true, secondary: true,
-        cell: ({ stats }) => h("span", { class: "rate" }, `${compact(stats.records_per_second)}/s`, sparkline(stats.history)),
+        title: "Rate",
+        sort: "rate",
+        numeric: true,
+        secondary: true,
+        cell: ({ stats }) =>
+          h("span", { class: "rate" }, `${compact(stats.records_per_second)}/s`, sparkline(stats.history)),
       },
-      { title: "Last record", sort: "last_record_at", secondary: true, cell: stream => ago(stream.stats.last_record_at) },
+      {
+        title: "Last record",
+        sort: "last_record_at",
+        secondary: true,
+        cell: stream => ago(stream.stats.last_record_at),
+      },
       { title: "Retention", secondary: true, cell: retentionText },
-      onChange !== undefined && can("streams:manage") && {
-        title: "Actions", hideTitle: true, secondary: true,
-        cell: ({ name }) => h("div", { class: "actions" }, manageButtons(name, onChange, onChange, true)),
-      },
+      onChange !== undefined &&
+        can("streams:manage") && {
+          title: "Actions",
+          hideTitle: true,
+          secondary: true,
+          cell: ({ name }) => h("div", { class: "actions" }, manageButtons(name, onChange, onChange, true)),
+        },
     ],
   });
 }
 
 export function noStreamsState() {
   if (!can("streams:manage")) return emptyState("No streams", "No stream exists that your token can access.");
-  return emptyState("Create your first stream", "A stream stores records in order. Create one here, or from a terminal.",
+  return emptyState(
+    "Create your first stream",
+    "A stream stores records in order. Create one here, or from a terminal.",
     createButton(),
-    can("streams:manage", "orders") && codeBlock(curl({ method: "PUT", path: "/v1/streams/orders" }), "Copy the command"));
+    can("streams:manage", "orders") &&
+      codeBlock(curl({ method: "PUT", path: "/v1/streams/orders" }), "Copy the command"),
+  );
 }

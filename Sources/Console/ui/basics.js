@@ -23,10 +23,16 @@ import { icon } from "./icon.js";
  * @returns {HTMLElement}
  */
 export function button(text, action, { kind, icon: iconName, small, disabled, label } = {}) {
-  const attributes = { class: ["button", kind, small && "small"].filter(Boolean).join(" "), "aria-label": label, title: text ? null : label };
+  const attributes = {
+    class: ["button", kind, small && "small"].filter(Boolean).join(" "),
+    "aria-label": label,
+    title: text ? null : label,
+  };
   const children = [iconName && icon(iconName), text];
   if (typeof action === "string") {
-    return disabled ? h("button", { ...attributes, type: "button", disabled }, children) : h("a", { ...attributes, href: action }, children);
+    return disabled
+      ? h("button", { ...attributes, type: "button", disabled }, children)
+      : h("a", { ...attributes, href: action }, children);
   }
   /** @param {MouseEvent & {currentTarget: HTMLElement}} event */
   const onclick = async event => {
@@ -64,14 +70,18 @@ export function notice(tone, ...children) {
   return h("div", { class: `notice ${tone}` }, icon(name), h("div", null, children));
 }
 
+/** @type {Record<string, string>} */
+const MISSING_REASONS = { unsupported: "runs an older version", not_ready: "is not ready" };
+
 /**
  * Says that data is partial, or returns null.
  * @param {{node: string | null, reason: string}[] | undefined} nodes `missing_nodes`
  */
 export function missingNodesNotice(nodes) {
   if (!nodes?.length) return null;
-  const causes = nodes.map(({ node, reason }) =>
-    `${node ? `node ${node}` : "a node"} ${{ unsupported: "runs an older version", not_ready: "is not ready" }[reason] ?? "did not respond"}`);
+  const causes = nodes.map(
+    ({ node, reason }) => `${node ? `node ${node}` : "a node"} ${MISSING_REASONS[reason] ?? "did not respond"}`,
+  );
   return notice("warn", `This data is incomplete, because ${[...new Set(causes)].join(" and ")}.`);
 }
 
@@ -89,12 +99,23 @@ export function withCode(text) {
  *   parts
  */
 export function pageHeader({ title, parent, badges, description, actions }) {
-  return h("div", { class: "page-header" },
-    h("div", { class: "page-title" },
+  return h(
+    "div",
+    { class: "page-header" },
+    h(
+      "div",
+      { class: "page-title" },
       parent && h("a", { class: "parent", href: parent.href }, icon("left"), parent.title),
-      h("div", { class: "row" }, h("h1", { tabindex: -1, title: typeof title === "string" && title.length > 40 ? title : null }, title), badges),
-      description && h("p", { class: "muted" }, description)),
-    h("div", { class: "actions" }, actions));
+      h(
+        "div",
+        { class: "row" },
+        h("h1", { tabindex: -1, title: typeof title === "string" && title.length > 40 ? title : null }, title),
+        badges,
+      ),
+      description && h("p", { class: "muted" }, description),
+    ),
+    h("div", { class: "actions" }, actions),
+  );
 }
 
 /**
@@ -103,11 +124,17 @@ export function pageHeader({ title, parent, badges, description, actions }) {
  * @param {...Child} children
  */
 export function section({ title, description, actions }, ...children) {
-  return h("section", { class: "section" },
-    h("div", { class: "section-header" },
+  return h(
+    "section",
+    { class: "section" },
+    h(
+      "div",
+      { class: "section-header" },
       h("div", null, h("h2", null, title), description && h("p", { class: "muted" }, description)),
-      h("div", { class: "actions" }, actions)),
-    children);
+      h("div", { class: "actions" }, actions),
+    ),
+    children,
+  );
 }
 
 /**
@@ -117,8 +144,17 @@ export function section({ title, description, actions }, ...children) {
  * @param {string} current
  */
 export function tabs(label, items, current) {
-  return h("nav", { class: "tabs", "aria-label": label }, items.map(({ id, title }, index) =>
-    h("a", { href: location.pathname + (index ? `?tab=${id}` : ""), "aria-current": id === current ? "page" : null }, title)));
+  return h(
+    "nav",
+    { class: "tabs", "aria-label": label },
+    items.map(({ id, title }, index) =>
+      h(
+        "a",
+        { href: location.pathname + (index ? `?tab=${id}` : ""), "aria-current": id === current ? "page" : null },
+        title,
+      ),
+    ),
+  );
 }
 
 /**
@@ -129,8 +165,20 @@ export function tabs(label, items, current) {
  * @param {string} current
  */
 export function segments(label, parameter, choices, current) {
-  return h("nav", { class: "segments", "aria-label": label }, choices.map(([value, title]) =>
-    h("a", { href: withQuery({ [parameter]: value, page_token: null }), "aria-current": value === current ? "true" : null }, title)));
+  return h(
+    "nav",
+    { class: "segments", "aria-label": label },
+    choices.map(([value, title]) =>
+      h(
+        "a",
+        {
+          href: withQuery({ [parameter]: value, page_token: null }),
+          "aria-current": value === current ? "true" : null,
+        },
+        title,
+      ),
+    ),
+  );
 }
 
 /**
@@ -138,7 +186,11 @@ export function segments(label, parameter, choices, current) {
  * @param {([Child, Child] | false | null | undefined)[]} entries
  */
 export function facts(entries) {
-  return h("dl", { class: "facts" }, entries.map(entry => entry && [h("dt", null, entry[0]), h("dd", null, entry[1])]));
+  return h(
+    "dl",
+    { class: "facts" },
+    entries.map(entry => entry && [h("dt", null, entry[0]), h("dd", null, entry[1])]),
+  );
 }
 
 /**
@@ -146,8 +198,25 @@ export function facts(entries) {
  * @param {({label: string, value: Child, detail?: Child} | false | null | undefined)[]} items
  */
 export function stats(items) {
-  return h("dl", { class: "stats" }, items.map(item => item && h("div", null,
-    h("dt", null, item.label), h("dd", null, h("span", { class: "stat" }, item.value), item.detail && h("span", { class: "muted" }, item.detail)))));
+  return h(
+    "dl",
+    { class: "stats" },
+    items.map(
+      item =>
+        item &&
+        h(
+          "div",
+          null,
+          h("dt", null, item.label),
+          h(
+            "dd",
+            null,
+            h("span", { class: "stat" }, item.value),
+            item.detail && h("span", { class: "muted" }, item.detail),
+          ),
+        ),
+    ),
+  );
 }
 
 /**

@@ -32,8 +32,12 @@ export function sparkline(values, slots = 30) {
   const top = Math.max(0, ...values);
   const last = Math.max(slots, values.length) - 1;
   const x = (/** @type {number} */ index) => 100 - (100 * (values.length - 1 - index)) / last;
-  return svg("svg", { class: "sparkline", viewBox: "0 0 100 100", preserveAspectRatio: "none", "aria-hidden": true },
-    svg("path", { class: "grid", d: "M0,100H100" }), top > 0 && outlines(values, x, top));
+  return svg(
+    "svg",
+    { class: "sparkline", viewBox: "0 0 100 100", preserveAspectRatio: "none", "aria-hidden": true },
+    svg("path", { class: "grid", d: "M0,100H100" }),
+    top > 0 && outlines(values, x, top),
+  );
 }
 
 /**
@@ -54,11 +58,14 @@ function axisTop(value, base) {
 export function chart({ title, times, series, format, base = 1000, note }) {
   const last = times.length - 1;
   const top = axisTop(Math.max(0, ...series.flatMap(({ values }) => values.map(value => value ?? 0))), base);
-  const x = (/** @type {number} */ index) => (last > 0 ? (100 * (times[index] - times[0])) / (times[last] - times[0]) : 100);
+  const x = (/** @type {number} */ index) =>
+    last > 0 ? (100 * (times[index] - times[0])) / (times[last] - times[0]) : 100;
   const clock = (/** @type {number} */ index) => localTime(times[index]).slice(11, 19);
   const reading = (/** @type {number | null | undefined} */ value) => (typeof value === "number" ? format(value) : "–");
-  const legend = (/** @type {number} */ index) => series.map(({ title: name, values }, number) =>
-    h("span", { class: `series-${number}` }, h("i"), `${name} `, h("strong", null, reading(values[index]))));
+  const legend = (/** @type {number} */ index) =>
+    series.map(({ title: name, values }, number) =>
+      h("span", { class: `series-${number}` }, h("i"), `${name} `, h("strong", null, reading(values[index]))),
+    );
   const spoken = (/** @type {number} */ index) =>
     `${clock(index)}: ${series.map(({ title: name, values }) => `${name} ${reading(values[index])}`).join(", ")}`;
 
@@ -88,17 +95,51 @@ export function chart({ title, times, series, format, base = 1000, note }) {
   }
 
   const reset = (/** @type {{currentTarget: Element}} */ event) => select(event.currentTarget, null);
-  return h("figure", { class: "chart card" },
-    h("figcaption", null, h("h3", null, title), h("span", { class: "muted small" }, note), h("div", { class: "legend" }, legend(last))),
-    last < 1 ? h("p", { class: "chart-empty muted" }, "Collecting data…") : [
-      h("div", { class: "y-axis", "aria-hidden": true }, [top, top / 2, 0].map(value => h("span", null, format(value)))),
-      h("div", {
-        class: "plot", tabindex: 0, role: "slider", "aria-label": `${title} over time`, "aria-valuemin": 0, "aria-valuemax": last,
-        "aria-valuenow": last, "aria-valuetext": spoken(last), onpointermove, onkeydown, onpointerleave: reset, onblur: reset,
-      }, svg("svg", { viewBox: "0 0 100 100", preserveAspectRatio: "none", "aria-hidden": true },
-        svg("path", { class: "grid", d: "M0,0H100M0,50H100M0,100H100" }),
-        series.map(({ values }, number) => svg("g", { class: `series-${number}` }, outlines(values, x, top))).reverse(),
-        svg("path", { class: "cursor", d: "" }))),
-      h("div", { class: "x-axis", "aria-hidden": true }, h("span", null, clock(0)), h("span", null, clock(last))),
-    ]);
+  return h(
+    "figure",
+    { class: "chart card" },
+    h(
+      "figcaption",
+      null,
+      h("h3", null, title),
+      h("span", { class: "muted small" }, note),
+      h("div", { class: "legend" }, legend(last)),
+    ),
+    last < 1
+      ? h("p", { class: "chart-empty muted" }, "Collecting data…")
+      : [
+          h(
+            "div",
+            { class: "y-axis", "aria-hidden": true },
+            [top, top / 2, 0].map(value => h("span", null, format(value))),
+          ),
+          h(
+            "div",
+            {
+              class: "plot",
+              tabindex: 0,
+              role: "slider",
+              "aria-label": `${title} over time`,
+              "aria-valuemin": 0,
+              "aria-valuemax": last,
+              "aria-valuenow": last,
+              "aria-valuetext": spoken(last),
+              onpointermove,
+              onkeydown,
+              onpointerleave: reset,
+              onblur: reset,
+            },
+            svg(
+              "svg",
+              { viewBox: "0 0 100 100", preserveAspectRatio: "none", "aria-hidden": true },
+              svg("path", { class: "grid", d: "M0,0H100M0,50H100M0,100H100" }),
+              series
+                .map(({ values }, number) => svg("g", { class: `series-${number}` }, outlines(values, x, top)))
+                .reverse(),
+              svg("path", { class: "cursor", d: "" }),
+            ),
+          ),
+          h("div", { class: "x-axis", "aria-hidden": true }, h("span", null, clock(0)), h("span", null, clock(last))),
+        ],
+  );
 }

@@ -11,7 +11,13 @@ import { button } from "./basics.js";
  * @param {Element} source
  */
 async function writeClipboard(text, source) {
-  if (await navigator.clipboard?.writeText(text).then(() => true, () => false)) return;
+  if (
+    await navigator.clipboard?.writeText(text).then(
+      () => true,
+      () => false,
+    )
+  )
+    return;
   /** @param {ClipboardEvent} event */
   const oncopy = event => {
     event.clipboardData?.setData("text/plain", text);
@@ -29,25 +35,33 @@ async function writeClipboard(text, source) {
  * @param {import("./basics.js").ButtonOptions} [options]
  */
 export function copyButton(title, text, options) {
-  return button(title, async event => {
-    const element = /** @type {HTMLElement} */ (event.currentTarget);
-    const value = typeof text === "string" ? text : text();
-    if (value === null) return;
-    await writeClipboard(value, element);
-    // The message is inside the button, because a modal dialog would cover a toast.
-    const message = h("span", { class: "copied", "data-transient": true, role: "status" });
-    element.append(message);
-    requestAnimationFrame(() => message.append("Copied"));
-    setTimeout(() => message.remove(), 1500);
-  }, { icon: "copy", ...options });
+  return button(
+    title,
+    async event => {
+      const element = /** @type {HTMLElement} */ (event.currentTarget);
+      const value = typeof text === "string" ? text : text();
+      if (value === null) return;
+      await writeClipboard(value, element);
+      // The message is inside the button, because a modal dialog would cover a toast.
+      const message = h("span", { class: "copied", "data-transient": true, role: "status" });
+      element.append(message);
+      requestAnimationFrame(() => message.append("Copied"));
+      setTimeout(() => message.remove(), 1500);
+    },
+    { icon: "copy", ...options },
+  );
 }
 
 /** @param {Request | (() => Request | null)} request @param {import("./basics.js").ButtonOptions} [options] */
 export function curlButton(request, options) {
-  const element = copyButton(h("span", { class: "curl-title" }, "Copy as curl"), () => {
-    const current = typeof request === "function" ? request() : request;
-    return current && curl(current);
-  }, { icon: "terminal", kind: "quiet", ...options });
+  const element = copyButton(
+    h("span", { class: "curl-title" }, "Copy as curl"),
+    () => {
+      const current = typeof request === "function" ? request() : request;
+      return current && curl(current);
+    },
+    { icon: "terminal", kind: "quiet", ...options },
+  );
   element.classList.add("curl");
   return element;
 }
@@ -57,5 +71,10 @@ export function curlButton(request, options) {
  * @param {string} text
  */
 export function codeBlock(text, label = "Copy") {
-  return h("div", { class: "code-block" }, h("pre", null, text), copyButton("", text, { small: true, kind: "quiet", label }));
+  return h(
+    "div",
+    { class: "code-block" },
+    h("pre", null, text),
+    copyButton("", text, { small: true, kind: "quiet", label }),
+  );
 }

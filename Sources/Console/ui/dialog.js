@@ -17,10 +17,13 @@ import { FieldError, field, form, showError, valuesOf } from "./form.js";
 export function dialog({ title, wide }, ...children) {
   const id = uniqueID();
   /** @type {HTMLDialogElement} */
-  const element = h("dialog", { class: wide ? "wide" : null, "aria-labelledby": id, onclose: () => element.remove() },
+  const element = h(
+    "dialog",
+    { class: wide ? "wide" : null, "aria-labelledby": id, onclose: () => element.remove() },
     h("h2", { id }, title),
     h("div", { class: "dialog-body" }, children),
-    button(null, () => element.close(), { icon: "close", kind: "quiet", small: true, label: "Close" }));
+    button(null, () => element.close(), { icon: "close", kind: "quiet", small: true, label: "Close" }),
+  );
   document.body.append(element);
   element.showModal();
   return element;
@@ -56,7 +59,9 @@ export function formDialog({ title, body, submitLabel, request, submit, done, da
   const cancel = button("Cancel", () => element.close());
   /** @type {HTMLFormElement} */
   const content = form({
-    body, submitLabel, danger,
+    body,
+    submitLabel,
+    danger,
     actions: [request && curlButton(currentRequest), cancel],
     async submit(values) {
       const result = await (submit ? submit(values, content) : request && call(request(values)));
@@ -75,14 +80,26 @@ export function formDialog({ title, body, submitLabel, request, submit, done, da
  */
 export function confirmDialog({ consequences, typeToConfirm, body, submit, request, danger = true, ...options }) {
   return formDialog({
-    ...options, request, danger,
+    ...options,
+    request,
+    danger,
     body: [
-      h("ul", { class: "consequences" }, consequences.map(item => item && h("li", null, item))),
+      h(
+        "ul",
+        { class: "consequences" },
+        consequences.map(item => item && h("li", null, item)),
+      ),
       body,
-      typeToConfirm && field({ label: ["Type ", h("code", null, typeToConfirm), " to confirm"], name: "confirmation", required: true }),
+      typeToConfirm &&
+        field({
+          label: ["Type ", h("code", null, typeToConfirm), " to confirm"],
+          name: "confirmation",
+          required: true,
+        }),
     ],
     submit(values, element) {
-      if (typeToConfirm && values.confirmation.trim() !== typeToConfirm) throw new FieldError("confirmation", "The name does not match.");
+      if (typeToConfirm && values.confirmation.trim() !== typeToConfirm)
+        throw new FieldError("confirmation", "The name does not match.");
       return submit ? submit(values, element) : Promise.resolve(request && call(request(values)));
     },
   });

@@ -33,27 +33,55 @@ export class FieldError extends Error {
  * A labelled control with room for an error.
  * @param {FieldOptions} options
  */
-export function field({ label, name, type = "text", value, options, pointer = `/${name}`, hint, placeholder, required, attributes }) {
+export function field({
+  label,
+  name,
+  type = "text",
+  value,
+  options,
+  pointer = `/${name}`,
+  hint,
+  placeholder,
+  required,
+  attributes,
+}) {
   const id = uniqueID();
   const common = {
-    id, name, required, placeholder, "data-pointer": pointer, "aria-describedby": `${id}-error ${id}-hint`,
-    autocomplete: "off", autocapitalize: "off", spellcheck: "false", ...attributes,
+    id,
+    name,
+    required,
+    placeholder,
+    "data-pointer": pointer,
+    "aria-describedby": `${id}-error ${id}-hint`,
+    autocomplete: "off",
+    autocapitalize: "off",
+    spellcheck: "false",
+    ...attributes,
   };
   let control;
   if (options) {
-    control = h("select", common, options.map(option => {
-      const [choice, title] = typeof option === "string" ? [option, option] : option;
-      return h("option", { value: choice, selected: choice === String(value) }, title);
-    }));
+    control = h(
+      "select",
+      common,
+      options.map(option => {
+        const [choice, title] = typeof option === "string" ? [option, option] : option;
+        return h("option", { value: choice, selected: choice === String(value) }, title);
+      }),
+    );
   } else if (type === "checkbox") {
     control = h("input", { ...common, type, checked: Boolean(value) });
   } else {
     control = type === "textarea" ? h("textarea", { rows: 4, ...common }) : h("input", { ...common, type });
     control.defaultValue = String(value ?? "");
   }
-  return h("div", { class: type === "checkbox" ? "field checkbox" : "field" },
-    h("label", { for: id }, label), control,
-    h("p", { class: "field-error", id: `${id}-error` }), h("p", { class: "hint", id: `${id}-hint` }, hint));
+  return h(
+    "div",
+    { class: type === "checkbox" ? "field checkbox" : "field" },
+    h("label", { for: id }, label),
+    control,
+    h("p", { class: "field-error", id: `${id}-error` }),
+    h("p", { class: "hint", id: `${id}-hint` }, hint),
+  );
 }
 
 /** @param {HTMLFormElement} element @returns {Values} */
@@ -67,12 +95,16 @@ export function valuesOf(element) {
  * @param {unknown} error
  */
 function controlFor(element, error) {
-  const controls = [...element.querySelectorAll(/** @type {"input"} */ ("[data-pointer]"))].filter(control => !control.closest("[hidden]"));
+  const controls = [...element.querySelectorAll(/** @type {"input"} */ ("[data-pointer]"))].filter(
+    control => !control.closest("[hidden]"),
+  );
   if (error instanceof FieldError) return controls.find(({ name }) => name === error.fieldName);
   if (!(error instanceof ApiError)) return undefined;
   const { pointer, parameter } = error.problem;
-  if (typeof pointer !== "string") return controls.find(({ name }) => name === (parameter ?? ("name" in error.problem ? "name" : null)));
-  return controls.filter(control => `${pointer}/`.startsWith(`${control.dataset.pointer}/`))
+  if (typeof pointer !== "string")
+    return controls.find(({ name }) => name === (parameter ?? ("name" in error.problem ? "name" : null)));
+  return controls
+    .filter(control => `${pointer}/`.startsWith(`${control.dataset.pointer}/`))
     .sort((a, b) => String(b.dataset.pointer).length - String(a.dataset.pointer).length)[0];
 }
 
@@ -116,7 +148,11 @@ export function showError(element, error) {
  * @param {FormOptions} options
  */
 export function form({ body, submitLabel, submit, danger, actions }) {
-  const submitButton = h("button", { type: "submit", class: danger ? "button danger solid" : "button primary" }, submitLabel);
+  const submitButton = h(
+    "button",
+    { type: "submit", class: danger ? "button danger solid" : "button primary" },
+    submitLabel,
+  );
   /** @param {SubmitEvent} event */
   const onsubmit = async event => {
     event.preventDefault();
@@ -132,8 +168,11 @@ export function form({ body, submitLabel, submit, danger, actions }) {
     }
   };
   /** @type {HTMLFormElement} */
-  const element = h("form", { class: "form", onsubmit },
+  const element = h(
+    "form",
+    { class: "form", onsubmit },
     h("div", { class: "form-body" }, body, h("div", { class: "form-error", role: "alert" })),
-    h("div", { class: "form-actions" }, actions, submitButton));
+    h("div", { class: "form-actions" }, actions, submitButton),
+  );
   return stateful(uniqueID(), element);
 }

@@ -28,13 +28,20 @@ function expandable(source, label, render) {
   function show(length) {
     const { children, isComplete } = render(length);
     replace(text, children);
-    replace(footer, !isComplete && [
-      h("span", { class: "muted" }, `Shortened. The whole text has ${count(source.length)} characters.`),
-      button("Show more", () => {
-        show(length * 8);
-        text.focus();
-      }, { small: true }),
-    ]);
+    replace(
+      footer,
+      !isComplete && [
+        h("span", { class: "muted" }, `Shortened. The whole text has ${count(source.length)} characters.`),
+        button(
+          "Show more",
+          () => {
+            show(length * 8);
+            text.focus();
+          },
+          { small: true },
+        ),
+      ],
+    );
   }
   show(PREVIEW_LENGTH);
   let hash = 0;

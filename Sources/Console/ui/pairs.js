@@ -19,8 +19,15 @@ export function pairsField({ title, noun, pointer, initial = {} }) {
   function input(part, value) {
     /** @type {HTMLInputElement} */
     const element = h("input", {
-      name: noun, value, "aria-label": `${part} of the ${noun}`, placeholder: part, "data-pointer": pointer,
-      autocomplete: "off", autocapitalize: "off", spellcheck: "false", oninput: () => untouched.delete(element),
+      name: noun,
+      value,
+      "aria-label": `${part} of the ${noun}`,
+      placeholder: part,
+      "data-pointer": pointer,
+      autocomplete: "off",
+      autocapitalize: "off",
+      spellcheck: "false",
+      oninput: () => untouched.delete(element),
     });
     untouched.set(element, value);
     return element;
@@ -31,7 +38,13 @@ export function pairsField({ title, noun, pointer, initial = {} }) {
       row.remove();
       add.focus();
     };
-    const row = h("div", null, input("Name", name), input("Value", value), button(null, remove, { icon: "close", kind: "quiet", label: `Remove ${noun}` }));
+    const row = h(
+      "div",
+      null,
+      input("Name", name),
+      input("Value", value),
+      button(null, remove, { icon: "close", kind: "quiet", label: `Remove ${noun}` }),
+    );
     rows.append(row);
     return row;
   }
@@ -40,7 +53,10 @@ export function pairsField({ title, noun, pointer, initial = {} }) {
     /** @type {Map<string, string>} */
     const pairs = new Map();
     for (const row of rows.children) {
-      const [name, value] = Array.from(row.querySelectorAll("input"), element => untouched.get(element) ?? element.value);
+      const [name, value] = Array.from(
+        row.querySelectorAll("input"),
+        element => untouched.get(element) ?? element.value,
+      );
       if (!name && !value) continue;
       if (!name) throw new FieldError(noun, `Each ${noun} needs a name.`);
       if (pairs.has(name)) throw new FieldError(noun, `The ${noun} “${name}” appears twice. Remove one.`);
@@ -52,6 +68,13 @@ export function pairsField({ title, noun, pointer, initial = {} }) {
   /** @type {HTMLElement} */
   const add = button(`Add ${noun}`, () => addRow().querySelector("input")?.focus(), { icon: "plus", small: true });
   for (const [name, value] of Object.entries(initial)) addRow(name, value);
-  const node = h("fieldset", { class: "field" }, h("legend", null, title), rows, h("p", { class: "field-error", role: "alert" }), h("div", null, add));
+  const node = h(
+    "fieldset",
+    { class: "field" },
+    h("legend", null, title),
+    rows,
+    h("p", { class: "field-error", role: "alert" }),
+    h("div", null, add),
+  );
   return { node, read };
 }

@@ -28,47 +28,95 @@ import { icon } from "./icon.js";
  */
 
 /**
- * `divider` can return a message to show in a row of its own above a row.
  * @template Row
  * @param {{label: string, columns: (Column<Row> | false)[], rows: Row[], key: (row: Row) => string, sort?: Sort,
- *   expand?: Expansion<Row>, divider?: (row: Row) => Child}} options
+ *   expand?: Expansion<Row>}} options
  */
-export function table({ label, columns: offered, rows, key, sort, expand, divider }) {
+export function table({ label, columns: offered, rows, key, sort, expand }) {
   const columns = offered.flatMap(column => (column ? [column] : []));
   const colspan = columns.length + (expand ? 1 : 0);
-  const classes = columns.map(column =>
-    /** @type {const} */ (["numeric", "grow", "wrap", "secondary"]).filter(name => column[name]).join(" ") || null);
+  const classes = columns.map(
+    column =>
+      /** @type {const} */ (["numeric", "grow", "wrap", "secondary"]).filter(name => column[name]).join(" ") || null,
+  );
 
   /** @param {Column<Row>} column @param {number} index */
   function heading({ title, hideTitle, sort: by }, index) {
     const isSorted = sort !== undefined && sort.by === by;
     const text = h("span", { class: hideTitle ? "visually-hidden" : null }, title);
-    return h("th", { scope: "col", class: classes[index], "aria-sort": isSorted ? (sort.descending ? "descending" : "ascending") : null },
-      sort && by ? h("button", { type: "button", onclick: () => sort.change(by) }, text, isSorted && icon(sort.descending ? "down" : "up")) : text);
+    return h(
+      "th",
+      {
+        scope: "col",
+        class: classes[index],
+        "aria-sort": isSorted ? (sort.descending ? "descending" : "ascending") : null,
+      },
+      sort && by
+        ? h(
+            "button",
+            { type: "button", onclick: () => sort.change(by) },
+            text,
+            isSorted && icon(sort.descending ? "down" : "up"),
+          )
+        : text,
+    );
   }
 
   /** @param {Row} row */
   function body(row) {
     const isOpen = expand?.isOpen(row) ?? false;
-    const message = divider?.(row);
     /** @param {MouseEvent & {target: Element}} event */
-    const onclick = event => !event.target.closest("a, button, input") && !String(getSelection()) && expand?.toggle(row);
+    const onclick = event =>
+      !event.target.closest("a, button, input") && !String(getSelection()) && expand?.toggle(row);
     return [
-      message && h("tr", { key: `divider ${key(row)}`, class: "divider" }, h("td", { colspan }, message)),
-      h("tr", { key: `row ${key(row)}`, class: expand ? "expandable" : null, onclick: expand && onclick },
-        expand && h("td", { class: "toggle" },
-          h("button", { type: "button", "aria-expanded": isOpen, "aria-label": expand.label(row), onclick: () => expand.toggle(row) }, icon("right"))),
-        columns.map((column, index) => h("td", { class: classes[index] }, column.cell(row)))),
-      isOpen && h("tr", { key: `details ${key(row)}`, class: "details" }, h("td", { colspan }, h("div", null, expand?.render(row)))),
+      h(
+        "tr",
+        { key: `row ${key(row)}`, class: expand ? "expandable" : null, onclick: expand && onclick },
+        expand &&
+          h(
+            "td",
+            { class: "toggle" },
+            h(
+              "button",
+              {
+                type: "button",
+                "aria-expanded": isOpen,
+                "aria-label": expand.label(row),
+                onclick: () => expand.toggle(row),
+              },
+              icon("right"),
+            ),
+          ),
+        columns.map((column, index) => h("td", { class: classes[index] }, column.cell(row))),
+      ),
+      isOpen &&
+        h(
+          "tr",
+          { key: `details ${key(row)}`, class: "details" },
+          h("td", { colspan }, h("div", null, expand?.render(row))),
+        ),
     ];
   }
 
-  return h("div", { class: "table", role: "group", "aria-label": label, tabindex: 0 },
-    h("table", { "aria-label": label },
-      h("thead", null, h("tr", null,
-        expand && h("th", { scope: "col", class: "toggle" }, h("span", { class: "visually-hidden" }, "Details")),
-        columns.map(heading))),
-      h("tbody", null, rows.map(body))));
+  return h(
+    "div",
+    { class: "table", role: "group", "aria-label": label, tabindex: 0 },
+    h(
+      "table",
+      { "aria-label": label },
+      h(
+        "thead",
+        null,
+        h(
+          "tr",
+          null,
+          expand && h("th", { scope: "col", class: "toggle" }, h("span", { class: "visually-hidden" }, "Details")),
+          columns.map(heading),
+        ),
+      ),
+      h("tbody", null, rows.map(body)),
+    ),
+  );
 }
 
 /**
@@ -87,11 +135,22 @@ export function pager(nextToken, summary) {
   if (previousTokens.size > 1000) previousTokens.clear();
   if (nextToken) previousTokens.set(nextToken, current);
   const previous = previousTokens.get(current);
-  return h("div", { class: "pager" },
+  return h(
+    "div",
+    { class: "pager" },
     h("span", { class: "muted" }, summary),
-    (current || nextToken) && h("nav", { class: "actions", "aria-label": "Pages" },
-      button(current && previous === undefined ? "First page" : "Previous", withQuery({ page_token: previous ?? null }), { disabled: !current, small: true }),
-      button("Next", withQuery({ page_token: nextToken }), { disabled: !nextToken, small: true })));
+    (current || nextToken) &&
+      h(
+        "nav",
+        { class: "actions", "aria-label": "Pages" },
+        button(
+          current && previous === undefined ? "First page" : "Previous",
+          withQuery({ page_token: previous ?? null }),
+          { disabled: !current, small: true },
+        ),
+        button("Next", withQuery({ page_token: nextToken }), { disabled: !nextToken, small: true }),
+      ),
+  );
 }
 
 /**
@@ -103,8 +162,16 @@ export function pager(nextToken, summary) {
 export function searchBox(label, value, change) {
   let timer = 0;
   const input = h("input", {
-    type: "search", name: "search", class: "search", "aria-label": label, placeholder: label, value, maxlength: 255,
-    autocomplete: "off", autocapitalize: "off", spellcheck: "false",
+    type: "search",
+    name: "search",
+    class: "search",
+    "aria-label": label,
+    placeholder: label,
+    value,
+    maxlength: 255,
+    autocomplete: "off",
+    autocapitalize: "off",
+    spellcheck: "false",
     oninput() {
       clearTimeout(timer);
       timer = setTimeout(() => input.isConnected && change(input.value.trim()), 150);

@@ -8,18 +8,30 @@ import { icon } from "./icon.js";
 /** @typedef {import("../core/dom.js").Child} Child */
 
 export function loadingState() {
-  return h("div", { class: "loading", role: "status" }, h("span", { class: "visually-hidden" }, "Loading…"), h("i"), h("i"), h("i"));
+  return h(
+    "div",
+    { class: "loading", role: "status" },
+    h("span", { class: "visually-hidden" }, "Loading…"),
+    h("i"),
+    h("i"),
+    h("i"),
+  );
 }
 
 /** @param {unknown} error @param {() => unknown} [retry] */
 export function errorState(error, retry) {
   const problem = error instanceof ApiError ? error.problem : null;
-  return h("div", { class: "state failed", key: "failed", role: "alert" },
+  return h(
+    "div",
+    { class: "state failed", key: "failed", role: "alert" },
     icon("warning"),
     h("h2", null, problem?.title ?? "Something went wrong"),
     h("p", { class: "muted" }, withCode(error instanceof Error ? error.message : String(error))),
     retry && button("Try again", retry),
-    problem?.request_id && problem.status >= 500 && h("p", { class: "muted small" }, "Request ID ", h("code", null, problem.request_id)));
+    problem?.request_id &&
+      problem.status >= 500 &&
+      h("p", { class: "muted small" }, "Request ID ", h("code", null, problem.request_id)),
+  );
 }
 
 /**
@@ -42,14 +54,17 @@ export function view({ signal, load, render, everyMs = 5000 }) {
 
   function redraw() {
     // The connection banner already reports an unreachable server.
-    const warning = failure instanceof ApiError && failure.status !== 0 && notice("warn", `This data may be out of date. ${failure.message}`);
+    const warning =
+      failure instanceof ApiError &&
+      failure.status !== 0 &&
+      notice("warn", `This data may be out of date. ${failure.message}`);
     if (loaded) update(node, warning, render(loaded.data));
     else if (failure) update(node, errorState(failure, refresh));
   }
 
   async function refresh() {
     loading.abort();
-    const attempt = loading = childController(signal);
+    const attempt = (loading = childController(signal));
     try {
       const data = await load(attempt.signal);
       if (attempt.signal.aborted) return;

@@ -7,6 +7,7 @@ import subprocess
 import threading
 import zoneinfo
 
+import pytest
 from playwright.sync_api import expect
 
 from console.harness import PHONE
@@ -142,6 +143,7 @@ def test_markup_and_invisible_characters_are_shown_as_text(console, server, stre
     expect(page.get_by_role("alert")).to_be_visible()
 
 
+@pytest.mark.long
 def test_binary_and_huge_values_and_long_names(console, server, name):
     name = name.ljust(255, "x")
     server.create(name)
@@ -189,6 +191,7 @@ def test_append_sends_the_value_as_it_was_typed(console, server, stream):
     assert text["value_text"] == "plain é"
 
 
+@pytest.mark.long
 def test_a_stream_with_many_shards_is_shown_one_shard_at_a_time(console, server, name):
     server.create(name, {"shards": 65})
     server.append(name, 1, shard=64)
@@ -199,6 +202,7 @@ def test_a_stream_with_many_shards_is_shown_one_shard_at_a_time(console, server,
     expect_numbers(console, [1])
 
 
+@pytest.mark.long
 def test_a_missing_stream_is_reported_and_appears_once_it_exists(console, server, name):
     console.open(server, f"/console/tail.html?stream={name}")
     console.see("Stream not found")

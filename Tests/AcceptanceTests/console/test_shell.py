@@ -65,6 +65,7 @@ def test_sign_in_scopes_and_sign_out(console, fresh):
     expect(console.rows("Records")).to_have_count(1)
 
 
+@pytest.mark.long
 def test_a_revoked_token_leads_back_to_sign_in(console, fresh):
     server = fresh().start()
     server.create("orders")
@@ -77,6 +78,7 @@ def test_a_revoked_token_leads_back_to_sign_in(console, fresh):
     console.see("Sign in to Millrace")
 
 
+@pytest.mark.long
 def test_sign_in_works_where_the_browser_rejects_the_cookie(console, fresh):
     server = fresh().start()
     server.create("orders")
@@ -88,7 +90,7 @@ def test_sign_in_works_where_the_browser_rejects_the_cookie(console, fresh):
     console.see("Copied")
 
 
-@pytest.mark.parametrize("stop", ["kill", "stop"])
+@pytest.mark.parametrize("stop", ["kill", pytest.param("stop", marks=pytest.mark.long)])
 def test_the_console_recovers_after_a_restart_without_missing_records(console, fresh, stop):
     server = fresh().start()
     server.create("orders")
@@ -105,6 +107,7 @@ def test_the_console_recovers_after_a_restart_without_missing_records(console, f
     expect(page.locator(".banner")).to_be_empty()
 
 
+@pytest.mark.long
 def test_a_page_opened_during_an_outage_appears_afterwards(console, fresh):
     server = fresh().start()
     console.open(server)
@@ -116,6 +119,7 @@ def test_a_page_opened_during_an_outage_appears_afterwards(console, fresh):
     expect(console.page.get_by_label("Search streams")).to_be_visible()
 
 
+@pytest.mark.long
 def test_a_hidden_tab_sends_no_requests_and_catches_up_later(console, server, stream):
     page = console.page
     page.clock.install()

@@ -2,6 +2,7 @@
 
 import time
 
+import pytest
 from playwright.sync_api import expect
 
 
@@ -65,6 +66,7 @@ def test_create_and_edit(console, server, stream, name):
     assert changed["labels"] == {"note": "two\nlines"} and changed["limits"]["stored_bytes"] == str(5 << 20)
 
 
+@pytest.mark.long
 def test_a_shorter_retention_is_confirmed_with_the_number_of_records(console, server, stream):
     server.append_lines(stream, [{"n": n} for n in range(3)])
     time.sleep(1.1)  # The records must be older than the new retention.
