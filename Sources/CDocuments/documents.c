@@ -109,6 +109,9 @@ static const millrace_console_file files[] = {
   {"pages/overview.js", (const unsigned char[]){
 #embed "../Console/pages/overview.js" suffix(,)
   0}},
+  {"pages/sql.js", (const unsigned char[]){
+#embed "../Console/pages/sql.js" suffix(,)
+  0}},
   {"pages/streams.js", (const unsigned char[]){
 #embed "../Console/pages/streams.js" suffix(,)
   0}},
@@ -145,8 +148,26 @@ static const millrace_console_file files[] = {
   {"reference/yaml.js", (const unsigned char[]){
 #embed "../Console/reference/yaml.js" suffix(,)
   0}},
+  {"sql/chart.js", (const unsigned char[]){
+#embed "../Console/sql/chart.js" suffix(,)
+  0}},
+  {"sql/examples.js", (const unsigned char[]){
+#embed "../Console/sql/examples.js" suffix(,)
+  0}},
+  {"sql/result.js", (const unsigned char[]){
+#embed "../Console/sql/result.js" suffix(,)
+  0}},
+  {"sql/statement.js", (const unsigned char[]){
+#embed "../Console/sql/statement.js" suffix(,)
+  0}},
   {"streams/append.js", (const unsigned char[]){
 #embed "../Console/streams/append.js" suffix(,)
+  0}},
+  {"streams/filter-form.js", (const unsigned char[]){
+#embed "../Console/streams/filter-form.js" suffix(,)
+  0}},
+  {"streams/filter-report.js", (const unsigned char[]){
+#embed "../Console/streams/filter-report.js" suffix(,)
   0}},
   {"streams/position.js", (const unsigned char[]){
 #embed "../Console/streams/position.js" suffix(,)
@@ -186,6 +207,9 @@ static const millrace_console_file files[] = {
   0}},
   {"style/pages.css", (const unsigned char[]){
 #embed "../Console/style/pages.css" suffix(,)
+  0}},
+  {"style/sql.css", (const unsigned char[]){
+#embed "../Console/style/sql.css" suffix(,)
   0}},
   {"subscriptions/actions.js", (const unsigned char[]){
 #embed "../Console/subscriptions/actions.js" suffix(,)
@@ -252,6 +276,12 @@ static const millrace_console_file files[] = {
   0}},
   {"ui/secret.js", (const unsigned char[]){
 #embed "../Console/ui/secret.js" suffix(,)
+  0}},
+  {"ui/sql-error.js", (const unsigned char[]){
+#embed "../Console/ui/sql-error.js" suffix(,)
+  0}},
+  {"ui/sql.js", (const unsigned char[]){
+#embed "../Console/ui/sql.js" suffix(,)
   0}},
   {"ui/table.js", (const unsigned char[]){
 #embed "../Console/ui/table.js" suffix(,)

@@ -2,6 +2,7 @@
 
 import json
 import random
+import urllib.parse
 
 import pytest
 
@@ -11,6 +12,8 @@ from server import EventReader
 from tokens import Tokens
 
 NDJSON = {"Content-Type": "application/x-ndjson"}
+# abs() of the smallest integer overflows, so this condition raises an error for the key c and matches the key a.
+FAILS_FOR_C = "abs(-9223372036854775807 - (k = 'c')) > 0 AND k <> 'b'"
 
 
 def browse(server, stream, query=""):
@@ -19,12 +22,12 @@ def browse(server, stream, query=""):
     return answer.json
 
 
-def walk(server, stream, direction, query, start=""):
+def walk(server, stream, direction, query, start="", member="records"):
     edge = "older" if direction == "backward" else "newer"
     records = []
     while True:
         page = browse(server, stream, f"direction={direction}&{query}&{start}")
-        records += page["records"]
+        records += page.get(member, [])
         if not page[f"has_{edge}"]:
             return records
         start = f"cursor={page[edge]}"
@@ -55,6 +58,45 @@ def test_pages_in_both_directions_agree_with_a_model(server, name, shards):
         time = draw.choice(model)["timestamp"]
         before, after = (walk(server, name, way, query, f"from=@{time}") for way in ("backward", "forward"))
         assert before[::-1] + after == expected and all(r["timestamp"] < time for r in before), query
+    for _ in range(6):
+        where, matching, failing = draw.choice(((None, "abc", ""), ("k = 'b'", "b", ""), (FAILS_FOR_C, "a", "c")))
+        # The large projection makes an evaluation end early at its output limit.
+        select, project = draw.choice((
+            ("k, length(pad) AS size", lambda value: {"k": value["k"], "size": len(value["pad"])}),
+            ("printf('%.*c', 30000, k) AS wide", lambda value: {"wide": value["k"] * 30000}),
+            (None, lambda value: value)))
+        key, shard = draw.choice((None, None, "a")), draw.choice((None, None, draw.randrange(shards)))
+        given = {"limit": draw.choice((7, 1000)), "key": key, "shard": shard, "where": where, "select": select}
+        query = urllib.parse.urlencode({name: value for name, value in given.items() if value is not None})
+        chosen = [r for r in model if key in (None, r["key"]) and shard in (None, r["shard"])]
+        expected = [r | {"value": project(r["value"])} for r in chosen if r["key"] in matching]
+        for direction, step in ("forward", 1), ("backward", -1):
+            assert walk(server, name, direction, query) == expected[::step], query
+            if failing:
+                skipped = [(r["shard"], r["offset"]) for r in walk(server, name, direction, query, member="skipped")]
+                assert skipped == [(r["shard"], r["offset"]) for r in chosen if r["key"] in failing][::step], query
+
+
+@pytest.mark.parametrize("direction", ["backward", "forward"])
+def test_a_filtered_page_reports_its_progress_warnings_and_skipped_records(server, stream, direction):
+    server.append_lines(stream, [{"k": "c"}] * 1500)
+    query = urllib.parse.urlencode({"direction": direction, "where": FAILS_FOR_C, "select": "missing"})
+    page = conforming(browse(server, stream, query), "/v1/streams/{stream}/records:browse")
+    assert (page["records"], len(page["skipped"])) == ([], 1000) and "overflow" in page["skipped"][0]["message"]
+    assert (page["scanned_records"], page["remaining_records"]) == ("1000", "500")
+    page = browse(server, stream, f"direction={direction}&where=missing")
+    assert (page["scanned_records"], page["remaining_records"]) == ("1500", "0")
+    assert "missing does not occur" in page["warnings"][0] and "skipped" not in page
+
+
+def test_scanned_bytes_count_against_the_byte_rate(fresh, tmp_path):
+    server = fresh().start()
+    server.create("large")
+    server.append_lines("large", [{"pad": "x" * 1000}] * 1000)
+    tokens = Tokens(server.port, tmp_path)
+    secret = tokens.make("slow", ["streams:read:large"], limits={"bytes_per_second": "10KiB"})
+    first, second = (tokens.ask("GET", "/v1/streams/large/records:browse?where=0", secret=secret) for _ in range(2))
+    assert (first[0], first[2]["has_older"], second[0]) == (200, True, 429)
 
 
 def test_a_live_read_continues_after_the_newest_page(server, name):
@@ -74,6 +116,7 @@ def test_invalid_browse_requests_are_rejected(server, name):
     for query, code in [
             ("", "too_many_shards"), ("shard=65", "bad_parameter"), ("shard=1&direction=up", "bad_parameter"),
             ("shard=1&limit=1001", "bad_parameter"), ("shard=1&from=5", "beyond_tail"),
+            ("shard=1&where=", "bad_parameter"), ("shard=1&where=(", "invalid_sql"), ("shard=1&select=(", "invalid_sql"),
             (f"shard=1&cursor={browse(server, name, 'shard=2')['older']}", "bad_cursor")]:
         assert server.get(f"/v1/streams/{name}/records:browse?{query}").json["code"] == code, query
 

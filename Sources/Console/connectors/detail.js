@@ -10,6 +10,7 @@ import { curlButton } from "../ui/copy.js";
 import { confirmDialog } from "../ui/dialog.js";
 import { jsonView } from "../ui/json-view.js";
 import { resourcePage, retained } from "../ui/resource.js";
+import { filterFacts } from "../ui/sql.js";
 import { table } from "../ui/table.js";
 import { view } from "../ui/view.js";
 import { settingsPanel } from "./editor.js";
@@ -103,7 +104,9 @@ function warnings(connector) {
     ignored !== "0" &&
       notice(
         "warn",
-        `The server did not append ${plural(ignored, "record")} from the source, because they were malformed or their stream is not selected.`,
+        connector.kind === "destination"
+          ? `The server did not export ${plural(ignored, "record")}, for example because the filter raised an error. The log has the reasons.`
+          : `The server did not append ${plural(ignored, "record")} from the source, because they were malformed or their stream is not selected.`,
       ),
     missing.length > 0 &&
       notice("info", "Changing this connector also requires ", h("code", null, missing.join(", ")), "."),
@@ -129,6 +132,7 @@ function summary(connector) {
             stream
               ? ["Target", qualifiedName({ name: connector.target ?? stream, namespace: connector.namespace })]
               : null,
+            ...filterFacts(connector),
             stream ? ["Mode", connector.mode] : null,
             connector.primary_key?.length ? ["Primary key", pathsText(connector.primary_key)] : null,
             ["Schedule", connector.schedule],
@@ -220,6 +224,11 @@ export function connectorPage(route) {
             label: "Lag",
             value: connector.lag === null ? "–" : count(connector.lag),
             detail: "unconfirmed records",
+          },
+          (Boolean(connector.where) || Number(connector.filtered_records) > 0) && {
+            label: "Filtered out",
+            value: count(connector.filtered_records ?? 0),
+            detail: "did not match",
           },
           { label: "Checkpoint", value: ago(connector.checkpoint?.at) },
           { label: "Next run", value: ago(connector.next_run_at) },

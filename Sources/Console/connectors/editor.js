@@ -10,6 +10,7 @@ import { curlButton } from "../ui/copy.js";
 import { FieldError, field, form, showError, valuesOf } from "../ui/form.js";
 import { conditional, nameField, nameFrom, showSections, streamField } from "../ui/inputs.js";
 import { retained } from "../ui/resource.js";
+import { filterFields, filterFrom } from "../ui/sql.js";
 import { view } from "../ui/view.js";
 import { configurationEditor } from "./configuration.js";
 import { initialValue, resolve } from "./json-schema.js";
@@ -26,6 +27,8 @@ const SETTINGS = /** @type {const} */ ([
   "schedule",
   "streams",
   "stream",
+  "where",
+  "select",
   "mode",
   "target",
   "namespace",
@@ -44,6 +47,10 @@ function destinationFields({ spec }, stored) {
   const supported = spec.supported_destination_sync_modes;
   return [
     streamField({ name: "stream", label: "Stream to export", value: stored?.stream, required: true }),
+    filterFields(stored ?? {}, {
+      where: "A changed filter applies from the last checkpoint on.",
+      select: "The target's columns and the primary key refer to these fields.",
+    }),
     h(
       "div",
       { class: "columns" },
@@ -80,6 +87,7 @@ function destinationFrom(values, stored) {
   const stream = values.stream.trim();
   return {
     stream,
+    ...filterFrom(values),
     mode: values.mode,
     target: values.target.trim() || stream,
     namespace: values.namespace.trim() || undefined,

@@ -21,6 +21,8 @@ import { badge } from "../ui/basics.js";
  * @property {string} schedule
  * @property {SourceStream[]} [streams]
  * @property {string} [stream]
+ * @property {string} [where]
+ * @property {string} [select]
  * @property {string} [mode]
  * @property {string} [target]
  * @property {string | null} [namespace]
@@ -36,6 +38,7 @@ import { badge } from "../ui/basics.js";
  * @property {string} bytes
  * @property {string} bad_lines
  * @property {string} [ignored_records]
+ * @property {string} [filtered_records]
  * @property {string} [repaired_records]
  * @property {string | null} lag
  * @property {string} guarantee

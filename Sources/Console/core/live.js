@@ -70,7 +70,7 @@ export async function follow(request, signal, { onEvent, onState }) {
  * Yields the complete events of a response body until it ends or breaks.
  * @param {ReadableStream<Uint8Array>} body
  */
-async function* events(body) {
+export async function* events(body) {
   const reader = body.getReader();
   const decoder = new TextDecoder();
   let pending = "";

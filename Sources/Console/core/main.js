@@ -90,7 +90,7 @@ async function render() {
   const title = phase === "ready" ? [route.name, PAGES.find(({ id }) => id === route.page)?.title] : ["Sign in"];
   document.title = [...title, "Millrace"].filter(Boolean).join(" · ");
   if (renderedPath === location.pathname) {
-    const same = [...main.querySelectorAll("a, button, input, select")].find(
+    const same = [...main.querySelectorAll("a, button, input, select, textarea")].find(
       control => focusName(control) === focusedName,
     );
     if (same instanceof HTMLElement) same.focus({ preventScroll: true });

@@ -15,6 +15,7 @@ import { applyTheme, toggleTheme } from "./theme.js";
 export const PAGES = [
   { id: "overview", title: "Overview", needs: [] },
   { id: "streams", title: "Streams", needs: ["streams:read", "streams:append", "streams:manage"] },
+  { id: "sql", title: "SQL", needs: ["sql:run"] },
   { id: "subscriptions", title: "Subscriptions", needs: ["subscriptions:consume", "subscriptions:manage"] },
   { id: "connectors", title: "Connectors", needs: ["connectors:admin"] },
   { id: "cluster", title: "Cluster", needs: ["cluster:admin"] },

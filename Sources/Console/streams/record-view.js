@@ -3,7 +3,7 @@ import { path } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { bytes, count, fullTime } from "../core/format.js";
 import { href } from "../core/router.js";
-import { badge, button, facts } from "../ui/basics.js";
+import { badge, button, download, facts } from "../ui/basics.js";
 import { copyButton, curlButton } from "../ui/copy.js";
 import { cut, jsonView, textView } from "../ui/json-view.js";
 
@@ -68,14 +68,6 @@ export function valuePreview({ value, value_text: text, value_base64: base64 = "
   return [!value && [badge(cut(type.split(";")[0], 40)), " "], h("span", { class: "mono" }, start, isCut && "…")];
 }
 
-/** @param {Uint8Array} data @param {string} fileName */
-function download(data, fileName) {
-  // The record's own content type could make the browser run it as a page of this origin.
-  const url = URL.createObjectURL(new Blob([data], { type: "application/octet-stream" }));
-  h("a", { href: url, download: fileName }).click();
-  setTimeout(() => URL.revokeObjectURL(url), 60_000);
-}
-
 /**
  * A record's metadata and whole value.
  * @param {string} stream
@@ -114,7 +106,7 @@ export function recordDetails(stream, record) {
         copyButton(text === null ? "Copy as base64" : "Copy value", text ?? record.value_base64 ?? "", quiet),
         button(
           "Download",
-          () => download(data, `${stream}-${shard}-${offset}.${value ? "json" : text === null ? "bin" : "txt"}`),
+          () => download([data], `${stream}-${shard}-${offset}.${value ? "json" : text === null ? "bin" : "txt"}`),
           { ...quiet, icon: "download" },
         ),
         copyButton("Copy link", location.origin + link, { ...quiet, icon: "link" }),

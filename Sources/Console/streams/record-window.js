@@ -2,19 +2,31 @@
 import { ApiError, call, path } from "../core/api.js";
 import { childController, sleep, whenActive } from "../core/connection.js";
 import { follow } from "../core/live.js";
+import { FilterReport } from "./filter-report.js";
 
 /** @typedef {import("./record-view.js").StoredRecord} StoredRecord */
-/** @typedef {{records: StoredRecord[], older: string, newer: string, has_older: boolean, has_newer: boolean}} Page */
-/** @typedef {{stream: string, shard: string | null, key: string | null}} Selection */
+/**
+ * @typedef {object} Page
+ * @property {StoredRecord[]} records
+ * @property {import("./filter-report.js").SkippedRecord[]} [skipped]
+ * @property {string[]} [warnings]
+ * @property {string} scanned_records
+ * @property {string} remaining_records
+ * @property {string} older
+ * @property {string} newer
+ * @property {boolean} has_older
+ * @property {boolean} has_newer
+ */
+/** @typedef {{stream: string} & Record<"shard" | "key" | "where" | "select", string | null>} Selection */
 
 export const PAGE_SIZE = 50;
 export const ROWS_MAX = 200;
 const CHARACTERS_MAX = 8_000_000;
+/** A page of large records is complete at this size. */
+const SCAN_CHARACTERS_MAX = 500_000;
 /** Above either rate, following every record would burden the server and the browser, and no user could read them. */
 const LIVE_RECORDS_PER_SECOND_MAX = 300;
 const LIVE_CHARACTERS_PER_SECOND_MAX = 2_000_000;
-/** A request with a key scans a limited range, so one page may need several. */
-const SCANS_PER_PAGE_MAX = 10;
 
 /** @param {StoredRecord[]} records */
 function characters(records) {
@@ -23,21 +35,21 @@ function characters(records) {
 
 /**
  * Identifies a record within its stream.
- * @param {StoredRecord} record
+ * @param {{shard: number, offset: string}} record
  */
 export function recordID({ shard, offset }) {
   return `${shard}/${offset}`;
 }
 
 /** @param {Selection} selection @param {import("../core/api.js").Query} position */
-export function browseRequest({ stream, shard, key }, position) {
-  return { path: path`/v1/streams/${stream}/records:browse`, query: { shard, key, ...position } };
+export function browseRequest({ stream, ...filters }, position) {
+  return { path: path`/v1/streams/${stream}/records:browse`, query: { ...filters, ...position } };
 }
 
 /** @param {Selection} selection @param {import("../core/api.js").Query} position */
-export function liveRequest({ stream, shard, key }, position) {
+export function liveRequest({ stream, shard, ...filters }, position) {
   const address = shard ? path`/v1/streams/${stream}/shards/${shard}/records` : path`/v1/streams/${stream}/records`;
-  return { path: address, query: { key, ...position, live: "sse" } };
+  return { path: address, query: { ...filters, ...position, live: "sse" } };
 }
 
 /**
@@ -48,26 +60,9 @@ export function liveRequest({ stream, shard, key }, position) {
  * @returns {Promise<Page>}
  */
 export async function loadPage(selection, position, signal) {
-  const { direction, limit } = position;
-  const isBackward = direction === "backward";
   /** @type {Page} */
   const page = await call(browseRequest(selection, position), signal);
-  const isShort = () =>
-    page.records.length < limit && characters(page.records) < 500_000 && (isBackward ? page.has_older : page.has_newer);
-  for (let scans = 1; selection.key && scans < SCANS_PER_PAGE_MAX && isShort(); scans += 1) {
-    const cursor = isBackward ? page.older : page.newer;
-    /** @type {Page} */
-    const more = await call(
-      browseRequest(selection, { direction, cursor, limit: limit - page.records.length }),
-      signal,
-    );
-    page.records.push(...more.records);
-    Object.assign(
-      page,
-      isBackward ? { older: more.older, has_older: more.has_older } : { newer: more.newer, has_newer: more.has_newer },
-    );
-  }
-  if (isBackward) page.records.reverse();
+  if (position.direction === "backward") page.records.reverse();
   return page;
 }
 
@@ -76,16 +71,20 @@ export async function loadPage(selection, position, signal) {
  * Paging from either cursor therefore misses nothing. Sampling keeps this true by replacing the whole window.
  */
 export class RecordWindow {
-  /** @type {"history" | "connecting" | "live" | "reconnecting" | "sampling" | "paused" | "ended"} */
+  /** @type {"history" | "scanning" | "connecting" | "live" | "reconnecting" | "sampling" | "paused" | "ended"} */
   state = "history";
   /** The number of records that were trimmed before the window could receive them. */
   trimmed = 0n;
   /**
-   * The error that ended the following.
+   * The error that ended the scan or the following.
    * @type {unknown}
    */
   failure = null;
   hasOlder = false;
+  hasNewer = false;
+  report = new FilterReport();
+  /** The numbers of records that `scan` has passed and has not reached, and whether it ended before the page was full. */
+  progress = { scanned: 0n, remaining: 0n, wasStopped: false };
   newer = "";
   /**
    * Oldest first. Each chunk has the cursor before its first record.
@@ -93,6 +92,7 @@ export class RecordWindow {
    */
   #chunks = [];
   #following = new AbortController();
+  #scanning = new AbortController();
   #selection;
   #signal;
   #onChange;
@@ -108,6 +108,7 @@ export class RecordWindow {
     this.#signal = signal;
     this.#onChange = onChange;
     this.#show(page);
+    this.#count(page);
   }
 
   get records() {
@@ -119,7 +120,48 @@ export class RecordWindow {
   }
 
   get isFollowing() {
-    return !["history", "paused", "ended"].includes(this.state);
+    return !["history", "scanning", "paused", "ended"].includes(this.state);
+  }
+
+  /**
+   * Loads more until the window has `limit` records or reaches an end of the stream. One request scans a limited range,
+   * so a selective filter can need many. Must be called before following.
+   * @param {{direction: string, limit: number}} position
+   */
+  async scan({ direction, limit }) {
+    const { signal } = (this.#scanning = childController(this.#signal));
+    const isBackward = direction === "backward";
+    const isShort = () =>
+      this.records.length < limit && characters(this.records) < SCAN_CHARACTERS_MAX && this.progress.remaining > 0n;
+    while (isShort() && !signal.aborted && !this.failure) {
+      this.#setState("scanning");
+      try {
+        const position = {
+          direction,
+          cursor: isBackward ? this.older : this.newer,
+          limit: limit - this.records.length,
+        };
+        const page = await loadPage(this.#selection, position, signal);
+        const { records, older, newer, hasOlder, hasNewer } = this;
+        this.#show(
+          isBackward
+            ? { ...page, records: [...page.records, ...records], newer, has_newer: hasNewer }
+            : { ...page, records: [...records, ...page.records], older, has_older: hasOlder },
+        );
+        this.#count(page);
+      } catch (error) {
+        if (error instanceof ApiError && error.isTransient && error.code !== "damaged") await sleep(1000, signal);
+        else if (!signal.aborted) this.failure = error;
+      }
+      await whenActive(signal);
+    }
+    this.progress.wasStopped = isShort();
+    this.#scanning.abort();
+    this.#setState("history");
+  }
+
+  stopScan() {
+    this.#scanning.abort();
   }
 
   pause() {
@@ -147,8 +189,15 @@ export class RecordWindow {
   }
 
   /** @param {Page} page */
-  #show({ records, older, newer, has_older: hasOlder }) {
-    [this.#chunks, this.newer, this.hasOlder] = [[{ records, older }], newer, hasOlder];
+  #show({ records, older, newer, has_older: hasOlder, has_newer: hasNewer }) {
+    [this.#chunks, this.newer, this.hasOlder, this.hasNewer] = [[{ records, older }], newer, hasOlder, hasNewer];
+  }
+
+  /** @param {Page} page */
+  #count(page) {
+    this.report.addPage(page);
+    this.progress.scanned += BigInt(page.scanned_records);
+    this.progress.remaining = BigInt(page.remaining_records);
   }
 
   /** @param {StoredRecord[]} records */
@@ -169,15 +218,18 @@ export class RecordWindow {
     await follow(liveRequest(this.#selection, { cursor: this.newer, batch: true }), reading.signal, {
       onState: state => this.#setState(state),
       onEvent: (name, data, id) => {
-        if (name === "batch") {
+        if (name === "batch" || name === "skipped") {
           if (performance.now() - second.start > 1000) second = { start: performance.now(), records: 0, characters: 0 };
-          second.records += data.length;
-          second.characters += characters(data);
+          const records = name === "batch" ? data : [];
+          second.records += records.length || 1;
+          second.characters += characters(records);
           const isTooFast =
             second.records > LIVE_RECORDS_PER_SECOND_MAX || second.characters > LIVE_CHARACTERS_PER_SECOND_MAX;
-          if (isTooFast || data.length > ROWS_MAX) return reading.abort();
-          this.#add(data);
+          if (isTooFast || records.length > ROWS_MAX) return reading.abort();
+          if (name === "batch") this.#add(records);
+          else this.report.skip(data);
         }
+        if (name === "warning") this.report.warn(data.message);
         if (name === "gap") this.trimmed += BigInt(data.to) - BigInt(data.from);
         if (id && name !== "end") this.newer = id;
         this.#onChange();
@@ -193,14 +245,18 @@ export class RecordWindow {
    * @param {AbortSignal} signal
    */
   async #sample(signal) {
+    let known = new Set(this.records.map(recordID));
     while (!signal.aborted) {
       try {
         const page = await loadPage(this.#selection, { direction: "backward", limit: PAGE_SIZE }, signal);
         if (signal.aborted) return;
-        const known = new Set(this.records.map(recordID));
+        const { records, skipped = [] } = page;
+        const ids = [...records, ...skipped].map(recordID);
+        for (const record of skipped) if (!known.has(recordID(record))) this.report.skip(record);
         this.#show(page);
         this.#setState("sampling");
-        if (page.records.length === 0 || page.records.some(record => known.has(recordID(record)))) return;
+        if (ids.length === 0 || ids.some(id => known.has(id))) return;
+        known = new Set(ids);
       } catch (error) {
         if (!(error instanceof ApiError && error.isTransient)) throw error;
         this.#setState("reconnecting");

@@ -1,31 +1,31 @@
 // The Records tab: filters, a page of records that follows the stream at its tail, and links to the other pages.
-import { path } from "../core/api.js";
+import { ApiError, path } from "../core/api.js";
 import { curl } from "../core/curl.js";
 import { h } from "../core/dom.js";
-import { localTime, plural } from "../core/format.js";
-import { href, navigate, withQuery } from "../core/router.js";
-import { can, serverNow } from "../core/session.js";
+import { count, localTime, plural } from "../core/format.js";
+import { href, withQuery } from "../core/router.js";
+import { can } from "../core/session.js";
 import { badge, button, emptyState, notice } from "../ui/basics.js";
 import { codeBlock, curlButton } from "../ui/copy.js";
-import { FieldError, field, form } from "../ui/form.js";
+import { showError } from "../ui/form.js";
 import { icon } from "../ui/icon.js";
 import { cut } from "../ui/json-view.js";
+import { scanProgress } from "../ui/sql.js";
 import { table } from "../ui/table.js";
 import { view } from "../ui/view.js";
-import { offsetField, readOffset, readTime, showFieldsFor, timeField } from "./position.js";
+import { SHARDS_TOGETHER_MAX, filterForm } from "./filter-form.js";
 import { recordDetails, valuePreview } from "./record-view.js";
 import { PAGE_SIZE, ROWS_MAX, RecordWindow, browseRequest, liveRequest, loadPage, recordID } from "./record-window.js";
 
 /** @typedef {import("./stream-table.js").Stream} Stream */
 /** @typedef {import("./record-window.js").Selection} Selection */
 
-/** The server reads at most this many shards in one request. */
-const SHARDS_TOGETHER_MAX = 64;
 const REDRAW_INTERVAL_MS = 150;
 
 /** @type {Record<RecordWindow["state"], [string, import("../ui/basics.js").Tone]>} */
 const STATES = {
   history: ["History", "neutral"],
+  scanning: ["Searching", "info"],
   connecting: ["Connecting", "neutral"],
   live: ["Live", "good"],
   reconnecting: ["Reconnecting", "warn"],
@@ -55,75 +55,18 @@ function positionOf(query) {
   return { position, isOldestFirst: isOldestFirst || query.get("order") === "oldest" };
 }
 
-/**
- * The form above the records. Further filters belong here and in `Selection`.
- * @param {Stream} stream
- * @param {Selection} selection
- * @param {string} from
- */
-function filters(stream, { shard, key }, from) {
-  const start = from === "earliest" ? from : from.startsWith("@") ? "time" : /^\d+$/.test(from) ? "offset" : "latest";
-  const fields = {
-    time: timeField("Time", (start === "time" && Date.parse(from.slice(1))) || serverNow() - 3_600_000),
-    offset: offsetField("Offset", start === "offset" ? from : ""),
-  };
-  showFieldsFor(start, fields);
-  const shards = Array.from({ length: stream.shards }, (_, index) => String(index));
-  return h(
-    "div",
-    { class: "record-filters" },
-    form({
-      submitLabel: "Apply",
-      body: [
-        field({ label: "Key", name: "key", value: key, placeholder: "Any key" }),
-        stream.shards > 1 &&
-          field({
-            label: "Shard",
-            name: "shard",
-            value: shard,
-            options: stream.shards > SHARDS_TOGETHER_MAX ? shards : [["", "All shards"], ...shards],
-          }),
-        field({
-          label: "Start at",
-          name: "start",
-          value: start,
-          options: [
-            ["latest", "Latest"],
-            ["earliest", "Earliest"],
-            ["time", "A time"],
-            ["offset", "An offset"],
-          ],
-          attributes: { onchange: event => showFieldsFor(event.target.value, fields) },
-        }),
-        fields.time,
-        fields.offset,
-      ],
-      submit(values) {
-        if (values.start === "offset" && values.shard === "")
-          throw new FieldError("shard", "Choose the shard of this offset.");
-        const position =
-          values.start === "time" ? readTime(values) : values.start === "offset" ? readOffset(values) : values.start;
-        navigate(
-          href("streams", stream.name, {
-            key: values.key,
-            shard: values.shard,
-            from: position === "latest" ? null : position,
-          }),
-        );
-      },
-    }),
-  );
-}
-
 /** @param {Selection} selection @param {RecordWindow} shown */
-function noRecordsState({ stream, shard, key }, shown) {
+function noRecordsState({ stream, shard, key, where, select }, shown) {
   const waiting = shown.isFollowing ? " New records appear here as they arrive." : "";
-  if (key) {
+  if (shown.state === "scanning") return null;
+  if (key || where || (select && shown.progress.scanned > 0n)) {
     const text =
       shown.hasOlder || !shown.isFollowing
-        ? "The part of the stream that was searched has no record with this key. Select Older or Newer to search further."
-        : "The key must match exactly.";
-    return emptyState("No records with this key", text + waiting);
+        ? "The part of the stream that was searched has no match. Select Older or Newer to search further."
+        : where || select
+          ? `The search covered ${plural(shown.progress.scanned, "record")}.`
+          : "The key must match exactly.";
+    return emptyState(where || select ? "No matching records" : "No records with this key", text + waiting);
   }
   if (shown.hasOlder || shown.state === "history")
     return emptyState("No records at this position", `Use the links above to see other records.${waiting}`);
@@ -136,23 +79,20 @@ function noRecordsState({ stream, shard, key }, shown) {
 }
 
 /** @param {Selection} selection @param {RecordWindow} shown @param {boolean} isOldestFirst */
-function pageLinks({ stream, shard, key }, shown, isOldestFirst) {
+function pageLinks({ stream, ...filters }, shown, isOldestFirst) {
   /** @param {string} direction @param {string} cursor */
   const link = (direction, cursor) =>
     withQuery({ from: null, open: null, cursor, direction, order: isOldestFirst ? "oldest" : null });
   return h(
     "nav",
     { class: "actions", "aria-label": "Pages" },
-    button("Earliest", href("streams", stream, { shard, key, from: "earliest" }), {
+    button("Earliest", href("streams", stream, { ...filters, from: "earliest" }), {
       small: true,
       disabled: !shown.hasOlder,
     }),
     button("Older", link("backward", shown.older), { small: true, icon: "left", disabled: !shown.hasOlder }),
     button(["Newer", icon("right")], link("forward", shown.newer), { small: true, disabled: shown.isFollowing }),
-    button("Latest", href("streams", stream, { shard, key }), {
-      small: true,
-      disabled: shown.isFollowing && !isOldestFirst,
-    }),
+    button("Latest", href("streams", stream, filters), { small: true, disabled: shown.isFollowing && !isOldestFirst }),
   );
 }
 
@@ -164,15 +104,31 @@ function pageLinks({ stream, shard, key }, shown, isOldestFirst) {
  */
 export function recordsTab(stream, query, signal, onEnd) {
   const isWide = stream.shards > SHARDS_TOGETHER_MAX;
-  const selection = { stream: stream.name, shard: query.get("shard") || (isWide ? "0" : null), key: query.get("key") };
+  const selection = {
+    stream: stream.name,
+    shard: query.get("shard") || (isWide ? "0" : null),
+    key: query.get("key"),
+    where: query.get("where"),
+    select: query.get("select"),
+  };
+  const filters = filterForm(stream, selection, query.get("from") ?? "");
   const { position, isOldestFirst } = positionOf(query);
   /** @type {Set<string>} */
   const expanded = new Set();
   let redrawTimer = 0;
 
-  /** @param {AbortSignal} loading */
+  /**
+   * Returns null if the filter is rejected, which the form then shows.
+   * @param {AbortSignal} loading
+   */
   async function load(loading) {
-    const page = await loadPage(selection, position, loading);
+    const page = await loadPage(selection, position, loading).catch(error => {
+      const subject = error instanceof ApiError && (error.problem.clause ?? error.problem.parameter);
+      if (subject !== "where" && subject !== "select") throw error;
+      showError(filters, error, { where: selection.where ?? "", select: selection.select ?? "" });
+      return null;
+    });
+    if (!page) return null;
     /** @type {RecordWindow} */
     const shown = new RecordWindow(selection, page, loading, () => {
       if (shown.state === "ended") onEnd();
@@ -182,17 +138,63 @@ export function recordsTab(stream, query, signal, onEnd) {
         list.redraw();
       }, REDRAW_INTERVAL_MS);
     });
-    const isOpen = query.has("open") && page.records.length > 0;
-    if (isOpen) expanded.add(recordID(page.records[0]));
-    // The latest page of a busy stream already has newer records when it arrives.
-    const isAtTail = !page.has_newer || !(position.cursor || position.from);
-    if (isAtTail && isOpen) shown.pause();
-    else if (isAtTail) shown.resume();
+    if (query.has("open") && page.records.length > 0) expanded.add(recordID(page.records[0]));
+    start(shown, loading);
     return shown;
+  }
+
+  /**
+   * Fills the page, and then follows the stream if the page reaches its tail.
+   * @param {RecordWindow} shown
+   * @param {AbortSignal} loading
+   */
+  async function start(shown, loading) {
+    if (selection.key || selection.where || selection.select) await shown.scan(position);
+    // The latest page of a busy stream already has newer records when it arrives.
+    const isAtTail = !shown.hasNewer || !(position.cursor || position.from);
+    if (!isAtTail || shown.failure || loading.aborted) return;
+    if (expanded.size > 0) shown.pause();
+    else shown.resume();
+  }
+
+  /** @param {RecordWindow} shown */
+  function scanState(shown) {
+    const { scanned, remaining, wasStopped } = shown.progress;
+    if (shown.state === "scanning")
+      return scanProgress(
+        scanned,
+        remaining,
+        button("Stop", () => shown.stopScan(), { small: true }),
+      );
+    return (
+      wasStopped &&
+      notice(
+        "info",
+        `The search stopped after ${plural(scanned, "record")}, with ${count(remaining)} left. Select ${position.direction === "backward" ? "Older" : "Newer"} to continue it.`,
+      )
+    );
+  }
+
+  /** @param {import("./record-view.js").StoredRecord} record */
+  function details(record) {
+    const whole = href("streams", stream.name, { shard: record.shard, from: record.offset, open: true });
+    return h(
+      "div",
+      { class: "stack" },
+      selection.select &&
+        h(
+          "p",
+          { class: "muted" },
+          "This value is the result of Select. ",
+          h("a", { href: whole }, "Show the stored record"),
+        ),
+      recordDetails(stream.name, record),
+    );
   }
 
   /** @param {RecordWindow} shown */
   function controls(shown) {
+    const hasToggle = shown.state !== "history" && shown.state !== "scanning";
     const toggle = () => {
       expanded.clear();
       if (shown.isFollowing) shown.pause();
@@ -201,7 +203,7 @@ export function recordsTab(stream, query, signal, onEnd) {
     };
     const request = () => {
       if (shown.isFollowing) return liveRequest(selection, { cursor: shown.older });
-      if (shown.state === "history") return browseRequest(selection, position);
+      if (!hasToggle) return browseRequest(selection, position);
       return browseRequest(selection, { cursor: shown.newer, limit: shown.records.length || null });
     };
     return h(
@@ -211,7 +213,7 @@ export function recordsTab(stream, query, signal, onEnd) {
         "div",
         { class: "row" },
         h("span", { role: "status", class: "record-state" }, badge(...STATES[shown.state])),
-        shown.state !== "history" &&
+        hasToggle &&
           button(shown.isFollowing ? "Pause" : "Resume", toggle, {
             small: true,
             icon: shown.isFollowing ? "pause" : "play",
@@ -257,7 +259,7 @@ export function recordsTab(stream, query, signal, onEnd) {
       expand: {
         isOpen: record => expanded.has(recordID(record)),
         label: record => `Record ${record.offset} of shard ${record.shard}`,
-        render: record => recordDetails(stream.name, record),
+        render: details,
         toggle(record) {
           if (!expanded.delete(recordID(record))) expanded.add(recordID(record));
           // New records would push the open one off the screen.
@@ -273,22 +275,34 @@ export function recordsTab(stream, query, signal, onEnd) {
     everyMs: 0,
     load,
     /** @returns {import("../core/dom.js").Child} */
-    render: shown => [
-      controls(shown),
-      shown.state === "sampling" &&
-        notice(
-          "warn",
-          `Records arrive too fast to show them all. This is a sample: the newest ${PAGE_SIZE}, once per second. ` +
-            "Pause to page through every record.",
-        ),
-      shown.trimmed > 0n &&
-        notice("warn", `${plural(shown.trimmed, "record")} could not be shown, because the stream was trimmed first.`),
-      shown.failure instanceof Error && notice("bad", `Following has stopped. ${shown.failure.message}`),
-      shown.records.length ? recordTable(shown) : noRecordsState(selection, shown),
-    ],
+    render: shown =>
+      !shown
+        ? emptyState("The filter was rejected", "Correct it, and then select Apply.")
+        : [
+            controls(shown),
+            scanState(shown),
+            shown.report.render(stream.name),
+            shown.state === "sampling" &&
+              notice(
+                "warn",
+                `Records arrive too fast to show them all. This is a sample: the newest ${PAGE_SIZE}, once per second. ` +
+                  "Pause to page through every record.",
+              ),
+            shown.trimmed > 0n &&
+              notice(
+                "warn",
+                `${plural(shown.trimmed, "record")} could not be shown, because the stream was trimmed first.`,
+              ),
+            shown.failure instanceof Error &&
+              notice(
+                "bad",
+                `${shown.state === "history" ? "The search" : "Following"} has stopped. ${shown.failure.message}`,
+              ),
+            shown.records.length ? recordTable(shown) : noRecordsState(selection, shown),
+          ],
   });
   return [
-    filters(stream, selection, query.get("from") ?? ""),
+    h("div", { class: "record-filters" }, filters),
     isWide &&
       notice(
         "info",

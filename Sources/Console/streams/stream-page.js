@@ -44,6 +44,11 @@ export function streamPage({ name, query, signal }) {
         title: name,
         parent: { title: "Streams", href: href("streams") },
         actions: stream && [
+          canOpen("sql") &&
+            can("streams:read", name) &&
+            button("Query", href("sql", "", { stream: name, where: query.get("where"), select: query.get("select") }), {
+              icon: "sql",
+            }),
           manageButtons(
             name,
             () => navigate(),

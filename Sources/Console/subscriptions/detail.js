@@ -67,11 +67,15 @@ function warnings(subscription) {
 }
 
 /** @param {Subscription} subscription */
-function headline({ status, delivery, max_in_flight: limit }) {
+function headline({ status, delivery, where, max_in_flight: limit }) {
   return (
     status &&
     stats([
-      { label: "Lag", value: count(status.backlog.records), detail: "unsettled records" },
+      {
+        label: "Lag",
+        value: count(status.backlog.records),
+        detail: where ? "records, before the filter" : "unsettled records",
+      },
       {
         label: "Time lag",
         value: status.backlog.oldest_age ? duration(status.backlog.oldest_age) : "–",
@@ -83,6 +87,11 @@ function headline({ status, delivery, max_in_flight: limit }) {
         label: "Acknowledged",
         value: count(status.counts.acked),
         detail: plural(status.counts.redeliveries, "redelivery", "redeliveries"),
+      },
+      (Boolean(where) || Number(status.counts.filtered) > 0) && {
+        label: "Filtered out",
+        value: count(status.counts.filtered),
+        detail: "did not match",
       },
       {
         label: "Dead letters",

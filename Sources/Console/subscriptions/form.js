@@ -17,6 +17,7 @@ import {
   timeFrom,
 } from "../ui/inputs.js";
 import { pairsField } from "../ui/pairs.js";
+import { filterFields, filterFrom } from "../ui/sql.js";
 import { pathOf } from "./model.js";
 import { showSigningSecret } from "./webhook.js";
 
@@ -29,6 +30,8 @@ import { showSigningSecret } from "./webhook.js";
  */
 const DEFAULTS = {
   type: "pull",
+  where: "",
+  select: "",
   dead_letter: "",
   max_in_flight: "1000",
   ack_deadline: "30s",
@@ -72,6 +75,7 @@ function settingsFrom(values, readHeaders) {
   const integer = (/** @type {string} */ key) => integerFrom(values, key) ?? Number(DEFAULTS[key]);
   const delays = (/** @type {string} */ key) => values[key].split(/[\s,]+/).filter(Boolean);
   const common = {
+    ...filterFrom(values),
     max_in_flight: integer("max_in_flight"),
     dead_letter: text("dead_letter") ? { stream: text("dead_letter") } : null,
   };
@@ -139,6 +143,10 @@ function settingsFields(values, headers) {
         ),
       ),
     ),
+    filterFields(values, {
+      where: "Records that do not match are skipped permanently, unless you seek back.",
+      select: "Replaces each delivered value with these fields.",
+    }),
     streamField({
       name: "dead_letter",
       label: "Dead-letter stream",
@@ -271,7 +279,7 @@ export function editSubscription(subscription, etag, refresh) {
             settingsFrom(initial, () => subscription.delivery.headers ?? {}),
             settings,
           )
-        : settings;
+        : { ...settings, where: settings.where ?? null, select: settings.select ?? null };
       if (patch.delivery?.batch === null) delete patch.delivery.batch;
       return { method: "PATCH", path: pathOf(subscription), headers: { "If-Match": etag }, body: patch };
     },

@@ -21,7 +21,7 @@ import { badge } from "../ui/basics.js";
  * @property {number} in_flight
  * @property {number} consumers
  * @property {{reason: string, detail: string} | null} blocked_by
- * @property {Record<"acked" | "redeliveries" | "dead_letters" | "dropped" | "missed", string>} counts
+ * @property {Record<"acked" | "redeliveries" | "dead_letters" | "dropped" | "missed" | "filtered", string>} counts
  * @property {{shard: number, floor: string, tail: string, settled_above: string}[]} shards
  * @property {{shard: number, from: string, to: string}[]} gaps
  * @property {{left: string}[]} replays
@@ -31,6 +31,8 @@ import { badge } from "../ui/basics.js";
  * @property {string} name
  * @property {string} stream
  * @property {string} start
+ * @property {string} [where]
+ * @property {string} [select]
  * @property {"key" | "shard" | "none"} ordering
  * @property {"active" | "paused" | "disabled" | "stream_replaced"} state
  * @property {{reason: string, at: string}} [disabled]

@@ -2,6 +2,7 @@
 import { h } from "../core/dom.js";
 import { ago, count, plural } from "../core/format.js";
 import { badge, button, facts, section } from "../ui/basics.js";
+import { filterFacts } from "../ui/sql.js";
 import { table } from "../ui/table.js";
 import { canManage, streamLink } from "./model.js";
 import { rotateSecret, sendTest } from "./webhook.js";
@@ -63,6 +64,7 @@ function settings({ delivery, ordering, start, dead_letter: deadLetter, ...rest 
       "div",
       { class: "card" },
       facts([
+        ...filterFacts(rest),
         ["Ordering", ordering === "none" ? "None" : `By ${ordering}`],
         [
           "Started at",

@@ -242,3 +242,15 @@ export function toast(message, tone = "good") {
   if (region && region.children.length > 3) region.firstChild?.remove();
   if (tone !== "bad") setTimeout(() => element.remove(), 6000);
 }
+
+/**
+ * Saves data as a file.
+ * @param {BlobPart[]} parts
+ * @param {string} fileName
+ */
+export function download(parts, fileName) {
+  // The data's own content type could make the browser run it as a page of this origin.
+  const url = URL.createObjectURL(new Blob(parts, { type: "application/octet-stream" }));
+  h("a", { href: url, download: fileName }).click();
+  setTimeout(() => URL.revokeObjectURL(url), 60_000);
+}

@@ -9,17 +9,19 @@ import { localTime } from "../core/format.js";
  * @param {(number | null)[]} values
  * @param {(index: number) => number} x
  * @param {number} top
+ * @param {number} bottom
  */
-function outlines(values, x, top) {
+function outlines(values, x, top, bottom = 0) {
+  const y = (/** @type {number} */ value) => ((100 * (top - value)) / (top - bottom)).toFixed(2);
   /** @type {[string, string][][]} */
   const runs = [[]];
   values.forEach((value, index) => {
     if (value === null) runs.push([]);
-    else runs[runs.length - 1].push([x(index).toFixed(2), (100 - (100 * value) / top).toFixed(2)]);
+    else runs[runs.length - 1].push([x(index).toFixed(2), y(value)]);
   });
   const drawn = runs.filter(run => run.length > 0);
   return [
-    svg("path", { class: "area", d: drawn.map(run => `M${run[0][0]},100L${run.join("L")}V100Z`).join("") }),
+    svg("path", { class: "area", d: drawn.map(run => `M${run[0][0]},${y(0)}L${run.join("L")}V${y(0)}Z`).join("") }),
     svg("path", { class: "line", d: drawn.map(run => `M${run[0]}L${run.join("L")}`).join("") }),
   ];
 }
@@ -44,23 +46,28 @@ export function sparkline(values, slots = 30) {
  * Returns a round number that is at least `value`.
  * @param {number} value
  * @param {number} base 1000, or 1024 for sizes.
+ * @param {number} smallest Smaller values are treated like this one.
  */
-function axisTop(value, base) {
-  const unit = base ** Math.floor(Math.log(Math.max(value, 1)) / Math.log(base));
+function axisTop(value, base, smallest) {
+  const unit = base ** Math.floor(Math.log(Math.max(value || 1, smallest)) / Math.log(base));
   return unit * ([2, 4, 6, 10, 20, 40, 60, 100, 200, 400, 600].find(step => step * unit >= value) ?? base);
 }
 
 /**
  * A line chart of one or two series. The legend shows the latest values, or those at the pointer or arrow keys.
  * @param {{title: string, times: number[], series: Series[], format: (value: number) => string, base?: number, note?:
- *   string}} options `times` are milliseconds since 1970, in ascending order.
+ *   string, smallest?: number, label?: (index: number) => string}} options `times` are milliseconds since 1970, or
+ *   other numbers that `label` describes, in ascending order. The axis does not zoom in on values below `smallest`.
  */
-export function chart({ title, times, series, format, base = 1000, note }) {
+export function chart({ title, times, series, format, base = 1000, note, smallest = 1, label }) {
   const last = times.length - 1;
-  const top = axisTop(Math.max(0, ...series.flatMap(({ values }) => values.map(value => value ?? 0))), base);
+  const all = series.flatMap(({ values }) => values.map(value => value ?? 0));
+  const [low, high] = [Math.min(0, ...all), Math.max(0, ...all)];
+  const bottom = low < 0 ? -axisTop(-low, base, smallest) : 0;
+  const top = low < 0 && high === 0 ? 0 : axisTop(high, base, smallest);
   const x = (/** @type {number} */ index) =>
     last > 0 ? (100 * (times[index] - times[0])) / (times[last] - times[0]) : 100;
-  const clock = (/** @type {number} */ index) => localTime(times[index]).slice(11, 19);
+  const clock = label ?? ((/** @type {number} */ index) => localTime(times[index]).slice(11, 19));
   const reading = (/** @type {number | null | undefined} */ value) => (typeof value === "number" ? format(value) : "–");
   const legend = (/** @type {number} */ index) =>
     series.map(({ title: name, values }, number) =>
@@ -111,7 +118,7 @@ export function chart({ title, times, series, format, base = 1000, note }) {
           h(
             "div",
             { class: "y-axis", "aria-hidden": true },
-            [top, top / 2, 0].map(value => h("span", null, format(value))),
+            [top, (top + bottom) / 2, bottom].map(value => h("span", null, format(value))),
           ),
           h(
             "div",
@@ -119,7 +126,7 @@ export function chart({ title, times, series, format, base = 1000, note }) {
               class: "plot",
               tabindex: 0,
               role: "slider",
-              "aria-label": `${title} over time`,
+              "aria-label": label ? title : `${title} over time`,
               "aria-valuemin": 0,
               "aria-valuemax": last,
               "aria-valuenow": last,
@@ -134,7 +141,7 @@ export function chart({ title, times, series, format, base = 1000, note }) {
               { viewBox: "0 0 100 100", preserveAspectRatio: "none", "aria-hidden": true },
               svg("path", { class: "grid", d: "M0,0H100M0,50H100M0,100H100" }),
               series
-                .map(({ values }, number) => svg("g", { class: `series-${number}` }, outlines(values, x, top)))
+                .map(({ values }, number) => svg("g", { class: `series-${number}` }, outlines(values, x, top, bottom)))
                 .reverse(),
               svg("path", { class: "cursor", d: "" }),
             ),

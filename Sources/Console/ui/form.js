@@ -2,6 +2,7 @@
 import { ApiError } from "../core/api.js";
 import { h, replace, stateful, uniqueID } from "../core/dom.js";
 import { notice, withCode } from "./basics.js";
+import { locateError } from "./sql-error.js";
 
 /** @typedef {import("../core/dom.js").Child} Child */
 /** @typedef {Record<string, string>} Values The text of each named control. A checkbox is "on" or absent. */
@@ -100,9 +101,9 @@ function controlFor(element, error) {
   );
   if (error instanceof FieldError) return controls.find(({ name }) => name === error.fieldName);
   if (!(error instanceof ApiError)) return undefined;
-  const { pointer, parameter } = error.problem;
+  const { pointer, parameter, clause } = error.problem;
   if (typeof pointer !== "string")
-    return controls.find(({ name }) => name === (parameter ?? ("name" in error.problem ? "name" : null)));
+    return controls.find(({ name }) => name === (parameter ?? clause ?? ("name" in error.problem ? "name" : null)));
   return controls
     .filter(control => `${pointer}/`.startsWith(`${control.dataset.pointer}/`))
     .sort((a, b) => String(b.dataset.pointer).length - String(a.dataset.pointer).length)[0];
@@ -112,8 +113,9 @@ function controlFor(element, error) {
  * Shows an error at its field, or else above the buttons. Null clears all errors.
  * @param {HTMLFormElement} element
  * @param {unknown} error
+ * @param {Values} [submitted] The text that was sent, if the user may have edited a field since then.
  */
-export function showError(element, error) {
+export function showError(element, error, submitted = {}) {
   for (const message of element.querySelectorAll(".field-error, .form-error")) replace(message);
   for (const control of element.querySelectorAll("[aria-invalid]")) control.removeAttribute("aria-invalid");
   if (!error) return;
@@ -123,6 +125,12 @@ export function showError(element, error) {
   if (control && place) {
     // Next to its field, a message does not need to start with the field's JSON pointer.
     replace(place, withCode(text.replace(`${control.dataset.pointer}: `, "").replace(/^the /, "The ")));
+    if (error instanceof ApiError && error.problem.clause && error.problem.position !== undefined) {
+      const sql = submitted[control.name] ?? control.value;
+      const { index, message, excerpt } = locateError(text, Number(error.problem.position), sql);
+      replace(place, withCode(message), excerpt);
+      if (sql === control.value) control.setSelectionRange(index, index);
+    }
     control.addEventListener("input", () => showError(element, null), { once: true });
     control.setAttribute("aria-invalid", "true");
     control.closest("details")?.setAttribute("open", "");

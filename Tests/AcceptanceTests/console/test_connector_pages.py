@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import re
 import sqlite3
 import sys
 
@@ -98,10 +99,11 @@ def test_create_and_edit_a_source_with_a_generated_form(console, server):
 
 def test_operate_the_sqlite_destination(console, server, tmp_path):
     server.create("orders")
-    server.append_lines("orders", [{"id": 1, "total": 5}, {"id": 1, "total": 7}])
+    server.append_lines("orders", [{"id": 1, "total": 5}, {"id": 1, "total": 7}, {"id": 2, "total": 0}])
     page = console.open(server, "/console/connectors?new=destination-sqlite")
     control(console, "Database file").fill("relative.db")
     console.fill({"Name": "export", "Stream to export": "orders", "Mode": "append_dedup", "Primary key": "id"})
+    console.fill({"Where (SQL)": "total > 0"})
     console.screenshot("destination-create")
     console.click("Create and start")
     server.wait_for("export", lambda connector: connector["last_error"])
@@ -115,6 +117,8 @@ def test_operate_the_sqlite_destination(console, server, tmp_path):
     server.wait_for("export", lambda connector: connector["checkpoint"])
     with contextlib.closing(sqlite3.connect(tmp_path / "orders.db")) as database:
         assert database.execute("SELECT id, total FROM orders").fetchall() == [(1, 7)]
+    expect(page.locator(".stats > div", has_text="Filtered out")).to_contain_text(re.compile("out[1-9]"))
+    expect(page.locator(".facts")).to_contain_text("total > 0")
     console.click("State")
     expect(page.get_by_label("Checkpoint", exact=True)).to_contain_text("offsets")
     console.check_accessibility()

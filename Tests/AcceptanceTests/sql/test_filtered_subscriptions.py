@@ -201,6 +201,12 @@ def test_delivery_waits_while_no_worker_can_start(fresh):
         assert server.request("POST", "/v1/subscriptions/s:pull", {}, connection=connection).json["messages"] == []
         assert until(lambda: shown()["blocked_by"])["reason"] == "filter"
         assert shown()["backlog"]["records"] == "2"
+        [problem] = until(lambda: [
+            item for item in server.get("/v1/problems", connection=connection).json["items"]
+            if item["kind"] == "subscription_blocked"])
+        assert problem["resource"]["name"] == "s" and "SQL filter" in problem["message"]
+        [listed] = server.get("/v1/subscriptions?stats=true", connection=connection).json["items"]
+        assert listed["stats"]["blocked_by"] == "filter"
         resource.prlimit(server.process.pid, resource.RLIMIT_NOFILE, limits)
     assert numbers(drain(server, "s")) == [3]
     assert (status(server, "s")["blocked_by"], status(server, "s")["counts"]["dropped"]) == (None, "0")
