@@ -51,8 +51,9 @@ export default function sqlPage({ query, signal }) {
     placeholder: "SELECT country, sum(total) FROM orders GROUP BY country",
     hint: [
       "Ctrl+Enter runs the statement. Besides its JSON fields, a record has the columns ",
-      ["_key", "_time", "_shard", "_offset", "_headers"].map(name => [h("code", null, name), " "]),
-      "and ",
+      ["_key", "_time", "_shard", "_offset"].map(name => [h("code", null, name), ", "]),
+      h("code", null, "_headers"),
+      " and ",
       h("code", null, "_value"),
       ".",
     ],

@@ -49,7 +49,7 @@ function barChart(title, rows, column) {
             rx: 2,
           }),
         ),
-        h("span", { class: "truncate" }, text(row[column])),
+        h("span", null, text(row[column])),
       ]),
     ),
   );

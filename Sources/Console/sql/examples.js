@@ -19,7 +19,7 @@ export function examplesFor(stream, { where, select } = {}) {
     ["Latest records", `SELECT ${select || "*"}\n${from}\nORDER BY _time DESC\nLIMIT 100`],
     [
       "Records per minute",
-      `SELECT _time / 60000 * 60000 AS minute, count(*) AS records\n${from}\nGROUP BY 1\nORDER BY 1 DESC\nLIMIT 120`,
+      `SELECT strftime('%Y-%m-%d %H:%M', _time / 1000, 'unixepoch') AS minute_utc, count(*) AS records\n${from}\nGROUP BY 1\nORDER BY 1 DESC\nLIMIT 120`,
     ],
     ["Most frequent keys", `SELECT _key, count(*) AS records\n${from}\nGROUP BY 1\nORDER BY 2 DESC\nLIMIT 10`],
   ];

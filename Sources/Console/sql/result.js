@@ -31,7 +31,7 @@ function cellPreview(cell) {
   return h(
     "bdi",
     { class: typeof cell === "string" || !/^[[{]/.test(text) ? null : "mono" },
-    cut(text, CELL_LENGTH_MAX),
+    cut(text, CELL_LENGTH_MAX).replace(/\r?\n/g, "↵"),
     text.length > CELL_LENGTH_MAX && "…",
   );
 }

@@ -279,7 +279,7 @@ export function editSubscription(subscription, etag, refresh) {
             settingsFrom(initial, () => subscription.delivery.headers ?? {}),
             settings,
           )
-        : { ...settings, where: settings.where ?? null, select: settings.select ?? null };
+        : { ...settings, ...mergePatch(filterFrom(initial), filterFrom(values)) };
       if (patch.delivery?.batch === null) delete patch.delivery.batch;
       return { method: "PATCH", path: pathOf(subscription), headers: { "If-Match": etag }, body: patch };
     },

@@ -95,9 +95,9 @@ def test_run_statements_and_read_their_results(console, server, stream):
 
     console.click("Latest records")
     console.click("Run")
-    console.click("Row 3")
+    console.click("Row 1")
     expect(page.get_by_label("note", exact=True)).to_have_text(MARKUP * 9)
-    expect(console.rows("Result").nth(1)).to_contain_text('{"a":[1]}')
+    expect(console.rows("Result").nth(1)).to_contain_text(json.dumps({"a": [1]}))
     console.screenshot("sql-long")
     page.set_viewport_size(PHONE)
     console.check_fits()
