@@ -33,6 +33,8 @@ extension Problem {
       case .projection: spec.projection
       }
     self.init(error, text: text)
+    // An error of the whole filter, such as a time limit, belongs to no clause.
+    if error.clause == .statement { facts.removeAll { $0.name == "clause" } }
   }
 
   static let sqlDisabled: Problem = {

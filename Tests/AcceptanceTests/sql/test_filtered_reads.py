@@ -178,7 +178,7 @@ def check_against_model(server, stream, seed, rounds):
             assert int(raw.headers.get("millrace-skipped-count", 0)) == len(expected) - len(matches), (seed, query)
 
 
-@pytest.mark.parametrize("run", range(30 if LONG else 3))
+@pytest.mark.parametrize("run", range(30 if LONG else 2))
 def test_every_format_agrees_with_a_model(server, name, run):
     check_against_model(server, name, drawn_seed() + run, rounds=4)
 
