@@ -45,7 +45,7 @@ final class Route: Sendable {
     /// page's own JavaScript modules, and it looks foreign behind a proxy that replaces Host.
     static let isStaticFile = Traits(rawValue: 64)
     /// With `dry_run=true`, which must be its only parameter, the handler changes nothing. The audit entry says so.
-    static let hasDryRun = Traits(rawValue: 64)
+    static let hasDryRun = Traits(rawValue: 256)
     /// The body may have the content type that `curl -d` sends. This is safe only for a route that changes nothing.
     static let acceptsForm = Traits(rawValue: 128)
   }
