@@ -19,6 +19,8 @@ TEXTS = ["", "a", "A", "ab", "5", "5.0", "-1", "é", "水🌊", 'q"\\/', "it's",
 INTEGERS = [0, 1, 2, 5, -1, 100, 2**53 + 1, 2**63 - 1, -(2**63)]
 BIG_INTEGERS = [2**63, 2**64 + 1, -(2**63) - 1, 10**30]
 REALS = [0.5, 1.0, 5.0, -2.25, 1e100, 0.1]
+# These are null in a statement's result, and an error in a filter's.
+INFINITIES = (float("inf"), float("-inf"))
 # The JSON name of each field, and its column in the reference, where names ignore case.
 FIELDS = {"a": "a", "b": "b", "n": "n", "userId": "user1", "userid": "user2", "é x": "accent", "oid": "oid_"}
 
@@ -160,7 +162,7 @@ def canonical(value):
         value = json.loads(value)
     if isinstance(value, bool) or (isinstance(value, float) and value.is_integer()):
         value = int(value)
-    return json.dumps(None if value in (float("inf"), float("-inf")) else value)
+    return json.dumps(None if value in INFINITIES else value)
 
 
 def canonical_rows(rows):
@@ -209,7 +211,10 @@ def test_filters_agree_with_sqlite(server, name, rng, reference):
             try:
                 if reference.execute(for_reference(f"SELECT 1 {record} WHERE ({condition})"), position).fetchall():
                     row = reference.execute(for_reference(f"SELECT {value} {record}"), position).fetchone()
-                    matches.append([*position, *row])
+                    if row[0] in INFINITIES:
+                        failures.append(position)
+                    else:
+                        matches.append([*position, *row])
             except sqlite3.OperationalError as error:
                 assert "overflow" in str(error)
                 failures.append(position)
