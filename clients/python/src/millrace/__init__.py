@@ -17,7 +17,9 @@ from .errors import (
     Closed,
     Conflict,
     DecodeError,
+    FilterMismatch,
     Forbidden,
+    IncompleteResult,
     MillraceError,
     NotFound,
     Problem,
@@ -32,14 +34,16 @@ from .errors import (
     Unreachable,
 )
 from .producer import Delivery, Producer
-from .reader import Reader
+from .reader import Reader, SkippedRecord
 from .records import Appended, New, Range, Record
+from .sql import SQLResult, SQLRows
 from .webhooks import NotGenuine, Webhook, WebhookVerificationError, verify_webhook
 
 __version__ = "1.0.0"
 __all__ = [
     "Appended", "AsyncClient", "BadRequest", "Client", "Closed", "Conflict", "Consumer", "DecodeError", "Delivery",
-    "Forbidden", "Message", "MillraceError", "New", "NotFound", "NotGenuine", "Problem", "Producer", "Range",
-    "RateLimited", "Reader", "Record", "ServerError", "ServerTrouble", "Settling", "StaleProducer", "StreamReplaced",
+    "FilterMismatch", "Forbidden", "IncompleteResult", "Message", "MillraceError", "New", "NotFound", "NotGenuine",
+    "Problem", "Producer", "Range", "RateLimited", "Reader", "Record", "SQLResult", "SQLRows", "ServerError",
+    "ServerTrouble", "Settling", "SkippedRecord", "StaleProducer", "StreamReplaced",
     "TokenError", "Trimmed", "Unauthenticated", "Unreachable", "Webhook", "WebhookVerificationError", "verify_webhook",
 ]

@@ -19,7 +19,7 @@ import weakref
 from typing import TYPE_CHECKING, Any, Callable, TypeVar
 
 from . import consumer as consuming
-from . import errors, shutdown
+from . import errors, shutdown, sql
 from . import producer as producing
 from . import reader as reading
 from .arguments import check_function, check_integer
@@ -325,6 +325,47 @@ class Reader:
         return self._core.is_up_to_date
 
 
+class SQLRows:
+    """An iterator over the rows of a statement, created by `Client.stream_sql`. See `millrace.SQLRows`."""
+
+    def __init__(self, client: Client, core: sql.SQLRows) -> None:
+        self._client, self._core = client, core
+        self._thread = client._thread
+        self._lock = threading.Lock()
+
+    def __enter__(self) -> SQLRows:
+        self._thread.run(self._core.__aenter__())
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self.close()
+
+    def __iter__(self) -> SQLRows:
+        return self
+
+    def __next__(self) -> list[Any]:
+        core = self._core
+        with self._lock:
+            if not core._rows and (core._is_complete or not self._thread.run(core._fill())):
+                raise StopIteration
+            return core._rows.popleft()
+
+    @property
+    def columns(self) -> list[str] | None:
+        return self._core.columns
+
+    @property
+    def warnings(self) -> list[str]:
+        return self._core.warnings
+
+    def close(self) -> None:
+        """Cancels the statement if it is still running."""
+        if self._thread.is_usable:
+            self._thread.run(self._core.close())
+
+
 class Consumer:
     """A consumer, created by `Client.new_consumer`. Use `for message in consumer` or `consumer.run(handler)`."""
 
@@ -473,6 +514,8 @@ class Client:
     read = _making(Reader)(AsyncClient.read)
     tail = _making(Reader)(AsyncClient.tail)
     create_reader = read
+    sql = _waiting(AsyncClient.sql)
+    stream_sql = _making(SQLRows)(AsyncClient.stream_sql)
     new_consumer = _making(Consumer)(AsyncClient.new_consumer)
     create_subscription = _waiting(AsyncClient.create_subscription)  # type: ignore[arg-type]
     get_subscription = _waiting(AsyncClient.get_subscription)

@@ -22,6 +22,7 @@ from .errors import Closed, MillraceError, NotFound
 from .producer import Delivery, Producer
 from .reader import Reader
 from .records import Appended, Dumps, Loads, New, encode, envelope
+from .sql import SQLResult, SQLRows, Statement
 from .telemetry import Tracing, span
 from .transport import Transport
 
@@ -29,6 +30,8 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
     from types import TracebackType
 
+    from .reader import SkippedRecord
+    from .sql import Parameters
     from .transport import Token
 
 logger = logging.getLogger("millrace")
@@ -194,6 +197,8 @@ class AsyncClient:
     def read(
         self, stream: str, *, from_: str | int = "earliest", cursor: str | None = None,
         shard: int | None = None, key: str | None = None, skip_gaps: bool = False, page: int = 1000,
+        where: str | None = None, select: str | None = None,
+        on_skipped: Callable[[SkippedRecord], object] | None = None, on_warning: Callable[[str], object] | None = None,
     ) -> Reader:
         """Reads records up to the current end of the stream: `async for record in client.read("orders")`.
 
@@ -205,27 +210,54 @@ class AsyncClient:
             key: Returns only the records with this key.
             skip_gaps: Whether to skip records that were trimmed, instead of raising `Trimmed`.
             page: The maximum number of records per response.
+            where: A SQL condition, such as `total > 100`. Returns only the records that match it.
+            select: SQL expressions, such as `id, total`, whose results replace each value.
+            on_skipped: Called with a `SkippedRecord` for each record for which `where` or `select` raises an error.
+            on_warning: Called once with each warning about the filter, such as a field that occurs in no record. Both
+                callbacks run on the client's event loop, and the iteration raises their exceptions. Without them, the
+                reader logs warnings and skipped records.
         """
         return Reader(
             self._transport, stream, from_=from_, cursor=cursor, shard=shard, key=key, follow=False,
-            skip_gaps=skip_gaps, page=page)
+            skip_gaps=skip_gaps, page=page, where=where, select=select, on_skipped=on_skipped, on_warning=on_warning)
 
     def tail(
         self, stream: str, *, from_: str | int = "tail", cursor: str | None = None,
         shard: int | None = None, key: str | None = None, skip_gaps: bool = False, page: int = 1000,
+        where: str | None = None, select: str | None = None,
+        on_skipped: Callable[[SkippedRecord], object] | None = None, on_warning: Callable[[str], object] | None = None,
     ) -> Reader:
         """Like `read`, but waits for new records indefinitely, and keeps retrying while servers are unreachable."""
         return Reader(
             self._transport, stream, from_=from_, cursor=cursor, shard=shard, key=key, follow=True,
-            skip_gaps=skip_gaps, page=page)
+            skip_gaps=skip_gaps, page=page, where=where, select=select, on_skipped=on_skipped, on_warning=on_warning)
 
     create_reader = read
+
+    # SQL
+
+    async def sql(self, statement: str, params: Parameters | None = None, *, timeout: float = 60) -> SQLResult:
+        """Runs a `SELECT` and returns its result. For more than 10,000 rows or 32 MiB, use `stream_sql`.
+
+        Args:
+            params: The values of named parameters (`:name`) as a dict, or of positional ones (`?`) as a list.
+            timeout: How long each attempt waits for data, in seconds. Replaces the client's `timeout`.
+        """
+        return await Statement(self._transport, statement, params, timeout, self._dumps).result()
+
+    def stream_sql(self, statement: str, params: Parameters | None = None, *, timeout: float = 60) -> SQLRows:
+        """Like `sql`, but streams any number of rows: `async for row in client.stream_sql("SELECT …")`.
+
+        If the statement fails midway, the iteration raises its error. If the connection breaks, the iteration raises
+        `IncompleteResult`, because a retry would repeat rows.
+        """
+        return SQLRows(Statement(self._transport, statement, params, timeout, self._dumps), self._transport.loads)
 
     # Sharing a stream among workers
 
     def new_consumer(
         self, subscription: str, *, consumer: str | None = None, prefetch: int | None = None,
-        ordering: str | None = None, keep_for: float = 3600,
+        ordering: str | None = None, keep_for: float = 3600, where: str | None = None, select: str | None = None,
     ) -> Consumer:
         """Creates a consumer of a subscription (consumer group): `async with client.new_consumer("workers") as c`.
 
@@ -236,21 +268,23 @@ class AsyncClient:
             ordering: Not needed, because the consumer uses the subscription's ordering. A stricter value (`key` or
                 `shard`) further limits which messages `run` handles concurrently.
             keep_for: How long the consumer keeps extending the lease of an unsettled message, in seconds.
+            where, select: The filter that the subscription must have. All consumers share the filter that was passed to
+                `create_subscription`. If its text differs, this consumer raises `FilterMismatch` instead of starting.
         """
         self._check_open()
         name(subscription)
         check_text("consumer", consumer)
         created = Consumer(
             self._transport, subscription, name=consumer or f"{platform.node()}-{os.getpid()}", prefetch=prefetch,
-            ordering=ordering, keep_for=keep_for, tracing=self._tracing)
+            ordering=ordering, keep_for=keep_for, tracing=self._tracing, where=where, select=select)
         self._consumers[id(created)] = created
         return created
 
     async def create_subscription(self, subscription: str, stream: str, **settings: Any) -> dict[str, Any]:
         """Creates a subscription. Also succeeds if the subscription already exists with the same settings.
 
-        `settings` are the fields of the HTTP API, such as `start="tail"`, `ack_deadline="1m"` or
-        `dead_letter={"stream": "orders.dead"}`.
+        `settings` are the fields of the HTTP API, such as `start="tail"`, `ack_deadline="1m"`, `where="total > 100"`,
+        `select="id, total"` or `dead_letter={"stream": "orders.dead"}`.
         """
         return await self._put("subscriptions", subscription, {"stream": stream, **settings})
 
@@ -300,13 +334,16 @@ class AsyncClient:
         """Revokes a token."""
         await self._delete(f"/v1/tokens/{name(token)}")
 
-    async def create_ticket(self, stream: str, *, ttl: str = "60s") -> str:
+    async def create_ticket(self, stream: str, *, ttl: str = "60s", where: str | None = None) -> str:
         """Returns a single-use URL with which a browser's EventSource can read the stream without a token.
 
-        The EventSource that uses the URL can still reconnect automatically.
+        The EventSource that uses the URL can still reconnect automatically. With `where`, a SQL condition, it can read
+        only the records that match.
         """
+        check_text("where", where)
+        pinned = {} if where is None else {"where": where}
         made = await self.call(
-            "POST", "/v1/tickets", {"path": f"/v1/streams/{name(stream)}/records", "ttl": ttl})
+            "POST", "/v1/tickets", {"path": f"/v1/streams/{name(stream)}/records", "ttl": ttl, **pinned})
         return self._transport.urls[0] + str(made["url"])
 
     # Connectors, the cluster and everything else

@@ -158,8 +158,12 @@ class Consumer:
 
     def __init__(
         self, transport: Transport, subscription: str, *, name: str | None, prefetch: int | None,
-        ordering: str | None, keep_for: float, tracing: Tracing | None,
+        ordering: str | None, keep_for: float, tracing: Tracing | None, where: str | None = None,
+        select: str | None = None,
     ) -> None:
+        check_text("where", where)
+        check_text("select", select)
+        self._required_filter = {"where": where, "select": select}
         if prefetch is not None:
             check_integer("prefetch", prefetch, 1, 10_000)
         check_number("keep_for", keep_for)
@@ -291,7 +295,13 @@ class Consumer:
         if self._name is not None:
             body["consumer"] = self._name
         answer = await self._transport.call("GET", self._path, retry_for=math.inf, is_background=True)
-        self._ordering = json.loads(answer.body)["ordering"]
+        settings = json.loads(answer.body)
+        for clause, text in self._required_filter.items():
+            if text is not None and settings.get(clause) != text:
+                raise errors.FilterMismatch(
+                    f"the consumer requires {clause}={text!r}, but the subscription {self.subscription} has "
+                    f"{clause}={settings.get(clause)!r}. Create a subscription with this filter.")
+        self._ordering = settings["ordering"]
         self._handler_ordering = max(self._ordering, self._handler_ordering, key=ORDERINGS.index)
         taken = time.monotonic()
         while not self._is_stopping:

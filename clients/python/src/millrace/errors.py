@@ -45,13 +45,25 @@ class TokenError(MillraceError):
 
 
 class DecodeError(MillraceError, ValueError):
-    """The value of a record cannot be decoded. `raw` contains its JSON text."""
+    """The value of a record, or a SQL result, cannot be decoded. `raw` contains its JSON text."""
 
     code = "undecodable"
 
     def __init__(self, text: str, raw: bytes = b"") -> None:
         super().__init__(text)
         self.raw = raw
+
+
+class IncompleteResult(MillraceError):
+    """A streamed SQL result ended early, for example because the connection broke. Run the statement again."""
+
+    code = "incomplete_result"
+
+
+class FilterMismatch(MillraceError):
+    """The subscription does not have the `where` or `select` that the consumer requires."""
+
+    code = "filter_mismatch"
 
 
 class Problem(MillraceError):
@@ -71,6 +83,11 @@ class Problem(MillraceError):
         self.applied = str(document.get("applied", "maybe"))
         self.request_id = str(document.get("request_id", ""))
         """The ID that identifies the request in the server's log."""
+        position = str(document.get("position"))
+        self.position = int(position) if position.isdecimal() else None
+        """For an error in SQL, its index in the text that `clause` names."""
+        self.clause: str | None = document.get("clause")
+        """For an error in SQL, `sql`, `where`, `select` or `ticket`."""
         self.retry_after = retry_after
         """The delay in seconds from the `Retry-After` header, or None if the response had no such delay."""
         super().__init__(

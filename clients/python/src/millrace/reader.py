@@ -2,47 +2,66 @@
 
 from __future__ import annotations
 
+import logging
 import math
 import numbers
 import urllib.parse
-from typing import TYPE_CHECKING, Any, Callable
+from typing import TYPE_CHECKING, Any, Callable, NamedTuple
 
 from . import errors
-from .arguments import check_integer, check_text
+from .arguments import check_function, check_integer, check_text
 from .decoding import decode_page
 from .records import Record
 
 if TYPE_CHECKING:
     from .transport import Transport
 
+logger = logging.getLogger("millrace")
+
+WARNINGS_REMEMBERED = 1000
 WAIT = 20
 """Seconds that the server holds an answer back while there is nothing."""
+
+
+class SkippedRecord(NamedTuple):
+    """A record that a reader did not return, because `where` or `select` raised an error for it."""
+
+    shard: int
+    offset: int
+    message: str
 
 
 class Reader:
     """An iterator over records, which are ordered within each shard: `async for record in reader`.
 
     `cursor` is the position after the last record returned. Store it together with your results, and resume with
-    `read(stream, cursor=…)`, in the same process or another one.
+    `read(stream, cursor=…)` and the same filter, in the same process or another one.
     """
 
     def __init__(
         self, transport: Transport, stream: str, *, from_: str | int, cursor: str | None, shard: int | None,
-        key: str | None, follow: bool, skip_gaps: bool, page: int,
+        key: str | None, follow: bool, skip_gaps: bool, page: int, where: str | None = None, select: str | None = None,
+        on_skipped: Callable[[SkippedRecord], object] | None = None, on_warning: Callable[[str], object] | None = None,
     ) -> None:
         check_text("cursor", cursor)
-        check_text("key", key)
+        filters = {"key": key, "where": where, "select": select}
+        for name, text in filters.items():
+            check_text(name, text)
+        for name, callback in (("on_skipped", on_skipped), ("on_warning", on_warning)):
+            if callback is not None:
+                check_function(name, callback, 1)
         check_integer("page", page, 1)
         if shard is not None and not (isinstance(shard, str) and shard.isdecimal()):
             check_integer("shard", shard)
         if cursor is None and not isinstance(from_, (str, numbers.Integral)):
             raise TypeError(f"from_ must be a str such as 'earliest' or an int, not {type(from_).__name__}")
-        self._transport = transport
-        where = f"/shards/{shard}" if shard is not None else ""
-        self._path = f"/v1/streams/{urllib.parse.quote(stream, safe='')}{where}/records"
+        self._transport, self._stream = transport, stream
+        self._on_skipped, self._on_warning = on_skipped, on_warning
+        self._warned: set[str] = set()
+        part = f"/shards/{shard}" if shard is not None else ""
+        self._path = f"/v1/streams/{urllib.parse.quote(stream, safe='')}{part}/records"
         self._query: dict[str, Any] = {"limit": page}
-        if key is not None:
-            self._query["key"] = key
+        self._query.update((name, text) for name, text in filters.items() if text is not None)
         self._from: str | None = str(from_)
         self._place: str | None = None
         """Where the page under way began."""
@@ -141,7 +160,31 @@ class Reader:
         if self._page is not current_page:
             return  # Another task fetched the same page first.
         page = decode_page(answer.body, self._transport.loads, "records")
+        self._report(page)
         self._place, self._page, self._index = place, page["records"], 0
         self._after, self._is_up_to_date = page["cursor"], page["up_to_date"]
         if not self._page:
             self._end_page()
+
+    def _report(self, page: dict[str, Any]) -> None:
+        """Reports a page's warnings and skipped records before the position moves, so that a crash cannot hide them."""
+        for warning in page.get("warnings", ()):
+            if warning in self._warned:
+                continue
+            if self._on_warning is not None:
+                self._on_warning(warning)
+            else:
+                logger.warning("%s: %s", self._stream, warning)
+            if len(self._warned) == WARNINGS_REMEMBERED:
+                self._warned.clear()
+            self._warned.add(warning)
+        skipped = [
+            SkippedRecord(one["shard"], int(one["offset"]), one["message"]) for one in page.get("skipped", ())
+            if int(one["offset"]) >= self._given.get(one["shard"], 0)]
+        if self._on_skipped is not None:
+            for record in skipped:
+                self._on_skipped(record)
+        elif skipped:
+            logger.warning(
+                "%s: skipped %d record(s) because the filter raised an error, first in shard %d at offset %d: %s",
+                self._stream, len(skipped), *skipped[0])

@@ -51,6 +51,8 @@ class Answer(NamedTuple):
     body: bytes
     had_doubt: bool
     """An earlier try may have taken effect."""
+    response: aiohttp.ClientResponse | None = None
+    """The open response of a streamed request, whose body the caller must read or close."""
 
 
 class _Resolver(aiohttp.ThreadedResolver):
@@ -162,12 +164,13 @@ class Transport:
     async def call(
         self, method: str, path: str, *, body: bytes | None = None, headers: Mapping[str, str] | None = None,
         is_repeatable: bool = True, wait: float = 0, timeout: float | None = None,
-        retry_for: float | None = None, is_background: bool = False,
+        retry_for: float | None = None, is_background: bool = False, is_streamed: bool = False,
     ) -> Answer:
         """An answer below 400. Everything else is raised, after as many tries as make sense within `retry_for`.
 
         `is_repeatable` says that a request may take effect twice without harm. `wait` is for how long the server may
-        hold the answer back. A request that `is_background` also retries a failing token function.
+        hold the answer back. A request that `is_background` also retries a failing token function. A request
+        that `is_streamed` returns as soon as a successful response starts, and is not retried after that.
         """
         began = time.monotonic()
         end = began + (self.retry_for if retry_for is None else retry_for)
@@ -182,7 +185,8 @@ class Transport:
             try:
                 token = await self._current_token()
                 token_failing_since = math.inf
-                status, found, content = await self._try(method, url + path, body, headers, timeout + wait, token)
+                response, content = await self._try(
+                    method, url + path, body, headers, timeout + wait, token, is_streamed)
             except errors.MillraceError as error:
                 error.applied = "maybe" if had_doubt else "no"
                 raise
@@ -210,9 +214,10 @@ class Transport:
                 failure.__cause__ = error
                 may_repeat, goes_elsewhere = is_repeatable or is_new, True
             else:
+                status, found = response.status, response.headers
                 if status < 300:
                     self._note_answer(url)
-                    return Answer(status, found, content, had_doubt)
+                    return Answer(status, found, content, had_doubt, response if is_streamed else None)
                 after = seconds(found.get("Retry-After"))
                 refused = errors.problem(document(status, found, content), after)
                 had_doubt = had_doubt or refused.applied == "maybe"
@@ -261,19 +266,21 @@ class Transport:
 
     async def _try(
         self, method: str, url: str, body: bytes | None, headers: Mapping[str, str] | None, timeout: float,
-        token: str | None,
-    ) -> tuple[int, Mapping[str, str], bytes]:
+        token: str | None, is_streamed: bool,
+    ) -> tuple[aiohttp.ClientResponse, bytes]:
         session = self._open()
         sent = dict(headers or {})
         sent["Prefer"] = f"wait={max(1, round(timeout))}"
         if token is not None:
             sent["Authorization"] = f"Bearer {token}"
         limits = aiohttp.ClientTimeout(total=None, sock_connect=min(CONNECT_TIMEOUT, timeout), sock_read=timeout + LATE)
-        async with session.request(
+        response = await session.request(
             method, yarl.URL(url, encoded=True), data=body, headers=sent, timeout=limits, proxy=self._proxy,
-            allow_redirects=False,
-        ) as answer:
-            return answer.status, answer.headers, await answer.read()
+            allow_redirects=False)
+        if is_streamed and response.status < 300:
+            return response, b""
+        async with response:
+            return response, await response.read()
 
     def _note_trouble(self, url: str, failure: errors.MillraceError) -> None:
         """One warning for each outage, not one for each try."""
