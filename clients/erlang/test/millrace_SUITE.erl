@@ -6,6 +6,9 @@
 -compile([export_all, nowarn_export_all]).
 
 -define(WITHIN, 60000).
+%% `abs' raises an error for this number in SQL.
+-define(OVERFLOW, (-(1 bsl 63))).
+-define(NUMBERS, "WITH RECURSIVE numbers(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM numbers) ").
 
 all() ->
     [values_come_back, a_cursor_in_the_middle_of_a_page, problems_are_facts, a_producer_keeps_order,
@@ -13,7 +16,9 @@ all() ->
      a_later_producer_puts_the_earlier_out, verdicts, long_work_is_kept, a_handler_that_hangs,
      settled_by_somebody_else, supervisors_drain, tls, events, bad_options_are_errors,
      a_rejected_record_fails_alone, appends_during_stop_are_stored_or_rejected, a_callback_can_append,
-     bad_verdicts_do_not_stop_the_consumer, large_numbers_round_trip, a_linked_exit_fails_one_message].
+     bad_verdicts_do_not_stop_the_consumer, large_numbers_round_trip, a_linked_exit_fails_one_message,
+     a_filtered_read_resumes_after_empty_pages, a_filter_is_never_ignored, statements_return_exact_rows,
+     a_streamed_result_is_complete_or_an_error].
 
 suite() -> [{timetrap, {seconds, 120}}].
 
@@ -78,6 +83,92 @@ problems_are_facts(_) ->
     ?assertEqual([], [Code || [Code] <- Known] -- [atom_to_binary(Code) || Code <- millrace_client:codes()]),
     ?assertMatch({error, {already_started, _}}, millrace:start_client(here, #{urls => ["http://localhost"]})),
     ?assertMatch({error, _}, millrace:start_client({any, "term"}, #{urls => ["localhost"]})).
+
+%%% Filters and SQL
+
+a_filtered_read_resumes_after_empty_pages(Config) ->
+    Stream = ?config(stream, Config),
+    %% A page ends after 1,000 skipped records, so the first page has no match.
+    Numbers = lists:duplicate(1001, ?OVERFLOW) ++ lists:seq(1, 60),
+    {ok, _} = millrace:append(here, Stream, [#{key => <<"k">>, value => #{n => N, other => 0}} || N <- Numbers]),
+    Test = self(),
+    Options = #{
+        where => "abs(n) % 2 + 0 = 0 AND typo IS NULL", select => <<"n">>,
+        on_skipped => fun(#{offset := Offset, message := <<_, _/binary>>}) -> Test ! {skipped, Offset} end,
+        on_warning => fun(Warning) -> Test ! {warning, Warning} end},
+    {ok, Seen, Cursor} = millrace:fold(here, Stream, fun
+        (#{value := Value}, []) -> {ok, [Value]};
+        (#{value := Value}, Before) -> {stop, Before ++ [Value]}
+    end, [], Options),
+    ?assertEqual(lists:seq(0, 1000), received(skipped)),
+    ?assertMatch([{_, _}], [binary:match(Warning, <<"typo">>) || Warning <- received(warning)]),
+    Add = fun(#{value := Value}, Before) -> {ok, Before ++ [Value]} end,
+    {ok, All, _} = millrace:fold(here, Stream, Add, Seen, Options#{cursor => Cursor}),
+    ?assertEqual([#{<<"n">> => N} || N <- lists:seq(2, 60, 2)], All),
+    ?assertEqual([], received(skipped)),
+    {ok, [_], First} = millrace:fold(here, Stream, fun(Record, []) -> {stop, [Record]} end, [], Options),
+    ?assertMatch({ok, [#{value := #{<<"n">> := 4}} | _], _},
+                 millrace_reader:next(millrace_reader:new(here, Stream, Options#{cursor => First, follow => true}))).
+
+received(Tag) ->
+    receive {Tag, Value} -> [Value | received(Tag)]
+    after 0 -> []
+    end.
+
+a_filter_is_never_ignored(Config) ->
+    Stream = ?config(stream, Config),
+    Ignore = fun(_, Acc) -> {ok, Acc} end,
+    ?assertMatch({error, #{code := invalid_sql, clause := <<"where">>, position := 6}, _, _},
+                 millrace:fold(here, Stream, Ignore, [], #{where => <<"'é' > > 1"/utf8>>})),
+    ?assertMatch({error, #{code := bad_parameter}, _, _}, millrace:fold(here, Stream, Ignore, [], #{where => <<>>})),
+    ?assertMatch({error, #{code := bad_option, option := where}}, millrace:sql(here, "SELECT 1", #{where => "n"})),
+    {ok, _} = millrace:append(here, Stream, [#{value => #{n => N, other => 0}} || N <- [1, 2]]),
+    {ok, _} = millrace:ensure_subscription(here, Stream, #{stream => Stream, where => <<"n > 1">>, select => <<"n">>}),
+    Test = self(),
+    Options = #{client => here, subscription => Stream, handler => fun(#{value := Value}) -> Test ! Value, ack end},
+    Watch = fun(Event, _) ->
+        _ = [Test ! mismatch || string:find(logger_formatter:format(Event, #{}), "filter_mismatch") =/= nomatch],
+        ignore
+    end,
+    ok = logger:add_primary_filter(mismatch, {Watch, none}),
+    ok = millrace:start_consumer(wrong, Options#{where => <<"n > 2">>}),
+    ?assertEqual(mismatch, receive Next when Next =:= mismatch; is_map(Next) -> Next after ?WITHIN -> none end),
+    ok = logger:remove_primary_filter(mismatch),
+    ok = millrace:start_consumer(right, Options#{where => "n > 1"}),
+    ?assertEqual(#{<<"n">> => 2}, receive #{} = First -> First end).
+
+statements_return_exact_rows(Config) ->
+    Stream = ?config(stream, Config),
+    Values = [(1 bsl 63) - 1, 0.1, <<"é\n\n'"/utf8>>, null],
+    {ok, _} = millrace:append(here, Stream, [#{key => <<"k">>, value => #{n => Value}} || Value <- Values]),
+    Statement = ["SELECT n, typo FROM ", Stream, " WHERE _key = :key ORDER BY _offset"],
+    Options = #{params => #{key => <<"k">>}},
+    {ok, #{rows := Rows} = Result} = millrace:sql(here, Statement, Options),
+    ?assertEqual([[Value, null] || Value <- Values], Rows),
+    ?assertMatch(#{columns := [<<"n">>, <<"typo">>], warnings := [_ | _], scanned_records := 4}, Result),
+    Add = fun(Row, [<<"n">>, <<"typo">>], Before) -> {ok, Before ++ [Row]} end,
+    ?assertEqual({ok, Rows, maps:remove(rows, Result)}, millrace:fold_sql(here, Statement, Add, [], Options)),
+    ?assertMatch({ok, #{rows := [[9007199254740993]]}}, millrace:sql(here, "SELECT ?", #{params => [1 bsl 53 + 1]})),
+    ?assertMatch({error, #{clause := <<"sql">>, position := 14}}, millrace:sql(here, "SELECT 1 FROM FROM")),
+    ?assertMatch({error, #{code := bad_option}}, millrace:sql(here, "SELECT ?", #{params => [self()]})).
+
+a_streamed_result_is_complete_or_an_error(Config) ->
+    Count = fun([N | _], Before) when N =:= Before + 1 -> {ok, N} end,
+    Long = ?NUMBERS "SELECT n FROM numbers LIMIT 10001",
+    ?assertMatch({ok, 10001, #{row_count := 10001}}, millrace:fold_sql(here, Long, Count, 0, #{})),
+    Failing = ?NUMBERS "SELECT n, abs(-9223372036854755808 - n) FROM numbers",
+    ?assertMatch({error, #{code := sql_failed}, Rows} when Rows > 0, millrace:fold_sql(here, Failing, Count, 0, #{})),
+    {_, Url} = Server = start_server(folder(Config, "sql"), free_port(), ["--sql-statements-max", "1"]),
+    ok = millrace:start_client(own, #{urls => [Url]}),
+    %% Each statement can start only after the one before it has been cancelled.
+    Endless = ?NUMBERS "SELECT n, printf('%2000s', n) FROM numbers",
+    ?assertEqual({ok, 1, stopped}, millrace:fold_sql(own, Endless, fun([N, _], _) -> {stop, N} end, 0, #{})),
+    ?assertThrow(mine, millrace:fold_sql(own, Endless, fun(_, _) -> throw(mine) end, 0, #{})),
+    Kill = fun(Row, Before) ->
+        _ = [kill_server(Server) || Before =:= 0],
+        Count(Row, Before)
+    end,
+    ?assertMatch({error, #{code := incomplete_result}, _}, millrace:fold_sql(own, Endless, Kill, 0, #{})).
 
 %%% Producers
 

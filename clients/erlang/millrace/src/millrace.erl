@@ -14,8 +14,9 @@
 -export([start_client/2, start_producer/2, start_consumer/2, stop/1, stop/2]).
 -export([client_spec/2, producer_spec/2, consumer_spec/2]).
 -export([append/3, append/4, fold/5, call/3, call/4, ensure_stream/3, ensure_subscription/3]).
+-export([sql/2, sql/3, fold_sql/5]).
 -export([deadline/1, format_error/1]).
--export_type([record/0, stored/0, value/0, failure/0]).
+-export_type([record/0, stored/0, value/0, failure/0, sql_options/0, sql_result/0, sql_summary/0, row/0]).
 
 %% OTP 29 has a built-in type of the same name.
 -compile({nowarn_redefined_builtin_type, {record, 0}}).
@@ -30,6 +31,19 @@
 -type failure() :: millrace_client:failure().
 %% An error, such as `#{code := stream_not_found, detail := Text, applied := no, ...}'. `applied' reports whether the
 %% request took effect: `no', `yes' or `maybe'. See {@link format_error/1}.
+-type sql_options() :: #{params => map() | [millrace_json:json()], timeout => pos_integer()}.
+%% The options of a statement. `params' has the values of named parameters (`:name') as a map, or of positional ones
+%% (`?') as a list. `timeout' (60 s) is how long each attempt waits for data, and replaces the client's `timeout'.
+-type row() :: [millrace_json:json()].
+%% One value for each column. A number that is too large to convert is `{json, Text}'.
+-type sql_summary() :: #{
+    columns := [binary()], row_count := non_neg_integer(), warnings := [binary()],
+    scanned_records := non_neg_integer(), scanned_bytes := non_neg_integer()}.
+%% The description of a complete result. `warnings' lists likely mistakes, such as a field that occurs in no record.
+-type sql_result() :: #{
+    columns := [binary()], rows := [row()], row_count := non_neg_integer(), warnings := [binary()],
+    scanned_records := non_neg_integer(), scanned_bytes := non_neg_integer()}.
+%% A complete result with its rows.
 
 %%% Starting and ending
 
@@ -165,7 +179,7 @@ fold(Client, Stream, Function, Acc, Options) ->
     end.
 
 walk(Reader, Function, Acc) ->
-    case millrace_reader:next(Reader) of
+    case millrace_reader:page(Reader) of
         {ok, Records, Next} ->
             case each(Records, Function, Acc, []) of
                 {ok, Changed} -> walk(Next, Function, Changed);
@@ -184,6 +198,24 @@ each([Record | Rest], Function, Acc, Seen) ->
         {stop, Changed} -> {stop, Changed, [Record | Seen]}
     end.
 
+%% @doc Runs a `SELECT' and returns its result. For more than 10,000 rows or 32 MiB, use {@link fold_sql/5}.
+-spec sql(term(), unicode:chardata()) -> {ok, sql_result()} | {error, failure()}.
+sql(Client, Statement) -> sql(Client, Statement, #{}).
+
+%% @doc Like {@link sql/2}, with options: `sql(here, "SELECT * FROM orders WHERE id = ?", #{params => [7]})'.
+-spec sql(term(), unicode:chardata(), sql_options()) -> {ok, sql_result()} | {error, failure()}.
+sql(Client, Statement, Options) -> millrace_sql:run(Client, Statement, Options).
+
+%% @doc Streams the result of a `SELECT', and calls `Function' for each row. A function of three arguments also receives
+%% the column names. `Function' returns `{ok, Acc}' to continue, or `{stop, Acc}' to cancel the statement, in which case
+%% the summary is `stopped'. If the connection breaks, the error is `incomplete_result', because a retry would repeat
+%% rows.
+-spec fold_sql(term(), unicode:chardata(), Function, Acc, sql_options()) ->
+    {ok, Acc, sql_summary() | stopped} | {error, failure(), Acc}
+    when Function :: fun((row(), Acc) -> {ok | stop, Acc}) | fun((row(), [binary()], Acc) -> {ok | stop, Acc}).
+fold_sql(Client, Statement, Function, Acc, Options) when is_function(Function, 2); is_function(Function, 3) ->
+    millrace_sql:fold(Client, Statement, Function, Acc, Options).
+
 %% @doc Creates a stream with settings such as `#{shards => 4}'. Also succeeds if the stream already exists with the
 %% same settings.
 -spec ensure_stream(term(), binary(), map()) -> {ok, map()} | {error, failure()}.
@@ -193,8 +225,8 @@ ensure_stream(Client, Stream, Settings) ->
         Error -> Error
     end.
 
-%% @doc Creates a subscription with settings such as `#{stream => <<"orders">>}'. Also succeeds if the subscription
-%% already exists with the same settings.
+%% @doc Creates a subscription with settings such as `#{stream => <<"orders">>, where => <<"total > 100">>}'. Also
+%% succeeds if the subscription already exists with the same settings.
 -spec ensure_subscription(term(), binary(), map()) -> {ok, map()} | {error, failure()}.
 ensure_subscription(Client, Subscription, Settings) ->
     call(Client, put, [<<"/v1/subscriptions/">>, uri_string:quote(Subscription)], Settings).

@@ -7,7 +7,7 @@
 -module(millrace_client).
 -behaviour(gen_server).
 
--export([start_link/2, request/3, failure/3, failure/4, codes/0]).
+-export([start_link/2, request/3, failure/3, failure/4, problem/1, codes/0]).
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2, terminate/2]).
 -export_type([options/0, failure/0, request_options/0]).
 
@@ -27,13 +27,15 @@
 -type failure() :: #{
     code := atom() | binary(), detail := binary(), applied := no | 'maybe' | yes, retryable := boolean(),
     status => pos_integer(), retry_after => non_neg_integer(), document => map(), option => term(),
-    records => pos_integer()}.
+    records => pos_integer(), position => non_neg_integer(), clause => binary()}.
 %% An error, with the fields of the server's error response. The code is `unreachable' if no server responded. `applied'
-%% reports whether the request took effect despite the error.
+%% reports whether the request took effect despite the error. For an error in SQL, `position' is the number of code
+%% points before it, in the text that `clause' names.
 
 -type request_options() :: #{
     deadline => integer() | infinity,   % when to give up, by millrace_http:now_ms/0
     wait => non_neg_integer(),          % how long the server may hold the answer back
+    timeout => pos_integer(),           % replaces the client's timeout; `deadline' then limits only retries
     kind => shared | own,               % whether it counts against `pool_size'
     cancelled => fun(() -> boolean()),  % asked before each try
     token_failure => retry | fail,      % what to do if the token function fails
@@ -133,9 +135,13 @@ once(Client, Request, Options, Tries, Token) ->
         {ok, {Loan, Address, Connection, Settings}} ->
             Began = erlang:monotonic_time(),
             Now = millrace_http:now_ms(),
-            Limit = min(deadline(Options), Now + maps:get(timeout, Settings) + maps:get(wait, Options, 0)),
+            Usual = min(deadline(Options), Now + maps:get(timeout, Settings) + maps:get(wait, Options, 0)),
+            Limit = case Options of
+                #{timeout := Ms} -> Now + Ms;
+                _ -> Usual
+            end,
             Opened = case Connection of
-                none -> millrace_http:connect(Address, maps:get(tls, Settings), Limit);
+                none -> millrace_http:connect(Address, maps:get(tls, Settings), min(Limit, Usual));
                 _ -> {ok, Connection}
             end,
             Result = exchange(Opened, Request, Options, Settings#{token => Token}, Limit),
@@ -151,7 +157,8 @@ exchange({ok, Connection}, Request, Options, Settings, Limit) ->
         _ -> ok
     end,
     Headers = [{<<"User-Agent">>, <<"millrace-erlang">>} | authorization(Settings) ++ patience(Options, Limit)],
-    case millrace_http:exchange(Connection, Request, Headers, Limit, maps:get(timeout, Settings)) of
+    Timeout = maps:get(timeout, Options, maps:get(timeout, Settings)),
+    case millrace_http:exchange(Connection, Request, Headers, Limit, Timeout) of
         {ok, Answer, keep} -> {ok, Answer, Connection};
         {ok, Answer, close} ->
             ok = millrace_http:close(Connection),
@@ -237,6 +244,8 @@ backoff(Tries) ->
     Most = min(?BACKOFF_MAX_MS, ?BACKOFF_MS bsl min(max(Tries, 0), 10)),
     Most div 2 + rand:uniform(Most div 2 + 1).
 
+%% @doc Converts an error response to an error.
+-spec problem(map()) -> failure().
 problem(#{status := Status, headers := Headers, body := Body}) ->
     Known = case millrace_json:decode(Body) of
         {ok, #{<<"code">> := Code} = Document} when is_binary(Code) ->
@@ -246,7 +255,8 @@ problem(#{status := Status, headers := Headers, body := Body}) ->
                 _ -> Code
             end,
             Failure = failure(known(Code), Detail, applied(maps:get(<<"applied">>, Document, null), Status)),
-            Failure#{retryable := maps:get(<<"retryable">>, Document, false) =:= true, document => Document};
+            maps:merge(position(Document), Failure#{
+                retryable := maps:get(<<"retryable">>, Document, false) =:= true, document => Document});
         _ ->
             %% Somebody else than Millrace: a proxy before it, say.
             Words = text("the response has status ~b but is not a Millrace error response", [Status]),
@@ -261,6 +271,11 @@ problem(#{status := Status, headers := Headers, body := Body}) ->
             end;
         _ -> Known#{status => Status}
     end.
+
+position(#{<<"position">> := Position, <<"clause">> := Clause}) ->
+    #{position => binary_to_integer(Position), clause => Clause};
+position(#{<<"clause">> := Clause}) -> #{clause => Clause};
+position(_) -> #{}.
 
 applied(<<"no">>, _) -> no;
 applied(<<"yes">>, _) -> yes;

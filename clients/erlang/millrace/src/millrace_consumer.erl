@@ -54,6 +54,8 @@
     handler_timeout => pos_integer() | infinity,
     values => terms | json,
     consumer => binary(),
+    where => unicode:chardata(),
+    select => unicode:chardata(),
     drain => non_neg_integer()}.
 %% The options of a consumer. Times are in milliseconds, and defaults are in parentheses.
 %% <ul>
@@ -64,6 +66,9 @@
 %% <li>`handler_timeout' (10 minutes): a handler that runs longer is killed, and its message is redelivered.</li>
 %% <li>`values' (`terms'): with `json', values are passed undecoded, as `{json, Text}'.</li>
 %% <li>`consumer': the name shown in the subscription's list of consumers.</li>
+%% <li>`where', `select': the filter that the subscription must have. All consumers share the filter that was passed to
+%% {@link millrace:ensure_subscription/3}. While its text differs, the consumer logs `filter_mismatch' and does not
+%% start pulling.</li>
 %% <li>`drain' (4 s): how long running handlers have to finish when the supervisor stops the consumer.</li>
 %% </ul>
 
@@ -175,7 +180,7 @@ init({Name, #{client := Client, subscription := Subscription, handler := Handler
     Path = <<"/v1/subscriptions/", (uri_string:quote(Subscription))/binary>>,
     Off = atomics:new(1, []),
     Server = self(),
-    #{parallel := Parallel, values := Values, prefetch := Prefetch} = Settings,
+    #{parallel := Parallel, prefetch := Prefetch} = Settings,
     Fields = [[<<"\"consumer\":">>, millrace_json:encode(Consumer), $,] || #{consumer := Consumer} <- [Options]],
     ok = millrace_names:publish(Name, #{subscription => Subscription}),
     _ = erlang:send_after(?TICK_MS, self(), tick),
@@ -187,7 +192,7 @@ init({Name, #{client := Client, subscription := Subscription, handler := Handler
             _ -> Prefetch
         end,
         taken = millrace_http:now_ms(),
-        puller = spawn_link(fun() -> pull(Server, Client, Path, Fields, Values, Off, unknown) end),
+        puller = spawn_link(fun() -> pull(Server, Client, Path, Fields, Settings, Off, unknown) end),
         settler = spawn_link(fun() -> settle_all(Server, Client, Path) end),
         idle = [spawn_link(fun() -> work(Server, Function) end) || _ <- lists:seq(1, Parallel)]},
     {ok, demand(State)}.
@@ -242,7 +247,7 @@ failed(Why, #{shard := Shard, offset := Offset, delivery := Delivery}) ->
 
 %% Reads the subscription's ordering before the first pull, and again after an error, because the subscription may have
 %% been recreated.
-pull(Server, Client, Path, Fields, Values, Off, Ordering) ->
+pull(Server, Client, Path, Fields, #{values := Values} = Settings, Off, Ordering) ->
     receive
         {pull, Count} ->
             Request = #{
@@ -252,7 +257,7 @@ pull(Server, Client, Path, Fields, Values, Off, Ordering) ->
                     millrace_record:duration(?WAIT_MS), <<"\"}">>]},
             Options = #{kind => own, token_failure => fail, cancelled => fun() -> atomics:get(Off, 1) =:= 1 end},
             Result = guarded(fun() ->
-                case Ordering =:= known orelse read_ordering(Server, Client, Path, Options) of
+                case Ordering =:= known orelse read_subscription(Server, Client, Path, Settings, Options) of
                     true ->
                         pulled(millrace_client:request(Client, Request, Options#{
                             wait => ?WAIT_MS, on_connection => fun(Connection) -> Server ! {pulls_on, Connection} end
@@ -261,19 +266,29 @@ pull(Server, Client, Path, Fields, Values, Off, Ordering) ->
                 end
             end),
             Server ! {pulled, Result},
-            pull(Server, Client, Path, Fields, Values, Off, case Result of
+            pull(Server, Client, Path, Fields, Settings, Off, case Result of
                 {error, _} -> unknown;
                 _ -> known
             end)
     end.
 
-read_ordering(Server, Client, Path, Options) ->
+read_subscription(Server, Client, Path, Settings, Options) ->
     case millrace_client:request(Client, #{method => <<"GET">>, path => Path}, Options) of
         {ok, #{body := Body}} ->
-            {ok, #{<<"ordering">> := Text}} = millrace_json:decode(Body),
+            {ok, #{<<"ordering">> := Text} = Subscription} = millrace_json:decode(Body),
             Server ! {ordering, map_get(Text, #{<<"key">> => key, <<"shard">> => shard, <<"none">> => none})},
-            true;
+            check_filter(maps:to_list(maps:with([where, select], Settings)), Subscription);
         Error -> Error
+    end.
+
+check_filter([], _) -> true;
+check_filter([{Clause, Text} | Rest], Subscription) ->
+    Required = unicode:characters_to_binary(Text),
+    case maps:get(atom_to_binary(Clause), Subscription, none) of
+        Required -> check_filter(Rest, Subscription);
+        Actual ->
+            Format = "the consumer requires ~s ~0tp, but the subscription has ~0tp; create one with this filter",
+            {error, millrace_client:failure(filter_mismatch, Format, [Clause, Required, Actual], no)}
     end.
 
 %% Turns an unexpected response into an error. A crash would restart the consumer until its supervisor gives up.

@@ -12,8 +12,12 @@
 -type address() :: #{url := binary(), scheme := http | https, host := string(), port := 1..65535, path := binary()}.
 -opaque connection() :: #connection{}.
 -type request() :: #{
-    method := binary(), path := iodata(), headers => [{iodata(), iodata()}], body => iodata()}.
--type response() :: #{status := 100..599, headers := #{binary() => binary()}, body := binary()}.
+    method := binary(), path := iodata(), headers => [{iodata(), iodata()}], body => iodata(),
+    fold => {fun((binary(), term()) -> {ok | stop, term()}), Acc :: term()}}.
+%% With `fold', the body of a response with status 200 is passed to the function as it arrives.
+-type response() :: #{
+    status := 100..599, headers := #{binary() => binary()}, body := binary(),
+    folded => {ok | stop | {error, term()}, Acc :: term()}}.
 -type failure() :: {unsent | sent, term()}.
 
 -define(HEAD_MAX, 65536).
@@ -103,10 +107,11 @@ tls_options(Host, Own) ->
     Own ++ [{Key, Value} || {Key, Value} <- Default, not lists:keymember(Key, 1, Own)].
 
 %% @doc Sends a request and takes its answer. Whether the connection is of further use comes with it; after an error it
-%% is closed. `unsent' means that the server cannot have got the request whole.
+%% is closed. `unsent' means that the server cannot have got the request whole. `TimeoutMs' limits the send, and the
+%% wait for each chunk of a folded body.
 -spec exchange(connection(), request(), [{iodata(), iodata()}], integer(), pos_integer()) ->
     {ok, response(), keep | close} | {error, failure()}.
-exchange(Connection, #{method := Method, path := Path} = Request, More, Deadline, SendMs) ->
+exchange(Connection, #{method := Method, path := Path} = Request, More, Deadline, TimeoutMs) ->
     Address = Connection#connection.address,
     Body = maps:get(body, Request, <<>>),
     Length = case Method of
@@ -116,9 +121,9 @@ exchange(Connection, #{method := Method, path := Path} = Request, More, Deadline
     Head = [
         Method, $\s, maps:get(path, Address), Path, <<" HTTP/1.1\r\nHost: ">>, authority(Address), <<"\r\n">>, Length,
         [[Name, <<": ">>, Value, <<"\r\n">>] || {Name, Value} <- More ++ maps:get(headers, Request, [])], <<"\r\n">>],
-    _ = set(Connection, [{send_timeout, min(SendMs, left(Deadline))}]),
+    _ = set(Connection, [{send_timeout, min(TimeoutMs, left(Deadline))}]),
     case send(Connection, [Head, Body]) of
-        ok -> answered(answer(Connection, Method, <<>>, Deadline), Connection);
+        ok -> answered(answer(Connection, Request, <<>>, Deadline, TimeoutMs), Connection);
         {error, Reason} ->
             ok = close(Connection),
             %% What was sent in part may have been refused already, or sent whole and the link have broken since.
@@ -140,15 +145,20 @@ authority(#{host := Host, port := Port, scheme := Scheme}) ->
         _ -> [Name, $:, integer_to_binary(Port)]
     end.
 
-answer(Connection, Method, Buffer, Deadline) ->
+answer(Connection, #{method := Method} = Request, Buffer, Deadline, TimeoutMs) ->
     case binary:split(Buffer, <<"\r\n\r\n">>) of
         [Head, Rest] ->
             case head(Head) of
-                {ok, Status, _} when Status < 200 -> answer(Connection, Method, Rest, Deadline);
+                {ok, Status, _} when Status < 200 -> answer(Connection, Request, Rest, Deadline, TimeoutMs);
+                {ok, 200, #{<<"transfer-encoding">> := <<"chunked">>} = Headers} when is_map_key(fold, Request) ->
+                    {Function, Acc} = map_get(fold, Request),
+                    {Folded, Left} = fold_chunks(Connection, Rest, TimeoutMs, Function, Acc),
+                    {ok, #{status => 200, headers => Headers, body => <<>>, folded => Folded}, further(Headers, Left)};
                 {ok, Status, Headers} ->
                     case body(Connection, Method, Status, Headers, Rest, Deadline) of
                         {ok, Body, Left} ->
-                            {ok, #{status => Status, headers => Headers, body => Body}, further(Headers, Left)};
+                            Response = #{status => Status, headers => Headers, body => Body},
+                            {ok, fold_body(Request, Response), further(Headers, Left)};
                         {error, Reason} -> {error, Reason}
                     end;
                 error -> {error, bad_answer}
@@ -156,9 +166,25 @@ answer(Connection, Method, Buffer, Deadline) ->
         [_] when byte_size(Buffer) > ?HEAD_MAX -> {error, bad_answer};
         [_] ->
             case receive_some(Connection, 0, Deadline) of
-                {ok, More} -> answer(Connection, Method, <<Buffer/binary, More/binary>>, Deadline);
+                {ok, More} -> answer(Connection, Request, <<Buffer/binary, More/binary>>, Deadline, TimeoutMs);
                 {error, Reason} -> {error, Reason}
             end
+    end.
+
+fold_body(#{fold := {Function, Acc}}, #{status := 200, body := Body} = Response) ->
+    Response#{folded => Function(Body, Acc)};
+fold_body(_, Response) -> Response.
+
+%% An error is part of the result, because the request must not be retried once the function has been called.
+fold_chunks(Connection, Buffer, TimeoutMs, Function, Acc) ->
+    case chunk(Connection, Buffer, now_ms() + TimeoutMs) of
+        {ok, Chunk, Left} ->
+            case Function(Chunk, Acc) of
+                {ok, Changed} -> fold_chunks(Connection, Left, TimeoutMs, Function, Changed);
+                {stop, Changed} -> {{stop, Changed}, unread}
+            end;
+        {done, Left} -> {{ok, Acc}, Left};
+        {error, Reason} -> {{{error, Reason}, Acc}, unread}
     end.
 
 further(#{<<"connection">> := <<"close">>}, _) -> close;
@@ -217,14 +243,20 @@ to_end(Connection, Pieces, Size, Deadline) ->
 
 chunks(_, _, _, _, Size) when Size > ?BODY_MAX -> {error, answer_too_large};
 chunks(Connection, Buffer, Deadline, Chunks, Size) ->
+    case chunk(Connection, Buffer, Deadline) of
+        {ok, Chunk, Left} -> chunks(Connection, Left, Deadline, [Chunk | Chunks], Size + byte_size(Chunk));
+        {done, Left} -> {ok, iolist_to_binary(lists:reverse(Chunks)), Left};
+        {error, Reason} -> {error, Reason}
+    end.
+
+chunk(Connection, Buffer, Deadline) ->
     case binary:split(Buffer, <<"\r\n">>) of
         [Line, Rest] ->
             try binary_to_integer(string:trim(hd(binary:split(Line, <<";">>))), 16) of
-                0 -> trailers(Connection, Rest, Deadline, Chunks);
+                0 -> trailers(Connection, Rest, Deadline);
                 Length when Length > 0, Length =< ?BODY_MAX ->
                     case exactly(Connection, Length + 2, Rest, Deadline) of
-                        {ok, <<Chunk:Length/binary, "\r\n">>, Left} ->
-                            chunks(Connection, Left, Deadline, [Chunk | Chunks], Size + Length);
+                        {ok, <<Chunk:Length/binary, "\r\n">>, Left} -> {ok, Chunk, Left};
                         {ok, _, _} -> {error, bad_answer};
                         {error, Reason} -> {error, Reason}
                     end;
@@ -233,16 +265,15 @@ chunks(Connection, Buffer, Deadline, Chunks, Size) ->
                 error:badarg -> {error, bad_answer}
             end;
         [_] when byte_size(Buffer) > 1024 -> {error, bad_answer};
-        [_] ->
-            more(Connection, Buffer, Deadline, fun(All) -> chunks(Connection, All, Deadline, Chunks, Size) end)
+        [_] -> more(Connection, Buffer, Deadline, fun(All) -> chunk(Connection, All, Deadline) end)
     end.
 
-trailers(Connection, Buffer, Deadline, Chunks) ->
+trailers(Connection, Buffer, Deadline) ->
     case binary:split(Buffer, <<"\r\n">>) of
-        [<<>>, Left] -> {ok, iolist_to_binary(lists:reverse(Chunks)), Left};
-        [_, Rest] -> trailers(Connection, Rest, Deadline, Chunks);
+        [<<>>, Left] -> {done, Left};
+        [_, Rest] -> trailers(Connection, Rest, Deadline);
         [_] when byte_size(Buffer) > ?HEAD_MAX -> {error, bad_answer};
-        [_] -> more(Connection, Buffer, Deadline, fun(All) -> trailers(Connection, All, Deadline, Chunks) end)
+        [_] -> more(Connection, Buffer, Deadline, fun(All) -> trailers(Connection, All, Deadline) end)
     end.
 
 more(Connection, Buffer, Deadline, Next) ->

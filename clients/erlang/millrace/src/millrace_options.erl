@@ -7,11 +7,14 @@
 -define(MS_MAX, 4294967295).
 
 %% @doc Checks that the required options are present, and that every option is known and valid.
-%% The options of other kinds are ignored, because a program may pass one map to several functions.
--spec check(client | producer | consumer | reader | append, term()) -> ok | {error, millrace_client:failure()}.
+%% The options of other kinds are ignored, because a program may pass one map to several functions. A filter is
+%% never ignored.
+-spec check(client | producer | consumer | reader | append | sql, term()) -> ok | {error, millrace_client:failure()}.
 check(Kind, Options) when is_map(Options) ->
     {Required, Types} = schema(Kind),
-    Known = [Name || Any <- [client, producer, consumer, reader, append], Name <- maps:keys(element(2, schema(Any)))],
+    Known = maps:keys(Types) ++ [
+        Name || Any <- [client, producer, consumer, reader, append], Name <- maps:keys(element(2, schema(Any))),
+                Name =/= where, Name =/= select],
     case {maps:keys(maps:without(Known, Options)), Required -- maps:keys(Options)} of
         {[Unknown | _], _} ->
             failure(Unknown, "unknown ~s option ~0tP; the options are ~0tp",
@@ -32,7 +35,7 @@ argument(Name, Type, Value) ->
     if
         IsValid -> ok;
         %% These values can contain secrets.
-        Name =:= token; Name =:= tls; Name =:= urls; Name =:= handler ->
+        Name =:= token; Name =:= tls; Name =:= urls; Name =:= handler; Name =:= params ->
             failure(Name, "~s must be ~ts", [Name, describe(Type)]);
         true -> failure(Name, "~s must be ~ts, not ~0tP", [Name, describe(Type), Value, 10])
     end.
@@ -55,12 +58,14 @@ schema(consumer) ->
         client => any, subscription => name, handler => handler, parallel => {integer, 1, 100000},
         prefetch => {either, {one_of, [auto]}, {integer, 1, 10000}}, ordering => {one_of, [key, shard, none]},
         handler_timeout => timeout, values => {one_of, [terms, json]}, consumer => {either, name, atom},
-        drain => {ms, 0}}};
+        drain => {ms, 0}, where => text, select => text}};
 schema(reader) ->
     {[], #{
         from => position, cursor => {either, name, {one_of, [none]}}, shard => {integer, 0, 1023}, key => text,
         follow => {one_of, [true, false]}, gaps => {either, {one_of, [stop, skip]}, function},
-        values => {one_of, [terms, json]}, page => {integer, 1, 10000}, first => {integer, 1, 10000}}};
+        values => {one_of, [terms, json]}, page => {integer, 1, 10000}, first => {integer, 1, 10000},
+        where => text, select => text, on_skipped => function, on_warning => function}};
+schema(sql) -> {[], #{params => params, timeout => {ms, 1}}};
 schema(append) -> {[], #{idempotency_key => header}}.
 
 is_valid(any, _) -> true;
@@ -77,6 +82,7 @@ is_valid(header, Value) ->
     iolist_size(Value) > 0 andalso [C || <<C>> <= iolist_to_binary(Value), C < 32 orelse C =:= 127] =:= [];
 is_valid(position, Value) ->
     lists:member(Value, [earliest, tail]) orelse is_integer(Value) orelse is_valid(text, Value);
+is_valid(params, Values) -> (is_map(Values) orelse is_list(Values)) andalso millrace_json:encode(Values, 1) =/= [];
 is_valid(urls, Urls) -> Urls =/= [] andalso lists:all(fun(Url) -> millrace_http:address(Url) =/= error end, Urls);
 is_valid(token, Token) -> is_function(Token, 0) orelse millrace_token:normalize(Token) =/= error;
 is_valid(tls, Options) -> lists:all(fun(Option) -> is_tuple(Option) orelse is_atom(Option) end, Options);
@@ -99,6 +105,7 @@ describe(text) -> "a UTF-8 binary";
 describe(name) -> "a non-empty UTF-8 binary";
 describe(header) -> "a non-empty binary without control characters";
 describe(position) -> "earliest, tail, an integer, or a time such as <<\"@2026-01-01T00:00:00Z\">>";
+describe(params) -> "a map (for :name) or a list (for ?) of JSON values, with binaries for text";
 describe(urls) -> "a non-empty list of URLs without credentials, such as [\"http://localhost:8420\"]";
 describe(token) -> "a binary of printable ASCII characters, or a function without arguments that returns one";
 describe(tls) -> "a list of options for ssl:connect/3";

@@ -5,12 +5,16 @@
 -module(millrace_reader).
 
 -export([new/3, next/1, cursor/1, cursor/2, is_up_to_date/1]).
--export_type([reader/0, options/0]).
+-export([page/1]).
+-export_type([reader/0, options/0, skipped/0]).
 
 -record(reader, {
     client :: term(), path :: binary(), query :: [{binary(), binary()}], from :: binary(),
     place = none :: none | binary(), follows :: boolean(), gaps :: stop | skip | fun((millrace:failure()) -> term()),
-    values :: terms | json, page :: pos_integer(), first :: pos_integer(),
+    values :: terms | json, page :: pos_integer(),
+    %% The size of the next page, which is the option `first' until a page has had a record.
+    limit :: pos_integer(),
+    stream :: binary(), callbacks :: map(), warned = [] :: [binary()],
     %% By shard, the offset after the last record that was had before the place's own page ended.
     had = #{} :: #{non_neg_integer() => non_neg_integer()},
     is_up_to_date = false :: boolean()}).
@@ -22,6 +26,10 @@
     cursor => none | binary(),
     shard => non_neg_integer(),
     key => binary(),
+    where => unicode:chardata(),
+    select => unicode:chardata(),
+    on_skipped => fun((skipped()) -> term()),
+    on_warning => fun((binary()) -> term()),
     follow => boolean(),
     gaps => stop | skip | fun((millrace:failure()) -> term()),
     values => terms | json,
@@ -31,8 +39,13 @@
 %% <ul>
 %% <li>`from': the start position. Use `earliest' (the default), `tail', a negative number -N for the last N records of
 %% each shard, a time such as `<<"@2026-01-01T00:00:00Z">>', or an offset if `shard' is set.</li>
-%% <li>`cursor': resume from the cursor of an earlier reader.</li>
+%% <li>`cursor': resume from the cursor of an earlier reader. Pass the same filter again.</li>
 %% <li>`shard', `key': read only this shard, or only the records with this key.</li>
+%% <li>`where': a SQL condition, such as `<<"total > 100">>'. Only the records that match it are returned.</li>
+%% <li>`select': SQL expressions, such as `<<"id, total">>', whose results replace each value.</li>
+%% <li>`on_skipped': called for each record for which `where' or `select' raises an error. By default these records are
+%% logged.</li>
+%% <li>`on_warning': called once with each warning about the filter. By default warnings are logged.</li>
 %% <li>`follow': wait for new records indefinitely, and keep retrying while the server is unreachable.</li>
 %% <li>`gaps': what to do if the next records were trimmed. `stop' (the default) returns the error `trimmed', and `skip'
 %% skips the gap. A function is called with the error, and then the gap is skipped.</li>
@@ -41,7 +54,11 @@
 %% <li>`first': the maximum number of records in the first page.</li>
 %% </ul>
 
+-type skipped() :: #{shard := non_neg_integer(), offset := non_neg_integer(), message := binary()}.
+%% A record that was not returned, and the error that the filter raised for it.
+
 -define(WAIT_MS, 20000).
+-define(WARNINGS_REMEMBERED, 100).
 
 %% @doc Creates a reader at the start position. No request is sent until {@link next/1} is called.
 %% That function also returns the error for invalid options.
@@ -65,9 +82,16 @@ create(Client, Stream, Options) ->
     Page = maps:get(page, Options, 1000),
     #reader{
         client = Client, path = iolist_to_binary([<<"/v1/streams/">>, uri_string:quote(Stream), Shard, <<"/records">>]),
-        query = [{<<"key">>, Key} || #{key := Key} <- [Options]], from = from(maps:get(from, Options, earliest)),
+        query = [{atom_to_binary(Name), unicode:characters_to_binary(Text)}
+                 || {Name, Text} <- maps:to_list(maps:with([key, where, select], Options))],
+        stream = unicode:characters_to_binary(Stream), callbacks = maps:with([on_skipped, on_warning], Options),
+        from = from(maps:get(from, Options, earliest)),
         place = Place, had = Had, follows = maps:get(follow, Options, false), gaps = maps:get(gaps, Options, stop),
-        values = maps:get(values, Options, terms), page = Page, first = maps:get(first, Options, Page)}.
+        values = maps:get(values, Options, terms), page = Page,
+        limit = case Place of
+            none -> maps:get(first, Options, Page);
+            _ -> Page
+        end}.
 
 from(Word) when is_atom(Word) -> atom_to_binary(Word);
 from(Offset) when is_integer(Offset) -> integer_to_binary(Offset);
@@ -76,16 +100,26 @@ from(Time) -> Time.
 %% @doc Returns the next page, which contains at least one record. Returns `done' at the end of the stream, unless the
 %% option `follow' is set.
 -spec next(reader()) -> {ok, [millrace:stored(), ...], reader()} | {done, reader()} | {error, millrace:failure()}.
-next({invalid, Failure}) -> {error, Failure};
-next(#reader{is_up_to_date = true, follows = false} = Reader) -> {done, Reader};
-next(#reader{client = Client, place = Place, follows = Follows} = Reader) ->
+next(Reader) ->
+    case page(Reader) of
+        {ok, [], Next} -> next(Next);
+        Result -> Result
+    end.
+
+%% @private
+%% Like {@link next/1}, but also returns a page that only advances the cursor.
+-spec page(reader()) -> {ok, [millrace:stored()], reader()} | {done, reader()} | {error, millrace:failure()}.
+page({invalid, Failure}) -> {error, Failure};
+page(#reader{is_up_to_date = true, follows = false} = Reader) -> {done, Reader};
+page(#reader{client = Client, place = Place, follows = Follows} = Reader) ->
     Waits = Follows andalso Place =/= none,
     Begin = case Place of
-        none -> [{<<"from">>, Reader#reader.from}, {<<"limit">>, integer_to_binary(Reader#reader.first)}];
-        _ -> [{<<"cursor">>, Place}, {<<"limit">>, integer_to_binary(Reader#reader.page)}]
+        none -> {<<"from">>, Reader#reader.from};
+        _ -> {<<"cursor">>, Place}
     end,
     Query = uri_string:compose_query(
-        Begin ++ Reader#reader.query ++ [{<<"wait">>, millrace_record:duration(?WAIT_MS)} || Waits]),
+        [Begin, {<<"limit">>, integer_to_binary(Reader#reader.limit)} | Reader#reader.query]
+        ++ [{<<"wait">>, millrace_record:duration(?WAIT_MS)} || Waits]),
     Request = #{method => <<"GET">>, path => [Reader#reader.path, $?, Query]},
     Options = case Follows of
         true when Waits -> #{wait => ?WAIT_MS, kind => own};
@@ -100,18 +134,45 @@ next(#reader{client = Client, place = Place, follows = Follows} = Reader) ->
                 skip -> ok;
                 Tell -> Tell(Failure)
             end,
-            next(Reader#reader{place = After});
+            {ok, [], Reader#reader{place = After}};
         {error, Failure} -> {error, Failure}
     end.
 
-taken({ok, #{<<"records">> := Documents, <<"cursor">> := After, <<"up_to_date">> := IsUpToDate}}, Reader) ->
+taken({ok, #{<<"records">> := Documents, <<"cursor">> := After, <<"up_to_date">> := IsUpToDate} = Page}, Reader) ->
+    Warned = lists:foldl(fun warn/2, Reader, maps:get(<<"warnings">>, Page, [])),
+    report_skipped(maps:get(<<"skipped">>, Page, []), Reader),
     {Records, Left} = fresh([millrace_record:decode(Document) || Document <- Documents], Reader#reader.had),
-    Next = Reader#reader{place = After, had = Left, is_up_to_date = IsUpToDate},
+    Next = Warned#reader{place = After, had = Left, is_up_to_date = IsUpToDate},
     case Records of
-        [] -> next(Next);
-        _ -> {ok, Records, Next}
+        [] -> {ok, [], Next};
+        _ -> {ok, Records, Next#reader{limit = Next#reader.page}}
     end;
 taken(_, _) -> {error, millrace_client:failure(unexpected_answer, <<"the response is not from Millrace">>, no)}.
+
+warn(Warning, #reader{warned = Warned} = Reader) ->
+    _ = case {lists:member(Warning, Warned), Reader#reader.callbacks} of
+        {true, _} -> ok;
+        {false, #{on_warning := Callback}} -> Callback(Warning);
+        {false, _} -> log("~ts", [Warning], Reader)
+    end,
+    Reader#reader{warned = lists:sublist([Warning | lists:delete(Warning, Warned)], ?WARNINGS_REMEMBERED)}.
+
+%% Omits the records before a resumed position, which the earlier reader has reported.
+report_skipped(Documents, #reader{had = Had} = Reader) ->
+    Skipped = [
+        #{shard => Shard, offset => binary_to_integer(Offset), message => Message}
+        || #{<<"shard">> := Shard, <<"offset">> := Offset, <<"message">> := Message} <- Documents,
+           binary_to_integer(Offset) >= maps:get(Shard, Had, 0)],
+    case {Skipped, Reader#reader.callbacks} of
+        {[], _} -> ok;
+        {_, #{on_skipped := Callback}} -> lists:foreach(Callback, Skipped);
+        {[#{shard := Shard, offset := Offset, message := Message} | _], _} ->
+            Format = "skipped ~b record(s) because the filter raised an error, first in shard ~b at offset ~b: ~ts",
+            log(Format, [length(Skipped), Shard, Offset, Message], Reader)
+    end.
+
+log(Format, Arguments, #reader{stream = Stream}) ->
+    logger:warning("millrace: ~ts: " ++ Format, [Stream | Arguments], #{application => millrace}).
 
 %% Without those that an earlier reader had of this page. Once a shard is past them there are none left.
 fresh(Records, Had) when map_size(Had) =:= 0 -> {Records, Had};
