@@ -3,7 +3,7 @@
 
     bench/run.sh append|http2|batch|latency|streams|fanout|idle|catchup|restart|all
     bench/run.sh pull|consume-sse|webhooks|subscriptions|inflight
-    bench/run.sh connectors|membership
+    bench/run.sh connectors|membership|sql
     bench/run.sh cluster|cluster-reads|cluster-faults|cluster-shards
     BEFORE=/old/millrace bench/run.sh change
 
@@ -13,14 +13,17 @@ Environment variables:
     BENCH_PORT     First of the ten ports to use (default: 21700)
     BENCH_DIR      Directory for server data (default: a temporary directory)
     MILLRACE       Binary to measure instead of the current build
-    FILL_GB        Gigabytes to store for the restart benchmark (default: 10)
+    FILL_GB        Gigabytes to store for the restart and sql benchmarks (default: 10)
+    SQL_PARTS      Parts of the sql benchmark to run (default: scan,latency,fanout,memory)
+    SQL_RECORDS    Number of records that its scan and latency parts query (default: 2000000)
+    SQL_READERS    Number of readers in its fanout part (default: 2000)
 """
 import sys
 
 import membership
-from harness import changes, cluster, connectors, machine, outages, workloads
+from harness import changes, cluster, connectors, machine, outages, sql, workloads
 
-ALL = workloads.ALL | connectors.ALL | cluster.ALL | outages.ALL | {"membership": membership.measure}
+ALL = workloads.ALL | connectors.ALL | cluster.ALL | outages.ALL | sql.ALL | {"membership": membership.measure}
 
 
 def main() -> int:
