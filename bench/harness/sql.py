@@ -256,7 +256,7 @@ def memory(report: Report) -> None:
                 raise RuntimeError(f"the statement counted {totals}, but the read found {len(matches)} in {count}")
             for label, run in ((f"statement, {share}", statement), (f"read, {share}", read)):
                 report.keep(label, [run])
-                table.append([label, f"{run['server']:.0f} MB", f"{run['workers']:.0f} MB", f"{run['seconds']:.1f} s"])
+                table.append([label, f"{run['server']:.0f} MB", f"{run['worker']:.0f} MB", f"{run['seconds']:.1f} s"])
     report.table([f"{gigabytes:.3g} GB stored", "server, peak", "largest worker, peak", "time"], table)
     for process in ("server", "worker"):
         tenth, whole = (
