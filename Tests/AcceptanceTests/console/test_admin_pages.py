@@ -56,13 +56,19 @@ def test_drain_a_node_and_see_failures_in_a_cluster(console, cluster):
     console.screenshot("cluster-broken")
 
 
-def test_the_cluster_page_describes_a_single_server(console, server):
+def test_the_pages_describe_a_single_server_without_tokens(console, server):
     page = console.open(server, "/console/cluster")
     console.see("A single server has no failover")
     expect(page.get_by_role("button", name="Drain")).to_have_count(0)
     console.screenshot("cluster-single")
+    console.click("Tokens")
+    console.see("No tokens yet")
+    console.click("Audit log")
+    console.see("No entries yet")
+    console.screenshot("audit-empty")
 
 
+@pytest.mark.long
 def test_create_edit_rotate_and_revoke_tokens(console, fresh):
     server = fresh().start()
     page = console.open(server, "/console/tokens")
@@ -133,6 +139,7 @@ def test_create_edit_rotate_and_revoke_tokens(console, fresh):
     console.see("No tokens yet")
 
 
+@pytest.mark.long
 def test_page_through_and_filter_the_audit_log(console, fresh):
     server = fresh().start()
     secret = server.request("PUT", "/v1/tokens/root", {"scopes": ["admin", "streams:read:_audit"]}).json["secret"]

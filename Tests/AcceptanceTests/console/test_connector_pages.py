@@ -96,6 +96,7 @@ def test_create_and_edit_a_source_with_a_generated_form(console, server):
     assert page.evaluate("window.harmed") is None
 
 
+@pytest.mark.long
 def test_operate_the_sqlite_destination(console, server, tmp_path):
     server.create("orders")
     server.append_lines("orders", [{"id": 1, "total": 5}, {"id": 1, "total": 7}])

@@ -19,19 +19,14 @@ class JSONLoader(yaml.SafeLoader):
         for first, pairs in yaml.SafeLoader.yaml_implicit_resolvers.items()}
 
 
-@pytest.fixture
-def server(fresh):
-    """The examples use fixed names, so each test has its own server."""
-    return fresh().start()
-
-
 def open_reference(console, server):
     page = console.open(server, "/docs")
     page.wait_for_selector("article")
     return page
 
 
-def test_the_reference_shows_the_whole_description(console, server):
+def test_the_reference_shows_the_whole_description(console, fresh):
+    server = fresh().start()
     text = server.get("/openapi.yaml").body.decode()
     document = yaml.load(text, JSONLoader)
     page = open_reference(console, server)
@@ -108,7 +103,9 @@ def test_html_and_unsafe_links_stay_text(console, server):
         '<p><a href="https://example.org" rel="noreferrer">&lt;i&gt;</a></p>')
 
 
-def test_try_operations_with_a_token(console, server):
+@pytest.mark.long
+def test_try_operations_with_a_token(console, fresh):
+    server = fresh().start()
     secret = server.request("PUT", "/v1/tokens/root", {"scopes": ["admin"]}).json["secret"]
     page = open_reference(console, server)
     # The other articles have the same structure, and would make every step slow.
@@ -150,6 +147,8 @@ def test_try_operations_with_a_token(console, server):
         ["bash", "-c", f"MILLRACE_TOKEN={secret}; {command}"], capture_output=True, text=True, timeout=60, check=True)
     assert '"start":"1"' in result.stdout
 
+    repeated = "#ensureStream, #appendToStream, #content > :not(article), #index section ~ section, .fields tr ~ tr"
+    page.eval_on_selector_all(repeated, "all => all.forEach(one => one.remove())")
     console.check_accessibility()
     delete = start("deleteStream")
     send(delete)

@@ -107,6 +107,7 @@ def test_inspect_consumers_and_replay_dead_letters(console, server, jobs):
     assert page.evaluate("window.harmed") is None
 
 
+@pytest.mark.long
 def test_a_trimmed_dead_letter_is_shown_from_the_dead_letter_stream(console, server, jobs, name):
     server.create(name)
     server.request("PATCH", f"/v1/subscriptions/{jobs}", {"dead_letter": {"stream": name}})
