@@ -43,6 +43,15 @@ def test_an_unchanged_file_is_not_sent_again(server):
     assert server.get(path, headers={"Accept-Encoding": "gzip; q=0.0"}).body == first.body
 
 
+def test_only_static_files_ignore_the_origin(server):
+    """Browsers send Origin when they load a module, and behind a proxy it differs from Host."""
+    headers = {"Origin": "https://streams.example.org"}
+    module = server.get("/console/assets/core/main.js", headers=headers)
+    assert module.status == 200 and "access-control-allow-origin" not in module.headers
+    assert server.get("/v1/whoami", headers=headers).json["code"] == "foreign_origin"
+    assert server.get("/console/assets/core/main.js", headers={"Host": "example.org"}).json["code"] == "foreign_host"
+
+
 @pytest.mark.parametrize("path", [
     "/console/missing", "/console/missing/name", "/console/assets/core/missing.js", "/console/assets/../index.html"])
 def test_unknown_pages_and_files_are_not_found(server, path):

@@ -2,6 +2,7 @@
 
 import subprocess
 
+import pytest
 from playwright.sync_api import expect
 
 
@@ -27,8 +28,10 @@ def test_a_problem_links_to_the_page_that_fixes_it(console, fresh):
     expect(problem).to_contain_text("Subscription billing")
     expect(problem).to_contain_text(server.get("/v1/problems").json["items"][0]["message"])
     expect(problem.get_by_role("link")).to_have_attribute("href", "/console/subscriptions/billing")
+    console.check_accessibility()
 
 
+@pytest.mark.long
 def test_charts_show_the_history_and_say_when_it_is_partial(console, server, stream):
     """The server needs minutes to collect a history, so this test supplies one."""
     points = [

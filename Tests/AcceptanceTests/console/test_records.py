@@ -69,6 +69,7 @@ def test_browse_by_page_offset_time_and_key(console, server, stream):
     expect_numbers(console, [83, 43, 3])
 
 
+@pytest.mark.long
 def test_follow_pause_and_page_back_without_a_gap(console, server, stream):
     console.open(server, f"/console/streams/{stream}")
     expect_state(console, "Live")

@@ -140,6 +140,7 @@ def test_a_hidden_tab_sends_no_requests_and_catches_up_later(console, server, st
     expect(console.rows("Records")).to_have_count(1)
 
 
+@pytest.mark.long
 def test_keyboard_history_theme_and_phone(console, server, stream):
     page = console.open(server, f"/console/streams?search={stream}")
     link = page.get_by_role("link", name=stream, exact=True)
@@ -194,6 +195,7 @@ def reverse_proxy(server):
             proxy.shutdown()
 
 
+@pytest.mark.long
 def test_behind_a_proxy_the_console_reads_and_explains_how_to_allow_changes(console, server, stream):
     with reverse_proxy(server) as url:
         console.open(url, f"/?stream={stream}")
