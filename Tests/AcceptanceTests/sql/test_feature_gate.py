@@ -158,6 +158,24 @@ def test_an_earlier_release_opens_the_store_only_without_filters(filtered):
 
 
 @needs_earlier_release
+def test_filtered_entries_are_inactive_on_an_earlier_release_that_misses_the_marker(tmp_path):
+    file = tmp_path / "lines"
+    with ConnectorServer() as server:
+        server.connect("sink", "destination-odd", {"behaviour": "prompt", "path": str(file)}, stream="in", select="n")
+        subscribe(server, "s", "in", where="n = 2")
+        server.kill()
+        query(server, "DELETE FROM entries WHERE key = ?", MARKER)
+        command = [BEFORE, *server.command()[1:]]
+        server.command = lambda: command
+        server.start()
+        server.append("in", {"n": 1})
+        server.wait_for("sink", "failed")
+        assert not file.exists()
+        for verb in ("pull", "resume"):
+            assert server.request("POST", f"/v1/subscriptions/s:{verb}", {}).json["code"] == "stream_replaced"
+
+
+@needs_earlier_release
 def test_an_old_node_prevents_filters_until_it_is_gone_and_never_delivers_them(cluster):
     new, old = cluster["n1"], cluster["n3"]
     old.binary = BEFORE

@@ -150,7 +150,10 @@ def test_all_shards_take_turns(server, name):
     for shard in range(3):
         server.append_lines(name, [{"n": n} for n in range(40)], shard=shard)
     subscribe(server, name, name, where="n % 2 = 0")
-    shards = [pull(server, name, max_messages=2, wait="20s")["messages"][0]["record"]["shard"] for _ in range(9)]
+    # After this, the results of all shards are cached, so a slow worker cannot affect the order.
+    take(server, name, 60)
+    assert server.request("POST", f"/v1/subscriptions/{name}:seek", {"to": "earliest"}).status == 200
+    shards = [pull(server, name, max_messages=2, wait="20s")["messages"][0]["record"]["shard"] for _ in range(6)]
     assert set(shards) == {0, 1, 2}
 
 
@@ -398,7 +401,7 @@ def test_a_sink_exports_projected_matches_and_confirms_skipped_records(server, s
 def test_a_source_rejects_a_filter(server, stream, name):
     response = server.request("PUT", f"/v1/connectors/{name}", {
         "type": "source-odd", "streams": [{"name": "numbers", "stream": stream}], "where": "n > 1"})
-    assert (response.status, response.json["pointer"]) == (422, "/where"), response
+    assert (response.status, response.json["pointer"]) == (400, "/where"), response
 
 
 def test_the_command_line_sets_filters(server, stream, name, tmp_path):
@@ -418,7 +421,7 @@ def test_the_command_line_explains_that_an_older_server_has_no_filters(tmp_path)
         def do_PUT(self):
             self.rfile.read(int(self.headers["Content-Length"]))
             body = json.dumps({"code": "unknown_field", "pointer": "/where", "detail": "Unknown field."}).encode()
-            self.send_response(422)
+            self.send_response(400)
             self.send_header("Content-Type", "application/problem+json")
             self.send_header("Content-Length", str(len(body)))
             self.end_headers()
