@@ -9,16 +9,18 @@ extension Engine {
   private struct Sums {
     var backlog: Backlog?
     var inFlight = 0
+    var hasFilter = false
     var counts = SubscriptionCounts()
 
-    mutating func add(_ backlog: Backlog?, _ snapshot: SubscriptionStats.Snapshot?) {
+    mutating func add(_ backlog: Backlog?, of subscription: Subscription) {
+      hasFilter = hasFilter || subscription.spec.filter != nil
       if let backlog {
         let before = self.backlog ?? Backlog(records: 0, oldestAge: nil)
         self.backlog = Backlog(
           records: before.records + backlog.records,
           oldestAge: [before.oldestAge, backlog.oldestAge].compactMap { $0 }.max())
       }
-      guard let snapshot else { return }
+      guard let snapshot = subscription.local.stats.snapshot else { return }
       inFlight += snapshot.inFlight
       counts.acked += snapshot.counts.acked
       counts.redeliveries += snapshot.counts.redeliveries
@@ -63,10 +65,10 @@ extension Engine {
       }
       if count <= SubscriptionSeries.namedMax {
         var sums = Sums()
-        sums.add(backlog, stats.snapshot)
+        sums.add(backlog, of: subscription)
         samples += Self.samples(subscription.name, sums)
       } else {
-        others.add(backlog, stats.snapshot)
+        others.add(backlog, of: subscription)
       }
     }
     // Subscription names cannot start with an underscore, so this label is unambiguous.
@@ -125,11 +127,14 @@ extension Engine {
       sample(
         "missed_total", .counter, "Records trimmed before they were settled.",
         Double(sums.counts.missed)),
-      sample(
-        "filtered_total", .counter,
-        "Records skipped by the subscription's filter since the server started.",
-        Double(sums.counts.filtered)),
     ]
+    if sums.hasFilter || sums.counts.filtered > 0 {
+      samples.append(
+        sample(
+          "filtered_total", .counter,
+          "Records skipped by the subscription's filter since the server started.",
+          Double(sums.counts.filtered)))
+    }
     return samples
   }
 }
