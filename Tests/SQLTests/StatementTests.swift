@@ -21,12 +21,15 @@ import Wire
       #"{"n":-18446744073709551615}"#,
       #"{"n":1e999}"#, #"{"n":0.1}"#, #"{"n":2.0}"#, #"{"n":1,"n":[1, 2.50]}"#,
     ],
+    "decimals": [#"{"n":0.1234567890123456789,"m":1.5000000000000000000,"type":"t"}"#],
     "scalars": ["5", "\"text\"", "null", "[1]"], "empty": [],
   ])
 
   @Test(arguments: [
     ("SELECT id, total FROM orders WHERE total > 0", "[1,10.5] [2,200]"),
     ("SELECT user, sum(total) s FROM orders GROUP BY user ORDER BY s;", #"["a",5.5] ["b",200]"#),
+    ("SELECT count(*) AS total FROM orders WHERE total > 0", "[2]"),
+    ("SELECT upper(user) u, count(*) AS n FROM orders GROUP BY u HAVING n > 1", #"["A",2]"#),
     ("SELECT paid FROM orders", "[true] [false] [null]"),
     ("SELECT paid, paid + 0 FROM orders ORDER BY total", "[null,null] [true,1] [false,0]"),
     ("SELECT id FROM orders WHERE paid = true OR paid IS false", "[1] [2]"),
@@ -51,7 +54,8 @@ import Wire
         + "[[1, 2.50]]"
     ),
     (
-      "SELECT _offset FROM numbers WHERE n = 18446744073709551615 OR n IN (5, -18446744073709551615)",
+      "SELECT _offset FROM numbers WHERE n = 18446744073709551615 OR n IN (5, "
+        + "-18446744073709551615)",
       "[1] [2]"
     ),
     ("SELECT json_object('n', n) FROM numbers WHERE _offset = 1", #"[{"n":18446744073709551615}]"#),
@@ -60,7 +64,8 @@ import Wire
       #"[[1,2,3],{"1":true,"2":false,"3":null}]"#
     ),
     (
-      "SELECT json_set(json_remove(_value, '$.name'), '$.x', json_array(1, 'a')) FROM users LIMIT 1",
+      "SELECT json_set(json_remove(_value, '$.name'), '$.x', json_array(1, "
+        + "'a')) FROM users LIMIT 1",
       #"[{"id":"a","x":[1,"a"]}]"#
     ),
     ("SELECT _value, x FROM scalars", #"[5,null] ["text",null] [null,null] [[1],null]"#),
@@ -90,12 +95,14 @@ import Wire
       #"["Ann",2]"#
     ),
     (
-      "WITH j AS (SELECT o.*, u.name FROM orders o JOIN users u ON u.id = o.user) SELECT id, name FROM j",
+      "WITH j AS (SELECT o.*, u.name FROM orders o JOIN users u ON u.id = "
+        + "o.user) SELECT id, name FROM j",
       #"[1,"Ann"] [3,"Ann"]"#
     ),
     ("SELECT user AS id FROM orders WHERE user IN (SELECT id FROM users)", #"["a"] ["a"]"#),
     (
-      "WITH c AS (SELECT user AS id FROM orders) SELECT count(*) FROM c WHERE id IN (SELECT id FROM users)",
+      "WITH c AS (SELECT user AS id FROM orders) SELECT count(*) FROM c WHERE "
+        + "id IN (SELECT id FROM users)",
       "[2]"
     ),
     (
@@ -108,15 +115,18 @@ import Wire
     ),
     ("SELECT DISTINCT * FROM (SELECT * FROM Users UNION ALL SELECT * FROM Users)", #"["upper"]"#),
     (
-      "SELECT id FROM (SELECT *, row_number() OVER (PARTITION BY user ORDER BY id DESC) r FROM orders) WHERE r = 1",
+      "SELECT id FROM (SELECT *, row_number() OVER (PARTITION BY user ORDER BY "
+        + "id DESC) r FROM orders) WHERE r = 1",
       "[3] [2]"
     ),
     (
-      "WITH RECURSIVE c(x) AS (VALUES (1) UNION ALL SELECT x + 1 FROM c WHERE x < 3) SELECT count(*) FROM c",
+      "WITH RECURSIVE c(x) AS (VALUES (1) UNION ALL SELECT x + 1 FROM c WHERE x "
+        + "< 3) SELECT count(*) FROM c",
       "[3]"
     ),
     (
-      "SELECT max(user), first(id), last(paid), max_by(id, total), min_by(user, total), percentile(id, 75) FROM orders",
+      "SELECT max(user), first(id), last(paid), max_by(id, total), min_by(user, "
+        + "total), percentile(id, 75) FROM orders",
       #"["b",1,0,2,"a",2.5]"#
     ),
     (
@@ -124,11 +134,13 @@ import Wire
       "[0,null,null,[]]"
     ),
     (
-      "SELECT ms('1970-01-02'), ms('5m'), iso(1500), tumble(-1, '1s'), tumble('1970-01-01 01:30:00', '1h')",
+      "SELECT ms('1970-01-02'), ms('5m'), iso(1500), tumble(-1, '1s'), "
+        + "tumble('1970-01-01 01:30:00', '1h')",
       #"[86400000,300000,"1970-01-01T00:00:01.500Z",-1000,3600000]"#
     ),
     (
-      "SELECT split_part('a::b::c', '::', 2), split_part('a,b', ',', -1), split_part('a', ',', 2), split_part('a', ',', -2)",
+      "SELECT split_part('a::b::c', '::', 2), split_part('a,b', ',', -1), "
+        + "split_part('a', ',', 2), split_part('a', ',', -2)",
       #"["b","b","",""]"#
     ),
   ])
@@ -162,7 +174,9 @@ import Wire
     #expect(host.scans.count == 2)
   }
 
-  @Test func namesColumnsAsWritten() throws {
+  @Test func namesColumnsAsWrittenAndUniquely() throws {
+    _ = try host.query("SELECT *, id, id FROM Users")
+    #expect(host.names == ["id:2", "id", "id:1"])
     _ = try host.query("SELECT userId, userid, userId + 1, \"a b\" AS \"x\"\"y\" FROM cases")
     #expect(host.names == ["userId", "userid", "userId + 1", "x\"y"])
   }
@@ -223,9 +237,14 @@ import Wire
     ("SELECT id FROM orders WHERE id IN ('1')", "contains numbers but is compared with text"),
     ("SELECT id FROM orders WHERE _time > '2026-01-01'", "ms("),
     ("SELECT id FROM orders WHERE items->0 = 'x'", "->>"),
-    ("SELECT n FROM numbers WHERE n < 0", "beyond 64 bits"),
+    ("SELECT n FROM numbers WHERE _offset < 6 AND n < 0", "beyond 64 bits"),
     ("SELECT o.name FROM orders o JOIN users u ON u.id = o.user", "name does not occur"),
     ("SELECT ms(user) FROM orders", "returned NULL"),
+    ("SELECT id FROM orders WHERE paid = 'true'", "without quotes"),
+    ("SELECT id FROM orders WHERE items = 'x'", "objects or arrays"),
+    ("SELECT n, m FROM decimals", "n contains numbers with more than 17 digits"),
+    ("SELECT id * 2 AS total FROM orders WHERE total > 2", "has a field total"),
+    ("SELECT m, type FROM decimals, json_each('[1]')", "has a field type"),
   ])
   func warns(statement: String, warning: String) throws {
     _ = try host.query(statement)
@@ -246,7 +265,8 @@ import Wire
     ("SELECT * FROM orders ORDER BY 2", 30, "Name the field"),
     ("SELECT * FROM orders NATURAL JOIN users", 21, "USING"),
     ("SELECT id REGEXP '(' FROM empty", 17, "regular expression"),
-    ("SELECT 1; SELECT 2", 10, "one statement"),
+    ("SELECT 1; SELECT 2", 10, "one statement"), ("SELECT id::text FROM orders", 9, "CAST"),
+    ("WITH c(a, b) AS (SELECT * FROM users) SELECT a FROM c", 24, "Name the fields"),
     (" -- nothing", 11, "empty"),
     ("ATTACH 'x' AS y", 0, "Only SELECT"), ("PRAGMA table_list", 0, "Only SELECT"),
     ("EXPLAIN SELECT 1", 0, "Only SELECT"), ("DELETE FROM orders", 0, "Only SELECT"),
