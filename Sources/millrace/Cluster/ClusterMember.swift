@@ -23,7 +23,7 @@ struct ClusterHooks: Sendable {
   /// Returns whether this node's writes to the store are failing.
   var isStoreAway: @Sendable () -> Bool = { false }
   /// Returns the names of the gated features that the store uses.
-  var features: @Sendable () -> [String]
+  var features: @Sendable () -> [String] = { [] }
   /// Returns the current ownership of shards, subscriptions and connectors.
   var homes: @Sendable () -> ShardHomes
   /// Asks another node to start or stop draining.
