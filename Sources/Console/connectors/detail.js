@@ -95,7 +95,7 @@ function warnings(connector) {
             ? "Fix the cause, and then restart the connector. "
             : state === "checking"
               ? "A new attempt is in progress. "
-              : ["The next attempt is ", ago(connector.next_run_at), ". "],
+              : ["Next attempt: ", ago(connector.next_run_at), ". "],
           h("a", { href: href("connectors", name, { tab: "log" }) }, "See the log"),
         ),
         h("pre", { class: "excerpt", tabindex: 0, role: "group", "aria-label": "Error message" }, error.message),

@@ -205,8 +205,8 @@ export default function audit({ query, signal }) {
             button("Clear the filters", href("audit")),
           )
         : emptyState("No entries yet", [
-            "The server records administrative requests once a token exists, or if it runs with ",
-            h("code", null, "--audit"),
+            "The server records administrative requests once a token exists, or with the setting ",
+            h("code", null, "audit"),
             ".",
           ]),
   });
