@@ -211,7 +211,7 @@ struct ConsumeCommand: ClientCommand {
     for (name, wanted) in filter.fields where wanted != found[name] ?? .null {
       let actual = found[name].map { "--\(name) \($0.text())" } ?? "no --\(name)"
       throw CommandError(
-        "subscription \"\(subscription)\" has \(actual), and a filter applies to all of its consumers",
+        "subscription \"\(subscription)\" has \(actual), and all of its consumers share the filter",
         hint:
           "Use a new subscription name with --stream \(actualStream), or change the filter with "
           + "`millrace subscriptions change \(subscription) --\(name)`.")
