@@ -116,7 +116,8 @@ def test_invalid_browse_requests_are_rejected(server, name):
     for query, code in [
             ("", "too_many_shards"), ("shard=65", "bad_parameter"), ("shard=1&direction=up", "bad_parameter"),
             ("shard=1&limit=1001", "bad_parameter"), ("shard=1&from=5", "beyond_tail"),
-            ("shard=1&where=", "bad_parameter"), ("shard=1&where=(", "invalid_sql"), ("shard=1&select=(", "invalid_sql"),
+            ("shard=1&where=", "bad_parameter"), ("shard=1&where=(", "invalid_sql"),
+            ("shard=1&select=(", "invalid_sql"),
             (f"shard=1&cursor={browse(server, name, 'shard=2')['older']}", "bad_cursor")]:
         assert server.get(f"/v1/streams/{name}/records:browse?{query}").json["code"] == code, query
 

@@ -124,7 +124,8 @@ def test_cancel_a_statement_and_download_a_long_result(console, server):
         console.click("Cancel")
     console.see("The statement was cancelled.")
 
-    run(console, NUMBERS.format("LIMIT 48") + "SELECT 1767225600000 + n * 3600000 AS hour, n % 7 - 2 AS net FROM numbers")
+    hours = "SELECT 1767225600000 + n * 3600000 AS hour, n % 7 - 2 AS net FROM numbers"
+    run(console, NUMBERS.format("LIMIT 48") + hours)
     page.get_by_role("slider", name="net by hour").press("Home")
     expect(page.locator(".legend")).to_have_text("net -12026-01-01 02:00:00")
     console.screenshot("sql-line")
