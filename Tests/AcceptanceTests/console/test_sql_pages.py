@@ -70,7 +70,7 @@ def test_a_long_scan_shows_its_progress_and_can_be_stopped_and_continued(console
     console.see("The search stopped after 1,000 records, with 1,501 left.")
     page.unroute_all(behavior="ignoreErrors")
     console.click("Older")
-    expect(values(console)).to_have_text(['{"total":7}'])
+    expect(values(console)).to_have_text(['{"total": 7}'])
     console.see("Skipped 1,500 records")
 
 
