@@ -74,7 +74,7 @@ function headline({ status, delivery, where, max_in_flight: limit }) {
       {
         label: "Lag",
         value: count(status.backlog.records),
-        detail: where ? "records, before the filter" : "unsettled records",
+        detail: where ? "before filtering" : "unsettled records",
       },
       {
         label: "Time lag",
@@ -87,11 +87,6 @@ function headline({ status, delivery, where, max_in_flight: limit }) {
         label: "Acknowledged",
         value: count(status.counts.acked),
         detail: plural(status.counts.redeliveries, "redelivery", "redeliveries"),
-      },
-      (Boolean(where) || Number(status.counts.filtered) > 0) && {
-        label: "Filtered out",
-        value: count(status.counts.filtered),
-        detail: "did not match",
       },
       {
         label: "Dead letters",

@@ -57,6 +57,7 @@ function endpoint(subscription, refresh) {
 
 /** @param {Subscription} subscription */
 function settings({ delivery, ordering, start, dead_letter: deadLetter, ...rest }) {
+  const filtered = rest.status?.counts.filtered;
   const isPull = delivery.type === "pull";
   return section(
     { title: "Settings" },
@@ -65,6 +66,7 @@ function settings({ delivery, ordering, start, dead_letter: deadLetter, ...rest 
       { class: "card" },
       facts([
         ...filterFacts(rest),
+        filtered && (rest.where || filtered !== "0") ? ["Filtered out", plural(filtered, "record")] : null,
         ["Ordering", ordering === "none" ? "None" : `By ${ordering}`],
         [
           "Started at",

@@ -33,14 +33,14 @@ export function filterFields({ where, select }, hints = {}) {
       label: "Where (SQL)",
       value: where,
       hint: hints.where,
-      placeholder: "Any record, or such as total > 100",
+      placeholder: "Example: total > 100",
     }),
     expressionField({
       name: "select",
       label: "Select (SQL)",
       value: select,
       hint: hints.select,
-      placeholder: "All fields, or such as id, total",
+      placeholder: "Example: id, total",
     }),
   ];
 }
