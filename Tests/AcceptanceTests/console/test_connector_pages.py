@@ -107,6 +107,7 @@ def test_operate_the_sqlite_destination(console, server, tmp_path):
     console.fill({"Where (SQL)": "total > 0"})
     console.screenshot("destination-create")
     console.click("Create and start")
+    console.see("Created the connector export.")
     server.wait_for("export", lambda connector: connector["last_error"])
     console.click("Settings")
     console.see("The last run failed")

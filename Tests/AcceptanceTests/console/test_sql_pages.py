@@ -4,6 +4,7 @@ import json
 import subprocess
 import urllib.parse
 
+import pytest
 from playwright.sync_api import expect
 
 from console.form_source import MARKUP
@@ -58,6 +59,7 @@ def test_filter_a_stream_while_browsing_and_following(console, server, stream):
         f'SELECT id\nFROM "{stream}"\nWHERE abs(total) > 100 OR totl = 1\nORDER BY _time DESC\nLIMIT 100')
 
 
+@pytest.mark.long
 def test_a_long_scan_shows_its_progress_and_can_be_stopped_and_continued(console, server, stream):
     # A page ends after 1,000 skipped records, which is cheaper to reach than its limit on bytes.
     server.append_lines(stream, [{"total": 7}] + [{"total": SMALLEST}] * 2500)
@@ -140,6 +142,7 @@ def test_cancel_a_statement_and_download_a_long_result(console, server):
     assert download.value.path().read_text().split() == ["n,formula"] + [f"{n},'=1" for n in range(1, 1501)]
 
 
+@pytest.mark.long
 def test_the_sql_page_requires_its_scope_which_the_token_form_offers(console, fresh):
     server = fresh().start()
     server.create("orders")
@@ -158,6 +161,7 @@ def test_the_sql_page_requires_its_scope_which_the_token_form_offers(console, fr
     assert created.value.json()["scopes"] == ["sql:run"]
 
 
+@pytest.mark.long
 def test_create_and_change_the_filter_of_a_subscription(console, server, stream):
     server.append_lines(stream, [{"n": 1}, {"n": 2}, {"n": 3}])
     path = f"/v1/subscriptions/{stream}"
