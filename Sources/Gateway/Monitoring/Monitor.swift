@@ -7,7 +7,8 @@ import Wire
 final class Monitor: Sendable {
   let history = Mutex(NodeHistory())
   let problems = NodeProblems()
-  private let homes = Mutex<(version: Int, ownership: Engine.Ownership, homes: ShardOwnership)?>(nil)
+  private let homes = Mutex<(version: Int, ownership: Engine.Ownership, homes: ShardOwnership)?>(
+    nil)
 
   /// The ownership counts. They are cached, because counting visits every shard and dashboards poll them.
   func shardOwnership(_ engine: Engine, here: NodeID) -> ShardOwnership {

@@ -20,6 +20,8 @@ final class StreamScan: HistoryConsumer {
 
   /// The last millisecond of the year 9999. Larger bounds would overflow in a time search.
   private static let timeMax: Int64 = 253_402_300_799_999
+  /// Appends on the same event loop wait while a batch is sent to the worker, so batches are smaller than for reads.
+  private static let batchBytesMax = 256 << 10
 
   private let hub: TailHub
   private let key: [UInt8]?
@@ -116,7 +118,7 @@ final class StreamScan: HistoryConsumer {
   // MARK: HistoryConsumer
 
   var isReady: Bool { reply != nil }
-  var readBytesMax: Int { hub.historyBytesMax }
+  var readBytesMax: Int { min(hub.historyBytesMax, Self.batchBytesMax) }
 
   func skipped(scannedBytes: Int, hasMoved: Bool) {}
 

@@ -75,7 +75,8 @@ extension OpenedStore {
       throw failure
     } catch {
       logs.close()
-      if let damage = error as? CatalogLoadError, let failure = StartFailure(unknownFeatureIn: damage)
+      if let damage = error as? CatalogLoadError,
+        let failure = StartFailure(unknownFeatureIn: damage)
       {
         throw failure
       }
