@@ -97,8 +97,9 @@ class Tokens:
         key = " ".join(needed)
         if key not in self.without:
             words = ["streams:read", "streams:append", "streams:manage", "subscriptions:consume",
-                     "subscriptions:manage", "connectors:admin", "cluster:admin", "metrics:read"]
-            scopes = [word + (":*" if word.startswith("s") else "") for word in words if word not in needed]
-            scopes += [f"{word}:another" for word in needed if word.startswith("s")]
+                     "subscriptions:manage", "connectors:admin", "cluster:admin", "metrics:read", "sql:run"]
+            named = ("streams", "subscriptions")
+            scopes = [word + (":*" if word.startswith(named) else "") for word in words if word not in needed]
+            scopes += [f"{word}:another" for word in needed if word.startswith(named)]
             self.without[key] = self.make(f"without-{len(self.without)}", scopes)
         return self.without[key]
