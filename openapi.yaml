@@ -4715,7 +4715,7 @@ components:
         status: { description: "The response status. Null if the client disconnected first, in which case the request may have been applied.", type: [integer, "null"] }
         code: { description: "The error code, if the request failed.", type: [string, "null"] }
         request_id: { type: string }
-        dry_run: { description: "Present if the request was a dry run, which changes nothing.", const: true }
+        dry_run: { description: "Present if the request was a dry run, which changes nothing.", type: boolean }
         refusals_omitted:
           description: |
             The number of rejected requests before this entry that this node did not record. A node records the first
