@@ -10,6 +10,7 @@ final class CompiledStatement {
   private(set) var comparisons: FieldComparisons
   private var schema: SchemaDiscovery
   private var tables: [RecordTable] = []
+  private lazy var dashedNames = text.outline.dashedNames
 
   var text: SQLText { schema.text }
   var usesHeaders: Bool { plans.contains(where: \.usesHeaders) }
@@ -22,9 +23,12 @@ final class CompiledStatement {
   ) throws(SQLError) {
     var text = text
     try text.checkTableFunctions()
+    try text.checkPitfalls()
     text.makeLiteralsExact(using: connection)
+    text.convertComparedDates()
     self.connection = connection
     comparisons = FieldComparisons(text.outline, parameterKinds: parameterKinds)
+    connection.comparedPaths = comparisons.paths
     schema = try SchemaDiscovery(text)
     while let (message, offset) = try prepare() {
       if connection.deadline.hasPassed() { throw .interrupted }
@@ -96,6 +100,9 @@ final class CompiledStatement {
     }
     all.notes.formUnion(comparisons.notes.union(connection.notes))
     connection.notes = []
+    for index in connection.comparedPaths.indices {
+      if let note = connection.comparedPaths[index].takeNote() { all.notes.insert(note) }
+    }
     return all
   }
 
@@ -110,7 +117,8 @@ final class CompiledStatement {
     field.isComparedWithNumber = comparisons.withNumber.contains(name)
     guard !field.occurred else { return field }
     let isLikelyText = comparisons.likelyStrings.contains { text.tokens[$0].text == name }
-    field.similarName = isLikelyText ? "the text '\(name)', in single quotes" : similarName
+    field.similarName =
+      isLikelyText ? "the text '\(name)', in single quotes" : similarName ?? dashedNames[name]
     return field
   }
 

@@ -79,11 +79,7 @@ final class StatementExecution {
       text, on: connection, source: source, parameterKinds: parameters.kinds(in: text.tokens),
       openStream: host.open)
     try parameters.bind(to: statement)
-    let outline = text.outline
-    if outline.scopes.contains(where: {
-      $0.isNested && !$0.isExistenceTest && $0.stars.contains("")
-        && $0.tables.count(where: outline.isStream) > 1
-    }) {
+    if text.outline.hasSubqueryWithSeveralStreamStars {
       connection.notes.insert(
         "A subquery selects * from several streams. Outside it, a field's name refers to the first "
           + "of them. Name the other fields in the subquery.")

@@ -45,21 +45,40 @@ struct StatementParameters {
         .invalid, "The statement has \(count) parameters, but \(positional.count) values were sent."
       )
     }
+    let text = statement.text
+    let uses = Dictionary(
+      grouping: text.tokens.indices.filter { text.tokens[$0].kind == .parameter },
+      by: { text.tokens[$0].text })
     for index in 0..<count {
       let name = sqlite3_bind_parameter_name(statement.handle, Int32(index + 1)).map {
         String(cString: $0)
       }
+      // SQLite numbers `$2` by its first use, like any other name.
+      let position = name.flatMap { UInt16(Self.withoutPrefix($0)) }.map { Int($0) - 1 } ?? index
       let value =
-        index < positional.count
-        ? positional[index] : name.flatMap { named[Self.withoutPrefix($0)] }
+        positional.indices.contains(position)
+        ? positional[position] : name.flatMap { named[Self.withoutPrefix($0)] }
+      let label = name ?? "?\(index + 1)"
+      let uses = uses[name ?? "?"] ?? []
+      let use = name == nil ? uses.dropFirst(index).first ?? uses.last : uses.first
       guard let value else {
-        let tokens = statement.text.tokens
-        let uses = tokens.indices.filter {
-          tokens[$0].kind == .parameter && tokens[$0].text == name ?? "?"
-        }
-        throw statement.text.error(
-          "The parameter \(name ?? "?\(index + 1)") has no value. Send it in `params`.",
-          at: name == nil ? uses.dropFirst(index).first ?? uses.last : uses.first)
+        let hint = label.hasPrefix("@") ? " For a field, write \(label.sqlQuoted)." : ""
+        throw text.error(
+          "The parameter \(label) has no value. Send it in `params`.\(hint)", at: use)
+      }
+      if value.first == UInt8(ascii: "["), let use,
+        [-2, -1, 1].map({ text.outline.syntax(at: use + $0) }) == ["in", "(", ")"]
+      {
+        throw text.error(
+          "The parameter \(label) is an array, which IN would compare as one value. Write "
+            + "IN (SELECT value FROM json_each(\(name ?? "?"))).", at: use)
+      }
+      if value.first == UInt8(ascii: "["), let use,
+        case let before = text.outline.syntax(at: use - 1),
+        before == "like" || FieldComparisons.isComparison(before)
+      {
+        statement.connection.notes.insert(
+          "The parameter \(label) is an array, which never equals text or a number.")
       }
       let status = value.withUnsafeBytes { json in
         SQLValue.decoding(json: json) { $0.bind(to: statement.handle, at: index + 1) }

@@ -9,7 +9,10 @@ struct SQLPools: Sendable {
 
   /// Starts no process. The data directory must already be locked.
   init(_ configuration: Configuration, executor: any Executor, logger: Logger) {
-    let host = WorkerHost(later: { executor.execute($0) }, warn: { logger.warning("\($0)") })
+    let host = WorkerHost(
+      later: { executor.execute($0) },
+      after: { delay, job in executor.execute { _ = executor.schedule(after: delay, job) } },
+      warn: { logger.warning("\($0)") })
     let limits = configuration.sql.workerLimits
     filters = FilterPool(limits, host: host)
     statements = StatementPool(limits, directory: "\(configuration.data)/sql-temp", host: host)

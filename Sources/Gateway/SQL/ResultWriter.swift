@@ -20,6 +20,9 @@ final class ResultWriter {
     self.format = format
   }
 
+  /// False once the header that would carry the warnings has been sent.
+  var canReportWarnings: Bool { !isStarted || format == .events }
+
   func set(columns: [String]) {
     self.columns = columns
     if format == .events { hold(event: "columns", .array(columns.map(JSONValue.string))) }

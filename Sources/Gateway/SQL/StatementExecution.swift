@@ -76,9 +76,14 @@ final class StatementExecution {
     switch result {
     case .failure(let error): fail(Problem(error, text: parsed.statement.text))
     case .success(let fields):
+      if let warning = source.trimWarning, !writer.canReportWarnings {
+        let advice = " Run it again, or exclude the oldest records with a condition on _time."
+        return fail(Problem(.sqlFailed, warning + advice))
+      }
       guard end() else { return }
       writer.finish(
-        source.totals, warnings: parsed.warnings + source.warnings + fields.warnings,
+        source.totals,
+        warnings: parsed.warnings + [source.trimWarning].compactMap { $0 } + fields.warnings,
         elapsed: request.loop.gateway.clock.monotonic - request.arrivalTime)
     }
   }

@@ -29,10 +29,11 @@ final class StatementSource {
     return totals
   }
 
-  var warnings: [String] {
+  /// Describes the records that were deleted before a scan reached them, if there are any.
+  var trimWarning: String? {
     let count = scans.values.reduce(trimmedCount) { $0 + $1.trimmedCount }
     return count == 0
-      ? [] : ["\(count) records were trimmed while the statement ran, and are not in the result."]
+      ? nil : "\(count) records were trimmed while the statement ran, and are not in the result."
   }
 
   /// The reason that a stream cannot be opened.

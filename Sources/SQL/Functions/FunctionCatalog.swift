@@ -41,6 +41,14 @@ enum FunctionCatalog {
     "regexp_matches": "text REGEXP pattern", "contains": "instr()", "strpos": "instr()",
     "starts_with": "LIKE 'prefix%'", "to_timestamp": "iso()", "unnest": "json_each() in FROM",
     "json_each": "json_each() in FROM", "json_tree": "json_tree() in FROM",
+    "json_extract_string": "x->>path", "json_value": "x->>path", "extractjsonfield": "x->>path",
+    "json_keys": "the column key of json_each()", "any": "IN (SELECT value FROM json_each(x))",
+    "json_agg": "json_group_array()", "json_build_object": "json_object()",
+    "to_char": "strftime()", "date_format": "strftime()", "date_part": "strftime()",
+    "from_unixtime": "iso(seconds * 1000)", "any_value": "first()", "quantile_cont": "percentile()",
+    "latest_by_offset": "max_by(x, _offset)", "earliest_by_offset": "min_by(x, _offset)",
+    "approx_count_distinct": "count(DISTINCT x)", "count_if": "count(*) FILTER (WHERE ...)",
+    "bool_or": "max()", "bool_and": "min()",
   ]
 
   /// - Parameter name: In lowercase.

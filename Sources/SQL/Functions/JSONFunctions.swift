@@ -52,7 +52,18 @@ enum JSONFunctions {
   }
 
   private static func doubleArrow(_ call: FunctionCall) throws(SQLError) {
-    try withOperand(call) { SQLValue.decoding(json: $0, call.finish) }
+    try withOperand(call) { finish(call, found: $0) }
+  }
+
+  /// Sets the result to the SQL value of the JSON text at the path in the second argument.
+  private static func finish(_ call: FunctionCall, found json: RawBytes) {
+    let connection = call.connection
+    if !connection.comparedPaths.isEmpty, case .text(let path) = call[1] {
+      for index in connection.comparedPaths.indices {
+        connection.comparedPaths[index].observe(json, at: path)
+      }
+    }
+    SQLValue.decoding(json: json, call.finish)
   }
 
   private static func withOperand(_ call: FunctionCall, _ body: (RawBytes) -> Void) throws(SQLError)
@@ -78,7 +89,7 @@ enum JSONFunctions {
     guard call.count >= 2 else {
       throw SQLError(.failed, "json_extract() requires JSON and a path.")
     }
-    if call.count == 2 { return try withPart(call) { SQLValue.decoding(json: $0, call.finish) } }
+    if call.count == 2 { return try withPart(call) { finish(call, found: $0) } }
     try call[0].withDocument { json throws(SQLError) in
       var array = HeapBytes()
       defer { array.free() }

@@ -8,7 +8,15 @@ enum TimeFunctions {
     SQLFunction("ms", 1) { FunctionCall.run($0, $1, $2, TimeFunctions.milliseconds) },
     SQLFunction("iso", 1) { FunctionCall.run($0, $1, $2, TimeFunctions.iso) },
     SQLFunction("tumble", 2) { FunctionCall.run($0, $1, $2, TimeFunctions.tumble) },
+    SQLFunction(comparedTimeName, 1) { FunctionCall.run($0, $1, $2, TimeFunctions.comparedTime) },
   ]
+
+  /// The function that `convertComparedDates` inserts. Users cannot call it, and see it as `ms` in a column's name.
+  static let comparedTimeName = "ms\(SQLText.marker)compared\(SQLText.marker)"
+
+  static let comparedTextNote =
+    "A time in milliseconds is compared with text, which is greater than every number. Convert the "
+    + "text, as in _time >= ms('2026-01-31T12:00:00Z') or _time >= ms('now') - ms('1h')."
 
   /// The years 0000 to 9999, which RFC 3339 can express.
   private static let printableTimes: ClosedRange<Int64> = -62_167_219_200_000...253_402_300_799_999
@@ -16,6 +24,15 @@ enum TimeFunctions {
   private static func milliseconds(_ call: FunctionCall) throws(SQLError) {
     if let duration = duration(call[0]) { return call.finish(.integer(duration)) }
     if let time = time(of: call) { call.finish(.integer(time)) }
+  }
+
+  /// Converts a date in text to milliseconds, and returns any other value unchanged.
+  private static func comparedTime(_ call: FunctionCall) throws(SQLError) {
+    if case .text(let text) = call[0] {
+      if let time = parse(text) { return call.finish(.integer(time.milliseconds)) }
+      call.connection.notes.insert(comparedTextNote)
+    }
+    sqlite3_result_value(call.context, call.arguments[0])
   }
 
   private static func iso(_ call: FunctionCall) throws(SQLError) {
@@ -63,7 +80,7 @@ enum TimeFunctions {
     if time == nil {
       call.connection.notes.insert(
         "ms(), iso() or tumble() returned NULL for a value that is neither a number of "
-          + "milliseconds nor a time such as '2026-01-31T12:00:00Z'.")
+          + "milliseconds nor a time such as '2026-01-31T12:00:00Z'. A duration looks like '1h'.")
     }
     return time
   }

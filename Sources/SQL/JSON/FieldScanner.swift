@@ -76,7 +76,7 @@ struct FieldScanner {
   }
 
   @inline(always)
-  private static func type(startingWith byte: UInt8) -> Types {
+  static func type(startingWith byte: UInt8) -> Types {
     if byte == UInt8(ascii: "\"") { return .text }
     if byte <= UInt8(ascii: "9") { return .number }
     if byte | 0x20 == UInt8(ascii: "{") { return .container }

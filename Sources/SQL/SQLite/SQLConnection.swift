@@ -14,6 +14,8 @@ final class SQLConnection {
   var callbackError: SQLError?
   /// Warnings from functions and encoders.
   var notes: Set<String> = []
+  /// The paths whose values the JSON functions observe.
+  var comparedPaths: [ComparedPath] = []
   /// Reused by functions for their results.
   var scratch = ByteBuffer()
   /// The internal names of the tables that statements may read.

@@ -38,6 +38,11 @@ extension SQLText {
     {
       return error(Self.misplacedStar, at: index)
     }
+    if outline.selectsStreamStar, message.hasSuffix("does not match any column in the result set") {
+      return error(
+        "ORDER BY cannot refer to a field of * in a compound statement. Name the fields, or write "
+          + "SELECT * FROM (... UNION ALL ...) ORDER BY ....", at: index)
+    }
     return error(Self.sentence(message), at: index)
   }
 
@@ -75,7 +80,9 @@ extension SQLText {
 
   /// Capitalizes a message of SQLite and ends it with a full stop.
   static func sentence(_ message: String) -> String {
-    message.prefix(1).uppercased() + message.dropFirst() + (message.hasSuffix(".") ? "" : ".")
+    let startsWithFunction = message.prefix { $0 != " " }.hasSuffix("()")
+    return (startsWithFunction ? message : message.prefix(1).uppercased() + message.dropFirst())
+      + (message.hasSuffix(".") ? "" : ".")
   }
 
   private func isSubqueryAlias(_ name: String) -> Bool {
@@ -116,11 +123,8 @@ extension SQLText {
 
   private func syntaxHint(at index: Int) -> String? {
     let syntax = isAfterUserText(index) ? "" : outline.syntax(at: index)
-    let before = outline.syntax(at: index - 1)
-    if syntax == "&", before == "&" { return "Use AND instead of &&." }
-    if syntax == "ilike" { return "Use LIKE, which ignores the case of ASCII letters." }
-    if index < tokens.count, tokens[index].text == ":" { return "Convert with CAST(x AS TYPE)." }
-    if Self.reservedFieldNames.contains(syntax), syntax != "from" || before != "," {
+    if let hint = dialectHint(at: index) { return hint }
+    if Self.reservedFieldNames.contains(syntax) {
       let name = tokens[index].text
       return "If \(name) is the name of a field, write \(name.sqlQuoted)."
     }

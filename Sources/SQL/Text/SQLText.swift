@@ -45,6 +45,22 @@ struct SQLText {
 
   mutating func replace(_ index: Int, with text: String) { replacements[index] = text }
 
+  /// Makes the tokens the argument of a function. The first and the last must not be names.
+  mutating func wrap(_ range: ClosedRange<Int>, inCallOf function: String) {
+    let start = tokens[range.lowerBound].range.lowerBound
+    let space = start > 0 && bytes[start - 1].isSQLNameByte ? " " : ""
+    replacements[range.lowerBound] = "\(space)\(function)(" + rewrittenText(range.lowerBound)
+    replacements[range.upperBound] = rewrittenText(range.upperBound) + ")"
+  }
+
+  private func rewrittenText(_ index: Int) -> String {
+    replacements[index] ?? String(decoding: bytes[tokens[index].range], as: UTF8.self)
+  }
+
+  func isInBrackets(_ index: Int) -> Bool {
+    bytes[tokens[index].range.lowerBound] == UInt8(ascii: "[")
+  }
+
   /// Appends `number` to a name, so that SQLite, which ignores case, tells it from other spellings.
   mutating func distinguish(_ index: Int, number: Int) {
     let token = tokens[index]

@@ -53,6 +53,9 @@ struct StatementOutline {
   private(set) var scopes: [Scope] = []
   /// The lowercase names of the common table expressions.
   private(set) var commonTables: Set<String> = []
+  /// The index of each `)` by that of its `(`, and the reverse.
+  private(set) var closingParentheses: [Int: Int] = [:]
+  private(set) var openingParentheses: [Int: Int] = [:]
 
   private var current = Context()
   private var enclosing: [Context] = []
@@ -75,6 +78,13 @@ struct StatementOutline {
       } else {
         advance(over: token, startsTable: startsTable, before: rest.first)
       }
+    }
+    var open: [Int] = []
+    for (index, token) in tokens.enumerated() {
+      if token.syntax == "(" { open.append(index) }
+      guard token.syntax == ")", let start = open.popLast() else { continue }
+      closingParentheses[start] = index
+      openingParentheses[index] = start
     }
   }
 
@@ -104,10 +114,23 @@ struct StatementOutline {
   }
 
   /// Whether a `*` stands for the fields of a stream, other than in `EXISTS`.
-  var selectsStreamStar: Bool {
-    scopes.contains {
-      !$0.stars.isEmpty && !$0.isExistenceTest && $0.tables.contains(where: isStream)
+  var selectsStreamStar: Bool { scopes.contains(where: hasStreamStar) }
+
+  /// Whether a subquery may pass on all fields of several streams, directly or from other subqueries.
+  var hasSubqueryWithSeveralStreamStars: Bool {
+    let starCount = scopes.count(where: hasStreamStar)
+    return scopes.contains { scope in
+      guard scope.isNested, !scope.isExistenceTest,
+        scope.stars.contains("") || scope.stars.count > 1
+      else { return false }
+      let streams = scope.tables.count(where: isStream)
+      let subqueries = scope.tables.count - streams + (scope.hasOtherSources ? 1 : 0)
+      return streams + min(subqueries, starCount - (hasStreamStar(scope) ? 1 : 0)) > 1
     }
+  }
+
+  private func hasStreamStar(_ scope: Scope) -> Bool {
+    !scope.stars.isEmpty && !scope.isExistenceTest && scope.tables.contains(where: isStream)
   }
 
   /// Returns the first token of each argument of the function whose name is at `index`.
@@ -175,8 +198,21 @@ struct StatementOutline {
     if Self.reservedWords.contains(token.syntax) { return false }
     if token.syntax == "with" { return previous != "(" && isAtOperand }
     if token.syntax == "recursive", previous == "with" { return false }
+    if isWindowKeyword(token, before: next) { return false }
     if previous == "not", Self.negatableOperators.contains(token.syntax) { return false }
     return isAtOperand || ["with", "recursive"].contains(previous)
+  }
+
+  /// Whether the token is one of the keywords of a window definition that stand where an operand could.
+  private func isWindowKeyword(_ token: Token, before next: Token?) -> Bool {
+    switch (token.syntax, next?.syntax) {
+    case ("partition", "by"), ("current", "row"), ("unbounded", "preceding"),
+      ("unbounded", "following"):
+      true
+    case ("rows", _), ("range", _), ("groups", _):
+      previous == "(" && ["over", "as"].contains(syntax(at: tokens.count - 3))
+    default: false
+    }
   }
 
   private mutating func role(before next: Token?) -> Role {

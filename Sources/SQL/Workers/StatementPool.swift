@@ -10,6 +10,10 @@ package enum StatementOutcome: String, CaseIterable, Sendable {
 }
 
 package final class StatementPool: StatementRunner {
+  /// A burst, such as the statements of a dashboard, waits for workers within these limits.
+  private static let waitingMax = 64
+  private static let waitMax = Duration.seconds(3)
+
   private let pool: WorkerPool<StatementQueue>
   private let limits: WorkerLimits
   private let host: WorkerHost
@@ -39,25 +43,34 @@ package final class StatementPool: StatementRunner {
   }
 
   package var outcomes: [StatementOutcome: Int] { pool.withQueue { $0.outcomes } }
-  package var runningStatements: Int { pool.withQueue { $0.admitted } }
+  package var runningStatements: Int { min(pool.withQueue { $0.admitted }, limits.statementsMax) }
   package var workers: WorkerStatistics { pool.profile.statistics.withLock { $0 } }
 
   package func run(
     _ statement: SQLStatement, delegate: any StatementDelegate
   ) -> any RunningStatement {
-    let isAdmitted = pool.withQueue { $0.admit(limit: limits.statementsMax) }
+    let isAdmitted = pool.withQueue { $0.admit(limit: limits.statementsMax + Self.waitingMax) }
     let job = StatementJob(statement, delegate: delegate) { [pool] job, outcome in
       if isAdmitted { pool.withQueue { $0.release(job, outcome) } }
     }
-    if isAdmitted {
-      pool.withQueue { $0.waiting.append(job) }
-      pool.dispatch()
-    } else {
-      let error = SQLError(
-        .busy,
-        "The limit of \(limits.statementsMax) concurrent statements (--sql-statements-max) is "
-          + "reached. Retry when one of them has finished.")
-      host.later { job.finish(.failure(error)) }
+    let busy = SQLError(
+      .busy,
+      "The limit of \(limits.statementsMax) concurrent statements (--sql-statements-max) is "
+        + "reached. Retry when one of them has finished.")
+    guard isAdmitted else {
+      host.later { job.finish(.failure(busy)) }
+      return job
+    }
+    let mustWait = pool.withQueue {
+      $0.waiting.append(job)
+      return $0.admitted > limits.statementsMax
+    }
+    pool.dispatch()
+    if mustWait {
+      host.after(Self.waitMax) { [pool, weak job] in
+        guard let job, pool.withQueue({ $0.withdraw(job) }) else { return }
+        job.finish(.failure(busy))
+      }
     }
     return job
   }
@@ -66,7 +79,7 @@ package final class StatementPool: StatementRunner {
   package func removeDirectories() { pool.profile.directories?.removeAll() }
 }
 
-/// A statement waits here only until a thread wakes up, or until the worker of a cancelled statement has been killed.
+/// Statements start in the order of their arrival.
 private struct StatementQueue: WorkQueue {
   var waiting = Deque<StatementJob>()
   /// The number of waiting and running statements.
@@ -86,8 +99,16 @@ private struct StatementQueue: WorkQueue {
     return true
   }
 
+  /// Returns false if the statement is no longer waiting.
+  @discardableResult
+  mutating func withdraw(_ job: StatementJob) -> Bool {
+    guard let index = waiting.firstIndex(where: { $0 === job }) else { return false }
+    waiting.remove(at: index)
+    return true
+  }
+
   mutating func release(_ job: StatementJob, _ outcome: StatementOutcome) {
-    waiting.removeAll { $0 === job }
+    withdraw(job)
     admitted -= 1
     outcomes[outcome, default: 0] += 1
   }

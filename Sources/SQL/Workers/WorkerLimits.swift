@@ -20,14 +20,18 @@ package struct WorkerLimits: Sendable {
 package struct WorkerHost: Sendable {
   /// Runs a job on another thread or after the current call, so that a rejection is never a reply within its call.
   let later: @Sendable (@escaping @Sendable () -> Void) -> Void
+  /// Runs a job after a delay.
+  let after: @Sendable (Duration, @escaping @Sendable () -> Void) -> Void
   /// Logs a warning, which never contains SQL text or records.
   let warn: @Sendable (String) -> Void
 
   package init(
     later: @escaping @Sendable (@escaping @Sendable () -> Void) -> Void,
+    after: @escaping @Sendable (Duration, @escaping @Sendable () -> Void) -> Void,
     warn: @escaping @Sendable (String) -> Void
   ) {
     self.later = later
+    self.after = after
     self.warn = warn
   }
 }

@@ -27,7 +27,7 @@ struct SQLSettings: Sendable, Equatable {
   @Declared(
     .count(
       "sql-statements-max",
-      "Maximum number of concurrent SQL statements. Additional statements are rejected.",
+      "Maximum number of concurrent SQL statements. Additional ones wait for up to 3 seconds.",
       \.sql.statementsMax, in: 1...256))
   var statementsMax: Int = WorkerLimits().statementsMax
   @Declared(

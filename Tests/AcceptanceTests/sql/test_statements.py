@@ -104,6 +104,22 @@ def test_an_incomplete_result_is_never_reported_as_complete(server):
     assert (name, problem["code"]) == ("problem", "sql_failed")
 
 
+@pytest.mark.parametrize("format_", ["csv", "ndjson", "events"])
+def test_a_trim_during_a_streamed_result_is_reported(server, stream, format_):
+    for _ in range(40):
+        server.append_lines(stream, [{"text": "x" * 100_000}] * 8)
+    connection = server.connection()
+    connection.request("POST", f"/v1/sql?format={format_}", f'SELECT text FROM "{stream}"')
+    response = connection.getresponse()
+    response.read(300_000)
+    assert server.request("POST", f"/v1/streams/{stream}/shards/0:trim", {"before": "320"}).status == 200
+    if format_ == "events":
+        assert b"records were trimmed" in response.read()[-1000:]
+    else:
+        with pytest.raises((http.client.IncompleteRead, ConnectionResetError)):
+            response.read()
+
+
 def test_index_conditions_read_less_and_lose_nothing(server, name):
     seed = drawn_seed()
     rng = random.Random(seed)

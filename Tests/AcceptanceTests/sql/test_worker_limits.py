@@ -194,6 +194,14 @@ def test_statements_beyond_the_concurrency_limit_are_rejected_until_a_client_lea
     assert json.loads(second.readline())["i"] == 1
 
 
+def test_a_burst_of_statements_waits_for_the_workers(start, threads):
+    server = start("--sql-statements-max", "1")
+    assert rows(server, "SELECT 0") == [[0]]
+    burst = [threads.submit(rows, server, f"SELECT count(*) + {n} FROM numbers") for n in range(8)]
+    assert [statement.result() for statement in burst] == [[[10 + n]] for n in range(8)]
+    assert len(workers(server, "statements")) == 1
+
+
 def test_waiting_for_a_slow_client_has_its_own_limit(start):
     server = start("--sql-timeout", "2s", "--sql-output-timeout", "3s")
     response = start_streaming(server, WIDE_ROWS)

@@ -42,6 +42,7 @@ final class StatementJob: RunningStatement {
     guard let delegate = end().delegate else { return }
     switch result {
     case .success: ended(self, .succeeded)
+    case .failure(let error) where error.kind == .busy: ended(self, .rejected)
     case .failure(let error): ended(self, error.kind == .limitExceeded ? .limitExceeded : .failed)
     }
     delegate.finish(result)

@@ -1,0 +1,70 @@
+// Says what to write instead of the syntax of other databases.
+
+extension StatementOutline {
+  /// For each part of an unquoted name such as `user-agent`, which SQL reads as a subtraction, the whole name in quotes.
+  var dashedNames: [String: String] {
+    var names: [String: String] = [:]
+    var end = 0
+    for start in indices(with: .column) where start >= end && tokens[start].kind == .word {
+      end = start + 1
+      while syntax(at: end) == "-", end + 1 < tokens.count, tokens[end + 1].kind == .word,
+        tokens[end - 1].range.upperBound + 1 == tokens[end + 1].range.lowerBound
+      {
+        end += 2
+      }
+      guard (3...15).contains(end - start) else { continue }
+      let quoted = tokens[start..<end].map(\.text).joined().sqlQuoted + ", in double quotes"
+      for part in tokens[start..<end] where part.kind == .word { names[part.text] = quoted }
+    }
+    return names
+  }
+}
+
+extension SQLText {
+  /// Returns advice for a syntax error at `index`, if the tokens around it belong to another dialect.
+  func dialectHint(at index: Int) -> String? {
+    func word(_ distance: Int) -> String {
+      let position = index + distance
+      guard position >= 0, !isAfterUserText(position) else { return "" }
+      return tokens[position].kind == .parameter ? tokens[position].text : tokens[position].syntax
+    }
+    let isString = !isAfterUserText(index) && tokens[index].kind == .string
+    switch (word(-1), word(0)) {
+    case (_, "show") where index == 0, (_, "list") where index == 0:
+      return "To list the streams, use GET /v1/streams or `millrace streams list`."
+    case (_, "describe") where index == 0:
+      return "Streams have no schema. To see a stream's fields, use SELECT * FROM stream LIMIT 10."
+    case ("&", "&"): return "Use AND instead of &&."
+    case (_, "ilike"): return "Use LIKE, which ignores the case of ASCII letters."
+    case (_, "~"), (_, "rlike"), (_, "similar"): return "Use text REGEXP pattern."
+    case (_, "^"): return "Use pow(x, y)."
+    case (_, ":"): return "Convert with CAST(x AS TYPE)."
+    case (_, "#") where word(1).hasPrefix(">"), (_, "@") where word(1) == ">":
+      return "Read nested values with x->>'$.a.b'."
+    case ("interval", _): return "Write a duration as ms('1h'), as in _time > ms('now') - ms('1h')."
+    case ("date", _) where isString, ("timestamp", _) where isString:
+      return "Omit the type before a date, as in _time >= '2026-01-31'."
+    case ("emit", _), (_, "emit"):
+      return "A statement reads the existing records. To follow a stream, read it with `where` and "
+        + "`live=sse`."
+    case ("window", "tumbling"): return "Use GROUP BY tumble(_time, '1m')."
+    case ("top", _) where word(-2) == "select", ("fetch", _), (_, "fetch"): return "Use LIMIT."
+    case ("distinct", "on"), ("qualify", _), (_, "qualify"):
+      return "Compute row_number() OVER (...) in a subquery and filter on it, or use max_by()."
+    case ("by", "all"): return "List the columns, by name or by number."
+    case ("*", "exclude"), ("*", "except"):
+      return "Name the fields, or use json_remove(_value, path)."
+    case ("left", "("), ("right", "("): return "Use substr(text, start, length)."
+    case (_, "(") where word(-2) == "lateral": return "Omit LATERAL."
+    case ("group", _) where word(-2) == "within": return "Use percentile(x, 50)."
+    case (_, "from") where word(-3) == "extract": return "Use strftime('%H', iso(_time))."
+    case (_, "from") where word(-3) == "substring": return "Use substr(text, start, length)."
+    case (_, "order") where word(1) == "by" && !outline.contexts[index].isTopLevel:
+      return "An aggregate cannot sort its input. Sort the rows in a subquery."
+    case (",", "from") where clause == .statement && !["", ",", "from"].contains(word(1)):
+      return "Remove the comma before FROM."
+    case (_, "form"): return "Did you mean FROM instead of \(tokens[index].text)?"
+    default: return nil
+    }
+  }
+}

@@ -1,0 +1,111 @@
+"""SQL that users of other databases write either works as they expect, or gets an error or a warning with advice."""
+
+import pytest
+
+EVENTS = [
+    {"id": n, "at": "2020-01-02T03:04:05Z", "tags": ["a", "b"], "user-agent": "curl",
+     "payload": {"size": n, "ref": str(n), "merged": True, "head": {"number": n}}}
+    for n in range(3)]
+
+
+@pytest.fixture
+def run(server, stream):
+    """Runs a statement in which EVENTS stands for a stream of three records."""
+    server.append_lines(stream, EVENTS)
+    return lambda sql, **fields: server.request(
+        "POST", "/v1/sql", {"sql": sql.replace("EVENTS", f'"{stream}"'), **fields}).json
+
+
+def test_a_time_can_be_compared_with_a_date_in_text(run, server, stream):
+    for condition, count in [
+        ("_time > '2020-01-01'", 3), ("_time < '2020-01-01'", 0), ("'2020-01-01' < e._time", 3),
+        ("_time BETWEEN'2020-01-01'AND'9000-01-01 12:00'", 3), ("_time NOT BETWEEN ms('1h') + 1 AND '9000-01-01'", 0),
+        ("_time > datetime('now', '-1 day')", 3), ("date('now', '-2 days') > _time", 0), ("ms(at) < current_date", 3),
+        ("_time >= :since", 3), ("_time >= :number", 3), ("_time >= iso(_time)", 3),
+        ("ms(at) = '2020-01-02T04:04:05+01:00'", 3), ("tumble(at, '1d') = '2020-01-02'", 3),
+    ]:
+        result = run(f"SELECT count(*) FROM EVENTS e WHERE {condition}", params={"since": "2020-01-01", "number": 0.5})
+        assert (result.get("rows"), result.get("warnings")) == ([[count]], []), (condition, result)
+    assert run("SELECT id FROM EVENTS WHERE _time > '9000-01-01'")["scanned"]["records"] == "0"
+    for sql in [
+        "SELECT count(*) FROM EVENTS e HAVING max(e._time) > '2020-01-01'",
+        "SELECT count(*), max(_time) AS _time FROM EVENTS WHERE _time > '2020-01-01'",
+        "SELECT count(*), tumble(at, '1d') AS day FROM EVENTS GROUP BY day HAVING day = '2020-01-02'",
+        "SELECT count(*) FROM (SELECT _time t FROM EVENTS) WHERE t > '2020-01-01'",
+        # These names refer to text, which is compared as text.
+        "SELECT count(*), ms(at) AS at FROM EVENTS WHERE at < '2021-01-01'",
+        "SELECT count(*) FROM (SELECT at AS _time FROM EVENTS) WHERE _time < '2021-01-01'",
+    ]:
+        assert [row[0] for row in run(sql)["rows"]] == [3], sql
+    assert len(server.read(stream, where="_time > '2020-01-01'").json["records"]) == 3
+
+
+def test_numbered_parameters_are_bound_by_their_number(run):
+    assert run("SELECT $2, $1, $2", params=["a", "b"])["rows"] == [["b", "a", "b"]]
+    assert "$3 has no value" in run("SELECT $1, $3", params=["a", "b"])["detail"]
+
+
+def test_an_array_parameter_is_not_silently_compared_as_one_value(run):
+    sql = "SELECT count(*) FROM EVENTS WHERE id IN ({})"
+    advice = "SELECT value FROM json_each(:ids)"
+    assert advice in run(sql.format(":ids"), params={"ids": [1, 2]})["detail"]
+    assert run(sql.format(advice), params={"ids": [1, 2]})["rows"] == [[2]]
+    assert "is an array" in run("SELECT id FROM EVENTS WHERE _key = ?", params=[[97, 98]])["warnings"][0]
+
+
+def test_a_subquery_that_selects_all_fields_of_several_streams_causes_a_warning(run):
+    for subquery in ["SELECT a.*, b.* FROM EVENTS a, EVENTS b", "SELECT * FROM c, EVENTS"]:
+        result = run(f"WITH c AS (SELECT * FROM EVENTS) SELECT id FROM ({subquery})")
+        assert "several streams" in result["warnings"][0], (subquery, result)
+
+
+def test_a_form_that_sqlite_would_misread_or_does_not_know_gets_advice(run):
+    for sql, advice in [
+        ("SELECT 1 FROM EVENTS a JOIN EVENTS b USING (id) JOIN EVENTS c USING (at)", "ON b.at = c.at"),
+        ("SELECT 1 FROM EVENTS a, EVENTS b JOIN EVENTS c USING (id)", "ambiguous"),
+        ("SELECT CAST(at AS DATE) FROM EVENTS", "date(iso(x))"),
+        ("SELECT CAST(at AS timestamp with time zone) FROM EVENTS", "ms(x)"),
+        ("SELECT CAST(at AS STRING(5)) FROM EVENTS", "TEXT"),
+        ("SELECT tags[0] FROM EVENTS", "items->>0"), ("SELECT payload['size'] FROM EVENTS", "items->>0"),
+        ("SELECT date(_time) FROM EVENTS", "iso("), ("SELECT strftime('%H', tumble(_time, '1h')) FROM EVENTS", "iso("),
+        ("SELECT ms('now') - '1h'", "ms('1h')"), ("SELECT current_date - 1", "ms('1d')"),
+        ("SELECT 1 FROM EVENTS WHERE 'a' IN tags", "json_each(tags)"), ("SELECT ‘a’", "typographic"),
+        ("SELECT ms('now') - INTERVAL '1 hour'", "ms('1h')"), ("SHOW TABLES", "/v1/streams"),
+        ("SELECT * FROM EVENTS EMIT CHANGES", "live=sse"), ("SELECT TOP 5 id FROM EVENTS", "LIMIT"),
+        ("SELECT extract(hour FROM _time) FROM EVENTS", "strftime"), ("SELECT id, FROM EVENTS", "comma"),
+        ("SELECT group_concat(id ORDER BY id) FROM EVENTS", "subquery"), ("SELECT * FORM EVENTS", "FROM instead"),
+        ("SELECT @timestamp FROM EVENTS", '"@timestamp"'),
+    ]:
+        result = run(sql)
+        if "group_concat" in sql and "rows" in result:
+            continue  # SQLite supports this form from version 3.44.
+        assert result.get("code") == "invalid_sql" and advice in result["detail"] and "position" in result, (sql, result)
+
+
+def test_a_comparison_that_cannot_work_causes_a_warning(run):
+    for condition, warning in [
+        ("payload->>'size' = '1'", "'size' contains numbers"), ("(e.payload->>'$.ref') > 1", "'$.ref' contains text"),
+        ("'1' = payload->'head'->>'number'", "contains numbers"), ("payload->>'merged' = 'true'", "booleans"),
+        ("json_extract(payload, '$.ref') IN (1, 2)", "contains text"), ("payload->>'head' = 1", "objects"),
+        ("at > ms('now') - ms('1h')", "ms(at)"), ("id > date('now')", "id contains numbers"),
+        ("_time > unixepoch() - 60", "seconds"), ("_time > '1h'", "ms('1h')"), ("id = NULL", "IS NULL"),
+        ("user-agent = 'curl'", '"user-agent"'), ("id > (SELECT sum(tags) FROM EVENTS)", "counts as 0"),
+    ]:
+        result = run(f"SELECT id FROM EVENTS e WHERE {condition}")
+        assert warning in " ".join(result["warnings"]), (condition, result)
+
+
+def test_similar_valid_forms_cause_neither_errors_nor_warnings(run):
+    for sql in [
+        "SELECT 1 FROM EVENTS a JOIN EVENTS b USING (id, at) JOIN EVENTS c USING (id)",
+        "SELECT 1 FROM EVENTS a, json_each(a.tags) JOIN EVENTS c USING (id)",
+        "SELECT * FROM (SELECT *, sum(id) OVER (PARTITION BY at ORDER BY id ROWS BETWEEN UNBOUNDED PRECEDING AND "
+        "CURRENT ROW), count(*) OVER (ROWS 1 PRECEDING) FROM EVENTS)",
+        "SELECT CAST(id AS DECIMAL(10, 2)) AS date, CAST(id AS double precision), (SELECT 1 AS json) FROM EVENTS",
+        "SELECT[id] [n], date(iso(_time)), datetime(_time / 1000, 'unixepoch'), payload->>'5m' - 1 FROM EVENTS",
+        "SELECT id FROM EVENTS WHERE CAST(payload->>'ref' AS REAL) > 0 AND length(payload->>'ref') = 1 "
+        "AND payload->>'ref' + 0 > 0 AND payload->>'size' > 0 AND _time > unixepoch('2020-01-01') * 1000",
+        "WITH ids AS (SELECT 1) SELECT id FROM EVENTS WHERE id IN ids",
+    ]:
+        result = run(sql)
+        assert result.get("rows") and result["warnings"] == [], (sql, result)
