@@ -236,6 +236,8 @@ import Wire
     ("SELECT id FROM orders WHERE user > 5", "contains text but is compared with a number"),
     ("SELECT id FROM orders WHERE id IN ('1')", "contains numbers but is compared with text"),
     ("SELECT id FROM orders WHERE _time > 'yesterday'", "ms("),
+    ("SELECT id FROM orders WHERE _time > unixepoch()", "returns seconds"),
+    ("SELECT id FROM orders WHERE id = NULL OR total > 0", "IS NULL"),
     ("SELECT id FROM orders WHERE items->0 = 'x'", "->>"),
     ("SELECT n FROM numbers WHERE _offset < 6 AND n < 0", "beyond 64 bits"),
     ("SELECT o.name FROM orders o JOIN users u ON u.id = o.user", "name does not occur"),

@@ -1,7 +1,7 @@
 // Says what to write instead of the syntax of other databases.
 
 extension StatementOutline {
-  /// For each part of an unquoted name such as `user-agent`, which SQL reads as a subtraction, the whole name in quotes.
+  /// The quoted form of each name such as `user-agent`, which SQL reads as a subtraction, by its parts.
   var dashedNames: [String: String] {
     var names: [String: String] = [:]
     var end = 0

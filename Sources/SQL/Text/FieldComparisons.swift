@@ -82,12 +82,6 @@ struct FieldComparisons {
       if kinds.contains(.string), after == "in" || !timeEnds.contains(index) {
         notes.insert(TimeFunctions.comparedTextNote)
       }
-      if Self.isComparison(after),
-        let call = outline.call(at: operatorIndex + 1, toOneOf: ["unixepoch"]),
-        outline.syntax(at: call.upperBound + 1) != "*"
-      {
-        notes.insert("_time is in milliseconds, but unixepoch() returns seconds. Use ms().")
-      }
     }
     for index in tokens.indices {
       if tokens[index].syntax == "->", Self.isComparison(outline.syntax(at: index + 2)),
@@ -95,17 +89,27 @@ struct FieldComparisons {
       {
         notes.insert("The operator -> returns JSON, which never equals text or a number. Use ->>.")
       }
-      if tokens[index].syntax == "null",
-        ["=", "==", "!=", "<>"].contains(outline.syntax(at: index - 1))
-      {
-        notes.insert("A comparison with NULL is never true. Use IS NULL or IS NOT NULL.")
-      }
+      noteMistakenOperand(at: index, in: outline)
       guard paths.count < Self.pathsMax, let (operand, path) = Self.lookup(at: index, in: outline),
         let kinds = comparedKinds(of: operand)
       else { continue }
       for kind in [Token.Kind.string, .number] where kinds.contains(kind) {
         paths.append(ComparedPath(path: Array(tokens[path].text.utf8), isWithText: kind == .string))
       }
+    }
+  }
+
+  /// Warns about `= NULL` and `_time > unixepoch()`.
+  private mutating func noteMistakenOperand(at index: Int, in outline: StatementOutline) {
+    let before = outline.syntax(at: index - 1)
+    if outline.syntax(at: index) == "null", ["=", "==", "!=", "<>"].contains(before) {
+      notes.insert("A comparison with NULL is never true. Use IS NULL or IS NOT NULL.")
+    }
+    if Self.isComparison(before), outline.syntax(at: index - 2) == "_time",
+      let call = outline.call(at: index, toOneOf: ["unixepoch"]),
+      outline.syntax(at: call.upperBound + 1) != "*"
+    {
+      notes.insert("_time is in milliseconds, but unixepoch() returns seconds. Use ms().")
     }
   }
 
@@ -161,7 +165,8 @@ struct FieldComparisons {
     }
     if !types.isDisjoint(with: [.text, .container]), summed.contains(name) {
       notes.append(
-        "text, objects or arrays, which a sum or average counts as 0 unless they start with a number."
+        "text, objects or arrays, which a sum or average counts as 0 unless they start "
+          + "with a number."
       )
     }
     return notes.map { "The field \(name) contains " + $0 }

@@ -79,7 +79,8 @@ def test_a_form_that_sqlite_would_misread_or_does_not_know_gets_advice(run):
         result = run(sql)
         if "group_concat" in sql and "rows" in result:
             continue  # SQLite supports this form from version 3.44.
-        assert result.get("code") == "invalid_sql" and advice in result["detail"] and "position" in result, (sql, result)
+        assert result.get("code") == "invalid_sql" and "position" in result, (sql, result)
+        assert advice in result["detail"], (sql, result)
 
 
 def test_a_comparison_that_cannot_work_causes_a_warning(run):
