@@ -1,5 +1,5 @@
 // The client for Millrace's HTTP API.
-import { childController, connection, reportLost } from "./connection.js";
+import { STALL_MS, childController, connection, reportLost, reportStall, sleep } from "./connection.js";
 import { parse, stringify } from "./json.js";
 
 /** @typedef {Record<string, string | number | boolean | null | undefined>} Query Null, undefined and "" are omitted. */
@@ -13,6 +13,9 @@ import { parse, stringify } from "./json.js";
  */
 
 const READ_TIMEOUT_MS = 30_000;
+/** A rate-limited request is sent again this many times, if the server asks for a wait of at most `RETRY_AFTER_MAX_MS`. */
+const RETRIES_MAX = 3;
+const RETRY_AFTER_MAX_MS = 2000;
 
 /** A problem document (RFC 9457) from the server, or one that describes a failure to reach it. */
 export class ApiError extends Error {
@@ -83,27 +86,31 @@ function unreachable({ method = "GET" }) {
 }
 
 /**
- * Sends a request and returns the successful response with its body unread.
+ * Sends a request and returns the successful response with its body unread. A request that a rate limit rejects had no
+ * effect, so it is retried.
  * @param {Request} request
  * @param {AbortSignal} [signal]
+ * @returns {Promise<Response>}
  * @throws {ApiError}
  */
-export async function open(request, signal) {
+export async function open(request, signal, retries = RETRIES_MAX) {
   const headers = new Headers(headersOf(request));
   const hasOwnToken = headers.has("Authorization");
   if (bearerToken && !hasOwnToken) headers.set("Authorization", `Bearer ${bearerToken}`);
   const body = request.body === undefined ? undefined : stringify(request.body);
-  const response = await fetch(target(request), {
-    method: request.method,
-    headers,
-    body,
-    signal,
-    cache: "no-store",
-  }).catch(error => {
-    throw signal?.aborted ? error : unreachable(request);
-  });
+  const stall = setTimeout(reportStall, STALL_MS);
+  const response = await fetch(target(request), { method: request.method, headers, body, signal, cache: "no-store" })
+    .catch(error => {
+      throw signal?.aborted ? error : unreachable(request);
+    })
+    .finally(() => clearTimeout(stall));
   if (response.ok) return response;
   const problem = await response.json().catch(() => null);
+  const waitMs = 1000 * Number(response.headers.get("Retry-After") ?? 1);
+  if (problem?.code === "rate_limited" && retries > 0 && waitMs <= RETRY_AFTER_MAX_MS) {
+    await sleep(waitMs, signal);
+    return open(request, signal, retries - 1);
+  }
   if (response.status === 401 && !hasOwnToken) connection.dispatchEvent(new Event("unauthenticated"));
   if (typeof problem?.code === "string") throw new ApiError(problem);
   // Millrace always sends a problem document, so this response is from a proxy.

@@ -2,7 +2,7 @@
 import { emptyState, pageHeader } from "../ui/basics.js";
 import { errorState, loadingState } from "../ui/view.js";
 import { ApiError } from "./api.js";
-import { connection, reportLost, sleep } from "./connection.js";
+import { connection, imported, sleep } from "./connection.js";
 import { h, replace } from "./dom.js";
 import { currentRoute, router, startRouter } from "./router.js";
 import { refreshCaller, session } from "./session.js";
@@ -17,14 +17,14 @@ let renderedPath = "";
 
 /** @param {import("./router.js").Route} route @returns {Promise<import("./dom.js").Child>} */
 async function content(route) {
-  if (phase === "signedOut") return (await import("./sign-in.js")).signInPage();
+  if (phase === "signedOut") return (await imported(import("./sign-in.js"))).signInPage();
   const page = PAGES.find(({ id }) => id === route.page);
   if (!page)
     return [
       pageHeader({ title: "Page not found" }),
       emptyState("The console has no such page", "Choose a page from the menu."),
     ];
-  if (canOpen(page.id)) return (await import(`../pages/${page.id}.js`)).default(route);
+  if (canOpen(page.id)) return (await imported(import(`../pages/${page.id}.js`))).default(route);
   const scopes = page.needs.map(right => (page.name ? `${right}:${page.name}` : right)).join(" or ");
   return [
     pageHeader({ title: page.title }),
@@ -32,23 +32,9 @@ async function content(route) {
   ];
 }
 
-/**
- * A browser never retries a module that failed to load, so only a reload recovers.
- * @param {unknown} error
- */
+/** @param {unknown} error */
 function failedPage(error) {
-  if (error instanceof TypeError) {
-    fetch("/livez", { cache: "no-store" })
-      .then(
-        ({ ok }) => ok,
-        () => false,
-      )
-      .then(isUp => {
-        if (isUp) return console.error(error);
-        connection.addEventListener("restored", () => location.reload());
-        return reportLost();
-      });
-  }
+  if (error instanceof TypeError) console.error(error);
   return [pageHeader({ title: "Cannot load this page" }), errorState(error, () => location.reload())];
 }
 

@@ -76,7 +76,7 @@ export async function signIn(token) {
       throw error;
     },
   );
-  isSessionTemporary = !hasCookie || !(await fetch("/v1/whoami", { cache: "no-store" })).ok;
+  isSessionTemporary = !hasCookie || (await fetch("/v1/whoami", { cache: "no-store" })).status === 401;
   setBearerToken(isSessionTemporary ? token : "");
   await refreshCaller();
   session.dispatchEvent(new Event("signin"));

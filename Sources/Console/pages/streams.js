@@ -1,5 +1,6 @@
 // The list of streams. With a name in the URL, loads the page of that stream instead.
 import { call } from "../core/api.js";
+import { imported } from "../core/connection.js";
 import { h } from "../core/dom.js";
 import { count, plural } from "../core/format.js";
 import { href, navigate, rememberQuery, withQuery } from "../core/router.js";
@@ -14,7 +15,7 @@ const PAGE_SIZE = 50;
 
 /** @param {import("../core/router.js").Route} route */
 export default async function streamsPage(route) {
-  if (route.name) return (await import("../streams/stream-page.js")).streamPage(route);
+  if (route.name) return (await imported(import("../streams/stream-page.js"))).streamPage(route);
   const { query, signal } = route;
   const sortBy = query.get("sort") ?? "name";
   const descending = (query.get("order") ?? (sortBy === "name" ? "asc" : "desc")) === "desc";

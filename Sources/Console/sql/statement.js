@@ -88,7 +88,7 @@ export class Statement {
     try {
       const { body } = await open(statementRequest(this.sql, "events"), signal);
       for await (const { name, data } of body ? events(body) : []) {
-        this.#handle(name, data);
+        if (data) this.#handle(name, data);
         if (this.state !== "running") return;
         if (name === "progress") onProgress();
       }

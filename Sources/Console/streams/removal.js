@@ -74,6 +74,15 @@ export async function trimStream(name, onChange) {
         title: `Trim ${name}?`,
         submitLabel: "Delete records",
         request: () => request(values),
+        async submit() {
+          // A trim has no precondition, and the preview describes only the stream that it was made for.
+          if ((await call({ path: address })).incarnation !== stream.incarnation)
+            throw new Error(
+              "This stream was deleted and created again after you opened this dialog. Nothing was deleted. " +
+                "Close the dialog and try again.",
+            );
+          return call(request(values));
+        },
         typeToConfirm: total("remaining") === 0n && total("deleted") > 0n ? name : undefined,
         consequences: [
           [

@@ -1,6 +1,6 @@
 // The page of one stream: its statistics, and tabs for its records, shards, subscriptions and settings.
 import { ApiError, call, path } from "../core/api.js";
-import { childController } from "../core/connection.js";
+import { childController, imported } from "../core/connection.js";
 import { h, replace, update } from "../core/dom.js";
 import { ago, bytes, compact, count, duration, fullTime, plural } from "../core/format.js";
 import { href, navigate } from "../core/router.js";
@@ -37,7 +37,7 @@ export function streamPage({ name, query, signal }) {
 
   /** @param {Stream | null} stream */
   function showStream(stream) {
-    const append = async () => stream && (await import("./append.js")).appendRecord(stream, summary.refresh);
+    const append = async () => stream && (await imported(import("./append.js"))).appendRecord(stream, summary.refresh);
     update(
       header,
       pageHeader({

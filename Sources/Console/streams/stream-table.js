@@ -1,5 +1,6 @@
 // The table of streams and its empty state, which the overview and the list share.
 import { curl } from "../core/curl.js";
+import { imported } from "../core/connection.js";
 import { h } from "../core/dom.js";
 import { ago, bytes, compact, count } from "../core/format.js";
 import { href } from "../core/router.js";
@@ -46,7 +47,7 @@ export function atLeast({ stats }, text) {
 }
 
 export function createButton() {
-  return button("Create stream", async () => (await import("./settings.js")).createStream(), {
+  return button("Create stream", async () => (await imported(import("./settings.js"))).createStream(), {
     kind: "primary",
     icon: "plus",
   });
@@ -67,9 +68,9 @@ export function manageButtons(name, onChange, onDelete, inRow = false) {
       : button(verb, action, { kind: verb === "Delete" ? "danger" : undefined });
   return (
     can("streams:manage", name) && [
-      make("Edit", "edit", async () => (await import("./settings.js")).editStream(name, onChange)),
-      make("Trim", "trim", async () => (await import("./removal.js")).trimStream(name, onChange)),
-      make("Delete", "delete", async () => (await import("./removal.js")).deleteStream(name, onDelete)),
+      make("Edit", "edit", async () => (await imported(import("./settings.js"))).editStream(name, onChange)),
+      make("Trim", "trim", async () => (await imported(import("./removal.js"))).trimStream(name, onChange)),
+      make("Delete", "delete", async () => (await imported(import("./removal.js"))).deleteStream(name, onDelete)),
     ]
   );
 }

@@ -64,7 +64,14 @@ export function formDialog({ title, body, submitLabel, request, submit, done, da
     danger,
     actions: [request && curlButton(currentRequest), cancel],
     async submit(values) {
-      const result = await (submit ? submit(values, content) : request && call(request(values)));
+      // A request that has been sent cannot be cancelled.
+      cancel.setAttribute("disabled", "");
+      let result;
+      try {
+        result = await (submit ? submit(values, content) : request && call(request(values)));
+      } finally {
+        cancel.removeAttribute("disabled");
+      }
       element.close();
       await done?.(result, values);
     },

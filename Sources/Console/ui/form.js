@@ -1,7 +1,7 @@
 // Forms whose fields show the server's validation errors.
 import { ApiError } from "../core/api.js";
 import { h, replace, stateful, uniqueID } from "../core/dom.js";
-import { notice, withCode } from "./basics.js";
+import { notice, toast, withCode } from "./basics.js";
 import { locateError } from "./sql-error.js";
 
 /** @typedef {import("../core/dom.js").Child} Child */
@@ -109,6 +109,11 @@ function controlFor(element, error) {
     .sort((a, b) => String(b.dataset.pointer).length - String(a.dataset.pointer).length)[0];
 }
 
+/** @param {unknown} error */
+function uncertainty(error) {
+  return error instanceof ApiError && error.problem.applied === "maybe" && " The request may have taken effect.";
+}
+
 /**
  * Shows an error at its field, or else above the buttons. Null clears all errors.
  * @param {HTMLFormElement} element
@@ -137,8 +142,7 @@ export function showError(element, error, submitted = {}) {
     return control.focus();
   }
   const general = element.querySelector(".form-error");
-  const isUncertain = error instanceof ApiError && error.problem.applied === "maybe";
-  if (general) replace(general, notice("bad", withCode(text), isUncertain && " The request may have taken effect."));
+  if (general) replace(general, notice("bad", withCode(text), uncertainty(error)));
   general?.scrollIntoView({ block: "nearest" });
 }
 
@@ -152,13 +156,21 @@ export function showError(element, error, submitted = {}) {
  */
 
 /**
- * A form that cannot be submitted again while a submission is pending.
+ * A form that cannot be submitted again while a submission is pending. If the form is closed meanwhile, a failure
+ * appears as a toast.
  * @param {FormOptions} options
  */
 export function form({ body, submitLabel, submit, danger, actions }) {
   const submitButton = h(
     "button",
-    { type: "submit", class: danger ? "button danger solid" : "button primary" },
+    {
+      type: "submit",
+      class: danger ? "button danger solid" : "button primary",
+      // The second half of a double click may be meant for a button that this form has replaced.
+      onclick(/** @type {MouseEvent} */ event) {
+        if (event.detail > 1) event.preventDefault();
+      },
+    },
     submitLabel,
   );
   /** @param {SubmitEvent} event */
@@ -170,7 +182,9 @@ export function form({ body, submitLabel, submit, danger, actions }) {
     try {
       await submit(valuesOf(element), element);
     } catch (error) {
-      showError(element, error);
+      if (element.isConnected) showError(element, error);
+      else if (error instanceof Error && error.name !== "AbortError")
+        toast([`“${submitLabel}” failed. ${error.message}`, uncertainty(error)], "bad");
     } finally {
       submitButton.removeAttribute("aria-busy");
     }
