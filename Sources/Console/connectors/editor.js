@@ -1,5 +1,5 @@
 // The form that creates or edits a connector, with its connection check and stream discovery.
-import { ApiError, call, path, send } from "../core/api.js";
+import { ApiError, call, etagOf, path, send } from "../core/api.js";
 import { equal, mergePatch } from "../core/documents.js";
 import { h, replace } from "../core/dom.js";
 import { plural } from "../core/format.js";
@@ -293,7 +293,7 @@ function connectorForm(type, signal, stored, etag = "") {
       // Pausing or restarting also changes the ETag. Only changed settings are a conflict.
       if (stored) {
         const { data, headers } = await send({ path: pathOf(stored) });
-        if (SETTINGS.every(key => equal(data[key], stored[key]))) etag = headers.get("ETag") ?? etag;
+        if (SETTINGS.every(key => equal(data[key], stored[key]))) etag = etagOf(headers);
       }
       const { name } = await save(request(values), Boolean(values.create_streams));
       toast(stored ? "Saved the settings." : `Created the connector ${name}.`);
@@ -338,6 +338,6 @@ export function settingsPanel(connector, signal) {
     signal,
     everyMs: 0,
     load: attempt => Promise.all([loadType(connector.type, attempt), send({ path: pathOf(connector) }, attempt)]),
-    render: ([type, { data, headers }]) => retain(() => connectorForm(type, signal, data, headers.get("ETag") ?? "")),
+    render: ([type, { data, headers }]) => retain(() => connectorForm(type, signal, data, etagOf(headers))),
   }).node;
 }

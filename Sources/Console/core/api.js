@@ -16,6 +16,10 @@ const READ_TIMEOUT_MS = 30_000;
 /** A rate-limited request is sent again this many times, if the server asks for a wait of at most `RETRY_AFTER_MAX_MS`. */
 const RETRIES_MAX = 3;
 const RETRY_AFTER_MAX_MS = 2000;
+/** Replaces the server's message, which is about a header that the user has not written. */
+const CONFLICT =
+  "Another client changed this after you opened the form, so your change was not applied. " +
+  "Select Cancel, and start again from the current settings.";
 
 /** A problem document (RFC 9457) from the server, or one that describes a failure to reach it. */
 export class ApiError extends Error {
@@ -112,6 +116,7 @@ export async function open(request, signal, retries = RETRIES_MAX) {
     return open(request, signal, retries - 1);
   }
   if (response.status === 401 && !hasOwnToken) connection.dispatchEvent(new Event("unauthenticated"));
+  if (problem?.code === "revision_mismatch") problem.detail = CONFLICT;
   if (typeof problem?.code === "string") throw new ApiError(problem);
   // Millrace always sends a problem document, so this response is from a proxy.
   if ([502, 503, 504].includes(response.status)) throw unreachable(request);
@@ -146,6 +151,14 @@ export async function send(request, signal) {
   }
   const isJSON = /^application\/([\w.]+\+)?json/.test(response.headers.get("Content-Type") ?? "");
   return { status: response.status, headers: response.headers, data: isJSON && text ? parse(text) : text };
+}
+
+/**
+ * Returns the value for `If-Match`. A proxy that compresses responses marks their ETags as weak, which never match.
+ * @param {Headers} headers
+ */
+export function etagOf(headers) {
+  return headers.get("ETag")?.replace(/^W\//, "") ?? "*";
 }
 
 /**

@@ -21,6 +21,7 @@ export function filterForm(stream, { shard, key, where, select }, from) {
     offset: offsetField("Offset", start === "offset" ? from : ""),
   };
   showFieldsFor(start, fields);
+  const initialTime = fields.time.querySelector("input")?.value;
   const shards = Array.from({ length: stream.shards }, (_, index) => String(index));
   return form({
     submitLabel: "Apply",
@@ -52,8 +53,10 @@ export function filterForm(stream, { shard, key, where, select }, from) {
     submit(values) {
       if (values.start === "offset" && values.shard === "")
         throw new FieldError("shard", "Choose the shard of this offset.");
-      const position =
-        values.start === "time" ? readTime(values) : values.start === "offset" ? readOffset(values) : values.start;
+      // The field has no milliseconds, and cannot tell apart the two hours with the same name when clocks go back.
+      const isSameTime = start === "time" && values.time === initialTime;
+      const time = () => (isSameTime ? from : readTime(values));
+      const position = values.start === "time" ? time() : values.start === "offset" ? readOffset(values) : values.start;
       navigate(
         href("streams", stream.name, {
           key: values.key,

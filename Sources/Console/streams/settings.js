@@ -1,5 +1,5 @@
 // The dialogs that create a stream and change its settings.
-import { ApiError, call, path, send } from "../core/api.js";
+import { ApiError, call, etagOf, path, send } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { bytes, durationMs, plural } from "../core/format.js";
 import { href, navigate } from "../core/router.js";
@@ -200,8 +200,7 @@ async function retentionLosses(stream, { age, bytes: size }) {
 export async function loadForChange(name) {
   const address = path`/v1/streams/${name}`;
   const { data, headers } = await send({ path: address, query: { stats: true } });
-  // A proxy that compresses responses marks their ETags as weak.
-  const precondition = { "If-Match": headers.get("ETag")?.replace(/^W\//, "") ?? "*" };
+  const precondition = { "If-Match": etagOf(headers) };
   return { stream: /** @type {Stream} */ (data), address, precondition };
 }
 

@@ -1,5 +1,5 @@
 // The two layouts that most pages share: one resource with a header, and a paged list whose rows can expand.
-import { ApiError, call, send } from "../core/api.js";
+import { ApiError, call, etagOf, send } from "../core/api.js";
 import { childController } from "../core/connection.js";
 import { h, stateful, uniqueID, update } from "../core/dom.js";
 import { rememberQuery } from "../core/router.js";
@@ -48,7 +48,7 @@ export function resourcePage({ route, parent, request, header, render }) {
         throw error;
       }),
     render({ data, headers }) {
-      const etag = headers.get("ETag") ?? "";
+      const etag = etagOf(headers);
       update(top, pageHeader({ ...title, ...header(data, etag) }));
       return render(data, etag);
     },

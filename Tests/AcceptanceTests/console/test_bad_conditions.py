@@ -115,3 +115,35 @@ def test_a_failure_is_reported_after_its_dialog_was_closed(console, server, stre
     server.request("DELETE", f"/v1/streams/{stream}")
     held[0].continue_()
     expect(page.locator("#toasts")).to_contain_text("“Append” failed.")
+
+
+@pytest.mark.long
+def test_editing_works_with_weak_etags_and_explains_a_conflict(console, server, stream):
+    def weaken(route):
+        response = route.fetch()
+        route.fulfill(response=response, headers={**response.headers, "etag": "W/" + response.headers.get("etag", "")})
+
+    path = f"/v1/subscriptions/{stream}"
+    server.request("PUT", path, {"stream": stream})
+    console.page.route(f"**{path}", weaken)
+    console.open(server, f"/console/subscriptions/{stream}")
+    console.click("Edit")
+    console.fill({"Where (SQL)": "n > 1"})
+    console.click("Save")
+    expect(console.page.locator("main")).to_contain_text("n > 1")
+    console.click("Edit")
+    console.fill({"Where (SQL)": "n > 2"})
+    server.request("PATCH", path, {"max_in_flight": 7})
+    console.click("Save")
+    console.see("Another client changed this after you opened the form")
+    assert server.get(path).json["where"] == "n > 1"
+    console.page.unroute_all(behavior="ignoreErrors")
+
+
+@pytest.mark.long
+def test_a_filter_keeps_the_exact_time_of_a_shared_url(console, server, stream):
+    # In Berlin, 02:30 occurs twice on this day. This is the second time.
+    page = console.open(server, f"/console/streams/{stream}?from=@2025-10-26T01:30:00.500Z")
+    console.fill({"Key": "a"})
+    console.click("Apply")
+    expect(page).to_have_url(f"{server.url}/console/streams/{stream}?key=a&from=%402025-10-26T01%3A30%3A00.500Z")
