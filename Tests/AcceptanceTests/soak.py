@@ -336,17 +336,25 @@ def upload(client: Client) -> Ask:
 
 def read(client: Client) -> Ask:
     if client.chance.random() < 0.35:
-        form = client.any("live=sse", "live=sse&batch=true", "live=ndjson", "wait=1s&limit=3")
+        form = client.any("live=sse", "live=sse&batch=true", "live=ndjson", "wait=1s&limit=3", "live=sse&where=n=1")
         return Ask(query=f"?{form}&from={client.place()}", is_live=True)
     accept = client.any("application/json", "application/x-ndjson", "application/octet-stream;framing=length")
-    query = client.any("", "?limit=2", "?from=tail", "?key=u1", "?wait=10ms&from=tail", "?max_bytes=1")
+    query = client.any("", "?limit=2", "?from=tail", "?key=u1", "?wait=10ms&from=tail", "?max_bytes=1",
+                       "?from=earliest&where=_offset>1&select=_key")
     return Ask(headers={"Accept": accept}, query=query)
+
+
+def statement(client: Client) -> Ask:
+    columns = client.any("count(*)", "_key, _value", "no_such_function(1)")
+    sql = f'SELECT {columns} FROM "{client.some("stream")}"'
+    return Ask({"sql": sql}, query="?format=" + client.any("json", "ndjson", "csv", "events"))
 
 
 def ensure_subscription(client: Client) -> Ask:
     fields = {"stream": client.some("stream"), "start": client.place(), "ordering": client.any("key", "shard", "none")}
     if client.chance.random() < 0.5:
         fields["dead_letter"] = {"stream": client.some("stream")}
+    fields |= client.any({}, {}, {"where": "_offset % 2 = 0"})
     if client.chance.random() < 0.4:
         fields["delivery"] = client.soak.webhook(client.any("record", "cloudevents", "batch"))
     else:
@@ -422,6 +430,9 @@ WAYS: dict[str, tuple[int, Way]] = {
     "getCluster": (1, PLAIN), "listNodes": (1, LIST), "drainNode": (1, PLAIN), "resumeNode": (1, PLAIN),
     "followCluster": (1, PLAIN), "livez": (1, PLAIN), "readyz": (1, PLAIN), "metrics": (1, PLAIN),
     "openapi": (1, PLAIN), "docs": (1, PLAIN), "home": (1, PLAIN), "console": (1, PLAIN), "tailPage": (1, PLAIN),
+    "runSQL": (3, statement), "whoami": (1, PLAIN), "listProblems": (1, PLAIN), "getHistory": (1, PLAIN),
+    "browseStream": (2, lambda client: Ask(query=client.any("", "?direction=forward", "?where=_offset>1"))),
+    "listNodeShards": (1, LIST), "getAttemptRequest": (2, lambda client: Ask(names=client.attempt)),
     "consolePage": (1, PLAIN), "consoleDetailPage": (1, PLAIN), "consoleAsset": (1, PLAIN),
     # With the first token every request would need one: these find none, and make none.
     "listTokens": (1, LIST), "ensureToken": (1, lambda client: Ask({"scopes": ["streams:read:*"]})),
@@ -519,6 +530,7 @@ PASSING = (
 def soaking(seed: int, pause: float = 0) -> Iterator[Soak]:
     """A small server that has started. It soon notices who is gone, so that a round need not wait for that."""
     settings = "--webhook-allow 127.0.0.0/8 --loops 2 --heartbeat 1s --head-timeout 2s --body-timeout 2s".split()
+    settings += ["--sql-idle-timeout", "300ms"]
     chance = random.Random(seed)
     answers = [204] * 16 + [500, 500, (200, {}, b"thanks"), None]
     # glibc keeps an arena for each thread, and each grows for long: one tells sooner what is really held.

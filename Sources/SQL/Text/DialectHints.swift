@@ -61,7 +61,8 @@ extension SQLText {
     case (_, "from") where word(-3) == "substring": return "Use substr(text, start, length)."
     case (_, "order") where word(1) == "by" && !outline.contexts[index].isTopLevel:
       return "An aggregate cannot sort its input. Sort the rows in a subquery."
-    case (",", "from") where clause == .statement && !["", ",", "from"].contains(word(1)):
+    case (",", "from")
+    where clause == .statement && !isAfterUserText(index + 1) && ![",", "from"].contains(word(1)):
       return "Remove the comma before FROM."
     case (_, "form"): return "Did you mean FROM instead of \(tokens[index].text)?"
     default: return nil

@@ -72,7 +72,7 @@ def test_a_form_that_sqlite_would_misread_or_does_not_know_gets_advice(run):
         ("SELECT 1 FROM EVENTS WHERE 'a' IN tags", "json_each(tags)"), ("SELECT ‘a’", "typographic"),
         ("SELECT ms('now') - INTERVAL '1 hour'", "ms('1h')"), ("SHOW TABLES", "/v1/streams"),
         ("SELECT * FROM EVENTS EMIT CHANGES", "live=sse"), ("SELECT TOP 5 id FROM EVENTS", "LIMIT"),
-        ("SELECT extract(hour FROM _time) FROM EVENTS", "strftime"), ("SELECT id, FROM orders", "comma"),
+        ("SELECT extract(hour FROM _time) FROM EVENTS", "strftime"), ('SELECT id, FROM "orders"', "comma"),
         ("SELECT group_concat(id ORDER BY id) FROM EVENTS", "subquery"), ("SELECT * FORM EVENTS", "FROM instead"),
         ("SELECT @timestamp FROM EVENTS", '"@timestamp"'),
     ]:
