@@ -589,6 +589,9 @@ paths:
             Millrace-Cursor:
               description: For NDJSON responses, the cursor from which to continue reading.
               schema: { type: string }
+            Millrace-Up-To-Date:
+              description: For NDJSON and raw values, whether the response reaches the end. If it is false, continue even after an empty response.
+              schema: { type: string, enum: ["true", "false"] }
             Millrace-Skipped-Count:
               description: For raw values, the number of records for which `where` or `select` raised an error.
               schema: { type: integer }
@@ -3551,8 +3554,8 @@ components:
             A stable identifier. Later versions may add kinds. By type of resource, they are:
 
             - `subscription`: `webhook_failing`, `subscription_disabled`, `subscription_stream_deleted`,
-              `subscription_blocked`, `subscription_stuck`, `lag_growing`, `dead_letters`, `records_dropped` and
-              `records_missed`.
+              `subscription_blocked`, `subscription_stuck`, `lag_growing`, `dead_letters`, `records_dropped`,
+              `records_missed` and `filter_matches_nothing`.
             - `connector`: `connector_failed` and `connector_retrying`.
             - `node`: `disk_full`, `disk_filling`, `data_corrupt`, `checkpoints_failing`, `storage_warning`,
               `clock_step`, `jwt_keys_stale`, `node_not_ready`, `node_down` and `node_unreachable`.
@@ -4409,6 +4412,12 @@ components:
           description: The replays that are in progress.
           type: array
           items: { $ref: "#/components/schemas/Replay" }
+        warnings:
+          description: |
+            Likely mistakes in `where` or `select`, and the first error that they raised. They cover the records that were
+            evaluated since the filter was changed or the subscription's node started. Absent if there are none.
+          type: array
+          items: { type: string }
     Cluster:
       type: object
       required: [id, store, node, view, shards, without_owner, reason, unready]

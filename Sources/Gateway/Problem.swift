@@ -219,6 +219,16 @@ extension Problem {
   /// Converts an error that the transport detected before any handler ran.
   public init(_ problem: TransportProblem) {
     switch problem {
+    case .malformed(.target):
+      self.init(
+        .malformedRequest,
+        "The request is malformed: \(Malformation.target.rawValue). Percent-encode <, >, \", \\ and "
+          + "non-ASCII characters. \(Query.encodingHint)")
+    case .malformed(.requestLine):
+      self.init(
+        .malformedRequest,
+        "The request is malformed: \(Malformation.requestLine.rawValue). Write a space in the URL "
+          + "as %20.")
     case .malformed(let reason):
       self.init(.malformedRequest, "The request is malformed: \(reason.rawValue).")
     case .requestLineTooLong(let bytesMax):

@@ -111,7 +111,8 @@ struct ConsumeCommand: ClientCommand {
     let deadline = found["ack_deadline"]?.asString.flatMap { DurationText.parse($0) }
     let consumer = Consumer(
       client, settings, stream: found["stream"]?.asString ?? "",
-      deadline: deadline ?? .seconds(30))
+      deadline: deadline ?? .seconds(30),
+      monitor: FilterMonitor(client, subscription: subscription, document: found))
     defer {
       if Terminal.error.isTerminal {
         var counts = ["\(Readable.number(consumer.succeeded)) acknowledged"]
@@ -135,16 +136,19 @@ struct ConsumeCommand: ClientCommand {
         "--refusal-code": refusalCode != 65,
       ], because: "it applies only to --exec")
     let printer = try RecordPrinter(output)
-    let stream = try find(client)["stream"]?.asString ?? ""
+    let found = try find(client)
+    let stream = found["stream"]?.asString ?? ""
+    let monitor = FilterMonitor(client, subscription: subscription, document: found)
     let ackPath = Request.path("subscriptions", subscription + ":ack")
     var remaining = limit ?? .max
     while remaining > 0 {
       let pull = PullResponse.request(
-        subscription, count: min(remaining, 100), untilEmpty: untilEmpty)
+        subscription, count: min(remaining, 100), isShort: untilEmpty || monitor.awaitsFirstPull)
       let response = try client.send(pull, retryPolicy: RetryPolicy(RetryPolicy.forever))
       guard let pulled = PullResponse(response.body) else {
         throw Problem(response).fault(client.server)
       }
+      monitor.pulled()
       let ids = pulled.messages.map { JSONValue.string($0.id) }
       if Terminal.output.isPipeClosed {
         let naks = JSONValue.array(ids.map { ["ack_id": $0, "delay": "0s"] })
@@ -154,7 +158,7 @@ struct ConsumeCommand: ClientCommand {
       for message in pulled.messages { try printer.add(message.json, of: stream) }
       printer.flush()
       if ids.isEmpty {
-        if untilEmpty, pulled.backlog == 0 { return }
+        if untilEmpty, pulled.backlog == 0 { break }
         continue
       }
       remaining -= ids.count
@@ -169,6 +173,7 @@ struct ConsumeCommand: ClientCommand {
             + "redelivered")
       }
     }
+    try monitor.finish()
   }
 
   /// Returns the subscription, after creating it if it is missing and `--stream` was given.

@@ -31,6 +31,7 @@ final class Consumer {
   private let settings: Settings
   private let stream: String
   private let deadline: Duration
+  private let monitor: FilterMonitor
   private let workers: [Worker]
   private var pulledCount = 0
   private(set) var succeeded = 0
@@ -51,7 +52,11 @@ final class Consumer {
   }
 
   /// - Parameter deadline: the subscription's `ack_deadline`.
-  init(_ client: Client, _ settings: Settings, stream: String, deadline: Duration) {
+  init(
+    _ client: Client, _ settings: Settings, stream: String, deadline: Duration,
+    monitor: FilterMonitor
+  ) {
+    self.monitor = monitor
     self.client = client
     self.settings = settings
     self.stream = stream
@@ -78,6 +83,7 @@ final class Consumer {
       }
     }
     if let fault { throw fault }
+    try monitor.finish()
   }
 
   /// Stops pulling messages and lets the running commands finish.
@@ -147,7 +153,7 @@ final class Consumer {
   private func pull(_ worker: Worker) {
     pulledCount += 1
     let request = PullResponse.request(
-      settings.subscription, count: 1, untilEmpty: settings.untilEmpty)
+      settings.subscription, count: 1, isShort: settings.untilEmpty || monitor.awaitsFirstPull)
     worker.state = .requesting(client.begin(request) { worker.state = .responded($0) })
   }
 
@@ -168,6 +174,7 @@ final class Consumer {
       worker.state = .ended
       return shutDown(because: Problem(response).fault(client.server))
     }
+    monitor.pulled()
     guard let message = pulled.messages.first else {
       pulledCount -= 1
       let isEmpty = settings.untilEmpty && pulled.backlog == 0

@@ -31,9 +31,9 @@ struct PullResponse {
     backlog = response["backlog"]?["records"].flatMap { UInt64($0.text) }
   }
 
-  /// A long poll for up to `count` messages. With `untilEmpty` it is short, so that an empty backlog is seen soon.
-  static func request(_ subscription: String, count: Int, untilEmpty: Bool) -> Request {
-    let wait = Duration.seconds(untilEmpty ? 1 : 20)
+  /// A long poll for up to `count` messages. A short one lets the caller see an empty backlog soon.
+  static func request(_ subscription: String, count: Int, isShort: Bool) -> Request {
+    let wait = Duration.seconds(isShort ? 1 : 20)
     var request = Request(
       "POST", Request.path("subscriptions", subscription + ":pull"),
       json: [

@@ -6,17 +6,17 @@ struct FilterOptions: ParsableArguments {
   @Option(help: ArgumentHelp("Print only records with this key.", valueName: "KEY"))
   var key: String?
   @Option(
-    name: .customLong("where"), parsing: .unconditional,
+    name: .customLong("where"), parsing: .unconditionalSingleValue,
     help: ArgumentHelp(
       "Print only records that match this SQL condition, such as \"total > 100\".",
       valueName: "CONDITION"))
-  var condition: String?
+  var conditions: [String] = []
   @Option(
-    name: .customLong("select"), parsing: .unconditional,
+    name: .customLong("select"), parsing: .unconditionalSingleValue,
     help: ArgumentHelp(
       "Replace each value with these SQL expressions, such as \"id, total * 2 AS twice\".",
       valueName: "COLUMNS"))
-  var projection: String?
+  var projections: [String] = []
   @Option(
     help: ArgumentHelp(
       """
@@ -26,6 +26,11 @@ struct FilterOptions: ParsableArguments {
   var grep: [String] = []
   @Flag(name: [.short, .long], help: "Make --grep case-insensitive.")
   var ignoreCase = false
+
+  var condition: String? { conditions.first }
+  private var projection: String? { projections.first }
+
+  func validate() throws { try FilterFlags.rejectRepeated(conditions, projections) }
 
   /// The settings for the options that the server applies.
   var readerSettings: PageReader.Settings {

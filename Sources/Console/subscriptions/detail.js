@@ -36,6 +36,7 @@ function warnings(subscription) {
     state === "paused" &&
       notice("info", "Delivery is paused. Records wait in the stream until you resume or retention deletes them."),
     status?.blocked_by && notice("bad", `Delivery is blocked: ${status.blocked_by.detail}`),
+    status?.warnings && notice("warn", `Check the filter. ${status.warnings.join(" ")}`),
     state === "active" &&
       webhook &&
       (isDown || isFailing(webhook)) &&

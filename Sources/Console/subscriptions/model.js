@@ -25,6 +25,7 @@ import { badge } from "../ui/basics.js";
  * @property {{shard: number, floor: string, tail: string, settled_above: string}[]} shards
  * @property {{shard: number, from: string, to: string}[]} gaps
  * @property {{left: string}[]} replays
+ * @property {string[]} [warnings]
  */
 /**
  * @typedef {object} Subscription

@@ -17,6 +17,8 @@ package struct SubscriptionSummary: Sendable {
   package var blockedBy: SubscriptionStatus.Block?
   /// The reason why the SQL filter cannot be evaluated, which also blocks delivery.
   package var filterFailure: String?
+  /// A likely mistake in a SQL filter that has not matched any record.
+  package var filterMistake: String?
   /// The earliest time since which a shard has had unsettled records without its floor moving.
   package var stalledSince: Timestamp?
   package var isLagGrowing = false
@@ -169,6 +171,7 @@ private struct SubscriptionSurvey: Sendable {
     }.min()
     summary.isLagGrowing = trend.isGrowing(backlog: backlog.records)
     summary.missedAt = trend.missedAt
+    summary.filterMistake = owner?.stats.filterDiagnostics.reasonForNoMatches
     return summary
   }
 

@@ -52,6 +52,8 @@ public struct SubscriptionStatus: Sendable {
   public var replays: [Replay]
   /// The reason why the filter cannot be evaluated at the moment.
   package var filterFailure: String?
+  /// Likely mistakes in the filter, judged by the records that it has evaluated on this node.
+  package var filterWarnings: [String] = []
 }
 
 /// `acked`, `redeliveries` and `filtered` count since the server started, and the others since the subscription was

@@ -306,6 +306,9 @@ final class MeteredExchange: ExchangeWrapper {
   /// Whether the response must pause because the token has exceeded its byte rate.
   var isThrottled: Bool { rest != nil }
 
+  /// The bytes that wait for the client. Unlike `unsentBytes`, this ignores throttling.
+  var bufferedBytes: Int { exchange.unsentBytes }
+
   func finish() {
     end()
     exchange.finish()

@@ -490,6 +490,8 @@ final class StreamTail {
       } else if !round.isHeartbeat {
         broadcast.channel.readers.remove(reader)
         reader.fallBehind(at: round.start)
+      } else if let chunk = broadcast.chunk, reader.acceptsHeartbeat {
+        reader.exchange.write(chunk)
       }
     }
   }

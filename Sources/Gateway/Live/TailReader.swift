@@ -109,6 +109,13 @@ final class TailReader: SlotListMember, HistoryConsumer {
 
   private var isSlow: Bool { exchange.unsentBytes > hub.settings.unsentBytesMax }
 
+  /// Whether the client keeps up with the response. A filtered reader gets heartbeats while it is throttled, because it
+  /// may have had nothing else to send, and a client that times out without a checkpoint would repeat the same scan.
+  var acceptsHeartbeat: Bool {
+    (request.liveFilter?.meter?.bufferedBytes ?? exchange.unsentBytes)
+      <= hub.settings.unsentBytesMax
+  }
+
   // MARK: Reading from the log
 
   func pump() {
@@ -164,7 +171,9 @@ final class TailReader: SlotListMember, HistoryConsumer {
     precondition(earliest > from, "offset \(from) was trimmed, but the earliest is \(earliest)")
     guard case .events = request.format else {
       // NDJSON cannot express a gap, so abort the response to make the client notice.
-      return abort()
+      return fail(
+        ReadProblem.trimmed(
+          shards, scope, slot: slot, offsets: state.history.scan.offsets, earliest: earliest))
     }
     state.history.scan.move(slot, to: earliest)
     state.stopFinishedShards()
@@ -300,8 +309,13 @@ final class TailReader: SlotListMember, HistoryConsumer {
   /// Returns to catching up after the tail has removed this shared reader, which has everything before `offsets`.
   func fallBehind(at offsets: [Offset]) {
     phase = .catchingUp
-    lastWriteTick = hub.heartbeat.tick
     beginScan(from: offsets, to: shards.map(\.tail), nil)
+    if request.liveFilter == nil {
+      lastWriteTick = hub.heartbeat.tick
+    } else {
+      // The shared rounds may have sent nothing, so the heartbeat and its checkpoint must not be postponed.
+      state?.hasUnreportedProgress = true
+    }
     hub.beginCatchUp(self)
   }
 
@@ -365,7 +379,7 @@ final class TailReader: SlotListMember, HistoryConsumer {
       let grace = hub.settings.lateCommitGrace.components.seconds * 1000
       if hub.clock.now.milliseconds > until.milliseconds + grace { return finish(.until) }
     }
-    if isSlow { return }
+    guard acceptsHeartbeat else { return }
     // `onDrain` fires only after the transport has buffered output, so also check on each tick.
     pump()
     guard self.state === state, hub.heartbeat.isDue(since: lastWriteTick) else { return }
@@ -417,7 +431,7 @@ final class TailReader: SlotListMember, HistoryConsumer {
     exchange.finish()
   }
 
-  /// Reports a transient error. The client resumes from its last cursor.
+  /// Ends the response with an error. The client can resume from its last cursor.
   private func fail(_ problem: Problem) {
     guard state != nil else { return }
     guard case .events = request.format else {

@@ -14,6 +14,7 @@ struct HealthProblem: Sendable, Equatable {
     case deadLetters = "dead_letters"
     case recordsDropped = "records_dropped"
     case recordsMissed = "records_missed"
+    case filterMatchesNothing = "filter_matches_nothing"
     case connectorFailed = "connector_failed"
     case connectorRetrying = "connector_retrying"
     case diskFull = "disk_full"

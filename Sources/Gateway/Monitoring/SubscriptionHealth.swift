@@ -56,7 +56,7 @@ struct SubscriptionHealth: Sendable {
   // MARK: Problems
 
   func problems(now: Timestamp) -> [HealthProblem] {
-    [delivery(now), failedRecords(now), missedRecords(now)].compactMap { $0 }
+    [delivery(now), failedRecords(now), missedRecords(now), filterMistake(now)].compactMap { $0 }
   }
 
   private func problem(
@@ -168,6 +168,15 @@ struct SubscriptionHealth: Sendable {
         : "The subscription dead-lettered \(records) after delivery failed.",
       next: "See the reasons with \(command("dead-letters")), fix the cause, and run "
         + "\(command("replay", " --failed")).")
+  }
+
+  private func filterMistake(_ now: Timestamp) -> HealthProblem? {
+    guard let mistake = summary?.filterMistake else { return nil }
+    return problem(
+      .filterMatchesNothing, .warning, since: now,
+      "The SQL filter has skipped every record so far. " + mistake,
+      next: "Correct the filter with \(command("change", " --where CONDITION")), and then run "
+        + "\(command("seek", " --to earliest")) to read the stream again.")
   }
 
   private func missedRecords(_ now: Timestamp) -> HealthProblem? {

@@ -5,6 +5,8 @@ import Wire
 struct Query {
   private var items: [(name: String, value: String)] = []
 
+  static let encodingHint = "With curl, use -G --data-urlencode 'NAME=VALUE'."
+
   init() {}
 
   init(_ raw: String, known: [String]) throws(Problem) {
@@ -16,14 +18,20 @@ struct Query {
         let value = PercentCoding.decoded(rawValue, plusIsSpace: true)
       else {
         throw Problem(
-          .badParameter, "The query string has invalid percent-encoding or is not valid UTF-8.",
+          .badParameter,
+          "The query parameter \(rawName) has invalid percent-encoding or is not valid UTF-8. Write "
+            + "a literal % as %25. \(Self.encodingHint)",
           facts: [("parameter", .text(String(rawName)))])
       }
       guard known.contains(name) else {
-        let hint =
+        var hint =
           known.isEmpty
           ? "This endpoint has no query parameters."
           : "Valid parameters: \(known.joined(separator: ", "))."
+        if let previous = items.last?.name, previous == "where" || previous == "select" {
+          hint +=
+            " If this is part of `\(previous)`, join conditions with AND, and write a literal & as %26."
+        }
         throw Problem(
           .unknownField, "Unknown query parameter \(name). \(hint)",
           facts: [("parameter", .text(name))])

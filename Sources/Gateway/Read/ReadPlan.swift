@@ -252,7 +252,12 @@ enum ReadProblem {
   static func trimmed(_ target: ReadTarget, slot: Int, offsets: [Offset], earliest: Offset)
     -> Problem
   {
-    let shards = target.shards
+    trimmed(target.shards, target.scope, slot: slot, offsets: offsets, earliest: earliest)
+  }
+
+  static func trimmed(
+    _ shards: [Shard], _ scope: ReadScope, slot: Int, offsets: [Offset], earliest: Offset
+  ) -> Problem {
     var resumed = offsets.indices.map { max(offsets[$0], shards[$0].earliest) }
     resumed[slot] = max(resumed[slot], earliest)
     return Problem(
@@ -261,7 +266,7 @@ enum ReadProblem {
         + "available offset is \(resumed[slot]).",
       facts: [
         ("shard", .number(shards[slot].index)), ("earliest", .text(resumed[slot].description)),
-        ("cursor", .text(target.scope.cursor(at: resumed).encoded())),
+        ("cursor", .text(scope.cursor(at: resumed).encoded())),
       ])
   }
 }

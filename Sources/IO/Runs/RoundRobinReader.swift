@@ -47,6 +47,7 @@ package final class RoundRobinReader {
     /// The matching records, with their projected values.
     var matches: [FrameChunk]
     var failures: [FilterResult.Failure]
+    var fields: FieldObservations
     /// The stored size of the records that were read.
     var byteCount: Int
   }
@@ -130,7 +131,7 @@ package final class RoundRobinReader {
         position.offsets[shard] = result.end
         let filtered = Filtered(
           evaluated: from..<result.end, matches: chunk.copy(result.matches),
-          failures: result.failures, byteCount: chunk.byteCount)
+          failures: result.failures, fields: result.fields, byteCount: chunk.byteCount)
         reply.value(.filtered(shard: shard, filtered))
       case .failure(let error):
         filterFailures += 1

@@ -49,6 +49,8 @@ final class SinkRun: ConnectorRun, ProcessClient {
   private var recordsSinceState = 0
   /// Whether the filter has skipped records that the saved position may not include yet.
   private var hasSkipped = false
+  private var filterObservations = FieldObservations()
+  private var loggedFilterWarnings: Set<String> = []
   private var lastState: UInt64 = 0
   /// The states that the program has not echoed yet, oldest first.
   private var unechoed: [(number: UInt64, position: StreamPosition)] = []
@@ -196,6 +198,10 @@ final class SinkRun: ConnectorRun, ProcessClient {
   }
 
   private func write(_ filtered: RoundRobinReader.Filtered, of shard: Int) {
+    filterObservations.merge(filtered.fields)
+    for warning in filterObservations.warnings where loggedFilterWarnings.insert(warning).inserted {
+      client.run(logs: .warn, "Check the filter. \(warning)")
+    }
     let start = filtered.evaluated.lowerBound
     let written = filtered.matches.isEmpty ? 0 : write(filtered.matches, of: shard, from: start)
     // The reader was rewound if a record did not fit the schema.

@@ -4,6 +4,8 @@ import Wire
 final class StatsPublisher {
   /// The number of records that were acknowledged since the server started.
   var acked = 0
+  /// Kept here because it must outlive the unloading of an idle subscription.
+  var filterDiagnostics = FilterDiagnostics()
   /// Whether any value may have changed since the last `publish`.
   private(set) var hasChanges = true
   private(set) var trend = SubscriptionTrend()

@@ -85,6 +85,7 @@ final class SubscriptionFilter {
       switch outcome {
       case .success(let result):
         retry.succeed()
+        owner.stats.filterDiagnostics.add(result, shard: shard)
         let evaluation = Evaluation(spec, from: range.lowerBound, result)
         session.cache.put(chunk, shard, evaluation: evaluation)
         then(evaluation)

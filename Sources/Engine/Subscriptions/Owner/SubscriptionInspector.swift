@@ -28,7 +28,8 @@ struct SubscriptionInspector {
       counts: owner.stats.counts(summary, history),
       gaps: history.gaps.map { .init(shard: $0.shardIndex, offsets: $0.offsets) },
       blockedBy: blocker(of: active, summary), replays: session.replayStatus,
-      filterFailure: active.filter.retry.reason)
+      filterFailure: active.filter.retry.reason,
+      filterWarnings: owner.stats.filterDiagnostics.warnings)
   }
 
   /// The reason why delivery is stalled, as far as it is known without loading the subscription.

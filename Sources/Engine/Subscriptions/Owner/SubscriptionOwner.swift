@@ -347,6 +347,7 @@ final class SubscriptionOwner: SubscriptionService {
     let isFilterChanged = subscription.spec.filter != changed.spec.filter
     subscription = changed
     if isFilterChanged {
+      stats.filterDiagnostics = FilterDiagnostics()
       active?.filter.specChanged()
       active?.fetcher.stopFollowing()
     }

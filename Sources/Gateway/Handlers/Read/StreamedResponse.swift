@@ -27,6 +27,7 @@ final class StreamedResponse: HistoryConsumer {
   private var heldBytes = 0
   private var report = FilterReportHeaders()
   private var lastWriteTime: Duration
+  private var heartbeatTimer: ScheduledJob?
 
   init(_ request: Request, _ plan: ReadPlan) {
     self.request = request
@@ -49,6 +50,7 @@ final class StreamedResponse: HistoryConsumer {
       request.staysOpen()
       exchange.onInputEnd = { [self] in isInputEnded = true }
       isInputEnded = exchange.hasHungUp
+      if !isRaw, request.metered != nil { scheduleHeartbeat() }
     }
     history.pump()
   }
@@ -147,6 +149,17 @@ final class StreamedResponse: HistoryConsumer {
     write(LiveEventEncoder.heartbeat(.lines))
   }
 
+  /// Keeps the response alive while the token's byte rate pauses the scan, which can take minutes for one batch.
+  private func scheduleHeartbeat() {
+    let confined = Confined(self, to: tails.executor)
+    heartbeatTimer = tails.executor.schedule(after: tails.settings.heartbeatInterval / 4) {
+      let response = confined.value
+      guard !response.isFinished else { return }
+      response.scheduleHeartbeat()
+      if response.request.metered?.bufferedBytes == 0 { response.keepAlive(hasWritten: false) }
+    }
+  }
+
   /// Whether a matching record in the range has a non-JSON value, which may contain line feeds.
   private func hasOpaque(_ chunk: FrameChunk, from start: Offset, to end: Offset) -> Bool {
     let filter = plan.query.filter
@@ -235,6 +248,8 @@ final class StreamedResponse: HistoryConsumer {
     guard !isFinished else { return }
     isFinished = true
     history.end()
+    heartbeatTimer?.cancel()
+    heartbeatTimer = nil
     tails.streamedResponseCount -= 1
     exchange.onDrain = nil
     exchange.onClose = nil

@@ -18,7 +18,7 @@ enum SubscriptionStatusDocument {
         "to": "\(gap.offsets.upperBound)", "reason": "\(gap.reason)",
       ]
     }
-    return [
+    var document: JSONObject = [
       "backlog": backlog(status.backlog),
       "in_flight": .int(status.inFlight), "consumers": .int(status.consumers),
       "blocked_by": status.filterFailure.map { ["reason": "filter", "detail": .string($0)] }
@@ -30,6 +30,10 @@ enum SubscriptionStatusDocument {
       ],
       "shards": .array(shards), "gaps": .array(gaps), "replays": .array(status.replays.map(replay)),
     ]
+    if !status.filterWarnings.isEmpty {
+      document["warnings"] = .array(status.filterWarnings.map(JSONValue.string))
+    }
+    return .object(document)
   }
 
   static func backlog(_ backlog: Backlog) -> JSONValue {
