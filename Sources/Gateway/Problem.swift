@@ -222,13 +222,8 @@ extension Problem {
     case .malformed(.target):
       self.init(
         .malformedRequest,
-        "The request is malformed: \(Malformation.target.rawValue). Percent-encode <, >, \", \\ and "
-          + "non-ASCII characters. \(Query.encodingHint)")
-    case .malformed(.requestLine):
-      self.init(
-        .malformedRequest,
-        "The request is malformed: \(Malformation.requestLine.rawValue). Write a space in the URL "
-          + "as %20.")
+        "The request is malformed: \(Malformation.target.rawValue). Percent-encode spaces, <, >, "
+          + "\", \\ and non-ASCII characters. \(Query.encodingHint)")
     case .malformed(let reason):
       self.init(.malformedRequest, "The request is malformed: \(reason.rawValue).")
     case .requestLineTooLong(let bytesMax):

@@ -79,7 +79,7 @@ def test_a_repeated_flag_is_rejected(tmp_path, command, flag):
 
 
 @pytest.mark.parametrize(("query", "advice"), [
-    ("where=n>1", "--data-urlencode"), ("where=n = 1", "%20"), ("where=a+LIKE+'x%'", "%25"),
+    ("where=n>1", "--data-urlencode"), ("where=n = 1", "Percent-encode spaces"), ("where=a+LIKE+'x%'", "%25"),
     ("where=a=1&b=2", "join conditions with AND")])
 def test_an_unencoded_filter_gets_advice(server, stream, query, advice):
     request = f"GET /v1/streams/{stream}/records?{query} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"
@@ -124,16 +124,14 @@ def test_throttled_ndjson_gets_heartbeats(secured, name, live):
 
 def test_live_ndjson_reports_that_a_trim_overtook_it(secured, name):
     server, admin = secured
-    limited = throttled_token(secured, name)
-    append_large(secured, name, 8)
+    assert server.request("PUT", f"/v1/streams/{name}", {}, admin).status == 201
+    # This is more than the server and the sockets buffer for a client that does not read.
+    append_large(secured, name, 32)
     with contextlib.closing(server.connection()) as connection:
-        connection.request("GET", url(name, where="n = 1", live="ndjson"), headers=limited)
+        connection.request("GET", url(name, where="n = 0", live="ndjson", limit=32), headers=admin)
         response = connection.getresponse()
-        assert response.readline() == b"\n"
-        assert server.request("POST", f"/v1/streams/{name}/shards/0:trim", {"before": "8"}, admin).status == 200
-        unlimited = {"limits": {"bytes_per_second": "1GiB"}}
-        assert server.request("PATCH", f"/v1/tokens/{name}", unlimited, admin).status == 200
+        assert server.request("POST", f"/v1/streams/{name}/shards/0:trim", {"before": "32"}, admin).status == 200
         with pytest.raises(http.client.IncompleteRead) as aborted:
             response.read()
-    problem = json.loads(aborted.value.partial)["problem"]
-    assert (problem["code"], problem["earliest"]) == ("trimmed", "8")
+    problem = json.loads(aborted.value.partial.splitlines()[-1])["problem"]
+    assert (problem["code"], problem["earliest"]) == ("trimmed", "32")
