@@ -19,8 +19,8 @@ struct Query {
       else {
         throw Problem(
           .badParameter,
-          "The query parameter \(rawName) has invalid percent-encoding or is not valid UTF-8. Write "
-            + "a literal % as %25. \(Self.encodingHint)",
+          "The query parameter \(rawName) has invalid percent-encoding or is not valid UTF-8. "
+            + "Write a literal % as %25. \(Self.encodingHint)",
           facts: [("parameter", .text(String(rawName)))])
       }
       guard known.contains(name) else {
@@ -30,7 +30,8 @@ struct Query {
           : "Valid parameters: \(known.joined(separator: ", "))."
         if let previous = items.last?.name, previous == "where" || previous == "select" {
           hint +=
-            " If this is part of `\(previous)`, join conditions with AND, and write a literal & as %26."
+            " If this is part of `\(previous)`, join conditions with AND, and write a "
+            + "literal & as %26."
         }
         throw Problem(
           .unknownField, "Unknown query parameter \(name). \(hint)",

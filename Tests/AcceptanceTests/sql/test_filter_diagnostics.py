@@ -118,7 +118,8 @@ def test_throttled_ndjson_gets_heartbeats(secured, name, live):
     limited = throttled_token(secured, name)
     append_large(secured, name, 3)
     with contextlib.closing(secured[0].connection()) as connection:
-        connection.request("GET", url(name, where="n = 1", **live), headers=limited | {"Accept": "application/x-ndjson"})
+        headers = limited | {"Accept": "application/x-ndjson"}
+        connection.request("GET", url(name, where="n = 1", **live), headers=headers)
         assert connection.getresponse().readline() == b"\n"
 
 
