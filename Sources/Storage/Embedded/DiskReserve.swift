@@ -38,25 +38,42 @@ public final class DiskReserve: Sendable {
       !isComplete.exchange(true, ordering: .acquiringAndReleasing)
     else { return }
     var bytes = 0
+    var grown: [String] = []
     for index in 0..<fileCount {
-      let size = (try? allocate("\(Self.directory)/\(index)")) ?? 0
+      let size = (try? allocate("\(Self.directory)/\(index)", &grown)) ?? 0
       bytes += size
       if size < fileBytes { break }
     }
+    if !grown.isEmpty { try? sync(grown) }
     allocated.set(bytes)
     if bytes < fileCount * fileBytes { isComplete.store(false, ordering: .releasing) }
   }
 
-  /// Returns the file's new size.
-  private func allocate(_ path: String) throws(DiskError) -> Int {
-    if try !disk.exists(Self.directory) { try disk.createDirectory(Self.directory) }
+  /// Returns the file's new size, and adds the file to `grown` if it became larger.
+  private func allocate(_ path: String, _ grown: inout [String]) throws(DiskError) -> Int {
+    if try !disk.exists(Self.directory) {
+      try disk.createDirectory(Self.directory)
+      try disk.syncDirectory("")
+    }
     let file = try disk.open(path, create: true)
     defer { file.close() }
     let size = try file.size()
     guard size < fileBytes else { return fileBytes }
     let free = try disk.freeBytes()
     if free > 0 { try? file.allocate(to: size + min(free, fileBytes - size)) }
-    return try file.size()
+    let newSize = try file.size()
+    if newSize > size { grown.append(path) }
+    return newSize
+  }
+
+  /// Without this, a power loss could return the space to the file system, where another program may take it.
+  private func sync(_ paths: [String]) throws(DiskError) {
+    for path in paths {
+      let file = try disk.open(path, create: false)
+      defer { file.close() }
+      try file.sync()
+    }
+    try disk.syncDirectory(Self.directory)
   }
 
   /// Deletes the last file. Returns false if there is none.
