@@ -8,7 +8,8 @@ public final class ClusterSimulation {
   /// The shorter run length used by unit tests.
   public static let stepsInTests = 8_000
   /// The time within which every operation must complete once faults have stopped.
-  private static let recovery = Duration.seconds(30)
+  /// Simulated consumers reject records and let leases expire, so a backlog alone can take them over 30 seconds.
+  private static let recovery = Duration.seconds(60)
 
   let world: World
   let cluster: SimCluster
