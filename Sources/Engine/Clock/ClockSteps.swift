@@ -14,8 +14,8 @@ struct ClockSteps {
     var mayBeDowntime = false
   }
 
-  /// The longest gap across a restart that counts as downtime. The two cannot be told apart, so a longer gap is treated
-  /// as a forward clock step.
+  /// The longest gap across a restart that counts as downtime. A longer gap is treated as a forward clock step,
+  /// because the two are indistinguishable.
   static let downtimeMax = Duration.seconds(86_400)
   private static let reportedFor = Duration.seconds(86_400)
   private static let stepsMax = 32

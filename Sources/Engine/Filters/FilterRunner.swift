@@ -13,7 +13,7 @@ package final class FilterRunner {
 
   private let evaluator: (any FilterEvaluator)?
   private let executor: any Executor
-  /// Shrinks after a failure and grows again with each success, so that a run of slow records is not bisected anew
+  /// Shrinks after a failure and grows again with each success, so that a run of slow records is not bisected again
   /// for each of them.
   private var recordsMax = unlimitedRecords
 

@@ -128,7 +128,7 @@ extension Migration {
   /// Makes the target's catalog equal to the source's, and removes the entries that were deleted since an earlier run.
   func writeCatalog() async throws(MigrationFailure) {
     let documents = try await readSource { $0.documents }
-    // Of the counters, only the feature markers are copied here.
+    // From the counters bucket, this copies only the feature markers.
     for bucket in CatalogContents.buckets {
       let isCopied: (MetaRecord) -> Bool = {
         bucket != ShardIDBlock.bucket || Feature.name(ofKey: $0.key) != nil

@@ -14,7 +14,7 @@ package enum MissingReason: String, Sendable {
 
 package typealias MissingNodes = [NodeID: MissingReason]
 
-/// The answers of the nodes to one question.
+/// The nodes' responses to one request.
 package struct NodePoll<Answer: Sendable>: Sendable {
   package var answers: [(node: NodeID, answer: Answer)] = []
   package var missing: MissingNodes = [:]

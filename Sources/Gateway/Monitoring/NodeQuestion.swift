@@ -74,7 +74,7 @@ enum NodeQuestion: Sendable {
 }
 
 extension Gateway {
-  /// Replies on `executor` with the answers of all nodes. The first answer is this node's.
+  /// Replies on `executor` with the responses of all nodes. The first response is this node's.
   func ask(
     _ question: NodeQuestion, on executor: any Executor,
     reply:

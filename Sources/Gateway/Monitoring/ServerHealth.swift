@@ -72,7 +72,7 @@ struct ServerHealth {
 
   private mutating func checkStore() {
     let absent = engine.logServers?.absent ?? []
-    // The store reports its warnings only as text, so they are told apart by how they begin.
+    // The store reports its warnings only as text, so they are classified by their prefix.
     let checkpoints = engine.storeWarnings.filter { $0.hasPrefix("checkpoints are failing") }
     let others = engine.storeWarnings.filter { warning in
       !checkpoints.contains(warning)
