@@ -107,8 +107,9 @@ def test_the_archive_needs_glibc_alone(
     with tarfile.open(packages["archive"]) as archive:
         archive.extractall(tmp_path, filter="tar")
     next(tmp_path.iterdir()).rename(tmp_path / "millrace")
-    for name in ("proc", "tmp"):
+    for name in ("dev", "proc", "tmp"):
         (tmp_path / name).mkdir()
+    (tmp_path / "dev/null").touch()
     for pattern in GLIBC:
         for file in system.glob(pattern):
             target = tmp_path / file.relative_to(system)
@@ -122,6 +123,7 @@ def test_the_archive_needs_glibc_alone(
             ["unshare", "--mount-proc", "--net", "--pid", "--fork", "--kill-child", "bash", "-ec", f"""
 ip link set lo up
 mount -t proc proc {tmp_path}/proc
+mount --bind /dev/null {tmp_path}/dev/null
 chroot {tmp_path} /millrace/millrace serve --data /data 2>{tmp_path}/log &
 server=$!
 curl -s --retry 100 --retry-connrefused --retry-delay 1 localhost:8420/readyz >{tmp_path}/ready
