@@ -28,10 +28,10 @@ ENTRY = {"$schema": "https://json-schema.org/draft/2020-12/schema", "$ref": "#/c
 
 def administrative():
     """Every operation that is written down, as (operationId, METHOD, path, scopes): all that take a token and neither
-    read, append nor consume, and the backup, which reads everything."""
+    read, query, append nor consume, and the backup, which reads everything."""
     for (method, path), operation, _ in operations():
         needed = [scope for one in operation["security"] for scope in one["token"]]
-        changes = method != "GET" and needed not in (["streams:append"], ["subscriptions:consume"])
+        changes = method != "GET" and needed not in (["streams:append"], ["subscriptions:consume"], ["sql:run"])
         if operation["security"] and (changes or operation["operationId"] == "takeBackup"):
             yield operation["operationId"], method, path.format(**PLACES), needed
 
