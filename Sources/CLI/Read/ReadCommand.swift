@@ -8,7 +8,7 @@ struct ReadCommand: ClientCommand {
     discussion: """
         millrace read orders
         millrace read orders --since 1h --key ada
-        millrace read orders --where "total > 100 AND country = 'DE'" --select id,total
+        millrace read orders --where "total > 100 AND country = 'DE'" --select id
         millrace read orders --values | jq .total
         millrace read logs --raw --grep '^ERROR'
         millrace read orders --columns key,value.total > totals.csv

@@ -7,7 +7,7 @@ struct SQLCommand: ClientCommand {
   static let configuration = CommandConfiguration(
     commandName: "sql", abstract: "Query streams with SQL.",
     discussion: """
-        millrace sql 'SELECT country, sum(total) AS revenue FROM orders GROUP BY country'
+        millrace sql 'SELECT country, sum(total) FROM orders GROUP BY country'
         millrace sql 'SELECT * FROM orders WHERE _key = :user' --param user=ada
         millrace sql --csv < report.sql > report.csv
         millrace sql
