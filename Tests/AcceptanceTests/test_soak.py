@@ -72,8 +72,12 @@ def test_tails_that_stay_and_streams_that_nobody_deletes_are_found():
 
 
 def test_nothing_grows_while_every_route_is_used():
-    """A whole round takes some seconds. The first cards are those of routes that were not used yet."""
+    """A complete round takes several seconds, so the default run uses only its first requests."""
     with soak.soaking(seed=1) as running:
+        # The first use of a route fills caches, which is not a leak.
+        while set(running.used) != set(soak.WAYS):
+            running.round(24)
+        running.samples.clear()
         for _ in range(60 if LONG else 13):
             running.round(None if LONG else 12)
         assert [*map(str, soak.judge(running.samples)), *running.faults()] == []
