@@ -53,7 +53,7 @@ export function filterForm(stream, { shard, key, where, select }, from) {
     submit(values) {
       if (values.start === "offset" && values.shard === "")
         throw new FieldError("shard", "Choose the shard of this offset.");
-      // The field has no milliseconds, and cannot tell apart the two hours with the same name when clocks go back.
+      // The field has no milliseconds, and cannot distinguish the two occurrences of an hour when clocks go back.
       const isSameTime = start === "time" && values.time === initialTime;
       const time = () => (isSameTime ? from : readTime(values));
       const position = values.start === "time" ? time() : values.start === "offset" ? readOffset(values) : values.start;

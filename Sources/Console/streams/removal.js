@@ -75,7 +75,7 @@ export async function trimStream(name, onChange) {
         submitLabel: "Delete records",
         request: () => request(values),
         async submit() {
-          // A trim has no precondition, and the preview describes only the stream that it was made for.
+          // A trim has no precondition, and the preview describes only the stream that existed at that time.
           if ((await call({ path: address })).incarnation !== stream.incarnation)
             throw new Error(
               "This stream was deleted and created again after you opened this dialog. Nothing was deleted. " +

@@ -31,7 +31,7 @@ extension Gateway {
     scheduleSample(ActivitySampler(engine), on: executor, after: .zero)
   }
 
-  /// Samples are taken at multiples of the interval on the wall clock, so that those of different nodes line up.
+  /// Samples are recorded at multiples of the interval on the wall clock, so that those of different nodes line up.
   /// - Parameter delay: The minimum delay, which prevents a second sample if a timer fires slightly early.
   private func scheduleSample(
     _ sampler: ActivitySampler, on executor: any Executor, after delay: Duration

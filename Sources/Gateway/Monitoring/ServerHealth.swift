@@ -127,7 +127,7 @@ struct ServerHealth {
         isDead ? .nodeDown : .nodeUnreachable, .warning,
         isDead ? "Node \(node.id) is down." : "Node \(node.id) has stopped responding.",
         next: isDead
-          ? "Restart the node. If it was removed for good, this problem ends after three days."
+          ? "Restart the node. If it was removed permanently, this problem ends after three days."
           : "Check the process and the network of the node.",
         on: .init(kind: .node, name: node.id.text), since: node.since, isShared: true)
     }

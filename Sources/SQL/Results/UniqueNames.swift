@@ -2,7 +2,7 @@
 
 /// Names are compared as bytes, like the names of JSON members.
 struct UniqueNames {
-  /// The latest suffix that was tried for each name that is taken.
+  /// The latest suffix that was tried for each name that is in use.
   private var suffixes: [[UInt8]: Int] = [:]
 
   init(taken: [[UInt8]] = []) { for name in taken { suffixes[name] = 0 } }

@@ -85,7 +85,7 @@ final class RowBuffer {
   }
 }
 
-/// Provides the rows of one pass over a table.
+/// Provides the rows of one scan of a table.
 protocol RowSupply: AnyObject {
   /// Returns the next rows, which stay valid until the next call. The result is empty only at the end.
   func nextRows() throws(SQLError) -> UnsafeBufferPointer<RecordRow>
@@ -93,7 +93,7 @@ protocol RowSupply: AnyObject {
   func close(at index: Int)
 }
 
-/// Starts passes over the tables of a statement.
+/// Starts scans of the tables of a statement.
 protocol RecordSource: AnyObject {
   /// If false, plans have no constraints, and a statement over one table makes a single pass in order.
   var acceptsConstraints: Bool { get }

@@ -27,7 +27,7 @@ package struct SQLStatement: Sendable {
   }
 }
 
-/// One pass over a stream. The bounds are inclusive hints for the indexes, and the statement checks each record again.
+/// One scan of a stream. The bounds are inclusive hints for the indexes, and the statement checks each record again.
 package struct TableScan: Sendable {
   /// Unique within the statement.
   package var id: Int

@@ -60,7 +60,7 @@ class Console:
 
     @property
     def front(self):
-        """The open dialog, or else the page. The choice is made again whenever a locator is resolved."""
+        """The open dialog, or else the page. Each use of a locator selects between them again."""
         return self.page.locator("dialog[open], body:not(:has(dialog[open], main[inert]))").last
 
     def click(self, name):
