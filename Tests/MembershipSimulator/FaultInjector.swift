@@ -94,7 +94,7 @@ final class FaultInjector {
     let generation = max(
       (node.disk?.generation ?? 0) + 1, node.clock.wallMilliseconds(at: world.now))
     let profile = Profile(endpoint: cluster.hosts[node.host].endpoint, metadata: node.metadata)
-    let keyring = rotation?.keyring(for: member)
+    let keyring = rotation?.keyring(for: cluster.processes.count)
     // Like the real driver, persist the generation before starting.
     node.disk = Snapshot(generation: generation, peers: node.disk?.peers ?? [], keys: [])
     cluster.recentKeys = rotation?.all
@@ -324,8 +324,8 @@ final class FaultInjector {
 
   private func rotate() {
     guard rotation != nil, let process = pick(awake) else { return }
-    let running = Set(cluster.running.map(\.member))
-    guard let keyring = rotation?.advance(process.member, among: running, &random) else { return }
+    let running = Set(cluster.running.map(\.number))
+    guard let keyring = rotation?.advance(process.number, among: running, &random) else { return }
     world.note("\(checker.name(process)) rotates: \(keyring.ids)")
     cluster.perform(.setKeyring(keyring), process)
   }

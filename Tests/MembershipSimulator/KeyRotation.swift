@@ -7,19 +7,23 @@ struct Rotation {
 
   private var keys: [MemberKey]
   private var stage = Stage.removing
-  /// The members that have reached the current stage.
+  /// The numbers of the processes that have reached the current stage. Two processes can have the same member ID.
   private var done: Set<Int> = []
 
   init(_ random: inout Random) { keys = [Self.draw(&random)] }
 
   private static func draw(_ random: inout Random) -> MemberKey {
     let bytes = (0..<32).map { _ in UInt8(truncatingIfNeeded: random.next()) }
-    guard let key = MemberKey(bytes: bytes) else { preconditionFailure("32 bytes are no key") }
+    guard let key = MemberKey(bytes: bytes) else {
+      preconditionFailure("32 bytes are not a valid key")
+    }
     return key
   }
 
   private func ring(_ keys: [MemberKey]) -> Keyring {
-    guard let ring = Keyring(keys) else { preconditionFailure("\(keys.count) keys are no ring") }
+    guard let ring = Keyring(keys) else {
+      preconditionFailure("\(keys.count) keys are not a valid keyring")
+    }
     return ring
   }
 
@@ -31,18 +35,18 @@ struct Rotation {
     }
   }
 
-  /// Returns the keyring for a starting member, which thereby reaches the current stage.
-  mutating func keyring(for member: Int) -> Keyring {
-    done.insert(member)
+  /// Returns the keyring for a starting process, which thereby reaches the current stage.
+  mutating func keyring(for process: Int) -> Keyring {
+    done.insert(process)
     return current
   }
 
   /// The last eight keys.
   var all: Keyring { ring(Array(keys.suffix(8))) }
 
-  /// Returns the member's next keyring, or nil if other members must catch up first.
+  /// Returns the process's next keyring, or nil if other processes must catch up first.
   mutating func advance(
-    _ member: Int, among running: Set<Int>, _ random: inout Random
+    _ process: Int, among running: Set<Int>, _ random: inout Random
   ) -> Keyring? {
     if running.isSubset(of: done) {
       done = []
@@ -54,7 +58,7 @@ struct Rotation {
       case .using: stage = .removing
       }
     }
-    guard done.insert(member).inserted else { return nil }
+    guard done.insert(process).inserted else { return nil }
     return current
   }
 }
