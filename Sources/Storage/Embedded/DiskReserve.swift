@@ -125,12 +125,14 @@ extension DiskReserve? {
     let lacksSpace = { (error: MetaError) -> Bool in
       if case .failed = error { self.isDiskFull } else { false }
     }
-    do throws(MetaError) {
-      return try self.retry(while: lacksSpace, operation)
-    } catch {
-      // Another thread may have freed space between the failure and the check for a full disk.
-      guard case .failed = error, !self.isDiskFull else { throw error }
-      return try self.retry(while: lacksSpace, operation)
+    // Other threads free and take space, so the disk may have been full even if the check after a failure finds room.
+    for _ in 0..<2 {
+      do throws(MetaError) {
+        return try self.retry(while: lacksSpace, operation)
+      } catch {
+        guard case .failed = error else { throw error }
+      }
     }
+    return try self.retry(while: lacksSpace, operation)
   }
 }
