@@ -137,6 +137,7 @@ def main():
     parser.add_argument("--seed", type=int, default=random.SystemRandom().randrange(1 << 31))
     parser.add_argument("--examples", type=int)
     parser.add_argument("--tags", default="")
+    parser.add_argument("--phases", help="the schemathesis phases to run, separated by commas (default: all)")
     arguments = parser.parse_args()
     named = operations_of(arguments.tags)
     if arguments.examples:
@@ -146,6 +147,9 @@ def main():
         again = f"--seconds {arguments.seconds} --seed {arguments.seed}"
         extent = ["--max-time", str(arguments.seconds), "--seed", str(arguments.seed),
                   "--generation-database", "none"]
+    if arguments.phases:
+        again += f" --phases {arguments.phases}"
+        extent += ["--phases", arguments.phases]
     if arguments.tags:
         again += f" --tags '{arguments.tags}'"
         extent += [argument for name in sorted(named) for argument in ("--include-operation-id", name)]

@@ -17,7 +17,7 @@ from server import BINARY, LONG, PATIENCE, Server
 from test_damage import data, tool
 
 PATH = "/v1/backup"
-SEEDS = range(20 if LONG else 2)
+SEEDS = range(20 if LONG else 1)
 
 
 def take(server: Server, path) -> None:

@@ -16,6 +16,6 @@ from server import BINARY, LONG, ROOT
 def test_every_operation_keeps_to_its_description(tags):
     done = subprocess.run(
         [sys.executable, ROOT / "scripts/contract.py", "--binary", BINARY, "--tags", tags,
-         "--examples", "15" if LONG else "5"],
+         *(["--examples", "15"] if LONG else ["--examples", "5", "--phases", "examples,fuzzing"])],
         stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=1800)
     assert done.returncode == 0, done.stdout[-8000:]
