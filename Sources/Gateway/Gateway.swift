@@ -20,6 +20,7 @@ public final class Gateway: Sendable {
   let monitor = Monitor()
   let liveFilters = LiveFilterRegistry()
   let tickets = UnusedTickets()
+  let inboxCounts = Mutex(InboxCounts())
   let audit: AuditTrail
   private let server = Mutex<HTTPServer?>(nil)
   private let webhooks = Mutex<Webhooks?>(nil)
@@ -155,6 +156,10 @@ public final class Gateway: Sendable {
         return nil
       }
       if let route = try route(of: head, headInfo) {
+        if route.traits.contains(.verifiesSender), let name = headInfo.name {
+          try InboxReceiver.admit(
+            head, to: name, contentLength: contentLength, origin: origin, self)
+        }
         let access = try authenticateEarly(head, at: route)
         if route.resource == .stream, route.needs == .appendToStreams, let name = headInfo.name {
           try checkAppendLimits(head, to: name, access)

@@ -30,9 +30,10 @@ final class HeadInfo: Sendable {
     name = match.first.flatMap { Self.unescapedName(in: path, at: $0) }
     isForPeers = path.hasPrefix(PeerPath.prefix)
     hasValidFields =
-      route?.traits.contains(.isStaticFile) == true
+      route?.traits.isDisjoint(with: [.isStaticFile, .verifiesSender]) == false
       || (try? browserRules.admit(head, to: route, allowsAnyHost: true)) != nil
-    hasAllowedHost = browserRules.isAllowedHost(head)
+    hasAllowedHost =
+      browserRules.isAllowedHost(head) || route?.traits.contains(.verifiesSender) == true
     hasExpectation = headers["expect"] != nil
     maxWait = ClientDeadline(headers, isForwarded: false)
     isSimpleJSONAppend =

@@ -309,10 +309,13 @@ extension Problem {
   }
 
   init(_ error: CatalogError, of kind: Engine.CatalogKind) {
-    let noun = kind.rawValue
+    self.init(error, noun: kind.rawValue, notFound: kind.notFound)
+  }
+
+  init(_ error: CatalogError, noun: String, notFound: ProblemCode) {
     switch error {
     case .notFound:
-      self.init(kind.notFound, "The \(noun) does not exist.")
+      self.init(notFound, "The \(noun) does not exist.")
     case .alreadyExists:
       self.init(
         .alreadyExists,

@@ -66,6 +66,9 @@ public enum ProblemCode: String, CaseIterable, Sendable {
   case connectorRefused = "connector_refused"
   case connectorProgramFailed = "connector_program_failed"
   case secretMissing = "secret_missing"
+  // Inboxes.
+  case inboxNotFound = "inbox_not_found"
+  case invalidSignature = "invalid_signature"
   // SQL.
   case invalidSQL = "invalid_sql"
   case sqlUnknownStream = "sql_unknown_stream"
@@ -203,6 +206,8 @@ extension ProblemCode {
     case .sqlLimitExceeded: Row(422, "SQL exceeded a limit")
     case .sqlBusy: Row(429, "Too many SQL statements or filters", retryable: true)
     case .sqlUnavailable: Row(503, "SQL worker unavailable", retryable: true)
+    case .inboxNotFound: Row(404, "Inbox not found")
+    case .invalidSignature: Row(401, "Webhook sender not verified")
     case .tokenNotFound: Row(404, "Token not found")
     case .lastAdmin: Row(409, "Cannot remove the last admin token")
     case .trimmed: Row(410, "Requested records were trimmed")

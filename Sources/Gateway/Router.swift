@@ -48,6 +48,8 @@ final class Route: Sendable {
     static let hasDryRun = Traits(rawValue: 256)
     /// The body may have the content type that `curl -d` sends. This is safe only for a route that changes nothing.
     static let acceptsForm = Traits(rawValue: 128)
+    /// The handler verifies the sender with a secret that no web page has, so `BrowserRules` do not apply.
+    static let verifiesSender = Traits(rawValue: 1 << 16)
   }
 
   /// The route as used by a server whose `/metrics` requires no authentication.

@@ -3,7 +3,7 @@
 enum Routes {
   static let all: [Route] =
     streams + records + subscriptions + consumption + webhooks + connectorTypes + connectors
-    + cluster + tokens + browsers + monitoring + operation
+    + inboxes + cluster + tokens + browsers + monitoring + operation
 
   static let streams: [Route] = [
     Route(
@@ -95,6 +95,34 @@ enum Routes {
     Route(
       "POST", "/v1/subscriptions/{subscription}/attempts/{attempt}:resend", "resendAttempt",
       WebhookHandlers.resend, .usesStreams, on: .subscription, needs: .manageSubscriptions),
+  ]
+
+  /// The rights on an inbox are those on its stream, which the handlers check.
+  static let inboxes: [Route] = [
+    Route(
+      "GET", "/v1/inboxes", "listInboxes", InboxHandlers.list, .refreshesCatalog,
+      on: .checkedByHandler, needs: .anyOfStreams),
+    Route(
+      "PUT", "/v1/inboxes/{inbox}", "ensureInbox", InboxHandlers.ensure,
+      [.refreshesCatalog, .isAudited], on: .checkedByHandler, needs: .appendToStreams),
+    Route(
+      "GET", "/v1/inboxes/{inbox}", "getInbox", InboxHandlers.get, .refreshesCatalog,
+      on: .checkedByHandler, needs: .anyOfStreams),
+    Route(
+      "PATCH", "/v1/inboxes/{inbox}", "changeInbox", InboxHandlers.change,
+      [.refreshesCatalog, .isAudited], on: .checkedByHandler, needs: .appendToStreams),
+    Route(
+      "DELETE", "/v1/inboxes/{inbox}", "deleteInbox", InboxHandlers.delete, .refreshesCatalog,
+      on: .checkedByHandler, needs: [.appendToStreams, .manageStreams]),
+    Route(
+      "POST", "/v1/inboxes/{inbox}/secrets:rotate", "rotateInboxSecret", InboxHandlers.rotate,
+      [.refreshesCatalog, .isAudited], on: .checkedByHandler, needs: .appendToStreams),
+    Route(
+      "GET", "/v1/inboxes/{inbox}/rejections", "listInboxRejections", InboxHandlers.rejections,
+      .refreshesCatalog, on: .checkedByHandler, needs: .anyOfStreams),
+    Route(
+      "POST", "/hooks/{inbox}", "receiveWebhook", InboxReceiver.receive, .verifiesSender,
+      needs: nil),
   ]
 
   /// Routes that consume from a subscription, or inspect and control its delivery.

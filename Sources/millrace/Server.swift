@@ -314,6 +314,7 @@ extension Configuration {
     settings.catalogLimits.shardsMax = shardsMax
     settings.catalogLimits.subscriptionsMax = subscriptionsMax
     settings.shardLimits.idempotencyKeysMax = idempotencyKeysMax
+    settings.shardLimits.deliveryIDsMax = deliveryIDsMax
     settings.shardLimits.producersMax = producersMax
     return settings
   }

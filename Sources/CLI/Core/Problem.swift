@@ -64,7 +64,8 @@ struct Problem: Sendable {
         "This command requires a token.",
         "Set MILLRACE_TOKEN, or save a token in a profile (see `millrace profiles set --help`)."
       )
-    case "stream_not_found", "subscription_not_found", "connector_not_found", "token_not_found":
+    case "stream_not_found", "subscription_not_found", "connector_not_found", "token_not_found",
+      "inbox_not_found":
       let kind = String(code.prefix { $0 != "_" })
       // Only the server can create the audit stream, as its detail explains.
       guard let name = document[kind]?.asString, name != "_audit" else { return (detail, nil) }

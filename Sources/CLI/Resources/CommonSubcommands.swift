@@ -15,6 +15,7 @@ protocol ResourceKind {
 
 extension ResourceKind {
   static var forceHelp: String? { nil }
+  static var withArticle: String { ("aeiou".contains(singular.first!) ? "an " : "a ") + singular }
 }
 
 enum StreamKind: ResourceKind {
@@ -47,7 +48,7 @@ enum TokenKind: ResourceKind {
 struct ShowCommand<K: ResourceKind>: ClientCommand {
   static var configuration: CommandConfiguration {
     CommandConfiguration(
-      commandName: "show", abstract: "Show a \(K.singular).", discussion: ExitCodes.help,
+      commandName: "show", abstract: "Show \(K.withArticle).", discussion: ExitCodes.help,
       aliases: ["info"])
   }
 
@@ -62,7 +63,7 @@ struct ShowCommand<K: ResourceKind>: ClientCommand {
 struct DeleteCommand<K: ResourceKind>: ClientCommand {
   static var configuration: CommandConfiguration {
     CommandConfiguration(
-      commandName: "delete", abstract: "Delete a \(K.singular) \(K.deletionEffect).",
+      commandName: "delete", abstract: "Delete \(K.withArticle) \(K.deletionEffect).",
       discussion: ExitCodes.help, aliases: ["rm"])
   }
 

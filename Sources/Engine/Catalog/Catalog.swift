@@ -36,6 +36,7 @@ final class Catalog: Sendable {
   let subscriptions: Directory<Subscription>
   let connectors: Directory<Connector>
   let tokens: Directory<Token>
+  let inboxes: Directory<Inbox>
   let tokenIndex = TokenIndex()
   let ledger = CatalogLedger()
   let shardIDs: ShardIDs
@@ -103,6 +104,9 @@ final class Catalog: Sendable {
       contents.tokens, meta: meta, gate: features, isShared: index != nil,
       make: { Token($0, revision: $1, before: $2) },
       changed: { [tokenIndex] in tokenIndex.replace($0, with: $1) })
+    inboxes = Directory(
+      contents.inboxes, meta: meta, gate: features, isShared: index != nil,
+      make: { Inbox($0, revision: $1, before: $2) }, changed: { _, _ in }, prepare: knowStreams)
     for token in tokens.entries(prefix: "", after: nil, limit: .max) {
       tokenIndex.replace(nil, with: token)
     }
@@ -126,6 +130,7 @@ final class Catalog: Sendable {
     subscriptions.stop()
     connectors.stop()
     tokens.stop()
+    inboxes.stop()
     shardIDs.stop()
   }
 }
@@ -212,7 +217,10 @@ extension Catalog {
           if let error { return then(.unreadable(error)) }
           connectors.reloadStale(on: executor) { [self] error in
             if let error { return then(.unreadable(error)) }
-            tokens.reloadStale(on: executor) { then($0.map(CatalogError.unreadable)) }
+            tokens.reloadStale(on: executor) { [self] error in
+              if let error { return then(.unreadable(error)) }
+              inboxes.reloadStale(on: executor) { then($0.map(CatalogError.unreadable)) }
+            }
           }
         }
       }

@@ -32,6 +32,7 @@ public struct CatalogContents: Sendable {
   var subscriptions: [(document: StoredSubscription, revision: Revision)] = []
   var connectors: [(document: StoredConnector, revision: Revision)] = []
   var tokens: [(document: StoredToken, revision: Revision)] = []
+  var inboxes: [(document: StoredInbox, revision: Revision)] = []
   var shardIDs = ShardIDBlock()
   /// The features that the store is marked with, and the revisions of their markers.
   var features: [Feature: Revision] = [:]
@@ -39,7 +40,7 @@ public struct CatalogContents: Sendable {
   /// The buckets of the metadata store that make up the catalog.
   static let buckets = [
     StoredStream.bucket, StoredSubscription.bucket, StoredConnector.bucket, StoredToken.bucket,
-    ShardIDBlock.bucket,
+    StoredInbox.bucket, ShardIDBlock.bucket,
   ]
 
   /// Reads every document. Blocks the calling thread.
@@ -63,6 +64,7 @@ public struct CatalogContents: Sendable {
     contents.subscriptions = try documents(list)
     contents.connectors = try documents(list)
     contents.tokens = try documents(list)
+    contents.inboxes = try documents(list)
     for record in try records(in: ShardIDBlock.bucket, list)
     where Feature.name(ofKey: record.key) == nil {
       guard let value = UInt64(String(decoding: record.value, as: UTF8.self)) else {

@@ -79,6 +79,7 @@ extension Engine {
     meta.watch(StoredConnector.bucket) { [catalog] in catalog.connectors.handleChange($0, on: lane)
     }
     meta.watch(StoredToken.bucket) { [catalog] in catalog.tokens.handleChange($0, on: lane) }
+    meta.watch(StoredInbox.bucket) { [catalog] in catalog.inboxes.handleChange($0, on: lane) }
   }
 
   /// Reloads one entry from the store, because a client may arrive with a name that it just created on another node.

@@ -10,6 +10,7 @@ public struct ShardLimits: Sendable {
   public var producerIdleMin = Duration.seconds(86_400)
   public var idempotencyKeysMax = 1_000_000
   public var idempotencyKept = Duration.seconds(600)
+  package var deliveryIDsMax = 2_000_000
   public init() {}
 }
 
@@ -30,6 +31,8 @@ final class ShardCore {
   /// Created on first use, because most shards never need deduplication.
   private var producers: ProducerTable?
   private var idempotency: IdempotencyTable?
+  /// The delivery keys of received webhooks. They have their own table, because they expire much later.
+  private var deliveries: IdempotencyTable?
 
   init(shard: ShardID, epoch: Epoch, recovery: ShardRecovery, limits: ShardLimits) {
     self.shard = shard
@@ -86,6 +89,12 @@ final class ShardCore {
         return offsets
       }
     }
+    if let key = extras.idempotencyKey, DeliveryKey.matches(key) {
+      // A duplicate waits until the original is durable instead of failing, because some senders never retry.
+      let decision = try deliveries?.classify(key, digest, durable: tail, now: now)
+      if case .duplicate(let offsets)? = decision { return offsets }
+      return nil
+    }
     if let key = extras.idempotencyKey, idempotency != nil,
       case .duplicate(let offsets) = try idempotency!.classify(
         key, digest, durable: durable, now: now)
@@ -103,7 +112,13 @@ final class ShardCore {
       if producers == nil { producers = ProducerTable(limits) }
       producers!.remember(producer, digest, at: offsets, durable: durable, now: timestamp)
     }
-    if let key = extras.idempotencyKey {
+    if let key = extras.idempotencyKey, DeliveryKey.matches(key) {
+      if deliveries == nil {
+        deliveries = IdempotencyTable(
+          keysMax: limits.deliveryIDsMax, kept: limits.idempotencyKept + DeliveryKey.extraRetention)
+      }
+      deliveries!.remember(key, digest, at: offsets, timestamp: timestamp)
+    } else if let key = extras.idempotencyKey {
       if idempotency == nil {
         idempotency = IdempotencyTable(
           keysMax: limits.idempotencyKeysMax, kept: limits.idempotencyKept)
@@ -164,6 +179,7 @@ final class ShardCore {
   func rollBack() {
     producers?.forget(from: durable)
     idempotency?.forget(from: durable)
+    deliveries?.forget(from: durable)
     tail = durable
     if Invariants.isEnabled {
       checkInvariants(producer: nil)
@@ -175,6 +191,7 @@ final class ShardCore {
   private func checkInvariants(producer: String?) {
     precondition(durable <= tail, "durable \(durable), tail \(tail)")
     precondition(idempotency?.end ?? tail <= tail, "an idempotency key is beyond \(tail)")
+    precondition(deliveries?.end ?? tail <= tail, "a delivery key is beyond \(tail)")
     if let producer { producers?.checkInvariants(of: producer, tail: tail) }
   }
 }

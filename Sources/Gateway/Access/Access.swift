@@ -54,6 +54,13 @@ final class Access: Sendable {
     self.ticket = ticket
   }
 
+  /// The access of a verified webhook, which counts against the limits of the token that created its inbox.
+  init(chargedTo token: Token) {
+    (scopes, holder) = (token.spec.scopes, token.name)
+    basis = token.spec.keys.first.map { (token, $0) }
+    (mark, expiresAt, credential, ticket, pinnedCondition) = (nil, nil, nil, nil, nil)
+  }
+
   /// The access of a request that has not been authenticated yet.
   static let none = Access(.nothing, holder: nil)
   /// The access of every request while authentication is off.

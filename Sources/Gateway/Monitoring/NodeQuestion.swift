@@ -8,6 +8,10 @@ enum NodeQuestion: Sendable {
   case history(points: Int)
   /// Asks for the problems that these scopes may see.
   case problems(Scopes)
+  /// Asks for the counts and latest rejections of an inbox.
+  case inboxActivity(String)
+  /// Asks the node to load a change of an inbox.
+  case reloadInbox(String)
   /// Asks for the statistics of those of the subscriptions that the node owns.
   case subscriptions([(name: String, incarnation: UInt64)])
 
@@ -20,6 +24,8 @@ enum NodeQuestion: Sendable {
     let document: JSONValue =
       switch self {
       case .history(let points): ["history": .int(points)]
+      case .inboxActivity(let name): ["inbox_activity": .string(name)]
+      case .reloadInbox(let name): ["reload_inbox": .string(name)]
       case .problems(let scopes): ["problems": .string(scopes.text)]
       case .subscriptions(let all):
         ["subscriptions": .array(all.map { [.string($0.name), "\($0.incarnation)"] })]
@@ -38,6 +44,10 @@ enum NodeQuestion: Sendable {
       self = .history(points: Int(points))
     } else if let scopes = document["problems"]?.asString.flatMap({ Scopes($0) }) {
       self = .problems(scopes)
+    } else if let name = document["inbox_activity"]?.asString {
+      self = .inboxActivity(name)
+    } else if let name = document["reload_inbox"]?.asString {
+      self = .reloadInbox(name)
     } else if let all = document["subscriptions"]?.asArray {
       self = .subscriptions(
         all.map { ($0[0]?.asString ?? "", $0[1]?.asString.flatMap { UInt64($0) } ?? 0) })
@@ -56,6 +66,10 @@ enum NodeQuestion: Sendable {
       reply(history.answer(count: points, now: gateway.clock.monotonic))
     case .problems(let scopes):
       gateway.monitor.problems.answer(for: scopes, gateway, on: executor, reply: reply)
+    case .inboxActivity(let name):
+      reply(gateway.engine.inbox(named: name)?.localActivity.report ?? [:])
+    case .reloadInbox(let name):
+      gateway.engine.learnInbox(named: name, on: executor) { reply([:]) }
     case .subscriptions(let wanted):
       let subscriptions = wanted.compactMap { name, incarnation in
         gateway.engine.subscription(named: name).flatMap {

@@ -27,11 +27,17 @@ extension Request {
   func expectedRevision(
     of version: EntryVersion, _ kind: Engine.CatalogKind
   ) throws(Problem) -> Revision? {
+    try expectedRevision(of: version) { Problem($0, of: kind) }
+  }
+
+  func expectedRevision(
+    of version: EntryVersion, describe: (CatalogError) -> Problem
+  ) throws(Problem) -> Revision? {
     guard let condition = try header("if-match") else { return nil }
     let tags = EntityTags(condition)
     if tags.isAny { return nil }
     guard tags.matchesStrongly(EntityTags.tag(of: version)) else {
-      throw Problem(.revisionMismatch(version), of: kind)
+      throw describe(.revisionMismatch(version))
     }
     return version.revision
   }

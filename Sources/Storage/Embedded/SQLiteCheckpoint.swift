@@ -119,7 +119,9 @@ public final class SQLiteCheckpoint: CheckpointStore {
         stamps[last].extras.producer = ProducerStamp(
           id: rows.text(5), epoch: rows.unsigned(6), sequence: rows.unsigned(7))
       } else {
-        stamps[last].extras.idempotencyKey = rows.text(8)
+        let key = rows.text(8)
+        stamps[last].extras.idempotencyKey = key
+        stamps[last].timestamp = stamps[last].timestamp.earlier(by: Self.timestampShift(of: key))
       }
     }
     return stamps
@@ -186,7 +188,8 @@ public final class SQLiteCheckpoint: CheckpointStore {
       }
       try putKey.bind(
         .unsigned(shard.rawValue), .unsigned(stamp.offsets.lowerBound.rawValue),
-        .unsigned(stamp.offsets.upperBound.rawValue), .integer(stamp.timestamp.milliseconds),
+        .unsigned(stamp.offsets.upperBound.rawValue),
+        .integer((stamp.timestamp + Self.timestampShift(of: key)).milliseconds),
         .unsigned(digest.high), .unsigned(digest.low), .text(key))
       try putKey.run()
     }
@@ -230,6 +233,11 @@ public final class SQLiteCheckpoint: CheckpointStore {
       kept.append((shard, stamp))
     }
     return kept.reversed()
+  }
+
+  /// Delivery keys are stored with a later timestamp, so that one range of the index holds all expired keys.
+  private static func timestampShift(of key: String) -> Duration {
+    DeliveryKey.matches(key) ? DeliveryKey.extraRetention : .zero
   }
 
   private func deleteExpired(_ change: CheckpointChange) throws(MetaError) {

@@ -8,6 +8,7 @@ package struct DeduplicationTable: Sendable {
   static let batchesKept = 5
   /// The minimum time for which idempotency keys are kept.
   static let keysKept = Duration.seconds(660)
+  static let deliveriesKept = keysKept + DeliveryKey.extraRetention
   /// The minimum time for which an idle producer's batches are kept.
   static let producersKept = Duration.seconds(7 * 86_400)
 
@@ -15,6 +16,8 @@ package struct DeduplicationTable: Sendable {
   private var producers: [String: [StampedRange]] = [:]
   /// In offset order, with the producer removed from each entry.
   private var keys: Deque<StampedRange> = []
+  /// Like `keys`, for delivery keys, which expire later.
+  private var deliveries: Deque<StampedRange> = []
 
   package init() {}
 
@@ -32,9 +35,22 @@ package struct DeduplicationTable: Sendable {
         producers[producer.id]!.removeFirst()
       }
     }
-    guard stamp.extras.idempotencyKey != nil else { return }
+    while let oldest = deliveries.first,
+      oldest.timestamp < stamp.timestamp.earlier(by: Self.deliveriesKept)
+    {
+      deliveries.removeFirst()
+    }
+    guard let text = stamp.extras.idempotencyKey else { return }
     var key = stamp
     key.extras.producer = nil
+    if DeliveryKey.matches(text) {
+      Self.add(key, to: &deliveries, kept: Self.deliveriesKept)
+    } else {
+      Self.add(key, to: &keys, kept: Self.keysKept)
+    }
+  }
+
+  private static func add(_ key: StampedRange, to keys: inout Deque<StampedRange>, kept: Duration) {
     if keys.last?.timestamp.isFarAhead(of: key.timestamp) == true {
       // The clock was set back. A key with a future timestamp would keep all later keys from expiring.
       for index in keys.indices {
@@ -42,7 +58,7 @@ package struct DeduplicationTable: Sendable {
       }
     }
     keys.append(key)
-    let horizon = stamp.timestamp.earlier(by: Self.keysKept)
+    let horizon = key.timestamp.earlier(by: kept)
     while keys[0].timestamp < horizon { keys.removeFirst() }
   }
 
@@ -57,6 +73,7 @@ package struct DeduplicationTable: Sendable {
   var all: [StampedRange] {
     var all = Array(producers.values.joined())
     all += keys
+    all += deliveries
     all.sort { $0.offsets.lowerBound < $1.offsets.lowerBound }
     var merged: [StampedRange] = []
     merged.reserveCapacity(all.count)

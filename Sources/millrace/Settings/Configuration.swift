@@ -118,6 +118,12 @@ struct Configuration: Sendable, Equatable {
   var idempotencyKeysMax: Int = 1_000_000
   @Declared(
     .count(
+      "delivery-ids-max",
+      "Maximum number of webhook delivery IDs stored per shard. Each ID is kept for three days.",
+      \.deliveryIDsMax, in: 1...100_000_000))
+  var deliveryIDsMax: Int = 2_000_000
+  @Declared(
+    .count(
       "producers-max",
       """
       Maximum number of producers tracked per shard. Each producer is kept for one day after its \

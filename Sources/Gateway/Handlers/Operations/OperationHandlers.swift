@@ -2,6 +2,7 @@
 import CDocuments
 import Engine
 import NIOCore
+import Synchronization
 import Wire
 
 enum OperationHandlers {
@@ -48,6 +49,7 @@ enum OperationHandlers {
     gateway.metrics.write(
       transport + gateway.engine.metrics + gateway.audit.samples
         + (gateway.attachedWebhooks?.metrics ?? [])
+        + gateway.inboxCounts.withLock { $0 }.samples
         + (gateway.attachedConnectors?.metrics ?? [])
         + (gateway.signedTokens?.metrics ?? [])
         + clusterSamples(gateway) + gateway.otherMetrics(), into: &buffer)

@@ -1,0 +1,240 @@
+// The routes that create, list, show, change and delete inboxes, rotate their secrets and list their rejections.
+import Engine
+import NIOCore
+import Wire
+
+enum InboxHandlers {
+  private static let overlap = Duration.zero...Duration.seconds(365 * 86_400)
+  /// A different key or delivery ID would defeat the deduplication of events that are still being retried.
+  private static let fixedFields = ["scheme", "key_pointer", "delivery_id"]
+
+  static func ensure(_ request: Request) throws(Problem) {
+    _ = try request.query([])
+    let name = try request.name()
+    let createOnly = try request.createsOnly()
+    let body = try request.jsonBody() ?? [:]
+    let object = try JSONFields(body, known: ["stream", "secret"] + InboxSettings.fields)
+    guard let stream = try object.name("stream") else {
+      throw Problem(inbox: .missing(field: "stream"))
+    }
+    try request.require(.appendToStreams, on: stream)
+    let document = body.merging(["stream": .null, "secret": .null])
+    let settings = try InboxSettings(document)
+    let given = try object.text("secret")
+    let differences: @Sendable (Inbox) -> [String] = { inbox in
+      let current = inbox.spec
+      let isSameSecret = given.map { TokenSecret.areEqual($0, current.secrets[0].text) } ?? true
+      return (current.stream == stream ? [] : ["stream"]) + (isSameSecret ? [] : ["secret"])
+        + InboxSettings.fields.filter { current.settings[$0] != document[$0] }
+    }
+    // An existing inbox needs no secret in the request, even if only the provider can issue one.
+    if let existing = request.engine.inbox(named: name) {
+      // Comparing a secret reveals whether a guess is right, so it needs the same rights as a change.
+      try request.requireControl(of: existing)
+      if createOnly { throw Problem(inbox: .alreadyExists) }
+      let fields = differences(existing)
+      guard fields.isEmpty else { throw Problem(inbox: .existsDifferently(fields: fields)) }
+      return show(existing, request)
+    }
+    let secret = if let given { given } else { try SenderVerifier.generateSecret(for: settings) }
+    _ = try SenderVerifier.key(of: secret, settings)
+    let spec = InboxSpec(
+      stream: stream, settings: document,
+      secrets: [InboxSecret(secret, createdAt: request.loop.gateway.clock.now)],
+      createdBy: request.access.holder)
+    request.engine.ensureInbox(
+      name, spec, createOnly: createOnly,
+      differences: differences, on: request.executor,
+      reply: propagating(request, name) { request, outcome in
+        guard outcome.isCreated else { return show(outcome.inbox, request) }
+        show(outcome.inbox, request, isCreated: true, secret: given == nil ? secret : nil)
+      })
+  }
+
+  static func get(_ request: Request) throws(Problem) {
+    _ = try request.query([])
+    let inbox = try request.inbox()
+    try request.require(.anyOfStreams, on: inbox.spec.stream)
+    show(inbox, request)
+  }
+
+  static func list(_ request: Request) throws(Problem) {
+    let query = try request.query(["page_size", "page_token", "prefix", "stream"])
+    let (page, stream) = (try Page(query), query["stream"])
+    guard page.after.map(ResourceName.isValid) ?? true else { throw Page.invalidToken }
+    let visible = request.engine.inboxes(prefix: query["prefix"] ?? "", after: page.after).filter {
+      (stream == nil || $0.spec.stream == stream) && request.may(.anyOfStreams, $0.spec.stream)
+    }
+    let shown = visible.prefix(page.size)
+    request.respond(page, shown, next: visible.count > page.size ? shown.last?.name : nil) {
+      document($0, request)
+    }
+  }
+
+  static func change(_ request: Request) throws(Problem) {
+    _ = try request.query([])
+    let inbox = try request.inbox()
+    try request.requireControl(of: inbox)
+    let patch =
+      try RequestJSON(of: request, types: Request.patchTypes, bytesMax: 64 << 10).value() ?? [:]
+    let object = try JSONFields(patch, known: ["stream"] + InboxSettings.fields)
+    guard object["stream"] == nil || object["stream"] == .string(inbox.spec.stream) else {
+      throw Problem(inbox: .fixed(field: "stream"))
+    }
+    let patched: @Sendable (InboxSpec) throws(Problem) -> InboxSpec = { spec throws(Problem) in
+      var changed = spec
+      changed.settings = spec.settings.merging(patch).merging(["stream": .null])
+      for field in fixedFields where changed.settings[field] != spec.settings[field] {
+        throw Problem(inbox: .fixed(field: field))
+      }
+      _ = try SenderVerifier(changed)
+      return changed
+    }
+    _ = try patched(inbox.spec)
+    request.engine.changeInbox(
+      inbox, ifRevision: try request.expectedRevision(of: inbox), on: request.executor,
+      by: { spec throws(CatalogError) in
+        guard let changed = try? patched(spec) else { throw modifiedConcurrently }
+        spec = changed
+      }, reply: propagating(request, inbox.name) { show($1, $0) })
+  }
+
+  private static let modifiedConcurrently = CatalogError.failed(
+    "the inbox was modified concurrently", applied: .no)
+
+  static func rotate(_ request: Request) throws(Problem) {
+    _ = try request.query([])
+    let inbox = try request.inbox()
+    try request.requireControl(of: inbox)
+    let object = try JSONFields(try request.jsonBody() ?? [:], known: ["secret", "expire_after"])
+    let overlap = try object.duration("expire_after", in: Self.overlap) ?? .seconds(86_400)
+    let (settings, given) = (try inbox.verifier().settings, try object.text("secret"))
+    let secret = if let given { given } else { try SenderVerifier.generateSecret(for: settings) }
+    _ = try SenderVerifier.key(of: secret, settings)
+    let now = request.loop.gateway.clock.now
+    request.engine.changeInbox(
+      inbox, ifRevision: try request.expectedRevision(of: inbox), on: request.executor,
+      by: { spec throws(CatalogError) in
+        try spec.rotate(to: secret, overlap: overlap, at: now)
+        guard (try? SenderVerifier(spec)) != nil else { throw modifiedConcurrently }
+      },
+      reply: propagating(request, inbox.name) { show($1, $0, secret: given == nil ? secret : nil) })
+  }
+
+  static func delete(_ request: Request) throws(Problem) {
+    _ = try request.query([])
+    let inbox = try request.inbox()
+    if !request.may(.manageStreams, inbox.spec.stream) { try request.requireControl(of: inbox) }
+    request.engine.deleteInbox(
+      inbox, ifRevision: try request.expectedRevision(of: inbox), on: request.executor,
+      reply: propagating(request, inbox.name) { request, _ in request.respond(204, Headers(), nil) }
+    )
+  }
+
+  /// Responds with the counts and the latest rejections of all nodes, newest first.
+  static func rejections(_ request: Request) throws(Problem) {
+    _ = try request.query([])
+    let inbox = try request.inbox()
+    try request.require(.anyOfStreams, on: inbox.spec.stream)
+    let confined = request.confined
+    request.loop.gateway.ask(.inboxActivity(inbox.name), on: request.executor) { answers, missing in
+      let (request, reports) = (confined.value, answers.map(\.answer))
+      func sum(_ count: (JSONValue) -> JSONValue?) -> JSONValue {
+        .integer(reports.reduce(0) { $0 + (count($1)?.asInteger ?? 0) })
+      }
+      let rejected = InboxRejection.Reason.allCases.map { reason in
+        (reason.rawValue, sum { $0["rejected"]?[reason.rawValue] })
+      }
+      let items = reports.flatMap { $0["items"]?.asArray ?? [] }
+        .sorted { ($0["time"]?.asString ?? "") > ($1["time"]?.asString ?? "") }
+      request.respond([
+        "accepted": sum { $0["accepted"] }, "duplicates": sum { $0["duplicates"] },
+        "rejected": .object(JSONObject(rejected.filter { $0.1 != .integer(0) })),
+        "items": .array(items), "missing_nodes": request.missingNodes(missing),
+      ])
+    }
+  }
+
+  /// Returns a callback that calls `respond` once the other nodes have loaded the change. A client that has the
+  /// response can then use the inbox on any node, and a revoked secret works on none.
+  private static func propagating<Value: Sendable>(
+    _ request: Request, _ name: String, _ respond: @escaping @Sendable (Request, Value) -> Void
+  ) -> Engine.InboxReply<Value> {
+    let confined = request.confined
+    return { result in
+      let request = confined.value
+      switch result {
+      case .failure(let error): request.fail(Problem(inbox: error))
+      case .success(let value):
+        guard request.engine.isOneOfSeveral else { return respond(request, value) }
+        request.loop.gateway.ask(.reloadInbox(name), on: request.executor) { _, _ in
+          respond(confined.value, value)
+        }
+      }
+    }
+  }
+
+  /// - Parameter secret: A generated secret, which only this response shows.
+  private static func show(
+    _ inbox: Inbox, _ request: Request, isCreated: Bool = false, secret: String? = nil
+  ) {
+    var document = document(inbox, request)
+    if let secret {
+      document["secret"] = .string(secret)
+      if inbox.spec.settings["scheme"] == .string(InboxScheme.url.rawValue) {
+        document["path"] = .string("/hooks/\(inbox.name)?secret=\(secret)")
+      }
+    }
+    var headers = Request.noStore + [("etag", EntityTags.tag(of: inbox.version))]
+    if isCreated { headers.append(("location", "/v1/inboxes/\(inbox.name)")) }
+    request.respond(document, status: isCreated ? 201 : 200, headers: headers)
+  }
+
+  private static func document(_ inbox: Inbox, _ request: Request) -> JSONObject {
+    let (spec, now) = (inbox.spec, request.loop.gateway.clock.now)
+    var document: JSONObject = [
+      "name": .string(inbox.name), "stream": .string(spec.stream),
+      "path": .string("/hooks/\(inbox.name)"),
+    ]
+    for field in InboxSettings.fields { document[field] = spec.settings[field] }
+    let secrets = spec.secrets.filter { $0.expiresAt.map { now < $0 } != false }
+    document["secrets"] = .array(
+      secrets.map {
+        ["created_at": .time($0.createdAt), "expires_at": $0.expiresAt.map { .time($0) } ?? .null]
+      })
+    document["created_by"] = .some(spec.createdBy.map { JSONValue.string($0) } ?? JSONValue.null)
+    document["created_at"] = .time(inbox.createdAt)
+    return document
+  }
+}
+
+extension Request {
+  /// The inbox that the first path parameter names.
+  func inbox() throws(Problem) -> Inbox {
+    let name = try name()
+    guard let inbox = engine.inbox(named: name) else { throw Problem(missingInbox: name) }
+    return inbox
+  }
+
+  /// - Throws: `forbidden` unless the client may append to the inbox's stream, and either created the inbox or may
+  ///   manage that stream. One producer therefore cannot disable the inbox of another.
+  fileprivate func requireControl(of inbox: Inbox) throws(Problem) {
+    try require(.appendToStreams, on: inbox.spec.stream)
+    if access.holder != inbox.spec.createdBy { try require(.manageStreams, on: inbox.spec.stream) }
+  }
+
+  fileprivate func expectedRevision(of inbox: Inbox) throws(Problem) -> Revision? {
+    try expectedRevision(of: inbox.version) { Problem(inbox: $0) }
+  }
+}
+
+extension Problem {
+  init(inbox error: CatalogError) { self.init(error, noun: "inbox", notFound: .inboxNotFound) }
+
+  init(missingInbox name: String) {
+    self.init(
+      .inboxNotFound,
+      "The inbox \"\(name)\" does not exist; create it with PUT /v1/inboxes/\(name).",
+      facts: [("inbox", .text(name))])
+  }
+}

@@ -1,0 +1,156 @@
+// Handles `POST /hooks/{inbox}`: applies limits, verifies the sender, and responds once the event is durable.
+import Engine
+import NIOCore
+import Wire
+
+/// Takes one request through its steps, from the cheapest to the most expensive. Must be used only on the request's
+/// event loop.
+struct InboxReceiver {
+  /// Hashing a smaller body costs about as much as rejecting it, so such a request is always verified.
+  private static let smallBodyBytes = 64 << 10
+
+  private let request: Request
+  private let inbox: Inbox
+  private let verifier: SenderVerifier
+  private let activity: InboxActivity
+
+  static func receive(_ request: Request) throws(Problem) {
+    // Requests without credentials must not cause reads of the cluster's catalog.
+    request.mayRetryAfterRefresh = false
+    let inbox = try request.inbox()
+    let receiver = InboxReceiver(
+      request: request, inbox: inbox, verifier: try inbox.verifier(), activity: inbox.localActivity)
+    do throws(InboxRejection) { try receiver.verify() } catch { receiver.reject(error) }
+  }
+
+  /// Applies the checks that need no body to a request whose body has not been read yet.
+  static func admit(
+    _ head: RequestHead, to name: String, contentLength: Int?, origin: () -> RequestOrigin,
+    _ gateway: Gateway
+  ) throws(Problem) {
+    guard let inbox = gateway.engine.inbox(named: name) else { throw Problem(missingInbox: name) }
+    let (verifier, activity) = (try inbox.verifier(), inbox.localActivity)
+    do throws(InboxRejection) {
+      _ = try precheck(head, bodyBytes: contentLength ?? 0, verifier, activity, gateway)
+    } catch {
+      activity.record(error, from: origin(), of: gateway)
+      throw error.problem
+    }
+  }
+
+  private static func bodyBytesMax(_ settings: InboxSettings, _ limits: RequestLimits) -> Int {
+    min(settings.bodyBytesMax ?? limits.recordBytesMax, limits.bodyBytesMax)
+  }
+
+  private static func precheck(
+    _ head: RequestHead, bodyBytes: Int, _ verifier: SenderVerifier, _ activity: InboxActivity,
+    _ gateway: Gateway
+  ) throws(InboxRejection) -> SenderVerifier.Proof {
+    let bytesMax = bodyBytesMax(verifier.settings, gateway.configuration.limits)
+    guard bodyBytes <= bytesMax else {
+      throw InboxRejection(
+        Problem(
+          .bodyTooLarge,
+          "The body has \(bodyBytes) bytes, and the inbox accepts at most \(bytesMax). Send a "
+            + "smaller body, or raise the inbox's limits.body_bytes.",
+          facts: Problem.limit("body_bytes", bytesMax)))
+    }
+    let proof = try verifier.proof(in: head, now: gateway.clock.now)
+    try activity.admit(
+      limit: verifier.settings.requestsPerSecond, isVerified: false, at: gateway.clock.monotonic)
+    return proof
+  }
+
+  private var address: String { request.exchange.remoteAddress?.ipAddress ?? "" }
+
+  private func verify() throws(InboxRejection) {
+    let (gateway, body) = (request.loop.gateway, request.exchange.body)
+    let proof = try Self.precheck(
+      request.head, bodyBytes: body.readableBytes, verifier, activity, gateway)
+    let now = gateway.clock.now
+    guard verifier.hashesBody, body.readableBytes > Self.smallBodyBytes else {
+      try verifier.verify(proof, body, now: now)
+      return try store(body)
+    }
+    try activity.admitHashing(body.readableBytes, from: address, at: request.arrivalTime)
+    request.offload { [verifier] in
+      Result { () throws(InboxRejection) in try verifier.verify(proof, body, now: now) }
+    } then: { _, result in
+      do throws(InboxRejection) {
+        try result.mapError { InboxRejection($0) }.get().get()
+        try store(body)
+      } catch {
+        reject(error)
+      }
+    }
+  }
+
+  private func store(_ body: ByteBuffer) throws(InboxRejection) {
+    if activity.isChargingAddresses { activity.noteVerified(address) }
+    try activity.admit(
+      limit: verifier.settings.requestsPerSecond, isVerified: true, at: request.arrivalTime)
+    do throws(Problem) {
+      let spec = inbox.spec
+      guard let stream = request.engine.stream(named: spec.stream) else {
+        throw Problem(missing: .stream, spec.stream)
+      }
+      // An inbox must not be a way around the limits of the token that created it.
+      if let token = spec.createdBy.flatMap({ request.engine.token(named: $0) }), token.quota != nil
+      {
+        request.access = Access(chargedTo: token)
+        try request.countUse(readsMuch: false)
+      }
+      let appender = try Appender(request, to: stream, shard: nil)
+      let event = InboxEvent(
+        inbox: inbox.name, verifier: verifier, headers: request.head.sharedHeaders, body: body,
+        target: appender.target(advancesRotation: true),
+        bodyBytesMax: Self.bodyBytesMax(verifier.settings, request.limits))
+      guard request.exchange.hasBody(over: Self.smallBodyBytes) else {
+        return try submit(try event.convert(), to: appender)
+      }
+      request.offload { () throws(Problem) in
+        try event.convert()
+      } then: { _, outcome in
+        do throws(Problem) {
+          try submit(try outcome.get(), to: appender)
+        } catch {
+          reject(InboxRejection(error))
+        }
+      }
+    } catch {
+      throw InboxRejection(error)
+    }
+  }
+
+  private func submit(_ outcome: InboxEvent.Outcome, to appender: Appender) throws(Problem) {
+    switch outcome {
+    case .handshake(let response): request.respond(response)
+    case .record(let batch):
+      // Slack shows the body of a response to the user who ran a command.
+      let isSilent = verifier.settings.scheme == .slack
+      try appender.append(batch) { [activity] request, result in
+        switch result {
+        case .failure(let problem): Self.reject(InboxRejection(problem), request, activity)
+        case .success(.shards): preconditionFailure("one record is stored in one shard")
+        case .success(.shard(let index, let appended)):
+          let loop = request.loop
+          activity.count(isDuplicate: appended.isDuplicate, of: loop.gateway)
+          if isSilent { return request.respond(200, Headers(), ByteBuffer()) }
+          AppendResponse.write(
+            count: 1, isDuplicate: appended.isDuplicate,
+            CollectionOfOne((index, appended.offsets)), opaqueType: nil, over: &loop.appendResponse)
+          request.respond(200, Request.json, loop.appendResponse)
+        }
+      }
+    }
+  }
+
+  private func reject(_ rejection: InboxRejection) { Self.reject(rejection, request, activity) }
+
+  private static func reject(
+    _ rejection: InboxRejection, _ request: Request, _ activity: InboxActivity
+  ) {
+    activity.record(rejection, from: RequestOrigin(request.exchange), of: request.loop.gateway)
+    request.fail(rejection.problem)
+  }
+}
