@@ -81,6 +81,7 @@ tags:
       Create and manage subscriptions (consumer groups). A subscription durably tracks which records of a stream its
       consumers have processed.
   - { name: consuming, description: "Receive, acknowledge and replay the messages of a subscription." }
+  - { name: inboxes, description: "Receive webhooks from GitHub, Stripe, Slack and other senders into streams." }
   - { name: connectors, description: Run Airbyte connectors to import data from sources and export data to destinations. }
   - { name: cluster, description: Inspect and drain the nodes of a cluster. }
   - { name: tokens, description: Manage authentication and authorization. }
@@ -2222,6 +2223,266 @@ paths:
         "406": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
 
+  /v1/inboxes:
+    get:
+      operationId: listInboxes
+      security: [{ token: [streams:read] }, { token: [streams:append] }, { token: [streams:manage] }]
+      tags: [inboxes]
+      summary: List inboxes
+      description: Returns the inboxes of the streams for which the token has a scope, without their secrets.
+      parameters:
+        - $ref: "#/components/parameters/pageSize"
+        - $ref: "#/components/parameters/pageToken"
+        - name: prefix
+          in: query
+          description: Return only inboxes whose names start with this prefix.
+          schema: { type: string }
+        - name: stream
+          in: query
+          description: Return only the inboxes of this stream.
+          schema: { type: string }
+      responses:
+        "200":
+          description: A page of inboxes, sorted by name.
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [items, next_page_token]
+                additionalProperties: false
+                properties:
+                  items:
+                    type: array
+                    items: { $ref: "#/components/schemas/Inbox" }
+                  next_page_token: { $ref: "#/components/schemas/NextPageToken" }
+        "400": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+
+  /v1/inboxes/{inbox}:
+    parameters:
+      - $ref: "#/components/parameters/inbox"
+    put:
+      operationId: ensureInbox
+      security: [{ token: [streams:append] }]
+      tags: [inboxes]
+      summary: Create an inbox
+      description: |
+        Gives a stream the URL `/hooks/{inbox}`, which verifies webhooks and needs no bearer token. The stream must exist,
+        and the token must be allowed to append to it. A generated `secret` is returned only in the 201 response.
+
+        If the inbox already exists, the server changes nothing. It returns 200 if the settings are the same, or 409
+        `exists_differently` with the names of the fields that differ.
+      parameters:
+        - name: If-None-Match
+          in: header
+          description: Set to `*` to fail with 412 `already_exists` if the resource already exists.
+          schema: { type: string, pattern: "^[*]$" }
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: { $ref: "#/components/schemas/InboxSettings" }
+            example: { stream: orders, scheme: github, key_pointer: /repository/full_name }
+      responses:
+        "200":
+          description: The inbox already exists with the requested settings.
+          headers: { ETag: { $ref: "#/components/headers/ETag" } }
+          content:
+            application/json:
+              schema: { $ref: "#/components/schemas/Inbox" }
+        "201":
+          description: The inbox was created.
+          headers: { ETag: { $ref: "#/components/headers/ETag" } }
+          content:
+            application/json:
+              schema: { $ref: "#/components/schemas/Inbox" }
+        "400": { $ref: "#/components/responses/Problem" }
+        "404": { $ref: "#/components/responses/Problem" }
+        "409": { $ref: "#/components/responses/Problem" }
+        "412": { $ref: "#/components/responses/Problem" }
+        "415": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+    get:
+      operationId: getInbox
+      security: [{ token: [streams:read] }, { token: [streams:append] }, { token: [streams:manage] }]
+      tags: [inboxes]
+      summary: Get an inbox
+      description: Returns the inbox without its secrets.
+      responses:
+        "200":
+          description: The inbox.
+          headers: { ETag: { $ref: "#/components/headers/ETag" } }
+          content:
+            application/json:
+              schema: { $ref: "#/components/schemas/Inbox" }
+        "400": { $ref: "#/components/responses/Problem" }
+        "404": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+    patch:
+      operationId: changeInbox
+      security: [{ token: [streams:append] }]
+      tags: [inboxes]
+      summary: Update an inbox
+      description: |
+        Applies a JSON merge patch (RFC 7396). `stream`, `scheme`, `key_pointer` and `delivery_id` cannot be changed. A token
+        other than the inbox's creator also needs `streams:manage` for the stream.
+      parameters:
+        - $ref: "#/components/parameters/ifMatchInbox"
+      requestBody:
+        required: false
+        content:
+          application/merge-patch+json:
+            schema: { $ref: "#/components/schemas/InboxPatch" }
+            example: { headers: [user-agent] }
+          application/json:
+            schema: { $ref: "#/components/schemas/InboxPatch" }
+            example: { limits: { requests_per_second: 100 } }
+      responses:
+        "200":
+          description: The updated inbox.
+          headers: { ETag: { $ref: "#/components/headers/ETag" } }
+          content:
+            application/json:
+              schema: { $ref: "#/components/schemas/Inbox" }
+        "400": { $ref: "#/components/responses/Problem" }
+        "404": { $ref: "#/components/responses/Problem" }
+        "409": { $ref: "#/components/responses/Problem" }
+        "412": { $ref: "#/components/responses/Problem" }
+        "415": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+    delete:
+      operationId: deleteInbox
+      security: [{ token: [streams:append] }, { token: [streams:manage] }]
+      tags: [inboxes]
+      summary: Delete an inbox
+      description: Deletes the inbox and keeps the records. A token other than its creator needs `streams:manage` for the stream.
+      parameters:
+        - $ref: "#/components/parameters/ifMatchInbox"
+      responses:
+        "204": { description: The inbox was deleted. }
+        "400": { $ref: "#/components/responses/Problem" }
+        "404": { $ref: "#/components/responses/Problem" }
+        "412": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+
+  /v1/inboxes/{inbox}/secrets:rotate:
+    parameters:
+      - $ref: "#/components/parameters/inbox"
+    post:
+      operationId: rotateInboxSecret
+      security: [{ token: [streams:append] }]
+      tags: [inboxes]
+      summary: Rotate the secret of an inbox
+      description: |
+        Sets or generates a new secret. Earlier secrets stay valid for at most `expire_after`, and up to four can be valid at
+        once. A token other than the inbox's creator also needs `streams:manage` for the stream.
+      parameters:
+        - $ref: "#/components/parameters/ifMatchInbox"
+      requestBody:
+        required: false
+        content:
+          application/json:
+            schema:
+              type: object
+              additionalProperties: false
+              properties:
+                secret: { $ref: "#/components/schemas/InboxSecret" }
+                expire_after:
+                  description: How long earlier secrets stay valid. The default is 24h, and the maximum is 365d.
+                  $ref: "#/components/schemas/DurationOrZero"
+            example: { expire_after: 1h }
+      responses:
+        "200":
+          description: The inbox, with the new secret if the server generated it.
+          headers: { ETag: { $ref: "#/components/headers/ETag" } }
+          content:
+            application/json:
+              schema: { $ref: "#/components/schemas/Inbox" }
+        "400": { $ref: "#/components/responses/Problem" }
+        "404": { $ref: "#/components/responses/Problem" }
+        "412": { $ref: "#/components/responses/Problem" }
+        "415": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+
+  /v1/inboxes/{inbox}/rejections:
+    parameters:
+      - $ref: "#/components/parameters/inbox"
+    get:
+      operationId: listInboxRejections
+      security: [{ token: [streams:read] }, { token: [streams:append] }, { token: [streams:manage] }]
+      tags: [inboxes]
+      summary: List the rejected requests of an inbox
+      description: |
+        Returns request counts, and each node's latest 20 rejections for each reason, newest first. Nodes keep both in
+        memory, so they begin when a node starts.
+      responses:
+        "200":
+          description: The counts and rejections of all nodes.
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [accepted, duplicates, rejected, items, missing_nodes]
+                additionalProperties: false
+                properties:
+                  accepted: { description: The number of stored events., type: integer }
+                  duplicates: { description: The number of retries that were deduplicated., type: integer }
+                  rejected:
+                    description: The number of rejected requests by reason.
+                    type: object
+                    additionalProperties: { type: integer }
+                  items:
+                    type: array
+                    items: { $ref: "#/components/schemas/InboxRejection" }
+                  missing_nodes: { $ref: "#/components/schemas/MissingNodes" }
+        "400": { $ref: "#/components/responses/Problem" }
+        "404": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+
+  /hooks/{inbox}:
+    parameters:
+      - $ref: "#/components/parameters/inbox"
+    post:
+      operationId: receiveWebhook
+      security: []
+      tags: [inboxes]
+      summary: Receive a webhook
+      description: |
+        Verifies the sender as the inbox's `scheme` specifies, and appends the body as one record. The response is sent
+        once the record is durable. A retry with the same delivery ID is deduplicated for three days.
+      parameters:
+        - name: secret
+          in: query
+          description: The secret of an inbox with the scheme `url`.
+          schema: { type: string }
+      requestBody:
+        required: true
+        description: JSON and forms are stored as JSON. Other content types are stored as bytes.
+        content:
+          application/json:
+            schema: {}
+            example: { type: order.paid }
+          application/x-www-form-urlencoded:
+            schema: { type: object }
+      responses:
+        "200":
+          description: The event is durable. For Slack, the body is empty or holds the URL verification challenge.
+          content:
+            application/json:
+              schema:
+                anyOf:
+                  - $ref: "#/components/schemas/Appended"
+                  - type: object
+                    additionalProperties: false
+                    properties:
+                      challenge: { type: string }
+        "400": { $ref: "#/components/responses/Problem" }
+        "401": { $ref: "#/components/responses/Problem" }
+        "404": { $ref: "#/components/responses/Problem" }
+        "413": { $ref: "#/components/responses/Problem" }
+        "429": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+
   /v1/tokens:
     get:
       operationId: listTokens
@@ -2888,6 +3149,18 @@ components:
       description: The name of the token.
       schema: { $ref: "#/components/schemas/Name" }
       example: ci
+    inbox:
+      name: inbox
+      in: path
+      required: true
+      description: The name of the inbox.
+      schema: { $ref: "#/components/schemas/Name" }
+      example: github
+    ifMatchInbox:
+      name: If-Match
+      in: header
+      description: The ETag of the inbox. The request fails with 412 `revision_mismatch` if the inbox has changed.
+      schema: { type: string }
     ifMatchToken:
       name: If-Match
       in: header
@@ -3394,6 +3667,137 @@ components:
       minItems: 1
       maxItems: 64
       items: { $ref: "#/components/schemas/Scope" }
+    InboxScheme:
+      description: How the sender is verified.
+      type: string
+      enum: [standard_webhooks, svix, github, stripe, slack, shopify, gitlab, hmac, url]
+    InboxSecret:
+      description: Required for `svix`, `stripe`, `slack` and `shopify`. For other schemes, the server can generate it.
+      type: string
+      minLength: 1
+      maxLength: 1024
+    InboxSource:
+      description: Either a request header or a JSON pointer into the body.
+      type: object
+      additionalProperties: false
+      properties:
+        header: { type: string }
+        pointer: { type: string }
+    InboxHMAC:
+      description: The signature format of the scheme `hmac`.
+      type: object
+      required: [header]
+      additionalProperties: false
+      properties:
+        header: { description: The header that contains the signature., type: string }
+        algorithm: { description: The default is `sha256`., type: string, enum: [sha1, sha256, sha512] }
+        encoding: { description: The default is `hex`., type: string, enum: [hex, base64] }
+        prefix: { description: The text before the signature., type: string }
+        secret_encoding: { description: The default is `text`., type: string, enum: [text, hex, base64] }
+        timestamp_header: { description: The header that contains the signed timestamp., type: string }
+        signed_content:
+          description: What is signed if there is a timestamp. The default is `{timestamp}.{body}`.
+          type: string
+    InboxLimits:
+      type: object
+      additionalProperties: false
+      properties:
+        body_bytes: { description: The maximum body size. The default is the server's record size limit., type: string }
+        requests_per_second: { description: The maximum rate of verified requests on each node., type: integer, minimum: 1 }
+    InboxSettings:
+      type: object
+      required: [stream, scheme]
+      additionalProperties: false
+      properties:
+        stream: { $ref: "#/components/schemas/Name" }
+        scheme: { $ref: "#/components/schemas/InboxScheme" }
+        secret: { $ref: "#/components/schemas/InboxSecret" }
+        hmac: { $ref: "#/components/schemas/InboxHMAC" }
+        tolerance:
+          description: How far a signed timestamp may differ from the server's clock, from 1s to 3d. The default is 5m.
+          $ref: "#/components/schemas/Duration"
+        delivery_id:
+          description: Where the ID that deduplicates retries is. The default depends on the scheme.
+          $ref: "#/components/schemas/InboxSource"
+        event_type:
+          description: Where the event type is. The default depends on the scheme.
+          $ref: "#/components/schemas/InboxSource"
+        headers:
+          description: The request headers to store as record headers.
+          type: array
+          maxItems: 32
+          items: { type: string }
+        key_pointer: { description: A JSON pointer to the record key. An event without that value has no key., type: string }
+        raw: { description: Store the exact bytes and the signature headers instead of JSON., type: boolean }
+        limits: { $ref: "#/components/schemas/InboxLimits" }
+    InboxPatch:
+      description: The fields have the same meaning as in `InboxSettings`. Null restores the default.
+      type: object
+      additionalProperties: false
+      properties:
+        hmac: { type: object }
+        tolerance: { type: [string, "null"] }
+        event_type: { type: [object, "null"] }
+        headers: { type: [array, "null"], items: { type: string } }
+        raw: { type: [boolean, "null"] }
+        limits: { type: [object, "null"] }
+    Inbox:
+      description: Optional settings are present only if they were set.
+      type: object
+      required: [name, stream, path, scheme, secrets, created_by, created_at]
+      additionalProperties: false
+      properties:
+        name: { $ref: "#/components/schemas/Name" }
+        stream: { $ref: "#/components/schemas/Name" }
+        path:
+          description: The path for the sender. For the scheme `url`, it includes the secret only when `secret` is present.
+          type: string
+        scheme: { $ref: "#/components/schemas/InboxScheme" }
+        hmac: { $ref: "#/components/schemas/InboxHMAC" }
+        tolerance:
+          description: How far a signed timestamp may differ from the server's clock, from 1s to 3d. The default is 5m.
+          $ref: "#/components/schemas/Duration"
+        delivery_id:
+          description: Where the ID that deduplicates retries is. The default depends on the scheme.
+          $ref: "#/components/schemas/InboxSource"
+        event_type:
+          description: Where the event type is. The default depends on the scheme.
+          $ref: "#/components/schemas/InboxSource"
+        headers:
+          description: The request headers to store as record headers.
+          type: array
+          maxItems: 32
+          items: { type: string }
+        key_pointer: { description: A JSON pointer to the record key. An event without that value has no key., type: string }
+        raw: { description: Store the exact bytes and the signature headers instead of JSON., type: boolean }
+        limits: { $ref: "#/components/schemas/InboxLimits" }
+        secrets:
+          description: The timestamps of the secrets that are currently valid, newest first.
+          type: array
+          items:
+            type: object
+            required: [created_at, expires_at]
+            additionalProperties: false
+            properties:
+              created_at: { $ref: "#/components/schemas/Time" }
+              expires_at: { type: [string, "null"] }
+        secret: { description: A secret that the server has just generated. It is never shown again., type: string }
+        created_by: { description: The name of the token that created the inbox., type: [string, "null"] }
+        created_at: { $ref: "#/components/schemas/Time" }
+    InboxRejection:
+      type: object
+      required: [time, reason, status, detail, address, request_id]
+      additionalProperties: false
+      properties:
+        time: { $ref: "#/components/schemas/Time" }
+        reason:
+          type: string
+          enum: [missing_signature, invalid_signature, invalid_timestamp, too_large, rate_limited, invalid_body, quota_full,
+                 deduplication_full, stream_not_found, unavailable]
+        status: { description: The HTTP status of the response., type: integer }
+        detail: { type: string }
+        address: { description: The IP address that connected to the server., type: [string, "null"] }
+        request_id: { type: string }
     TokenSettings:
       type: object
       required: [scopes]
@@ -4901,6 +5305,8 @@ components:
         - sql_limit_exceeded
         - sql_busy
         - sql_unavailable
+        - inbox_not_found
+        - invalid_signature
         - token_not_found
         - last_admin
         - trimmed
@@ -4999,6 +5405,8 @@ x-problem-codes:
   sql_limit_exceeded: { status: 422, title: "SQL exceeded a limit", retryable: false }
   sql_busy: { status: 429, title: "Too many SQL statements or filters", retryable: true }
   sql_unavailable: { status: 503, title: "SQL worker unavailable", retryable: true }
+  inbox_not_found: { status: 404, title: "Inbox not found", retryable: false }
+  invalid_signature: { status: 401, title: "Webhook sender not verified", retryable: false }
   token_not_found: { status: 404, title: "Token not found", retryable: false }
   last_admin: { status: 409, title: "Cannot remove the last admin token", retryable: false }
   trimmed: { status: 410, title: "Requested records were trimmed", retryable: false }

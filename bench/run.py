@@ -2,7 +2,7 @@
 """Runs benchmarks by name and prints Markdown tables. The raw results are saved in bench/results/NAME.json.
 
     bench/run.sh append|http2|batch|latency|streams|fanout|idle|catchup|restart|all
-    bench/run.sh pull|consume-sse|webhooks|subscriptions|inflight
+    bench/run.sh pull|consume-sse|webhooks|ingest|subscriptions|inflight
     bench/run.sh connectors|membership|sql
     bench/run.sh cluster|cluster-reads|cluster-faults|cluster-shards
     BEFORE=/old/millrace bench/run.sh change
@@ -21,9 +21,10 @@ Environment variables:
 import sys
 
 import membership
-from harness import changes, cluster, connectors, machine, outages, sql, workloads
+from harness import changes, cluster, connectors, inboxes, machine, outages, sql, workloads
 
-ALL = workloads.ALL | connectors.ALL | cluster.ALL | outages.ALL | sql.ALL | {"membership": membership.measure}
+ALL = (workloads.ALL | inboxes.ALL | connectors.ALL | cluster.ALL | outages.ALL | sql.ALL
+       | {"membership": membership.measure})
 
 
 def main() -> int:

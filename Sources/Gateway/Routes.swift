@@ -113,7 +113,7 @@ enum Routes {
       [.refreshesCatalog, .isAudited], on: .checkedByHandler, needs: .appendToStreams),
     Route(
       "DELETE", "/v1/inboxes/{inbox}", "deleteInbox", InboxHandlers.delete, .refreshesCatalog,
-      on: .checkedByHandler, needs: [.appendToStreams, .manageStreams]),
+      on: .checkedByHandler, needs: .deleteInboxes),
     Route(
       "POST", "/v1/inboxes/{inbox}/secrets:rotate", "rotateInboxSecret", InboxHandlers.rotate,
       [.refreshesCatalog, .isAudited], on: .checkedByHandler, needs: .appendToStreams),

@@ -196,6 +196,7 @@ class Client:
         path = path.replace("{shard}", self.any("0", "0", "1")).replace("{type}", self.any(*TYPES))
         path = path.replace("{node}", self.soak.node).replace("{attempt}", names.get("attempt", "1-1"))
         path = path.replace("{token}", "nobody").replace("{folder}/{file}", "core/main.js")
+        path = path.replace("{inbox}", f"{self.name}-inbox")
         path = path.replace("{page}", "streams").replace("{name}", "kept")
         self.last.append(path)
         self.count += 1
@@ -435,6 +436,11 @@ WAYS: dict[str, tuple[int, Way]] = {
     "listNodeShards": (1, LIST), "getAttemptRequest": (2, lambda client: Ask(names=client.attempt)),
     "consolePage": (1, PLAIN), "consoleDetailPage": (1, PLAIN), "consoleAsset": (1, PLAIN),
     # With the first token every request would need one: these find none, and make none.
+    "ensureInbox": (3, lambda client: Ask({"stream": "kept", "scheme": "url", "secret": "s" * 24})),
+    "receiveWebhook": (3, lambda client: Ask({"n": 1}, query="?secret=" + client.any("s", "s", "x") * 24)),
+    "listInboxes": (1, LIST), "getInbox": (1, PLAIN), "listInboxRejections": (1, PLAIN), "deleteInbox": (1, PLAIN),
+    "changeInbox": (1, lambda client: Ask({"raw": None})),
+    "rotateInboxSecret": (1, lambda client: Ask({"secret": "s" * 24})),
     "listTokens": (1, LIST), "ensureToken": (1, lambda client: Ask({"scopes": ["streams:read:*"]})),
     "getToken": (1, PLAIN), "changeToken": (1, lambda client: Ask({"labels": {"a": "b"}})), "deleteToken": (1, PLAIN),
     "rotateToken": (1, PLAIN), "makeTicket": (1, lambda client: Ask({"path": "/v1/streams/kept/records"})),

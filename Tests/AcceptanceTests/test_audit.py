@@ -32,6 +32,7 @@ def administrative():
     for (method, path), operation, _ in operations():
         needed = [scope for one in operation["security"] for scope in one["token"]]
         changes = method != "GET" and needed not in (["streams:append"], ["subscriptions:consume"], ["sql:run"])
+        changes = changes or method != "GET" and path.startswith("/v1/inboxes")
         if operation["security"] and (changes or operation["operationId"] == "takeBackup"):
             yield operation["operationId"], method, path.format(**PLACES), needed
 

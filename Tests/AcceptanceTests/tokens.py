@@ -11,7 +11,7 @@ from test_openapi import operations
 
 PLACES = {
     "stream": "orders", "shard": "0", "subscription": "billing", "connector": "none", "type": "none", "node": "none",
-    "token": "narrow", "attempt": "none"}
+    "inbox": "intake", "token": "narrow", "attempt": "none"}
 """What paths are filled with."""
 
 _sources = itertools.count()
@@ -66,7 +66,8 @@ class Tokens:
     def __init__(self, port, folder, root=None):
         self.port, self.root = port, root
         self.root = self.make("root", ["admin"])
-        for path, body in [("streams/orders", {}), ("subscriptions/billing", {"stream": "orders"})]:
+        for path, body in [("streams/orders", {}), ("subscriptions/billing", {"stream": "orders"}),
+                           ("inboxes/intake", {"stream": "orders", "scheme": "github"})]:
             assert self.ask("PUT", f"/v1/{path}", body)[0] == 201
         revoked = self.make("revoked", ["admin"])
         assert self.ask("DELETE", "/v1/tokens/revoked")[0] == 204

@@ -17,6 +17,7 @@ export const PAGES = [
   { id: "streams", title: "Streams", needs: ["streams:read", "streams:append", "streams:manage"] },
   { id: "sql", title: "SQL", needs: ["sql:run"] },
   { id: "subscriptions", title: "Subscriptions", needs: ["subscriptions:consume", "subscriptions:manage"] },
+  { id: "inboxes", title: "Inboxes", needs: ["streams:read", "streams:append", "streams:manage"] },
   { id: "connectors", title: "Connectors", needs: ["connectors:admin"] },
   { id: "cluster", title: "Cluster", needs: ["cluster:admin"] },
   { id: "tokens", title: "Tokens", needs: ["admin"] },

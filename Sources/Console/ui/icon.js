@@ -6,6 +6,7 @@ const PATHS = {
   streams: "M2 4h12M2 8h8M2 12h10",
   sql: "M2 3h12v10H2zm0 3.5h12M6.5 6.5V13",
   subscriptions: "M2 8h4m0 0c3 0 2-4.5 5-4.5h3M6 8c3 0 2 4.5 5 4.5h3M6 8h8",
+  inboxes: "M2 9l2-6h8l2 6v4H2zm0 0h3.5l1 2h3l1-2H14",
   connectors: "M6 2v3m4-3v3M4 5h8v3a4 4 0 0 1-8 0zm4 7v2.5",
   cluster: "M2.5 2.5h11v4.5h-11zm0 6.5h11v4.5h-11zM5 4.75h.01M5 11.25h.01",
   tokens: "M7.5 8.5 14 2m-2 2 2 2M8.5 10.75a3.25 3.25 0 1 1-6.5 0 3.25 3.25 0 0 1 6.5 0",

@@ -12,6 +12,9 @@ enum InboxHandlers {
     _ = try request.query([])
     let name = try request.name()
     let createOnly = try request.createsOnly()
+    let existing = request.engine.inbox(named: name)
+    // Comparing a secret reveals whether a guess is right, so it needs the same rights as a change.
+    if let existing { try request.requireControl(of: existing) }
     let body = try request.jsonBody() ?? [:]
     let object = try JSONFields(body, known: ["stream", "secret"] + InboxSettings.fields)
     guard let stream = try object.name("stream") else {
@@ -28,9 +31,7 @@ enum InboxHandlers {
         + InboxSettings.fields.filter { current.settings[$0] != document[$0] }
     }
     // An existing inbox needs no secret in the request, even if only the provider can issue one.
-    if let existing = request.engine.inbox(named: name) {
-      // Comparing a secret reveals whether a guess is right, so it needs the same rights as a change.
-      try request.requireControl(of: existing)
+    if let existing {
       if createOnly { throw Problem(inbox: .alreadyExists) }
       let fields = differences(existing)
       guard fields.isEmpty else { throw Problem(inbox: .existsDifferently(fields: fields)) }
@@ -124,6 +125,7 @@ enum InboxHandlers {
   static func delete(_ request: Request) throws(Problem) {
     _ = try request.query([])
     let inbox = try request.inbox()
+    try request.require(.deleteInboxes, on: inbox.spec.stream)
     if !request.may(.manageStreams, inbox.spec.stream) { try request.requireControl(of: inbox) }
     request.engine.deleteInbox(
       inbox, ifRevision: try request.expectedRevision(of: inbox), on: request.executor,
@@ -206,6 +208,10 @@ enum InboxHandlers {
     document["created_at"] = .time(inbox.createdAt)
     return document
   }
+}
+
+extension Rights {
+  static let deleteInboxes: Rights = [.appendToStreams, .manageStreams]
 }
 
 extension Request {

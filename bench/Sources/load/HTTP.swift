@@ -56,8 +56,10 @@ enum HTTP1: ResponseFraming {
 }
 
 /// Appends one JSON record or one NDJSON batch per request. The option `keys` sets the number of distinct "id" values.
+/// With `body-file`, that file is the body, and the key replaces `{key}` in `headers`, which has one header per line.
 enum AppendHTTP1 {
   static func run(_ options: Options) -> Report {
+    if case let path = options.text("body-file", ""), !path.isEmpty { return send(path, options) }
     let batch = options.integer("batch", 1)
     let record = Payload.record(bytes: options.integer("record-bytes", 1024))
     let body = batch == 1 ? record : (0..<batch).flatMap { _ in record + [10] }
@@ -68,5 +70,21 @@ enum AppendHTTP1 {
     template.keysAt = (0..<batch).map { firstKeyAt + $0 * (record.count + 1) }
     var loop = ClosedLoop<HTTP1>(options, template: template)
     return loop.run(options, recordsPerRequest: batch)
+  }
+
+  private static func send(_ path: String, _ options: Options) -> Report {
+    guard let file = fopen(path, "rb") else { fail("cannot open \(path)") }
+    var body: [UInt8] = []
+    while case let byte = fgetc(file), byte != EOF { body.append(UInt8(byte)) }
+    fclose(file)
+    let placeholder = "########"
+    let headers = options.text("headers", "").split(separator: "\n").map { "\($0)\r\n" }.joined()
+    var template = HTTP1.request(
+      "POST", path: options.text("path"), contentType: "application/json", body: body,
+      extra: headers.replacing("{key}", with: placeholder))
+    template.keysAt = template.bytes.dropLast(body.count).ranges(of: placeholder.utf8)
+      .map(\.lowerBound)
+    var loop = ClosedLoop<HTTP1>(options, template: template)
+    return loop.run(options, recordsPerRequest: 1)
   }
 }

@@ -1,0 +1,274 @@
+// The list of inboxes, which receive webhooks into streams, or one inbox with its rejected requests.
+import { call, path } from "../core/api.js";
+import { h } from "../core/dom.js";
+import { ago, count, fullTime } from "../core/format.js";
+import { href, navigate } from "../core/router.js";
+import { can } from "../core/session.js";
+import { button, emptyState, facts, missingNodesNotice, pageHeader, section, toast } from "../ui/basics.js";
+import { codeBlock, curlButton } from "../ui/copy.js";
+import { confirmDialog, formDialog } from "../ui/dialog.js";
+import { field } from "../ui/form.js";
+import { conditional, nameField, nameFrom, showSections, streamField } from "../ui/inputs.js";
+import { listView, pageRequest, resourcePage, retained } from "../ui/resource.js";
+import { showSecret } from "../ui/secret.js";
+import { table } from "../ui/table.js";
+import { view } from "../ui/view.js";
+
+/**
+ * @typedef {object} Inbox
+ * @property {string} name
+ * @property {string} stream
+ * @property {string} scheme
+ * @property {string} path
+ * @property {string} [secret]
+ * @property {string} [key_pointer]
+ * @property {string[]} [headers]
+ * @property {boolean} [raw]
+ * @property {string | null} created_by
+ * @property {string} created_at
+ * @property {{created_at: string, expires_at: string | null}[]} secrets
+ */
+/** @typedef {{time: string, reason: string, detail: string, address: string | null, request_id: string}} Rejection */
+
+/** @type {[string, string][]} */
+const SCHEMES = [
+  ["github", "GitHub"],
+  ["gitlab", "GitLab"],
+  ["shopify", "Shopify"],
+  ["slack", "Slack"],
+  ["stripe", "Stripe"],
+  ["standard_webhooks", "Standard Webhooks"],
+  ["svix", "Svix"],
+  ["hmac", "Other HMAC signature"],
+  ["url", "Secret URL, without a signature"],
+];
+
+/** @param {string} name */
+const pathOf = name => path`/v1/inboxes/${name}`;
+/** @param {Inbox} inbox */
+const senderOf = ({ scheme }) => SCHEMES.find(([id]) => id === scheme)?.[1] ?? scheme;
+/** @param {Inbox} inbox */
+const streamLink = ({ stream }) => h("a", { class: "clipped", href: href("streams", stream) }, stream);
+
+function secretField() {
+  return field({
+    name: "secret",
+    label: "Secret",
+    type: "password",
+    hint: "Stripe, Slack, Shopify and Svix issue the secret. For other senders, leave this empty to generate one.",
+    attributes: { autocomplete: "off" },
+  });
+}
+
+/** @param {Inbox} inbox */
+function showGeneratedSecret({ name, scheme, secret, path: target }) {
+  if (!secret) return;
+  if (scheme === "url") showSecret(`URL of ${name}`, location.origin + target, "Give this URL to the sender.");
+  else showSecret(`Secret of ${name}`, secret, "Enter it in the webhook settings of the sender.");
+}
+
+function createInbox() {
+  formDialog({
+    title: "Create an inbox",
+    submitLabel: "Create",
+    body: showSections(
+      h(
+        "div",
+        { class: "stack" },
+        nameField("github"),
+        streamField({ name: "stream", label: "Stream", required: true }),
+        field({ name: "scheme", label: "Sender", options: SCHEMES }),
+        conditional(
+          "scheme=hmac",
+          field({ name: "header", label: "Signature header", pointer: "/hmac/header" }),
+          field({ name: "algorithm", label: "Algorithm", options: ["sha256", "sha512", "sha1"] }),
+          field({ name: "encoding", label: "Encoding", options: ["hex", "base64"] }),
+          field({ name: "prefix", label: "Prefix", pointer: "/hmac/prefix", placeholder: "sha256=" }),
+          field({ name: "timestamp_header", label: "Timestamp header", pointer: "/hmac/timestamp_header" }),
+        ),
+        secretField(),
+        field({ name: "key_pointer", label: "Record key", placeholder: "None, or a JSON pointer such as /user/id" }),
+        field({ name: "raw", type: "checkbox", label: "Store the exact bytes and the signature instead of JSON" }),
+      ),
+    ),
+    request: values => ({
+      method: "PUT",
+      path: pathOf(nameFrom(values)),
+      headers: { "If-None-Match": "*" },
+      body: {
+        stream: values.stream.trim(),
+        scheme: values.scheme,
+        ...(values.secret && { secret: values.secret }),
+        ...(values.key_pointer && { key_pointer: values.key_pointer }),
+        ...(values.raw && { raw: true }),
+        ...(values.scheme === "hmac" && {
+          hmac: {
+            header: values.header,
+            algorithm: values.algorithm,
+            encoding: values.encoding,
+            prefix: values.prefix,
+            ...(values.timestamp_header && { timestamp_header: values.timestamp_header }),
+          },
+        }),
+      },
+    }),
+    done(inbox) {
+      showGeneratedSecret(inbox);
+      navigate(href("inboxes", inbox.name));
+    },
+  });
+}
+
+/** @param {Inbox} inbox @param {() => unknown} refresh */
+function rotateSecret({ name }, refresh) {
+  formDialog({
+    title: `Rotate the secret of ${name}`,
+    submitLabel: "Rotate",
+    body: [
+      secretField(),
+      field({
+        name: "expire_after",
+        label: "The current secret stays valid",
+        value: "24h",
+        options: [
+          ["0s", "No, reject it now"],
+          ["1h", "For 1 hour"],
+          ["24h", "For 24 hours"],
+          ["7d", "For 7 days"],
+        ],
+      }),
+    ],
+    request: values => ({
+      method: "POST",
+      path: `${pathOf(name)}/secrets:rotate`,
+      body: { expire_after: values.expire_after, ...(values.secret && { secret: values.secret }) },
+    }),
+    async done(inbox) {
+      showGeneratedSecret(inbox);
+      toast("Rotated the secret.");
+      await refresh();
+    },
+  });
+}
+
+/** @param {Inbox} inbox @param {string} etag */
+function deleteInbox({ name }, etag) {
+  confirmDialog({
+    title: "Delete the inbox?",
+    submitLabel: "Delete",
+    typeToConfirm: name,
+    consequences: ["Its URL stops accepting webhooks. The records in the stream are kept."],
+    request: () => ({ method: "DELETE", path: pathOf(name), headers: { "If-Match": etag } }),
+    done() {
+      toast(`Deleted the inbox ${name}.`);
+      navigate(href("inboxes"));
+    },
+  });
+}
+
+/** @param {AbortSignal} signal */
+function inboxList(signal) {
+  const request = () => pageRequest("/v1/inboxes");
+  const createButton = () =>
+    can("streams:append") && button("Create inbox", createInbox, { kind: "primary", icon: "plus" });
+  const list = listView({
+    signal,
+    label: "Inboxes",
+    load: attempt => call(request(), attempt),
+    key: (/** @type {Inbox} */ inbox) => inbox.name,
+    columns: [
+      { title: "Name", cell: ({ name }) => h("a", { class: "clipped", href: href("inboxes", name) }, name) },
+      { title: "Sender", cell: senderOf },
+      { title: "Stream", grow: true, cell: streamLink },
+      { title: "Created", secondary: true, cell: inbox => ago(inbox.created_at) },
+    ],
+    empty: () =>
+      emptyState("No inboxes yet", "An inbox verifies webhooks from a service and appends them to a stream."),
+  });
+  return [pageHeader({ title: "Inboxes", actions: [curlButton(request), createButton()] }), list.node];
+}
+
+/** @param {string} name @param {AbortSignal} signal */
+function activity(name, signal) {
+  return view({
+    signal,
+    load: attempt => call({ path: `${pathOf(name)}/rejections` }, attempt),
+    render: ({ accepted, duplicates, rejected, items, missing_nodes: missing }) => [
+      missingNodesNotice(missing),
+      h(
+        "div",
+        { class: "card" },
+        facts([
+          ["Stored", count(accepted)],
+          ["Duplicates", count(duplicates)],
+          ["Rejected", count(Object.values(rejected).reduce((sum, number) => sum + number, 0))],
+        ]),
+      ),
+      items.length > 0 &&
+        table({
+          label: "Rejected requests",
+          rows: items,
+          key: (/** @type {Rejection} */ item) => `${item.time} ${item.request_id}`,
+          columns: [
+            { title: "Time", cell: item => ago(item.time) },
+            { title: "Address", secondary: true, cell: item => item.address },
+            { title: "Reason", secondary: true, cell: item => h("code", null, item.reason) },
+            { title: "Detail", grow: true, wrap: true, cell: item => item.detail },
+          ],
+        }),
+    ],
+  }).node;
+}
+
+/** @param {Inbox} inbox */
+function settings(inbox) {
+  return h(
+    "div",
+    { class: "card" },
+    facts([
+      ["Sender", senderOf(inbox)],
+      ["Stream", streamLink(inbox)],
+      ["Record key", inbox.key_pointer ?? "None"],
+      ["Stored as", inbox.raw ? "Exact bytes" : "JSON"],
+      ["Stored headers", inbox.headers?.join(", ") || "None"],
+      ["Current secret", ["Set ", ago(inbox.secrets[0].created_at)]],
+      inbox.secrets[1] && ["Previous secret", ["Expires ", ago(inbox.secrets[1].expires_at)]],
+      ["Created", [fullTime(inbox.created_at), inbox.created_by && ` by ${inbox.created_by}`]],
+    ]),
+  );
+}
+
+/** @param {import("../core/router.js").Route} route */
+export default function inboxes(route) {
+  const { name, signal } = route;
+  if (!name) return inboxList(signal);
+  /** @type {() => unknown} */
+  const refresh = () => page.refresh();
+  const request = { path: pathOf(name) };
+  const retain = retained(signal);
+  const page = resourcePage({
+    route,
+    request,
+    parent: { title: "Inboxes", href: href("inboxes") },
+    render: (/** @type {Inbox} */ inbox) => [
+      section(
+        { title: "URL" },
+        codeBlock(location.origin + inbox.path + (inbox.scheme === "url" ? "?secret=SECRET" : ""), "Copy the URL"),
+      ),
+      section({ title: "Settings" }, settings(inbox)),
+      section(
+        { title: "Requests since the server started" },
+        retain(lifetime => activity(name, lifetime)),
+      ),
+    ],
+    header: (inbox, etag) => ({
+      actions: [
+        curlButton(request),
+        can("streams:append", inbox.stream) && button("Rotate secret", () => rotateSecret(inbox, refresh)),
+        (can("streams:append", inbox.stream) || can("streams:manage", inbox.stream)) &&
+          button("Delete", () => deleteInbox(inbox, etag), { kind: "danger" }),
+      ],
+    }),
+  });
+  return page.nodes;
+}

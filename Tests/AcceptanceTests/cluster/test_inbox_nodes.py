@@ -1,0 +1,30 @@
+"""Every node of a cluster accepts an inbox's webhooks, and delivery IDs survive a failover."""
+
+import json
+
+from asking import get, until
+from test_inboxes import github_headers
+
+
+def test_any_node_accepts_and_deduplicates(cluster):
+    nodes, path = cluster.nodes, "/v1/inboxes/github"
+    assert nodes[0].call("PUT", path, {"stream": "s0", "scheme": "github", "secret": "old"})[0] == 201
+    assert nodes[1].call("POST", f"{path}/secrets:rotate", {"secret": "new", "expire_after": "0s"})[0] == 200
+
+    def post(node, delivery, secret="new"):
+        status, body = node.call("POST", "/hooks/github", "{}", github_headers(secret, "{}", str(delivery)))
+        return json.loads(body)["duplicate"] if status == 200 else status
+
+    for index, node in enumerate(nodes):
+        assert [post(node, delivery) for delivery in range(12)] == [index > 0] * 12
+        assert post(node, 0, "old") == 401
+    report = get(nodes[2], f"{path}/rejections")
+    assert (report["accepted"], report["duplicates"], len(report["items"])) == (12, 24, 3)
+    assert "inboxes" in get(nodes[2], "/v1/cluster")["features"]
+    # A stopped node leaves snapshots, and a killed one only its log.
+    for end, node in (nodes[0].stop, nodes[0]), (nodes[1].kill, nodes[1]):
+        end()
+        for delivery in range(12):
+            until(lambda delivery=delivery: post(nodes[2], delivery) is True, "the retry is a duplicate")
+        cluster.wait_ready([node.start()], 60)
+    assert len(get(nodes[2], "/v1/streams/s0/records")["records"]) == 12
