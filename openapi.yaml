@@ -5195,6 +5195,8 @@ components:
         stream: { description: "The stream that was not found, or whose limit was exceeded.", type: string }
         subscription: { description: The subscription that was not found., type: string }
         attempt: { description: The webhook attempt that was not found., type: string }
+        inbox: { description: The inbox that was not found., type: string }
+        reason: { description: Why the sender of a webhook could not be verified., type: string }
         connector: { description: The connector that was not found., type: string }
         connector_type: { description: The connector type that was not found., type: string }
         node: { description: The node that the error refers to., type: string }

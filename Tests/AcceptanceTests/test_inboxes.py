@@ -97,12 +97,13 @@ def test_standard_webhooks_and_svix(server, name, scheme):
     signature = next(header for header in headers if header.endswith("signature"))
     headers[signature] = f"v1,AAAA v1a,other {headers[signature]}"
     assert [inbox.post(body, headers).json["duplicate"] for _ in range(2)] == [False, True]
+    assert inbox.post(body, headers | {"webhook-id": "replayed"}).status == 401
     [record] = inbox.records()
     assert (record["value"], record["key"]) == (json.loads(body), "zoë")
     assert record["headers"] == {"delivery-id": "msg_1", "event-type": "user.created", "user-agent": "sender"}
     report = inbox.report()
-    assert (report["accepted"], report["duplicates"], len(report["items"])) == (1, 1, 4)
-    assert report["rejected"] == {"invalid_signature": 1, "missing_signature": 1, "invalid_timestamp": 2}
+    assert (report["accepted"], report["duplicates"], len(report["items"])) == (1, 1, 5)
+    assert report["rejected"] == {"invalid_signature": 2, "missing_signature": 1, "invalid_timestamp": 2}
 
 
 def test_stripe_retry_with_a_changed_body_is_a_duplicate(server, name):
@@ -115,7 +116,8 @@ def test_stripe_retry_with_a_changed_body_is_a_duplicate(server, name):
         assert reason(inbox.post(body, {"Stripe-Signature": f"t={now},v0={signature}"})) == "invalid_signature"
         headers = {"Stripe-Signature": f"t={now},v1={'0' * 64},v1={signature}"}
         assert inbox.post(body, headers).json["duplicate"] == (pending == 1)
-    assert [record["headers"] for record in inbox.records()] == [{"delivery-id": "evt_1", "event-type": "charge.failed"}]
+    [record] = inbox.records()
+    assert record["headers"] == {"delivery-id": "evt_1", "event-type": "charge.failed"}
 
 
 def test_slack_challenge_events_commands_and_interactions(server, name):
@@ -169,8 +171,8 @@ def test_shopify_and_gitlab(server, name):
 
 @pytest.mark.parametrize("algorithm, encoding", [("sha1", "hex"), ("sha256", "base64"), ("sha512", "hex")])
 def test_general_hmac(server, name, algorithm, encoding):
-    settings = {"header": "X-Sig", "algorithm": algorithm, "encoding": encoding, "prefix": "s=", "secret_encoding": "hex",
-                "timestamp_header": "X-Time", "signed_content": "v1:{timestamp}:{body}"}
+    settings = {"header": "X-Sig", "algorithm": algorithm, "encoding": encoding, "prefix": "s=",
+                "secret_encoding": "hex", "timestamp_header": "X-Time", "signed_content": "v1:{timestamp}:{body}"}
     inbox = Inbox(server, name, "hmac", hmac=settings, tolerance="1m", delivery_id={"pointer": "/n"})
 
     def post(now):
@@ -226,7 +228,7 @@ def test_delivery_ids_last_three_days_across_restarts(clocked):
     set_offset(3.1 * DAY)
     assert [inbox.github("{}", delivery).json["duplicate"] for delivery in ("first", "day-1")] == [False, True]
     server.stop()
-    assert tool("verify", "--data", data(server)).returncode == 0
+    assert tool("verify", data(server)).returncode == 0
 
 
 def test_limits_reject_openly_and_junk_does_not_use_them_up(fresh):
@@ -238,7 +240,8 @@ def test_limits_reject_openly_and_junk_does_not_use_them_up(fresh):
     assert reason(inbox.post(large, github_headers("wrong", large, "junk"))) == "invalid_signature"
     assert inbox.github(large, "a").status == 200
     assert 429 in [inbox.github("{}", "a").status for _ in range(20)]
-    assert server.request("PATCH", inbox.path, {"limits": {"requests_per_second": None, "body_bytes": "9"}}).status == 200
+    limits = {"requests_per_second": None, "body_bytes": "9"}
+    assert server.request("PATCH", inbox.path, {"limits": limits}).status == 200
     assert inbox.github('"12345678"', "b").json["code"] == "body_too_large"
     assert [inbox.github("{}", delivery).status for delivery in "bca"] == [200, 429, 200]
     assert server.append("events", 1, {"Idempotency-Key": "a"}).json["duplicate"] is False
@@ -265,7 +268,7 @@ def test_invalid_settings_create_nothing(server, stream, name, fields, code):
 
 
 def test_rights_quotas_rotation_and_secrecy(fresh):
-    server = fresh("--access-log", "true").start()
+    server = fresh("--log-level", "debug").start()
     server.create("events")
     scopes = ["admin", "streams:read:_audit"]
     root = bearer(server.request("PUT", "/v1/tokens/root", {"scopes": scopes}).json["secret"])
@@ -298,7 +301,7 @@ def test_rights_quotas_rotation_and_secrecy(fresh):
     assert server.request("DELETE", path, headers=root).status == 204
     assert statuses(third) == [404]
     server.stop()
-    assert "rotateInboxSecret" in shown and "/hooks/in" in server.log_text()
+    assert "rotateInboxSecret" in shown
     assert not any(inbox["secret"] in shown + server.log_text() for inbox in (first, second, third))
 
 

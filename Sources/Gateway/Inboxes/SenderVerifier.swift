@@ -136,6 +136,10 @@ final class SenderVerifier: Sendable {
       let timeHeader = isSvix ? "svix-timestamp" : "webhook-timestamp"
       let signatures = try required(isSvix ? "svix-signature" : "webhook-signature", headers)
       let id = try required(isSvix ? "svix-id" : "webhook-id", headers)
+      // Deduplication prefers webhook-id, so a replay must not be able to add an unsigned one.
+      guard headers["webhook-id"] ?? id == id else {
+        throw InboxRejection(.invalidSignature, "The headers webhook-id and svix-id differ.")
+      }
       let time = try required(timeHeader, headers)
       try check(timestamp: time, in: timeHeader, now)
       return Proof(
