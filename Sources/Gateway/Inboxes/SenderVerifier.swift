@@ -1,5 +1,4 @@
 // Verifies that a request to an inbox comes from a sender who knows one of the inbox's secrets.
-import COpenSSL
 import Engine
 import NIOCore
 import Wire
@@ -227,13 +226,8 @@ final class SenderVerifier: Sendable {
         body.withUnsafeReadableBytes { key.sha256.code(UnsafeRawBufferPointer(head), $0) }
       }
     }
-    let message = Array(preamble.utf8) + body.readableBytesView
-    return [UInt8](unsafeUninitializedCapacity: Int(EVP_MAX_MD_SIZE)) { target, count in
-      let result = EVP_Q_mac(
-        nil, "HMAC", nil, algorithm.rawValue, nil, key.bytes, key.bytes.count, message,
-        message.count, target.baseAddress, target.count, &count)
-      precondition(result != nil, "HMAC failed")
-    }
+    return HMACKey.code(
+      of: Array(preamble.utf8) + body.readableBytesView, key: key.bytes, digest: algorithm.rawValue)
   }
 
   private static func hexBytes(_ digits: some Collection<UInt8>) -> [UInt8]? {

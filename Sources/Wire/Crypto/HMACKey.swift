@@ -23,6 +23,17 @@ public final class HMACKey: @unchecked Sendable {
     left.count == right.count && CRYPTO_memcmp(left, right, left.count) == 0
   }
 
+  /// Returns an authentication code that uses another hash function, without preparing the key.
+  /// - Parameter digest: A name that OpenSSL knows, such as `sha512`.
+  package static func code(of message: [UInt8], key: [UInt8], digest: String) -> [UInt8] {
+    [UInt8](unsafeUninitializedCapacity: Int(EVP_MAX_MD_SIZE)) { target, count in
+      let result = EVP_Q_mac(
+        nil, "HMAC", nil, digest, nil, key, key.count, message, message.count, target.baseAddress,
+        target.count, &count)
+      precondition(result != nil, "HMAC failed")
+    }
+  }
+
   /// Returns the authentication code of `head` followed by `rest`.
   public func code(_ head: UnsafeRawBufferPointer, _ rest: UnsafeRawBufferPointer) -> [UInt8] {
     guard let context = EVP_MAC_CTX_dup(keyed) else { preconditionFailure("no memory for HMAC") }
