@@ -214,6 +214,9 @@ static const millrace_console_file files[] = {
   {"subscriptions/actions.js", (const unsigned char[]){
 #embed "../Console/subscriptions/actions.js" suffix(,)
   0}},
+  {"subscriptions/credentials.js", (const unsigned char[]){
+#embed "../Console/subscriptions/credentials.js" suffix(,)
+  0}},
   {"subscriptions/detail.js", (const unsigned char[]){
 #embed "../Console/subscriptions/detail.js" suffix(,)
   0}},

@@ -321,6 +321,7 @@ extension Configuration {
   var outbound: OutboundSettings {
     var outbound = OutboundSettings(userAgent: "millrace/\(Version.number)")
     outbound.policy = egressPolicy
+    outbound.proxy = webhookProxy
     outbound.requestsMax = DescriptorBudget(self).webhookRequests
     // One slow endpoint must not occupy all of them.
     outbound.requestsPerOriginMax = min(outbound.requestsPerOriginMax, outbound.requestsMax / 2)

@@ -122,6 +122,7 @@ struct SubscriptionFields: ParsableArguments {
     help: ArgumentHelp(
       "Webhooks: an additional request header. Can be repeated.", valueName: "NAME=VALUE"))
   var header: [NameValue] = []
+  @OptionGroup var credentials: WebhookCredentialFlags
   @OptionGroup var filter: FilterFlags
   @OptionGroup var extra: SettingOptions
 
@@ -143,6 +144,7 @@ struct SubscriptionFields: ParsableArguments {
     if let format { delivery["format"] = .string(format) }
     if let concurrency { delivery["concurrency"] = .integer(Int64(concurrency)) }
     if !header.isEmpty { delivery["headers"] = NameValue.object(header, isChange: isChange) }
+    try credentials.add(to: &delivery)
     if !delivery.isEmpty { fields["delivery"] = .object(delivery) }
     return try extra.merged(fields)
   }

@@ -18,6 +18,7 @@ import {
 } from "../ui/inputs.js";
 import { pairsField } from "../ui/pairs.js";
 import { filterFields, filterFrom } from "../ui/sql.js";
+import { completeCredentials, credentialFields, credentialsFrom, credentialValues } from "./credentials.js";
 import { pathOf } from "./model.js";
 import { showSigningSecret } from "./webhook.js";
 
@@ -46,6 +47,7 @@ const DEFAULTS = {
   disable_after: "120h",
   max_records: "100",
   linger: "100ms",
+  ...credentialValues({}),
 };
 
 /**
@@ -56,7 +58,13 @@ const DEFAULTS = {
 function valuesFor(subscription) {
   const { delivery } = subscription;
   /** @type {Record<string, any>} */
-  const stored = { ...subscription, ...delivery, ...delivery.batch, dead_letter: subscription.dead_letter?.stream };
+  const stored = {
+    ...subscription,
+    ...delivery,
+    ...delivery.batch,
+    ...credentialValues(delivery),
+    dead_letter: subscription.dead_letter?.stream,
+  };
   return Object.fromEntries(
     Object.entries(DEFAULTS).map(([key, preset]) => [
       key,
@@ -100,6 +108,7 @@ function settingsFrom(values, readHeaders) {
       retry: delays("retry"),
       disable_after: values.disable_after.trim() || null,
       headers: readHeaders(),
+      ...credentialsFrom(values),
       batch: values.format === "batch" ? { max_records: integer("max_records"), linger: text("linger") } : undefined,
     },
   };
@@ -185,6 +194,7 @@ function settingsFields(values, headers) {
             delivery("disable_after", "Disable after failing for", { placeholder: "Never" }),
           ),
           headers,
+          credentialFields(values),
         ),
         setting("max_in_flight", "Maximum records in flight"),
       ),
@@ -281,6 +291,7 @@ export function editSubscription(subscription, etag, refresh) {
           )
         : { ...settings, ...mergePatch(filterFrom(initial), filterFrom(values)) };
       if (patch.delivery?.batch === null) delete patch.delivery.batch;
+      completeCredentials(patch.delivery, values);
       return { method: "PATCH", path: pathOf(subscription), headers: { "If-Match": etag }, body: patch };
     },
     done(changed) {

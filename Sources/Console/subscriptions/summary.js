@@ -4,6 +4,7 @@ import { ago, count, plural } from "../core/format.js";
 import { badge, button, facts, section } from "../ui/basics.js";
 import { filterFacts } from "../ui/sql.js";
 import { table } from "../ui/table.js";
+import { describeCredentials } from "./credentials.js";
 import { canManage, streamLink } from "./model.js";
 import { rotateSecret, sendTest } from "./webhook.js";
 
@@ -49,6 +50,7 @@ function endpoint(subscription, refresh) {
               ? "The record's value"
               : "One CloudEvent",
         ],
+        describeCredentials(delivery) ? ["Credentials", describeCredentials(delivery)] : null,
         headers.length > 0 && ["Custom headers", h("pre", null, headers.map(pair => pair.join(": ")).join("\n"))],
       ]),
     ),

@@ -6,6 +6,8 @@ import Wire
 package enum Feature: String, CaseIterable, Sendable {
   /// `where` and `select` on subscriptions and sinks.
   case filters
+  /// `auth`, `tls` and `secret_url` on webhooks.
+  case webhookAuth = "webhook-auth"
 
   /// The names of the features that this release supports.
   package static let names = Set(allCases.map(\.rawValue))

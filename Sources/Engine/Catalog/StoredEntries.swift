@@ -119,7 +119,11 @@ struct StoredSubscription: DirectoryDocument {
   /// The journal's ID, which is unique because shard IDs are never reused.
   var incarnation: UInt64 { journal.rawValue }
 
-  var features: Set<Feature> { spec.filter == nil ? [] : [.filters] }
+  var features: Set<Feature> {
+    var features: Set<Feature> = spec.filter == nil ? [] : [.filters]
+    if spec.webhook?.credentials.isEmpty == false { features.insert(.webhookAuth) }
+    return features
+  }
 
   func subscription(
     revision: Revision, journal: Shard, local: SubscriptionLocalState?
@@ -163,7 +167,7 @@ struct StoredSubscription: DirectoryDocument {
   }
 
   private static func encoded(_ webhook: WebhookSpec) -> JSONValue {
-    [
+    var document: JSONObject = [
       "url": .string(webhook.url),
       "format": .string(webhook.format.rawValue),
       "secrets": .array(
@@ -184,6 +188,8 @@ struct StoredSubscription: DirectoryDocument {
       "headers": .object(
         JSONObject(webhook.headers.sorted { $0.key < $1.key }.map { ($0.key, .string($0.value)) })),
     ]
+    webhook.credentials.write(into: &document, placeholder: nil)
+    return .object(document)
   }
 }
 
@@ -256,6 +262,7 @@ extension StoredSubscription {
       $0.asInteger.map { .milliseconds($0) }
     }
     webhook.headers = try reader.texts("headers")
+    webhook.credentials = try WebhookCredentials(stored: reader)
     return webhook
   }
 }

@@ -38,6 +38,7 @@ public struct WebhookFields: Sendable, Equatable {
   public var disableAfter: Field<Duration?> = .absent
   /// All headers for PUT, and only the headers to change for PATCH.
   public var headers: Field<[String: HeaderChange]> = .absent
+  package var credentials = CredentialFields()
   public init() {}
 }
 
@@ -163,7 +164,8 @@ extension SubscriptionSpec.Delivery {
 
 extension WebhookFields {
   func patch(_ spec: inout WebhookSpec, now: Timestamp) throws(CatalogError) {
-    url.patch(&spec.url)
+    let previous = spec
+    try patchURL(&spec)
     format.patch(&spec.format)
     if case .set(let key?) = secret, key != spec.secrets[0].key {
       spec.secrets = [WebhookSecret(key: key, createdAt: now)]
@@ -193,11 +195,26 @@ extension WebhookFields {
           reason: "a webhook can have at most \(SubscriptionLimits.headersMax) custom headers.")
       }
     }
+    try credentials.patch(&spec, previous: previous)
+  }
+
+  /// A secret URL is kept if the request repeats its redacted form, and is revealed only to a client that knows it.
+  private func patchURL(_ spec: inout WebhookSpec) throws(CatalogError) {
+    if case .set(let wanted) = url, wanted != WebhookSpec.redacted(url: wanted) {
+      spec.url = wanted
+    } else if url != .absent, !spec.credentials.isURLSecret || url != .set(spec.shownURL) {
+      throw .invalid(
+        field: "delivery.url", reason: "the URL is redacted. Provide the complete URL.")
+    } else if spec.credentials.isURLSecret, credentials.isURLSecret == .set(false) {
+      throw .invalid(
+        field: "delivery.secret_url",
+        reason: "to stop hiding the URL, provide the complete URL in the same request.")
+    }
   }
 
   func differences(from spec: WebhookSpec) -> [String] {
     var different = FieldDifferences()
-    different.compare(url, with: spec.url, "url")
+    if url != .set(spec.shownURL) { different.compare(url, with: spec.url, "url") }
     different.compare(format, with: spec.format, "format")
     if case .set(let key?) = secret, key != spec.secrets[0].key {
       different.names.append("secret")
@@ -212,7 +229,7 @@ extension WebhookFields {
     if case .set(let wanted) = headers, isDifferent(wanted, from: spec.headers) {
       different.names.append("headers")
     }
-    return different.names
+    return different.names + credentials.differences(from: spec.credentials)
   }
 
   private func isDifferent(
@@ -236,7 +253,7 @@ extension WebhookFields {
       name(batchRecordsMax, "batch.max_records"), name(batchLinger, "batch.linger"),
       name(retry, "retry"), name(disableAfter, "disable_after"), name(headers, "headers"),
     ]
-    return names.compactMap { $0 }.first
+    return names.compactMap { $0 }.first ?? credentials.firstPresent
   }
 }
 

@@ -31,6 +31,7 @@ public struct WebhookSpec: Sendable, Equatable {
   public var disableAfter: Duration? = .seconds(120 * 3600)
   /// Additional request headers, keyed by lowercase name.
   public var headers: [String: String] = [:]
+  package var credentials = WebhookCredentials()
 
   public init(url: String, secrets: [WebhookSecret]) {
     self.url = url

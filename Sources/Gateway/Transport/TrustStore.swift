@@ -4,6 +4,7 @@ import COpenSSL
 /// Owns an immutable, reference-counted `X509_STORE`, which is loaded once and shared by all connections.
 public final class TrustStore: @unchecked Sendable {
   private let store: OpaquePointer
+  private let added: PEM.Certificates?
 
   /// The system's CA certificates (/etc/ssl/certs on Debian) are looked up on demand, so new ones need no restart.
   /// Those in `file` (PEM) are read now.
@@ -11,6 +12,7 @@ public final class TrustStore: @unchecked Sendable {
   public init(adding file: String? = nil) throws(TLSError) {
     guard let store = X509_STORE_new() else { preconditionFailure("no memory for certificates") }
     self.store = store
+    added = file.map { PEM.Certificates(file: $0) }
     ERR_clear_error()
     // This fails only without memory. An empty directory means that no CA is trusted.
     precondition(X509_STORE_set_default_paths(store) == 1, "OpenSSL has no default paths")
@@ -28,5 +30,15 @@ public final class TrustStore: @unchecked Sendable {
   /// Makes one of libcurl's `SSL_CTX` objects verify certificates against this store.
   func install(in context: UnsafeMutableRawPointer) {
     SSL_CTX_set1_cert_store(OpaquePointer(context), store)
+  }
+
+  /// Adds the same CAs to the context's own store. A context with private CAs needs this instead of `install`, because
+  /// libcurl would add those CAs to the shared store.
+  func copy(into context: UnsafeMutableRawPointer) {
+    let context = OpaquePointer(context)
+    SSL_CTX_set_default_verify_dir(context)
+    for certificate in added?.all ?? [] {
+      X509_STORE_add_cert(SSL_CTX_get_cert_store(context), certificate)
+    }
   }
 }

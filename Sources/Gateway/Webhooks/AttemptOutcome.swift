@@ -77,7 +77,8 @@ struct AttemptResult: Sendable {
     case .failure(let failure):
       httpStatus = nil
       result = WebhookRetryController.Result(
-        outcome: failure.isAboutEndpoint ? .failed : .void, latency: failure.latency)
+        outcome: failure.isAboutEndpoint ? .failed : .void, latency: failure.latency,
+        retryAfter: failure.outagePause, isOutage: failure.outagePause != nil)
       error = failure.text
       answer = nil
       isCut = false

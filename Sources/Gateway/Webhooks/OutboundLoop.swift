@@ -126,7 +126,14 @@ final class OutboundLoop {
     while let message = curl_multi_info_read(multi, &left) {
       guard message.pointee.msg == CURLMSG_DONE else { continue }
       let transfer = OutboundTransfer.of(message.pointee.easy_handle)
-      finish(transfer, transfer.outcome(millrace_curl_message_result(message)))
+      let result = millrace_curl_message_result(message)
+      guard let address = transfer.nextTunnel(after: result) else {
+        finish(transfer, transfer.outcome(result))
+        continue
+      }
+      curl_multi_remove_handle(multi, transfer.easy)
+      transfer.prepareTunnel(to: address)
+      add(transfer)
     }
   }
 
@@ -164,6 +171,10 @@ final class OutboundLoop {
     transfer.prepare(call)
     running[ObjectIdentifier(call)] = transfer
     figures.requests += 1
+    add(transfer)
+  }
+
+  private func add(_ transfer: OutboundTransfer) {
     let result = curl_multi_add_handle(multi, transfer.easy)
     if result != CURLM_OK {
       finish(transfer, .failure(OutboundFailure(.internalTrouble)))

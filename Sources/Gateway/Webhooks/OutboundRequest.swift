@@ -1,5 +1,6 @@
 // The requests, responses, failures and settings of `OutboundClient`.
 import CCurl
+import Engine
 import NIOCore
 import Wire
 
@@ -11,6 +12,8 @@ public struct OutboundRequest: Sendable {
   public var body: ByteBuffer
   /// The time limit from DNS resolution to the last byte of the response. Time spent queued does not count.
   public var timeout: Duration
+  /// The client certificate and additional CAs. Only requests with equal values share a connection or TLS session.
+  var tls: WebhookTLS?
 
   public init(
     to target: OutboundTarget, headers: OutboundHeaders, body: ByteBuffer, timeout: Duration
@@ -75,6 +78,8 @@ public struct OutboundFailure: Error, Sendable, Equatable, CustomStringConvertib
   /// Set if a connection was established, in which case the server may have received the request.
   public var remoteAddress: String?
   public var latency: Duration
+  /// Set if a token endpoint or the proxy failed instead of the endpoint: how long to wait before trying again.
+  var outagePause: Duration?
 
   public var description: String { text }
 
@@ -130,6 +135,7 @@ public struct OutboundHeaders: Sendable {
 public struct OutboundSettings: Sendable {
   public var userAgent: String
   public var policy = EgressPolicy()
+  package var proxy: OutboundProxy?
   /// The limit on concurrent requests. Further requests are queued.
   public var requestsMax = 1024
   /// The limit on concurrent requests to one scheme, host and port.
@@ -178,6 +184,7 @@ extension OutboundFailure {
   ) {
     let reason: Reason
     let text: String
+    let tlsCause = target.isTLS ? TLSDiagnosis.cause(of: libcurlMessage) : nil
     switch result {
     case _ where refused != nil:
       reason = .refusedAddress(refused!.address, range: refused!.kind)
@@ -197,7 +204,12 @@ extension OutboundFailure {
       CURLE_SSL_CIPHER, CURLE_SSL_ISSUER_ERROR, CURLE_SSL_INVALIDCERTSTATUS,
       CURLE_USE_SSL_FAILED:
       reason = .tls
-      text = libcurlMessage.isEmpty ? "TLS: \(Self.message(result))" : "TLS: \(libcurlMessage)"
+      let detail = libcurlMessage.isEmpty ? Self.message(result) : libcurlMessage
+      text = "TLS: " + (tlsCause.map { "\($0) (\(detail))" } ?? detail)
+    // In TLS 1.3, a server rejects a client certificate only after the client has finished its handshake.
+    case _ where libcurlMessage.contains(" alert "):
+      reason = .tls
+      text = "TLS: " + (tlsCause.map { "\($0) (\(libcurlMessage))" } ?? libcurlMessage)
     case CURLE_GOT_NOTHING:
       reason = .closed
       text = "the connection was closed without a response"

@@ -13,6 +13,10 @@ final class OutboundTransfer {
   private var url = ""
   private var method = "POST"
   private var timeoutMilliseconds = 0
+  private var tls: WebhookTLS?
+  /// Set for each request if there is a proxy.
+  private var route: ProxyRoute?
+  private var tunnel: UnsafeMutablePointer<curl_slist>?
   /// libcurl's header list, whose nodes point into the request's own buffer.
   private var nodes: UnsafeMutablePointer<curl_slist>
   private var nodesMax: Int
@@ -53,6 +57,7 @@ final class OutboundTransfer {
     precondition(call == nil, "a transfer is released before its handle is")
     curl_easy_cleanup(easy)
     curl_slist_free_all(pinned)
+    curl_slist_free_all(tunnel)
     nodes.deallocate()
     errorText.deallocate()
   }
@@ -81,6 +86,16 @@ final class OutboundTransfer {
     precondition(result == CURLE_OK, "libcurl rejected option \(option.rawValue)")
   }
 
+  private func set(_ option: CURLoption, blob text: String?) {
+    guard var text else { return set(option, pointer: nil) }
+    text.withUTF8 { bytes in
+      let blob = curl_blob(
+        data: UnsafeMutableRawPointer(mutating: bytes.baseAddress), len: bytes.count,
+        flags: UInt32(CURL_BLOB_COPY))
+      withUnsafePointer(to: blob) { set(option, pointer: $0) }
+    }
+  }
+
   /// Sets the options that apply to every request.
   private func configure() {
     let me = UnsafeRawPointer(Unmanaged.passUnretained(self).toOpaque())
@@ -94,6 +109,12 @@ final class OutboundTransfer {
     set(CURLOPT_FOLLOWLOCATION, 0)
     set(CURLOPT_DISALLOW_USERNAME_IN_URL, 1)
     set(CURLOPT_PROXY, "")  // Ignore proxy environment variables.
+    set(CURLOPT_NOPROXY, "")
+    if let proxy = loop.settings.proxy {
+      set(CURLOPT_HTTPPROXYTUNNEL, 1)
+      set(CURLOPT_SUPPRESS_CONNECT_HEADERS, 1)
+      set(CURLOPT_PROXYUSERPWD, proxy.credentials)
+    }
     set(CURLOPT_NETRC, Int(CURL_NETRC_IGNORED.rawValue))
     set(CURLOPT_USERAGENT, loop.settings.userAgent)
     set(CURLOPT_TCP_NODELAY, 1)
@@ -130,12 +151,17 @@ final class OutboundTransfer {
       set(CURLOPT_SSLCERT, certificate.chainFile)
       set(CURLOPT_SSLKEY, certificate.keyFile)
     }
-    let context: curl_ssl_ctx_callback = { _, context, trust in
-      Unmanaged<TrustStore>.fromOpaque(trust!).takeUnretainedValue().install(in: context!)
+    let context: curl_ssl_ctx_callback = { _, context, owner in
+      let transfer = Unmanaged<OutboundTransfer>.fromOpaque(owner!).takeUnretainedValue()
+      if transfer.tls?.ca == nil {
+        transfer.loop.trust.install(in: context!)
+      } else {
+        transfer.loop.trust.copy(into: context!)
+      }
       return CURLE_OK
     }
     millrace_curl_set_ssl_context(easy, context)
-    set(CURLOPT_SSL_CTX_DATA, pointer: Unmanaged.passUnretained(loop.trust).toOpaque())
+    set(CURLOPT_SSL_CTX_DATA, pointer: Unmanaged.passUnretained(self).toOpaque())
   }
 
   private func configureSockets(_ me: UnsafeRawPointer) {
@@ -170,13 +196,15 @@ final class OutboundTransfer {
       method = request.method
       set(CURLOPT_CUSTOMREQUEST, method)
     }
-    let milliseconds = max(1, Int(request.timeout / .milliseconds(1)))
-    if milliseconds != timeoutMilliseconds {
-      timeoutMilliseconds = milliseconds
-      set(CURLOPT_TIMEOUT_MS, milliseconds)
-      let connect = Int(loop.settings.connectTimeout / .milliseconds(1))
-      set(CURLOPT_CONNECTTIMEOUT_MS, min(milliseconds, connect))
+    prepareTimeout(request.timeout)
+    if request.tls != tls {
+      tls = request.tls
+      // libcurl compares these options before it reuses a connection or resumes a TLS session.
+      set(CURLOPT_SSLCERT_BLOB, blob: tls?.certificate)
+      set(CURLOPT_SSLKEY_BLOB, blob: tls?.key)
+      set(CURLOPT_CAINFO_BLOB, blob: tls?.ca)
     }
+    if loop.settings.proxy != nil { prepareLookup() }
     prepareHeaders(request.headers)
     set(CURLOPT_POSTFIELDS, pointer: hold(request.body) ?? UnsafeRawPointer(Self.noExpect.text))
     millrace_curl_set_size(
@@ -184,6 +212,15 @@ final class OutboundTransfer {
     // Otherwise libcurl would send an empty body. Setting POSTFIELDS for the next request reverts this.
     if method == "GET" { set(CURLOPT_HTTPGET, 1) }
     errorText.pointee = 0
+  }
+
+  private func prepareTimeout(_ timeout: Duration) {
+    let milliseconds = max(1, Int(timeout / .milliseconds(1)))
+    guard milliseconds != timeoutMilliseconds else { return }
+    timeoutMilliseconds = milliseconds
+    set(CURLOPT_TIMEOUT_MS, milliseconds)
+    let connect = Int(loop.settings.connectTimeout / .milliseconds(1))
+    set(CURLOPT_CONNECTTIMEOUT_MS, min(milliseconds, connect))
   }
 
   private func prepareHeaders(_ headers: OutboundHeaders) {
@@ -236,6 +273,64 @@ final class OutboundTransfer {
     return call
   }
 
+  // MARK: - Proxy
+
+  /// Configures the first pass of a `ProxyRoute`.
+  private func prepareLookup() {
+    route = ProxyRoute()
+    set(CURLOPT_PROXY, "")
+    set(CURLOPT_FRESH_CONNECT, 1)
+    millrace_curl_set_list(easy, CURLOPT_CONNECT_TO, nil)
+  }
+
+  /// Returns the address to request a tunnel to, or nil if `result` ends the request.
+  func nextTunnel(after result: CURLcode) -> IPAddress? {
+    guard let route else { return nil }
+    let isUnconnected =
+      route.address == nil
+      ? result == CURLE_COULDNT_CONNECT
+      : result != CURLE_OK && long(CURLINFO_HTTP_CONNECTCODE) >= 500
+    let time = passTime
+    return isUnconnected ? self.route?.advance(after: time) : nil
+  }
+
+  /// Configures the next pass. The handle must already be removed from the multi handle.
+  func prepareTunnel(to address: IPAddress) {
+    guard let call, let route else { preconditionFailure("the request is not proxied") }
+    set(CURLOPT_PROXY, loop.settings.proxy?.origin)
+    set(CURLOPT_FRESH_CONNECT, 0)
+    curl_slist_free_all(tunnel)
+    // The URL's host still determines the Host header, SNI and the name that the certificate must have.
+    tunnel = curl_slist_append(nil, address.isIPv6 ? "::[\(address)]:" : "::\(address):")
+    millrace_curl_set_list(easy, CURLOPT_CONNECT_TO, tunnel)
+    prepareTimeout(call.request.timeout - route.elapsed)
+    (refused, headBytes, hasCompleteHead) = (nil, 0, false)
+    errorText.pointee = 0
+  }
+
+  /// Returns the failure if the request ended before the proxy had opened a tunnel.
+  private func proxyFailure(_ result: CURLcode, latency: Duration) -> OutboundFailure? {
+    guard result != CURLE_OK, let address = route?.address, let proxy = loop.settings.proxy else {
+      return nil
+    }
+    let status = long(CURLINFO_HTTP_CONNECTCODE)
+    var failure = OutboundFailure(reason: .connect, text: "", latency: latency)
+    if status == 407 {
+      failure.text = "the proxy returned 407; check the user name and password in --webhook-proxy"
+      failure.outagePause = OutboundProxy.outagePause
+    } else if status >= 300 {
+      failure.text = "the proxy returned \(status) when asked to connect to \(address)"
+    } else if result == CURLE_COULDNT_RESOLVE_PROXY || result == CURLE_COULDNT_CONNECT
+      || (status == 0 && hasAttemptedConnection)
+    {
+      failure.text = "the proxy \(proxy.origin) is unreachable or did not respond"
+      failure.outagePause = OutboundProxy.outagePause
+    } else {
+      return nil
+    }
+    return failure
+  }
+
   // MARK: - libcurl callbacks
 
   private func open(_ address: UnsafeMutablePointer<curl_sockaddr>) -> curl_socket_t {
@@ -243,9 +338,14 @@ final class OutboundTransfer {
     // This is the exact address that connect() will use, so it cannot change after the check.
     let found = withUnsafePointer(to: &address.pointee.addr) { IPAddress($0, bytes: bytes) }
     guard let found else { return CURL_SOCKET_BAD }
-    if let kind = loop.settings.policy.refusal(of: found) {
-      refused = (found, kind)
-      return CURL_SOCKET_BAD
+    // The socket for a tunnel goes to the proxy, and the tunnel's address was checked in the first pass.
+    if route?.address == nil {
+      if let kind = loop.settings.policy.refusal(of: found) {
+        refused = (found, kind)
+        return CURL_SOCKET_BAD
+      }
+      route?.add(found)
+      if route != nil { return CURL_SOCKET_BAD }
     }
     hasAttemptedConnection = true
     let socket = loop.sockets.open(
@@ -274,15 +374,14 @@ final class OutboundTransfer {
 
   /// Converts libcurl's result. Must be called before `release`.
   func outcome(_ result: CURLcode) -> Result<OutboundAnswer, OutboundFailure> {
-    var microseconds: curl_off_t = 0
-    millrace_curl_get_size(easy, CURLINFO_TOTAL_TIME_T, &microseconds)
-    let latency = Duration.microseconds(Int64(microseconds))
+    let latency = passTime + (route?.elapsed ?? .zero)
     var result = result
     if result == CURLE_OK, !hasCompleteHead { result = CURLE_GOT_NOTHING }
     if result == CURLE_HTTP2_STREAM, isWhole { result = CURLE_OK }
     if lacksSockets, result == CURLE_COULDNT_CONNECT {
       return .failure(OutboundFailure(.internalTrouble))
     }
+    if let failure = proxyFailure(result, latency: latency) { return .failure(failure) }
     guard result == CURLE_OK || (result == CURLE_WRITE_ERROR && isCut) else {
       return .failure(
         OutboundFailure(
@@ -306,6 +405,12 @@ final class OutboundTransfer {
     var announced: curl_off_t = -1
     millrace_curl_get_size(easy, CURLINFO_CONTENT_LENGTH_DOWNLOAD_T, &announced)
     return hasCompleteHead && announced == body.readableBytes
+  }
+
+  private var passTime: Duration {
+    var microseconds: curl_off_t = 0
+    millrace_curl_get_size(easy, CURLINFO_TOTAL_TIME_T, &microseconds)
+    return .microseconds(Int64(microseconds))
   }
 
   private func long(_ info: CURLINFO) -> Int {

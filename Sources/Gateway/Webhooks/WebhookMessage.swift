@@ -77,7 +77,8 @@ struct WebhookMessageWriter: Sendable {
   }
 
   /// Builds a test message: an event of type `millrace.test` without a record.
-  func test(at now: Timestamp, id: UInt64) -> WebhookMessage {
+  /// - Parameter data: The event's data as JSON, or nil for the unshaped default.
+  func test(at now: Timestamp, id: UInt64, data: String? = nil) -> WebhookMessage {
     let name = "test-" + String(id, radix: 36)
     var message = WebhookMessage(
       id: DeliveryText.idPrefix + name, identity: id, headers: OutboundHeaders(),
@@ -88,7 +89,7 @@ struct WebhookMessageWriter: Sendable {
     message.headers.add("millrace-subscription", subscription)
     message.headers.add("millrace-stream", stream)
     message.headers.add("millrace-test", "true")
-    let data = "{\"test\":true,\"subscription\":\"\(subscription)\"}"
+    let data = data ?? TestEvent.unshapedData(subscription: subscription)
     let attributes = [
       ("specversion", "1.0"), ("id", name), ("source", source.source), ("type", Self.testType),
       ("time", RFC3339.text(now)),
@@ -109,9 +110,9 @@ struct WebhookMessageWriter: Sendable {
   }
 
   /// Builds the test message that `attempt` sent again.
-  func test(of attempt: WebhookAttempt) -> WebhookMessage {
+  func test(of attempt: WebhookAttempt, data: String? = nil) -> WebhookMessage {
     let digits = attempt.webhookID.dropFirst((DeliveryText.idPrefix + "test-").count)
-    return test(at: attempt.startedAt, id: UInt64(digits, radix: 36) ?? 0)
+    return test(at: attempt.startedAt, id: UInt64(digits, radix: 36) ?? 0, data: data)
   }
 
   private static let testType = "millrace.test"

@@ -44,6 +44,11 @@ final class WebhookMetrics: Sendable {
 /// The metrics of all webhooks together.
 final class WebhookTotals: Sendable {
   private let latency = Mutex(LatencyHistogram())
+  private let tokenRequests = Mutex((succeeded: 0, failed: 0))
+
+  func countTokenRequest(succeeded: Bool) {
+    tokenRequests.withLock { if succeeded { $0.succeeded += 1 } else { $0.failed += 1 } }
+  }
 
   /// Records the time from a record's append to its 2xx response.
   func delivered(after duration: Duration) {
@@ -96,6 +101,14 @@ final class WebhookTotals: Sendable {
         "millrace_webhook_delivery_seconds",
         "Time from appending a record to receiving a 2xx response for it.",
         latency.withLock { $0 }))
+    let tokens = tokenRequests.withLock { $0 }
+    for (status, count) in [("succeeded", tokens.succeeded), ("failed", tokens.failed)] {
+      samples.append(
+        MetricSample(
+          "millrace_webhook_token_requests_total", .counter,
+          "Requests of webhooks to OAuth 2 token endpoints.", labels: [("status", status)],
+          value: Double(count)))
+    }
     return samples
   }
 

@@ -47,6 +47,8 @@ struct WebhookRetryController: Sendable {
     var retryAfter: Duration?
     /// Whether the failure may be specific to this record.
     var isOwnError = false
+    /// Whether a token endpoint or the proxy failed, so that the records never reached the endpoint.
+    var isOutage = false
   }
 
   struct Decision: Sendable, Equatable {
@@ -200,6 +202,11 @@ struct WebhookRetryController: Sendable {
     let opened = circuit.failed(payload.identity, now: now, random: &random)
     if opened { concurrency.restart() }
     if circuit.consecutiveFailures > 1 { hold(until: now + Self.pauseAfterFailure) }
+    if result.isOutage {
+      return Decision(
+        verdict: .retry(after: result.retryAfter ?? .zero, countsAsFailure: false),
+        disable: disabling(now), circuitChanged: opened)
+    }
     return Decision(
       verdict: isBatchSuspect(payload, now: now)
         ? .split : retryOutcome(payload, result, random: &random),

@@ -20,6 +20,7 @@ final class WebhookRunner {
   private var random: Random
   private(set) var subscription: Subscription
   private var setup: WebhookSetup?
+  private var sender: WebhookSender
   private var core: WebhookRetryController
   private(set) var log = AttemptLog()
   /// The delivery requests in flight, excluding tests and resends.
@@ -52,6 +53,7 @@ final class WebhookRunner {
     self.metrics = metrics
     self.random = random
     executor = subscription.journal.executor
+    sender = WebhookSender(WebhookCredentials(), services, on: executor)
     core = WebhookRetryController(WebhookPolicy(retry: []))
   }
 
@@ -74,8 +76,13 @@ final class WebhookRunner {
       return disable("the webhook URL cannot be used: \(error)")
     }
     self.setup = setup
-    // Earlier failures do not count against a new URL or a re-enabled subscription.
-    if old?.webhook.url != webhook.url || !wasActive {
+    if sender.credentials != webhook.credentials {
+      sender = WebhookSender(webhook.credentials, services, on: executor)
+    }
+    // Earlier failures do not count against a new URL, new credentials or a re-enabled subscription.
+    if old?.webhook.url != webhook.url || old?.webhook.credentials != webhook.credentials
+      || !wasActive
+    {
       core.restart(WebhookPolicy(webhook))
     } else {
       core.change(WebhookPolicy(webhook))
@@ -242,9 +249,7 @@ final class WebhookRunner {
       lease: delivery.lease, attempt: attempt, message: message, startedAt: services.clock.now)
     inFlight += 1
     let runner = Confined(self, to: executor)
-    services.client.send(
-      setup.request(message, at: pending.startedAt), on: executor
-    ) { runner.value.finish(pending, $0) }
+    sender.send(setup.request(message, at: pending.startedAt)) { runner.value.finish(pending, $0) }
   }
 
   private func finish(
@@ -321,7 +326,7 @@ final class WebhookRunner {
     let startedAt = services.clock.now
     let runner = Confined(self, to: executor)
     let confinedReply = Confined(reply, to: executor)
-    services.client.send(setup.request(message, at: startedAt), on: executor) { result in
+    sender.send(setup.request(message, at: startedAt)) { result in
       let runner = runner.value
       let outcome = AttemptResult(result, now: runner.services.clock.now)
       runner.metrics.count(outcome.httpClass)
@@ -333,9 +338,11 @@ final class WebhookRunner {
   var messages: WebhookMessageWriter? { setup?.messages }
 
   /// Returns a message for `:test`, or nil if `messages` is nil.
-  func testMessage() -> WebhookMessage? {
-    messages?.test(at: services.clock.now, id: random.next())
+  func testMessage(data: String) -> WebhookMessage? {
+    messages?.test(at: services.clock.now, id: random.next(), data: data)
   }
+
+  var now: Timestamp { services.clock.now }
 
   var status: WebhookStatus {
     let now = services.clock.monotonic

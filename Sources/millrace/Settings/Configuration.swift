@@ -162,6 +162,19 @@ struct Configuration: Sendable, Equatable {
       "webhook-ca", "Additional CA certificates (PEM) to trust for webhooks.", \.webhookCA))
   var webhookCA: String? = nil
   @Declared(
+    .value(
+      "webhook-proxy", "URL", "HTTP proxy for webhooks: http://[USER:PASSWORD@]HOST:PORT.",
+      \.webhookProxy,
+      read: { text throws(Setting.Rejection) in
+        guard let proxy = OutboundProxy(text) else {
+          throw Setting.Rejection(
+            reason: "the value is not the URL of an HTTP proxy",
+            hint: "Use http://HOST:PORT or http://USER:PASSWORD@HOST:PORT.")
+        }
+        return proxy
+      }, show: { $0.webhookProxy.map { .string($0.redacted) } }))
+  var webhookProxy: OutboundProxy? = nil
+  @Declared(
     .path(
       "connectors", "Directory that contains one definition file for each allowed connector type.",
       \.connectors))

@@ -3,10 +3,11 @@ import Engine
 import Wire
 
 enum DeliveryParser {
-  static let known = [
-    "type", "url", "format", "secret", "timeout", "concurrency", "rate_limit", "batch", "retry",
-    "disable_after", "headers",
-  ]
+  static let known =
+    [
+      "type", "url", "format", "secret", "timeout", "concurrency", "rate_limit", "batch", "retry",
+      "disable_after", "headers",
+    ] + CredentialParser.known
 
   /// - Parameter policy: Rejects a URL that the server would never be allowed to call.
   static func fields(
@@ -75,6 +76,7 @@ enum DeliveryParser {
     if let headers = try object.object("headers", known: nil) {
       fields.headers = .set(try WebhookHeaders.read(headers, allowsRemoval: isPatch))
     }
+    fields.credentials = try CredentialParser.fields(of: object, policy)
     return fields
   }
 

@@ -45,8 +45,9 @@ enum SubscriptionDocument {
     let headers = webhook.headers.map {
       (key: $0.key, value: WebhookHeaders.isCredential($0.key) ? redacted : $0.value)
     }
-    return [
-      "type": "webhook", "url": .string(webhook.url), "format": .string(webhook.format.rawValue),
+    var document: JSONObject = [
+      "type": "webhook", "url": .string(webhook.shownURL),
+      "format": .string(webhook.format.rawValue),
       "secret": .string(secret?.text ?? redacted), "timeout": .duration(webhook.timeout),
       "concurrency": .int(webhook.concurrency),
       "rate_limit": webhook.rateLimit.map(JSONValue.int) ?? .null,
@@ -57,6 +58,8 @@ enum SubscriptionDocument {
       "disable_after": webhook.disableAfter.map(JSONValue.duration) ?? .null,
       "headers": .strings(headers),
     ]
+    webhook.credentials.write(into: &document, placeholder: redacted)
+    return .object(document)
   }
 
   // MARK: Requests

@@ -50,11 +50,35 @@ enum WebhookHandlers {
     // The runner would notice a deleted stream only when it next requests records.
     guard request.engine.source(of: subscription) != nil else { throw streamDeleted(subscription) }
     let confined = request.confined
+    let engine = request.engine
     request.loop.gateway.withRunner(of: subscription) { runner in
-      guard let runner, let message = runner.testMessage() else {
-        return fail(confined, streamDeleted(subscription))
+      guard let runner else { return fail(confined, streamDeleted(subscription)) }
+      postTest(.test, runner, engine, confined)
+    }
+  }
+
+  private static func postTest(
+    _ cause: WebhookAttempt.Cause, _ runner: WebhookRunner, _ engine: Engine,
+    _ confined: Confined<Request>
+  ) {
+    withTestData(runner, engine, at: runner.now, confined) { data in
+      guard let message = runner.testMessage(data: data) else {
+        return fail(confined, streamDeleted(runner.subscription))
       }
-      runner.postUnsettled(.test, message) { respond($0, confined) }
+      runner.postUnsettled(cause, message) { respond($0, confined) }
+    }
+  }
+
+  /// Calls `body` on the runner's executor with the data of a test event, or fails the request.
+  private static func withTestData(
+    _ runner: WebhookRunner, _ engine: Engine, at time: Timestamp, _ confined: Confined<Request>,
+    _ body: @escaping (String) -> Void
+  ) {
+    TestEvent.data(for: runner.subscription, engine, at: time) {
+      switch $0 {
+      case .success(let data): body(data)
+      case .failure(let problem): fail(confined, problem)
+      }
     }
   }
 
@@ -64,9 +88,11 @@ enum WebhookHandlers {
     let subscription = try webhook(request)
     try request.requireNoFields()
     let confined = request.confined
+    let engine = request.engine
     try withAttempt(of: subscription, request) { runner, _, pieces in
       // An attempt without records is a test event.
-      guard let message = pieces.isEmpty ? runner.testMessage() : runner.messages?.message(pieces)
+      if pieces.isEmpty { return postTest(.resend, runner, engine, confined) }
+      guard let message = runner.messages?.message(pieces)
       else { return fail(confined, streamDeleted(subscription)) }
       runner.postUnsettled(.resend, message) { respond($0, confined) }
     }
@@ -78,15 +104,27 @@ enum WebhookHandlers {
     _ = try request.query([])
     let subscription = try webhook(request)
     let confined = request.confined
+    let engine = request.engine
     try withAttempt(of: subscription, request) { runner, attempt, pieces in
-      guard let messages = runner.messages, let url = runner.subscription.spec.webhook?.url else {
+      guard let messages = runner.messages, let webhook = runner.subscription.spec.webhook else {
         return fail(confined, streamDeleted(subscription))
       }
+      func show(_ message: WebhookMessage) {
+        var message = message
+        if webhook.credentials.auth != nil {
+          message.headers.add("authorization", SubscriptionDocument.redacted)
+        }
+        let document = AttemptDocument.request(message, to: webhook.shownURL, at: attempt.startedAt)
+        confined.executor.run { confined.value.respond(document) }
+      }
+      guard !pieces.isEmpty else {
+        return withTestData(runner, engine, at: attempt.startedAt, confined) {
+          show(messages.test(of: attempt, data: $0))
+        }
+      }
       var pieces = pieces
-      if !pieces.isEmpty { pieces[0].picks[0].delivery = UInt32(clamping: attempt.delivery) }
-      let message = pieces.isEmpty ? messages.test(of: attempt) : messages.message(pieces)
-      let document = AttemptDocument.request(message, to: url, at: attempt.startedAt)
-      confined.executor.run { confined.value.respond(document) }
+      pieces[0].picks[0].delivery = UInt32(clamping: attempt.delivery)
+      show(messages.message(pieces))
     }
   }
 
