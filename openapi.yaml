@@ -3797,41 +3797,9 @@ components:
             - { $ref: "#/components/schemas/Duration" }
             - { type: "null" }
           default: 120h
-        secret_url: &del_secret_url
-          description: |
-            Treats the path and query of `url` as a secret. Responses then show `SCHEME://HOST/****`, which a request
-            can repeat to keep the URL. Setting this back to false requires the complete `url`.
-          type: boolean
-        auth: &del_auth
-          description: |
-            Sets the `Authorization` header. `basic` requires `username` and `password`. `oauth2` uses the client
-            credentials grant, and requires `token_url`, `client_id` and `client_secret`. Responses show secrets as
-            `****`. An update keeps fields that are omitted or `****`, and null removes a field or the object. A request
-            that changes `token_url` or the origin of `url` must provide the secret again.
-          type: [object, "null"]
-          additionalProperties: false
-          properties:
-            type: { enum: [basic, oauth2] }
-            username: { type: [string, "null"], maxLength: 4096 }
-            password: { type: [string, "null"], maxLength: 4096 }
-            token_url: { type: [string, "null"], minLength: 1, maxLength: 2048 }
-            client_id: { type: [string, "null"], minLength: 1, maxLength: 4096 }
-            client_secret: { type: [string, "null"], minLength: 1, maxLength: 4096 }
-            client_auth:
-              description: Sends the client's ID and secret with Basic authentication (the default) or as form fields.
-              enum: [basic, body, null]
-            scope: { type: [string, "null"], minLength: 1, maxLength: 4096 }
-            audience: { type: [string, "null"], minLength: 1, maxLength: 4096 }
-        tls: &del_tls
-          description: |
-            A client `certificate` with its unencrypted `key`, and additional `ca` certificates to trust, as PEM text.
-            They apply to the endpoint and the token endpoint. The key is hidden and updated like the secrets of `auth`.
-          type: [object, "null"]
-          additionalProperties: false
-          properties:
-            certificate: { type: [string, "null"], minLength: 1, maxLength: 32768 }
-            key: { type: [string, "null"], minLength: 1, maxLength: 32768 }
-            ca: { type: [string, "null"], minLength: 1, maxLength: 32768 }
+        secret_url: { $ref: "#/components/schemas/SecretURL" }
+        auth: { $ref: "#/components/schemas/WebhookAuth" }
+        tls: { $ref: "#/components/schemas/WebhookTLS" }
         headers:
           description: |
             Additional headers to send with each request. Names are case-insensitive and are returned in lower case. You
@@ -3855,9 +3823,9 @@ components:
         batch: *del_batch
         retry: *del_retry
         disable_after: *del_disable_after
-        secret_url: *del_secret_url
-        auth: *del_auth
-        tls: *del_tls
+        secret_url: { $ref: "#/components/schemas/SecretURL" }
+        auth: { $ref: "#/components/schemas/WebhookAuth" }
+        tls: { $ref: "#/components/schemas/WebhookTLS" }
         headers:
           type: object
           maxProperties: 64
@@ -3866,6 +3834,41 @@ components:
             anyOf:
               - { $ref: "#/components/schemas/HeaderValue" }
               - { type: "null" }
+    SecretURL:
+      description: |
+        Treats the path and query of `url` as a secret. Responses then show `SCHEME://HOST/****`, which a request
+        can repeat to keep the URL. Setting this back to false requires the complete `url`.
+      type: boolean
+    WebhookAuth:
+      description: |
+        Sets the `Authorization` header. `basic` requires `username` and `password`. `oauth2` uses the client
+        credentials grant, and requires `token_url`, `client_id` and `client_secret`. Responses show secrets as
+        `****`. An update keeps fields that are omitted or `****`, and null removes a field or the object. A request
+        that changes `token_url` or the origin of `url` must provide the secret again.
+      type: [object, "null"]
+      additionalProperties: false
+      properties:
+        type: { enum: [basic, oauth2] }
+        username: { type: [string, "null"], maxLength: 4096 }
+        password: { type: [string, "null"], maxLength: 4096 }
+        token_url: { type: [string, "null"], minLength: 1, maxLength: 2048 }
+        client_id: { type: [string, "null"], minLength: 1, maxLength: 4096 }
+        client_secret: { type: [string, "null"], minLength: 1, maxLength: 4096 }
+        client_auth:
+          description: Sends the client's ID and secret with Basic authentication (the default) or as form fields.
+          enum: [basic, body, null]
+        scope: { type: [string, "null"], minLength: 1, maxLength: 4096 }
+        audience: { type: [string, "null"], minLength: 1, maxLength: 4096 }
+    WebhookTLS:
+      description: |
+        A client `certificate` with its unencrypted `key`, and additional `ca` certificates to trust, as PEM text.
+        They apply to the endpoint and the token endpoint. The key is hidden and updated like the secrets of `auth`.
+      type: [object, "null"]
+      additionalProperties: false
+      properties:
+        certificate: { type: [string, "null"], minLength: 1, maxLength: 32768 }
+        key: { type: [string, "null"], minLength: 1, maxLength: 32768 }
+        ca: { type: [string, "null"], minLength: 1, maxLength: 32768 }
     HeaderName:
       type: string
       pattern: "^[A-Za-z0-9!#$%&'*+.^_`|~-]{1,128}$"

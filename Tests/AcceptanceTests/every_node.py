@@ -85,6 +85,7 @@ CONTRACT = {
         "test_a_change_takes_effect_at_once", "test_a_deleted_webhook_sends_nothing_more",
         "test_a_webhook_can_be_tried_as_soon_as_it_is_made", "test_no_test_goes_out_for_a_stream_that_is_gone",
         "test_a_batch_is_sent_again_whole"],
+    "webhook_credentials": ["test_a_token_is_cached_and_refreshed_once_after_401"],
     "webhooks_trouble": [
         "test_410_disables_and_loses_nothing", "test_what_cannot_be_delivered_is_a_dead_letter_once"],
 }

@@ -78,10 +78,10 @@ final class WebhookSender {
     var answer = answer
     answer.location = nil
     guard answer.body.readableBytes > 0 else { return answer }
-    let path = url.split(separator: "/", maxSplits: 2).dropFirst(2).joined()
+    let path: String = url.split(separator: "/", maxSplits: 2).dropFirst(2).joined()
     let parts = path.split { "/?&=".contains($0) }.filter { $0.count >= secretPartBytesMin }
     var body = Array(answer.body.readableBytesView)
-    for secret in ["/" + path] + parts.map(String.init) where secret != "/" {
+    for secret in ["/" + path] + parts.map({ String($0) }) where secret != "/" {
       body.replace(Array(secret.utf8), with: Array(SubscriptionDocument.redacted.utf8))
     }
     answer.body = ByteBuffer(bytes: body)

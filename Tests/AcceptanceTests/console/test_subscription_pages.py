@@ -7,6 +7,7 @@ from playwright.sync_api import expect
 
 from connectors import wait
 from console.form_source import MARKUP
+from consumers import until
 from receiver import Receiver
 
 
@@ -151,6 +152,26 @@ def test_seek_and_pause_show_their_effect_first(console, server, jobs):
     console.click("Resume")
     console.see("Resumed delivery.")
     assert show(server, jobs)["state"] == "active"
+
+
+def test_set_keep_and_remove_the_credentials_of_a_webhook(console, hook):
+    one = hook()
+
+    def edit(fields, is_done):
+        page = console.open(one.server, f"/console/subscriptions/{one.name}")
+        console.click("Edit")
+        page.get_by_text("Advanced settings").click()
+        console.fill(fields)
+        console.check_accessibility()
+        console.click("Save")
+        until(lambda: is_done(one.show()["delivery"]))
+        one.post(":test")
+        return one.receiver.posts[-1].headers.get("authorization")
+
+    basic = {"Authentication": "basic", "User name": "a", "Password": "b"}
+    assert edit(basic, lambda delivery: "auth" in delivery) == "Basic YTpi"
+    assert edit({"User name": "c"}, lambda delivery: delivery["auth"]["username"] == "c") == "Basic Yzpi"
+    assert edit({"Authentication": "none"}, lambda delivery: "auth" not in delivery) is None
 
 
 def test_diagnose_and_repair_a_failing_webhook(console, hook_server, name):
