@@ -8,6 +8,8 @@ package enum Feature: String, CaseIterable, Sendable {
   case filters
   /// Inboxes, whose delivery IDs must be kept for three days.
   case inboxes
+  /// `auth`, `tls` and `secret_url` on webhooks.
+  case webhookAuth = "webhook-auth"
 
   /// The names of the features that this release supports.
   package static let names = Set(allCases.map(\.rawValue))
