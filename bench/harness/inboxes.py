@@ -15,7 +15,7 @@ EVENT = {"type": "order.updated", "lines": [LINE] * 11}
 BODY = json.dumps(EVENT | {"note": "x" * (1012 - len(json.dumps(EVENT)))}).encode()
 
 
-def measure(server: Any, path: str, **options: object) -> dict[str, Any]:
+def measure(server: Any, path: str, **options: Any) -> dict[str, Any]:
     server.make_streams(1)
     server.call("PUT", "/v1/inboxes/github", {"stream": "s00000", "scheme": "github", "secret": SECRET})
     body = pathlib.Path(server.directory) / "body.json"
