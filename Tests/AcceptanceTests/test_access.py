@@ -61,6 +61,8 @@ def test_a_token_that_is_too_narrow_learns_what_it_lacks_and_nothing_else(tokens
     status, _, problem = tokens.ask(method, path, secret=secret)
     assert (status, problem["code"]) == (403, "forbidden"), problem
     assert {scope.rpartition(":")[0] if scope.count(":") == 2 else scope for scope in problem["scopes"]} == set(needed)
+    if path.startswith("/v1/inboxes/"):
+        return  # The scope is for a stream that the path does not name.
     elsewhere = path.replace("orders", "nothing-here").replace("billing", "nothing-here")
     again = tokens.ask(method, elsewhere, secret=secret)[2]["detail"]
     assert again.replace("nothing-here", "x") == re.sub("orders|billing", "x", problem["detail"])

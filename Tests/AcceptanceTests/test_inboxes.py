@@ -282,6 +282,8 @@ def test_rights_quotas_rotation_and_secrecy(fresh):
     assert server.request("PUT", path, fields | {"raw": True}, owner).json["fields"] == ["raw"]
     assert server.request("PATCH", path, {"scheme": "github"}, owner).json["code"] == "fixed_field"
     assert [server.get("/v1/inboxes", headers=who).json["items"] == [] for who in (other, outsider)] == [False, True]
+    hidden = server.get(path, headers=outsider)
+    assert hidden.status == 403 and b"events" not in hidden.body
     for method, suffix in ("DELETE", ""), ("PATCH", ""), ("POST", "/secrets:rotate"):
         assert server.request(method, path + suffix, headers=other).status == 403
 

@@ -55,7 +55,7 @@ enum InboxHandlers {
   static func get(_ request: Request) throws(Problem) {
     _ = try request.query([])
     let inbox = try request.inbox()
-    try request.require(.anyOfStreams, on: inbox.spec.stream)
+    try request.require(.anyOfStreams, onStreamOf: inbox)
     show(inbox, request)
   }
 
@@ -125,7 +125,7 @@ enum InboxHandlers {
   static func delete(_ request: Request) throws(Problem) {
     _ = try request.query([])
     let inbox = try request.inbox()
-    try request.require(.deleteInboxes, on: inbox.spec.stream)
+    try request.require(.deleteInboxes, onStreamOf: inbox)
     if !request.may(.manageStreams, inbox.spec.stream) { try request.requireControl(of: inbox) }
     request.engine.deleteInbox(
       inbox, ifRevision: try request.expectedRevision(of: inbox), on: request.executor,
@@ -137,7 +137,7 @@ enum InboxHandlers {
   static func rejections(_ request: Request) throws(Problem) {
     _ = try request.query([])
     let inbox = try request.inbox()
-    try request.require(.anyOfStreams, on: inbox.spec.stream)
+    try request.require(.anyOfStreams, onStreamOf: inbox)
     let confined = request.confined
     request.loop.gateway.ask(.inboxActivity(inbox.name), on: request.executor) { answers, missing in
       let (request, reports) = (confined.value, answers.map(\.answer))
@@ -222,11 +222,18 @@ extension Request {
     return inbox
   }
 
+  /// - Throws: `forbidden`, which names the inbox's stream only to a client that may see the inbox.
+  fileprivate func require(_ rights: Rights, onStreamOf inbox: Inbox) throws(Problem) {
+    let stream = inbox.spec.stream
+    // Only a scope for all names covers the placeholder, and such a scope would cover the stream.
+    try require(rights, on: may(.anyOfStreams, stream) ? stream : "<stream>")
+  }
+
   /// - Throws: `forbidden` unless the client may append to the inbox's stream, and either created the inbox or may
   ///   manage that stream. One producer therefore cannot disable the inbox of another.
   fileprivate func requireControl(of inbox: Inbox) throws(Problem) {
-    try require(.appendToStreams, on: inbox.spec.stream)
-    if access.holder != inbox.spec.createdBy { try require(.manageStreams, on: inbox.spec.stream) }
+    try require(.appendToStreams, onStreamOf: inbox)
+    if access.holder != inbox.spec.createdBy { try require(.manageStreams, onStreamOf: inbox) }
   }
 
   fileprivate func expectedRevision(of inbox: Inbox) throws(Problem) -> Revision? {
