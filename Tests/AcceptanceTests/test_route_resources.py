@@ -142,13 +142,14 @@ def test_a_server_without_tokens_ignores_a_proxy_password(server):
     assert server.get("/v1/streams", headers=basic("ada:the proxy's password")).status == 200
 
 
-def test_only_the_console_files_accept_a_foreign_origin_and_only_sql_accepts_a_form(server):
+def test_only_the_expected_routes_accept_a_foreign_origin_or_a_form(server):
     def exempt(headers, code):
         return {
             path for (method, path), _, _ in operations()
             if code not in server.request(method, re.sub(r"\{\w+\}", "0", path), headers=headers).body}
 
     origin = {"Origin": "https://other.example"}
-    assert exempt(origin, b'"code":"foreign_origin"') == {"/console/assets/{folder}/{file}"}
+    assert exempt(origin, b'"code":"foreign_origin"') == {"/console/assets/{folder}/{file}", "/hooks/{inbox}"}
     form = {"Content-Type": "application/x-www-form-urlencoded"}
-    assert exempt(form, b'"code":"unsupported_media_type"') == {"/console/assets/{folder}/{file}", "/v1/sql"}
+    assert exempt(form, b'"code":"unsupported_media_type"') == {
+        "/console/assets/{folder}/{file}", "/v1/sql", "/hooks/{inbox}"}
