@@ -143,7 +143,7 @@ final class Request {
     if let name = headInfo.name { return name }
     let raw = text(of: headInfo.match.first!)
     let name = PercentCoding.decoded(raw, plusIsSpace: false)
-    if let name, try isAuditStream(name) { return name }
+    if let name, try isSystemStream(name) { return name }
     guard let name, ResourceName.isValid(name) else {
       throw Problem(
         .badName, ResourceName.rule, facts: [("name", .text(raw))])

@@ -67,7 +67,9 @@ struct Problem: Sendable {
     case "stream_not_found", "subscription_not_found", "connector_not_found", "token_not_found":
       let kind = String(code.prefix { $0 != "_" })
       // Only the server can create the audit stream, as its detail explains.
-      guard let name = document[kind]?.asString, name != "_audit" else { return (detail, nil) }
+      guard let name = document[kind]?.asString, name != "_audit", name != "_webhook_events" else {
+        return (detail, nil)
+      }
       return (
         "The \(kind) \"\(name)\" does not exist.",
         "Run `millrace \(kind)s list` to see what exists, or `millrace \(kind)s create \(name)` "

@@ -103,6 +103,11 @@ struct SubscriptionFields: ParsableArguments {
       """,
       valueName: "STREAM"))
   var deadLetter: String?
+  @Option(
+    help: ArgumentHelp(
+      "Deliver each record this long after it was appended. `0s` removes the delay.",
+      valueName: "DURATION"))
+  var delay: String?
   @Option(help: ArgumentHelp("Deliver records to this URL with HTTP POST.", valueName: "URL"))
   var webhook: String?
   @Option(
@@ -129,6 +134,7 @@ struct SubscriptionFields: ParsableArguments {
     var fields = more
     for (name, value) in filter.fields { fields[name] = value }
     if let ackDeadline { fields["ack_deadline"] = DurationArgument.json(ackDeadline) }
+    if let delay { fields["delay"] = DurationArgument.json(delay) }
     if let maxInFlight { fields["max_in_flight"] = .integer(Int64(maxInFlight)) }
     if let maxDeliveries { fields["max_deliveries"] = .integer(Int64(maxDeliveries)) }
     if let deadLetter {
@@ -370,24 +376,49 @@ struct SubscriptionsInFlight: ClientCommand {
 
 struct SubscriptionsAttempts: ClientCommand {
   static let configuration = CommandConfiguration(
-    commandName: "attempts", abstract: "List a webhook's recent delivery attempts, newest first.",
-    discussion: ExitCodes.help)
+    commandName: "attempts", abstract: "List a webhook's delivery attempts, newest first.",
+    discussion: """
+        millrace subscriptions attempts mailer --status failed --since 2h
+        millrace subscriptions attempts mailer --shard 0 --offset 1044
+
+      The server keeps attempts for 7 days, up to 16 MiB for each webhook.
+
+      \(ExitCodes.help)
+      """)
 
   @Argument(help: "Subscription name.") var name: String
   @Option(
     help: ArgumentHelp(
       "List only attempts with this status: succeeded or failed.", valueName: "STATUS"))
   var status: String?
+  @Option(
+    help: ArgumentHelp(
+      "List only attempts from this time on: a timestamp, or a relative time such as 2h.",
+      valueName: "TIME"))
+  var since: String?
+  @Option(help: ArgumentHelp("List only attempts before this time.", valueName: "TIME"))
+  var until: String?
+  @Option(help: ArgumentHelp("List only attempts with a record of this shard.", valueName: "N"))
+  var shard: String?
+  @Option(help: ArgumentHelp("List only attempts with a record at this offset.", valueName: "N"))
+  var offset: String?
+  @Option(help: ArgumentHelp("List only attempts with this webhook-id header.", valueName: "ID"))
+  var webhookId: String?
   @OptionGroup var response: ResponseOptions
 
   func execute() throws(CommandError) {
+    var query = [
+      ("status", status), ("shard", shard), ("offset", offset), ("webhook_id", webhookId),
+    ]
+    if let since { query.append(("since", try PositionArgument.time(since, "--since"))) }
+    if let until { query.append(("until", try PositionArgument.time(until, "--until"))) }
     try response.list(
-      Request.path("subscriptions", name, "attempts"), query: [("status", status)],
+      Request.path("subscriptions", name, "attempts"), query: query,
       [
         Column("ID", "id"), Column("TIME", "started_at"), Column("STATUS", "status"),
         Column(">HTTP", "http_status"), Column(">LATENCY", "latency"),
         Column(">DELIVERY", "delivery"), Column("ERROR", "error"),
-      ], none: "There have been no delivery attempts since the server started.")
+      ], none: "There are no matching delivery attempts.")
   }
 }
 

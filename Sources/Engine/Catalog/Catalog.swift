@@ -152,8 +152,8 @@ extension Catalog {
       return reply(
         .failure(.limit("A stream can have at most \(limits.shardsPerStreamMax) shards.")))
     }
-    // The audit stream is exempt from the node's limits.
-    let isOwn = name == ResourceName.auditStream
+    // System streams are exempt from the node's limits.
+    let isOwn = ResourceName.isSystemStream(name)
     if !isOwn, streams.count >= limits.streamsMax {
       return reply(
         .failure(

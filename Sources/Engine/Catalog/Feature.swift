@@ -6,6 +6,10 @@ import Wire
 package enum Feature: String, CaseIterable, Sendable {
   /// `where` and `select` on subscriptions and sinks.
   case filters
+  /// `delay` on subscriptions.
+  case delay
+  /// Subscriptions to the stream of webhook events, for which an earlier release would require no special scope.
+  case webhookEvents = "webhook-events"
 
   /// The names of the features that this release supports.
   package static let names = Set(allCases.map(\.rawValue))

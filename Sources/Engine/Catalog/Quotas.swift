@@ -397,8 +397,10 @@ private struct StorageLimit: Sendable {
       while true {
         let page = engine.streams(
           prefix: prefix, after: after, limit: engine.settings.retentionSlice)
-        // A wildcard does not cover the audit stream.
-        for stream in page where stream.name != ResourceName.auditStream && !body(stream) { return }
+        // A wildcard does not cover the system streams.
+        for stream in page where !ResourceName.isSystemStream(stream.name) && !body(stream) {
+          return
+        }
         guard page.count == engine.settings.retentionSlice, let last = page.last else { break }
         after = last.name
       }

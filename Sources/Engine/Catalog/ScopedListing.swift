@@ -1,4 +1,5 @@
 // Lists the resources that a token may see without scanning the others.
+import Wire
 
 extension Scopes {
   /// Returns up to `limit` items in name order for which these scopes grant one of `rights`.
@@ -19,9 +20,11 @@ extension Scopes {
         guard start.hasPrefix(prefix) else { continue }
         found += page(start, after, 1).filter { name($0) == start }
       } else if start.hasPrefix(prefix) || prefix.hasPrefix(start) {
-        // Fetch one extra item, because a wildcard does not cover the audit stream.
+        // Fetch extra items, because a wildcard does not cover the system streams.
         let remaining = limit - found.count
-        let items = page(start.hasPrefix(prefix) ? start : prefix, after, remaining + 1)
+        let items = page(
+          start.hasPrefix(prefix) ? start : prefix, after,
+          remaining + ResourceName.systemStreams.count)
         found += items.filter { allow(rights, on: name($0)) }.prefix(remaining)
       }
     }

@@ -58,7 +58,7 @@ public struct Scope: Hashable, Sendable {
       let beginning = pattern.hasSuffix("*") ? pattern.dropLast() : pattern
       guard
         pattern == "*" || ResourceName.isValid(String(beginning))
-          || pattern == ResourceName.auditStream && Self.auditRights.contains(right)
+          || ResourceName.isSystemStream(String(pattern)) && Self.auditRights.contains(right)
       else { return nil }
       (self.right, self.pattern) = (right, String(pattern))
       return
@@ -66,7 +66,7 @@ public struct Scope: Hashable, Sendable {
     return nil
   }
 
-  /// The rights that can be granted on the audit stream.
+  /// The rights that can be granted on a system stream.
   static let auditRights: Rights = [.readStreams, .manageStreams]
 
   public var text: String { right.words[0] + (pattern.map { ":" + $0 } ?? "") }
@@ -88,6 +88,8 @@ public struct Scopes: Sendable, Equatable {
   /// The rights that are granted for all names.
   private let everywhere: Rights
   private let anywhere: Rights
+  /// Whether all system streams are accessible. `unasked` lists only the scopes that nodes of every release can parse.
+  private var coversSystemStreams = false
 
   public init(_ all: [Scope]) {
     self.all = all
@@ -101,9 +103,12 @@ public struct Scopes: Sendable, Equatable {
 
   public static let everything = Scopes([Scope("admin")].compactMap { $0 })
   /// The scopes of every client while authentication is disabled.
-  public static let unasked = Scopes(
-    everything.all
-      + Scope.auditRights.words.compactMap { Scope("\($0):\(ResourceName.auditStream)") })
+  public static let unasked = {
+    let audit = Scope.auditRights.words.compactMap { Scope("\($0):\(ResourceName.auditStream)") }
+    var scopes = Scopes(everything.all + audit)
+    scopes.coversSystemStreams = true
+    return scopes
+  }()
   public static let nothing = Scopes([])
 
   /// Parses space-separated scopes. Returns nil if any of them is invalid.
@@ -130,10 +135,11 @@ public struct Scopes: Sendable, Equatable {
   /// Whether one of `rights` is granted for all names.
   public func allowAlways(_ rights: Rights) -> Bool { !everywhere.isDisjoint(with: rights) }
 
-  /// Whether one of `rights` is granted for `name`. The audit stream requires a scope with its exact name; neither `*`
+  /// Whether one of `rights` is granted for `name`. A system stream requires a scope with its exact name; neither `*`
   /// nor `admin` covers it.
   public func allow(_ rights: Rights, on name: String) -> Bool {
-    if name == ResourceName.auditStream {
+    if ResourceName.isSystemStream(name) {
+      if coversSystemStreams { return !rights.isDisjoint(with: Scope.auditRights) }
       return all.contains { rights.contains($0.right) && $0.pattern == name }
     }
     return allowAlways(rights) || all.contains { rights.contains($0.right) && $0.covers(name) }

@@ -119,7 +119,13 @@ struct StoredSubscription: DirectoryDocument {
   /// The journal's ID, which is unique because shard IDs are never reused.
   var incarnation: UInt64 { journal.rawValue }
 
-  var features: Set<Feature> { spec.filter == nil ? [] : [.filters] }
+  var features: Set<Feature> {
+    var features: Set<Feature> = []
+    if spec.delay != nil { features.insert(.delay) }
+    if spec.stream == ResourceName.webhookEventsStream { features.insert(.webhookEvents) }
+    if spec.filter != nil { features.insert(.filters) }
+    return features
+  }
 
   func subscription(
     revision: Revision, journal: Shard, local: SubscriptionLocalState?
@@ -148,6 +154,7 @@ struct StoredSubscription: DirectoryDocument {
       "state": Self.encoded(spec.state),
     ]
     spec.filter?.write(into: &document)
+    if let delay = spec.delay { document["delay_ms"] = .integer(delay.milliseconds) }
     // No stream has the incarnation 0, so an earlier release cannot resume or change the subscription.
     if !features.isEmpty { document.gate(with: ["stream_incarnation": "0", "state": "paused"]) }
     return Array(JSONValue.object(document).text().utf8)
@@ -209,6 +216,7 @@ extension StoredSubscription {
     spec.maxDeliveries = Int(try reader.integer("max_deliveries"))
     spec.backoff = try reader.durations("backoff_ms")
     spec.deadLetter = try reader.optional("dead_letter", \.asString)
+    spec.delay = try reader.optional("delay_ms") { $0.asInteger.map { .milliseconds($0) } }
     spec.filter = FilterSpec(
       condition: try reader.optional("where", \.asString),
       projection: try reader.optional("select", \.asString))

@@ -178,3 +178,10 @@ final class ClockMonitor: Sendable {
     return "\((seconds + unit / 2) / unit) \(name)"
   }
 }
+
+extension Engine {
+  /// The wall clock without the forward steps of the last `period`, for measuring the age of a stored time.
+  package func steadyTime(over period: Duration) -> Timestamp {
+    clock.retentionTime(forAge: period)
+  }
+}

@@ -22,12 +22,13 @@ struct StreamIndex: Sendable {
     let (prefixes, exactNames) = scopes.names(.anyOfStreams)
     let allowed = prefixes.map(range(ofPrefix:)) + exactNames.map(range(ofName:))
     let (wanted, needle) = (range(ofPrefix: prefix), text.utf8.map(Self.lowercased))
-    // A wildcard does not cover the audit stream, and a scope for it adds nothing to a wildcard's `names`.
-    let audit = range(ofName: ResourceName.auditStream)
+    // A wildcard does not cover the system streams, and a scope for one adds nothing to a wildcard's `names`.
+    let system = range(ofPrefix: "_")
     var ranges = allowed.flatMap {
-      [$0.clamped(to: 0..<audit.lowerBound), $0.clamped(to: audit.upperBound..<Int.max)]
+      [$0.clamped(to: 0..<system.lowerBound), $0.clamped(to: system.upperBound..<Int.max)]
     }
-    if scopes.allow(.anyOfStreams, on: ResourceName.auditStream) { ranges.append(audit) }
+    ranges += ResourceName.systemStreams.filter { scopes.allow(.anyOfStreams, on: $0) }
+      .map(range(ofName:))
     var found: [Int] = []
     for range in ranges.sorted(by: { $0.lowerBound < $1.lowerBound }) {
       let range = range.clamped(to: wanted)

@@ -167,7 +167,9 @@ private struct SubscriptionSurvey: Sendable {
       filterFailure: filterFailure, failures: owner?.stats.failures)
     let trend = owner?.stats.trend ?? SubscriptionTrend()
     summary.stalledSince = stats.oldestTimes(view).map { shard, time in
-      max(time, trend.unchangedSince(shard) ?? subscription.createdAt)
+      max(
+        time + (subscription.spec.delay ?? .zero),
+        trend.unchangedSince(shard) ?? subscription.createdAt)
     }.min()
     summary.isLagGrowing = trend.isGrowing(backlog: backlog.records)
     summary.missedAt = trend.missedAt

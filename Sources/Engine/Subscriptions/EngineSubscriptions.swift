@@ -129,7 +129,7 @@ extension Engine {
   // MARK: Owners
 
   /// Calls `body` with the subscription's owner, on its executor.
-  private func use(
+  func use(
     _ subscription: Subscription, _ body: @escaping @Sendable (SubscriptionOwner) -> Void
   ) {
     services.mailboxes.post(to: subscription.journal.executor) { [self] in
@@ -137,7 +137,7 @@ extension Engine {
     }
   }
 
-  private func use<Value>(
+  func use<Value>(
     _ subscription: Subscription, _ executor: any Executor,
     _ reply: @escaping @Sendable (Result<Value, SubscriptionError>) -> Void,
     _ body: @escaping @Sendable (SubscriptionOwner, SubscriptionReply<Value>) -> Void

@@ -80,6 +80,8 @@ public struct SubscriptionSpec: Sendable, Equatable {
   public var state = State.active
   /// Selects and reshapes the records to deliver.
   package var filter: FilterSpec?
+  /// How long after its append a record becomes available for delivery. Never zero.
+  package var delay: Duration?
 
   public init(
     stream: String, streamIncarnation: UInt64, start: SubscriptionStart, startPlaces: [Offset]
@@ -130,6 +132,7 @@ public enum SubscriptionLimits {
   public static let maxDeliveries = 1...1000
   public static let backoff = Duration.zero...Duration.seconds(7 * 86_400)
   public static let backoffCountMax = 32
+  package static let delay = Duration.zero...Duration.seconds(365 * 86_400)
 }
 
 /// The limits of the subscription series in `/metrics`.

@@ -13,6 +13,7 @@ public struct SubscriptionFields: Sendable, Equatable {
   public var deadLetter: Field<String?> = .absent
   public var delivery: Field<DeliveryFields> = .absent
   package var filter = FilterFields()
+  package var delay: Field<Duration?> = .absent
   public init() {}
 }
 
@@ -56,6 +57,7 @@ extension SubscriptionFields {
     }
     maxInFlight.patch(&spec.maxInFlight)
     filter.patch(&spec.filter)
+    delay.patch(&spec.delay)
     if case .set(let wanted) = deadLetter {
       guard wanted != spec.stream else {
         throw .invalid(
@@ -107,6 +109,7 @@ extension SubscriptionFields {
     different.compare(maxDeliveries, with: spec.maxDeliveries, "max_deliveries")
     different.compare(backoff, with: spec.backoff, "backoff")
     different.compare(deadLetter, with: spec.deadLetter, "dead_letter")
+    different.compare(delay, with: spec.delay, "delay")
     different.names += filter.differences(from: spec.filter)
     if case .set(let wanted) = delivery {
       different.names += wanted.differences(from: spec.delivery)

@@ -118,8 +118,10 @@ extension Engine {
     readsLeft: inout Int
   ) -> Backlog? {
     let stats = subscription.local.stats
+    // The age of a delayed record starts when it is due.
+    let now = services.time.now + (.zero - (subscription.spec.delay ?? .zero))
     return stats.backlog(
-      view ?? stream.shards.map(\.view), now: services.time.now, lookupsLeft: &readsLeft,
+      view ?? stream.shards.map(\.view), now: now, lookupsLeft: &readsLeft,
       lookUp: { index, offset in
         let shard = stream.shards[index]
         read(shard, from: offset, bytesMax: 1, on: shard.executor) { outcome in

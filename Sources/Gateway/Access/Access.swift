@@ -78,7 +78,9 @@ final class Access: Sendable {
   fileprivate convenience init(forwardedHeader text: String?) {
     let parts = (text ?? "").split(separator: " ", maxSplits: 1)
     let scopes = parts.count == 2 ? Scopes(String(parts[1])) : nil
-    self.init(scopes ?? .nothing, holder: parts.first.flatMap { $0 == "-" ? nil : String($0) })
+    let holder = parts.first.flatMap { $0 == "-" ? nil : String($0) }
+    let isUnauthenticated = holder == nil && scopes?.all == Scopes.unasked.all
+    self.init(isUnauthenticated ? .unasked : scopes ?? .nothing, holder: holder)
   }
 }
 
@@ -91,8 +93,8 @@ extension Request {
     let isAllowed =
       if let name { may(rights, name) } else { access.scopes.allow(rights) }
     guard !isAllowed else { return }
-    if name == ResourceName.auditStream, rights == .appendToStreams {
-      throw Problem.auditIsReadOnly
+    if let name, ResourceName.isSystemStream(name), rights == .appendToStreams {
+      throw Problem.readOnly(systemStream: name)
     }
     let wanted = Rights.words.filter { rights.contains($0.right) }.map { _, word, isNamed in
       isNamed ? "\(word):\(name ?? "*")" : word
@@ -109,11 +111,11 @@ extension Request {
     throw problem
   }
 
-  /// Whether `name`, from this request's path, is the audit stream.
+  /// Whether `name`, from this request's path, is a system stream.
   /// - Throws: `forbidden` unless the client has access to it. This is checked here because `admit` skips the name
   ///   check for clients with a scope for all names.
-  func isAuditStream(_ name: String) throws(Problem) -> Bool {
-    guard name == ResourceName.auditStream, let route, let needed = route.needs,
+  func isSystemStream(_ name: String) throws(Problem) -> Bool {
+    guard ResourceName.isSystemStream(name), let route, let needed = route.needs,
       route.resource == .stream
     else { return false }
     try require(needed, on: name)

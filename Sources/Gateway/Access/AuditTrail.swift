@@ -414,16 +414,21 @@ extension Gateway {
 }
 
 extension Problem {
-  static let auditIsReadOnly = Problem(
-    .forbidden,
-    "Only the server can create or write to \(ResourceName.auditStream). Use PATCH to change its "
-      + "retention.")
+  static func readOnly(systemStream name: String) -> Problem {
+    Problem(
+      .forbidden,
+      "Only the server can create or write to \(name). Use PATCH to change its retention.")
+  }
 
   /// Returns a hint on how to create a missing stream.
   static func advice(onMissing stream: String) -> String {
-    stream == ResourceName.auditStream
-      ? "the server creates it on the next administrative request, once a token exists"
-      : "create it with PUT /v1/streams/\(stream)"
+    switch stream {
+    case ResourceName.auditStream:
+      "the server creates it on the next administrative request, once a token exists"
+    case ResourceName.webhookEventsStream:
+      "the server creates it for the first event or the first subscription to it"
+    default: "create it with PUT /v1/streams/\(stream)"
+    }
   }
 }
 

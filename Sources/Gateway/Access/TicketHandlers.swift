@@ -108,7 +108,7 @@ extension Router {
     let match = match(method: method, path: path)
     guard case .route(let index) = match.outcome, let range = match.first,
       case let name = String(decoding: Array(path.utf8)[range], as: UTF8.self),
-      ResourceName.isStream(name)
+      ResourceName.isReadableStream(name)
     else { return nil }
     return (routes[index], name)
   }

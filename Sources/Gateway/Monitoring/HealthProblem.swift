@@ -55,8 +55,8 @@ struct HealthProblem: Sendable, Equatable {
   var nextStep: String
   /// Whether every node observes this problem. Only the node that responds to the client then reports it.
   var isShared = false
-  /// Whether the resource is a subscription to the audit stream.
-  var readsAuditStream = false
+  /// The system stream that the resource reads, if it is a subscription to one.
+  var systemStream: String?
 
   var identity: Identity { Identity(kind: kind, resource: resource) }
 
@@ -64,7 +64,7 @@ struct HealthProblem: Sendable, Equatable {
     switch resource.kind {
     case .subscription:
       scopes.allow(.anyOfSubscriptions, on: resource.name)
-        && (!readsAuditStream || scopes.allow(.readStreams, on: ResourceName.auditStream))
+        && systemStream.map { scopes.allow(.readStreams, on: $0) } ?? true
     case .connector: scopes.allow(.connectors)
     case .node, .natsServer: scopes.allow(.monitoring)
     }

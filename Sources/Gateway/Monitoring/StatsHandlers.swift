@@ -100,9 +100,9 @@ enum StatsHandlers {
     _ subscriptions: [Subscription], _ page: Page, next: String?, _ request: Request
   ) {
     let (engine, confined) = (request.engine, request.confined)
-    // Every use of a subscription to the audit stream requires a scope that names that stream.
+    // Every use of a subscription to a system stream requires a scope that names that stream.
     let allowed = subscriptions.filter {
-      $0.spec.stream != ResourceName.auditStream || request.may(.readStreams, $0.spec.stream)
+      !ResourceName.isSystemStream($0.spec.stream) || request.may(.readStreams, $0.spec.stream)
     }
     let question = NodeQuestion.subscriptions(allowed.map { ($0.name, $0.incarnation) })
     request.loop.gateway.ask(question, on: request.executor) { answers, missing in

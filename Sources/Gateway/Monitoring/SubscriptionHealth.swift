@@ -66,7 +66,7 @@ struct SubscriptionHealth: Sendable {
     HealthProblem(
       kind: kind, severity: severity, resource: .init(kind: .subscription, name: subscription.name),
       since: since, message: message, nextStep: next,
-      readsAuditStream: subscription.spec.stream == ResourceName.auditStream)
+      systemStream: ResourceName.systemStreams.first { $0 == subscription.spec.stream })
   }
 
   private func command(_ name: String, _ flags: String = "") -> String {

@@ -168,7 +168,8 @@ struct JSONFields {
   /// - Parameter allowsSystemStream: Also accepts names such as `_audit`, for streams that are only read.
   func name(_ name: String, allowsSystemStream: Bool = false) throws(Problem) -> String? {
     guard let text = try text(name) else { return nil }
-    guard allowsSystemStream ? ResourceName.isStream(text) : ResourceName.isValid(text) else {
+    guard allowsSystemStream ? ResourceName.isReadableStream(text) : ResourceName.isValid(text)
+    else {
       throw Self.badValue(
         Self.pointer(pointer, name),
         ResourceName.rule)

@@ -46,7 +46,7 @@ final class StatementSource {
   /// Authorizes `name` and fixes the stream's tails. Calls `reply` with nil on success.
   func open(_ name: String, reply: @escaping (OpenFailure?) -> Void) {
     if snapshots[name] != nil { return reply(nil) }
-    guard ResourceName.isStream(name) else { return reportMissing(name, reply) }
+    guard ResourceName.isReadableStream(name) else { return reportMissing(name, reply) }
     do throws(Problem) {
       try request.require(.readStreams, on: name)
     } catch {

@@ -37,15 +37,14 @@ extension WebhookStatus {
 }
 
 enum AttemptDocument {
-  /// - Parameter epoch: identifies the server process, because serial numbers restart with it.
-  static func value(_ attempt: WebhookAttempt, epoch: UInt64) -> JSONValue {
+  static func value(_ attempt: WebhookAttempt) -> JSONValue {
     let records = attempt.records.map { run -> JSONValue in
       ["shard": .int(run.shard), "offsets": .array(run.offsets.map { .string("\($0.rawValue)") })]
     }
     // Round up, so that the latency is never shown as zero.
     let latency = attempt.latency + .microseconds(999)
     var document: JSONObject = [
-      "id": .string(id(attempt.serial, epoch: epoch)), "cause": .string(attempt.cause.rawValue),
+      "id": .string(id(of: attempt)), "cause": .string(attempt.cause.rawValue),
       "status": .string(attempt.status.rawValue), "webhook_id": .string(attempt.webhookID),
       "records": .array(records), "delivery": .int(attempt.delivery),
       "started_at": .time(attempt.startedAt), "latency": .string("\(latency.milliseconds)ms"),
@@ -98,12 +97,12 @@ enum AttemptDocument {
     return nil
   }
 
-  static func id(_ serial: UInt64, epoch: UInt64) -> String { "\(epoch)-\(serial)" }
+  static func id(of attempt: WebhookAttempt) -> String { "\(attempt.epoch)-\(attempt.serial)" }
 
-  /// Returns the serial number in `id`, or nil unless the ID is from this server process.
-  static func serial(_ id: String, epoch: UInt64) -> UInt64? {
-    let prefix = "\(epoch)-"
-    guard id.hasPrefix(prefix) else { return nil }
-    return UInt64(decimal: id.dropFirst(prefix.count))
+  /// Returns the serial number in `id`, or nil if the ID is malformed.
+  static func serial(in id: String) -> UInt64? {
+    let parts = id.split(separator: "-", omittingEmptySubsequences: false)
+    guard parts.count == 2, UInt64(decimal: parts[0]) != nil else { return nil }
+    return UInt64(decimal: parts[1]).flatMap { $0 < 1 << 62 ? $0 : nil }
   }
 }

@@ -1,4 +1,4 @@
-// The recent delivery attempts of one webhook, kept in memory for troubleshooting.
+// The recent delivery attempts of one webhook, kept in memory in addition to the durable history.
 import DequeModule
 import Engine
 import NIOCore
@@ -15,6 +15,8 @@ struct WebhookAttempt: Sendable {
 
   /// Increases with each attempt of the subscription. It is 0 until the attempt is added to the log.
   var serial: UInt64 = 0
+  /// The epoch of the server process that made the attempt. A crash can cause serial numbers to be reused.
+  var epoch: UInt64 = 0
   var cause: Cause
   /// The message's ID, which is the same for all of its attempts.
   var webhookID: String
@@ -52,12 +54,15 @@ struct AttemptLog: Sendable {
   static let answerBytesMax = 4 << 10
   private var succeeded: Ring
   private var failed: Ring
-  private var nextSerial: UInt64 = 1
+  private(set) var nextSerial: UInt64 = 1
 
   init(countMax: Int = 100, failedCountMax: Int = 400, bytesMax: Int = 128 << 10) {
     succeeded = Ring(countMax: countMax, bytesMax: bytesMax)
     failed = Ring(countMax: failedCountMax, bytesMax: bytesMax)
   }
+
+  /// Continues the numbering after the attempts of an earlier process.
+  mutating func skip(to serial: UInt64) { nextSerial = max(nextSerial, serial) }
 
   /// Stores the attempt, and returns it with its serial number.
   @discardableResult
@@ -74,10 +79,6 @@ struct AttemptLog: Sendable {
     }
     if attempt.status == .failed { failed.add(attempt) } else { succeeded.add(attempt) }
     return attempt
-  }
-
-  subscript(serial: UInt64) -> WebhookAttempt? {
-    failed.first { $0.serial == serial } ?? succeeded.first { $0.serial == serial }
   }
 
   /// Returns up to `limit` attempts that are older than `before`, newest first.
@@ -133,10 +134,6 @@ struct AttemptLog: Sendable {
       guard let serial else { return all }
       // A linear scan is fast enough, because the log is small and rarely read.
       return all.prefix { $0.serial < serial }
-    }
-
-    func first(where isWanted: (WebhookAttempt) -> Bool) -> WebhookAttempt? {
-      entries.first(where: isWanted)
     }
   }
 }

@@ -145,6 +145,33 @@ struct Circuit: Sendable {
     return backoff.delay(afterFailures: times + 1).jittered(&random)
   }
 
+  // MARK: Storage
+
+  /// Includes the failures of a closed circuit, so that it opens even if the server restarts every second.
+  func encoded(_ time: RelativeTime) -> JSONValue {
+    func list(_ records: [UInt64]) -> JSONValue { .array(records.map { .string(String($0)) }) }
+    return [
+      "consecutive_failures": .int(consecutiveFailures), "failing_since": time.encode(failingSince),
+      "distinct": list(distinct), "failing": list(failing), "history": .string(String(history)),
+      "history_count": .int(historyCount), "open_until": time.encode(openUntil),
+      "interval_ms": .integer(interval.milliseconds), "width": .int(width),
+    ]
+  }
+
+  mutating func restore(_ stored: JSONValue, _ time: RelativeTime) {
+    func count(_ name: String) -> Int { max(0, Int(stored[name]?.asInteger ?? 0)) }
+    func number(_ value: JSONValue?) -> UInt64? { value?.asString.flatMap { UInt64($0) } }
+    consecutiveFailures = count("consecutive_failures")
+    failingSince = time.decode(stored["failing_since"])
+    distinct = stored["distinct"]?.asArray?.compactMap(number) ?? []
+    failing = stored["failing"]?.asArray?.compactMap(number) ?? []
+    history = number(stored["history"]) ?? 0
+    historyCount = min(count("history_count"), 64)
+    openUntil = time.decode(stored["open_until"])
+    interval = max(.milliseconds(count("interval_ms")), Self.probeInterval)
+    width = max(count("width"), 1)
+  }
+
   private static func insert(_ record: UInt64, into list: inout [UInt64]) {
     if list.count < distinctToOpen, !list.contains(record) { list.append(record) }
   }

@@ -44,6 +44,11 @@ final class WebhookMetrics: Sendable {
 /// The metrics of all webhooks together.
 final class WebhookTotals: Sendable {
   private let latency = Mutex(LatencyHistogram())
+  private let unstoredAttempts = Atomic(0)
+  private let events = Atomic(0)
+
+  func countUnstoredAttempt() { unstoredAttempts.wrappingAdd(1, ordering: .relaxed) }
+  func countEvents(_ count: Int) { events.wrappingAdd(count, ordering: .relaxed) }
 
   /// Records the time from a record's append to its 2xx response.
   func delivered(after duration: Duration) {
@@ -91,6 +96,15 @@ final class WebhookTotals: Sendable {
       MetricSample(
         "millrace_webhook_requests_in_flight", .gauge, "Webhook requests in flight.",
         value: Double(all.reduce(0) { $0 + $1.values.inFlight })))
+    samples.append(
+      MetricSample(
+        "millrace_webhook_attempts_unstored_total", .counter,
+        "Webhook attempts missing from the durable history because the journal was unavailable.",
+        value: Double(unstoredAttempts.load(ordering: .relaxed))))
+    samples.append(
+      MetricSample(
+        "millrace_webhook_events_total", .counter, "Events written to _webhook_events.",
+        value: Double(events.load(ordering: .relaxed))))
     samples.append(
       MetricSample(
         "millrace_webhook_delivery_seconds",

@@ -92,6 +92,27 @@ struct WebhookRetryController: Sendable {
     circuit = Circuit(probesInFlight: old.circuit.probesInFlight)
   }
 
+  /// Returns the endpoint's health state in its stored form.
+  func health(now: Duration) -> JSONValue {
+    let time = RelativeTime(origin: now)
+    return [
+      "circuit": circuit.encoded(time), "held_until": time.encode(heldUntil),
+      "failing_since": time.encode(failingSince), "succeeded_at": time.encode(succeededAt),
+    ]
+  }
+
+  /// Continues with the result of `health`.
+  /// - Parameter savedAt: The time of that call on this process's monotonic clock, which may be negative.
+  mutating func restore(_ health: JSONValue, savedAt: Duration) {
+    guard let stored = health["circuit"] else { return }
+    let time = RelativeTime(origin: savedAt)
+    circuit.restore(stored, time)
+    heldUntil = time.decode(health["held_until"])
+    failingSince = time.decode(health["failing_since"])
+    succeededAt = time.decode(health["succeeded_at"])
+    if circuit.openUntil != nil { concurrency.restart() }
+  }
+
   private func checkInvariants() {
     guard Invariants.isEnabled else { return }
     precondition((0...inFlight).contains(circuit.probesInFlight), "a probe is not in flight")

@@ -34,9 +34,20 @@ final class WebhookRunner {
   private var whenIdle: (() -> Void)?
   private(set) var lastSuccessAt: Timestamp?
   private var failingSince: Timestamp?
+  private var lastFailure: WebhookAttempt?
+  private lazy var history = AttemptWriter(subscription, services) { [weak self] in
+    self?.isEnded == false ? self?.storedState : nil
+  }
+  /// Nil until the stored state has been loaded, and while the subscription is not a webhook.
+  private var events: WebhookEventReporter?
+  private var isEnded = false
+  /// The callers that wait for the first load to succeed or fail. Nil afterwards.
+  private var loadWaiters: [() -> Void]? = []
+  private var expiryTimer: ScheduledJob?
 
   private enum Link {
     case none
+    /// The runner is loading its stored state, is attaching, or is waiting to retry either.
     case joining
     case joined(Attachment)
     /// The runner detaches once nothing is in flight. A change of the batching settings needs a new attachment.
@@ -60,6 +71,7 @@ final class WebhookRunner {
   /// Applies the subscription's current settings. Must also be called once after initialization.
   func update(to subscription: Subscription) {
     let old = setup
+    let oldState = self.subscription.spec.state
     let wasActive = self.subscription.spec.state == .active
     self.subscription = subscription
     guard let webhook = subscription.spec.webhook,
@@ -75,11 +87,14 @@ final class WebhookRunner {
     }
     self.setup = setup
     // Earlier failures do not count against a new URL or a re-enabled subscription.
-    if old?.webhook.url != webhook.url || !wasActive {
+    let isReset = old?.webhook.url != webhook.url || !wasActive
+    if isReset {
       core.restart(WebhookPolicy(webhook))
     } else {
       core.change(WebhookPolicy(webhook))
     }
+    if isReset || oldState != subscription.spec.state { saveState() }
+    events?.observe(subscription.spec.state)
     if old?.units != setup.units { leave() }
     pump()
   }
@@ -87,7 +102,10 @@ final class WebhookRunner {
   /// Stops delivering, because the subscription is no longer a webhook or its stream was deleted.
   private func retire() {
     setup = nil
+    events.take()?.end()
+    expiryTimer.take()?.cancel()
     leave()
+    resumeLoadWaiters()
     pump()
   }
 
@@ -101,7 +119,7 @@ final class WebhookRunner {
 
   /// Stops permanently, because the subscription was deleted or has moved to another node.
   func end() {
-    isStopping = true
+    (isStopping, isEnded) = (true, true)
     retire()
   }
 
@@ -114,6 +132,107 @@ final class WebhookRunner {
 
   private var isActive: Bool {
     !isStopping && setup != nil && subscription.spec.state == .active
+  }
+
+  // MARK: Stored state
+
+  /// Calls `body` once the status reflects the stored state, or that state has turned out to be unavailable.
+  func afterFirstLoad(_ body: @escaping () -> Void) {
+    if loadWaiters == nil || isStopping { body() } else { loadWaiters?.append(body) }
+  }
+
+  private func resumeLoadWaiters() { for waiter in loadWaiters.take() ?? [] { waiter() } }
+
+  /// Precedes every attachment, because another node may have delivered since the last one.
+  private func load() {
+    link = .joining
+    let runner = Confined(self, to: executor)
+    services.engine.webhookJournal(of: subscription, on: executor) { result in
+      runner.executor.execute { runner.value.loaded(result) }
+    }
+  }
+
+  private func loaded(_ result: Result<WebhookJournal, SubscriptionError>) {
+    defer { resumeLoadWaiters() }
+    link = .none
+    guard let setup, !isStopping else { return }
+    switch result {
+    case .failure(let error): joinLater(error)
+    case .success(let journal):
+      let stored = journal.endpoint.flatMap(EndpointState.init(decoding:))
+      if let stored, events == nil || stored.nextSerial > log.nextSerial {
+        restore(stored, setup.webhook)
+        startEvents(from: stored.reported)
+      } else if events == nil {
+        startEvents(from: .init(deadLetters: journal.deadLetterCount))
+        // A filter can produce dead letters before any attempt has stored the state.
+        if subscription.spec.filter != nil { saveState() }
+      }
+      events?.observe(deadLetterCount: journal.deadLetterCount)
+      events?.observe(subscription.spec.state)
+      if expiryTimer == nil { scheduleExpiry() }
+      if isActive { join(setup) } else { pump() }
+    }
+  }
+
+  private func restore(_ stored: EndpointState, _ webhook: WebhookSpec) {
+    log.skip(to: stored.nextSerial)
+    (lastSuccessAt, failingSince) = (stored.lastSuccessAt, stored.failingSince)
+    lastFailure = stored.lastFailure
+    guard stored.urlHash == KeyHash.xxh64(webhook.url) else { return }
+    // A forward step of the clock must not disable the webhook.
+    let now = services.engine.steadyTime(over: RetryAfter.max)
+    core.restore(
+      stored.health, savedAt: services.clock.monotonic - max(now - stored.savedAt, .zero))
+  }
+
+  private func startEvents(from progress: WebhookEventReporter.Progress) {
+    events?.end()
+    let events = WebhookEventReporter(subscription, services, from: progress) { [weak self] in
+      self?.saveState()
+    }
+    self.events = events
+    let reporter = Confined(events, to: executor)
+    services.engine.watchDeadLetters(of: subscription) {
+      reporter.value.observe(deadLetterCount: $0)
+    }
+  }
+
+  /// Asks for the journal now and then, which trims old attempts even if there are no new ones.
+  private func scheduleExpiry() {
+    let runner = Confined(self, to: executor)
+    expiryTimer = executor.schedule(after: Duration.seconds(6 * 3600).jittered(&random)) {
+      let runner = runner.value
+      runner.services.engine.webhookJournal(of: runner.subscription, on: runner.executor) { _ in }
+      runner.scheduleExpiry()
+    }
+  }
+
+  /// Nil if the stored state has not been loaded, and must therefore not be overwritten.
+  private var storedState: String? {
+    guard let events, let setup else { return nil }
+    // Resuming resets the health state, even if the server crashes before this runner notices.
+    let isActive = subscription.spec.state == .active
+    return EndpointState(
+      savedAt: services.clock.now, nextSerial: log.nextSerial,
+      health: isActive ? core.health(now: services.clock.monotonic) : .null,
+      urlHash: KeyHash.xxh64(setup.webhook.url), lastSuccessAt: lastSuccessAt,
+      failingSince: failingSince, lastFailure: lastFailure, reported: events.progress
+    ).encoded
+  }
+
+  private func saveState() {
+    if let storedState { services.engine.storeEndpoint(storedState, of: subscription) }
+  }
+
+  @discardableResult
+  private func record(_ attempt: WebhookAttempt) -> WebhookAttempt {
+    var attempt = attempt
+    attempt.epoch = services.engine.epoch.rawValue
+    attempt = log.add(attempt)
+    if attempt.status == .failed { lastFailure = attempt }
+    if events == nil { services.totals.countUnstoredAttempt() } else { history.add(attempt) }
+    return attempt
   }
 
   // MARK: Attaching to the owner
@@ -142,16 +261,16 @@ final class WebhookRunner {
       pump()
     case .failure(let error):
       link = .none
-      switch error {
-      case .notFound, .streamReplaced, .wrongDelivery, .stopping: return
-      default: joinLater(error)
-      }
+      joinLater(error)
     }
   }
 
   /// Retries with backoff while the owner is unavailable, for example because its disk is full.
   private func joinLater(_ error: SubscriptionError) {
-    attachFailures += 1
+    switch error {
+    case .notFound, .streamReplaced, .wrongDelivery, .stopping: return
+    default: attachFailures += 1
+    }
     let wait = Backoff(from: .seconds(1), upTo: .seconds(30)).delay(afterFailures: attachFailures)
     services.logger.warning(
       "could not start a webhook",
@@ -186,10 +305,12 @@ final class WebhookRunner {
       }
       if isStopping, let whenIdle {
         self.whenIdle = nil
-        whenIdle()
+        history.flush(then: whenIdle)
       }
     }
-    if case .none = link, isActive, let setup { return join(setup) }
+    if case .none = link, isActive || (events == nil && setup != nil && !isStopping) {
+      return load()
+    }
     let now = services.clock.monotonic
     var credit = 0
     if case .joined(let attachment) = link {
@@ -260,7 +381,7 @@ final class WebhookRunner {
       WebhookRetryController.Payload(
         identity: message.identity, delivery: message.delivery, records: message.recordCount),
       outcome.result, now: now, random: &random)
-    settle(pending.lease, outcome.explained(decision.verdict))
+    let wasFailing = failingSince != nil
     var attempt = outcome.attempt(.delivery, message, startedAt: pending.startedAt)
     if case .retry(let after, _) = decision.verdict { attempt.nextAttemptAt = wall + after }
     failingSince = attempt.status == .succeeded ? nil : failingSince ?? pending.startedAt
@@ -269,7 +390,10 @@ final class WebhookRunner {
       services.totals.delivered(after: wall - message.appendedAt)
     }
     metrics.count(outcome.httpClass)
-    log.add(attempt)
+    record(attempt)
+    // Successes of a healthy endpoint change little, so they are stored with the next batch of attempts.
+    if wasFailing || attempt.status == .failed || decision.circuitChanged { saveState() }
+    settle(pending.lease, outcome.explained(decision.verdict))
     if decision.circuitChanged { logCircuitChange(outcome) }
     if let reason = decision.disable { disable(reason) }
     pump()
@@ -325,7 +449,7 @@ final class WebhookRunner {
       let runner = runner.value
       let outcome = AttemptResult(result, now: runner.services.clock.now)
       runner.metrics.count(outcome.httpClass)
-      confinedReply.value(runner.log.add(outcome.attempt(cause, message, startedAt: startedAt)))
+      confinedReply.value(runner.record(outcome.attempt(cause, message, startedAt: startedAt)))
     }
   }
 
@@ -345,7 +469,7 @@ final class WebhookRunner {
       inFlight: inFlight, consecutiveFailures: core.circuit.consecutiveFailures)
     if isActive, let due = core.nextDue(now: now) { status.heldUntil = wall + (due - now) }
     status.lastSuccessAt = lastSuccessAt
-    status.lastFailure = log.lastFailed
+    status.lastFailure = lastFailure
     status.failingSince = failingSince
     return status
   }

@@ -106,7 +106,10 @@ public final class Webhooks: Sendable {
       return executor.run { body(nil) }
     }
     // Always enqueue, because the task that creates the runner may be queued on this same thread.
-    executor.execute { body(slot.holder.value.runner) }
+    executor.execute {
+      guard let runner = slot.holder.value.runner else { return body(nil) }
+      runner.afterFirstLoad { body(runner) }
+    }
   }
 
   var metrics: [MetricSample] {

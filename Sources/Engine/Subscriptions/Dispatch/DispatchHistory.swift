@@ -37,6 +37,9 @@ struct DispatchHistory: Sendable, Equatable {
   /// For each shard, the records that were dead-lettered or dropped and have not been replayed since.
   var failed: [OffsetRanges] = []
 
+  /// The total number of dead letters and dropped records.
+  var total: Int { deadLetterCount + droppedCount }
+
   mutating func addDeadLetter(_ entry: DeadLetter) {
     if entry.serial == nil { droppedCount += 1 } else { deadLetterCount += 1 }
     deadLetters.append(entry)

@@ -14,6 +14,7 @@ final class JournalLoader {
     var end: Offset
     var snapshotBytes: Int
     var bytesSinceSnapshot: Int
+    var notes: JournalNotes
   }
   typealias Reply = (Result<Outcome, SubscriptionError>) -> Void
 
@@ -80,8 +81,29 @@ final class JournalLoader {
     let shards = source.shards + [subscription.journal]
     engine.refresh(shards, on: subscription.journal.executor) { error in
       let loader = loader.value
-      guard let error else { return loader.readNextPage() }
+      guard let error else { return loader.skipHistory() }
       loader.fail(error)
+    }
+  }
+
+  /// Starts at the snapshot that the last record refers to, because a webhook keeps older records for their attempts.
+  private func skipHistory() {
+    let (loader, journal) = (confined, subscription.journal)
+    guard subscription.spec.webhook != nil, journal.earliest < journal.tail else {
+      return readNextPage()
+    }
+    let last = Offset(journal.tail.rawValue - 1)
+    engine.read(journal, from: last, bytesMax: 1, on: journal.executor) { outcome in
+      let loader = loader.value
+      if case .frames(let chunk) = outcome {
+        chunk.forEachRecord(from: last) { record in
+          if let base = JournalNotes.base(of: record), loader.recovery.offset < base, base < last {
+            loader.recovery = JournalRecovery(from: base, first: nil)
+          }
+          return false
+        }
+      }
+      loader.readNextPage()
     }
   }
 
@@ -184,7 +206,8 @@ final class JournalLoader {
         state: truncated ?? state, undeliverable: UndeliverableOffsets(truncated ?? state),
         isTruncated: truncated != nil,
         end: recovery.offset,
-        snapshotBytes: recovery.snapshotBytes, bytesSinceSnapshot: recovery.bytesSinceSnapshot)
+        snapshotBytes: recovery.snapshotBytes, bytesSinceSnapshot: recovery.bytesSinceSnapshot,
+        notes: recovery.notes)
     }
   }
 

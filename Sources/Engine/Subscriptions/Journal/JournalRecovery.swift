@@ -12,6 +12,7 @@ struct JournalRecovery {
   /// The size of the frames of the last snapshot.
   private(set) var snapshotBytes = 0
   private(set) var bytesSinceSnapshot = 0
+  private(set) var notes = JournalNotes()
   /// The offset at which the next page must start.
   private(set) var offset: Offset
 
@@ -28,7 +29,9 @@ struct JournalRecovery {
     let frameBytes = chunk.byteCount / max(1, chunk.end.distance(from: chunk.start))
     chunk.forEachRecord(from: offset) { record in
       do throws(FormatFault) {
-        try apply(record.value, frameBytes: frameBytes)
+        let parts = try apply(record.value, frameBytes: frameBytes)
+        let start = parts.map { Offset(record.offset.rawValue + 1 - UInt64($0)) }
+        notes.read(record, bytes: frameBytes, snapshotStart: start)
         offset = record.offset + 1
         return true
       } catch {
@@ -48,9 +51,10 @@ struct JournalRecovery {
     return builder.state
   }
 
+  /// Returns the number of parts of the snapshot that the record completes, if it completes one.
   private mutating func apply(
     _ record: UnsafeRawBufferPointer, frameBytes: Int
-  ) throws(FormatFault) {
+  ) throws(FormatFault) -> Int? {
     switch try JournalReader.entry(record) {
     case .changes(let changes):
       // Discard an incomplete snapshot. The records before it contain the same state.
@@ -60,6 +64,7 @@ struct JournalRecovery {
       }
       builder!.apply(changes)
       bytesSinceSnapshot += frameBytes
+      return nil
     case .snapshotPart(let index, let count, let bytes):
       if index == 0 { (parts, nextPart, partsBytes) = ([], 0, 0) }
       guard index == nextPart else {
@@ -68,10 +73,11 @@ struct JournalRecovery {
       parts += bytes
       nextPart += 1
       partsBytes += frameBytes
-      guard nextPart == count else { return }
+      guard nextPart == count else { return nil }
       builder = DispatchStateBuilder(try JournalReader.state(parts))
       (snapshotBytes, bytesSinceSnapshot) = (partsBytes, 0)
       (parts, nextPart, partsBytes) = ([], 0, 0)
+      return count
     }
   }
 }

@@ -33,7 +33,7 @@ final class JournalWriter {
   private var sent = Deque<Frame>()
   private var setStart = Offset.zero
   /// The offset of the next record.
-  private var end: Offset
+  private(set) var end: Offset
   private var isSubmitting = false
   private var wasRejected = false
   private var isClosed = false
@@ -66,16 +66,20 @@ final class JournalWriter {
   var isSnapshotDue: Bool { bytesSinceSnapshot > max(snapshotAfterBytes, 2 * snapshotBytes) }
 
   /// Appends the records of one set. Calls `committed` with the offset of the first record when all are durable.
+  /// - Parameter headers: The headers of the last record.
+  /// - Returns: The size of the frames.
+  @discardableResult
   func append(
-    _ records: [ByteBuffer], isSnapshot: Bool = false, committed: @escaping (Offset) -> Void
-  ) {
+    _ records: [ByteBuffer], headers: JournalNotes.Headers = [], isSnapshot: Bool = false,
+    committed: @escaping (Offset) -> Void
+  ) -> Int {
     precondition(!records.isEmpty, "a set must have a record")
-    guard !isClosed else { return }
+    guard !isClosed else { return 0 }
     var bytes = 0
     for (index, record) in records.enumerated() {
-      let draft = Self.draft(of: record)
-      bytes += draft.byteCount
       let isLast = index == records.count - 1
+      let draft = Self.draft(of: record, headers: isLast ? headers : [])
+      bytes += draft.byteCount
       unsent.append(
         Frame(
           draft: draft, isFirst: index == 0, isLast: isLast, committed: isLast ? committed : nil,
@@ -88,6 +92,7 @@ final class JournalWriter {
       bytesSinceSnapshot += bytes
     }
     submit()
+    return bytes
   }
 
   /// Discards the unsent frames. Returns the number of sets that were sent completely, whose callbacks still run.
@@ -103,13 +108,26 @@ final class JournalWriter {
     sent = []
   }
 
-  private static func draft(of record: ByteBuffer) -> FrameDraft {
+  private static func draft(of record: ByteBuffer, headers: JournalNotes.Headers) -> FrameDraft {
+    var texts = ByteBuffer()
+    for (name, value) in headers {
+      texts.writeString(name)
+      texts.writeString(value)
+    }
     var builder = FrameBuilder(valuesBytesHint: record.readableBytes + 32)
     let type: StaticString = "application/octet-stream"
     type.withUTF8Buffer { type in
       var attributes = RecordAttributes()
       attributes.contentType = UnsafeRawBufferPointer(type)
-      record.withUnsafeReadableBytes { builder.append($0, attributes) }
+      texts.withUnsafeReadableBytes { texts in
+        var rest = texts[...]
+        func next(_ text: String) -> UnsafeRawBufferPointer {
+          defer { rest = rest.dropFirst(text.utf8.count) }
+          return UnsafeRawBufferPointer(rebasing: rest.prefix(text.utf8.count))
+        }
+        for (name, value) in headers { attributes.headers.append((next(name), next(value))) }
+        record.withUnsafeReadableBytes { builder.append($0, attributes) }
+      }
     }
     return builder.finish()
   }

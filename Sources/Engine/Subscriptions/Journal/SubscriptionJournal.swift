@@ -1,5 +1,6 @@
 // Writes change sets and snapshots, and holds back the replies and deliveries that depend on them until the commit.
 import DequeModule
+import NIOCore
 import Storage
 import Wire
 
@@ -13,7 +14,10 @@ final class SubscriptionJournal {
     var deliveries: [PendingDelivery] = []
     /// Each completion receives the offset of the set's first record.
     var completions: [Completion] = []
-    var isSnapshot = false
+    /// Whether the set came from the dispatcher, which must then be told about the commit.
+    var hasChanges = true
+    /// For a snapshot, the offset before which the journal is no longer needed.
+    var trimBefore: Offset?
 
     func sendReplies(failingWith error: SubscriptionError? = nil) {
       for (statuses, reply) in replies { reply(error.map { .failure($0) } ?? .success(statuses)) }
@@ -34,10 +38,17 @@ final class SubscriptionJournal {
   private var uncommitted = Deque<Effects>()
   /// The effects of the changes that are still in the dispatcher.
   private var next = Effects()
+  private(set) var notes: JournalNotes
+  /// The offset of the last durable snapshot.
+  private var committedBase: Offset
+  /// The endpoint's state that the next flush writes.
+  private var nextEndpoint: String?
 
   init(_ owner: SubscriptionOwner, _ engine: Engine, after loaded: JournalLoader.Outcome) {
     self.owner = owner
     self.engine = engine
+    notes = loaded.notes
+    committedBase = loaded.notes.base
     let writer = JournalWriter(
       engine, owner.subscription.journal, end: loaded.end,
       bytesSinceSnapshot: loaded.bytesSinceSnapshot,
@@ -65,9 +76,36 @@ final class SubscriptionJournal {
     guard let writer else { return }
     uncommitted.append(next)
     next = Effects()
-    writer.append(JournalFormat.records(of: changes, bytesMax: writer.recordBytesMax)) { [self] in
+    write(JournalFormat.records(of: changes, bytesMax: writer.recordBytesMax))
+  }
+
+  private func write(
+    _ records: [ByteBuffer], headers: JournalNotes.Headers = [], isSnapshot: Bool = false
+  ) {
+    var headers = headers
+    if !notes.closed.isEmpty { headers.append((JournalNotes.baseHeader, "\(committedBase)")) }
+    let bytes = writer?.append(records, headers: headers, isSnapshot: isSnapshot) { [self] in
       committed(at: $0)
     }
+    notes.count(bytes: bytes ?? 0)
+  }
+
+  /// Stores a webhook's state before the changes that are still in the dispatcher.
+  func setEndpoint(_ endpoint: String) { nextEndpoint = endpoint }
+
+  func flushEndpoint() {
+    if let nextEndpoint { appendNote(endpoint: nextEndpoint, attempts: nil) { _ in } }
+  }
+
+  /// Appends an empty change set whose headers contain a webhook's state and attempts.
+  func appendNote(endpoint: String, attempts: AttemptBatch?, then completion: @escaping Completion)
+  {
+    guard let writer else { return completion(.failure(.fenced)) }
+    nextEndpoint = nil
+    uncommitted.append(Effects(completions: [completion], hasChanges: false))
+    write(
+      JournalFormat.records(of: DispatchChanges(), bytesMax: writer.recordBytesMax),
+      headers: notes.add(endpoint: endpoint, attempts: attempts, now: owner.services.time.now))
   }
 
   /// Handles the effects of requests that left nothing to journal.
@@ -83,15 +121,21 @@ final class SubscriptionJournal {
     effects.sendReplies()
   }
 
-  /// Appends a snapshot after the earlier change sets. When it is durable, the records before it are trimmed.
+  /// Appends a snapshot after the earlier change sets. When it is durable, the records before it are trimmed, except
+  /// for those that a webhook keeps as its attempt history.
   func appendSnapshot(of state: DispatchState, then completion: @escaping Completion) {
     guard let writer else { return }
-    uncommitted.append(Effects(completions: [completion], isSnapshot: true))
+    let isWebhook = owner.subscription.spec.webhook != nil
+    let now = owner.services.time.now
+    let headers = notes.startSegment(
+      at: writer.end, isWebhook: isWebhook, now: now,
+      steadyNow: isWebhook ? engine.steadyTime(over: AttemptRetention.age) : now)
+    let trimBefore = notes.closed.first?.offsets.lowerBound ?? writer.end
+    uncommitted.append(
+      Effects(completions: [completion], hasChanges: false, trimBefore: trimBefore))
     let bytesMax = min(JournalFormat.partBytesMax, writer.recordBytesMax)
-    writer.append(JournalFormat.snapshot(of: state, partBytesMax: bytesMax), isSnapshot: true) {
-      [self] in
-      committed(at: $0)
-    }
+    write(
+      JournalFormat.snapshot(of: state, partBytesMax: bytesMax), headers: headers, isSnapshot: true)
   }
 
   private func committed(at offset: Offset) {
@@ -104,18 +148,20 @@ final class SubscriptionJournal {
     guard writer != nil, let session = owner.active?.session else { return }
     owner.journalCommitted()
     let effects = uncommitted.removeFirst()
-    if !effects.isSnapshot { session.dispatcher.committed(now: owner.now) }
+    if effects.hasChanges { session.dispatcher.committed(now: owner.now) }
     owner.stats.markFloorsMoved()
     effects.sendReplies()
     for delivery in effects.deliveries {
       delivery.isDurable = true
       owner.sender.sendIfReady(delivery)
     }
-    if effects.isSnapshot {
-      engine.trim(owner.subscription.journal, before: offset, on: owner.executor) { _ in }
+    if let before = effects.trimBefore {
+      committedBase = offset
+      engine.trim(owner.subscription.journal, before: before, on: owner.executor) { _ in }
     }
     for completion in effects.completions { completion(.success(offset)) }
     if !session.replays.isEmpty { session.refreshReplays() }
+    owner.deadLetterWatcher?(session.dispatcher.history.total)
     owner.schedulePass()
   }
 

@@ -66,6 +66,8 @@ final class ActiveSubscription {
   let fetcher: RecordFetcher
   let deadLetters: DeadLetterWriter
   private let builder: DeliveryBuilder
+  /// Makes the next pass write a snapshot even if there are no changes, so that old attempts are trimmed.
+  var isSnapshotWanted = false
 
   init(_ session: DispatchSession, _ journal: SubscriptionJournal, _ trimWatches: [Shard.TrimWatch])
   {
@@ -116,11 +118,20 @@ final class ActiveSubscription {
   /// Passes the dispatcher's changes to the journal. A failure can close the session before this returns.
   func flush(_ now: Instants, allowingSnapshot: Bool) {
     guard session.isOpen else { return }
-    guard let changes = session.dispatcher.drainChanges() else {
-      return journal.flushWithoutChanges()
+    // The state of a circuit must be durable no later than the failures that it has counted.
+    journal.flushEndpoint()
+    guard session.isOpen else { return }
+    if let changes = session.dispatcher.drainChanges() {
+      journal.append(changes)
+    } else {
+      journal.flushWithoutChanges()
+      // A reply may have caused new changes, or started a seek.
+      guard isSnapshotWanted, !session.isSeeking, !session.dispatcher.hasUndrainedChanges else {
+        return
+      }
     }
-    journal.append(changes)
-    if allowingSnapshot, session.isOpen, journal.isSnapshotDue {
+    if allowingSnapshot, session.isOpen, journal.isSnapshotDue || isSnapshotWanted {
+      isSnapshotWanted = false
       journal.appendSnapshot(of: session.dispatcher.state(now: now)) { _ in }
     }
   }

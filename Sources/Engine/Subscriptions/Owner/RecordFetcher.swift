@@ -40,6 +40,7 @@ final class RecordFetcher {
   private var cursorRetries: [CursorID: RetryState] = [:]
   private var prefetch = PrefetchGate()
   private var size = FetchSize()
+  private var delayGate = DelayGate()
 
   init(_ session: DispatchSession, _ filter: SubscriptionFilter) {
     self.filter = filter
@@ -80,6 +81,7 @@ final class RecordFetcher {
     var due = rereadRetry.retryAt
     for retry in cursorRetries.values { due.lower(to: retry.retryAt) }
     due.lower(to: prefetch.resumesAt)
+    due.lower(to: delayGate.nextDue)
     return due
   }
 
@@ -94,7 +96,8 @@ final class RecordFetcher {
   var isBehind: Bool { session.stream.shards.contains { isBehind($0) } }
 
   private func isBehind(_ shard: Shard) -> Bool {
-    session.dispatcher.fetchWindow(CursorID(shard)).map { $0.offset < shard.tail } ?? false
+    !delayGate.isHolding(CursorID(shard))
+      && session.dispatcher.fetchWindow(CursorID(shard)).map { $0.offset < shard.tail } ?? false
   }
 
   var pullGrace: PullGrace {
@@ -127,6 +130,7 @@ final class RecordFetcher {
     rereadRetry.tick(now)
     for cursor in cursorRetries.keys { cursorRetries[cursor]?.tick(now) }
     prefetch.tick(now)
+    delayGate.tick(now)
   }
 
   /// Starts fetches for as many cursors as the limits allow, if consumers are waiting.
@@ -183,6 +187,11 @@ final class RecordFetcher {
 
   private func fetch(_ cursor: CursorID, _ shard: Shard, end: Offset?, _ now: Instants) {
     guard !self[cursor].isBusy, let offset = session.dispatcher.fetchWindow(cursor)?.offset else {
+      return
+    }
+    if let delay = owner.subscription.spec.delay,
+      delayGate.holds(cursor, at: offset, delay: delay, now: time(for: delay))
+    {
       return
     }
     if let chunk = session.cache.chunk(shard.index, at: offset) ?? takeUnevaluated(cursor, offset) {
@@ -254,10 +263,10 @@ final class RecordFetcher {
       start < chunk.end
     else { return }
     cursorRetries[cursor] = nil
-    if let spec = filter.spec {
-      return admit(start..<min(chunk.end, end ?? chunk.end), of: chunk, cursor, shard, spec)
-    }
-    let offsets = start..<min(chunk.end, end ?? chunk.end, start + size.records)
+    let dueEnd = min(endOfDueRecords(in: chunk, from: start, cursor, shard), end ?? chunk.end)
+    guard start < dueEnd else { return }
+    if let spec = filter.spec { return admit(start..<dueEnd, of: chunk, cursor, shard, spec) }
+    let offsets = start..<min(dueEnd, start + size.records)
     let count = offsets.upperBound.distance(from: start)
     size.recordsInBurst += count
     bytesAhead += chunk.byteCount * count / chunk.end.distance(from: chunk.start)
@@ -268,6 +277,34 @@ final class RecordFetcher {
     }
     let keys = session.dispatcher.policy.ordering == .key ? chunk.keyHashes(of: offsets) : []
     session.dispatcher.arrived(cursor, offsets, keys: keys, now: owner.now)
+  }
+
+  // MARK: Delays
+
+  func delayChanged() { delayGate = DelayGate() }
+
+  private func time(for delay: Duration) -> DelayGate.Time {
+    DelayGate.Time(
+      monotonic: owner.services.time.monotonic, wall: session.engine.steadyTime(over: delay))
+  }
+
+  /// Returns the offset of the first record from `start` that must still wait, or the end of the chunk.
+  private func endOfDueRecords(
+    in chunk: FrameChunk, from start: Offset, _ cursor: CursorID, _ shard: Shard
+  ) -> Offset {
+    guard let delay = owner.subscription.spec.delay,
+      let held = delayGate.firstHeld(
+        in: chunk, from: start, cursor, tail: shard.tail, delay: delay, now: time(for: delay))
+    else { return chunk.end }
+    // Newer records are read from the log when they are due.
+    if cursor == CursorID(shard) { stopFollowing(shard.index) }
+    if held.wait < DelayGate.checkInterval.upperBound,
+      session.cache.chunk(shard.index, at: held.offset) == nil
+    {
+      evictSettledChunks(of: shard)
+      session.cache.put(chunk, shard.index)
+    }
+    return held.offset
   }
 
   // MARK: Filters

@@ -44,6 +44,8 @@ final class SubscriptionOwner: SubscriptionService {
   private var cache: ChunkCache?
   /// The dead-letter appends in flight, including those that earlier dispatchers started.
   var deadLetterAppendsInFlight = 0
+  /// Called after each commit with the total number of dead letters and dropped records.
+  var deadLetterWatcher: (@Sendable (Int) -> Void)?
 
   private var phase = Phase.idle
   /// Changes with every load and every dispatcher, so that late results and old ack IDs are recognized.
@@ -345,6 +347,7 @@ final class SubscriptionOwner: SubscriptionService {
     guard endError == nil, changed.revision > subscription.revision else { return }
     let wasWebhook = subscription.spec.webhook != nil
     let isFilterChanged = subscription.spec.filter != changed.spec.filter
+    if subscription.spec.delay != changed.spec.delay { active?.fetcher.delayChanged() }
     subscription = changed
     if isFilterChanged {
       stats.filterDiagnostics = FilterDiagnostics()
@@ -392,6 +395,7 @@ final class SubscriptionOwner: SubscriptionService {
     releaseCache()
     stream = nil
     engine = nil
+    deadLetterWatcher = nil
   }
 }
 

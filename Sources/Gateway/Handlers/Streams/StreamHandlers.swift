@@ -9,7 +9,7 @@ enum StreamHandlers {
   static func ensure(_ request: Request) throws(Problem) {
     _ = try request.query([])
     let name = try request.name()
-    if name == ResourceName.auditStream { throw Problem.auditIsReadOnly }
+    if ResourceName.isSystemStream(name) { throw Problem.readOnly(systemStream: name) }
     let createOnly = try request.createsOnly()
     let limits = request.limits
     try request.withDocument(bytesMax: limits.documentBytesMax) { body throws(Problem) in

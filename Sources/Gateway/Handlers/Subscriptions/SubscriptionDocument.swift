@@ -22,6 +22,7 @@ enum SubscriptionDocument {
       "start": "\(spec.start)", "ordering": .string(spec.ordering.rawValue),
     ]
     spec.filter?.write(into: &document)
+    if let delay = spec.delay { document["delay"] = .duration(delay) }
     if spec.webhook == nil {
       document["ack_deadline"] = .duration(spec.ackDeadline)
       document["max_deliveries"] = .int(spec.maxDeliveries)
@@ -63,7 +64,7 @@ enum SubscriptionDocument {
 
   private static let known = [
     "stream", "start", "ordering", "ack_deadline", "max_in_flight", "max_deliveries", "backoff",
-    "dead_letter", "delivery", "where", "select",
+    "dead_letter", "delay", "delivery", "where", "select",
   ]
 
   /// Parses the body of a PUT or PATCH.
@@ -102,6 +103,11 @@ enum SubscriptionDocument {
       "backoff", in: SubscriptionLimits.backoff, countMax: SubscriptionLimits.backoffCountMax)
     {
       fields.backoff = .set(backoff)
+    }
+    if object["delay"] == .null {
+      fields.delay = .set(nil)
+    } else if let delay = try object.duration("delay", in: SubscriptionLimits.delay) {
+      fields.delay = .set(delay == .zero ? nil : delay)
     }
     fields.filter = try FilterFields(object)
     fields.deadLetter = try deadLetter(object)

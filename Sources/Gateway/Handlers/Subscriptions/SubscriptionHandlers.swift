@@ -16,21 +16,36 @@ enum SubscriptionHandlers {
     } then: { request, fields throws(Problem) in
       try request.requireStreams(of: fields)
       try request.afterChecking(fields.filter) { request in
-        let fresh = SigningSecret.generate()
+        guard fields.stream == .set(ResourceName.webhookEventsStream) else {
+          return create(name, fields, createOnly: createOnly, request)
+        }
+        // Operators subscribe before the first event, which would otherwise create the stream.
         let confined = request.confined
-        request.engine.ensureSubscription(
-          name, fields, createOnly: createOnly, freshSecret: fresh, on: request.executor
-        ) {
-          let request = confined.value
+        WebhookEventReporter.findStream(in: request.engine, on: request.executor) {
           switch $0 {
-          case .success(.created(let subscription)):
-            show(
-              subscription, status: 201, headers: [("location", "/v1/subscriptions/\(name)")],
-              secret: subscription.spec.webhook?.secrets[0].key, request)
-          case .success(.exists(let subscription)): show(subscription, request)
-          case .failure(let error): request.fail(Problem(error, of: .subscription))
+          case .success: create(name, fields, createOnly: createOnly, confined.value)
+          case .failure(let error): confined.value.fail(Problem(error, of: .stream))
           }
         }
+      }
+    }
+  }
+
+  private static func create(
+    _ name: String, _ fields: SubscriptionFields, createOnly: Bool, _ request: Request
+  ) {
+    let confined = request.confined
+    request.engine.ensureSubscription(
+      name, fields, createOnly: createOnly, freshSecret: .generate(), on: request.executor
+    ) {
+      let request = confined.value
+      switch $0 {
+      case .success(.created(let subscription)):
+        show(
+          subscription, status: 201, headers: [("location", "/v1/subscriptions/\(name)")],
+          secret: subscription.spec.webhook?.secrets[0].key, request)
+      case .success(.exists(let subscription)): show(subscription, request)
+      case .failure(let error): request.fail(Problem(error, of: .subscription))
       }
     }
   }
@@ -139,9 +154,9 @@ extension Request {
     guard let subscription = engine.subscription(named: name) else {
       throw Problem(missing: .subscription, name)
     }
-    // Every use of a subscription to the audit stream requires a scope that names that stream.
+    // Every use of a subscription to a system stream requires a scope that names that stream.
     let stream = subscription.spec.stream
-    if stream == ResourceName.auditStream || route?.traits.contains(.usesStreams) == true {
+    if ResourceName.isSystemStream(stream) || route?.traits.contains(.usesStreams) == true {
       try require(.readStreams, on: stream)
     }
     return subscription

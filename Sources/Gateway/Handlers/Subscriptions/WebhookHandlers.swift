@@ -6,39 +6,32 @@ import Wire
 enum WebhookHandlers {
   /// `GET /v1/subscriptions/{subscription}/attempts?status=failed`: lists attempts, newest first.
   static func attempts(_ request: Request) throws(Problem) {
-    let query = try request.query(["status", "page_size", "page_token"])
+    let query = try request.query(AttemptQuery.parameters + ["page_size", "page_token"])
     let page = try Page(query)
     let subscription = try webhook(request)
-    var status: WebhookAttempt.Status?
-    if let text = query["status"] {
-      status = WebhookAttempt.Status(rawValue: text)
-      guard status != nil else {
-        throw Query.invalid("status", "The value must be succeeded or failed.")
-      }
-    }
-    let epoch = request.engine.epoch.rawValue
-    var before: UInt64?
+    var wanted = try AttemptQuery(query)
     if let after = page.after {
-      before = AttemptDocument.serial(after, epoch: epoch)
-      // The token is from before a restart. Older attempts were discarded, so the page is empty.
-      if before == nil { before = 0 }
+      guard let serial = AttemptDocument.serial(in: after) else { throw Page.invalidToken }
+      wanted.serials = 0..<serial
     }
-    let confined = request.confined
-    request.loop.gateway.withRunner(of: subscription) { [status, before] runner in
-      let found = runner?.log.page(status: status, before: before, limit: page.size + 1) ?? []
-      confined.executor.run { respond(confined.value, page, found, epoch: epoch) }
+    let (confined, engine) = (request.confined, request.engine)
+    request.loop.gateway.withRunner(of: subscription) { [wanted] runner in
+      AttemptSearch(wanted, limit: page.size + 1, of: subscription, engine) {
+        switch $0 {
+        case .success(let found): confined.executor.run { respond(confined.value, page, found) }
+        case .failure(let problem): fail(confined, problem)
+        }
+      }.start(runner?.log)
     }
   }
 
-  private static func respond(
-    _ request: Request, _ page: Page, _ found: [WebhookAttempt], epoch: UInt64
-  ) {
+  private static func respond(_ request: Request, _ page: Page, _ found: [WebhookAttempt]) {
     let shown = found.prefix(page.size)
     let next = found.count > page.size ? shown.last : nil
     request.respondJSON(headers: Request.noStore, bytesHint: 512 * shown.count + 64) { buffer in
-      page.write(
-        shown, next: next.map { AttemptDocument.id($0.serial, epoch: epoch) }, into: &buffer
-      ) { AttemptDocument.value($0, epoch: epoch).write(into: &$1) }
+      page.write(shown, next: next.map(AttemptDocument.id(of:)), into: &buffer) {
+        AttemptDocument.value($0).write(into: &$1)
+      }
     }
   }
 
@@ -99,17 +92,16 @@ enum WebhookHandlers {
       throw streamDeleted(subscription)
     }
     let id = request.rawSecondParameter
-    let serial = AttemptDocument.serial(id, epoch: request.engine.epoch.rawValue)
+    let serial = AttemptDocument.serial(in: id)
     let missing = Problem(
       .attemptNotFound,
-      "Attempt \(id) was not found. The server keeps only recent attempts and discards them when "
-        + "it restarts.",
+      "Attempt \(id) was not found. The server keeps a webhook's attempts for 7 days, up to "
+        + "16 MiB.",
       facts: [("attempt", .text(id))])
     guard let serial else { throw missing }
     let confined = request.confined
     let engine = request.engine
-    request.loop.gateway.withRunner(of: subscription) { runner in
-      guard let runner, let attempt = runner.log[serial] else { return fail(confined, missing) }
+    @Sendable func loadRecords(of attempt: WebhookAttempt, _ runner: WebhookRunner) {
       AttemptRecordLoader(
         attempt.records, engine, stream, filter: runner.subscription.spec.filter,
         on: subscription.journal.executor
@@ -122,6 +114,21 @@ enum WebhookHandlers {
         case .failure(let problem): fail(confined, problem)
         }
       }.next()
+    }
+    request.loop.gateway.withRunner(of: subscription) { runner in
+      guard let runner else { return fail(confined, missing) }
+      AttemptSearch(
+        AttemptQuery(serials: serial..<(serial + 1)), limit: 1, of: subscription, engine
+      ) {
+        switch $0 {
+        case .success(let found):
+          guard let attempt = found.first, AttemptDocument.id(of: attempt) == id else {
+            return fail(confined, missing)
+          }
+          loadRecords(of: attempt, runner)
+        case .failure(let problem): fail(confined, problem)
+        }
+      }.start(runner.log)
     }
   }
 
@@ -142,9 +149,8 @@ enum WebhookHandlers {
   private static func respond(_ attempt: WebhookAttempt, _ confined: Confined<Request>) {
     confined.executor.run {
       let request = confined.value
-      let epoch = request.engine.epoch.rawValue
       request.respondJSON(headers: Request.noStore, bytesHint: 1024) {
-        AttemptDocument.value(attempt, epoch: epoch).write(into: &$0)
+        AttemptDocument.value(attempt).write(into: &$0)
       }
     }
   }
@@ -227,7 +233,8 @@ private final class AttemptRecordLoader {
             facts: [("earliest", .text(earliest.description))])))
     case .failed(let error): reply(.failure(Problem(error)))
     case .atTail, .beyondTail:
-      preconditionFailure("a delivered record must be before the tail of its shard")
+      let detail = "The records of this attempt were lost when the stream was restored or repaired."
+      reply(.failure(Problem(.attemptNotFound, detail)))
     }
   }
 
