@@ -1155,14 +1155,34 @@ paths:
       tags: [subscriptions]
       summary: List webhook attempts
       description: |
-        Returns recent delivery attempts, newest first. The server keeps the last 100 successful attempts and the last
-        400 failed attempts, up to 128 KiB for each of the two groups. This history is held in memory and is lost when
-        the server restarts. The counters in `/metrics` include all attempts.
+        Returns delivery attempts, newest first. An attempt must meet all given conditions. The server stores each
+        webhook's attempts for 7 days, up to 16 MiB. They survive restarts and moves to another node, but a crash or a
+        move can lose those of the last moments. The counters in `/metrics` include all attempts.
       parameters:
         - name: status
           in: query
           description: Return only attempts with this status.
           schema: { enum: [succeeded, failed] }
+        - name: since
+          in: query
+          description: Return only attempts that started at or after this time.
+          schema: { type: string, format: date-time }
+        - name: until
+          in: query
+          description: Return only attempts that started before this time, which must not be earlier than `since`.
+          schema: { type: string, format: date-time }
+        - name: shard
+          in: query
+          description: Return only attempts that contain a record of this shard.
+          schema: { type: integer, minimum: 0, maximum: 65535 }
+        - name: offset
+          in: query
+          description: Return only attempts that contain the record at this offset, in `shard` or else in any shard.
+          schema: { type: string, pattern: "^[0-9]{1,18}$" }
+        - name: webhook_id
+          in: query
+          description: Return only attempts that sent this `webhook-id` header.
+          schema: { type: string }
         - $ref: "#/components/parameters/pageSize"
         - $ref: "#/components/parameters/pageToken"
       responses:
@@ -1190,7 +1210,7 @@ paths:
       - name: attempt
         in: path
         required: true
-        description: The `id` of an attempt that is still in the list of recent attempts.
+        description: The `id` of an attempt that is still in the history.
         schema: { type: string, minLength: 1, maxLength: 64 }
     get:
       operationId: getAttemptRequest
@@ -1231,7 +1251,7 @@ paths:
       - name: attempt
         in: path
         required: true
-        description: The `id` of an attempt that is still in the list of recent attempts.
+        description: The `id` of an attempt that is still in the history.
         schema: { type: string, minLength: 1, maxLength: 64 }
     post:
       operationId: resendAttempt
@@ -2543,7 +2563,7 @@ paths:
                 path:
                   description: The records path of the stream or shard to read, without a query string.
                   type: string
-                  pattern: "^/v1/streams/([A-Za-z0-9][A-Za-z0-9._~-]{0,254}|_audit)(/shards/[0-9]+)?/records$"
+                  pattern: "^/v1/streams/([A-Za-z0-9][A-Za-z0-9._~-]{0,254}|_audit|_webhook_events)(/shards/[0-9]+)?/records$"
                 ttl:
                   description: The time within which the ticket must first be used, from 1s to 10m. The default is 60s.
                   $ref: "#/components/schemas/Duration"
@@ -3215,9 +3235,11 @@ components:
       pattern: "^[A-Za-z0-9][A-Za-z0-9._~-]{0,254}$"
     StreamName:
       description: |
-        The name of a stream. `_audit` is reserved for the audit log, and clients cannot create it or append to it.
+        The name of a stream. `_audit` is reserved for the audit log, and `_webhook_events` for
+        [events about webhooks](#/components/schemas/WebhookEvent). Clients cannot create them or append to them, and
+        need a scope with the exact name to use them.
       type: string
-      pattern: "^([A-Za-z0-9][A-Za-z0-9._~-]{0,254}|_audit)$"
+      pattern: "^([A-Za-z0-9][A-Za-z0-9._~-]{0,254}|_audit|_webhook_events)$"
     UInt64:
       description: An unsigned 64-bit integer as a decimal string.
       type: string
@@ -3387,7 +3409,7 @@ components:
           items: { type: string }
     Scope:
       type: string
-      pattern: "^((streams:(read|append|manage)|subscriptions:(consume|manage)):([A-Za-z0-9][A-Za-z0-9._~-]{0,254}[*]?|[*])|streams:(read|manage):_audit|connectors:admin|cluster:admin|metrics:read|sql:run|admin)$"
+      pattern: "^((streams:(read|append|manage)|subscriptions:(consume|manage)):([A-Za-z0-9][A-Za-z0-9._~-]{0,254}[*]?|[*])|streams:(read|manage):(_audit|_webhook_events)|connectors:admin|cluster:admin|metrics:read|sql:run|admin)$"
       examples: ["streams:read:orders.*", "subscriptions:consume:mailer", admin]
     Scopes:
       type: array
@@ -3695,6 +3717,13 @@ components:
           maxItems: 32
           items: { $ref: "#/components/schemas/DurationOrZero" }
           default: [1s, 5s, 30s]
+        delay: &sub_delay
+          description: |
+            Deliver each record this long after it was appended, up to 365d. `0s` or null means no delay. A change also
+            applies to the records that are waiting. In a cluster, every node must support the feature `delay`.
+          anyOf:
+            - $ref: "#/components/schemas/DurationOrZero"
+            - type: "null"
         where: &sub_where
           description: |
             A SQL condition of up to 4 KiB. Records that do not match are settled without a delivery. A record for which
@@ -3724,6 +3753,7 @@ components:
         max_in_flight: *sub_max_in_flight
         max_deliveries: *sub_max_deliveries
         backoff: *sub_backoff
+        delay: *sub_delay
         where: *sub_where
         select: *sub_select
         dead_letter: *sub_dead_letter
@@ -3856,6 +3886,7 @@ components:
           description: |
             The time allowed for settling a message. Omitted for webhooks, as are `max_deliveries` and `backoff`.
           $ref: "#/components/schemas/Duration"
+        delay: { description: The time from append to delivery. Omitted if there is none., type: string }
         where: { description: The SQL condition. Omitted if there is none., type: string }
         select: { description: The SQL projection. Omitted if there is none., type: string }
         max_in_flight: { type: integer, minimum: 1, maximum: 1000000 }
@@ -4128,7 +4159,9 @@ components:
           description: The number of unsettled records up to the tail (the consumer lag).
           $ref: "#/components/schemas/UInt64"
         oldest_age:
-          description: The age of the oldest unsettled record. Null if there is no such record or its age is unknown.
+          description: |
+            The age of the oldest unsettled record, not counting the subscription's `delay`. Null if there is no such
+            record or its age is unknown.
           anyOf:
             - { type: string, pattern: "^[0-9]{1,12}(ms|s|m|h|d)$" }
             - { type: "null" }
@@ -4702,6 +4735,28 @@ components:
             with Millrace, still store each record only once.
           enum: [exactly_once, at_least_once]
         created_at: { $ref: "#/components/schemas/Time" }
+    WebhookEvent:
+      description: |
+        A record in the stream `_webhook_events`. Its key is the subscription's name, and its header `millrace-event`
+        repeats the type. After a crash, an event can appear again with the same `id`.
+      type: object
+      required: [id, type, time, subscription, stream]
+      additionalProperties: false
+      properties:
+        id: { type: string }
+        type: { enum: [webhook.disabled, webhook.dead_lettered, webhook.dropped, webhook.events_omitted] }
+        time: { type: string, format: date-time }
+        subscription: { type: string }
+        stream: { description: The subscription's stream., type: string }
+        reason: { description: Why the webhook was disabled or the record failed., type: string }
+        shard: { type: integer }
+        offset: { type: string }
+        deliveries: { type: integer }
+        place:
+          description: The record's position in the dead-letter stream, or null if it has none or it is unknown.
+          type: [object, "null"]
+          properties: { shard: { type: integer }, offset: { type: string } }
+        count: { description: The number of failed records that have no event of their own., type: integer }
     AuditEntry:
       description: |
         A record in the stream `_audit` that describes one administrative request. The entry is stored before the server

@@ -5,7 +5,7 @@
     bench/run.sh pull|consume-sse|webhooks|subscriptions|inflight
     bench/run.sh connectors|membership|sql
     bench/run.sh cluster|cluster-reads|cluster-faults|cluster-shards
-    BEFORE=/old/millrace bench/run.sh change
+    BEFORE=/old/millrace bench/run.sh change|attempt-history
 
 Environment variables:
     BENCH_RUNS     Number of runs (default: 5)

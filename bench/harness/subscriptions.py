@@ -220,6 +220,28 @@ def webhooks() -> Report:
     return report
 
 
+def attempt_history() -> Report:
+    """Compares webhook delivery with a release that keeps attempts only in memory, because the history has no switch."""
+    before = os.environ.get("BEFORE")
+    report = Report("Cost of the durable attempt history for webhooks of 1 KiB records")
+    if not before:
+        report.lines.append("Skipped: set BEFORE to a build without the durable history, such as commit 2cacb39.")
+        return report
+
+    def without_history() -> Webhooks:
+        server = Webhooks()
+        server.binary = before
+        return server
+
+    contenders: list[Contender] = [
+        ("in memory", without_history, deliver("key")), ("durable", Webhooks, deliver("key"))]
+    interleave(report, contenders)
+    report.rates(["in memory", "durable"], "in memory")
+    rates = [median(report.data[label], "answers_per_second") for label, _, _ in contenders]
+    report.check("cost of the history", 100 * (1 - rates[1] / rates[0]), most=15, unit=" %")
+    return report
+
+
 COUNT = 10_000
 
 
@@ -369,5 +391,6 @@ def inflight() -> Report:
 
 ALL = {
     "pull": pull, "consume-sse": consume_sse, "webhooks": webhooks,
+    "attempt-history": attempt_history,
     "subscriptions": subscriptions, "inflight": inflight,
 }

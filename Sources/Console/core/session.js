@@ -52,6 +52,7 @@ export async function refreshCaller() {
  */
 export function can(right, name) {
   if (name === "_audit") return caller.scopes.includes(`${right}:_audit`);
+  if (name === "_webhook_events") return !caller.authentication || caller.scopes.includes(`${right}:${name}`);
   return caller.scopes.some(scope => {
     if (scope === "admin" || scope === right) return true;
     if (!scope.startsWith(`${right}:`)) return false;

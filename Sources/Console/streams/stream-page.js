@@ -54,7 +54,7 @@ export function streamPage({ name, query, signal }) {
             () => navigate(),
             () => navigate(href("streams")),
           ),
-          name !== "_audit" &&
+          !name.startsWith("_") &&
             can("streams:append", name) &&
             button("Append record", append, { kind: "primary", icon: "plus" }),
         ],

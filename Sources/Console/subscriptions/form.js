@@ -32,6 +32,7 @@ const DEFAULTS = {
   type: "pull",
   where: "",
   select: "",
+  delay: "",
   dead_letter: "",
   max_in_flight: "1000",
   ack_deadline: "30s",
@@ -76,6 +77,7 @@ function settingsFrom(values, readHeaders) {
   const delays = (/** @type {string} */ key) => values[key].split(/[\s,]+/).filter(Boolean);
   const common = {
     ...filterFrom(values),
+    delay: text("delay") || null,
     max_in_flight: integer("max_in_flight"),
     dead_letter: text("dead_letter") ? { stream: text("dead_letter") } : null,
   };
@@ -186,6 +188,7 @@ function settingsFields(values, headers) {
           ),
           headers,
         ),
+        setting("delay", "Delay after the append", { placeholder: "None", hint: "For example 30s or 2h." }),
         setting("max_in_flight", "Maximum records in flight"),
       ),
     ),

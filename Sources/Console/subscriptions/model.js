@@ -37,6 +37,7 @@ import { badge } from "../ui/basics.js";
  * @property {"key" | "shard" | "none"} ordering
  * @property {"active" | "paused" | "disabled" | "stream_replaced"} state
  * @property {{reason: string, at: string}} [disabled]
+ * @property {string} [delay]
  * @property {string} [ack_deadline]
  * @property {number} [max_deliveries]
  * @property {string[]} [backoff]

@@ -72,6 +72,7 @@ function settings({ delivery, ordering, start, dead_letter: deadLetter, ...rest 
           "Started at",
           start === "earliest" ? "The oldest record" : start === "tail" ? "New records only" : start.slice(1),
         ],
+        rest.delay ? ["Delay", `${rest.delay} after the append`] : null,
         isPull ? ["Ack deadline", rest.ack_deadline] : ["Timeout", delivery.timeout],
         isPull && ["Maximum deliveries", rest.max_deliveries],
         isPull

@@ -3,6 +3,7 @@ import { call, path } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { ago, fullTime, plural } from "../core/format.js";
 import { RawJSON } from "../core/json.js";
+import { navigate, withQuery } from "../core/router.js";
 import { badge, button, emptyState, facts, notice, section, segments } from "../ui/basics.js";
 import { curlButton } from "../ui/copy.js";
 import { confirmDialog, dialog } from "../ui/dialog.js";
@@ -203,10 +204,44 @@ export function rotateSecret(subscription, refresh) {
   });
 }
 
+/** The query parameters that search the history, with their labels and examples. */
+const SEARCH_FIELDS = [
+  ["since", "From", "2026-01-01T00:00:00Z"],
+  ["until", "Until", "2026-01-02T00:00:00Z"],
+  ["shard", "Shard", "Any"],
+  ["offset", "Offset", "Any"],
+  ["webhook_id", "Webhook ID", "Any"],
+];
+
+/** @param {Record<string, string>} search */
+function searchForm(search) {
+  const form = h(
+    "form",
+    {
+      class: "stack",
+      onsubmit(/** @type {Event} */ event) {
+        event.preventDefault();
+        const data = new FormData(form);
+        const values = SEARCH_FIELDS.map(([name]) => [name, String(data.get(name)).trim() || null]);
+        navigate(withQuery({ ...Object.fromEntries(values), page_token: null }));
+      },
+    },
+    h(
+      "div",
+      { class: "columns" },
+      SEARCH_FIELDS.map(([name, label, placeholder]) => field({ name, label, placeholder, value: search[name] })),
+    ),
+    h("div", { class: "form-actions" }, h("button", { type: "submit", class: "button" }, "Search")),
+  );
+  return h("details", { open: Object.values(search).some(Boolean) }, h("summary", null, "Search by time or record"), form);
+}
+
 /** @param {Subscription} subscription @param {AbortSignal} signal */
 export function attemptsPanel(subscription, signal) {
-  const filter = new URLSearchParams(location.search).get("status") ?? "";
-  const request = pageRequest(pathOf(subscription, "/attempts"), { status: filter });
+  const query = new URLSearchParams(location.search);
+  const filter = query.get("status") ?? "";
+  const search = Object.fromEntries(SEARCH_FIELDS.map(([name]) => [name, query.get(name) ?? ""]));
+  const request = pageRequest(pathOf(subscription, "/attempts"), { status: filter, ...search });
   /** @type {() => unknown} */
   const refresh = () => list.refresh();
   const list = listView({
@@ -254,14 +289,18 @@ export function attemptsPanel(subscription, signal) {
       ),
     empty: () =>
       emptyState(
-        filter ? `No ${filter} attempts` : "No attempts yet",
+        Object.values(search).some(Boolean)
+          ? "No matching attempts"
+          : filter
+            ? `No ${filter} attempts`
+            : "No attempts yet",
         "Append a record to the stream, or send a test event.",
       ),
   });
   return section(
     {
       title: "Attempts",
-      description: "The most recent requests since the server started.",
+      description: "The requests of the last 7 days, up to 16 MiB.",
       actions: [
         curlButton(request),
         segments(
@@ -277,6 +316,7 @@ export function attemptsPanel(subscription, signal) {
         button("Send test event", () => sendTest(subscription, refresh)),
       ],
     },
+    searchForm(search),
     list.node,
   );
 }

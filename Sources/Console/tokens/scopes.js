@@ -19,6 +19,7 @@ const PERMISSIONS = [
   ["metrics:read", "Read metrics"],
   ["streams:read:_audit", "Read the audit log"],
   ["streams:manage:_audit", "Trim and delete the audit log"],
+  ["streams:read:_webhook_events", "Read events about failing webhooks"],
   ["admin", "Everything except the audit log"],
 ];
 
@@ -91,7 +92,7 @@ export function scopeEditor(initial) {
         const fieldName = key.replace("permission", "names");
         const pattern = values[fieldName].trim();
         if (!id.endsWith(":")) return id;
-        if (/^([A-Za-z0-9][\w.~-]{0,254}\*?|\*|_audit)$/.test(pattern)) return id + pattern;
+        if (/^([A-Za-z0-9][\w.~-]{0,254}\*?|\*|_audit|_webhook_events)$/.test(pattern)) return id + pattern;
         throw new FieldError(fieldName, "Enter a name, a prefix followed by *, or * for all.");
       });
     if (scopes.length === 0) throw new FieldError("", "Add at least one scope.");

@@ -9,6 +9,7 @@ final class AttemptWriter {
   private struct Batch {
     var bytes = ByteBuffer()
     var lastSerial: UInt64 = 0
+    var count = 0
   }
 
   /// How long an attempt waits for others. A crash loses the attempts of this period.
@@ -38,13 +39,13 @@ final class AttemptWriter {
   func add(_ attempt: WebhookAttempt) {
     let isFirstInFlight = isWriting && batches.count == 1
     if isFirstInFlight || batches.last.map({ $0.bytes.readableBytes >= Self.batchBytes }) ?? true {
-      guard batches.count < Self.batchesMax else { return services.totals.countUnstoredAttempt() }
+      guard batches.count < Self.batchesMax else { return services.totals.countUnstoredAttempts(1) }
       batches.append(Batch())
     }
     AttemptFormat.write(attempt, into: &batches[batches.count - 1].bytes)
     batches[batches.count - 1].lastSerial = attempt.serial
-    // A client that has seen the response to a test or a resend can rely on finding the attempt soon afterwards.
-    if batches.count > 1 || attempt.cause != .delivery {
+    batches[batches.count - 1].count += 1
+    if batches.count > 1 {
       write()
     } else {
       write(after: Self.linger)
@@ -67,7 +68,7 @@ final class AttemptWriter {
     timer.take()?.cancel()
     guard !isWriting else { return }
     guard let batch = batches.first, let endpoint = endpoint() else {
-      batches = []
+      discardAll()
       whenFlushed.take()?()
       return
     }
@@ -83,11 +84,16 @@ final class AttemptWriter {
     }
   }
 
+  private func discardAll() {
+    services.totals.countUnstoredAttempts(batches.reduce(0) { $0 + $1.count })
+    batches = []
+  }
+
   private func written(_ result: Result<Offset, SubscriptionError>) {
     isWriting = false
     switch result {
     case .success: batches.removeFirst()
-    case .failure(.notFound), .failure(.streamReplaced), .failure(.stopping): batches = []
+    case .failure(.notFound), .failure(.streamReplaced), .failure(.stopping): discardAll()
     case .failure:
       whenFlushed.take()?()
       return write(after: Self.retryDelay)

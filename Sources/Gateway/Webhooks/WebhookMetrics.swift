@@ -47,7 +47,9 @@ final class WebhookTotals: Sendable {
   private let unstoredAttempts = Atomic(0)
   private let events = Atomic(0)
 
-  func countUnstoredAttempt() { unstoredAttempts.wrappingAdd(1, ordering: .relaxed) }
+  func countUnstoredAttempts(_ count: Int) {
+    unstoredAttempts.wrappingAdd(count, ordering: .relaxed)
+  }
   func countEvents(_ count: Int) { events.wrappingAdd(count, ordering: .relaxed) }
 
   /// Records the time from a record's append to its 2xx response.

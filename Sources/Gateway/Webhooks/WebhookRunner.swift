@@ -231,7 +231,7 @@ final class WebhookRunner {
     attempt.epoch = services.engine.epoch.rawValue
     attempt = log.add(attempt)
     if attempt.status == .failed { lastFailure = attempt }
-    if events == nil { services.totals.countUnstoredAttempt() } else { history.add(attempt) }
+    if events == nil { services.totals.countUnstoredAttempts(1) } else { history.add(attempt) }
     return attempt
   }
 

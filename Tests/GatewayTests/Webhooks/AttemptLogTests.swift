@@ -59,7 +59,9 @@ import Wire
 
   private func text(_ attempt: WebhookAttempt) -> String {
     var buffer = ByteBuffer()
-    AttemptDocument.value(attempt, epoch: 7).write(into: &buffer)
+    var attempt = attempt
+    attempt.epoch = 7
+    AttemptDocument.value(attempt).write(into: &buffer)
     return String(buffer: buffer)
   }
 
@@ -75,8 +77,8 @@ import Wire
         "error":"the endpoint returned 503","answer":"out of \\"order\\"",\
         "next_attempt":"2026-01-01T00:00:05.000Z"}
         """)
-    #expect(AttemptDocument.serial("7-1", epoch: 7) == 1)
-    #expect(AttemptDocument.serial("6-1", epoch: 7) == nil)
+    #expect(AttemptDocument.serial(in: "7-1") == 1)
+    #expect(AttemptDocument.serial(in: "7-") == nil)
   }
 
   @Test func `a response truncated within a character stays text, and binary data is base64`() {
