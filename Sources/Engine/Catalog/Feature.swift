@@ -10,6 +10,8 @@ package enum Feature: String, CaseIterable, Sendable {
   case delay
   /// Subscriptions to the stream of webhook events, for which an earlier release would require no special scope.
   case webhookEvents = "webhook-events"
+  /// `auth`, `tls` and `secret_url` on webhooks.
+  case webhookAuth = "webhook-auth"
 
   /// The names of the features that this release supports.
   package static let names = Set(allCases.map(\.rawValue))

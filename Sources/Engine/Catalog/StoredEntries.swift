@@ -124,6 +124,7 @@ struct StoredSubscription: DirectoryDocument {
     if spec.delay != nil { features.insert(.delay) }
     if spec.stream == ResourceName.webhookEventsStream { features.insert(.webhookEvents) }
     if spec.filter != nil { features.insert(.filters) }
+    if spec.webhook?.credentials.isEmpty == false { features.insert(.webhookAuth) }
     return features
   }
 
@@ -170,7 +171,7 @@ struct StoredSubscription: DirectoryDocument {
   }
 
   private static func encoded(_ webhook: WebhookSpec) -> JSONValue {
-    [
+    var document: JSONObject = [
       "url": .string(webhook.url),
       "format": .string(webhook.format.rawValue),
       "secrets": .array(
@@ -191,6 +192,8 @@ struct StoredSubscription: DirectoryDocument {
       "headers": .object(
         JSONObject(webhook.headers.sorted { $0.key < $1.key }.map { ($0.key, .string($0.value)) })),
     ]
+    webhook.credentials.write(into: &document, placeholder: nil)
+    return .object(document)
   }
 }
 
@@ -264,6 +267,7 @@ extension StoredSubscription {
       $0.asInteger.map { .milliseconds($0) }
     }
     webhook.headers = try reader.texts("headers")
+    webhook.credentials = try WebhookCredentials(stored: reader)
     return webhook
   }
 }
