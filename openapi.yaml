@@ -3718,13 +3718,7 @@ components:
           maxItems: 32
           items: { $ref: "#/components/schemas/DurationOrZero" }
           default: [1s, 5s, 30s]
-        delay: &sub_delay
-          description: |
-            Deliver each record this long after it was appended, up to 365d. `0s` or null means no delay. A change also
-            applies to the records that are waiting. In a cluster, every node must support the feature `delay`.
-          anyOf:
-            - $ref: "#/components/schemas/DurationOrZero"
-            - type: "null"
+        delay: { $ref: "#/components/schemas/SubscriptionDelay" }
         where: &sub_where
           description: |
             A SQL condition of up to 4 KiB. Records that do not match are settled without a delivery. A record for which
@@ -3754,7 +3748,7 @@ components:
         max_in_flight: *sub_max_in_flight
         max_deliveries: *sub_max_deliveries
         backoff: *sub_backoff
-        delay: *sub_delay
+        delay: { $ref: "#/components/schemas/SubscriptionDelay" }
         where: *sub_where
         select: *sub_select
         dead_letter: *sub_dead_letter
@@ -4204,6 +4198,13 @@ components:
           anyOf:
             - { type: string, pattern: "^[0-9]{1,12}(ms|s|m|h|d)$" }
             - { type: "null" }
+    SubscriptionDelay:
+      description: |
+        Deliver each record this long after it was appended, up to 365d. `0s` or null means no delay. A change also
+        applies to the records that are waiting. In a cluster, every node must support the feature `delay`.
+      anyOf:
+        - $ref: "#/components/schemas/DurationOrZero"
+        - type: "null"
     DeliveryState:
       enum: [active, paused, disabled]
     Message:

@@ -12,7 +12,7 @@ from test_streams import problem
 
 
 def age(message):
-    return time.time() - datetime.datetime.fromisoformat(message["timestamp"]).timestamp()
+    return time.time() - datetime.datetime.fromisoformat(message["record"]["timestamp"]).timestamp()
 
 
 @pytest.mark.parametrize("fields", [{}, {"where": "n % 2 = 0"}])
@@ -26,7 +26,7 @@ def test_records_arrive_in_order_and_never_early(server, name, fields):
         messages = pull(server, name, wait=wait)["messages"]
         for message in messages:
             assert age(message) >= 0.299
-            received.setdefault(message["key"], []).append(message["value"]["n"])
+            received.setdefault(message["record"]["key"], []).append(message["record"]["value"]["n"])
         if messages:
             ack(server, name, messages)
         return received == expected

@@ -97,7 +97,7 @@ def test_the_circuit_and_the_history_move_to_another_node():
         subscribe(server, "operator", EVENTS)
         answer[0] = 410
         hook.append(1)
-        assert take(server, "operator", 1)[0]["value"]["type"] == "webhook.disabled"
+        assert take(server, "operator", 1)[0]["record"]["value"]["type"] == "webhook.disabled"
         hook.close()
 
 
@@ -146,7 +146,7 @@ def test_searches_of_the_history_match_a_model_after_restarts(node, make):
 
     assert len({item["id"] for item in before}) == len(before) == 300
     assert ({place(item): (item["webhook_id"], item["http_status"], item["answer"]) for item in before}
-            == {post.place: (post.id, post.status, "%04d" % post.json * 500) for post in hook.receiver.posts})
+            == {post.place: (post.id, post.status, f"{post.json:04}" * 500) for post in hook.receiver.posts})
     for _ in range(15):
         sample = chance.choice(before)
         conditions = {
@@ -182,7 +182,7 @@ def test_failures_are_reported_once_as_events(node, make):
     make("dead", lambda post: 400, retry=[], dead_letter=True).append(1)
     make("dropping", lambda post: 400, retry=[]).append(1)
     make("gone", lambda post: 410).append(1)
-    found = {message["value"]["subscription"]: message["value"] for message in take(node, "operator", 3)}
+    found = {message["record"]["key"]: message["record"]["value"] for message in take(node, "operator", 3)}
     for event in found.values():
         jsonschema.validate(event, EVENT)
     assert {name: event["type"] for name, event in found.items()} == {

@@ -221,7 +221,7 @@ def webhooks() -> Report:
 
 
 def attempt_history() -> Report:
-    """Compares webhook delivery with a release that keeps attempts only in memory, because the history has no switch."""
+    """Compares delivery with a release that keeps attempts only in memory, because the history has no switch."""
     before = os.environ.get("BEFORE")
     report = Report("Cost of the durable attempt history for webhooks of 1 KiB records")
     if not before:
