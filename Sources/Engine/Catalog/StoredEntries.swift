@@ -120,7 +120,10 @@ struct StoredSubscription: DirectoryDocument {
   var incarnation: UInt64 { journal.rawValue }
 
   var features: Set<Feature> {
-    var features: Set<Feature> = spec.filter == nil ? [] : [.filters]
+    var features: Set<Feature> = []
+    if spec.delay != nil { features.insert(.delay) }
+    if spec.stream == ResourceName.webhookEventsStream { features.insert(.webhookEvents) }
+    if spec.filter != nil { features.insert(.filters) }
     if spec.webhook?.credentials.isEmpty == false { features.insert(.webhookAuth) }
     return features
   }
@@ -152,6 +155,7 @@ struct StoredSubscription: DirectoryDocument {
       "state": Self.encoded(spec.state),
     ]
     spec.filter?.write(into: &document)
+    if let delay = spec.delay { document["delay_ms"] = .integer(delay.milliseconds) }
     // No stream has the incarnation 0, so an earlier release cannot resume or change the subscription.
     if !features.isEmpty { document.gate(with: ["stream_incarnation": "0", "state": "paused"]) }
     return Array(JSONValue.object(document).text().utf8)
@@ -215,6 +219,7 @@ extension StoredSubscription {
     spec.maxDeliveries = Int(try reader.integer("max_deliveries"))
     spec.backoff = try reader.durations("backoff_ms")
     spec.deadLetter = try reader.optional("dead_letter", \.asString)
+    spec.delay = try reader.optional("delay_ms") { $0.asInteger.map { .milliseconds($0) } }
     spec.filter = FilterSpec(
       condition: try reader.optional("where", \.asString),
       projection: try reader.optional("select", \.asString))

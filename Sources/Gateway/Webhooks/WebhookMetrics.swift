@@ -44,6 +44,13 @@ final class WebhookMetrics: Sendable {
 /// The metrics of all webhooks together.
 final class WebhookTotals: Sendable {
   private let latency = Mutex(LatencyHistogram())
+  private let unstoredAttempts = Atomic(0)
+  private let events = Atomic(0)
+
+  func countUnstoredAttempts(_ count: Int) {
+    unstoredAttempts.wrappingAdd(count, ordering: .relaxed)
+  }
+  func countEvents(_ count: Int) { events.wrappingAdd(count, ordering: .relaxed) }
   private let tokenRequests = Mutex((succeeded: 0, failed: 0))
 
   func countTokenRequest(succeeded: Bool) {
@@ -96,6 +103,15 @@ final class WebhookTotals: Sendable {
       MetricSample(
         "millrace_webhook_requests_in_flight", .gauge, "Webhook requests in flight.",
         value: Double(all.reduce(0) { $0 + $1.values.inFlight })))
+    samples.append(
+      MetricSample(
+        "millrace_webhook_attempts_unstored_total", .counter,
+        "Webhook attempts missing from the durable history because the journal was unavailable.",
+        value: Double(unstoredAttempts.load(ordering: .relaxed))))
+    samples.append(
+      MetricSample(
+        "millrace_webhook_events_total", .counter, "Events written to _webhook_events.",
+        value: Double(events.load(ordering: .relaxed))))
     samples.append(
       MetricSample(
         "millrace_webhook_delivery_seconds",
