@@ -106,6 +106,9 @@ static const millrace_console_file files[] = {
   {"pages/connectors.js", (const unsigned char[]){
 #embed "../Console/pages/connectors.js" suffix(,)
   0}},
+  {"pages/inboxes.js", (const unsigned char[]){
+#embed "../Console/pages/inboxes.js" suffix(,)
+  0}},
   {"pages/overview.js", (const unsigned char[]){
 #embed "../Console/pages/overview.js" suffix(,)
   0}},
@@ -213,6 +216,9 @@ static const millrace_console_file files[] = {
   0}},
   {"subscriptions/actions.js", (const unsigned char[]){
 #embed "../Console/subscriptions/actions.js" suffix(,)
+  0}},
+  {"subscriptions/credentials.js", (const unsigned char[]){
+#embed "../Console/subscriptions/credentials.js" suffix(,)
   0}},
   {"subscriptions/detail.js", (const unsigned char[]){
 #embed "../Console/subscriptions/detail.js" suffix(,)

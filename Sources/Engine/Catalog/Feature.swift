@@ -6,6 +6,14 @@ import Wire
 package enum Feature: String, CaseIterable, Sendable {
   /// `where` and `select` on subscriptions and sinks.
   case filters
+  /// `delay` on subscriptions.
+  case delay
+  /// Subscriptions to the stream of webhook events, for which an earlier release would require no special scope.
+  case webhookEvents = "webhook-events"
+  /// Inboxes, whose delivery IDs must be kept for three days.
+  case inboxes
+  /// `auth`, `tls` and `secret_url` on webhooks.
+  case webhookAuth = "webhook-auth"
 
   /// The names of the features that this release supports.
   package static let names = Set(allCases.map(\.rawValue))

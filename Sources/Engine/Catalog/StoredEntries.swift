@@ -119,7 +119,14 @@ struct StoredSubscription: DirectoryDocument {
   /// The journal's ID, which is unique because shard IDs are never reused.
   var incarnation: UInt64 { journal.rawValue }
 
-  var features: Set<Feature> { spec.filter == nil ? [] : [.filters] }
+  var features: Set<Feature> {
+    var features: Set<Feature> = []
+    if spec.delay != nil { features.insert(.delay) }
+    if spec.stream == ResourceName.webhookEventsStream { features.insert(.webhookEvents) }
+    if spec.filter != nil { features.insert(.filters) }
+    if spec.webhook?.credentials.isEmpty == false { features.insert(.webhookAuth) }
+    return features
+  }
 
   func subscription(
     revision: Revision, journal: Shard, local: SubscriptionLocalState?
@@ -148,6 +155,7 @@ struct StoredSubscription: DirectoryDocument {
       "state": Self.encoded(spec.state),
     ]
     spec.filter?.write(into: &document)
+    if let delay = spec.delay { document["delay_ms"] = .integer(delay.milliseconds) }
     // No stream has the incarnation 0, so an earlier release cannot resume or change the subscription.
     if !features.isEmpty { document.gate(with: ["stream_incarnation": "0", "state": "paused"]) }
     return Array(JSONValue.object(document).text().utf8)
@@ -163,7 +171,7 @@ struct StoredSubscription: DirectoryDocument {
   }
 
   private static func encoded(_ webhook: WebhookSpec) -> JSONValue {
-    [
+    var document: JSONObject = [
       "url": .string(webhook.url),
       "format": .string(webhook.format.rawValue),
       "secrets": .array(
@@ -184,6 +192,8 @@ struct StoredSubscription: DirectoryDocument {
       "headers": .object(
         JSONObject(webhook.headers.sorted { $0.key < $1.key }.map { ($0.key, .string($0.value)) })),
     ]
+    webhook.credentials.write(into: &document, placeholder: nil)
+    return .object(document)
   }
 }
 
@@ -209,6 +219,7 @@ extension StoredSubscription {
     spec.maxDeliveries = Int(try reader.integer("max_deliveries"))
     spec.backoff = try reader.durations("backoff_ms")
     spec.deadLetter = try reader.optional("dead_letter", \.asString)
+    spec.delay = try reader.optional("delay_ms") { $0.asInteger.map { .milliseconds($0) } }
     spec.filter = FilterSpec(
       condition: try reader.optional("where", \.asString),
       projection: try reader.optional("select", \.asString))
@@ -256,6 +267,7 @@ extension StoredSubscription {
       $0.asInteger.map { .milliseconds($0) }
     }
     webhook.headers = try reader.texts("headers")
+    webhook.credentials = try WebhookCredentials(stored: reader)
     return webhook
   }
 }

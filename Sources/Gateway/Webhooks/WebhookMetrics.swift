@@ -44,6 +44,18 @@ final class WebhookMetrics: Sendable {
 /// The metrics of all webhooks together.
 final class WebhookTotals: Sendable {
   private let latency = Mutex(LatencyHistogram())
+  private let unstoredAttempts = Atomic(0)
+  private let events = Atomic(0)
+
+  func countUnstoredAttempts(_ count: Int) {
+    unstoredAttempts.wrappingAdd(count, ordering: .relaxed)
+  }
+  func countEvents(_ count: Int) { events.wrappingAdd(count, ordering: .relaxed) }
+  private let tokenRequests = Mutex((succeeded: 0, failed: 0))
+
+  func countTokenRequest(succeeded: Bool) {
+    tokenRequests.withLock { if succeeded { $0.succeeded += 1 } else { $0.failed += 1 } }
+  }
 
   /// Records the time from a record's append to its 2xx response.
   func delivered(after duration: Duration) {
@@ -93,9 +105,26 @@ final class WebhookTotals: Sendable {
         value: Double(all.reduce(0) { $0 + $1.values.inFlight })))
     samples.append(
       MetricSample(
+        "millrace_webhook_attempts_unstored_total", .counter,
+        "Webhook attempts missing from the durable history because the journal was unavailable.",
+        value: Double(unstoredAttempts.load(ordering: .relaxed))))
+    samples.append(
+      MetricSample(
+        "millrace_webhook_events_total", .counter, "Events written to _webhook_events.",
+        value: Double(events.load(ordering: .relaxed))))
+    samples.append(
+      MetricSample(
         "millrace_webhook_delivery_seconds",
         "Time from appending a record to receiving a 2xx response for it.",
         latency.withLock { $0 }))
+    let tokens = tokenRequests.withLock { $0 }
+    for (status, count) in [("succeeded", tokens.succeeded), ("failed", tokens.failed)] {
+      samples.append(
+        MetricSample(
+          "millrace_webhook_token_requests_total", .counter,
+          "Requests of webhooks to OAuth 2 token endpoints.", labels: [("status", status)],
+          value: Double(count)))
+    }
     return samples
   }
 

@@ -47,6 +47,8 @@ struct WebhookRetryController: Sendable {
     var retryAfter: Duration?
     /// Whether the failure may be specific to this record.
     var isOwnError = false
+    /// Whether a token endpoint or the proxy failed, so that the records never reached the endpoint.
+    var isOutage = false
   }
 
   struct Decision: Sendable, Equatable {
@@ -90,6 +92,27 @@ struct WebhookRetryController: Sendable {
     inFlight = old.inFlight
     restarts = old.restarts + 1
     circuit = Circuit(probesInFlight: old.circuit.probesInFlight)
+  }
+
+  /// Returns the endpoint's health state in its stored form.
+  func health(now: Duration) -> JSONValue {
+    let time = RelativeTime(origin: now)
+    return [
+      "circuit": circuit.encoded(time), "held_until": time.encode(heldUntil),
+      "failing_since": time.encode(failingSince), "succeeded_at": time.encode(succeededAt),
+    ]
+  }
+
+  /// Continues with the result of `health`.
+  /// - Parameter savedAt: The time of that call on this process's monotonic clock, which may be negative.
+  mutating func restore(_ health: JSONValue, savedAt: Duration) {
+    guard let stored = health["circuit"] else { return }
+    let time = RelativeTime(origin: savedAt)
+    circuit.restore(stored, time)
+    heldUntil = time.decode(health["held_until"])
+    failingSince = time.decode(health["failing_since"])
+    succeededAt = time.decode(health["succeeded_at"])
+    if circuit.openUntil != nil { concurrency.restart() }
   }
 
   private func checkInvariants() {
@@ -200,6 +223,11 @@ struct WebhookRetryController: Sendable {
     let opened = circuit.failed(payload.identity, now: now, random: &random)
     if opened { concurrency.restart() }
     if circuit.consecutiveFailures > 1 { hold(until: now + Self.pauseAfterFailure) }
+    if result.isOutage {
+      return Decision(
+        verdict: .retry(after: result.retryAfter ?? .zero, countsAsFailure: false),
+        disable: disabling(now), circuitChanged: opened)
+    }
     return Decision(
       verdict: isBatchSuspect(payload, now: now)
         ? .split : retryOutcome(payload, result, random: &random),

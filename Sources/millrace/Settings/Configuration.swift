@@ -118,6 +118,12 @@ struct Configuration: Sendable, Equatable {
   var idempotencyKeysMax: Int = 1_000_000
   @Declared(
     .count(
+      "delivery-ids-max",
+      "Maximum number of webhook delivery IDs stored per shard. Each ID is kept for three days.",
+      \.deliveryIDsMax, in: 1...100_000_000))
+  var deliveryIDsMax: Int = 2_000_000
+  @Declared(
+    .count(
       "producers-max",
       """
       Maximum number of producers tracked per shard. Each producer is kept for one day after its \
@@ -161,6 +167,19 @@ struct Configuration: Sendable, Equatable {
     .path(
       "webhook-ca", "Additional CA certificates (PEM) to trust for webhooks.", \.webhookCA))
   var webhookCA: String? = nil
+  @Declared(
+    .value(
+      "webhook-proxy", "URL", "HTTP proxy for webhooks: http://[USER:PASSWORD@]HOST:PORT.",
+      \.webhookProxy,
+      read: { text throws(Setting.Rejection) in
+        guard let proxy = OutboundProxy(text) else {
+          throw Setting.Rejection(
+            reason: "the value is not the URL of an HTTP proxy",
+            hint: "Use http://HOST:PORT or http://USER:PASSWORD@HOST:PORT.")
+        }
+        return proxy
+      }, show: { $0.webhookProxy.map { .string($0.redacted) } }))
+  var webhookProxy: OutboundProxy? = nil
   @Declared(
     .path(
       "connectors", "Directory that contains one definition file for each allowed connector type.",

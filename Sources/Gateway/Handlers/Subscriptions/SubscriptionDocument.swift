@@ -22,6 +22,7 @@ enum SubscriptionDocument {
       "start": "\(spec.start)", "ordering": .string(spec.ordering.rawValue),
     ]
     spec.filter?.write(into: &document)
+    if let delay = spec.delay { document["delay"] = .duration(delay) }
     if spec.webhook == nil {
       document["ack_deadline"] = .duration(spec.ackDeadline)
       document["max_deliveries"] = .int(spec.maxDeliveries)
@@ -45,8 +46,9 @@ enum SubscriptionDocument {
     let headers = webhook.headers.map {
       (key: $0.key, value: WebhookHeaders.isCredential($0.key) ? redacted : $0.value)
     }
-    return [
-      "type": "webhook", "url": .string(webhook.url), "format": .string(webhook.format.rawValue),
+    var document: JSONObject = [
+      "type": "webhook", "url": .string(webhook.shownURL),
+      "format": .string(webhook.format.rawValue),
       "secret": .string(secret?.text ?? redacted), "timeout": .duration(webhook.timeout),
       "concurrency": .int(webhook.concurrency),
       "rate_limit": webhook.rateLimit.map(JSONValue.int) ?? .null,
@@ -57,13 +59,15 @@ enum SubscriptionDocument {
       "disable_after": webhook.disableAfter.map(JSONValue.duration) ?? .null,
       "headers": .strings(headers),
     ]
+    webhook.credentials.write(into: &document, placeholder: redacted)
+    return .object(document)
   }
 
   // MARK: Requests
 
   private static let known = [
     "stream", "start", "ordering", "ack_deadline", "max_in_flight", "max_deliveries", "backoff",
-    "dead_letter", "delivery", "where", "select",
+    "dead_letter", "delay", "delivery", "where", "select",
   ]
 
   /// Parses the body of a PUT or PATCH.
@@ -102,6 +106,11 @@ enum SubscriptionDocument {
       "backoff", in: SubscriptionLimits.backoff, countMax: SubscriptionLimits.backoffCountMax)
     {
       fields.backoff = .set(backoff)
+    }
+    if object["delay"] == .null {
+      fields.delay = .set(nil)
+    } else if let delay = try object.duration("delay", in: SubscriptionLimits.delay) {
+      fields.delay = .set(delay == .zero ? nil : delay)
     }
     fields.filter = try FilterFields(object)
     fields.deadLetter = try deadLetter(object)

@@ -6,39 +6,32 @@ import Wire
 enum WebhookHandlers {
   /// `GET /v1/subscriptions/{subscription}/attempts?status=failed`: lists attempts, newest first.
   static func attempts(_ request: Request) throws(Problem) {
-    let query = try request.query(["status", "page_size", "page_token"])
+    let query = try request.query(AttemptQuery.parameters + ["page_size", "page_token"])
     let page = try Page(query)
     let subscription = try webhook(request)
-    var status: WebhookAttempt.Status?
-    if let text = query["status"] {
-      status = WebhookAttempt.Status(rawValue: text)
-      guard status != nil else {
-        throw Query.invalid("status", "The value must be succeeded or failed.")
-      }
-    }
-    let epoch = request.engine.epoch.rawValue
-    var before: UInt64?
+    var wanted = try AttemptQuery(query)
     if let after = page.after {
-      before = AttemptDocument.serial(after, epoch: epoch)
-      // The token is from before a restart. Older attempts were discarded, so the page is empty.
-      if before == nil { before = 0 }
+      guard let serial = AttemptDocument.serial(in: after) else { throw Page.invalidToken }
+      wanted.serials = 0..<serial
     }
-    let confined = request.confined
-    request.loop.gateway.withRunner(of: subscription) { [status, before] runner in
-      let found = runner?.log.page(status: status, before: before, limit: page.size + 1) ?? []
-      confined.executor.run { respond(confined.value, page, found, epoch: epoch) }
+    let (confined, engine) = (request.confined, request.engine)
+    request.loop.gateway.withRunner(of: subscription) { [wanted] runner in
+      AttemptSearch(wanted, limit: page.size + 1, of: subscription, engine) {
+        switch $0 {
+        case .success(let found): confined.executor.run { respond(confined.value, page, found) }
+        case .failure(let problem): fail(confined, problem)
+        }
+      }.start(runner?.log)
     }
   }
 
-  private static func respond(
-    _ request: Request, _ page: Page, _ found: [WebhookAttempt], epoch: UInt64
-  ) {
+  private static func respond(_ request: Request, _ page: Page, _ found: [WebhookAttempt]) {
     let shown = found.prefix(page.size)
     let next = found.count > page.size ? shown.last : nil
     request.respondJSON(headers: Request.noStore, bytesHint: 512 * shown.count + 64) { buffer in
-      page.write(
-        shown, next: next.map { AttemptDocument.id($0.serial, epoch: epoch) }, into: &buffer
-      ) { AttemptDocument.value($0, epoch: epoch).write(into: &$1) }
+      page.write(shown, next: next.map(AttemptDocument.id(of:)), into: &buffer) {
+        AttemptDocument.value($0).write(into: &$1)
+      }
     }
   }
 
@@ -50,11 +43,35 @@ enum WebhookHandlers {
     // The runner would notice a deleted stream only when it next requests records.
     guard request.engine.source(of: subscription) != nil else { throw streamDeleted(subscription) }
     let confined = request.confined
+    let engine = request.engine
     request.loop.gateway.withRunner(of: subscription) { runner in
-      guard let runner, let message = runner.testMessage() else {
-        return fail(confined, streamDeleted(subscription))
+      guard let runner else { return fail(confined, streamDeleted(subscription)) }
+      postTest(.test, runner, engine, confined)
+    }
+  }
+
+  private static func postTest(
+    _ cause: WebhookAttempt.Cause, _ runner: WebhookRunner, _ engine: Engine,
+    _ confined: Confined<Request>
+  ) {
+    withTestData(runner, engine, at: runner.now, confined) { data in
+      guard let message = runner.testMessage(data: data) else {
+        return fail(confined, streamDeleted(runner.subscription))
       }
-      runner.postUnsettled(.test, message) { respond($0, confined) }
+      runner.postUnsettled(cause, message) { respond($0, confined) }
+    }
+  }
+
+  /// Calls `body` on the runner's executor with the data of a test event, or fails the request.
+  private static func withTestData(
+    _ runner: WebhookRunner, _ engine: Engine, at time: Timestamp, _ confined: Confined<Request>,
+    _ body: @escaping (String) -> Void
+  ) {
+    TestEvent.data(for: runner.subscription, engine, at: time) {
+      switch $0 {
+      case .success(let data): body(data)
+      case .failure(let problem): fail(confined, problem)
+      }
     }
   }
 
@@ -64,9 +81,11 @@ enum WebhookHandlers {
     let subscription = try webhook(request)
     try request.requireNoFields()
     let confined = request.confined
+    let engine = request.engine
     try withAttempt(of: subscription, request) { runner, _, pieces in
       // An attempt without records is a test event.
-      guard let message = pieces.isEmpty ? runner.testMessage() : runner.messages?.message(pieces)
+      if pieces.isEmpty { return postTest(.resend, runner, engine, confined) }
+      guard let message = runner.messages?.message(pieces)
       else { return fail(confined, streamDeleted(subscription)) }
       runner.postUnsettled(.resend, message) { respond($0, confined) }
     }
@@ -78,15 +97,27 @@ enum WebhookHandlers {
     _ = try request.query([])
     let subscription = try webhook(request)
     let confined = request.confined
+    let engine = request.engine
     try withAttempt(of: subscription, request) { runner, attempt, pieces in
-      guard let messages = runner.messages, let url = runner.subscription.spec.webhook?.url else {
+      guard let messages = runner.messages, let webhook = runner.subscription.spec.webhook else {
         return fail(confined, streamDeleted(subscription))
       }
+      func show(_ message: WebhookMessage) {
+        var message = message
+        if webhook.credentials.auth != nil {
+          message.headers.add("authorization", SubscriptionDocument.redacted)
+        }
+        let document = AttemptDocument.request(message, to: webhook.shownURL, at: attempt.startedAt)
+        confined.executor.run { confined.value.respond(document) }
+      }
+      guard !pieces.isEmpty else {
+        return withTestData(runner, engine, at: attempt.startedAt, confined) {
+          show(messages.test(of: attempt, data: $0))
+        }
+      }
       var pieces = pieces
-      if !pieces.isEmpty { pieces[0].picks[0].delivery = UInt32(clamping: attempt.delivery) }
-      let message = pieces.isEmpty ? messages.test(of: attempt) : messages.message(pieces)
-      let document = AttemptDocument.request(message, to: url, at: attempt.startedAt)
-      confined.executor.run { confined.value.respond(document) }
+      pieces[0].picks[0].delivery = UInt32(clamping: attempt.delivery)
+      show(messages.message(pieces))
     }
   }
 
@@ -99,17 +130,16 @@ enum WebhookHandlers {
       throw streamDeleted(subscription)
     }
     let id = request.rawSecondParameter
-    let serial = AttemptDocument.serial(id, epoch: request.engine.epoch.rawValue)
+    let serial = AttemptDocument.serial(in: id)
     let missing = Problem(
       .attemptNotFound,
-      "Attempt \(id) was not found. The server keeps only recent attempts and discards them when "
-        + "it restarts.",
+      "Attempt \(id) was not found. The server keeps a webhook's attempts for 7 days, up to "
+        + "16 MiB.",
       facts: [("attempt", .text(id))])
     guard let serial else { throw missing }
     let confined = request.confined
     let engine = request.engine
-    request.loop.gateway.withRunner(of: subscription) { runner in
-      guard let runner, let attempt = runner.log[serial] else { return fail(confined, missing) }
+    @Sendable func loadRecords(of attempt: WebhookAttempt, _ runner: WebhookRunner) {
       AttemptRecordLoader(
         attempt.records, engine, stream, filter: runner.subscription.spec.filter,
         on: subscription.journal.executor
@@ -122,6 +152,21 @@ enum WebhookHandlers {
         case .failure(let problem): fail(confined, problem)
         }
       }.next()
+    }
+    request.loop.gateway.withRunner(of: subscription) { runner in
+      guard let runner else { return fail(confined, missing) }
+      AttemptSearch(
+        AttemptQuery(serials: serial..<(serial + 1)), limit: 1, of: subscription, engine
+      ) {
+        switch $0 {
+        case .success(let found):
+          guard let attempt = found.first, AttemptDocument.id(of: attempt) == id else {
+            return fail(confined, missing)
+          }
+          loadRecords(of: attempt, runner)
+        case .failure(let problem): fail(confined, problem)
+        }
+      }.start(runner.log)
     }
   }
 
@@ -142,9 +187,8 @@ enum WebhookHandlers {
   private static func respond(_ attempt: WebhookAttempt, _ confined: Confined<Request>) {
     confined.executor.run {
       let request = confined.value
-      let epoch = request.engine.epoch.rawValue
       request.respondJSON(headers: Request.noStore, bytesHint: 1024) {
-        AttemptDocument.value(attempt, epoch: epoch).write(into: &$0)
+        AttemptDocument.value(attempt).write(into: &$0)
       }
     }
   }
@@ -227,7 +271,8 @@ private final class AttemptRecordLoader {
             facts: [("earliest", .text(earliest.description))])))
     case .failed(let error): reply(.failure(Problem(error)))
     case .atTail, .beyondTail:
-      preconditionFailure("a delivered record must be before the tail of its shard")
+      let detail = "The records of this attempt were lost when the stream was restored or repaired."
+      reply(.failure(Problem(.attemptNotFound, detail)))
     }
   }
 
