@@ -1,0 +1,122 @@
+// What a continuous query or view computes, and what validation finds out about it.
+
+/// The part of a query or view that determines its results. Its name, start position and outputs are kept elsewhere.
+package struct ContinuousDefinition: Sendable, Equatable {
+  package enum Kind: UInt8, Sendable {
+    /// Turns streams into a stream.
+    case query
+    /// Turns a stream into a table.
+    case view
+  }
+
+  /// An entry of `join`.
+  package struct Join: Sendable, Equatable {
+    package enum Kind: Sendable, Equatable {
+      /// The table has the newest record of each key. A `null` value deletes the key.
+      case latest
+      /// For a source record at time t, the table has the records from t - before to t + after, both inclusive.
+      case interval(beforeMilliseconds: Int64, afterMilliseconds: Int64)
+    }
+
+    /// The name that the statement uses.
+    package var table: String
+    /// The stream or view that fills the table. It differs from `table` if the entry is an alias.
+    package var stream: String
+    package var kind: Kind
+
+    package init(table: String, stream: String? = nil, kind: Kind) {
+      self.table = table
+      self.stream = stream ?? table
+      self.kind = kind
+    }
+  }
+
+  package enum Window: Sendable, Equatable {
+    /// Half-open windows that start at each multiple of `every` since the epoch. They tumble if `every` equals `size`.
+    case fixed(sizeMilliseconds: Int64, everyMilliseconds: Int64)
+    /// Runs of records that have the same value of the expression `by` and are less than `gap` apart.
+    case session(gapMilliseconds: Int64, by: String?)
+  }
+
+  /// The expressions that give a record's event time, in milliseconds or as RFC 3339 text.
+  package enum Time: Sendable, Equatable {
+    case all(String)
+    /// Keyed by table name, or by stream name for an alias without an entry. Other tables use `_time`.
+    case perTable([String: String])
+  }
+
+  package static let defaultLatenessMilliseconds: Int64 = 2000
+  package static let defaultIdleMilliseconds: Int64 = 5000
+
+  /// Nil lets validation choose: a view if the statement aggregates without a window or interval, otherwise a query.
+  package var kind: Kind?
+  package var sql: String
+  /// The JSON text of the statement's parameters, as in `SQLStatement`.
+  package var parameters: [UInt8]?
+  /// Sorted by table name.
+  package var joins: [Join] = []
+  package var window: Window?
+  /// Nil means `_time`.
+  package var time: Time?
+  /// How far a shard's watermark stays behind its highest event time. Only the caller of `step` uses it.
+  package var latenessMilliseconds = defaultLatenessMilliseconds
+  /// How long a fully read shard may be silent before it stops holding back the watermark, or nil for no limit. Only
+  /// the caller of `step` uses it.
+  package var idleMilliseconds: Int64? = defaultIdleMilliseconds
+  /// The result column that gives the key of a query's output records.
+  package var key: String?
+  /// A view drops groups that have not changed for this long.
+  package var keepMilliseconds: Int64?
+
+  package init(kind: Kind?, sql: String) {
+    self.kind = kind
+    self.sql = sql
+  }
+}
+
+/// The result of validating a definition. The same definition always gives the same inputs in the same order.
+package struct ContinuousPlan: Sendable, Equatable {
+  /// A table of the statement. Two inputs can have the same stream, and each is then read with its own offsets.
+  package struct Input: Sendable, Equatable {
+    package enum Role: UInt8, Sendable {
+      /// A table that is not listed in `join`. Only a statement with a window can have several.
+      case source
+      /// Read from its earliest record, or from its rows if it is a view. It never affects the watermark.
+      case latest
+      case interval
+    }
+
+    package var table: String
+    /// Validation does not check that the stream exists or that the caller may read it.
+    package var stream: String
+    package var role: Role
+
+    package init(table: String, stream: String, role: Role) {
+      self.table = table
+      self.stream = stream
+      self.role = role
+    }
+  }
+
+  package var kind: ContinuousDefinition.Kind
+  /// The first input is a source. Batches and rejections refer to inputs by their index in this list.
+  package var inputs: [Input]
+  /// The names of the result columns, as an ad-hoc statement reports them.
+  package var columns: [String]
+  /// Whether steps never return state changes, so that a session can start anywhere in its input.
+  package var isStateless: Bool
+  /// Whether the statement has a window or an interval join. Its sources and interval inputs then drive a watermark.
+  package var usesEventTime: Bool
+  package var warnings: [String] = []
+
+  package init(
+    kind: ContinuousDefinition.Kind, inputs: [Input], columns: [String], isStateless: Bool,
+    usesEventTime: Bool
+  ) {
+    self.kind = kind
+    self.inputs = inputs
+    self.columns = columns
+    self.isStateless = isStateless
+    self.usesEventTime = usesEventTime
+  }
+}
