@@ -19,7 +19,9 @@ struct DescriptorBudget {
     limit = HTTPServer.raiseOpenFilesLimit()
     loops = configuration.loops ?? Cores.allowed
     configuredConnections = configuration.connectionsMax
-    sqlWorkers = configuration.sql.statementsMax + configuration.sql.filterWorkersMax
+    sqlWorkers =
+      configuration.sql.statementsMax + configuration.sql.filterWorkersMax
+      + configuration.sql.queryWorkersMax
   }
 
   /// Segment files that are cached for reading.

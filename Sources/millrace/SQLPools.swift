@@ -6,6 +6,7 @@ import SQL
 struct SQLPools: Sendable {
   let filters: FilterPool
   let statements: StatementPool
+  let continuous: ContinuousPool
 
   /// Starts no process. The data directory must already be locked.
   init(_ configuration: Configuration, executor: any Executor, logger: Logger) {
@@ -13,15 +14,20 @@ struct SQLPools: Sendable {
       later: { executor.execute($0) },
       after: { delay, job in executor.execute { _ = executor.schedule(after: delay, job) } },
       warn: { logger.warning("\($0)") })
-    let limits = configuration.sql.workerLimits
+    var limits = configuration.sql.workerLimits
+    limits.recordBytesMax = configuration.recordBytesMax
     filters = FilterPool(limits, host: host)
     statements = StatementPool(limits, directory: "\(configuration.data)/sql-temp", host: host)
+    continuous = ContinuousPool(limits, directory: "\(configuration.data)/sql-state", host: host)
   }
 
   var samples: [MetricSample] { workerSamples + statementSamples + filterSamples }
 
   private var workerSamples: [MetricSample] {
-    let pools = [("filters", filters.workers), ("statements", statements.workers)]
+    let pools = [
+      ("filters", filters.workers), ("statements", statements.workers),
+      ("continuous", continuous.workers),
+    ]
     func byPool(
       _ name: String, _ kind: MetricSample.Kind, _ help: String, _ value: (WorkerStatistics) -> Int
     ) -> [MetricSample] {

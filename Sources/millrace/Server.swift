@@ -228,6 +228,7 @@ final class Server: Sendable {
     tokens.close()
     signedTokens?.stop()
     sql.statements.removeDirectories()
+    sql.continuous.removeTemporaryStates()
     store.release()
     for thread in store.threads { thread.stop() }
   }

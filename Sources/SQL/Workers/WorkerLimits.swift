@@ -12,6 +12,14 @@ package struct WorkerLimits: Sendable {
   package var filterTimeout = Duration.milliseconds(100)
   package var filterMemoryBytesMax = 16 << 20
   package var filterWorkersMax = 4
+  /// The CPU time for one step of a continuous query or view.
+  package var queryTimeout = Duration.seconds(60)
+  package var queryMemoryBytesMax = 256 << 20
+  package var queryStateBytesMax = 4 << 30
+  /// The server's limit on the size of a record, which applies to the output of queries and views.
+  package var recordBytesMax = 1 << 20
+  package var queriesMax = 256
+  package var queryWorkersMax = 16
   package var idleTimeout = Duration.seconds(60)
 
   package init() {}

@@ -111,8 +111,8 @@ package protocol ContinuousRunner: AnyObject, Sendable {
 
   /// Validates the definition and opens its state. An earlier session on the same file is closed first.
   /// - Parameters:
-  ///   - lost: Called at most once, if the session's worker ends while the session is open and has no call in
-  ///     progress. The session is then closed.
+  ///   - lost: Called at most once, if the session's worker ends other than during the session's own `step`, `replay`
+  ///     or `commit`. The session is then closed, and calls that were waiting fail. It can also follow `close`.
   ///   - reply: Fails as `busy` if the node has reached its limit on sessions. After a failure the session is closed.
   func open(
     _ definition: ContinuousDefinition, state: StateLocation,

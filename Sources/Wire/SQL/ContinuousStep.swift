@@ -2,9 +2,9 @@
 //
 // The watermark moves only between steps, and the caller moves it:
 //
-// 1. A step first takes in its records. A record is judged late against the watermark of the previous step, so the
-//    records of one step never make each other late.
-// 2. The step then adopts its own watermark and emits the windows and interval joins that this watermark completes.
+// 1. A step first adopts its watermark, and emits the windows and interval joins that this watermark completes.
+// 2. The step then takes in its records and judges them against that watermark, so the records of one step never make
+//    each other late.
 // 3. The result reports the highest event time of each batch. From these the caller computes the next step's watermark:
 //    the minimum, over the shards that are not idle, of the highest time minus the lateness. A shard that has unread
 //    records is never idle, and prevents any advance until it has reported a time.
@@ -47,7 +47,7 @@ package struct ContinuousStep: Sendable {
   /// first and completely. The others are taken in the order given.
   package var batches: [Batch]
   /// The event time before which no more records are expected, or nil if there is none yet. A value below an earlier
-  /// step's has no effect. `Int64.max` completes everything, which ends a preview.
+  /// step's has no effect. `Int64.max` ends a preview: it completes everything, after the step's records.
   package var watermarkMilliseconds: Int64?
   /// The wall-clock time, which `keep` uses.
   package var nowMilliseconds: Int64

@@ -1,4 +1,4 @@
-// Declares the limits of SQL statements and filters.
+// Declares the limits of SQL statements, filters, continuous queries and views.
 import SQL
 
 struct SQLSettings: Sendable, Equatable {
@@ -32,7 +32,7 @@ struct SQLSettings: Sendable, Equatable {
   var statementsMax: Int = WorkerLimits().statementsMax
   @Declared(
     .duration(
-      "sql-idle-timeout", "Stop a statement or filter worker that has been idle for this long.",
+      "sql-idle-timeout", "Stop an SQL worker that has been idle for this long.",
       \.sql.idleTimeout, in: .milliseconds(100) ... .seconds(86_400)))
   var idleTimeout: Duration = WorkerLimits().idleTimeout
   @Declared(
@@ -50,6 +50,31 @@ struct SQLSettings: Sendable, Equatable {
       "filter-workers-max", "Maximum number of processes that evaluate filters.",
       \.sql.filterWorkersMax, in: 1...256))
   var filterWorkersMax: Int = WorkerLimits().filterWorkersMax
+  @Declared(
+    .duration(
+      "query-timeout", "Maximum CPU time of one step of a continuous query or view.",
+      \.sql.queryTimeout, in: .milliseconds(100) ... .seconds(86_400)))
+  var queryTimeout: Duration = WorkerLimits().queryTimeout
+  @Declared(
+    .bytes(
+      "query-memory-bytes-max", "Maximum memory of one step of a continuous query or view.",
+      \.sql.queryMemoryBytesMax, in: 8 << 20...64 << 30))
+  var queryMemoryBytesMax: Int = WorkerLimits().queryMemoryBytesMax
+  @Declared(
+    .bytes(
+      "query-state-bytes-max", "Maximum size of the state of a continuous query or view.",
+      \.sql.queryStateBytesMax, in: 1 << 20...1 << 40))
+  var queryStateBytesMax: Int = WorkerLimits().queryStateBytesMax
+  @Declared(
+    .count(
+      "queries-max", "Maximum number of continuous queries and views that run on this node.",
+      \.sql.queriesMax, in: 1...4096))
+  var queriesMax: Int = WorkerLimits().queriesMax
+  @Declared(
+    .count(
+      "query-workers-max", "Maximum number of processes that run continuous queries and views.",
+      \.sql.queryWorkersMax, in: 4...256))
+  var queryWorkersMax: Int = WorkerLimits().queryWorkersMax
 
   var workerLimits: WorkerLimits {
     var limits = WorkerLimits()
@@ -62,6 +87,11 @@ struct SQLSettings: Sendable, Equatable {
     limits.filterTimeout = filterTimeout
     limits.filterMemoryBytesMax = filterMemoryBytesMax
     limits.filterWorkersMax = filterWorkersMax
+    limits.queryTimeout = queryTimeout
+    limits.queryMemoryBytesMax = queryMemoryBytesMax
+    limits.queryStateBytesMax = queryStateBytesMax
+    limits.queriesMax = queriesMax
+    limits.queryWorkersMax = queryWorkersMax
     return limits
   }
 }

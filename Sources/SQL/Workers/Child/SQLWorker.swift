@@ -48,9 +48,13 @@ package final class SQLWorker {
     let outcome = Result { () throws(SQLError) in try Sandbox.enter(setup) }
     send(WorkerMessage(.ready) { $0.put(outcome) })
     guard case .success = outcome else { throw .closed }
+    let sessions = setup.continuous.map { WorkerSessions($0, memoryBytesMax: setup.memoryBytesMax) }
     while true {
       var message = try receive()
       switch message.kind {
+      case .call:
+        guard let sessions else { throw .malformed }
+        send(try sessions.perform(session: message.body.take(), message.body.take()))
       case .check, .evaluate:
         try filter(&message, memoryBytesMax: setup.memoryBytesMax)
       case .statement:

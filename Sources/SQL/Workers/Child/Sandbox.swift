@@ -6,7 +6,9 @@ import Wire
 
 enum Sandbox {
   /// The limit on open files. A statement needs one or two for each sort or temporary table that spills to disk.
-  static let descriptorsMax: CInt = 128
+  private static let descriptorsMax = 128
+  /// A continuous worker also needs two for each session and for each snapshot.
+  private static let continuousDescriptorsMax = 16_384
 
   /// Memory outside SQLite's heap: the runtime, compiled filters, and batches, whose frames can reach 128 MiB.
   private static let otherMemoryBytes = 1 << 30
@@ -22,12 +24,14 @@ enum Sandbox {
     guard chdir(setup.directory ?? "/") == 0 else {
       throw .cannotStartWorker("entering its temporary directory")
     }
+    let keepsState = setup.continuous != nil
     // A write beyond RLIMIT_FSIZE then fails instead of ending the process.
     signal(SIGXFSZ, SIG_IGN)
     try limit(RLIMIT_CORE, to: 0)
     try limit(__RLIMIT_NPROC, to: 0)
-    try limit(RLIMIT_NOFILE, to: Int(descriptorsMax))
-    try limit(RLIMIT_FSIZE, to: setup.temporaryBytesMax)
+    try limit(RLIMIT_NOFILE, to: keepsState ? continuousDescriptorsMax : descriptorsMax)
+    // A state file has a limit of its own, and its write-ahead log grows while a snapshot is held.
+    if !keepsState { try limit(RLIMIT_FSIZE, to: setup.temporaryBytesMax) }
     try limit(RLIMIT_DATA, to: 2 * setup.memoryBytesMax + otherMemoryBytes)
     let (setDumpable, setNoNewPrivileges) = (4, 38)
     // RLIMIT_CORE alone does not stop a core dump that is piped to a program.
@@ -36,7 +40,7 @@ enum Sandbox {
     }
     let isConfined =
       setup.usesLandlock ? try confine(toWorkingDirectory: setup.directory != nil) : false
-    try SeccompFilter(allowsFiles: setup.directory != nil).install()
+    try SeccompFilter(allowsFiles: setup.directory != nil, allowsDatabases: keepsState).install()
     return isConfined
   }
 

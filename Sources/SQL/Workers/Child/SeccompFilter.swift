@@ -87,15 +87,35 @@ struct SeccompFilter {
     SystemCall(x86: 107, arm: 175),  // geteuid
   ]
 
+  /// SQLite resolves the path of a named database, and copies its permissions to the write-ahead log.
+  private static let databaseCalls = [
+    SystemCall(x86: 79, arm: 17),  // getcwd
+    SystemCall(x86: 4, arm: nil),  // stat
+    SystemCall(x86: 6, arm: nil),  // lstat
+    SystemCall(x86: 91, arm: 52),  // fchmod
+  ]
+
+  private static let fileControl = SystemCall(x86: 72, arm: 25)  // fcntl
+
   private var program: [Instruction]
 
-  init(allowsFiles: Bool) {
+  init(allowsFiles: Bool, allowsDatabases: Bool = false) {
     // A call through another architecture's interface has different numbers.
     program = [
       .loadArchitecture, .ifEqual(Self.architecture, skip: 1), .deny,
       .loadNumber,
     ]
     add(Self.basicCalls + (allowsFiles ? Self.fileCalls : []), [.allow])
+    if allowsDatabases {
+      add(Self.databaseCalls, [.allow])
+      // Only locks are allowed, because other commands can direct signals at another process.
+      add(
+        [Self.fileControl],
+        [
+          .loadArgument(1), .ifEqual(UInt32(F_GETLK), skip: 2), .ifEqual(UInt32(F_SETLK), skip: 1),
+          .deny, .allow,
+        ])
+    }
     add(
       Self.mappingCalls, [.loadArgument(2), .ifAnySet(UInt32(PROT_EXEC), skip: 1), .allow, .deny])
     program.append(.deny)

@@ -12,6 +12,8 @@ enum TemporaryFileQuota {
     /// How much may be written before the files are measured again.
     var allowanceBytes = 0
     var violation: SQLError?
+    /// The highest descriptor that has been written to.
+    var lastFile = STDERR_FILENO
   }
 
   private static let state = Mutex(State())
@@ -50,11 +52,15 @@ enum TemporaryFileQuota {
   private static func admit(_ count: Int, to file: CInt) -> Bool {
     let count = max(count, blockBytes)
     return state.withLock { state in
+      state.lastFile = max(state.lastFile, file)
       if count > state.allowanceBytes {
-        let remaining = state.bytesMax - usedBytes
+        // State files have a limit of their own, but they must not fill the disk either.
+        let isState = temporaryBytes(of: file) == nil
+        let remaining = isState ? .max : state.bytesMax - usedBytes(upTo: state.lastFile)
         let spare = spareBytes(onDiskOf: file)
         guard count <= min(remaining, spare) else {
-          state.violation = count > remaining ? overQuota(state.bytesMax) : diskIsLow
+          state.violation =
+            count > remaining ? overQuota(state.bytesMax) : isState ? noSpaceForState : diskIsLow
           errno = ENOSPC
           return false
         }
@@ -66,11 +72,14 @@ enum TemporaryFileQuota {
   }
 
   /// SQLite unlinks its temporary files when it creates them, so only their descriptors lead to them.
-  private static var usedBytes: Int {
-    (STDERR_FILENO + 1..<Sandbox.descriptorsMax).reduce(0) { total, file in
-      var status = stat()
-      return fstat(file, &status) == 0 ? total + status.st_size : total
-    }
+  private static func usedBytes(upTo lastFile: CInt) -> Int {
+    (STDERR_FILENO...lastFile).reduce(0) { $0 + (temporaryBytes(of: $1) ?? 0) }
+  }
+
+  /// Returns nil unless the file is open and has no name.
+  private static func temporaryBytes(of file: CInt) -> Int? {
+    var status = stat()
+    return fstat(file, &status) == 0 && status.st_nlink == 0 ? status.st_size : nil
   }
 
   private static func spareBytes(onDiskOf file: CInt) -> Int {
@@ -86,6 +95,11 @@ enum TemporaryFileQuota {
       "The statement exceeded the limit of \(ByteCount.format(bytesMax)) on temporary files "
         + "(--sql-temp-bytes-max). Sort, group or join fewer records or fewer fields.")
   }
+
+  private static let noSpaceForState = SQLError(
+    .unavailable,
+    "The state of the query or view cannot be written, because the server's data disk is almost "
+      + "full. Free disk space.")
 
   private static let diskIsLow = SQLError(
     .limitExceeded,

@@ -17,6 +17,27 @@ struct WorkerSetup: MessageField, Sendable {
   var temporaryBytesMax = 0
   var isLowPriority = false
   var usesLandlock = true
+  /// Set for the workers of continuous queries and views, which keep state files in `directory`.
+  var continuous: ContinuousLimits?
+}
+
+struct ContinuousLimits: Sendable {
+  var stateBytesMax: Int
+  var recordBytesMax: Int
+  /// The CPU time of one call.
+  var timeLimit: Duration
+}
+
+extension ContinuousLimits: MessageField {
+  func write(to body: inout ByteBuffer) {
+    body.put(stateBytesMax)
+    body.put(recordBytesMax)
+    body.put(timeLimit)
+  }
+
+  init(from body: inout ByteBuffer) throws(SocketFailure) {
+    try self.init(stateBytesMax: body.take(), recordBytesMax: body.take(), timeLimit: body.take())
+  }
 }
 
 extension WorkerSetup {
@@ -28,13 +49,14 @@ extension WorkerSetup {
     body.put(temporaryBytesMax)
     body.put(isLowPriority)
     body.put(usesLandlock)
+    body.put(continuous)
   }
 
   init(from body: inout ByteBuffer) throws(SocketFailure) {
     try self.init(
       memoryBytesMax: body.take(), memoryLimitText: body.take(), timeLimitText: body.take(),
       directory: body.take(), temporaryBytesMax: body.take(), isLowPriority: body.take(),
-      usesLandlock: body.take())
+      usesLandlock: body.take(), continuous: body.take(ContinuousLimits?.self))
   }
 }
 
@@ -188,11 +210,16 @@ extension ScanBatch: MessageField {
   }
 
   init(from body: inout ByteBuffer) throws(SocketFailure) {
+    try self.init(from: &body, frames: nil)
+  }
+
+  /// - Parameter frames: The batch's frames, or nil if they are the remainder of `body`.
+  init(from body: inout ByteBuffer, frames: ByteBuffer?) throws(SocketFailure) {
     let (shard, range) = try (body.take(Int.self), body.take(Range<Offset>.self))
     let (offsets, hasOpaque) = try (body.take(Range<Offset>.self), body.take(Bool.self))
     var chunk = FrameChunk(emptyAt: offsets.lowerBound)
     chunk.append(
-      trusted: body.slice(), start: offsets.lowerBound, end: offsets.upperBound,
+      trusted: frames ?? body.slice(), start: offsets.lowerBound, end: offsets.upperBound,
       hasOpaque: hasOpaque)
     self.init(shard: shard, chunk: chunk, range: range)
   }

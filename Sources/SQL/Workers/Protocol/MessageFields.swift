@@ -1,4 +1,5 @@
 // Encodes and decodes the primitive fields of worker messages. Decoding never trusts a length or a value.
+import Glibc
 import NIOCore
 import Wire
 
@@ -20,6 +21,14 @@ extension ByteBuffer {
   mutating func readCase<Case: RawRepresentable<UInt8>>() throws(SocketFailure) -> Case {
     guard let value = readInteger(as: UInt8.self).flatMap(Case.init) else { throw .malformed }
     return value
+  }
+
+  /// A line break in a value would end an NDJSON line or an SSE field.
+  var isOneLine: Bool {
+    withUnsafeReadableBytes { bytes in
+      guard let start = bytes.baseAddress, !bytes.isEmpty else { return false }
+      return memchr(start, 0x0a, bytes.count) == nil && memchr(start, 0x0d, bytes.count) == nil
+    }
   }
 }
 

@@ -8,9 +8,9 @@ import NIOCore
 struct WorkerMessage {
   enum Kind: UInt8 {
     // From the server.
-    case setup, check, evaluate, statement, opened, batch
+    case setup, check, evaluate, statement, opened, batch, call
     // From the worker.
-    case ready, filtered, open, next, close, columns, rows, finished
+    case ready, filtered, open, next, close, columns, rows, finished, returned
   }
 
   var kind: Kind

@@ -1,5 +1,4 @@
 // Sends filter jobs to a worker, enforces their deadlines and validates the results.
-import Glibc
 import NIOCore
 import Synchronization
 import Wire
@@ -127,18 +126,10 @@ final class FilterRunner: Sendable {
         guard advance(to: failures.removeFirst().offset) else { return false }
       }
       guard advance(to: match.offset), (match.value != nil) == job.hasProjection,
-        match.value.map(isOneLine) ?? true
+        match.value?.isOneLine ?? true
       else { return false }
     }
     return failures.allSatisfy { advance(to: $0.offset) }
-  }
-
-  /// A line break in a value would end an NDJSON line or an SSE field.
-  private static func isOneLine(_ value: ByteBuffer) -> Bool {
-    value.withUnsafeReadableBytes { bytes in
-      guard let start = bytes.baseAddress, !bytes.isEmpty else { return false }
-      return memchr(start, 0x0a, bytes.count) == nil && memchr(start, 0x0d, bytes.count) == nil
-    }
   }
 
   private func count(_ outcome: Result<FilterResult, SQLError>, of job: FilterJob) {

@@ -179,7 +179,7 @@ struct StatementSession {
         "The statement waited more than \(DurationText.format(limits.outputTimeout)) in total for "
           + "the client to read its rows (--sql-output-timeout). Read faster, or select fewer rows."
       )
-    case .cancelled, .stalled, .protocolError, .crashed:
+    case .cancelled, .moved, .stalled, .protocolError, .crashed:
       SQLError(
         .unavailable,
         "The SQL worker exited while it ran the statement, possibly because the machine ran out "

@@ -26,7 +26,7 @@ struct WorkerDirectories: Sendable {
     rmdir(root)
   }
 
-  private static func names(in path: String) -> [String] {
+  static func names(in path: String) -> [String] {
     guard let directory = opendir(path) else { return [] }
     defer { closedir(directory) }
     var names: [String] = []

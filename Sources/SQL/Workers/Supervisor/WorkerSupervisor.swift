@@ -12,6 +12,8 @@ package enum WorkerKillReason: String, CaseIterable, Sendable {
   case cancelled
   /// The client took too long to read the result.
   case slowClient = "slow_client"
+  /// A slow continuous statement delayed others, and continues on a worker for slow statements.
+  case moved
   /// The worker neither responded nor used CPU time.
   case stalled
   /// The worker sent an invalid message.
@@ -33,7 +35,7 @@ package struct WorkerStatistics: Sendable {
 final class WorkerProfile: Sendable {
   let name: String
   let setup: WorkerSetup
-  /// Nil if the pool's workers need no files.
+  /// Nil if the pool's workers need no files, or share the directory in `setup`.
   let directories: WorkerDirectories?
   let warn: @Sendable (String) -> Void
   let statistics = Mutex(WorkerStatistics())
@@ -95,11 +97,12 @@ final class WorkerSupervisor {
   private func launch() throws(SQLError) -> Bool {
     var setup = profile.setup
     directory = profile.directories?.create()
-    setup.directory = directory
+    setup.directory = directory ?? setup.directory
     setup.usesLandlock = !profile.lacksLandlock.load(ordering: .relaxed)
-    // No valid message is larger than what the worker can build in its memory, with room for escapes.
-    process = try WorkerProcess(
-      pool: profile.name, messageBytesMax: min(2 * setup.memoryBytesMax + (64 << 20), 1 << 30))
+    // No valid message is larger than what the worker can build in its memory, with room for escapes. The result of a
+    // step is built outside that memory.
+    let messageBytesMax = setup.continuous == nil ? 2 * setup.memoryBytesMax + (64 << 20) : .max
+    process = try WorkerProcess(pool: profile.name, messageBytesMax: min(messageBytesMax, 1 << 30))
     profile.statistics.withLock {
       $0.running += 1
       $0.started += 1
@@ -126,7 +129,8 @@ final class WorkerSupervisor {
   }
 
   private func noteMissingLandlock() {
-    guard !profile.lacksLandlock.exchange(true, ordering: .relaxed), profile.directories != nil
+    guard !profile.lacksLandlock.exchange(true, ordering: .relaxed),
+      profile.directories != nil || profile.setup.directory != nil
     else { return }
     profile.warn(
       "Landlock is not available, so SQL workers are not confined to their temporary directories; "
@@ -155,7 +159,7 @@ final class WorkerSupervisor {
       profile.warn("\(worker) exited unexpectedly" + (signal.map { " (signal \($0))" } ?? ""))
     case .protocolError: profile.warn("killed \(worker), because it sent an invalid message")
     case .stalled: profile.warn("killed \(worker), because it stopped running")
-    case .timeout, .cancelled, .slowClient: break
+    case .timeout, .cancelled, .slowClient, .moved: break
     }
   }
 
