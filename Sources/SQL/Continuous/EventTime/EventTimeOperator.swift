@@ -1,0 +1,175 @@
+// Runs a query with a window or an interval join: holds its records, and emits results as the watermark passes them.
+//
+// Wire/SQL/ContinuousStep.swift explains how the watermark moves, and docs/event-time.md what users can rely on.
+import CSQLite
+import NIOCore
+import Wire
+
+/// Decides how long records are held and when the statement runs over them. It keeps nothing in memory between steps.
+protocol TimeGrouping: AnyObject {
+  /// Returns the lowest event time that is not late.
+  func earliestTime(at watermark: Int64) -> Int64
+  /// Stores a record that is not late. Has no effect if it throws an error that the record caused.
+  func add(_ row: RecordRow, time: Int64, to table: TimedTable) throws(SQLError)
+  /// Ends a series of calls of `add`.
+  func flush() throws(SQLError)
+  /// Emits what the watermark completes and drops the records that are no longer needed.
+  /// - Returns: False if `emitter` ended the step first.
+  func close(upTo watermark: Int64, with emitter: inout Emitter) throws(SQLError) -> Bool
+  /// Returns the lowest watermark for which `close` has work.
+  func nextClose() throws(SQLError) -> Int64?
+}
+
+/// The byte that follows `Keyspace.eventTime` in a key.
+enum EventTimeKey: UInt8 {
+  case watermark, closedWindows, sessionsByGroup, sessionsByEnd
+
+  var prefix: ByteBuffer { ByteBuffer(bytes: [Keyspace.eventTime.rawValue, rawValue]) }
+  var end: ByteBuffer { ByteBuffer(bytes: [Keyspace.eventTime.rawValue, rawValue + 1]) }
+}
+
+/// Invariant: records are taken in only when the stored watermark completes nothing that is still held. A record can
+/// therefore never enter a window that has closed, and a backlog of output stops the input.
+final class EventTimeOperator: ContinuousOperator {
+  private struct RecordID: Hashable {
+    var stream: String
+    var shard: Int32
+    var offset: Int64
+  }
+
+  private let statement: ContinuousStatement
+  private let state: StateFile
+  private let writer: ResultWriter
+  /// One for each input, except that a `latest` input has none.
+  private let tables: [TimedTable?]
+  private let grouping: any TimeGrouping
+  private let buffer = RowBuffer()
+  /// The records that this step has rejected. A self-join reads each record twice, but must reject it only once.
+  private var rejected: Set<RecordID> = []
+
+  init(_ statement: ContinuousStatement, state: StateFile) throws(SQLError) {
+    try statement.checkEventTime()
+    self.statement = statement
+    self.state = state
+    writer = try ResultWriter(statement)
+    var tables: [TimedTable?] = []
+    for (index, input) in statement.inputs.enumerated() {
+      tables.append(
+        input.role == .latest ? nil : try TimedTable(input: index, of: statement, in: state))
+    }
+    self.tables = tables
+    let timed = tables.compactMap { $0 }
+    switch statement.definition.window {
+    case .fixed(let size, let every):
+      grouping = FixedWindows(size: size, every: every, tables: timed, state: state)
+    case .session(let gap, let by):
+      grouping = try SessionWindows(gap: gap, by: by, tables: timed, state: state)
+    case nil: grouping = IntervalJoin(statement, tables: timed)
+    }
+  }
+
+  func run(_ step: ContinuousStep, output: StepOutput) throws(SQLError) {
+    let endsInput = step.watermarkMilliseconds == .max
+    var emitter = Emitter(statement, writer: writer, state: state, step: step, output: output)
+    let watermark = try advanceWatermark(to: endsInput ? nil : step.watermarkMilliseconds)
+    var isComplete =
+      try grouping.close(upTo: watermark, with: &emitter)
+      && takeIn(step, watermark: watermark, output: output)
+    if isComplete, endsInput {
+      isComplete = try grouping.close(upTo: advanceWatermark(to: .max), with: &emitter)
+    }
+    output.result.hasMore = !isComplete
+    output.result.nextCloseMilliseconds = try grouping.nextClose()
+  }
+
+  private func advanceWatermark(to requested: Int64?) throws(SQLError) -> Int64 {
+    let stored = try state.time(.watermark)
+    guard let requested, case let watermark = min(requested, EventTime.afterAll), watermark > stored
+    else { return stored }
+    try state.setTime(.watermark, to: watermark)
+    return watermark
+  }
+
+  /// Returns false if records remain.
+  private func takeIn(_ step: ContinuousStep, watermark: Int64, output: StepOutput)
+    throws(SQLError) -> Bool
+  {
+    defer { rejected = [] }
+    let earliest = grouping.earliestTime(at: watermark)
+    var (isFull, isComplete) = (false, true)
+    for (index, batch) in step.batches.enumerated() where isComplete {
+      guard let table = tables[batch.input] else { continue }
+      var progress = output.result.progress[index]
+      try buffer.forEachRow(of: batch.records, includingHeaders: table.needsHeaders) {
+        row throws(SQLError) in
+        if isFull {
+          isComplete = false
+          return false
+        }
+        do throws(SQLError) {
+          switch try table.eventTime(of: row) {
+          case .invalid(let reason, let message): reject(row, of: table, reason, message, output)
+          case .valid(let time):
+            progress.highestTimeMilliseconds = max(progress.highestTimeMilliseconds ?? time, time)
+            if time >= earliest {
+              try grouping.add(row, time: time, to: table)
+            } else {
+              reject(row, of: table, .late, Self.explainLate(time, watermark: watermark), output)
+            }
+          }
+        } catch {
+          let isSkipped = error.kind == .limitExceeded && step.skipsFailedWindow
+          guard error.isCausedByRecord || (isSkipped && state.isInTransaction) else { throw error }
+          reject(row, of: table, .error, error.message, output)
+        }
+        progress.end = row.streamOffset + 1
+        isFull = output.isFull
+        return true
+      }
+      if isComplete { progress.end = batch.records.range.upperBound }
+      output.result.progress[index] = progress
+    }
+    try grouping.flush()
+    return isComplete
+  }
+
+  private func reject(
+    _ row: RecordRow, of table: TimedTable, _ reason: RejectedRecord.Reason, _ message: String,
+    _ output: StepOutput
+  ) {
+    let id = RecordID(
+      stream: statement.inputs[table.input].stream, shard: row.shard, offset: row.offset)
+    if rejected.insert(id).inserted { output.reject(row, ofInput: table.input, reason, message) }
+  }
+
+  private static func explainLate(_ time: Int64, watermark: Int64) -> String {
+    "The event time \(EventTime.format(time)) is late: the watermark is at "
+      + "\(EventTime.format(watermark)). To accept such records, raise `lateness` or `idle`."
+  }
+}
+
+extension StateFile {
+  /// False if SQLite has rolled back after an error, which a lack of memory can cause even in a read.
+  var isInTransaction: Bool { sqlite3_get_autocommit(connection.handle) == 0 }
+
+  /// Returns a stored time, or `EventTime.beforeAll`.
+  func time(_ key: EventTimeKey) throws(SQLError) -> Int64 {
+    let key = key.prefix
+    defer { withExtendedLifetime(key) {} }
+    guard var decoder = try get(key.rawBytes).map(StateDecoder.init) else {
+      return EventTime.beforeAll
+    }
+    return decoder.ordered()
+  }
+
+  func setTime(_ key: EventTimeKey, to time: Int64) throws(SQLError) {
+    try put(key.prefix, time: time)
+  }
+
+  func put(_ key: ByteBuffer, time: Int64) throws(SQLError) {
+    var value = ByteBuffer()
+    value.writeOrdered(time)
+    defer { withExtendedLifetime((key, value)) {} }
+    try put(key.rawBytes, value.rawBytes)
+  }
+}

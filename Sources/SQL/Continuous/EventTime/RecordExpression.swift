@@ -1,0 +1,66 @@
+// An expression of a definition, such as `time`, that is evaluated for one record at a time.
+import CSQLite
+import Wire
+
+final class RecordExpression {
+  private enum Method {
+    case appendTime
+    /// The common case of a plain field, which needs no run of SQLite.
+    case field([UInt8])
+    case statement(CompiledStatement, SourceFeed)
+  }
+
+  let text: String
+  let usesHeaders: Bool
+  private let method: Method
+  /// The connection whose deadline applies.
+  private let owner: SQLConnection
+
+  /// - Parameter option: The name of the expression in errors.
+  init(_ text: String, option: String, owner: SQLConnection) throws(SQLError) {
+    self.text = text
+    self.owner = owner
+    do throws(SQLError) {
+      guard text.utf8.count <= CompiledFilter.textBytesMax else {
+        throw SQLError(
+          .invalid, "It has \(text.utf8.count) bytes. The limit is \(CompiledFilter.textBytesMax).")
+      }
+      // The line break ends a trailing comment.
+      let sql = SQLText(text, in: .statement, prefix: "SELECT (", suffix: "\n) FROM _record")
+      try sql.checkTokens()
+      try sql.checkIsFilter(subject: "The expression")
+      let feed = SourceFeed(includesHeaders: false)
+      let statement = try CompiledStatement(
+        sql, on: SQLConnection(isDeterministic: true), source: feed, openStream: { _ in })
+      usesHeaders = statement.usesHeaders
+      let tokens = sql.userTokens.map { sql.tokens[$0] }
+      if tokens.count == 1, tokens[0].isName, tokens[0].text == "_time" {
+        method = .appendTime
+      } else if tokens.count == 1, let field = statement.columns.fields.first {
+        method = .field(Array(field.name.utf8))
+      } else {
+        method = .statement(statement, feed)
+      }
+    } catch {
+      // A position would be taken for one in the statement.
+      throw SQLError(error.kind, "`\(option)` is invalid. \(error.message)")
+    }
+  }
+
+  /// Calls `body` with the expression's value, which is valid during the call.
+  @inline(always)
+  func evaluate<Result>(for row: RecordRow, _ body: (SQLValue) -> Result) throws(SQLError) -> Result
+  {
+    switch method {
+    case .appendTime: return body(.integer(row.timeMilliseconds))
+    case .field(let name):
+      let json = row.isJSON ? name.withUnsafeBytes { JSONMembers.value(named: $0, in: row.value) } : nil
+      return SQLValue.decoding(json: json ?? .empty, body)
+    case .statement(let statement, let feed):
+      feed.show(row)
+      statement.connection.deadline = owner.deadline
+      defer { statement.reset() }
+      return body(try statement.step() ? SQLValue(sqlite3_column_value(statement.handle, 0)) : .null)
+    }
+  }
+}

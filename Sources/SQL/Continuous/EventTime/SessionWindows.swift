@@ -1,0 +1,137 @@
+// Session windows: runs of records of one group that are less than a gap apart.
+import NIOCore
+import Wire
+
+/// A session lasts from its first record until the gap after its last. Its records are found by their group and time,
+/// so merging sessions moves no record.
+///
+/// Invariants:
+///
+/// - The sessions of a group do not overlap, and each stored record is in one of them.
+/// - Each session has one entry under `sessionsByGroup` and one under `sessionsByEnd`, whose value is its start.
+final class SessionWindows: TimeGrouping {
+  private let gap: Int64
+  private let by: RecordExpression?
+  private let tables: [TimedTable]
+  private let state: StateFile
+  /// The times that were added since `flush`. A group is its key after the key's length, so none is a prefix of another.
+  private var addedTimes: [[UInt8]: [Int64]] = [:]
+  private var key = ByteBuffer()
+  private var group = ByteBuffer()
+
+  init(gap: Int64, by: String?, tables: [TimedTable], state: StateFile) throws(SQLError) {
+    self.gap = gap
+    self.tables = tables
+    self.state = state
+    self.by = try by.map { text throws(SQLError) in
+      try RecordExpression(text, option: "window.by", owner: tables[0].connection)
+    }
+    if self.by?.usesHeaders == true {
+      for table in tables { table.needsHeaders = true }
+    }
+  }
+
+  func earliestTime(at watermark: Int64) -> Int64 { watermark }
+
+  func add(_ row: RecordRow, time: Int64, to table: TimedTable) throws(SQLError) {
+    key.clear()
+    try by?.evaluate(for: row) { GroupKey.write(single: $0, isAlwaysText: false, into: &key) }
+    try GroupKey.checkSize(key.rawBytes)
+    group.clear()
+    group.writeSized(key.rawBytes)
+    try table.add(row, time: time, group: group.rawBytes)
+    addedTimes[Array(group.rawBytes), default: []].append(time)
+  }
+
+  func flush() throws(SQLError) {
+    defer { addedTimes = [:] }
+    for (group, times) in addedTimes.sorted(by: { $0.key.lexicographicallyPrecedes($1.key) }) {
+      var runs: [Range<Int64>] = []
+      for time in times.sorted() {
+        if let last = runs.last, time < last.upperBound {
+          runs[runs.count - 1] = last.lowerBound..<time + gap
+        } else {
+          runs.append(time..<time + gap)
+        }
+      }
+      for run in runs { try merge(run, into: group) }
+    }
+  }
+
+  func close(upTo watermark: Int64, with emitter: inout Emitter) throws(SQLError) -> Bool {
+    while let (group, session) = try firstToEnd(), session.upperBound <= watermark {
+      let buffer = ByteBuffer(bytes: group)
+      defer { withExtendedLifetime(buffer) {} }
+      var decoder = StateDecoder(buffer.rawBytes)
+      for table in tables { table.show(session, group: buffer.rawBytes) }
+      guard try emitter.emit(window: session, group: by == nil ? nil : decoder.sized()) else {
+        return false
+      }
+      for table in tables { try table.delete(session, group: buffer.rawBytes) }
+      try remove(session, of: group)
+    }
+    return true
+  }
+
+  func nextClose() throws(SQLError) -> Int64? { try firstToEnd()?.session.upperBound }
+
+  /// Replaces the sessions that overlap `run` with one that covers them all.
+  private func merge(_ run: Range<Int64>, into group: [UInt8]) throws(SQLError) {
+    let first = Self.keyByGroup(group, end: run.lowerBound + 1)
+    let last = Self.keyByGroup(group, end: .max)
+    defer { withExtendedLifetime((first, last)) {} }
+    var overlapping: [Range<Int64>] = []
+    try state.scan(from: first.rawBytes, to: last.rawBytes) { entry in
+      let session = Self.session(entry, endAt: entry.key.count - 8)
+      guard session.overlaps(run) else { return false }
+      overlapping.append(session)
+      return true
+    }
+    let merged = overlapping.reduce(run) {
+      min($0.lowerBound, $1.lowerBound)..<max($0.upperBound, $1.upperBound)
+    }
+    guard overlapping != [merged] else { return }
+    for session in overlapping { try remove(session, of: group) }
+    for key in Self.keys(of: merged, group: group) { try state.put(key, time: merged.lowerBound) }
+  }
+
+  private func remove(_ session: Range<Int64>, of group: [UInt8]) throws(SQLError) {
+    for key in Self.keys(of: session, group: group) {
+      defer { withExtendedLifetime(key) {} }
+      try state.delete(key.rawBytes)
+    }
+  }
+
+  private func firstToEnd() throws(SQLError) -> (group: [UInt8], session: Range<Int64>)? {
+    let (first, last) = (EventTimeKey.sessionsByEnd.prefix, EventTimeKey.sessionsByEnd.end)
+    defer { withExtendedLifetime((first, last)) {} }
+    var found: ([UInt8], Range<Int64>)?
+    try state.scan(from: first.rawBytes, to: last.rawBytes) { entry in
+      let endAt = first.readableBytes
+      found = (Array(entry.key.dropFirst(endAt + 8)), Self.session(entry, endAt: endAt))
+      return false
+    }
+    return found
+  }
+
+  private static func keys(of session: Range<Int64>, group: [UInt8]) -> [ByteBuffer] {
+    var byEnd = EventTimeKey.sessionsByEnd.prefix
+    byEnd.writeOrdered(session.upperBound)
+    byEnd.writeBytes(group)
+    return [keyByGroup(group, end: session.upperBound), byEnd]
+  }
+
+  private static func keyByGroup(_ group: [UInt8], end: Int64) -> ByteBuffer {
+    var key = EventTimeKey.sessionsByGroup.prefix
+    key.writeBytes(group)
+    key.writeOrdered(end)
+    return key
+  }
+
+  /// - Parameter endAt: The position of the session's end in the key.
+  private static func session(_ entry: StateEntry, endAt: Int) -> Range<Int64> {
+    var start = StateDecoder(entry.value)
+    var end = StateDecoder(entry.key.part(from: endAt, to: entry.key.count))
+    return start.ordered()..<end.ordered()
+  }
+}

@@ -1,0 +1,107 @@
+// The records of one input that wait for the watermark, in the order of their event times.
+import NIOCore
+import Wire
+
+/// A record's key is the prefix of its session's group, if any, and then its event time, shard and offset. The order in
+/// which the statement sees records therefore does not depend on how they were divided into steps.
+final class TimedTable {
+  let input: Int
+  let connection: SQLConnection
+  /// Whether the statement or an expression reads `_headers`.
+  var needsHeaders: Bool
+
+  private let store: RecordStore
+  private let state: StateFile
+  private let time: RecordExpression
+  private var start = ByteBuffer()
+  private var end = ByteBuffer()
+  private var hasNotedSeconds = false
+
+  /// Days in January 1970 as milliseconds, and the years 2001 to 2096 as seconds.
+  private static let likelySeconds: Range<Int64> = 1_000_000_000..<4_000_000_000
+
+  /// Becomes the source of the input's table.
+  init(input: Int, of statement: ContinuousStatement, in state: StateFile) throws(SQLError) {
+    self.input = input
+    self.state = state
+    connection = statement.connection
+    store = RecordStore(input: input, of: statement.compiled, in: state)
+    time = try RecordExpression(
+      statement.timeExpression(ofInput: input), option: "time", owner: connection)
+    needsHeaders = store.format.keepsHeaders || time.usesHeaders
+    statement.tables[input].source = store
+  }
+
+  func eventTime(of row: RecordRow) throws(SQLError) -> EventTime {
+    let result = try time.evaluate(for: row) { EventTime($0, of: row, expression: time.text) }
+    if case .valid(let time) = result, Self.likelySeconds.contains(time), !hasNotedSeconds {
+      hasNotedSeconds = true
+      connection.notes.insert(
+        "Event times are in January or February 1970. If `time` gives seconds, multiply it by 1000.")
+    }
+    return result
+  }
+
+  func add(_ row: RecordRow, time: Int64, group: RawBytes = .empty) throws(SQLError) {
+    Self.writeKey(group, time, into: &start)
+    start.writeInteger(row.shard, endianness: .big)
+    start.writeInteger(row.offset, endianness: .big)
+    try store.put(row, at: start.rawBytes)
+    state.rowCount += 1
+  }
+
+  /// Limits the statement's later scans to these times.
+  func show(_ times: Range<Int64>, group: RawBytes = .empty) {
+    setBounds(times, group: group)
+    store.show(from: start.rawBytes, to: end.rawBytes)
+  }
+
+  func delete(_ times: Range<Int64>, group: RawBytes = .empty) throws(SQLError) {
+    setBounds(times, group: group)
+    state.rowCount -= try store.delete(from: start.rawBytes, to: end.rawBytes)
+  }
+
+  // MARK: Tables without groups
+
+  func firstTime() throws(SQLError) -> Int64? {
+    var first: Int64?
+    try store.scan(from: .empty, to: nil) { key, _ in
+      first = Self.time(in: key)
+      return false
+    }
+    return first
+  }
+
+  /// Visits the records before `limit` in order, until `body` returns false, and deletes those for which it returned
+  /// true. `body` may run the statement.
+  /// - Returns: Whether no record before `limit` remains.
+  func consume(before limit: Int64, _ body: (RecordRow, _ time: Int64) throws(SQLError) -> Bool)
+    throws(SQLError) -> Bool
+  {
+    var (count, isComplete) = (0, true)
+    Self.writeKey(.empty, limit, into: &end)
+    try store.scan(from: .empty, to: end.rawBytes) { key, row throws(SQLError) in
+      isComplete = try body(row, Self.time(in: key))
+      if isComplete { count += 1 } else { end = ByteBuffer(bytes: key) }
+      return isComplete
+    }
+    if count > 0 { state.rowCount -= try store.delete(from: .empty, to: end.rawBytes) }
+    return isComplete
+  }
+
+  private func setBounds(_ times: Range<Int64>, group: RawBytes) {
+    Self.writeKey(group, times.lowerBound, into: &start)
+    Self.writeKey(group, times.upperBound, into: &end)
+  }
+
+  private static func writeKey(_ group: RawBytes, _ time: Int64, into key: inout ByteBuffer) {
+    key.clear()
+    key.writeBytes(group)
+    key.writeOrdered(time)
+  }
+
+  private static func time(in key: RawBytes) -> Int64 {
+    var decoder = StateDecoder(key)
+    return decoder.ordered()
+  }
+}
