@@ -76,6 +76,8 @@ tags:
   - { name: streams, description: Create and manage streams and their shards (partitions). }
   - { name: records, description: Append (produce) and read records. }
   - { name: sql, description: Query streams with SQL. }
+  - { name: queries, description: "Continuous queries, which transform, join and window streams into another stream." }
+  - { name: views, description: "Materialized views, which keep the result of an aggregation up to date." }
   - name: subscriptions
     description: |
       Create and manage subscriptions (consumer groups). A subscription durably tracks which records of a stream its
@@ -808,8 +810,23 @@ paths:
         are streamed. If a statement fails after its response has started, NDJSON ends with the line `{"problem":…}`,
         and both NDJSON and CSV responses are aborted, which HTTP clients report as an error.
 
+        The name of a view means its rows.
+
+        **Preview.** If the body has any field of a [continuous query](#/components/schemas/QuerySettings) other than
+        `sql`, the statement runs as that query would over the existing records, and all its windows then close. Nothing
+        is written, so `into` and `dead_letter` have no effect. Rejected records are reported in `warnings`.
+
+        **Live.** With `live=sse` or `live=ndjson`, the statement runs as a temporary query, or as a temporary view if it
+        aggregates without a window, until the client disconnects. Each result is a `record` event, or a line, with `key`
+        and `value`, as for [the rows of a view](#/paths/~1v1~1views~1{view}~1rows/get). `ready` follows once the existing
+        records have been processed, and `warning` reports rejected records. The response cannot be resumed.
+
         The statement is cancelled when the client disconnects.
       parameters:
+        - name: live
+          in: query
+          description: Keep running the statement over new records, and deliver its results as server-sent events or NDJSON.
+          schema: { enum: [sse, ndjson] }
         - name: format
           in: query
           description: The response format. It overrides the `Accept` header.
@@ -827,6 +844,16 @@ paths:
                 params:
                   description: The values of named parameters (`:name`) as an object, or of positional ones (`?`) as an array.
                   oneOf: [{ type: object }, { type: array, items: {} }]
+                start: { $ref: "#/components/schemas/QueryStart" }
+                join: { $ref: "#/components/schemas/QueryJoins" }
+                dead_letter: { $ref: "#/components/schemas/DeadLetter" }
+                into: { $ref: "#/components/schemas/QueryOutput" }
+                key: { $ref: "#/components/schemas/QueryKey" }
+                window: { $ref: "#/components/schemas/QueryWindow" }
+                time: { $ref: "#/components/schemas/QueryTime" }
+                lateness: { $ref: "#/components/schemas/QueryLateness" }
+                idle: { $ref: "#/components/schemas/QueryIdle" }
+                keep: { $ref: "#/components/schemas/ViewKeep" }
             example: { sql: "SELECT count(*) AS orders FROM orders WHERE total > :least", params: { least: 100 } }
           text/plain:
             schema: { type: string }
@@ -858,6 +885,471 @@ paths:
         "406": { $ref: "#/components/responses/Problem" }
         "415": { $ref: "#/components/responses/Problem" }
         "422": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+
+  /v1/queries:
+    get:
+      operationId: listQueries
+      security: [{ token: [queries:manage] }]
+      tags: [queries]
+      summary: List queries
+      description: Returns the settings and the current status of each query.
+      parameters:
+        - $ref: "#/components/parameters/pageSize"
+        - $ref: "#/components/parameters/pageToken"
+        - name: prefix
+          in: query
+          description: Return only queries whose names start with this prefix.
+          schema: { type: string }
+      responses:
+        "200":
+          description: A page of queries, sorted by name.
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [items, next_page_token]
+                additionalProperties: false
+                properties:
+                  items:
+                    type: array
+                    items: { $ref: "#/components/schemas/ContinuousQuery" }
+                  next_page_token: { $ref: "#/components/schemas/NextPageToken" }
+        "400": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+
+  /v1/queries/{query}:
+    parameters:
+      - $ref: "#/components/parameters/query"
+    put:
+      operationId: ensureQuery
+      security: [{ token: [queries:manage] }]
+      tags: [queries]
+      summary: Create a query
+      description: |
+        Creates a continuous query, which runs a `SELECT` over its input streams and appends each result row to the
+        stream `into`, exactly once. The statement runs once for each source record, or once for each window if `window`
+        is set. The streams `into` and `dead_letter` are created if they do not exist.
+
+        The token also needs `streams:read` for every input and `streams:append` for every output.
+
+        A statement that cannot be maintained correctly returns 422 `invalid_sql` with advice. The settings cannot be
+        changed later. This operation is idempotent: if the query exists, the server returns 200 if the settings match,
+        or 409 `exists_differently` with the names of the fields that differ.
+      parameters:
+        - name: If-None-Match
+          in: header
+          description: Set to `*` to fail with 412 `already_exists` if the resource already exists.
+          schema: { type: string, pattern: "^[*]$" }
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: { $ref: "#/components/schemas/QuerySettings" }
+            examples:
+              lookup:
+                value:
+                  sql: SELECT o.id, o.total, u.name FROM orders o LEFT JOIN users u ON u.id = o.user
+                  join: { users: { latest: true } }
+                  into: orders.named
+              absence:
+                value:
+                  sql: SELECT o.id FROM orders o WHERE NOT EXISTS (SELECT 1 FROM payments p WHERE p.order_id = o.id)
+                  join: { payments: { before: 0s, after: 15m } }
+                  into: orders.unpaid
+              window:
+                value:
+                  sql: SELECT iso(:start) AS minute, page, count(*) AS n FROM clicks GROUP BY page ORDER BY n DESC LIMIT 3
+                  window: { size: 1m }
+                  time: ts
+                  lateness: 5s
+                  into: clicks.hot
+                  dead_letter: { stream: clicks.late }
+      responses:
+        "200": { $ref: "#/components/responses/Query" }
+        "201":
+          description: The query was created.
+          headers:
+            ETag: { $ref: "#/components/headers/ETag" }
+            Location:
+              description: The path of the query.
+              schema: { type: string }
+          content:
+            application/json:
+              schema: { $ref: "#/components/schemas/ContinuousQuery" }
+        "400": { $ref: "#/components/responses/Problem" }
+        "404": { $ref: "#/components/responses/Problem" }
+        "409": { $ref: "#/components/responses/Problem" }
+        "412": { $ref: "#/components/responses/Problem" }
+        "415": { $ref: "#/components/responses/Problem" }
+        "422": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+    get:
+      operationId: getQuery
+      security: [{ token: [queries:manage] }]
+      tags: [queries]
+      summary: Get a query
+      description: Returns the settings and the current status of the query.
+      responses:
+        "200": { $ref: "#/components/responses/Query" }
+        "400": { $ref: "#/components/responses/Problem" }
+        "404": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+    delete:
+      operationId: deleteQuery
+      security: [{ token: [queries:manage] }]
+      tags: [queries]
+      summary: Delete a query
+      description: |
+        Deletes the query and its state. Its output streams and their records are kept.
+      parameters:
+        - $ref: "#/components/parameters/ifMatchQuery"
+      responses:
+        "204": { description: The query was deleted. }
+        "400": { $ref: "#/components/responses/Problem" }
+        "404": { $ref: "#/components/responses/Problem" }
+        "409": { $ref: "#/components/responses/Problem" }
+        "412": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+
+  /v1/queries/{query}:pause:
+    parameters:
+      - $ref: "#/components/parameters/query"
+    post:
+      operationId: pauseQuery
+      security: [{ token: [queries:manage] }]
+      tags: [queries]
+      summary: Pause a query
+      description: |
+        Stops the query from reading its inputs. Its state and position are kept.
+      responses:
+        "200": { $ref: "#/components/responses/Query" }
+        "400": { $ref: "#/components/responses/Problem" }
+        "404": { $ref: "#/components/responses/Problem" }
+        "409": { $ref: "#/components/responses/Problem" }
+        "415": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+
+  /v1/queries/{query}:resume:
+    parameters:
+      - $ref: "#/components/parameters/query"
+    post:
+      operationId: resumeQuery
+      security: [{ token: [queries:manage] }]
+      tags: [queries]
+      summary: Resume a query
+      description: |
+        Continues a paused or failed query where it stopped. The token needs the same scopes as for creating it.
+      parameters:
+        - $ref: "#/components/parameters/skip"
+      responses:
+        "200": { $ref: "#/components/responses/Query" }
+        "400": { $ref: "#/components/responses/Problem" }
+        "404": { $ref: "#/components/responses/Problem" }
+        "409": { $ref: "#/components/responses/Problem" }
+        "415": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+
+  /v1/queries/{query}:reset:
+    parameters:
+      - $ref: "#/components/parameters/query"
+    post:
+      operationId: resetQuery
+      security: [{ token: [queries:manage] }]
+      tags: [queries]
+      summary: Reset a query
+      description: |
+        Discards the state and position of the query, which then runs again from `start`. Earlier output is not removed,
+        so the output stream receives those results a second time. The token needs the same scopes as for creating it.
+      responses:
+        "200": { $ref: "#/components/responses/Query" }
+        "400": { $ref: "#/components/responses/Problem" }
+        "404": { $ref: "#/components/responses/Problem" }
+        "409": { $ref: "#/components/responses/Problem" }
+        "415": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+
+  /v1/views:
+    get:
+      operationId: listViews
+      security: [{ token: [queries:manage] }, { token: [streams:read] }]
+      tags: [views]
+      summary: List views
+      description: Returns the settings and the current status of each view.
+      parameters:
+        - $ref: "#/components/parameters/pageSize"
+        - $ref: "#/components/parameters/pageToken"
+        - name: prefix
+          in: query
+          description: Return only views whose names start with this prefix.
+          schema: { type: string }
+      responses:
+        "200":
+          description: A page of views, sorted by name.
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [items, next_page_token]
+                additionalProperties: false
+                properties:
+                  items:
+                    type: array
+                    items: { $ref: "#/components/schemas/ContinuousQuery" }
+                  next_page_token: { $ref: "#/components/schemas/NextPageToken" }
+        "400": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+
+  /v1/views/{view}:
+    parameters:
+      - $ref: "#/components/parameters/view"
+    put:
+      operationId: ensureView
+      security: [{ token: [queries:manage] }]
+      tags: [views]
+      summary: Create a view
+      description: |
+        Creates a materialized view: a table that always equals its statement run over all records that it has accepted.
+        The view keeps its rows after the records have left the input stream. It owns a stream of the same name, which
+        receives each change as a record with the key of the row. The value is the new row, or `null` for a removal.
+
+        The token also needs `streams:read` for every input, and `streams:append` for the name of the view and for its
+        dead-letter stream.
+
+        A statement that cannot be maintained correctly returns 422 `invalid_sql` with advice. The settings cannot be
+        changed later. This operation is idempotent: if the view exists, the server returns 200 if the settings match,
+        or 409 `exists_differently` with the names of the fields that differ.
+      parameters:
+        - name: If-None-Match
+          in: header
+          description: Set to `*` to fail with 412 `already_exists` if the resource already exists.
+          schema: { type: string, pattern: "^[*]$" }
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: { $ref: "#/components/schemas/ViewSettings" }
+            examples:
+              totals:
+                value: { sql: "SELECT user, count(*) AS n, sum(total) AS spent FROM orders GROUP BY user" }
+              latest:
+                value: { sql: "SELECT _key AS key, last(_value) AS value FROM orders GROUP BY _key" }
+      responses:
+        "200": { $ref: "#/components/responses/View" }
+        "201":
+          description: The view was created.
+          headers:
+            ETag: { $ref: "#/components/headers/ETag" }
+            Location:
+              description: The path of the view.
+              schema: { type: string }
+          content:
+            application/json:
+              schema: { $ref: "#/components/schemas/ContinuousQuery" }
+        "400": { $ref: "#/components/responses/Problem" }
+        "404": { $ref: "#/components/responses/Problem" }
+        "409": { $ref: "#/components/responses/Problem" }
+        "412": { $ref: "#/components/responses/Problem" }
+        "415": { $ref: "#/components/responses/Problem" }
+        "422": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+    get:
+      operationId: getView
+      security: [{ token: [queries:manage] }, { token: [streams:read] }]
+      tags: [views]
+      summary: Get a view
+      description: Returns the settings and the current status of the view.
+      responses:
+        "200": { $ref: "#/components/responses/View" }
+        "400": { $ref: "#/components/responses/Problem" }
+        "404": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+    delete:
+      operationId: deleteView
+      security: [{ token: [queries:manage] }]
+      tags: [views]
+      summary: Delete a view
+      description: |
+        Deletes the view, its rows and its stream of changes. If a subscription, connector or query uses that stream,
+        the server returns 409 `stream_in_use`.
+      parameters:
+        - $ref: "#/components/parameters/ifMatchQuery"
+      responses:
+        "204": { description: The view was deleted. }
+        "400": { $ref: "#/components/responses/Problem" }
+        "404": { $ref: "#/components/responses/Problem" }
+        "409": { $ref: "#/components/responses/Problem" }
+        "412": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+
+  /v1/views/{view}:pause:
+    parameters:
+      - $ref: "#/components/parameters/view"
+    post:
+      operationId: pauseView
+      security: [{ token: [queries:manage] }]
+      tags: [views]
+      summary: Pause a view
+      description: |
+        Stops the view from reading its inputs. Its state and position are kept.
+      responses:
+        "200": { $ref: "#/components/responses/View" }
+        "400": { $ref: "#/components/responses/Problem" }
+        "404": { $ref: "#/components/responses/Problem" }
+        "409": { $ref: "#/components/responses/Problem" }
+        "415": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+
+  /v1/views/{view}:resume:
+    parameters:
+      - $ref: "#/components/parameters/view"
+    post:
+      operationId: resumeView
+      security: [{ token: [queries:manage] }]
+      tags: [views]
+      summary: Resume a view
+      description: |
+        Continues a paused or failed view where it stopped. The token needs the same scopes as for creating it.
+      parameters:
+        - $ref: "#/components/parameters/skip"
+      responses:
+        "200": { $ref: "#/components/responses/View" }
+        "400": { $ref: "#/components/responses/Problem" }
+        "404": { $ref: "#/components/responses/Problem" }
+        "409": { $ref: "#/components/responses/Problem" }
+        "415": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+
+  /v1/views/{view}:reset:
+    parameters:
+      - $ref: "#/components/parameters/view"
+    post:
+      operationId: resetView
+      security: [{ token: [queries:manage] }]
+      tags: [views]
+      summary: Reset a view
+      description: |
+        Discards the rows of the view and computes them again from `start`. Records that have left the input stream no
+        longer count. The token needs the same scopes as for creating it.
+      responses:
+        "200": { $ref: "#/components/responses/View" }
+        "400": { $ref: "#/components/responses/Problem" }
+        "404": { $ref: "#/components/responses/Problem" }
+        "409": { $ref: "#/components/responses/Problem" }
+        "415": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+
+  /v1/views/{view}/rows:
+    parameters:
+      - $ref: "#/components/parameters/view"
+    get:
+      operationId: listRows
+      security: [{ token: [streams:read] }]
+      tags: [views]
+      summary: List or follow the rows of a view
+      description: |
+        Returns a page of rows, sorted by the bytes of their keys. Each page shows the view at one moment. To filter or
+        sort rows, use the view as a table in [SQL](#/paths/~1v1~1sql/post).
+
+        With `live=sse`, `live=ndjson` or `Accept: text/event-stream`, the response has all current rows and then every
+        later change, with no gap. To keep a copy of the view, handle these events:
+
+        - `open` is the first event.
+        - `snapshot` means that all rows follow. Clear your copy.
+        - `record` has a `key` and a `value`. Store the value under the key, or remove the key if the value is `null`.
+          A change also has the other fields of a record. With `event=message`, this event is named `message`.
+        - `ready` ends the snapshot. Your copy now equals the view at `cursor`, and the changes continue from there.
+        - `problem` reports an error just before the server closes the connection.
+        - `end` means that the view was deleted. A client that reconnects after this event receives 204.
+
+        A client that reconnects with `Last-Event-ID` or `cursor` receives only the changes that it missed. If they are
+        no longer available, the server sends a new snapshot instead, and may do so in the middle of a response.
+
+        NDJSON has the lines `{"snapshot":{}}` and `{"ready":{"cursor":"…"}}` among its records. Blank lines are
+        heartbeats.
+      parameters:
+        - $ref: "#/components/parameters/pageSize"
+        - $ref: "#/components/parameters/pageToken"
+        - $ref: "#/components/parameters/fresh"
+        - $ref: "#/components/parameters/live"
+        - $ref: "#/components/parameters/cursor"
+        - $ref: "#/components/parameters/event"
+        - $ref: "#/components/parameters/lastEventID"
+        - $ref: "#/components/parameters/lastEventIDInQuery"
+        - $ref: "#/components/parameters/ticket"
+      responses:
+        "200":
+          description: A page of rows, or a live response.
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [items, next_page_token, cursor]
+                additionalProperties: false
+                properties:
+                  items:
+                    type: array
+                    items: { $ref: "#/components/schemas/ViewRow" }
+                  next_page_token: { $ref: "#/components/schemas/NextPageToken" }
+                  cursor: { description: The position in the view's stream of changes at which this page was read., type: string }
+            application/x-ndjson:
+              schema: { description: One event per line., type: string }
+            text/event-stream:
+              schema: { $ref: "#/components/schemas/RowEvent" }
+        "204": { description: The event stream has ended permanently. Do not reconnect. }
+        "400": { $ref: "#/components/responses/Problem" }
+        "404": { $ref: "#/components/responses/Problem" }
+        "406": { $ref: "#/components/responses/Problem" }
+        "409": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+
+  /v1/views/{view}/rows/{key}:
+    parameters:
+      - $ref: "#/components/parameters/view"
+      - name: key
+        in: path
+        required: true
+        description: |
+          The key of the row, percent-encoded. With one `GROUP BY` term, this is its value, such as `u1`, `42` or `null`.
+          With several, it is a JSON array of their values, such as `["DE",2026]`. Without `GROUP BY`, it is `[]`.
+        schema: { type: string, minLength: 1 }
+        example: u1
+    get:
+      operationId: getRow
+      security: [{ token: [streams:read] }]
+      tags: [views]
+      summary: Get or follow one row of a view
+      description: |
+        Returns the row as an object with one field for each result column, or 404 `row_not_found`. A live response has
+        the same events as [that of all rows](#/paths/~1v1~1views~1{view}~1rows/get), and the row need not exist yet.
+      parameters:
+        - $ref: "#/components/parameters/fresh"
+        - $ref: "#/components/parameters/live"
+        - $ref: "#/components/parameters/cursor"
+        - $ref: "#/components/parameters/event"
+        - $ref: "#/components/parameters/lastEventID"
+        - $ref: "#/components/parameters/lastEventIDInQuery"
+        - $ref: "#/components/parameters/ticket"
+      responses:
+        "200":
+          description: The row, or a live response.
+          headers:
+            Millrace-Cursor:
+              description: The position in the view's stream of changes at which the row was read.
+              schema: { type: string }
+          content:
+            application/json:
+              schema: { type: object }
+              example: { user: u1, n: 2, spent: 15.5 }
+            application/x-ndjson:
+              schema: { description: One event per line., type: string }
+            text/event-stream:
+              schema: { $ref: "#/components/schemas/RowEvent" }
+        "204": { description: The event stream has ended permanently. Do not reconnect. }
+        "400": { $ref: "#/components/responses/Problem" }
+        "404": { $ref: "#/components/responses/Problem" }
+        "406": { $ref: "#/components/responses/Problem" }
+        "409": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
 
   /v1/subscriptions:
@@ -2463,8 +2955,8 @@ paths:
         Lists the conditions that need attention on all nodes, critical ones first and then the oldest first. A problem
         disappears when its cause ends. The list can be a few seconds old.
 
-        Any valid token is accepted. Problems of a subscription or connector require a scope for it. Problems of nodes,
-        disks and NATS require `metrics:read` or `cluster:admin`.
+        Any valid token is accepted. Problems of a subscription, query, view or connector require a scope for it. Problems
+        of nodes, disks and NATS require `metrics:read` or `cluster:admin`.
       responses:
         "200":
           description: The current problems.
@@ -2523,7 +3015,7 @@ paths:
       tags: [tokens]
       summary: Create a ticket
       description: |
-        Creates a short-lived ticket that lets a browser read one stream with `EventSource`, which cannot send an
+        Creates a short-lived ticket that lets a browser read one stream or view with `EventSource`, which cannot send an
         `Authorization` header. Your backend requests the ticket with its own token and passes the returned `url` to the
         web page.
 
@@ -2541,9 +3033,9 @@ paths:
               additionalProperties: false
               properties:
                 path:
-                  description: The records path of the stream or shard to read, without a query string.
+                  description: The records path of a stream or shard, or the path of the rows or one row of a view, without a query string.
                   type: string
-                  pattern: "^/v1/streams/([A-Za-z0-9][A-Za-z0-9._~-]{0,254}|_audit)(/shards/[0-9]+)?/records$"
+                  pattern: "^/v1/(streams/([A-Za-z0-9][A-Za-z0-9._~-]{0,254}|_audit)(/shards/[0-9]+)?/records|views/[A-Za-z0-9][A-Za-z0-9._~-]{0,254}/rows(/[A-Za-z0-9._~%-]+)?)$"
                 ttl:
                   description: The time within which the ticket must first be used, from 1s to 10m. The default is 60s.
                   $ref: "#/components/schemas/Duration"
@@ -2551,7 +3043,8 @@ paths:
                   description: |
                     A SQL condition of up to 2,048 bytes that restricts every read with the ticket, such as
                     `user = 'ada'`. The reader's own `where` and `select`, and their errors and warnings, see only the
-                    records that match it. It is signed but not encrypted. It requires authentication to be on.
+                    records that match it. It is signed but not encrypted. It requires authentication to be on, and
+                    does not apply to views.
                   type: string
                   minLength: 1
             example: { path: /v1/streams/orders/records, ttl: 60s }
@@ -2874,7 +3367,7 @@ components:
         password of HTTP Basic authentication, with any user name. The server never sends a Basic challenge.
 
         Each operation lists the scope that it requires. If it lists several scopes, any one of them is sufficient, and
-        `admin` includes all of them. Scopes for streams and subscriptions also name the resource: `streams:read:orders`
+        `admin` includes all of them. Scopes for streams, subscriptions and queries also name the resource: `streams:read:orders`
         applies to one stream, and `streams:read:orders.*` applies to all streams whose names start with `orders.`.
 
         Changing, seeking or replaying a subscription, or resending an attempt, also requires `streams:read` for its
@@ -2908,6 +3401,38 @@ components:
       description: The name of the subscription.
       schema: { $ref: "#/components/schemas/Name" }
       example: billing
+    query:
+      name: query
+      in: path
+      required: true
+      description: The name of the continuous query.
+      schema: { $ref: "#/components/schemas/Name" }
+      example: enrich
+    view:
+      name: view
+      in: path
+      required: true
+      description: The name of the view.
+      schema: { $ref: "#/components/schemas/Name" }
+      example: spend
+    ifMatchQuery:
+      name: If-Match
+      in: header
+      description: |
+        Apply the request only if the query or view has this ETag. Otherwise the server returns 412 `revision_mismatch`.
+      schema: { type: string }
+    skip:
+      name: skip
+      in: query
+      description: Set to `true` to skip the window that failed, or the input records that were trimmed before they were read.
+      schema: { type: boolean, default: false }
+    fresh:
+      name: fresh
+      in: query
+      description: |
+        Set to `true` to wait until the view includes every record that was appended before the request. If the view is
+        paused or has failed before that point, the server returns 409 `view_stopped`.
+      schema: { type: boolean, default: false }
     connector:
       name: connector
       in: path
@@ -3186,6 +3711,18 @@ components:
       schema: { type: string }
 
   responses:
+    Query:
+      description: The settings and status of the query.
+      headers: { ETag: { $ref: "#/components/headers/ETag" } }
+      content:
+        application/json:
+          schema: { $ref: "#/components/schemas/ContinuousQuery" }
+    View:
+      description: The settings and status of the view.
+      headers: { ETag: { $ref: "#/components/headers/ETag" } }
+      content:
+        application/json:
+          schema: { $ref: "#/components/schemas/ContinuousQuery" }
     FileUnchanged:
       description: The file has not changed. Its ETag matches `If-None-Match`.
     Problem:
@@ -3385,9 +3922,166 @@ components:
           description: Likely mistakes, such as a field that occurs in no record.
           type: array
           items: { type: string }
+    QueryStart:
+      description: The position in the inputs at which processing starts. A `latest` table is always read from its beginning.
+      anyOf:
+        - { enum: [earliest, tail] }
+        - { $ref: "#/components/schemas/AtTime" }
+      default: earliest
+    QueryJoins:
+      description: |
+        How each table other than the source is joined, by its name in the statement. An entry has either `latest`, or
+        `before` and `after`. Views allow only `latest`.
+      type: object
+      additionalProperties:
+        type: object
+        additionalProperties: false
+        properties:
+          latest: { description: "The table has the newest record of each key, or the rows of a view. A `null` value deletes its key.", type: boolean }
+          before: { description: The table has the records from this long before the source record., $ref: "#/components/schemas/DurationOrZero" }
+          after: { description: The table has the records until this long after the source record., $ref: "#/components/schemas/DurationOrZero" }
+          stream: { description: "The stream, if its name differs from that of the table, as in a self-join.", $ref: "#/components/schemas/StreamName" }
+    QueryOutput:
+      description: The stream that receives one record for each result row.
+      $ref: "#/components/schemas/Name"
+    QueryKey:
+      description: The result column whose value becomes the key of each output record. By default, output keeps the key of its source record.
+      type: string
+    QueryWindow:
+      description: |
+        Runs the statement once for each window of event time, with the parameters `:start` and `:end` in milliseconds.
+        Use `size` for tumbling windows, `size` and `every` for hopping windows, or `gap` and `by` for sessions.
+      type: object
+      additionalProperties: false
+      properties:
+        size: { $ref: "#/components/schemas/Duration" }
+        every: { $ref: "#/components/schemas/Duration" }
+        gap: { description: The inactivity that ends a session., $ref: "#/components/schemas/Duration" }
+        by: { description: A SQL expression. Each of its values has its own sessions., type: string }
+    QueryTime:
+      description: |
+        A SQL expression that gives the event time of a record in milliseconds or RFC 3339, or an object with one
+        expression for each table. The default is `_time`, the time of the append.
+      anyOf:
+        - { type: string }
+        - { type: object, additionalProperties: { type: string } }
+    QueryLateness:
+      description: How far the watermark stays behind the highest event time. The default is 2s.
+      $ref: "#/components/schemas/DurationOrZero"
+    QueryIdle:
+      description: |
+        The silence after which a shard no longer holds the watermark back, so that the windows of a quiet stream close.
+        The default is 5s. Null turns this off.
+      anyOf: [{ $ref: "#/components/schemas/Duration" }, { type: "null" }]
+    ViewKeep:
+      description: Removes rows that have not changed for this long. By default, rows are kept forever.
+      anyOf: [{ $ref: "#/components/schemas/Duration" }, { type: "null" }]
+    QuerySettings:
+      type: object
+      required: [sql, into]
+      additionalProperties: false
+      properties:
+        sql: { description: One `SELECT` statement. The table that is not listed in `join` is the source., type: string }
+        into: { $ref: "#/components/schemas/QueryOutput" }
+        key: { $ref: "#/components/schemas/QueryKey" }
+        window: { $ref: "#/components/schemas/QueryWindow" }
+        time: { $ref: "#/components/schemas/QueryTime" }
+        lateness: { $ref: "#/components/schemas/QueryLateness" }
+        idle: { $ref: "#/components/schemas/QueryIdle" }
+        start: { $ref: "#/components/schemas/QueryStart" }
+        join: { $ref: "#/components/schemas/QueryJoins" }
+        dead_letter: { $ref: "#/components/schemas/DeadLetter" }
+    ViewSettings:
+      type: object
+      required: [sql]
+      additionalProperties: false
+      properties:
+        sql: { description: One `SELECT` statement in which each result column is an aggregate or a `GROUP BY` term., type: string }
+        keep: { $ref: "#/components/schemas/ViewKeep" }
+        start: { $ref: "#/components/schemas/QueryStart" }
+        join: { $ref: "#/components/schemas/QueryJoins" }
+        dead_letter: { $ref: "#/components/schemas/DeadLetter" }
+    ContinuousQuery:
+      description: |
+        The settings and status of a query or view. In a list, `state` is `unknown` and the rest of the status is absent
+        if the node that runs it did not respond.
+      type: object
+      required: [name, incarnation, sql, inputs, desired_state, state, created_at]
+      additionalProperties: false
+      properties:
+        name: { $ref: "#/components/schemas/Name" }
+        incarnation: { $ref: "#/components/schemas/UInt64" }
+        sql: { type: string }
+        into: { $ref: "#/components/schemas/QueryOutput" }
+        key: { $ref: "#/components/schemas/QueryKey" }
+        window: { $ref: "#/components/schemas/QueryWindow" }
+        time: { $ref: "#/components/schemas/QueryTime" }
+        lateness: { $ref: "#/components/schemas/QueryLateness" }
+        idle: { $ref: "#/components/schemas/QueryIdle" }
+        keep: { $ref: "#/components/schemas/ViewKeep" }
+        start: { $ref: "#/components/schemas/QueryStart" }
+        join: { $ref: "#/components/schemas/QueryJoins" }
+        dead_letter: { $ref: "#/components/schemas/DeadLetter" }
+        inputs:
+          description: The streams and views that the statement reads.
+          type: array
+          items: { $ref: "#/components/schemas/StreamName" }
+        desired_state: { enum: [running, paused] }
+        state:
+          description: |
+            - `starting`: The state is being loaded or rebuilt.
+            - `running`: Records are processed as they arrive.
+            - `backoff`: A temporary error occurred, and the server will retry.
+            - `paused`: Nothing is processed until `:resume`.
+            - `failed`: Processing stopped for the reason in `last_error`, and continues after `:resume`.
+          enum: [starting, running, backoff, paused, failed, unknown]
+        node: { description: The node that runs it., type: string }
+        lag:
+          description: The number of input records that have not been processed. Null while it is unknown.
+          oneOf: [{ $ref: "#/components/schemas/UInt64" }, { type: "null" }]
+        watermark:
+          description: The event time before which windows and intervals have closed. Null if there is none.
+          oneOf: [{ $ref: "#/components/schemas/Time" }, { type: "null" }]
+        state_bytes: { description: The size of the state on disk., $ref: "#/components/schemas/UInt64" }
+        records_in: { description: "The number of input records processed, including rejected ones.", $ref: "#/components/schemas/UInt64" }
+        records_out: { description: "The number of output records, or of changes to a view.", $ref: "#/components/schemas/UInt64" }
+        records_rejected:
+          description: The number of input records that were late, had an invalid time or raised an error. They are sent to `dead_letter`.
+          $ref: "#/components/schemas/UInt64"
+        records_late: { description: The number of rejected records that were late., $ref: "#/components/schemas/UInt64" }
+        last_error:
+          type: [object, "null"]
+          required: [message, at]
+          additionalProperties: false
+          properties:
+            message: { type: string }
+            at: { $ref: "#/components/schemas/Time" }
+        warnings:
+          description: Likely mistakes, such as a field that occurs in no record.
+          type: array
+          items: { type: string }
+        created_at: { $ref: "#/components/schemas/Time" }
+    ViewRow:
+      type: object
+      required: [key, value]
+      additionalProperties: false
+      properties:
+        key: { type: string }
+        value: { description: One field for each result column., type: object }
+      examples:
+        - { key: u1, value: { user: u1, n: 2, spent: 15.5 } }
+    RowEvent:
+      description: One server-sent event of a view's rows. `data` is JSON text.
+      type: object
+      required: [event, data]
+      properties:
+        event: { enum: [open, snapshot, record, message, ready, checkpoint, problem, end] }
+        data: { type: string }
+        id: { description: The value from which to resume after this event., type: string }
+        retry: { description: The number of milliseconds that the client should wait before reconnecting., type: integer }
     Scope:
       type: string
-      pattern: "^((streams:(read|append|manage)|subscriptions:(consume|manage)):([A-Za-z0-9][A-Za-z0-9._~-]{0,254}[*]?|[*])|streams:(read|manage):_audit|connectors:admin|cluster:admin|metrics:read|sql:run|admin)$"
+      pattern: "^((streams:(read|append|manage)|subscriptions:(consume|manage)|queries:manage):([A-Za-z0-9][A-Za-z0-9._~-]{0,254}[*]?|[*])|streams:(read|manage):_audit|connectors:admin|cluster:admin|metrics:read|sql:run|admin)$"
       examples: ["streams:read:orders.*", "subscriptions:consume:mailer", admin]
     Scopes:
       type: array
@@ -3556,6 +4250,7 @@ components:
             - `subscription`: `webhook_failing`, `subscription_disabled`, `subscription_stream_deleted`,
               `subscription_blocked`, `subscription_stuck`, `lag_growing`, `dead_letters`, `records_dropped`,
               `records_missed` and `filter_matches_nothing`.
+            - `query` and `view`: `query_failed`, `query_retrying` and `query_lagging`.
             - `connector`: `connector_failed` and `connector_retrying`.
             - `node`: `disk_full`, `disk_filling`, `data_corrupt`, `checkpoints_failing`, `storage_warning`,
               `clock_step`, `jwt_keys_stale`, `node_not_ready`, `node_down` and `node_unreachable`.
@@ -3568,7 +4263,7 @@ components:
           required: [type, name]
           additionalProperties: false
           properties:
-            type: { enum: [subscription, connector, node, nats_server] }
+            type: { enum: [subscription, query, view, connector, node, nats_server] }
             name: { type: string }
         since: { description: "When the problem began, or else when the server first noticed it.", $ref: "#/components/schemas/Time" }
         message: { description: What is wrong., type: string }
@@ -4791,6 +5486,9 @@ components:
         stream: { description: "The stream that was not found, or whose limit was exceeded.", type: string }
         subscription: { description: The subscription that was not found., type: string }
         attempt: { description: The webhook attempt that was not found., type: string }
+        query: { description: The query that was not found., type: string }
+        view: { description: The view that the error refers to., type: string }
+        key: { description: The key of the row that was not found., type: string }
         connector: { description: The connector that was not found., type: string }
         connector_type: { description: The connector type that was not found., type: string }
         node: { description: The node that the error refers to., type: string }
@@ -4901,6 +5599,10 @@ components:
         - sql_limit_exceeded
         - sql_busy
         - sql_unavailable
+        - query_not_found
+        - view_not_found
+        - row_not_found
+        - view_stopped
         - token_not_found
         - last_admin
         - trimmed
@@ -4999,6 +5701,10 @@ x-problem-codes:
   sql_limit_exceeded: { status: 422, title: "SQL exceeded a limit", retryable: false }
   sql_busy: { status: 429, title: "Too many SQL statements or filters", retryable: true }
   sql_unavailable: { status: 503, title: "SQL worker unavailable", retryable: true }
+  query_not_found: { status: 404, title: "Query not found", retryable: false }
+  view_not_found: { status: 404, title: "View not found", retryable: false }
+  row_not_found: { status: 404, title: "Row not found", retryable: false }
+  view_stopped: { status: 409, title: "View is paused or has failed", retryable: false }
   token_not_found: { status: 404, title: "Token not found", retryable: false }
   last_admin: { status: 409, title: "Cannot remove the last admin token", retryable: false }
   trimmed: { status: 410, title: "Requested records were trimmed", retryable: false }
