@@ -19,8 +19,10 @@ public struct Rights: OptionSet, Hashable, Sendable {
   public static let admin = Rights(rawValue: 256)
   /// Runs ad-hoc SQL. The statement also needs the right to read each of its streams.
   package static let runSQL = Rights(rawValue: 512)
+  /// Creates, controls and deletes continuous queries and views.
+  package static let manageQueries = Rights(rawValue: 1 << 11)
 
-  public static let any = Rights(rawValue: 1023)
+  public static let any = Rights(rawValue: 1023).union(.manageQueries)
   public static let anyOfStreams: Rights = [.readStreams, .appendToStreams, .manageStreams]
   public static let anyOfSubscriptions: Rights = [.consumeSubscriptions, .manageSubscriptions]
 
@@ -30,6 +32,7 @@ public struct Rights: OptionSet, Hashable, Sendable {
     (.manageStreams, "streams:manage", true),
     (.consumeSubscriptions, "subscriptions:consume", true),
     (.manageSubscriptions, "subscriptions:manage", true),
+    (.manageQueries, "queries:manage", true),
     (.connectors, "connectors:admin", false), (.cluster, "cluster:admin", false),
     (.metrics, "metrics:read", false), (.runSQL, "sql:run", false), (.admin, "admin", false),
   ]
