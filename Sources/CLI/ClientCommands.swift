@@ -13,7 +13,10 @@ public enum ClientCommands {
   }
 
   public static var resources: [any ParsableCommand.Type] {
-    [StreamsCommand.self, SubscriptionsCommand.self, ConnectorsCommand.self, ProfilesCommand.self]
+    [
+      StreamsCommand.self, SubscriptionsCommand.self, QueriesCommand.self, ViewsCommand.self,
+      ConnectorsCommand.self, ProfilesCommand.self,
+    ]
   }
 
   public static var operation: [any ParsableCommand.Type] {

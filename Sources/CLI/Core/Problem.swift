@@ -73,6 +73,12 @@ struct Problem: Sendable {
         "Run `millrace \(kind)s list` to see what exists, or `millrace \(kind)s create \(name)` "
           + "to create it."
       )
+    case "query_not_found", "view_not_found":
+      let (kind, command) = code == "view_not_found" ? ("view", "views") : ("query", "queries")
+      return (
+        "The \(kind) \"\(text(kind))\" does not exist.",
+        "Run `millrace \(command) list` to see what exists."
+      )
     case "unknown_field" where field == "/where" || field == "/select":
       return (
         "--\(field.dropFirst()): this server does not support SQL filters.",
@@ -120,7 +126,7 @@ struct Problem: Sendable {
   private static let flagsByField: [String: String] = [
     "/retention/age": "--keep", "/retention/bytes": "--keep-bytes",
     "/dead_letter/stream": "--dead-letter", "/delivery/url": "--webhook",
-    "/expires_at": "--expire-after", "/scopes": "--scope",
+    "/expires_at": "--expire-after", "/scopes": "--scope", "/window/size": "--window",
   ]
 
   /// The detail, with the flag that the user gave in place of the API field that starts it.

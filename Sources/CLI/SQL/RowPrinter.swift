@@ -13,6 +13,11 @@ struct RowPrinter {
         "Print CSV with a header row. Text that looks like a formula gets a leading apostrophe."
       }
     }
+
+    /// Rejects the formats that cannot show the changes that `--follow` prints.
+    func validate(follows: Bool) throws {
+      if follows, self != .json { throw ValidationError("--follow prints only JSON lines.") }
+    }
   }
 
   /// A longer result is printed as several tables, so that it appears while it arrives and needs little memory.

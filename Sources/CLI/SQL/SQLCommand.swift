@@ -10,10 +10,16 @@ struct SQLCommand: ClientCommand {
         millrace sql 'SELECT country, sum(total) FROM orders GROUP BY country'
         millrace sql 'SELECT * FROM orders WHERE _key = :user' --param user=ada
         millrace sql --csv < report.sql > report.csv
+        millrace sql --follow 'SELECT user, count(*) FROM orders GROUP BY user'
+        millrace sql --window 1m 'SELECT iso(:start), count(*) FROM clicks'
         millrace sql
 
       Each stream is a table, and the top-level fields of its records are columns. The columns \
-      _key, _time, _shard, _offset, _headers and _value hold the rest of a record.
+      _key, _time, _shard, _offset, _headers and _value hold the rest of a record. The name \
+      of a view means its rows.
+
+      With any flag under Inputs or Event time, the command previews a continuous query on the \
+      existing records.
 
       Without a statement, the command reads one from standard input, or starts a prompt if that \
       is a terminal.
@@ -29,16 +35,28 @@ struct SQLCommand: ClientCommand {
       valueName: "NAME=VALUE"))
   var parameters: [String] = []
   @Flag(exclusivity: .exclusive) var format: RowPrinter.Format?
+  @Flag(
+    name: [.short, .long],
+    help: """
+      Keep running over new records, and print each new or changed row as a line of JSON. A row \
+      that leaves the result is printed as {"_key":KEY,"_removed":true}.
+      """)
+  var follow = false
+  @OptionGroup(title: "Inputs") var inputs: InputFlags
+  @OptionGroup(title: "Event time") var eventTime: EventTimeFlags
   @OptionGroup(title: "Server") var serverOptions: ServerOptions
+
+  func validate() throws { try format?.validate(follows: follow) }
 
   func execute() throws(CommandError) {
     let parameters = try parameterObject()
+    let fields = try eventTime.fields(with: inputs)
     let server = try serverOptions.server()
     var text = statement
     // Read before creating the client, whose signal handler would keep Ctrl-C from ending the read.
     if text == nil, isatty(STDIN_FILENO) != 1 { text = try Self.standardInput() }
     let session = StatementClient(
-      Client(server), parameters: parameters,
+      Client(server), parameters: parameters, fields: fields, follows: follow,
       format: format ?? (Terminal.output.isTerminal ? .table : .json))
     if let text { try session.run(text) } else { try SQLPrompt(session).run() }
   }
@@ -61,7 +79,7 @@ struct SQLCommand: ClientCommand {
     return members.isEmpty ? nil : "{\(members.joined(separator: ","))}"
   }
 
-  private static func standardInput() throws(CommandError) -> String {
+  static func standardInput() throws(CommandError) -> String {
     let bytesMax = 256 << 10
     var bytes: [UInt8] = []
     while bytes.count <= bytesMax, case let byte = getchar(), byte != EOF {

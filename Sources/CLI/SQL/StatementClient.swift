@@ -6,9 +6,17 @@ struct StatementClient {
   let client: Client
   /// The text of a JSON object.
   private let parameters: String?
+  /// The fields of a continuous query.
+  private let fields: JSONObject
+  private let follows: Bool
   private let format: RowPrinter.Format
 
-  init(_ client: Client, parameters: String?, format: RowPrinter.Format) {
+  init(
+    _ client: Client, parameters: String?, fields: JSONObject, follows: Bool,
+    format: RowPrinter.Format
+  ) {
+    self.fields = fields
+    self.follows = follows
     self.client = client
     self.parameters = parameters
     self.format = format
@@ -19,8 +27,10 @@ struct StatementClient {
     request.headers = [("content-type", "application/json"), ("accept", "text/event-stream")]
     request.body = ByteBuffer(
       string: "{\"sql\":\(JSONValue.string(statement).text())"
+        + fields.map { ",\"\($0.name)\":\($0.value.text())" }.joined()
         + (parameters.map { ",\"params\":\($0)" } ?? "") + "}")
     request.timeout = nil
+    if follows { request.query = [("live", "sse")] }
     let events = ResultEvents(RowPrinter(format))
     defer { events.progress.clear() }
     do throws(CommandError) {
@@ -40,26 +50,14 @@ struct StatementClient {
 private final class ResultEvents {
   let progress = StatusLine()
   private var printer: RowPrinter
-  private var line: [UInt8] = []
-  private var event = ""
+  private var lines = EventLines()
   private var summary: JSONSlice?
   private var problem: Problem?
 
   init(_ printer: RowPrinter) { self.printer = printer }
 
   func receive(_ bytes: [UInt8]) -> Bool {
-    var remainder = bytes[...]
-    while let end = remainder.firstIndex(of: 0x0a) {
-      line += remainder[..<end]
-      remainder = remainder[(end + 1)...]
-      if line.starts(with: "event: ".utf8) {
-        event = String(decoding: line.dropFirst(7), as: UTF8.self)
-      } else if line.starts(with: "data: ".utf8) {
-        handle(JSONSlice(line.dropFirst(6)))
-      }
-      line = []
-    }
-    line += remainder
+    for (name, data) in lines.receive(bytes) { handle(name, data) }
     return true
   }
 
@@ -79,7 +77,7 @@ private final class ResultEvents {
     Terminal.error.write(Terminal.error.coloured(Terminal.error.escaped(text), .dim) + "\n")
   }
 
-  private func handle(_ data: JSONSlice) {
+  private func handle(_ event: String, _ data: JSONSlice) {
     switch event {
     case "columns":
       progress.clear()
@@ -94,9 +92,12 @@ private final class ResultEvents {
         remaining > 0 ? "\(Int(100 * Double(done) / (Double(done) + Double(remaining)))) %, " : ""
       progress.show("\(share)scanned \(Self.scanned(data))")
     case "end": summary = data
-    case "problem":
-      let status = Self.count(data["status"])
-      problem = Problem(Response(status: status, body: Array(data.bytes)))
+    case "record":
+      guard let value = data["value"] else { return }
+      let removal = "{\"_key\":\(data["key"]?.source ?? "null"),\"_removed\":true}"
+      Terminal.output.write(json: Array(((value.isNull ? removal : value.source) + "\n").utf8))
+    case "warning": Messages.warning(data["message"]?.text ?? "")
+    case "problem": problem = Problem(event: data)
     default: break
     }
   }

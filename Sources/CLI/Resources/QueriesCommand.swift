@@ -1,0 +1,159 @@
+// `millrace queries`: manages continuous queries, and defines the subcommands that views share.
+import ArgumentParser
+import Wire
+
+struct QueriesCommand: ParsableCommand {
+  static let configuration = CommandConfiguration(
+    commandName: "queries",
+    abstract: "Manage continuous queries, which write SQL results to a stream.",
+    discussion: """
+        millrace queries create large --into orders.large \\
+          'SELECT * FROM orders WHERE total > 100'
+        millrace queries create hot --into clicks.hot --window 1m --time ts \\
+          'SELECT iso(:start) AS minute, count(*) AS n FROM clicks'
+        millrace queries show hot
+
+      To preview a query on existing records, pass its statement and flags to `millrace sql`.
+      """,
+    subcommands: [
+      ContinuousList<QueryKind>.self, ShowCommand<QueryKind>.self, QueriesCreate.self,
+      DeleteCommand<QueryKind>.self, ActionCommand<PauseContinuous<QueryKind>>.self,
+      ContinuousResume<QueryKind>.self, ContinuousReset<QueryKind>.self,
+    ], defaultSubcommand: ContinuousList<QueryKind>.self)
+}
+
+/// Queries or views.
+protocol ContinuousKind: ResourceKind {
+  /// A sentence about what a reset loses or repeats.
+  static var resetEffect: String { get }
+}
+
+enum QueryKind: ContinuousKind {
+  static let collection = "queries"
+  static let singular = "query"
+  static let deletionEffect = "and its state. Its output records are kept"
+  static let resetEffect = "The output stream receives earlier results a second time."
+}
+
+struct QueriesCreate: ClientCommand {
+  static let configuration = CommandConfiguration(
+    commandName: "create",
+    abstract: "Create a query. Also succeeds if it already exists with the same settings.",
+    discussion: ExitCodes.help)
+
+  @OptionGroup var creation: ContinuousCreation
+  @Option(help: ArgumentHelp("The stream that receives the results.", valueName: "STREAM"))
+  var into: String
+  @Option(
+    help: ArgumentHelp(
+      "The result column that gives the key. By default, the source record's key is kept.",
+      valueName: "COLUMN"))
+  var key: String?
+  @OptionGroup(title: "Inputs") var inputs: InputFlags
+  @OptionGroup(title: "Event time") var eventTime: EventTimeFlags
+  @OptionGroup var response: ResponseOptions
+
+  func execute() throws(CommandError) {
+    var fields = try eventTime.fields(with: inputs)
+    fields["into"] = .string(into)
+    if let key { fields["key"] = .string(key) }
+    try creation.create(QueryKind.self, fields, response)
+  }
+}
+
+/// The arguments of `create` that queries and views share.
+struct ContinuousCreation: ParsableArguments {
+  @Argument(help: "The name to create.") var name: String
+  @Argument(help: "One SELECT statement. Use - to read it from standard input.") var statement:
+    String
+  @Option(
+    help: ArgumentHelp(
+      "The stream that receives late records and those that raise errors.", valueName: "STREAM"))
+  var deadLetter: String?
+  @OptionGroup var extra: SettingOptions
+
+  func create<K: ContinuousKind>(_ kind: K.Type, _ fields: JSONObject, _ response: ResponseOptions)
+    throws(CommandError)
+  {
+    let sql = statement == "-" ? try SQLCommand.standardInput() : statement
+    var fields = fields
+    fields["sql"] = .string(sql)
+    if let deadLetter { fields["dead_letter"] = ["stream": .string(deadLetter)] }
+    let request = Request("PUT", Request.path(K.collection, name), json: try extra.merged(fields))
+    do throws(CommandError) {
+      try response.show(request)
+    } catch {
+      guard error.problem?.code == "not_found" else { throw error.pointing(into: ["sql": sql]) }
+      throw CommandError("the server does not support \(K.collection)", hint: "Upgrade the server.")
+    }
+  }
+}
+
+struct ContinuousList<K: ContinuousKind>: ClientCommand {
+  static var configuration: CommandConfiguration {
+    CommandConfiguration(
+      commandName: "list", abstract: "List the \(K.collection) and their status.",
+      discussion: ExitCodes.help, aliases: ["ls"])
+  }
+
+  @Option(
+    help: ArgumentHelp(
+      "List only \(K.collection) whose names start with this prefix.", valueName: "TEXT"))
+  var prefix: String?
+  @OptionGroup var response: ResponseOptions
+
+  func execute() throws(CommandError) {
+    let output = K.self == QueryKind.self ? Column("INTO", "into") : Column(">ROWS", "state_rows")
+    try response.list(
+      Request.path(K.collection), query: [("prefix", prefix)],
+      [
+        Column("NAME", "name"), Column("STATE", "state"), Column("INPUTS", "inputs"), output,
+        Column(">LAG", "lag"), Column(">REJECTED", "records_rejected"),
+        Column(">SIZE") { $0["state_bytes"]?.asCount.map(Readable.bytes) ?? "" },
+        Column("LAST ERROR", "last_error.message"),
+      ], none: "There are no \(K.collection).")
+  }
+}
+
+enum PauseContinuous<K: ContinuousKind>: ResourceAction {
+  typealias Resource = K
+  static var name: String { "pause" }
+  static var abstract: String { "Stop processing records until the \(K.singular) is resumed." }
+}
+
+struct ContinuousResume<K: ContinuousKind>: ClientCommand {
+  static var configuration: CommandConfiguration {
+    CommandConfiguration(
+      commandName: "resume", abstract: "Continue a paused or failed \(K.singular).",
+      discussion: ExitCodes.help)
+  }
+
+  @Argument(help: "Name of the \(K.singular).") var name: String
+  @Flag(help: "Skip the window that failed, or records that were trimmed before they were read.")
+  var skip = false
+  @OptionGroup var response: ResponseOptions
+
+  func execute() throws(CommandError) {
+    try response.show(
+      Request(
+        "POST", Request.path(K.collection, "\(name):resume"), query: skip ? [("skip", "true")] : [],
+        isIdempotent: !skip))
+  }
+}
+
+struct ContinuousReset<K: ContinuousKind>: ClientCommand {
+  static var configuration: CommandConfiguration {
+    CommandConfiguration(
+      commandName: "reset", abstract: "Discard the state of a \(K.singular) and start again.",
+      discussion: "\(K.resetEffect)\n\n\(ExitCodes.help)")
+  }
+
+  @Argument(help: "Name of the \(K.singular).") var name: String
+  @OptionGroup var confirmation: ConfirmationOptions
+  @OptionGroup var response: ResponseOptions
+
+  func execute() throws(CommandError) {
+    try confirmation.confirm("\(K.resetEffect) Reset \(K.singular) \"\(name)\"?")
+    try response.show(Request("POST", Request.path(K.collection, "\(name):reset")))
+  }
+}

@@ -1,0 +1,185 @@
+// `millrace views`: manages materialized views and reads their rows.
+import ArgumentParser
+import Wire
+
+struct ViewsCommand: ParsableCommand {
+  static let configuration = CommandConfiguration(
+    commandName: "views",
+    abstract: "Manage materialized views, which keep an aggregate up to date.",
+    discussion: """
+        millrace views create spend \\
+          'SELECT user, sum(total) AS spent FROM orders GROUP BY user'
+        millrace views get spend u1
+        millrace views rows spend --follow
+        millrace sql 'SELECT * FROM spend ORDER BY spent DESC LIMIT 10'
+      """,
+    subcommands: [
+      ContinuousList<ViewKind>.self, ShowCommand<ViewKind>.self, ViewsCreate.self, ViewsRows.self,
+      ViewsGet.self, DeleteCommand<ViewKind>.self, ActionCommand<PauseContinuous<ViewKind>>.self,
+      ContinuousResume<ViewKind>.self, ContinuousReset<ViewKind>.self,
+    ], defaultSubcommand: ContinuousList<ViewKind>.self)
+}
+
+enum ViewKind: ContinuousKind {
+  static let collection = "views"
+  static let singular = "view"
+  static let deletionEffect = "with its rows and its stream of changes"
+  static let resetEffect = "Records that have left the input stream will no longer count."
+}
+
+struct ViewsCreate: ClientCommand {
+  static let configuration = CommandConfiguration(
+    commandName: "create",
+    abstract: "Create a view. Also succeeds if it already exists with the same settings.",
+    discussion: ExitCodes.help)
+
+  @OptionGroup var creation: ContinuousCreation
+  @Option(
+    help: ArgumentHelp("Remove rows that have not changed for this long.", valueName: "DURATION"))
+  var keep: String?
+  @OptionGroup(title: "Inputs") var inputs: InputFlags
+  @OptionGroup var response: ResponseOptions
+
+  func execute() throws(CommandError) {
+    var fields = try inputs.fields()
+    if let keep { fields["keep"] = DurationArgument.json(keep) }
+    try creation.create(ViewKind.self, fields, response)
+  }
+}
+
+/// The flags of the commands that read rows.
+struct RowReading: ParsableArguments {
+  @Flag(help: "First wait until the view includes all records that were appended so far.")
+  var fresh = false
+  @Flag(
+    name: [.short, .long],
+    help: """
+      Keep printing changes as JSON lines with a key and a value, which is null for a removal. The \
+      line {"snapshot":{}} means that all rows are sent again.
+      """)
+  var follow = false
+  @OptionGroup(title: "Server") var serverOptions: ServerOptions
+
+  var query: [(name: String, value: String)] { fresh ? [("fresh", "true")] : [] }
+
+  /// Prints the rows at `path` and their changes, and reconnects without a gap, until the view is deleted.
+  func follow(_ path: String) throws(CommandError) {
+    let client = Client(try serverOptions.server())
+    var lastID: String?
+    var hasSnapshot = false
+    var retryPolicy = RetryPolicy(RetryPolicy.forever)
+    while true {
+      var request = Request("GET", path, query: (lastID == nil ? query : []) + [("live", "sse")])
+      request.headers = lastID.map { [("last-event-id", $0)] } ?? []
+      request.timeout = nil
+      var events = EventLines(lastID: lastID)
+      var isDeleted = false
+      var outcome: Client.Outcome?
+      var problem: Response?
+      let receive = { (bytes: [UInt8]) in
+        var output: [UInt8] = []
+        for (name, data) in events.receive(bytes) {
+          switch name {
+          case "record":
+            output += "{\"key\":".utf8 + (data["key"]?.bytes ?? [])
+            output += ",\"value\":".utf8 + (data["value"]?.bytes ?? []) + "}\n".utf8
+            retryPolicy.reset()
+          case "snapshot":
+            if hasSnapshot { output += "{\"snapshot\":{}}\n".utf8 }
+            hasSnapshot = true
+          case "problem":
+            problem = Response(status: Problem(event: data).status, body: Array(data.bytes))
+          case "end": isDeleted = true
+          default: break
+          }
+        }
+        if !output.isEmpty { Terminal.output.write(json: output) }
+        return true
+      }
+      client.begin(request, receive: receive) { outcome = $0 }
+      while outcome == nil { try client.poll() }
+      if isDeleted { return Messages.notice("the view was deleted") }
+      lastID = events.lastID
+      var result = problem.map(Client.Outcome.success) ?? outcome
+      if case .success(let response) = result, response.isSuccess { result = nil }
+      let failure = RequestFailure(
+        result ?? .failure(TransferError(reason: "the response ended", isUnsent: false)),
+        client.server)
+      guard failure.isTransient, client.hasResponded || lastID != nil,
+        let pause = retryPolicy.pause(after: failure)
+      else { throw failure.fault }
+      client.reportRetry(pause, because: failure)
+      try client.wait(pause)
+    }
+  }
+}
+
+struct ViewsRows: ClientCommand {
+  static let configuration = CommandConfiguration(
+    commandName: "rows", abstract: "Print the rows of a view, or follow their changes.",
+    discussion: "To filter or sort rows, use `millrace sql`.\n\n\(ExitCodes.help)")
+
+  @Argument(help: "Name of the view.") var name: String
+  @Flag(exclusivity: .exclusive) var format: RowPrinter.Format?
+  @OptionGroup var reading: RowReading
+
+  func validate() throws { try format?.validate(follows: reading.follow) }
+
+  func execute() throws(CommandError) {
+    let path = Request.path("views", name, "rows")
+    if reading.follow { return try reading.follow(path) }
+    let client = Client(try reading.serverOptions.server())
+    var printer = RowPrinter(format ?? (Terminal.output.isTerminal ? .table : .json))
+    var query = reading.query
+    var hasRows = false
+    repeat {
+      let response = try client.send(Request("GET", path, query: query + [("page_size", "1000")]))
+      let page = JSONSlice(response.body)
+      guard let items = page["items"]?.elements else {
+        throw CommandError("the response from \(client.server.url) is not from a Millrace server")
+      }
+      // Every row of a view has the same members in the same order.
+      let rows = items.compactMap { $0["value"]?.members }
+      if !hasRows, let first = rows.first {
+        printer.begin(columns: first.map { JSONSlice(JSONValue.string($0.name).text().utf8) })
+        hasRows = true
+      }
+      if !rows.isEmpty { printer.add(rows: rows.map { $0.map(\.value) }) }
+      let token = page["next_page_token"]?.text ?? ""
+      query = token.isEmpty ? [] : [("page_token", token)]
+    } while !query.isEmpty
+    if hasRows { printer.finish() } else { Terminal.error.write("The view has no rows.\n") }
+  }
+}
+
+struct ViewsGet: ClientCommand {
+  static let configuration = CommandConfiguration(
+    commandName: "get", abstract: "Print one row of a view as JSON, or follow its changes.",
+    discussion: ExitCodes.help)
+
+  @Argument(help: "Name of the view.") var name: String
+  @Argument(help: "The value of the GROUP BY term, or a JSON array if there are several.")
+  var key: String
+  @OptionGroup var reading: RowReading
+
+  func execute() throws(CommandError) {
+    // libcurl would remove a path segment that consists of dots.
+    let segment =
+      key.allSatisfy { $0 == "." } ? JSONValue.string(key).text() : key
+    let path = Request.path("views", name, "rows") + "/" + Request.escaped(segment)
+    if reading.follow { return try reading.follow(path) }
+    let client = Client(try reading.serverOptions.server())
+    Terminal.output.write(json: try client.send(Request("GET", path, query: reading.query)).body)
+  }
+}
+
+extension JSONSlice {
+  fileprivate var members: [(name: String, value: JSONSlice)] {
+    var members: [(name: String, value: JSONSlice)] = []
+    forEachMember { name, value in
+      members.append((name, value))
+      return true
+    }
+    return members
+  }
+}
