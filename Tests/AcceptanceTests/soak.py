@@ -196,6 +196,9 @@ class Client:
         path = path.replace("{shard}", self.any("0", "0", "1")).replace("{type}", self.any(*TYPES))
         path = path.replace("{node}", self.soak.node).replace("{attempt}", names.get("attempt", "1-1"))
         path = path.replace("{token}", "nobody").replace("{folder}/{file}", "core/main.js")
+        for kind in ("query", "view"):
+            path = path.replace(f"{{{kind}}}", f"{self.name}-{kind}")
+        path = path.replace("{key}", "0")
         path = path.replace("{page}", "streams").replace("{name}", "kept")
         self.last.append(path)
         self.count += 1
@@ -392,6 +395,11 @@ def ensure_connector(client: Client) -> Ask:
         "streams": [{"name": "numbers", "stream": client.some("stream")}]}, names=client.own("connector"))
 
 
+def rows(client: Client) -> Ask:
+    query = client.any("", "?fresh=true", "?live=sse", "?live=ndjson")
+    return Ask(query=query, is_live="live" in query)
+
+
 SINK = {"behaviour": "prompt", "path": "/dev/null"}
 TYPES = ("source-odd", "destination-odd")
 KEPT = {"stream": ["kept", "kept.dead"], "subscription": ["kept-pull", "kept-hook"], "connector": ["kept-sink"]}
@@ -421,6 +429,11 @@ WAYS: dict[str, tuple[int, Way]] = {
     "listConsumers": (1, LIST), "listInFlight": (1, LIST), "listDeadLetters": (2, LIST),
     "replayDeadLetters": (1, PLAIN), "replay": (1, lambda client: Ask({"from": client.place()})),
     "seek": (2, lambda client: Ask({"to": client.place()})), "pause": (1, PLAIN), "resume": (2, PLAIN),
+    "ensureQuery": (2, lambda client: Ask({"sql": "SELECT _key FROM kept", "into": "kept.dead", "start": "tail"})),
+    "ensureView": (2, lambda client: Ask({"sql": "SELECT _shard, count(*) FROM kept GROUP BY _shard"})),
+    **{f"{verb}{kind}": (1, PLAIN) for verb in ("get", "delete", "pause", "resume", "reset")
+       for kind in ("Query", "View")},
+    "listQueries": (1, LIST), "listViews": (1, LIST), "listRows": (2, rows), "getRow": (2, rows),
     "listConnectorTypes": (1, LIST), "getConnectorType": (1, PLAIN), "checkConfiguration": (1, TRY),
     "discoverStreams": (1, TRY), "listConnectors": (1, LIST), "ensureConnector": (2, ensure_connector),
     "getConnector": (2, PLAIN), "changeConnector": (1, lambda client: Ask({"config": {"count": client.any(10, 200)}})),

@@ -68,6 +68,7 @@ RIGHTS = {
     "consumeSubscriptions": ["subscriptions:consume"], "manageSubscriptions": ["subscriptions:manage"],
     "anyOfSubscriptions": ["subscriptions:consume", "subscriptions:manage"], "connectors": ["connectors:admin"],
     "cluster": ["cluster:admin"], "metrics": ["metrics:read"], "admin": ["admin"], "any": [None],
+    "manageQueries": ["queries:manage"], "anyOfViews": ["queries:manage", "streams:read"],
     "runSQL": ["sql:run"], "monitoring": ["metrics:read", "cluster:admin"]}
 """How scopes call what routes need."""
 

@@ -11,7 +11,7 @@ from test_openapi import operations
 
 PLACES = {
     "stream": "orders", "shard": "0", "subscription": "billing", "connector": "none", "type": "none", "node": "none",
-    "token": "narrow", "attempt": "none"}
+    "token": "narrow", "attempt": "none", "query": "none", "view": "none", "key": "none"}
 """What paths are filled with."""
 
 _sources = itertools.count()
@@ -97,8 +97,9 @@ class Tokens:
         key = " ".join(needed)
         if key not in self.without:
             words = ["streams:read", "streams:append", "streams:manage", "subscriptions:consume",
-                     "subscriptions:manage", "connectors:admin", "cluster:admin", "metrics:read", "sql:run"]
-            named = ("streams", "subscriptions")
+                     "subscriptions:manage", "connectors:admin", "cluster:admin", "metrics:read", "sql:run",
+                     "queries:manage"]
+            named = ("streams", "subscriptions", "queries")
             scopes = [word + (":*" if word.startswith(named) else "") for word in words if word not in needed]
             scopes += [f"{word}:another" for word in needed if word.startswith(named)]
             self.without[key] = self.make(f"without-{len(self.without)}", scopes)

@@ -1,0 +1,56 @@
+"""Every node of a cluster serves every query and view, whichever node runs it."""
+
+import contextlib
+import itertools
+
+from asking import until
+from query_api import Replica, append, create, row_path, rows, wait_for, wait_for_records
+from server import Server
+
+
+class AnyNode(Server):
+    """Sends each request to the next node."""
+
+    def __init__(self, cluster):
+        self.ports, self.tls = itertools.cycle([node.port for node in cluster.nodes]), None
+
+    @property
+    def port(self):
+        return next(self.ports)
+
+
+def test_views_and_queries_work_through_any_node(cluster):
+    server, nodes = AnyNode(cluster), range(len(cluster.nodes))
+    sql = "SELECT user, sum(total) AS spent FROM s0 GROUP BY user"
+    append(server, "s0", [{"user": f"u{number}", "total": number} for number in range(20)], key="user")
+    create(server, "views", "spend", sql)
+    assert [server.request("PUT", "/v1/views/spend", {"sql": sql}).status for _ in nodes] == [200] * 3
+    assert len({server.get("/v1/views/spend").json["node"] for _ in nodes}) == 1
+    with contextlib.ExitStack() as stack:
+        replicas = [stack.enter_context(contextlib.closing(Replica(server, "/v1/views/spend/rows"))) for _ in nodes]
+        for number in nodes:
+            append(server, "s0", [{"user": "u1", "total": 10}], key="user")
+            assert server.get(row_path("spend", "u1") + "?fresh=true").json["spent"] == 11 + 10 * number
+        for replica in replicas:
+            replica.follow_until(rows(server, "spend", page_size=7))
+            replica.reconnect(server)
+        append(server, "s0", [{"user": "u2", "total": 1}], key="user")
+        expected = rows(server, "spend")
+        for replica in replicas:
+            replica.follow_until(expected)
+            assert replica.snapshots == 1
+    assert [server.get("/v1/views").json["items"][0]["state"] for _ in nodes] == ["running"] * 3
+    total = {"sql": "SELECT sum(spent) FROM spend"}
+    assert [server.request("POST", "/v1/sql", total).json["rows"] for _ in nodes] == [[[221]]] * 3
+
+    append(server, "s1", [{"user": "u1"}])
+    lookup = "SELECT v.spent FROM s1 JOIN spend v ON v.user = s1.user"
+    join = {"spend": {"latest": True}}
+    assert [server.request("POST", "/v1/sql", {"sql": lookup, "join": join}).json["rows"] for _ in nodes] == [[[31]]] * 3
+    for number in nodes:
+        create(server, "queries", f"lookup{number}", lookup, join=join, into=f"out{number}")
+        assert [record["value"] for record in wait_for_records(server, f"out{number}", 1)] == [{"spent": 31}]
+        assert server.request("POST", f"/v1/queries/lookup{number}:pause").status == 200
+        wait_for(server, f"/v1/queries/lookup{number}", lambda status: status["state"] == "paused")
+        assert server.request("DELETE", f"/v1/queries/lookup{number}").status == 204
+    until(lambda: server.request("DELETE", "/v1/views/spend").status == 204, "the view is deleted")

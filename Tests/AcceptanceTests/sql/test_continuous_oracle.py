@@ -1,0 +1,211 @@
+"""Views, windows and interval joins over HTTP, compared with plain SQLite on seeded random statements and records."""
+
+import collections
+import contextlib
+import json
+import random
+import sqlite3
+
+import pytest
+
+from query_api import Replica, append, create, rows, wait_for, wait_for_records
+from server import LONG, drawn_seed
+
+ROUNDS = range(40 if LONG else 3)
+FIELDS = ["id", "ts", "a", "b", "x", "y", "raw"]
+# Sums of multiples of 0.25 are exact in any order.
+AGGREGATES = [
+    "count(*)", "count(x)", "count(DISTINCT x)", "count(DISTINCT a)", "sum(x)", "sum(y)", "avg(y)", "min(x)", "max(y)",
+    "min(a)", "max(b)", "sum(x) FILTER (WHERE y > 0)", "count(*) FILTER (WHERE a = 'p')", "max(x) - min(x)",
+    "coalesce(sum(x * 2), 0) + count(y)"]
+GROUPS = ["a", "b", "x % 3", "upper(a)", "y > 1"]
+CONDITIONS = ["1", "x > -5", "a IS NOT NULL", "b <> 2 OR y < 0"]
+HAVING = ["count(*) % 3 <> 0", "sum(x) > 0", "max(y) < 9"]
+# This raises an error for a record whose `raw` is not JSON.
+POISON = "json_array_length(coalesce(raw, '[]')) >= 0"
+
+
+def make_records(generator, count, disorder=0, first_id=0):
+    records = []
+    for number in range(count):
+        delay = generator.choice([0, 0, generator.randint(0, disorder), generator.randint(0, disorder // 5)])
+        record = {
+            "a": generator.choice(["p", "q", "P", "é", "1", None]), "b": generator.choice([1, 2, 3, "1", None]),
+            "x": generator.randint(-9, 9), "y": generator.randint(-40, 40) / 4}
+        record = {name: value for name, value in record.items() if generator.random() > 0.1}
+        records.append({"id": first_id + number, "ts": 100_000 + number * 100 - delay, **record})
+    return records
+
+
+def make_statement(generator, source, extra_columns=(), condition="1"):
+    groups = generator.sample(GROUPS, generator.randint(0, 2))
+    columns = [*extra_columns, *groups, *generator.sample(AGGREGATES, generator.randint(1, 4))]
+    sql = "SELECT " + ", ".join(f"{column} AS c{index}" for index, column in enumerate(columns))
+    sql += f' FROM "{source}" WHERE {condition}'
+    if groups:
+        sql += " GROUP BY " + ", ".join(groups)
+        if generator.random() < 0.4:
+            sql += " HAVING " + generator.choice(HAVING)
+    print(sql)
+    return sql
+
+
+def evaluate(sql, tables, parameters=()):
+    with contextlib.closing(sqlite3.connect(":memory:")) as database:
+        for name, records in tables.items():
+            database.execute(f'CREATE TABLE "{name}" ({", ".join(FIELDS)})')
+            database.executemany(
+                f'INSERT INTO "{name}" VALUES ({", ".join("?" * len(FIELDS))})',
+                [[record.get(field) for field in FIELDS] for record in records])
+        return collections.Counter(database.execute(sql, parameters))
+
+
+def as_tuples(objects):
+    return collections.Counter(tuple(value.values()) for value in objects)
+
+
+def batches(generator, records):
+    while records:
+        size = generator.choice([1, 2, 7, 40])
+        yield records[:size]
+        records = records[size:]
+
+
+def feed(server, generator, path, inputs, shards):
+    """Appends the inputs in random batches, and sometimes lets the query catch up so that the watermark moves."""
+    pending = {stream: list(batches(generator, records)) for stream, records in inputs.items()}
+    count = 0
+    while streams := [stream for stream, left in pending.items() if left]:
+        stream = generator.choice(streams)
+        batch = pending[stream].pop(0)
+        append(server, stream, batch, shard=generator.randrange(shards))
+        count += len(batch)
+        if generator.random() < 0.5:
+            wait_for(server, path, lambda status, count=count: status.get("records_in") == str(count))
+    # A record far ahead in each shard closes everything before it, and stays open itself.
+    for stream in inputs:
+        for shard in range(shards):
+            append(server, stream, [{"id": -1, "ts": 10**9}], shard=shard)
+            count += 1
+    return wait_for(server, path, lambda status: status.get("records_in") == str(count))
+
+
+def dead_letter_ids(server, stream, status):
+    ids = [record["value"]["id"] for record in wait_for_records(server, stream, int(status["records_rejected"]))]
+    assert len(ids) == len(set(ids)) == int(status["records_rejected"])
+    return set(ids)
+
+
+@pytest.mark.parametrize("round_", ROUNDS)
+def test_a_view_equals_its_statement_over_the_accepted_records(server, name, round_):
+    generator = random.Random(drawn_seed() + round_)
+    source, shards = f"{name}.in", generator.randint(1, 3)
+    server.create(source, {"shards": shards})
+    records = make_records(generator, 150)
+    for record in generator.sample(records, 4):
+        record["raw"] = "not JSON"
+    statements = {
+        f"{name}.{number}": make_statement(
+            generator, source, condition=f"CASE WHEN {POISON} THEN {generator.choice(CONDITIONS)} END")
+        for number in range(4)}
+    for view, sql in statements.items():
+        create(server, "views", view, sql, dead_letter={"stream": f"{view}.dead"})
+    accepted, replicas = [], {}
+    with contextlib.ExitStack() as stack:
+        for batch in batches(generator, records):
+            append(server, source, batch, shard=generator.randrange(shards))
+            accepted += [record for record in batch if "raw" not in record]
+            view = generator.choice(list(statements))
+            if accepted:
+                assert as_tuples(rows(server, view, 5).values()) == evaluate(statements[view], {source: accepted})
+            if view not in replicas:
+                replicas[view] = stack.enter_context(contextlib.closing(Replica(server, f"/v1/views/{view}/rows")))
+        for view, sql in statements.items():
+            found = rows(server, view)
+            assert as_tuples(found.values()) == evaluate(sql, {source: accepted}), sql
+            folded = {record["key"]: record["value"] for record in server.read_all(view)}
+            assert {key: value for key, value in folded.items() if value is not None} == found
+            if view in replicas:
+                replicas[view].follow_until(found)
+            status = wait_for(server, f"/v1/views/{view}", lambda status: status["records_in"] == str(len(records)))
+            rejected = dead_letter_ids(server, f"{view}.dead", status)
+            assert sorted([*rejected, *(record["id"] for record in accepted)]) == list(range(len(records)))
+            assert server.request("DELETE", f"/v1/views/{view}").status == 204
+
+
+def fixed_windows(records, size, every):
+    windows = collections.defaultdict(list)
+    for record in records:
+        for start in range(record["ts"] // every * every, record["ts"] - size, -every):
+            windows[start].append(record)
+    return windows.items()
+
+
+def sessions(records, gap):
+    found, open_sessions = [], {}
+    for record in sorted(records, key=lambda record: record["ts"]):
+        session = open_sessions.get(record.get("a"))
+        if session is None or record["ts"] - session[-1]["ts"] >= gap:
+            open_sessions[record.get("a")] = session = []
+            found.append((record["ts"], session))
+        session.append(record)
+    return found
+
+
+@pytest.mark.parametrize("kind", ["tumbling", "hopping", "session"])
+@pytest.mark.parametrize("round_", ROUNDS[::2])
+def test_windows_equal_an_independent_slicing_of_the_accepted_records(server, name, kind, round_):
+    generator = random.Random(drawn_seed() + round_)
+    source, shards, lateness = f"{name}.in", generator.randint(1, 3), generator.choice([0, 300, 1500])
+    server.create(source, {"shards": shards})
+    every = generator.choice([300, 1000])
+    size = every * (generator.randint(2, 4) if kind == "hopping" else 1)
+    window = {"gap": f"{size}ms", "by": "a"} if kind == "session" else {"size": f"{size}ms", "every": f"{every}ms"}
+    # A record can miss some of its hopping windows without being late, so that case stays within the lateness.
+    records = make_records(generator, 150, disorder=lateness if kind == "hopping" else 5000)
+    untimed = {record["id"] for record in generator.sample(records, 2) if record.pop("ts")}
+    sql = make_statement(generator, source, [":start"], generator.choice(CONDITIONS))
+    fields = {"window": window, "time": "ts", "lateness": f"{lateness}ms", "idle": None}
+    create(server, "queries", name, sql, **fields, into=f"{name}.out", dead_letter={"stream": f"{name}.dead"})
+    status = feed(server, generator, f"/v1/queries/{name}", {source: records}, shards)
+    rejected = dead_letter_ids(server, f"{name}.dead", status)
+    assert untimed <= rejected and len(rejected - untimed) == int(status["records_late"])
+    for number in rejected - untimed:
+        assert records[number]["ts"] < max(record.get("ts", 0) for record in records[:number]) - lateness
+
+    accepted = [record for record in records if record["id"] not in rejected]
+    expected = collections.Counter()
+    for start, members in sessions(accepted, size) if kind == "session" else fixed_windows(accepted, size, every):
+        expected += evaluate(sql, {source: members}, {"start": start})
+    output = wait_for_records(server, f"{name}.out", expected.total())
+    assert as_tuples(record["value"] for record in output) == expected
+    if rejected == untimed and kind == "hopping":
+        preview = server.request("POST", "/v1/sql", {"sql": sql, **fields}).json
+        assert collections.Counter(tuple(row) for row in preview["rows"] if row[0] < 10**8) == expected
+    assert server.request("DELETE", f"/v1/queries/{name}").status == 204
+
+
+@pytest.mark.parametrize("round_", ROUNDS)
+def test_an_interval_join_equals_a_range_join_of_the_accepted_records(server, name, round_):
+    generator = random.Random(drawn_seed() + round_)
+    left, right, shards = f"{name}.l", f"{name}.r", generator.randint(1, 2)
+    inputs = {left: make_records(generator, 80, 3000), right: make_records(generator, 80, 3000, first_id=1000)}
+    for stream in inputs:
+        server.create(stream, {"shards": shards})
+    before, after = generator.choice([0, 200, 900]), generator.choice([0, 300, 1000])
+    template = generator.choice([
+        'SELECT l.id, r.id AS other FROM "{left}" l JOIN "{right}" r ON r.a = l.a AND {near}',
+        'SELECT l.id, r.id AS other FROM "{left}" l LEFT JOIN "{right}" r ON r.b = l.b AND {near}',
+        'SELECT l.id FROM "{left}" l WHERE NOT EXISTS (SELECT 1 FROM "{right}" r WHERE r.a = l.a AND {near})'])
+    print(template, before, after)
+    create(
+        server, "queries", name, template.format(left=left, right=right, near="1"), time="ts", lateness="500ms",
+        idle=None, join={right: {"before": f"{before}ms", "after": f"{after}ms"}}, into=f"{name}.out",
+        dead_letter={"stream": f"{name}.dead"})
+    rejected = dead_letter_ids(server, f"{name}.dead", feed(server, generator, f"/v1/queries/{name}", inputs, shards))
+    expected = evaluate(
+        template.format(left=left, right=right, near=f"r.ts BETWEEN l.ts - {before} AND l.ts + {after}"),
+        {stream: [record for record in records if record["id"] not in rejected] for stream, records in inputs.items()})
+    output = wait_for_records(server, f"{name}.out", expected.total())
+    assert as_tuples(record["value"] for record in output) == expected, json.dumps(sorted(rejected))
+    assert server.request("DELETE", f"/v1/queries/{name}").status == 204
