@@ -13,6 +13,7 @@ final class CompiledStatement {
   private lazy var dashedNames = text.outline.dashedNames
 
   var text: SQLText { schema.text }
+  var columns: RecordColumns { schema.columns }
   var usesHeaders: Bool { plans.contains(where: \.usesHeaders) }
   private var plans: some Sequence<ScanPlan> { tables.lazy.flatMap(\.plans) }
 
@@ -156,7 +157,9 @@ final class CompiledStatement {
       throw error
     }
     tables.append(
-      RecordTable(stream: name, internalName: internalName, source: source, connection: connection))
+      RecordTable(
+        stream: name, internalName: internalName, source: source.source(forTable: name),
+        connection: connection))
   }
 
   private static func unknownColumn(in message: String) -> String? {

@@ -7,6 +7,7 @@
 // - JSON: locates fields in stored records without copying them.
 // - Functions: the allowlist, and the functions that replace or extend SQLite's.
 // - Results: encodes rows as JSON or CSV.
+// - Continuous: queries and views that run in steps and keep their state in a file.
 //
 // `CompiledFilter` and `SQLEngine.run` both build on `CompiledStatement`. See docs/sql-reference.md for the semantics.
 import CSQLite

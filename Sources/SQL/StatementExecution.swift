@@ -5,6 +5,9 @@ import Wire
 
 final class StatementExecution {
   static let textBytesMax = 256 << 10
+  static let severalStarsNote =
+    "A subquery selects * from several streams. Outside it, a field's name refers to the first "
+    + "of them. Name the other fields in the subquery."
   /// The size at which encoded rows are sent.
   private static let sendBytes = 64 << 10
   /// The longest that rows wait for more while the statement reads records.
@@ -80,9 +83,7 @@ final class StatementExecution {
       openStream: host.open)
     try parameters.bind(to: statement)
     if text.outline.hasSubqueryWithSeveralStreamStars {
-      connection.notes.insert(
-        "A subquery selects * from several streams. Outside it, a field's name refers to the first "
-          + "of them. Name the other fields in the subquery.")
+      connection.notes.insert(Self.severalStarsNote)
     }
     return statement
   }

@@ -38,7 +38,13 @@ struct StatementParameters {
   }
 
   /// Throws if a parameter has no value, or if there are more positional values than parameters.
-  func bind(to statement: CompiledStatement) throws(SQLError) {
+  /// - Parameters:
+  ///   - derived: Receives the values instead. It numbers its parameters like `statement`.
+  ///   - reserved: The names, without a prefix, of the parameters that the caller binds.
+  func bind(
+    to statement: CompiledStatement, derived: DerivedStatement? = nil, reserved: Set<String> = []
+  ) throws(SQLError) {
+    let target = derived?.handle ?? statement.handle
     let count = Int(sqlite3_bind_parameter_count(statement.handle))
     guard positional.count <= count else {
       throw SQLError(
@@ -49,10 +55,11 @@ struct StatementParameters {
     let uses = Dictionary(
       grouping: text.tokens.indices.filter { text.tokens[$0].kind == .parameter },
       by: { text.tokens[$0].text })
-    for index in 0..<count {
+    for index in 0..<Int(sqlite3_bind_parameter_count(target)) {
       let name = sqlite3_bind_parameter_name(statement.handle, Int32(index + 1)).map {
         String(cString: $0)
       }
+      if let name, reserved.contains(Self.withoutPrefix(name)) { continue }
       // SQLite numbers `$2` by its first use, like any other name.
       let position = name.flatMap { UInt16(Self.withoutPrefix($0)) }.map { Int($0) - 1 } ?? index
       let value =
@@ -81,7 +88,7 @@ struct StatementParameters {
           "The parameter \(label) is an array, which never equals text or a number.")
       }
       let status = value.withUnsafeBytes { json in
-        SQLValue.decoding(json: json) { $0.bind(to: statement.handle, at: index + 1) }
+        SQLValue.decoding(json: json) { $0.bind(to: target, at: index + 1) }
       }
       guard status == SQLITE_OK else { throw statement.connection.takeError(status: status) }
     }

@@ -64,7 +64,7 @@ private struct ChosenValue: BitwiseCopyable {
       let state = try call.state(Self.self)
     else { return }
     if let best = state.pointee.rank.map(SQLValue.init) {
-      guard highest ? precedes(best, call[1]) : precedes(call[1], best) else { return }
+      guard highest ? best.precedes(call[1]) : call[1].precedes(best) else { return }
     }
     try store(call.arguments[0], in: &state.pointee.value)
     try store(call.arguments[1], in: &state.pointee.rank)
@@ -75,22 +75,6 @@ private struct ChosenValue: BitwiseCopyable {
     sqlite3_value_free(slot)
     slot = sqlite3_value_dup(value)
     if slot == nil { throw .outOfMemory }
-  }
-
-  /// SQLite's order of values other than NULL: numbers, text, blobs.
-  private static func precedes(_ left: SQLValue, _ right: SQLValue) -> Bool {
-    func sortKey(_ value: SQLValue) -> (kind: Int, bytes: RawBytes) {
-      switch value {
-      case .text(let bytes): (1, bytes)
-      case .json(let bytes), .blob(let bytes): (2, bytes)
-      default: (0, .empty)
-      }
-    }
-    if case (.integer(let left), .integer(let right)) = (left, right) { return left < right }
-    if let left = left.number, let right = right.number { return left < right }
-    let (left, right) = (sortKey(left), sortKey(right))
-    guard left.kind == right.kind else { return left.kind < right.kind }
-    return left.bytes.lexicographicallyPrecedes(right.bytes)
   }
 }
 

@@ -15,11 +15,12 @@ final class RowEncoder {
     /// The field that the column shows unchanged, if any.
     fileprivate var field: Int?
     /// The quoted name and the colon.
-    fileprivate var label: [UInt8] = []
+    fileprivate(set) var label: [UInt8] = []
   }
 
   let columns: [Column]
   private let statement: CompiledStatement
+  private let handle: OpaquePointer?
   /// A projection fails for an infinite number, because a subscription cannot show a warning. Its named columns replace
   /// the members of `*` that have the same name.
   private let isProjection: Bool
@@ -39,8 +40,11 @@ final class RowEncoder {
     self.init(statement, isProjection: true)
   }
 
-  init(_ statement: CompiledStatement, isProjection: Bool = false) {
-    var columns = Self.columns(of: statement.handle, from: isProjection ? 1 : 0)
+  /// - Parameter derived: The statement whose rows are encoded, if it is not `statement` itself.
+  init(_ statement: CompiledStatement, isProjection: Bool = false, derived: DerivedStatement? = nil)
+  {
+    handle = derived?.handle ?? statement.handle
+    var columns = Self.columns(of: handle, from: isProjection ? 1 : 0)
     var taken = UniqueNames()
     var fixedNames: [[UInt8]] = []
     for index in columns.indices where !columns[index].isStar {
@@ -109,7 +113,7 @@ final class RowEncoder {
   private func writeValue(of index: Int, into buffer: inout ByteBuffer, rowStart: Int)
     throws(SQLError)
   {
-    var value = SQLValue(sqlite3_column_value(statement.handle, columns[index].index))
+    var value = SQLValue(sqlite3_column_value(handle, columns[index].index))
     switch value {
     case .boolean(let flag) where columns[index].field == nil:
       // The subtype survives only some expressions and plans, so computed columns are always numbers.

@@ -1,5 +1,6 @@
 // A growable buffer that counts against SQLite's memory limit.
 import CSQLite
+import Glibc
 import Wire
 
 typealias RawBytes = UnsafeRawBufferPointer
@@ -66,6 +67,13 @@ extension RawBytes {
     guard count == other.count else { return false }
     for index in 0..<count where self[index] != other[index] { return false }
     return true
+  }
+
+  /// Compares in the order of SQLite's blobs.
+  func precedes(_ other: RawBytes) -> Bool {
+    guard let left = baseAddress, let right = other.baseAddress else { return count < other.count }
+    let order = memcmp(left, right, Swift.min(count, other.count))
+    return order == 0 ? count < other.count : order < 0
   }
 
   var isValidUTF8: Bool {

@@ -105,6 +105,37 @@ enum SQLValue {
       .assumingMemoryBound(to: CChar.self)
   }
 
+  /// SQLite's order of values other than NULL: numbers, text, blobs.
+  func precedes(_ other: SQLValue) -> Bool {
+    if let left = number, let right = other.number {
+      guard left == right else { return left < right }
+      // Large integers can round to the same real. Only the real 2^63 has no exact integer then.
+      guard let left = exactInteger else { return false }
+      return other.exactInteger.map { left < $0 } ?? (right == 0x1p63)
+    }
+    let (left, right) = (sortKey, other.sortKey)
+    guard left.kind == right.kind else { return left.kind < right.kind }
+    return left.bytes.precedes(right.bytes)
+  }
+
+  private var sortKey: (kind: Int, bytes: RawBytes) {
+    switch self {
+    case .text(let bytes): (1, bytes)
+    case .json(let bytes), .blob(let bytes): (2, bytes)
+    default: (0, .empty)
+    }
+  }
+
+  /// The integer that the value equals in SQL, if any.
+  var exactInteger: Int64? {
+    switch self {
+    case .integer(let number): number
+    case .real(let number): Int64(exactly: number)
+    case .boolean(let flag): flag ? 1 : 0
+    default: nil
+    }
+  }
+
   /// The value of a number or boolean.
   var number: Double? {
     switch self {

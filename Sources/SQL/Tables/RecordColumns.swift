@@ -22,7 +22,7 @@ struct RecordColumns {
       }
     }
 
-    fileprivate var type: String {
+    var type: String {
       switch self {
       case .value, .headers: "BLOB"
       case .key: "TEXT"

@@ -97,6 +97,15 @@ protocol RowSupply: AnyObject {
 protocol RecordSource: AnyObject {
   /// If false, plans have no constraints, and a statement over one table makes a single pass in order.
   var acceptsConstraints: Bool { get }
+  /// Whether a scan has at most one row, which makes the table the outermost one of a join.
+  var hasSingleRow: Bool { get }
+  /// Returns the source that serves one table of the statement.
+  func source(forTable name: String) -> any RecordSource
   /// - Parameter arguments: The SQLite value for each of the plan's constraints, valid during the call.
   func open(_ plan: ScanPlan, arguments: [OpaquePointer?]) throws(SQLError) -> any RowSupply
+}
+
+extension RecordSource {
+  var hasSingleRow: Bool { false }
+  func source(forTable name: String) -> any RecordSource { self }
 }

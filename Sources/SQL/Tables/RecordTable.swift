@@ -49,6 +49,9 @@ final class RecordTable {
         ScanPlan(
           stream: table.stream, columns: table.columns,
           acceptsConstraints: table.source.acceptsConstraints, info: info))
+      if table.source.hasSingleRow {
+        (info.pointee.estimatedRows, info.pointee.estimatedCost) = (1, 1)
+      }
       return SQLITE_OK
     }
     module.xOpen = { _, result in

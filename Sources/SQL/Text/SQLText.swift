@@ -53,6 +53,14 @@ struct SQLText {
     replacements[range.upperBound] = rewrittenText(range.upperBound) + ")"
   }
 
+  /// Returns the original text from the first to the last of these tokens.
+  func source(of range: Range<Int>) -> String {
+    guard let first = range.first, let last = range.last else { return "" }
+    return String(
+      decoding: bytes[tokens[first].range.lowerBound..<tokens[last].range.upperBound], as: UTF8.self
+    )
+  }
+
   private func rewrittenText(_ index: Int) -> String {
     replacements[index] ?? String(decoding: bytes[tokens[index].range], as: UTF8.self)
   }

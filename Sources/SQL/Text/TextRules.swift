@@ -110,13 +110,19 @@ extension SQLText {
     if token.syntax == "from", outline.syntax(at: index - 1) != "distinct" {
       return "A filter has no FROM clause. If this is the name of a field, write \"\(token.text)\"."
     }
-    let name = token.text.asciiLowercased
-    let isClockKeyword = token.kind == .word && FunctionCatalog.clockKeywords.contains(name)
-    guard role == .function || isClockKeyword else { return nil }
-    let arguments = isClockKeyword ? [] : outline.arguments(ofCall: index)
     if outline.isAggregateCall(index) {
-      return "A filter sees one record at a time, so it cannot use \(name)(). Use POST /v1/sql."
+      return "A filter sees one record at a time, so it cannot use "
+        + "\(token.text.asciiLowercased)(). Use POST /v1/sql."
     }
+    return nondeterminism(at: index, in: "A filter")
+  }
+
+  /// Returns the reason for rejecting a token that reads the clock or calls `random()`.
+  func nondeterminism(at index: Int, in subject: String) -> String? {
+    let name = tokens[index].text.asciiLowercased
+    let isClockKeyword = tokens[index].kind == .word && FunctionCatalog.clockKeywords.contains(name)
+    guard outline.contexts[index].role == .function || isClockKeyword else { return nil }
+    let arguments = isClockKeyword ? [] : outline.arguments(ofCall: index)
     let readsClock =
       isClockKeyword
       || (FunctionCatalog.timeFunctions.contains(name)
@@ -125,7 +131,7 @@ extension SQLText {
             tokens[$0].kind == .string && tokens[$0].text.asciiLowercased == "now"
           }))
     guard readsClock || name == "random" else { return nil }
-    return "A filter must always give the same result for a record, so it cannot "
+    return "\(subject) must always give the same result for a record, so it cannot "
       + (readsClock ? "read the clock. Use _time or a fixed time." : "use random().")
   }
 

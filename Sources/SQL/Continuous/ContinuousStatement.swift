@@ -1,0 +1,196 @@
+// The compiled statement of a query or view, with its inputs. It checks what all kinds of definitions have in common.
+import CSQLite
+import Wire
+
+final class ContinuousStatement {
+  /// A table of the statement, whose records an operator supplies.
+  final class Table: RecordSource {
+    var source: (any RecordSource)?
+    let hasSingleRow: Bool
+    var acceptsConstraints: Bool { !hasSingleRow }
+
+    fileprivate init(hasSingleRow: Bool) { self.hasSingleRow = hasSingleRow }
+
+    func open(_ plan: ScanPlan, arguments: [OpaquePointer?]) throws(SQLError) -> any RowSupply {
+      guard let source else { preconditionFailure("the table \(plan.stream) has no source") }
+      return try source.open(plan, arguments: arguments)
+    }
+  }
+
+  let definition: ContinuousDefinition
+  let kind: ContinuousDefinition.Kind
+  let compiled: CompiledStatement
+  /// The sources in the order of the text, and then the entries of `join`.
+  let inputs: [ContinuousPlan.Input]
+  /// One for each input.
+  let tables: [Table]
+  let usesEventTime: Bool
+  private let parameters: StatementParameters
+
+  var connection: SQLConnection { compiled.connection }
+
+  /// Binds the definition's parameters. With a window, the operator binds `:start` and `:end`.
+  init(_ definition: ContinuousDefinition) throws(SQLError) {
+    self.definition = definition
+    usesEventTime = definition.window != nil || definition.joins.contains { $0.kind != .latest }
+    let text = try Self.checkedText(of: definition)
+    parameters = try StatementParameters(json: definition.parameters)
+    let catalog = TableCatalog(definition)
+    compiled = try CompiledStatement(
+      text, on: SQLConnection(isDeterministic: true), source: catalog,
+      parameterKinds: parameters.kinds(in: text.tokens), openStream: { _ in })
+    try parameters.bind(to: compiled, reserved: definition.window == nil ? [] : ["start", "end"])
+    inputs = try Self.inputs(of: definition, text: text, tables: Set(catalog.tables.keys))
+    tables = inputs.compactMap { catalog.tables[$0.table] }
+    let aggregates = SourceUse(of: inputs[0].table, in: text).aggregates
+    kind = definition.kind ?? (aggregates && !usesEventTime ? .view : .query)
+    if let problem = optionProblem { throw SQLError(.invalid, problem) }
+    if text.outline.hasSubqueryWithSeveralStreamStars {
+      connection.notes.insert(StatementExecution.severalStarsNote)
+    }
+  }
+
+  /// Rejects a statement whose result would depend on seeing several source records at once.
+  /// - Parameter allowsAggregates: Whether aggregates, `DISTINCT`, `ORDER BY` and `LIMIT` may apply to the rows of one
+  ///   source record, as they do in an interval join.
+  func checkSourceUse(allowsAggregates: Bool) throws(SQLError) {
+    try SourceUse(of: inputs[0].table, in: compiled.text).check(allowsAggregates: allowsAggregates)
+  }
+
+  /// Prepares SQL that reads the same tables and has the same parameter numbers.
+  func derive(_ sql: String) throws(SQLError) -> DerivedStatement {
+    let derived = try DerivedStatement(sql, on: connection)
+    try parameters.bind(to: compiled, derived: derived)
+    return derived
+  }
+
+  private static func checkedText(of definition: ContinuousDefinition) throws(SQLError) -> SQLText {
+    let (size, limit) = (definition.sql.utf8.count, StatementExecution.textBytesMax)
+    guard size <= limit else {
+      throw SQLError(.invalid, "The statement has \(size) bytes. The limit is \(limit).")
+    }
+    let text = SQLText(definition.sql, in: .statement)
+    try text.checkTokens()
+    try text.checkIsSingleQuery()
+    let subject = definition.kind == .view ? "A view" : "A continuous query"
+    for index in text.tokens.indices {
+      if let problem = text.nondeterminism(at: index, in: subject) {
+        throw text.error(problem, at: index)
+      }
+    }
+    return text
+  }
+
+  private static func inputs(
+    of definition: ContinuousDefinition, text: SQLText, tables: Set<String>
+  )
+    throws(SQLError) -> [ContinuousPlan.Input]
+  {
+    var unlisted = tables
+    for join in definition.joins where unlisted.remove(join.table) == nil {
+      throw SQLError(
+        .invalid,
+        "`join` lists \(join.table), but the statement does not read a table of that name. Use the "
+          + "name that follows FROM or JOIN, not its alias.")
+    }
+    let sources = text.outline.indices(with: .table).filter {
+      unlisted.remove(text.tokens[$0].text) != nil
+    }
+    guard !sources.isEmpty else {
+      throw text.error(
+        "The statement has no source. It must read one stream that is not listed in `join`.", at: 0)
+    }
+    guard sources.count == 1 || definition.window != nil else {
+      let (first, second) = (text.tokens[sources[0]].text, text.tokens[sources[1]].text)
+      let interval =
+        definition.kind == .view
+        ? "" : ", or with \"before\" and \"after\" to join the records around each source record"
+      throw text.error(
+        "The statement reads \(first) and \(second), but only one stream can be the source. List the "
+          + "other in `join`, as in {\"\(second)\":{\"latest\":true}}\(interval).", at: sources[1])
+    }
+    return sources.map {
+      .init(table: text.tokens[$0].text, stream: text.tokens[$0].text, role: .source)
+    }
+      + definition.joins.map {
+        .init(table: $0.table, stream: $0.stream, role: $0.kind == .latest ? .latest : .interval)
+      }
+  }
+
+  private var optionProblem: String? {
+    if kind == .view, definition.window != nil {
+      return "A view has no `window`. Group by tumble(time, '1h') for windows that update live, or "
+        + "create a query."
+    }
+    if kind == .view, usesEventTime {
+      return "A view supports only `latest` joins. Write the interval join into a stream with a "
+        + "query, and create the view over that stream."
+    }
+    if kind == .view, definition.key != nil {
+      return "A view has no `key`, because the GROUP BY terms are the key of its rows."
+    }
+    if kind == .query, definition.keepMilliseconds != nil { return "Only a view has `keep`." }
+    if let keep = definition.keepMilliseconds, keep <= 0 { return "`keep` must be positive." }
+    if !usesEventTime, definition.time != nil {
+      return "`time` has no effect without a window or an interval join. Remove it."
+    }
+    return nil
+  }
+}
+
+/// Creates a table for each stream that compilation finds.
+private final class TableCatalog: RecordSource {
+  let acceptsConstraints = false
+  private(set) var tables: [String: ContinuousStatement.Table] = [:]
+  private let definition: ContinuousDefinition
+
+  init(_ definition: ContinuousDefinition) { self.definition = definition }
+
+  func source(forTable name: String) -> any RecordSource {
+    let table = ContinuousStatement.Table(
+      hasSingleRow: definition.window == nil && !definition.joins.contains { $0.table == name })
+    tables[name] = table
+    return table
+  }
+
+  func open(_ plan: ScanPlan, arguments: [OpaquePointer?]) -> any RowSupply {
+    preconditionFailure("each table has its own source")
+  }
+}
+
+/// A statement that the engine has built from parts of the user's.
+final class DerivedStatement {
+  private(set) var handle: OpaquePointer?
+  private let connection: SQLConnection
+
+  fileprivate init(_ sql: String, on connection: SQLConnection) throws(SQLError) {
+    self.connection = connection
+    let status = sqlite3_prepare_v2(connection.handle, sql, -1, &handle, nil)
+    guard status != SQLITE_OK else { return }
+    let error = connection.takeError(status: status)
+    guard error.kind == .failed else { throw error }
+    throw SQLError(
+      .invalid,
+      "The statement cannot be maintained as a view. \(error.message) Use aliases of result columns "
+        + "only in WHERE, GROUP BY and HAVING.")
+  }
+
+  deinit { sqlite3_finalize(handle) }
+
+  /// Returns whether the statement produced a row. After an error, it must be reset.
+  func step() throws(SQLError) -> Bool {
+    let status = sqlite3_step(handle)
+    guard status == SQLITE_ROW || status == SQLITE_DONE else {
+      throw connection.takeError(status: status)
+    }
+    return status == SQLITE_ROW
+  }
+
+  func reset() {
+    sqlite3_reset(handle)
+    connection.callbackError = nil
+  }
+
+  /// Returns a column of the current row.
+  subscript(column: Int) -> OpaquePointer? { sqlite3_column_value(handle, Int32(column)) }
+}

@@ -1,0 +1,155 @@
+// The records of one input in the state file, as a table that a statement can scan and join.
+import CSQLite
+import NIOCore
+import Wire
+
+/// The owner chooses each record's key, which determines the order of scans. The first scan that compares columns for
+/// equality creates an index on their hash. SQLite maintains the index from then on, also during a replay.
+final class RecordStore: RecordSource {
+  let acceptsConstraints = true
+  let format: StoredRecord
+  /// Whether a scan had no equality that an index could answer.
+  private(set) var hasScannedAll = false
+
+  private let state: StateFile
+  private let prefix: [UInt8]
+  private let columns: RecordColumns
+  /// The full keys between which scans see records.
+  private var visibleStart = ByteBuffer()
+  private var visibleEnd = ByteBuffer()
+  private var scans: [ObjectIdentifier: Scan] = [:]
+  private var fullKey = ByteBuffer()
+  private var value = ByteBuffer()
+
+  /// - Parameter input: The index of the input, which separates its keys from those of other stores.
+  init(input: Int, of statement: CompiledStatement, in state: StateFile) {
+    self.state = state
+    prefix = [Keyspace.records.rawValue, UInt8(input)]
+    format = StoredRecord(for: statement)
+    columns = statement.columns
+    show(from: .empty, to: nil)
+  }
+
+  func contains(_ key: RawBytes) throws(SQLError) -> Bool { try state.get(expand(key)) != nil }
+
+  func put(_ row: RecordRow, at key: RawBytes) throws(SQLError) {
+    value.clear()
+    format.write(row, into: &value)
+    try state.put(expand(key), value.rawBytes)
+  }
+
+  func delete(_ key: RawBytes) throws(SQLError) { try state.delete(expand(key)) }
+
+  /// Deletes the records from `start` to before `end`, and returns their number. Nil stands for no upper bound.
+  @discardableResult
+  func delete(from start: RawBytes, to end: RawBytes?) throws(SQLError) -> Int {
+    let last = upperBound(end)
+    defer { withExtendedLifetime(last) {} }
+    return try state.delete(from: expand(start), to: last.rawBytes)
+  }
+
+  /// Visits keys and records in order, under the rules of `StateFile.scan`.
+  func scan(
+    from start: RawBytes, to end: RawBytes?, _ body: (RawBytes, RecordRow) throws(SQLError) -> Bool
+  ) throws(SQLError) {
+    let last = upperBound(end)
+    defer { withExtendedLifetime(last) {} }
+    try state.scan(from: expand(start), to: last.rawBytes) { entry throws(SQLError) in
+      try body(entry.key.part(from: 2, to: entry.key.count), StoredRecord.read(entry.value))
+    }
+  }
+
+  /// Limits the statement's later scans to the keys from `start` to before `end`.
+  func show(from start: RawBytes, to end: RawBytes?) {
+    visibleStart.clear()
+    visibleStart.writeBytes(expand(start))
+    visibleEnd = upperBound(end)
+  }
+
+  func open(_ plan: ScanPlan, arguments: [OpaquePointer?]) throws(SQLError) -> any RowSupply {
+    let scan = try scan(for: plan)
+    try state.connection.start(scan.statement, visibleStart.rawBytes, visibleEnd.rawBytes)
+    guard !scan.equalities.isEmpty else {
+      hasScannedAll = true
+      return scan
+    }
+    var hash = RecordHash()
+    for index in scan.equalities {
+      let value = SQLValue(arguments[index])
+      // NULL equals nothing, and an empty range keeps the scan from visiting every record without the column.
+      if case .null = value { try state.connection.start(scan.statement, .empty, .empty) }
+      hash.add(value)
+    }
+    sqlite3_bind_int64(scan.statement, 3, hash.value)
+    return scan
+  }
+
+  private func scan(for plan: ScanPlan) throws(SQLError) -> Scan {
+    if let scan = scans[ObjectIdentifier(plan)] { return scan }
+    let equalities = plan.constraints.indices.filter { plan.constraints[$0].comparison == .equal }
+    var sql = StateFile.selectRange
+    if !equalities.isEmpty {
+      let names = equalities.map { literalName(ofColumn: plan.constraints[$0].column) }
+      let hash = "\(RecordHash.functionName)(v, \(names.joined(separator: ", ")))"
+      let index = "\(prefix[1]) \(hash)".sqlQuoted
+      // The unary plus keeps SQLite from using this condition for the search, instead of the visible range.
+      let isOwn =
+        "+k >= x'\(prefix.hexText)' AND +k < x'\(upperBound(nil).readableBytesView.hexText)'"
+      try state.connection.execute(
+        "CREATE INDEX IF NOT EXISTS \(index) ON state(\(hash)) WHERE \(isOwn)")
+      sql =
+        "SELECT k, v FROM state INDEXED BY \(index) "
+        + "WHERE k >= ?1 AND k < ?2 AND \(hash) = ?3 AND \(isOwn) ORDER BY k"
+    }
+    let scan = Scan(try state.connection.prepare(sql), equalities: equalities, on: state.connection)
+    scans[ObjectIdentifier(plan)] = scan
+    return scan
+  }
+
+  private func literalName(ofColumn column: Int) -> String {
+    let name =
+      RecordColumns.Metadata(rawValue: column)?.name
+      ?? columns.fields[column - RecordColumns.firstField].name
+    return "x'\(name.utf8.hexText)'"
+  }
+
+  /// Returns the key with the store's prefix. It is valid until the next call.
+  private func expand(_ key: RawBytes) -> RawBytes {
+    fullKey.clear()
+    fullKey.writeBytes(prefix)
+    fullKey.writeBytes(key)
+    return fullKey.rawBytes
+  }
+
+  private func upperBound(_ key: RawBytes?) -> ByteBuffer {
+    key.map { ByteBuffer(bytes: expand($0)) } ?? ByteBuffer(bytes: [prefix[0], prefix[1] + 1])
+  }
+
+  private final class Scan: RowSupply {
+    let statement: OpaquePointer?
+    /// The positions of the plan's equality constraints.
+    let equalities: [Int]
+    private let connection: StateConnection
+    private let row = UnsafeMutablePointer<RecordRow>.allocate(capacity: 1)
+
+    init(_ statement: OpaquePointer?, equalities: [Int], on connection: StateConnection) {
+      self.statement = statement
+      self.equalities = equalities
+      self.connection = connection
+    }
+
+    deinit { row.deallocate() }
+
+    func nextRows() throws(SQLError) -> UnsafeBufferPointer<RecordRow> {
+      guard try connection.step(statement) else { return UnsafeBufferPointer(start: nil, count: 0) }
+      row.initialize(to: StoredRecord.read(try connection.entry(of: statement).value))
+      return UnsafeBufferPointer(start: row, count: 1)
+    }
+
+    func close(at index: Int) { sqlite3_reset(statement) }
+  }
+}
+
+extension Sequence<UInt8> {
+  var hexText: String { map { ($0 < 16 ? "0" : "") + String($0, radix: 16) }.joined() }
+}

@@ -1,0 +1,89 @@
+// The building blocks of the keys and values in a state file. See docs/formats.md.
+import NIOCore
+import Wire
+
+/// The first byte of a key.
+enum Keyspace: UInt8 {
+  /// The number of rows that `StateSize` reports.
+  case rowCount = 0
+  /// The groups of a view that have a row.
+  case rows = 1
+  /// The groups of a view that `HAVING` excludes.
+  case hiddenGroups = 2
+  /// The values that the `DISTINCT` aggregates of each group have seen.
+  case distinctValues = 3
+  /// The groups of a view, in the order in which `keep` examines them.
+  case expiry = 4
+  /// The watermark and other progress of windows and interval joins.
+  case eventTime = 5
+  /// The records of each input. The second byte is the input's index.
+  case records = 6
+
+  var start: [UInt8] { [rawValue] }
+  var end: [UInt8] { [rawValue + 1] }
+}
+
+extension ByteBuffer {
+  /// The readable bytes, which are valid until the buffer changes or is released.
+  var rawBytes: RawBytes { withUnsafeReadableBytes { $0 } }
+
+  mutating func writeVarint(_ number: Int) { Varint.write(UInt64(number), into: &self) }
+
+  /// Writes a zigzag varint.
+  mutating func writeSigned(_ number: Int64) {
+    Varint.write(UInt64(bitPattern: number << 1 ^ number >> 63), into: &self)
+  }
+
+  mutating func writeSized(_ bytes: RawBytes) {
+    writeVarint(bytes.count)
+    writeBytes(bytes)
+  }
+
+  /// Writes eight bytes that sort like the number.
+  mutating func writeOrdered(_ number: Int64) { writeInteger(number ^ .min, endianness: .big) }
+}
+
+/// Reads what the methods above wrote. Past the end it returns zeros and sets `isTruncated`.
+struct StateDecoder {
+  private(set) var isTruncated = false
+  private let bytes: RawBytes
+  private var position = 0
+
+  init(_ bytes: RawBytes) { self.bytes = bytes }
+
+  var isAtEnd: Bool { position >= bytes.count }
+  var rest: RawBytes { bytes.part(from: position, to: bytes.count) }
+
+  mutating func byte() -> UInt8 { take(1).first ?? 0 }
+
+  mutating func varint() -> UInt64 {
+    if let number = Varint.read(bytes, at: &position) { return number }
+    isTruncated = true
+    return 0
+  }
+
+  mutating func signed() -> Int64 {
+    let number = varint()
+    return Int64(bitPattern: number >> 1) ^ -Int64(number & 1)
+  }
+
+  mutating func sized() -> RawBytes { take(Int(clamping: varint())) }
+
+  mutating func ordered() -> Int64 { Int64(bitPattern: word()) ^ .min }
+
+  mutating func real() -> Double { Double(bitPattern: word()) }
+
+  private mutating func word() -> UInt64 {
+    let word = take(8)
+    return word.isEmpty ? 0 : word.loadUnaligned(as: UInt64.self).bigEndian
+  }
+
+  private mutating func take(_ count: Int) -> RawBytes {
+    guard count <= bytes.count - position else {
+      (isTruncated, position) = (true, bytes.count)
+      return .empty
+    }
+    position += count
+    return bytes.part(from: position - count, to: position)
+  }
+}

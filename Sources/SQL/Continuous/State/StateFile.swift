@@ -1,0 +1,252 @@
+// The state of one query or view: an ordered key-value table in a SQLite file, and the log of its changes.
+import CSQLite
+import Glibc
+import NIOCore
+import Wire
+
+/// The file is a cache of the journal. Invariants:
+///
+/// - Every write to the table happens between `begin` and `commit`, and is either replayed or in `changes`.
+/// - The stored version is that of the table's contents, because one transaction writes both.
+/// - Anything else in the file, such as an index, can be derived from the table.
+final class StateFile {
+  /// The `user_version` of the file. A file with another one is replaced.
+  private static let format = 1
+  static let selectKey = "SELECT k, v FROM state WHERE k = ?1"
+  static let selectRange = "SELECT k, v FROM state WHERE k >= ?1 AND k < ?2 ORDER BY k"
+  static let selectVersion = "SELECT step, checkpoint FROM version"
+
+  let path: String
+  let connection: StateConnection
+  /// The rows of a view, or the records that a query holds. Operators keep it current, and it is saved with each step.
+  var rowCount = 0
+  private var savedRowCount = 0
+  private var changes = StateChanges()
+  private let isTemporary: Bool
+  private var stored = ByteBuffer()
+  private let pageBytes: Int
+  private let select, selectRange, insert, deleteKey, deleteRange: OpaquePointer?
+  private let selectVersion, updateVersion, pageCount, freePageCount: OpaquePointer?
+
+  /// Opens the file, and replaces it if it is corrupt or has another format.
+  static func open(path: String, isTemporary: Bool) throws(SQLError) -> StateFile {
+    do {
+      let connection = try StateConnection(path: path)
+      do {
+        return try StateFile(path: path, connection: connection, isTemporary: isTemporary)
+      } catch {
+        guard connection.isCorrupt else { throw error }
+      }
+    }
+    remove(at: path)
+    return try StateFile(
+      path: path, connection: StateConnection(path: path), isTemporary: isTemporary)
+  }
+
+  static func remove(at path: String) {
+    // A log without its database is ignored, but a database without its log can be inconsistent.
+    for suffix in ["", "-wal", "-journal"] { unlink(path + suffix) }
+  }
+
+  private init(path: String, connection: StateConnection, isTemporary: Bool) throws(SQLError) {
+    self.path = path
+    self.connection = connection
+    self.isTemporary = isTemporary
+    // NORMAL syncs only at checkpoints. A power failure can then lose commits, but cannot mix old and new pages.
+    try connection.execute(
+      """
+      PRAGMA synchronous = OFF; PRAGMA journal_mode = WAL; PRAGMA secure_delete = OFF;
+      PRAGMA cache_size = -32768; PRAGMA wal_autocheckpoint = 8192; PRAGMA temp_store = FILE;
+      PRAGMA journal_size_limit = \(64 << 20); PRAGMA cell_size_check = ON;
+      PRAGMA synchronous = \(isTemporary ? "OFF" : "NORMAL")
+      """)
+    let format = try connection.integer(connection.prepare("PRAGMA user_version"))
+    if format == 0 {
+      try connection.execute(
+        """
+        BEGIN; CREATE TABLE state(k BLOB PRIMARY KEY, v BLOB) WITHOUT ROWID;
+        CREATE TABLE version(step, checkpoint); INSERT INTO version VALUES (0, x'');
+        PRAGMA user_version = \(Self.format); COMMIT
+        """)
+    } else if format != Self.format {
+      throw connection.markCorrupt()
+    }
+    pageBytes = try connection.integer(connection.prepare("PRAGMA page_size"))
+    select = try connection.prepare(Self.selectKey)
+    selectRange = try connection.prepare(Self.selectRange)
+    insert = try connection.prepare("REPLACE INTO state VALUES (?1, ?2)")
+    deleteKey = try connection.prepare("DELETE FROM state WHERE k = ?1")
+    deleteRange = try connection.prepare("DELETE FROM state WHERE k >= ?1 AND k < ?2")
+    selectVersion = try connection.prepare(Self.selectVersion)
+    updateVersion = try connection.prepare("UPDATE version SET step = ?1, checkpoint = ?2")
+    pageCount = try connection.prepare("PRAGMA page_count")
+    freePageCount = try connection.prepare("PRAGMA freelist_count")
+    _ = try version()
+    try loadRowCount()
+  }
+
+  // MARK: Transactions
+
+  /// Starts a transaction unless one is open.
+  func begin() throws(SQLError) {
+    if connection.isCorrupt { throw connection.markCorrupt() }
+    if sqlite3_get_autocommit(connection.handle) != 0 { try connection.execute("BEGIN") }
+  }
+
+  func commit(_ version: StateVersion) throws(SQLError) {
+    try begin()
+    sqlite3_reset(select)
+    try version.withStored { entry throws(SQLError) in
+      try connection.start(updateVersion, entry.key, storedValue(of: entry))
+    }
+    try connection.step(updateVersion)
+    try connection.execute("COMMIT")
+  }
+
+  func version() throws(SQLError) -> StateVersion {
+    try StateVersion(selectedBy: selectVersion, on: connection)
+  }
+
+  func size() throws(SQLError) -> StateSize {
+    let pages = try connection.integer(pageCount) - connection.integer(freePageCount)
+    return StateSize(bytes: pages * pageBytes, rows: rowCount)
+  }
+
+  // MARK: Entries
+
+  /// Returns a value that is valid until the next `get` or write.
+  func get(_ key: RawBytes) throws(SQLError) -> RawBytes? {
+    try connection.start(select, key)
+    return try connection.step(select) ? connection.entry(of: select).value : nil
+  }
+
+  /// Visits the entries from `start` to before `end` in order, until `body` returns false. `body` may call `get`, but
+  /// must not write or start another scan.
+  func scan(
+    from start: RawBytes, to end: RawBytes, _ body: (StateEntry) throws(SQLError) -> Bool
+  ) throws(SQLError) {
+    defer { sqlite3_reset(selectRange) }
+    try connection.start(selectRange, start, end)
+    while try connection.step(selectRange), try body(connection.entry(of: selectRange)) {}
+  }
+
+  func put(_ key: RawBytes, _ value: RawBytes) throws(SQLError) { try write(.put, key, value) }
+
+  func delete(_ key: RawBytes) throws(SQLError) { try write(.delete, key, .empty) }
+
+  /// Deletes the entries from `start` to before `end`, and returns their number.
+  @discardableResult
+  func delete(from start: RawBytes, to end: RawBytes) throws(SQLError) -> Int {
+    try write(.deleteRange, start, end)
+    return Int(sqlite3_changes(connection.handle))
+  }
+
+  // MARK: The journal
+
+  /// The size of the changes of the current step.
+  var changedBytes: Int { changes.byteCount }
+
+  /// Ends a step, and returns its changes.
+  func takeChanges() throws(SQLError) -> [ByteBuffer] {
+    if rowCount != savedRowCount {
+      var value = ByteBuffer()
+      value.writeSigned(Int64(rowCount))
+      try value.withUnsafeReadableBytes { value throws(SQLError) in
+        try put(Self.rowCountKey, value)
+      }
+      savedRowCount = rowCount
+    }
+    return changes.take()
+  }
+
+  func replay(_ blocks: [ByteBuffer]) throws(SQLError) {
+    try begin()
+    for block in blocks { try StateChanges.forEach(in: block, apply) }
+    try loadRowCount()
+  }
+
+  /// Adds the next entries to the changes.
+  func sweep(_ sweep: ContinuousStep.Sweep) throws(SQLError) -> StepResult.SweepProgress {
+    let start = sweep.position ?? ByteBuffer()
+    defer { withExtendedLifetime(start) {} }
+    let before = changes.byteCount
+    var progress = StepResult.SweepProgress.finished
+    // No keyspace starts with a byte as high as this one.
+    try scan(from: start.rawBytes, to: RawBytes(literal: "\u{7f}")) { entry in
+      guard changes.byteCount - before < max(sweep.bytesMax, 1) else {
+        progress = .continues(at: ByteBuffer(bytes: entry.key))
+        return false
+      }
+      changes.add(.put, entry.key, entry.value)
+      return true
+    }
+    return progress
+  }
+
+  private static var rowCountKey: RawBytes { RawBytes(literal: "\0") }
+
+  private func loadRowCount() throws(SQLError) {
+    defer { sqlite3_reset(select) }
+    var decoder = StateDecoder(try get(Self.rowCountKey) ?? .empty)
+    rowCount = Int(decoder.signed())
+    savedRowCount = rowCount
+  }
+
+  private func write(_ operation: StateChanges.Operation, _ first: RawBytes, _ second: RawBytes)
+    throws(SQLError)
+  {
+    if !isTemporary { changes.add(operation, first, second) }
+    try apply(operation, first, second)
+  }
+
+  private func apply(_ operation: StateChanges.Operation, _ first: RawBytes, _ second: RawBytes)
+    throws(SQLError)
+  {
+    let statement: OpaquePointer?
+    switch operation {
+    case .put:
+      statement = insert
+      try connection.start(statement, first, storedValue(of: StateEntry(key: first, value: second)))
+    case .delete:
+      statement = deleteKey
+      try connection.start(statement, first)
+    case .deleteRange:
+      statement = deleteRange
+      try connection.start(statement, first, second)
+    }
+    sqlite3_reset(select)
+    try connection.step(statement)
+  }
+
+  /// Returns the checksum and the value, which are valid until the next call.
+  private func storedValue(of entry: StateEntry) -> RawBytes {
+    stored.clear()
+    stored.writeInteger(StateEntry.checksum(entry.key, entry.value), endianness: .little)
+    stored.writeBytes(entry.value)
+    return stored.rawBytes
+  }
+}
+
+extension StateVersion {
+  /// Runs `StateFile.selectVersion`.
+  init(selectedBy statement: OpaquePointer?, on connection: StateConnection) throws(SQLError) {
+    defer { sqlite3_reset(statement) }
+    guard try connection.step(statement) else { throw connection.markCorrupt() }
+    // The number is the zero of a new file.
+    guard sqlite3_column_type(statement, 0) != SQLITE_INTEGER else {
+      self.init()
+      return
+    }
+    let entry = try connection.entry(of: statement)
+    var decoder = StateDecoder(entry.key)
+    self.init(step: decoder.signed(), checkpoint: ByteBuffer(bytes: entry.value))
+  }
+
+  /// The version is stored like an entry, so that a checksum covers it.
+  fileprivate func withStored(_ body: (StateEntry) throws(SQLError) -> Void) throws(SQLError) {
+    var number = ByteBuffer()
+    number.writeSigned(step)
+    defer { withExtendedLifetime((number, checkpoint)) {} }
+    try body(StateEntry(key: number.rawBytes, value: checkpoint.rawBytes))
+  }
+}

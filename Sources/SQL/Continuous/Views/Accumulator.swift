@@ -1,0 +1,178 @@
+// The running state of one aggregate of one group. The results equal those of SQLite's aggregates.
+import CSQLite
+import NIOCore
+import Wire
+
+struct Accumulator {
+  enum Function: String {
+    case count, sum, total, avg, min, max, first, last
+    case minBy = "min_by"
+    case maxBy = "max_by"
+
+    var hasRank: Bool { self == .minBy || self == .maxBy }
+  }
+
+  private var count: Int64 = 0
+  /// The sum of all values as reals.
+  private var realSum = 0.0
+  /// The chosen value. For `sum`, the exact sum while all values are integers, and afterwards NULL.
+  private var value = OwnedValue.null
+  private var rank = OwnedValue.null
+
+  init() {}
+
+  /// Takes in one row. An error leaves the accumulator unchanged.
+  /// - Parameter argument: Not NULL, unless the function has a rank. Then `rank` is not NULL.
+  /// - Returns: The number of bytes that were copied.
+  mutating func add(_ function: Function, _ argument: OpaquePointer?, rank candidate: SQLValue)
+    throws(SQLError) -> Int
+  {
+    switch function {
+    case .count: count += 1
+    case .sum, .total, .avg: try addNumber(argument, isExact: function == .sum)
+    case .first: if value.isNull { return value.assign(SQLValue(argument)) }
+    case .last: return value.assign(SQLValue(argument))
+    case .min, .max:
+      let candidate = SQLValue(argument)
+      if value.isBeaten(by: candidate, highest: function == .max) { return value.assign(candidate) }
+    case .minBy, .maxBy:
+      guard rank.isBeaten(by: candidate, highest: function == .maxBy) else { break }
+      return value.assign(SQLValue(argument)) + rank.assign(candidate)
+    }
+    return 0
+  }
+
+  func withResult<Result>(_ function: Function, _ body: (SQLValue) -> Result) -> Result {
+    func real(_ number: Double) -> SQLValue { number.isNaN ? .null : .real(number) }
+    switch function {
+    case .count: return body(.integer(count))
+    case .total: return body(real(realSum))
+    case .avg: return body(count == 0 ? .null : real(realSum / Double(count)))
+    case .sum where count > 0 && value.isNull: return body(real(realSum))
+    default: return value.withValue(body)
+    }
+  }
+
+  /// Text counts as the number that it spells, as in SQLite.
+  private mutating func addNumber(_ argument: OpaquePointer?, isExact: Bool) throws(SQLError) {
+    let isInteger = sqlite3_value_numeric_type(argument) == SQLITE_INTEGER
+    if isExact, count == 0 { value = .integer(0) }
+    if isInteger, case .integer(let sum) = value {
+      let (next, overflow) = sum.addingReportingOverflow(sqlite3_value_int64(argument))
+      guard !overflow else {
+        throw SQLError(
+          .failed, "Integer overflow in sum(). Use total(), which adds floating-point numbers.")
+      }
+      value = .integer(next)
+    } else {
+      value = .null
+    }
+    count += 1
+    realSum += sqlite3_value_double(argument)
+  }
+
+  // MARK: Storage
+
+  init(_ function: Function, from decoder: inout StateDecoder) {
+    if function.counts { count = decoder.signed() }
+    if function.adds { realSum = decoder.real() }
+    if function.hasValue { value = OwnedValue(from: &decoder) }
+    if function.hasRank { rank = OwnedValue(from: &decoder) }
+  }
+
+  func write(_ function: Function, into buffer: inout ByteBuffer) {
+    if function.counts { buffer.writeSigned(count) }
+    if function.adds { buffer.writeInteger(realSum.bitPattern) }
+    if function.hasValue { value.write(into: &buffer) }
+    if function.hasRank { rank.write(into: &buffer) }
+  }
+}
+
+extension Accumulator.Function {
+  fileprivate var adds: Bool { self == .sum || self == .total || self == .avg }
+  fileprivate var counts: Bool { adds || self == .count }
+  fileprivate var hasValue: Bool { !counts || self == .sum }
+}
+
+/// A `SQLValue` that owns its bytes.
+private enum OwnedValue {
+  case null
+  case integer(Int64)
+  case real(Double)
+  case boolean(Bool)
+  case text([UInt8])
+  case json([UInt8])
+  case blob([UInt8])
+
+  var isNull: Bool { if case .null = self { true } else { false } }
+
+  /// Returns the number of bytes that were copied.
+  mutating func assign(_ value: SQLValue) -> Int {
+    switch value {
+    case .null: self = .null
+    case .integer(let number): self = .integer(number)
+    case .real(let number): self = .real(number)
+    case .boolean(let flag): self = .boolean(flag)
+    case .text(let bytes): self = .text(Array(bytes))
+    case .json(let bytes): self = .json(Array(bytes))
+    case .blob(let bytes): self = .blob(Array(bytes))
+    }
+    switch self {
+    case .text(let bytes), .json(let bytes), .blob(let bytes): return bytes.count
+    default: return 0
+    }
+  }
+
+  func withValue<Result>(_ body: (SQLValue) -> Result) -> Result {
+    switch self {
+    case .null: body(.null)
+    case .integer(let number): body(.integer(number))
+    case .real(let number): body(.real(number))
+    case .boolean(let flag): body(.boolean(flag))
+    case .text(let bytes): bytes.withUnsafeBytes { body(.text($0)) }
+    case .json(let bytes): bytes.withUnsafeBytes { body(.json($0)) }
+    case .blob(let bytes): bytes.withUnsafeBytes { body(.blob($0)) }
+    }
+  }
+
+  /// Among equal values, the earliest stays.
+  func isBeaten(by candidate: SQLValue, highest: Bool) -> Bool {
+    isNull || withValue { highest ? $0.precedes(candidate) : candidate.precedes($0) }
+  }
+
+  init(from decoder: inout StateDecoder) {
+    switch decoder.byte() {
+    case 1: self = .integer(decoder.signed())
+    case 2: self = .real(decoder.real())
+    case 3: self = .boolean(false)
+    case 4: self = .boolean(true)
+    case 5: self = .text(Array(decoder.sized()))
+    case 6: self = .json(Array(decoder.sized()))
+    case 7: self = .blob(Array(decoder.sized()))
+    default: self = .null
+    }
+  }
+
+  func write(into buffer: inout ByteBuffer) {
+    buffer.writeInteger(tag)
+    switch self {
+    case .null, .boolean: break
+    case .integer(let number): buffer.writeSigned(number)
+    case .real(let number): buffer.writeInteger(number.bitPattern)
+    case .text(let bytes), .json(let bytes), .blob(let bytes):
+      bytes.withUnsafeBytes { buffer.writeSized($0) }
+    }
+  }
+
+  private var tag: UInt8 {
+    switch self {
+    case .null: 0
+    case .integer: 1
+    case .real: 2
+    case .boolean(let flag): flag ? 4 : 3
+    case .text: 5
+    case .json: 6
+    case .blob: 7
+    }
+  }
+}

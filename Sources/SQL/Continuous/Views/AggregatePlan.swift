@@ -1,0 +1,220 @@
+// Splits an aggregating statement into a part that runs for each record and a part that runs for each changed group.
+//
+//     SELECT user, sum(total) / count(*) AS mean FROM orders WHERE paid GROUP BY user HAVING mean > 5
+//
+// becomes
+//
+//     SELECT user, total, 1 FROM orders WHERE paid           -- feeds the slots: the term, sum and count
+//     SELECT s1 / s2 FROM group WHERE s1 / s2 > 5            -- reads the slots of one group
+//
+// The second statement cannot name a field, so a column that is neither grouped nor aggregated is always found.
+import Wire
+
+struct AggregatePlan {
+  /// A `GROUP BY` term or an aggregate call.
+  struct Slot {
+    /// A term is stored as the first of its equal values.
+    var function: Accumulator.Function
+    var isDistinct = false
+    /// The column of the input statement. The rank of `min_by` and `max_by` is in the next one.
+    var inputColumn: Int
+    /// The declared type that gives comparisons the affinity of the original expression, or nil if it has none.
+    var type: String?
+    /// Whether the slot is a term that shows a field unchanged, so that a boolean stays one.
+    var isField = false
+  }
+
+  enum Result {
+    case slot(Int)
+    /// A column of the output statement.
+    case computed(Int)
+  }
+
+  static let slotsMax = 500
+  static let groupTable = "\(SQLText.marker)group"
+
+  /// The terms come first.
+  private(set) var slots: [Slot] = []
+  private(set) var results: [Result] = []
+  private(set) var inputSQL = ""
+  /// Nil if all results are slots and there is no `HAVING`.
+  private(set) var outputSQL: String?
+  var termCount: Int { terms.count }
+  var isGroupedByKey: Bool {
+    terms.count == 1 && terms[0].count == 1 && terms[0].first?.column == "_key"
+  }
+
+  private let view: ViewOutline
+  private var terms: [ViewExpression] = []
+  /// The terms that depend on a column, longest first, with their precedence.
+  private var matchable: [(slot: Int, precedence: Int?)] = []
+  /// The calls of the slots after the terms.
+  private var calls: [ViewExpression] = []
+  private var inputColumns: [String] = []
+
+  static func columnName(ofSlot slot: Int) -> String { "\(SQLText.marker)\(slot)" }
+
+  init(_ view: ViewOutline, compiled: CompiledStatement) throws(SQLError) {
+    self.view = view
+    for item in view.results where view.tokens[item.upperBound - 1].syntax == "*" {
+      throw view.error(
+        "A view can select * only from one stream with GROUP BY _key and no aggregate. Name the "
+          + "columns.", at: item.upperBound - 1)
+    }
+    var reader = ViewExpressionReader(view, compiled: compiled)
+    for range in view.groupTerms {
+      let position = try ordinal(in: range)
+      let term = try reader.read(
+        position.map { reader.results[$0] } ?? range, resolvingAliases: position == nil)
+      try addTerm(term.withoutParentheses)
+    }
+    matchable = terms.indices.filter { terms[$0].contains { $0.column != nil } }
+      .sorted { terms[$0].count > terms[$1].count }.map { ($0, terms[$0].precedence) }
+
+    var computed: [String] = []
+    for range in reader.results {
+      let (sql, slot) = try rewrite(reader.read(range, resolvingAliases: false).withoutParentheses)
+      results.append(slot.map(Result.slot) ?? .computed(computed.count))
+      if slot == nil { computed.append(sql) }
+    }
+    let having = try rewrite(reader.read(view.having, resolvingAliases: true)).sql
+    if !computed.isEmpty || !having.isEmpty {
+      outputSQL = Self.select(computed, from: Self.groupTable, where: having)
+    }
+    inputSQL = Self.select(
+      inputColumns, from: try reader.read(view.from, resolvingAliases: true).sql,
+      where: try reader.read(view.condition, resolvingAliases: true).sql)
+  }
+
+  private static func select(_ columns: [String], from: String, where condition: String) -> String {
+    "SELECT \(columns.isEmpty ? "1" : columns.joined(separator: ", ")) FROM \(from)"
+      + (condition.isEmpty ? "" : " WHERE \(condition)")
+  }
+
+  /// Returns the index of the result column that a term such as `2` stands for.
+  private func ordinal(in term: Range<Int>) throws(SQLError) -> Int? {
+    let operands = view.tokens[term].filter { !["(", ")", "+", "-"].contains($0.syntax) }
+    guard operands.count == 1, operands[0].kind == .number else { return nil }
+    guard term.count == 1, let number = Int(operands[0].text),
+      view.results.indices.contains(number - 1)
+    else {
+      throw view.error(
+        "A number in GROUP BY must be the position of a result column. Name the column instead.",
+        at: term.lowerBound)
+    }
+    return number - 1
+  }
+
+  private mutating func addTerm(_ term: ViewExpression) throws(SQLError) {
+    var slot = Slot(function: .first, inputColumn: inputColumns.count)
+    let outermost = term.topLevel
+    if term.count == 1, let name = term.first?.column {
+      let metadata = RecordColumns.Metadata.named(name)
+      slot.type = metadata?.type ?? "BLOB"
+      slot.isField = metadata == nil
+    } else if outermost.count == 2, term.first?.syntax == "cast" {
+      let inner = term.dropFirst(2).dropLast()
+      slot.type = inner.topLevel.first { inner[$0].syntax == "as" }.map { inner[($0 + 1)...].sql }
+    }
+    terms.append(term)
+    try add(slot, inputs: [term.sql], at: term)
+  }
+
+  /// Replaces aggregate calls and terms with the columns of their slots. Also returns the slot, if that is all there is.
+  private mutating func rewrite(_ expression: ViewExpression) throws(SQLError) -> (
+    sql: String, slot: Int?
+  ) {
+    var parts: [String] = []
+    var lastSlot: Int?
+    var index = expression.startIndex
+    while index < expression.endIndex {
+      let atom = expression[index]
+      if let (slot, end) = try slot(startingAt: index, in: expression) {
+        // The unary plus removes a column's affinity.
+        let name = Self.columnName(ofSlot: slot)
+        parts.append(slots[slot].type == nil ? "(+\(name))" : name)
+        (lastSlot, index) = (slot, end)
+      } else if atom.column != nil {
+        throw view.error(explainUngrouped(atom), at: atom.token)
+      } else {
+        parts.append(atom.sql)
+        index += 1
+      }
+    }
+    return (parts.joined(separator: " "), parts.count == 1 ? lastSlot : nil)
+  }
+
+  private func explainUngrouped(_ column: Atom) -> String {
+    let outline = view.text.outline
+    let isAlias = outline.indices(with: .alias).contains { view.tokens[$0].text == column.sql }
+    guard !isAlias || !view.having.contains(column.token) else {
+      return "In HAVING, \(column.sql) means the field and not the result column of the same name. "
+        + "Repeat the column's expression, or give it another name."
+    }
+    let isInExpression = terms.contains { $0.contains(column) }
+    return
+      "\(column.sql) is neither in GROUP BY nor inside an aggregate, so its value would come from "
+      + "an arbitrary record. Add it to GROUP BY, or use last(\(column.sql))."
+      + (isInExpression ? " To use a GROUP BY expression, repeat all of it in parentheses." : "")
+  }
+
+  private mutating func slot(startingAt start: Int, in expression: ViewExpression) throws(SQLError)
+    -> (Int, end: Int)?
+  {
+    guard expression[start].isAggregateCall else {
+      let match = matchable.first { slot, precedence in
+        expression[start...].starts(with: terms[slot])
+          && expression.isSubexpression(start..<start + terms[slot].count, precedence: precedence)
+      }
+      return match.map { ($0.slot, start + terms[$0.slot].count) }
+    }
+    let argumentsEnd = expression.end(ofGroupAt: start + 1)
+    let hasFilter =
+      expression[argumentsEnd...].prefix(2).map(\.sql.asciiLowercased) == ["filter", "("]
+    let end = hasFilter ? expression.end(ofGroupAt: argumentsEnd + 1) : argumentsEnd
+    let call = expression[start..<end]
+    if let known = calls.firstIndex(of: call) { return (terms.count + known, end) }
+    try addAggregate(
+      call, arguments: expression[(start + 2)..<(argumentsEnd - 1)],
+      filter: hasFilter ? expression[(argumentsEnd + 3)..<(end - 1)] : nil)
+    return (slots.count - 1, end)
+  }
+
+  private mutating func addAggregate(
+    _ call: ViewExpression, arguments: ViewExpression, filter: ViewExpression?
+  ) throws(SQLError) {
+    let token = call[call.startIndex].token
+    let name = view.tokens[token].text.asciiLowercased
+    guard let function = Accumulator.Function(rawValue: name) else {
+      throw view.error(
+        "A view cannot use \(name)(), because its state would grow with every record. Use it in a "
+          + "query with a `window`. Views support count, sum, total, avg, min, max, first, last, "
+          + "min_by and max_by.", at: token)
+    }
+    let isDistinct = arguments.first?.syntax == "distinct"
+    let list = arguments.dropFirst(isDistinct || arguments.first?.syntax == "all" ? 1 : 0)
+    var inputs = [list.isEmpty || list.sql == "*" ? "1" : list.sql]
+    if let comma = list.topLevel.first(where: { list[$0].syntax == "," }) {
+      inputs = [list[..<comma].sql, list[(comma + 1)...].sql]
+    }
+    // Every aggregate ignores a row whose arguments are NULL.
+    if let filter { inputs = inputs.map { "CASE WHEN \(filter.sql) THEN \($0) END" } }
+    calls.append(call)
+    try add(
+      Slot(
+        function: function, isDistinct: isDistinct && ![.min, .max, .first].contains(function),
+        inputColumn: inputColumns.count), inputs: inputs, at: call)
+  }
+
+  private mutating func add(_ slot: Slot, inputs: [String], at expression: ViewExpression)
+    throws(SQLError)
+  {
+    guard slots.count < Self.slotsMax else {
+      throw view.error(
+        "A view can have at most \(Self.slotsMax) aggregates and GROUP BY terms.",
+        at: expression[expression.startIndex].token)
+    }
+    slots.append(slot)
+    inputColumns += inputs
+  }
+}

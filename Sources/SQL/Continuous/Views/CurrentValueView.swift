@@ -1,0 +1,81 @@
+// Maintains a view of the newest record of each key: `SELECT * FROM users GROUP BY _key`.
+import NIOCore
+import Wire
+
+/// SQL lets the ungrouped columns come from any record of the group, and this view chooses the newest one that passes
+/// `WHERE`. The key has no row if that record fails `HAVING`, or after a `null` value.
+final class CurrentValueView: ContinuousOperator {
+  private let feed: SourceFeed
+  private let store: GroupStore
+  /// Returns the row if the record passes `WHERE` and `HAVING`.
+  private let select: DerivedStatement
+  /// Returns a row if the record passes `WHERE`. It is nil without `HAVING`.
+  private let matches: DerivedStatement?
+  private let encoder: RowEncoder
+  private var row = ByteBuffer()
+
+  init(_ statement: ContinuousStatement, outline: ViewOutline, state: StateFile) throws(SQLError) {
+    // The clauses keep their order, so the parameters keep their numbers.
+    let text = outline.text
+    let start = text.source(of: 0..<outline.from.upperBound)
+    let condition = outline.condition.isEmpty ? "1" : text.source(of: outline.condition)
+    let filtered = "\(start) WHERE (\(condition))"
+    if outline.having.isEmpty {
+      (select, matches) = (try statement.derive(filtered), nil)
+    } else {
+      let having = text.source(of: outline.having)
+      select = try statement.derive("\(start) WHERE CASE WHEN \(condition) THEN \(having) END")
+      matches = try statement.derive(filtered)
+    }
+    encoder = RowEncoder(statement.compiled, derived: select)
+    feed = SourceFeed(for: statement)
+    store = GroupStore(
+      in: state, keepMilliseconds: statement.definition.keepMilliseconds, hasHiddenGroups: false,
+      hasDistinctValues: false)
+  }
+
+  func run(_ step: ContinuousStep, output: StepOutput) throws(SQLError) {
+    // The new row of each key. It is empty if the key has none.
+    var rows: [ByteBuffer: ByteBuffer] = [:]
+    var usedBytes = 0
+    try feed.forEachRecord(of: step, output: output) { record throws(SQLError) in
+      guard try writeRow(of: record) else { return true }
+      guard let key = record.key else {
+        throw SQLError(
+          .failed,
+          "The record has no key, but the view shows the current value of each key. Append records "
+            + "with a key, or add WHERE _key IS NOT NULL.")
+      }
+      try GroupKey.checkSize(key)
+      try output.checkSize(key: key, value: row.rawBytes)
+      rows[ByteBuffer(bytes: key)] = ByteBuffer(bytes: row.rawBytes)
+      usedBytes += 64 + key.count + row.readableBytes
+      return usedBytes < StepResult.outputBytesTarget
+    }
+    for (key, row) in Array(rows).sortedByKey(\.key) {
+      let saved = try store.load(key.rawBytes)
+      if row.readableBytes > 0 {
+        try store.save(
+          key.rawBytes, row: row.rawBytes, accumulators: .empty, replacing: saved,
+          nowMilliseconds: step.nowMilliseconds, output: output)
+      } else if let saved {
+        try store.remove(key.rawBytes, saved: saved, output: output)
+      }
+    }
+    withExtendedLifetime(rows) {}
+    try store.expire(nowMilliseconds: step.nowMilliseconds, output: output)
+  }
+
+  /// Sets `row`, which stays empty if the record removes its key. Returns false if the record has no effect.
+  private func writeRow(of record: RecordRow) throws(SQLError) -> Bool {
+    row.clear()
+    if record.isTombstone, record.key != nil { return true }
+    defer {
+      select.reset()
+      matches?.reset()
+    }
+    guard try select.step() else { return try matches?.step() ?? false }
+    try encoder.writeObject(into: &row)
+    return true
+  }
+}
