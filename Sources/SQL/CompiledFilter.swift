@@ -187,7 +187,3 @@ private final class BatchSource: RecordSource, RowSupply {
 
   func close(at index: Int) { position = requests > 1 ? rows.count : index }
 }
-
-extension RecordRow {
-  fileprivate var streamOffset: Offset { Offset(UInt64(truncatingIfNeeded: offset)) }
-}

@@ -63,7 +63,8 @@ private final class Driver {
   func run(_ batches: [ContinuousStep.Batch] = [], watermark: Int64?, skips: Bool = false) throws
     -> Int
   {
-    var step = ContinuousStep(batches: batches, watermarkMilliseconds: watermark, nowMilliseconds: 0)
+    var step = ContinuousStep(
+      batches: batches, watermarkMilliseconds: watermark, nowMilliseconds: 0)
     step.skipsFailedWindow = skips
     var count = 0
     repeat {
@@ -74,7 +75,8 @@ private final class Driver {
       output += last.output.map { String(buffer: $0.value) }
       rejected += last.rejected
       for (index, progress) in last.progress.enumerated() {
-        step.batches[index].records.range = progress.end..<step.batches[index].records.range.upperBound
+        step.batches[index].records.range =
+          progress.end..<step.batches[index].records.range.upperBound
       }
       step.skipsFailedWindow = false
       count += 1
@@ -154,7 +156,8 @@ private func interval(_ table: String, of stream: String? = nil, _ before: Int64
       var batches: [ContinuousStep.Batch] = []
       for (index, input) in driver.inputs.enumerated() {
         for shard in 0..<2 {
-          let samples = events.filter { $0.stream == input.stream && $0.shard == shard }.map(\.sample)
+          let samples = events.filter { $0.stream == input.stream && $0.shard == shard }.map(
+            \.sample)
           if !samples.isEmpty { batches.append(driver.batch(samples, input: index, shard: shard)) }
         }
       }
@@ -166,7 +169,9 @@ private func interval(_ table: String, of stream: String? = nil, _ before: Int64
     while let next = driver.last.nextCloseMilliseconds { try driver.run(watermark: next) }
     #expect(driver.last.size.rows == 0)
     #expect(Dictionary(grouping: driver.rejected, by: \.reason).mapValues(\.count) == expected)
-    accepted.sort { ($0.time, $0.event.shard, $0.event.id) < ($1.time, $1.event.shard, $1.event.id) }
+    accepted.sort {
+      ($0.time, $0.event.shard, $0.event.id) < ($1.time, $1.event.shard, $1.event.id)
+    }
     return (accepted, driver.output)
   }
 
@@ -222,7 +227,8 @@ private func interval(_ table: String, of stream: String? = nil, _ before: Int64
       }
     }
     sessions.sort { ($0.end, $0.group) < ($1.end, $1.group) }
-    #expect(output == sessions.map { #"{"s":\#($0.start),"e":\#($0.end),"n":"\#(ids($0.events))"}"# })
+    #expect(
+      output == sessions.map { #"{"s":\#($0.start),"e":\#($0.end),"n":"\#(ids($0.events))"}"# })
   }
 
   @Test(arguments: 0..<12 as Range<UInt64>)
@@ -265,10 +271,12 @@ private func interval(_ table: String, of stream: String? = nil, _ before: Int64
     try driver.run((1...7).map { #"{"ts":\#($0)0}"# })
     #expect(try driver.run([#"{"ts":90}"#], watermark: 90) > 1)
     try driver.run(watermark: .max)
-    #expect(driver.output.map { $0.prefix(8) } == [1, 2, 3, 4, 5, 6, 7, 9].map { #"{"ts":\#($0)0"# })
+    #expect(
+      driver.output.map { $0.prefix(8) } == [1, 2, 3, 4, 5, 6, 7, 9].map { #"{"ts":\#($0)0"# })
   }
 
-  @Test func `a failing window stops the query after the earlier ones, and can be skipped`() throws {
+  @Test func `a failing window stops the query after the earlier ones, and can be skipped`() throws
+  {
     let driver = try Driver(query("SELECT sum(n) AS n FROM a", window: tumbling(1000)))
     let huge = #"{"ts":1000,"n":9223372036854775807}"#
     try driver.run([#"{"ts":0,"n":1}"#, huge, huge, #"{"ts":2000,"n":3}"#])
@@ -288,7 +296,8 @@ private func interval(_ table: String, of stream: String? = nil, _ before: Int64
     try driver.run(watermark: 7)
     #expect(driver.output == [#"{"n":2}"#])
     #expect(driver.rejected.map(\.reason) == [.error])
-    #expect(driver.rejected.first?.stored?.value == ByteBuffer(string: #"{"n":-9223372036854775808}"#))
+    #expect(
+      driver.rejected.first?.stored?.value == ByteBuffer(string: #"{"n":-9223372036854775808}"#))
   }
 
   @Test func `times are milliseconds or RFC 3339, and only valid ones are reported`() throws {
@@ -298,7 +307,8 @@ private func interval(_ table: String, of stream: String? = nil, _ before: Int64
     ]
     try driver.run(times.map { #"{"ts":\#($0)}"# })
     #expect(driver.last.progress.map(\.highestTimeMilliseconds) == [2000])
-    #expect(driver.rejected.map(\.reason) == Array(repeating: .missingTime, count: 4) + [.futureTime])
+    #expect(
+      driver.rejected.map(\.reason) == Array(repeating: .missingTime, count: 4) + [.futureTime])
     try driver.run([#"{"ts":2}"#], watermark: .max)
     #expect(driver.output == [#"{"n":3}"#])
   }
@@ -333,7 +343,9 @@ private func interval(_ table: String, of stream: String? = nil, _ before: Int64
     ]
     for (definition, advice) in cases {
       let error = #expect(throws: SQLError.self) { try ContinuousEngine.validate(definition) }
-      #expect(error?.kind == .invalid && error?.message.contains(advice) == true, "\(advice): \(error?.message ?? "")")
+      #expect(
+        error?.kind == .invalid && error?.message.contains(advice) == true,
+        "\(advice): \(error?.message ?? "")")
     }
   }
 }

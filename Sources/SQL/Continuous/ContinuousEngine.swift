@@ -65,9 +65,7 @@ package final class ContinuousEngine {
   private static func makeOperator(for statement: ContinuousStatement, state: StateFile)
     throws(SQLError) -> any ContinuousOperator
   {
-    guard !statement.usesEventTime else {
-      throw SQLError(.invalid, "Windows and interval joins are not supported.")
-    }
+    guard !statement.usesEventTime else { return try EventTimeOperator(statement, state: state) }
     guard statement.kind == .view else { return try PerRecordOperator(statement) }
     let outline = try ViewOutline(statement)
     return outline.showsCurrentValues
@@ -75,11 +73,11 @@ package final class ContinuousEngine {
       : try AggregateView(statement, outline: outline, state: state)
   }
 
-  /// - Parameter timeLimit: The wall time. It is checked between the steps of SQLite's virtual machine, so the caller
+  /// - Parameter timeLimit: The CPU time. It is checked between the steps of SQLite's virtual machine, so the caller
   ///   must kill a process that is stuck in a single one.
   package func step(_ step: ContinuousStep, timeLimit: Duration) throws(SQLError) -> StepResult {
     try state.begin()
-    statement.connection.deadline = .wallTime(timeLimit)
+    statement.connection.deadline = .cpuTime(timeLimit)
     let bytesBefore = try state.size().bytes
     let output = StepOutput(for: step, recordBytesMax: recordBytesMax, timeLimit: timeLimit)
     do throws(SQLError) {

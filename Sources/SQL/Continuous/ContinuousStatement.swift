@@ -7,9 +7,13 @@ final class ContinuousStatement {
   final class Table: RecordSource {
     var source: (any RecordSource)?
     let hasSingleRow: Bool
+    let isSmall: Bool
     var acceptsConstraints: Bool { !hasSingleRow }
 
-    fileprivate init(hasSingleRow: Bool) { self.hasSingleRow = hasSingleRow }
+    fileprivate init(isSource: Bool, hasWindow: Bool) {
+      hasSingleRow = isSource && !hasWindow
+      isSmall = isSource
+    }
 
     func open(_ plan: ScanPlan, arguments: [OpaquePointer?]) throws(SQLError) -> any RowSupply {
       guard let source else { preconditionFailure("the table \(plan.stream) has no source") }
@@ -148,7 +152,8 @@ private final class TableCatalog: RecordSource {
 
   func source(forTable name: String) -> any RecordSource {
     let table = ContinuousStatement.Table(
-      hasSingleRow: definition.window == nil && !definition.joins.contains { $0.table == name })
+      isSource: !definition.joins.contains { $0.table == name }, hasWindow: definition.window != nil
+    )
     tables[name] = table
     return table
   }

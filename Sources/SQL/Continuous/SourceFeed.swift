@@ -8,10 +8,14 @@ final class SourceFeed: RecordSource, RowSupply {
   private let current = UnsafeMutablePointer<RecordRow>.allocate(capacity: 1)
   private var isUnread = false
 
-  /// Becomes the source of the statement's first table.
-  init(for statement: ContinuousStatement) {
-    includesHeaders = statement.compiled.usesHeaders
+  init(includesHeaders: Bool) {
+    self.includesHeaders = includesHeaders
     show(RecordRow(value: .empty, offset: 0, timeMilliseconds: 0, shard: 0, isJSON: false))
+  }
+
+  /// Becomes the source of the statement's first table.
+  convenience init(for statement: ContinuousStatement) {
+    self.init(includesHeaders: statement.compiled.usesHeaders)
     statement.tables[0].source = self
   }
 

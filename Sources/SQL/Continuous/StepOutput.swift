@@ -67,13 +67,14 @@ final class StepOutput {
   }
 
   func reject(
-    _ row: RecordRow, ofInput input: Int, _ reason: RejectedRecord.Reason, _ message: String
+    _ row: RecordRow, ofInput input: Int, _ reason: RejectedRecord.Reason, _ message: String,
+    stored: OutputRecord? = nil
   ) {
     result.rejected.append(
       RejectedRecord(
-        input: input, shard: Int(row.shard), offset: Offset(UInt64(truncatingIfNeeded: row.offset)),
-        reason: reason, message: message))
-    rejectedBytes += Self.overheadBytes + message.utf8.count
+        input: input, shard: Int(row.shard), offset: row.streamOffset,
+        reason: reason, message: message, stored: stored))
+    rejectedBytes += Self.overheadBytes + message.utf8.count + (stored?.value.readableBytes ?? 0)
   }
 
   func finish() -> StepResult {

@@ -19,7 +19,7 @@ enum TimeFunctions {
     + "text, as in _time >= ms('2026-01-31T12:00:00Z') or _time >= ms('now') - ms('1h')."
 
   /// The years 0000 to 9999, which RFC 3339 can express.
-  private static let printableTimes: ClosedRange<Int64> = -62_167_219_200_000...253_402_300_799_999
+  static let printableTimes: ClosedRange<Int64> = -62_167_219_200_000...253_402_300_799_999
 
   private static func milliseconds(_ call: FunctionCall) throws(SQLError) {
     if let duration = duration(call[0]) { return call.finish(.integer(duration)) }
@@ -86,7 +86,7 @@ enum TimeFunctions {
   }
 
   /// Parses RFC 3339. A space may replace the `T`, and the zone, the seconds or the time of day may be omitted.
-  private static func parse(_ bytes: RawBytes) -> Timestamp? {
+  static func parse(_ bytes: RawBytes) -> Timestamp? {
     guard (10...64).contains(bytes.count) else { return nil }
     if let time = RFC3339.parse(bytes.string) { return time }
     var text = Array(bytes)

@@ -13,6 +13,8 @@ struct RecordRow {
   var shard: Int32
   var isJSON: Bool
 
+  var streamOffset: Offset { Offset(UInt64(truncatingIfNeeded: offset)) }
+
   /// Calls `body` with the value of the column `_value`.
   @inline(always)
   func withValue(_ body: (SQLValue) -> Void) {
@@ -99,6 +101,8 @@ protocol RecordSource: AnyObject {
   var acceptsConstraints: Bool { get }
   /// Whether a scan has at most one row, which makes the table the outermost one of a join.
   var hasSingleRow: Bool { get }
+  /// Whether the table is likely much smaller than the others, so that a join should look those up for its rows.
+  var isSmall: Bool { get }
   /// Returns the source that serves one table of the statement.
   func source(forTable name: String) -> any RecordSource
   /// - Parameter arguments: The SQLite value for each of the plan's constraints, valid during the call.
@@ -107,5 +111,6 @@ protocol RecordSource: AnyObject {
 
 extension RecordSource {
   var hasSingleRow: Bool { false }
+  var isSmall: Bool { false }
   func source(forTable name: String) -> any RecordSource { self }
 }

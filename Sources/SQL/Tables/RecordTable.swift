@@ -51,6 +51,8 @@ final class RecordTable {
           acceptsConstraints: table.source.acceptsConstraints, info: info))
       if table.source.hasSingleRow {
         (info.pointee.estimatedRows, info.pointee.estimatedCost) = (1, 1)
+      } else if table.source.isSmall {
+        info.pointee.estimatedRows = max(info.pointee.estimatedRows / 100, 2)
       }
       return SQLITE_OK
     }

@@ -74,7 +74,7 @@ extension SQLText {
   }
 
   /// Checks that a filter's text consists of expressions about one record, and stays inside the wrapping statement.
-  func checkIsFilter() throws(SQLError) {
+  func checkIsFilter(subject: String = "A filter") throws(SQLError) {
     let indices = userTokens
     guard let first = indices.first else { throw error("The expression is empty.", at: 0) }
     if ["where", "select", "distinct", "all"].contains(tokens[first].syntax) {
@@ -86,35 +86,39 @@ extension SQLText {
       if tokens[index].syntax == ")", open.popLast() == nil {
         throw error("This parenthesis was never opened.", at: index)
       }
-      if let problem = filterProblem(at: index) { throw error(problem, at: index) }
+      if let problem = filterProblem(at: index, subject: subject) {
+        throw error(problem, at: index)
+      }
     }
     if let index = open.last { throw error("This parenthesis is not closed.", at: index) }
     try checkDoubleQuotes()
   }
 
-  private func filterProblem(at index: Int) -> String? {
+  private func filterProblem(at index: Int, subject: String) -> String? {
+    let advice = clause == .statement ? "" : " Use POST /v1/sql."
     let token = tokens[index]
     let role = outline.contexts[index].role
     if token.kind == .parameter, token.text.utf8.count > 1 || token.text == "?" {
-      return "A filter cannot have parameters. Write the value in the expression."
+      return "\(subject) cannot have parameters. Write the value in the expression."
     }
-    if token.syntax == ";" { return "A filter cannot contain a semicolon." }
+    if token.syntax == ";" { return "\(subject) cannot contain a semicolon." }
     if token.syntax == "select"
       || (token.syntax == "values" && outline.syntax(at: index + 1) == "(")
     {
-      return "A filter cannot contain a subquery. Use POST /v1/sql."
+      return "\(subject) cannot contain a subquery.\(advice)"
     }
     if outline.syntax(at: index - 1) == "in", token.syntax != "(", role != .other || !token.isName {
       return "IN requires a list in parentheses, as in country IN ('DE', 'FR')."
     }
     if token.syntax == "from", outline.syntax(at: index - 1) != "distinct" {
-      return "A filter has no FROM clause. If this is the name of a field, write \"\(token.text)\"."
+      return
+        "\(subject) has no FROM clause. If this is the name of a field, write \"\(token.text)\"."
     }
     if outline.isAggregateCall(index) {
-      return "A filter sees one record at a time, so it cannot use "
-        + "\(token.text.asciiLowercased)(). Use POST /v1/sql."
+      return "\(subject) sees one record at a time, so it cannot use "
+        + "\(token.text.asciiLowercased)().\(advice)"
     }
-    return nondeterminism(at: index, in: "A filter")
+    return nondeterminism(at: index, in: subject)
   }
 
   /// Returns the reason for rejecting a token that reads the clock or calls `random()`.

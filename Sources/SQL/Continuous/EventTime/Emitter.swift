@@ -47,7 +47,7 @@ struct Emitter {
     } catch {
       guard isStatementFailure(error) else { throw error }
       guard skipsFailure || !hasRun else { return false }
-      let subject = group.map { "The session of \($0.prefix(100).string)" } ?? "The window"
+      let subject = group.map { "The session of \($0.string.prefix(100))" } ?? "The window"
       let description =
         "\(subject) from \(EventTime.format(window.lowerBound)) to "
         + "\(EventTime.format(window.upperBound)) failed. \(Self.explain(error))"

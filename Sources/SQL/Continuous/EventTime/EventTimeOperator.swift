@@ -72,9 +72,8 @@ final class EventTimeOperator: ContinuousOperator {
     let endsInput = step.watermarkMilliseconds == .max
     var emitter = Emitter(statement, writer: writer, state: state, step: step, output: output)
     let watermark = try advanceWatermark(to: endsInput ? nil : step.watermarkMilliseconds)
-    var isComplete =
-      try grouping.close(upTo: watermark, with: &emitter)
-      && takeIn(step, watermark: watermark, output: output)
+    var isComplete = try grouping.close(upTo: watermark, with: &emitter)
+    if isComplete { isComplete = try takeIn(step, watermark: watermark, output: output) }
     if isComplete, endsInput {
       isComplete = try grouping.close(upTo: advanceWatermark(to: .max), with: &emitter)
     }

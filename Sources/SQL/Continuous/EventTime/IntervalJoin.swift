@@ -37,7 +37,8 @@ final class IntervalJoin: TimeGrouping {
   func flush() {}
 
   func close(upTo watermark: Int64, with emitter: inout Emitter) throws(SQLError) -> Bool {
-    let isComplete = try source.consume(before: watermark - delay + 1) { row, time throws(SQLError) in
+    let isComplete = try source.consume(before: watermark - delay + 1) {
+      row, time throws(SQLError) in
       feed.show(row)
       for join in joined { join.table.show(time - join.before..<time + join.after + 1) }
       return try emitter.emit(source: row)

@@ -54,13 +54,15 @@ final class RecordExpression {
     switch method {
     case .appendTime: return body(.integer(row.timeMilliseconds))
     case .field(let name):
-      let json = row.isJSON ? name.withUnsafeBytes { JSONMembers.value(named: $0, in: row.value) } : nil
+      let json =
+        row.isJSON ? name.withUnsafeBytes { JSONMembers.value(named: $0, in: row.value) } : nil
       return SQLValue.decoding(json: json ?? .empty, body)
     case .statement(let statement, let feed):
       feed.show(row)
       statement.connection.deadline = owner.deadline
       defer { statement.reset() }
-      return body(try statement.step() ? SQLValue(sqlite3_column_value(statement.handle, 0)) : .null)
+      return body(
+        try statement.step() ? SQLValue(sqlite3_column_value(statement.handle, 0)) : .null)
     }
   }
 }

@@ -37,7 +37,8 @@ final class TimedTable {
     if case .valid(let time) = result, Self.likelySeconds.contains(time), !hasNotedSeconds {
       hasNotedSeconds = true
       connection.notes.insert(
-        "Event times are in January or February 1970. If `time` gives seconds, multiply it by 1000.")
+        "Event times are in January or February 1970. If `time` gives seconds, multiply it by 1000."
+      )
     }
     return result
   }
