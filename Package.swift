@@ -132,7 +132,9 @@ let package = Package(
       exclude: ["Golden"], swiftSettings: house),
     .testTarget(
       name: "SQLTests",
-      dependencies: ["SQL", "Wire", "Samples", .product(name: "NIOCore", package: "swift-nio")],
+      dependencies: [
+        "SQL", "Wire", "Samples", "CSQLite", .product(name: "NIOCore", package: "swift-nio"),
+      ],
       swiftSettings: house),
     .testTarget(
       name: "MembershipTests",
