@@ -36,7 +36,8 @@ public final class Engine: Sendable {
   let settings: EngineSettings
   let subscriptionChanges: SubscriptionChanges
   let connectorChanges: ConnectorChanges
-  let connectorEpochs = ConnectorEpochs()
+  let queryChanges: QueryChanges
+  let runEpochs = RunEpochs()
   private let isStopping = Atomic<Bool>(false)
   let chunkCacheBudget = CacheBudget()
   let streamIndex = StreamIndexCache()
@@ -115,6 +116,8 @@ public final class Engine: Sendable {
     self.subscriptionChanges = subscriptionChanges
     let connectorChanges = ConnectorChanges(services)
     self.connectorChanges = connectorChanges
+    let queryChanges = QueryChanges(services)
+    self.queryChanges = queryChanges
     catalog = Catalog(
       contents, meta: meta, maker: ShardFactory(log: log), index: cluster?.shards, time: time,
       limits: settings.catalogLimits, cluster: cluster,
@@ -125,7 +128,8 @@ public final class Engine: Sendable {
       subscriptionChanged: { before, now in
         if let change = SubscriptionChange(before, now) { subscriptionChanges.announce(change) }
       },
-      connectorChanged: { connectorChanges.announce($0, $1) })
+      connectorChanged: { connectorChanges.announce($0, $1) },
+      queryChanged: { queryChanges.announce($0, $1) })
   }
 
   /// Returns the shard's owner, and creates it if needed. Call it on the shard's executor.

@@ -53,6 +53,7 @@ struct EngineShutdown: Sendable {
       engine.streams(prefix: "", after: nil, limit: .max).flatMap(\.shards)
       + engine.subscriptions(prefix: "", after: nil, limit: .max).map(\.journal)
       + engine.connectors(prefix: "", after: nil, limit: .max).flatMap(\.shards)
+      + engine.allQueries.map(\.journal)
     let locals = shards.filter { $0.executor === lane }.map(\.local.value)
     for local in locals { local.tail?.finish(gone: false) }
     return locals.compactMap(\.owner)

@@ -40,7 +40,7 @@ extension CatalogError: CustomStringConvertible {
     case .missing(let field): "\(field) is required"
     case .invalid(let field, let reason): "\(field): \(reason)"
     case .noStream(let name, let field): "\(field): the stream \(name) does not exist"
-    case .inUse: "subscriptions or connectors use the stream"
+    case .inUse: "subscriptions, connectors, queries or views use the stream"
     case .streamReplaced(let name): "the stream \(name) was deleted"
     case .notWebhook: "the subscription is not a webhook"
     case .lastAdmin: "no token with the scope `admin` would remain"

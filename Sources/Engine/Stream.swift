@@ -66,6 +66,8 @@ public final class Stream: Sendable {
   /// Nil if the stream has no limits.
   public let quota: Quota?
   public let restores: RestoreHistory
+  /// The view whose changes this stream holds. Nothing else may append to such a stream.
+  package let view: ContinuousQuery?
 
   public convenience init(
     name: String, incarnation: UInt64, spec: StreamSpec, createdAt: Timestamp, revision: Revision,
@@ -78,8 +80,9 @@ public final class Stream: Sendable {
 
   init(
     name: String, incarnation: UInt64, spec: StreamSpec, createdAt: Timestamp, revision: Revision,
-    shards: [Shard], quota: Quota?, restores: RestoreHistory
+    shards: [Shard], quota: Quota?, restores: RestoreHistory, view: ContinuousQuery? = nil
   ) {
+    self.view = view
     self.restores = restores
     self.name = name
     self.incarnation = incarnation

@@ -1,4 +1,4 @@
-// The in-memory catalog of streams, subscriptions, connectors and tokens, and the rules for changing streams.
+// The in-memory catalog of streams, subscriptions, connectors, queries and tokens, and the rules for changing streams.
 import Storage
 import Synchronization
 import Wire
@@ -25,6 +25,7 @@ public struct CatalogLimits: Sendable {
   public var shardsPerStreamMax = 1024
   public var subscriptionsMax = 100_000
   public var connectorsMax = 10_000
+  package var queriesPerNodeMax = 256
   public var tokensMax = 1_000_000
   public init() {}
 }
@@ -35,6 +36,7 @@ final class Catalog: Sendable {
   let streams: Directory<Stream>
   let subscriptions: Directory<Subscription>
   let connectors: Directory<Connector>
+  let queries: Directory<ContinuousQuery>
   let tokens: Directory<Token>
   let tokenIndex = TokenIndex()
   let ledger = CatalogLedger()
@@ -49,12 +51,14 @@ final class Catalog: Sendable {
   ///   - streamRemoved: Called for each deleted stream.
   ///   - subscriptionChanged: Called for each change of a subscription, in order per name.
   ///   - connectorChanged: Called for each change of a connector, in order per name.
+  ///   - queryChanged: Called for each change of a query or view, in order per name.
   init(
     _ contents: CatalogContents, meta: any MetaStore, maker: ShardFactory, index: ShardIndex?,
     time: any TimeSource, limits: CatalogLimits, cluster: Cluster? = nil,
     streamRemoved: @escaping @Sendable (Stream) -> Void,
     subscriptionChanged: @escaping Directory<Subscription>.Watcher,
-    connectorChanged: @escaping Directory<Connector>.Watcher
+    connectorChanged: @escaping Directory<Connector>.Watcher,
+    queryChanged: @escaping Directory<ContinuousQuery>.Watcher = { _, _ in }
   ) {
     self.time = time
     self.limits = limits
@@ -62,18 +66,26 @@ final class Catalog: Sendable {
     shardIDs = ShardIDs(contents.shardIDs, meta: meta)
     features = FeatureGate(contents, meta: meta, cluster: cluster)
     let ledger = ledger
+    let registerQuery: Directory<ContinuousQuery>.Watcher = { before, now in
+      ledger.replace(query: before, with: now)
+      index?.replace(before.map { [$0.journal] }, with: now.map { [$0.journal] }, of: nil)
+    }
     streams = Directory(
       contents.streams, meta: meta, gate: features, isShared: index != nil,
       make: { document, revision, before in
         document.stream(
           revision: revision,
           shards: before?.shards ?? maker.shards(document.shards, of: document.name),
+          view: document.view?.query(.view, revision: revision, before: before?.view, maker: maker),
           before: before)
       },
       changed: { before, now in
         ledger.replace(before, with: now)
         index?.replace(before?.shards, with: now?.shards, of: (now ?? before)?.name)
         if let before, now == nil { streamRemoved(before) }
+        guard (now ?? before)?.view != nil else { return }
+        registerQuery(before?.view, now?.view)
+        queryChanged(before?.view, now?.view)
       })
     // Streams are reloaded before the entries that refer to them. Otherwise a new stream would appear to be deleted.
     let knowStreams: @Sendable (any Executor, @escaping @Sendable (MetaError?) -> Void) -> Void = {
@@ -99,6 +111,13 @@ final class Catalog: Sendable {
         index?.replace(before?.shards, with: now?.shards, of: nil)
         connectorChanged(before, now)
       }, prepare: knowStreams)
+    queries = Directory(
+      contents.queries, meta: meta, gate: features, isShared: index != nil,
+      make: { $0.query(.query, revision: $1, before: $2, maker: maker) },
+      changed: { before, now in
+        registerQuery(before, now)
+        queryChanged(before, now)
+      }, prepare: knowStreams)
     tokens = Directory(
       contents.tokens, meta: meta, gate: features, isShared: index != nil,
       make: { Token($0, revision: $1, before: $2) },
@@ -109,7 +128,9 @@ final class Catalog: Sendable {
     for stream in streams.entries(prefix: "", after: nil, limit: .max) {
       ledger.replace(nil, with: stream)
       index?.replace(nil, with: stream.shards, of: stream.name)
+      if let view = stream.view { registerQuery(nil, view) }
     }
+    for query in queries.entries(prefix: "", after: nil, limit: .max) { registerQuery(nil, query) }
     for subscription in subscriptions.entries(prefix: "", after: nil, limit: .max) {
       ledger.replace(nil, with: subscription)
       index?.replace(nil, with: [subscription.journal], of: nil)
@@ -125,6 +146,7 @@ final class Catalog: Sendable {
     streams.stop()
     subscriptions.stop()
     connectors.stop()
+    queries.stop()
     tokens.stop()
     shardIDs.stop()
   }
@@ -144,7 +166,7 @@ extension Catalog {
       reply: reply)
   }
 
-  private func draft(
+  func draft(
     _ name: String, _ spec: StreamSpec, on executor: any Executor,
     reply: @escaping Reply<StoredStream>
   ) {
@@ -212,38 +234,44 @@ extension Catalog {
           if let error { return then(.unreadable(error)) }
           connectors.reloadStale(on: executor) { [self] error in
             if let error { return then(.unreadable(error)) }
-            tokens.reloadStale(on: executor) { then($0.map(CatalogError.unreadable)) }
+            queries.reloadStale(on: executor) { [self] error in
+              if let error { return then(.unreadable(error)) }
+              tokens.reloadStale(on: executor) { then($0.map(CatalogError.unreadable)) }
+            }
           }
         }
       }
     }
   }
 
-  /// - Parameter force: Whether to delete a stream that is in use. Its readers then fail with `.streamReplaced`.
+  /// - Parameters:
+  ///   - force: Whether to delete a stream that is in use. Its readers then fail with `.streamReplaced`.
+  ///   - isView: Whether the request is to delete a view. Only such a request deletes a view's stream.
   func deleteStream(
-    _ name: String, ifRevision: Revision?, force: Bool, on executor: any Executor,
+    _ name: String, ifRevision: Revision?, force: Bool, isView: Bool = false, on executor: any Executor,
     reply: @escaping Reply<Void>
   ) {
     guard force || !streams.isShared else {
       // Another node may have just created a subscription or connector for this stream.
       return catchUp(on: executor) { [self] unknown in
         if let unknown { return reply(.failure(unknown)) }
-        deleteKnown(name, ifRevision: ifRevision, force: force, on: executor, reply: reply)
+        deleteKnown(name, ifRevision: ifRevision, force: force, isView: isView, on: executor, reply: reply)
       }
     }
-    deleteKnown(name, ifRevision: ifRevision, force: force, on: executor, reply: reply)
+    deleteKnown(name, ifRevision: ifRevision, force: force, isView: isView, on: executor, reply: reply)
   }
 
   private func deleteKnown(
-    _ name: String, ifRevision: Revision?, force: Bool, on executor: any Executor,
+    _ name: String, ifRevision: Revision?, force: Bool, isView: Bool, on executor: any Executor,
     reply: @escaping Reply<Void>
   ) {
     streams.delete(
       name, ifRevision: ifRevision, on: executor,
       allow: { [self] stream throws(CatalogError) in
+        guard isView == (stream.view != nil) else { throw isView ? .notFound : .belongsToView(name) }
         if force { return }
         let (subscriptions, connectors) = (subscriptions(using: stream), connectors(using: stream))
-        guard subscriptions.count + connectors.count == 0 else {
+        guard subscriptions.count + connectors.count == 0, !isUsedByQuery(stream) else {
           throw .inUse(subscriptions: subscriptions, connectors: connectors)
         }
       },
@@ -384,7 +412,7 @@ extension Catalog {
     reply: @escaping Reply<Void>
   ) {
     guard let deadLetter = spec.deadLetter else { return reply(.success(())) }
-    claims.claim(deadLetter, field: "dead_letter.stream", on: executor) { reply($0.map { _ in }) }
+    claims.claimForAppending(deadLetter, field: "dead_letter.stream", on: executor) { reply($0.map { _ in }) }
   }
 
   func proceed<Value, Other>(

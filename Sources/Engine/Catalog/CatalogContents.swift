@@ -21,9 +21,21 @@ public enum ShardName: Sendable, Equatable {
   public var subscription: String? { if case .journal(let name) = self { name } else { nil } }
   public var connector: String? {
     switch self {
-    case .checkpoints(let name), .log(let name): name
+    case .checkpoints(let name), .log(let name): query == nil ? name : nil
     case .shard, .journal: nil
     }
+  }
+
+  /// The journal of a query or view, which has a connector's checkpoint format. A new case would break exhaustive
+  /// switches, so its name is `KIND/NAME`, which no connector can have.
+  static func journal(of kind: ContinuousQuery.Kind, _ name: String) -> ShardName {
+    .checkpoints(connector: "\(kind.rawValue)/\(name)")
+  }
+
+  package var query: (kind: ContinuousQuery.Kind, name: String)? {
+    guard case .checkpoints(let text) = self else { return nil }
+    let parts = text.split(separator: "/").map(String.init)
+    return parts.count == 2 ? ContinuousQuery.Kind(rawValue: parts[0]).map { ($0, parts[1]) } : nil
   }
 }
 
@@ -31,6 +43,7 @@ public struct CatalogContents: Sendable {
   var streams: [(document: StoredStream, revision: Revision)] = []
   var subscriptions: [(document: StoredSubscription, revision: Revision)] = []
   var connectors: [(document: StoredConnector, revision: Revision)] = []
+  var queries: [(document: StoredQuery, revision: Revision)] = []
   var tokens: [(document: StoredToken, revision: Revision)] = []
   var shardIDs = ShardIDBlock()
   /// The features that the store is marked with, and the revisions of their markers.
@@ -39,7 +52,7 @@ public struct CatalogContents: Sendable {
   /// The buckets of the metadata store that make up the catalog.
   static let buckets = [
     StoredStream.bucket, StoredSubscription.bucket, StoredConnector.bucket, StoredToken.bucket,
-    ShardIDBlock.bucket,
+    StoredQuery.bucket, ShardIDBlock.bucket,
   ]
 
   /// Reads every document. Blocks the calling thread.
@@ -62,6 +75,7 @@ public struct CatalogContents: Sendable {
     contents.streams = try documents(list)
     contents.subscriptions = try documents(list)
     contents.connectors = try documents(list)
+    contents.queries = try documents(list)
     contents.tokens = try documents(list)
     for record in try records(in: ShardIDBlock.bucket, list)
     where Feature.name(ofKey: record.key) == nil {
@@ -102,10 +116,11 @@ public struct CatalogContents: Sendable {
     return documents
   }
 
-  /// The shards of streams, subscriptions and connectors; the log may drop all others.
+  /// The shards of streams, subscriptions, connectors, queries and views; the log may drop all others.
   public var liveShards: Set<ShardID> {
     Set(streams.flatMap(\.document.shards)).union(subscriptions.map(\.document.journal))
       .union(connectors.flatMap { [$0.document.journal, $0.document.log] })
+      .union(querySummaries.map(\.journal))
   }
 
   /// An exclusive upper bound on all shard IDs that have been allocated.
@@ -127,6 +142,7 @@ public struct CatalogContents: Sendable {
       names[journal] = .checkpoints(connector: name)
       names[log] = .log(connector: name)
     }
+    for (kind, name, journal) in querySummaries { names[journal] = .journal(of: kind, name) }
     return names
   }
 
@@ -143,6 +159,12 @@ public struct CatalogContents: Sendable {
   /// The name and shards of each connector, for offline tools.
   public var connectorSummaries: [(name: String, journal: ShardID, log: ShardID)] {
     connectors.map { ($0.document.name, $0.document.journal, $0.document.log) }
+  }
+
+  /// The name and journal of each query and view, for offline tools.
+  package var querySummaries: [(kind: ContinuousQuery.Kind, name: String, journal: ShardID)] {
+    queries.map { (.query, $0.document.name, $0.document.journal) }
+      + streams.compactMap(\.document.view).map { (.view, $0.name, $0.journal) }
   }
 
   static let epochKey = "epoch"

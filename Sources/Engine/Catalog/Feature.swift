@@ -6,6 +6,8 @@ import Wire
 package enum Feature: String, CaseIterable, Sendable {
   /// `where` and `select` on subscriptions and sinks.
   case filters
+  /// Continuous queries and views, whose journals an earlier release would delete.
+  case queries
 
   /// The names of the features that this release supports.
   package static let names = Set(allCases.map(\.rawValue))

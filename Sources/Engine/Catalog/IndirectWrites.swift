@@ -7,12 +7,15 @@ import Wire
 package enum IndirectWriter: Hashable, Sendable {
   case subscription(String)
   case connector
+  /// A query or view with this name.
+  case query(String)
 
   /// Whether a token with `scopes` can cause this writer to append.
   fileprivate func isControlled(by scopes: Scopes) -> Bool {
     switch self {
     case .subscription(let name): scopes.allow(.anyOfSubscriptions, on: name)
     case .connector: scopes.allow(.connectors)
+    case .query(let name): scopes.allow(.manageQueries, on: name)
     }
   }
 }

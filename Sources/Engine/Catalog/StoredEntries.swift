@@ -10,6 +10,8 @@ struct StoredStream: DirectoryDocument {
   var createdAt: Timestamp
   var shards: [ShardID]
   var restores = RestoreHistory()
+  /// The view whose changes the stream holds.
+  var view: StoredQuery?
 
   init(name: String, spec: StreamSpec, createdAt: Timestamp, shards: [ShardID]) {
     self.name = name
@@ -21,12 +23,14 @@ struct StoredStream: DirectoryDocument {
   /// The first shard's ID, which is unique because shard IDs are never reused.
   var incarnation: UInt64 { shards[0].rawValue }
 
+  var features: Set<Feature> { view?.features ?? [] }
+
   /// - Parameter before: The stream's previous revision, whose quota usage is carried over.
-  func stream(revision: Revision, shards: [Shard], before: Stream?) -> Stream {
+  func stream(revision: Revision, shards: [Shard], view: ContinuousQuery?, before: Stream?) -> Stream {
     Stream(
       name: name, incarnation: incarnation, spec: spec, createdAt: createdAt, revision: revision,
       shards: shards, quota: Quota(spec.limits, of: .stream(name), before: before?.quota),
-      restores: restores)
+      restores: restores, view: view)
   }
 
   var encoded: [UInt8] {
@@ -43,6 +47,10 @@ struct StoredStream: DirectoryDocument {
     ]
     spec.limits.store(in: &document)
     restores.store(in: &document)
+    if let view, var object = document.asObject {
+      object["view"] = view.value
+      document = .object(object)
+    }
     return Array(document.text().utf8)
   }
 
@@ -61,6 +69,7 @@ struct StoredStream: DirectoryDocument {
         bytes: try kept.optional("bytes") { $0.asString.flatMap { Int($0) } }),
       labels: try reader.texts("labels"), limits: try Limits(in: reader))
     restores = try RestoreHistory(in: reader, shardCount: shards.count)
+    if let stored = reader["view"] { view = try StoredQuery(StoredFields(name: name, value: stored)) }
   }
 }
 
@@ -102,6 +111,7 @@ extension Stream: DirectoryEntry {
     var document = StoredStream(
       name: name, spec: spec, createdAt: createdAt, shards: shards.map(\.id))
     document.restores = restores
+    document.view = view?.document
     return document
   }
 }

@@ -1,4 +1,4 @@
-// Tracks which subscriptions and connectors use each stream or are about to.
+// Tracks which subscriptions, connectors, queries and views use each stream or are about to.
 import Storage
 import Synchronization
 import Wire
@@ -33,6 +33,16 @@ final class StreamClaims: Sendable {
     }
   }
 
+  /// Like `claim`, but rejects the stream of a view.
+  func claimForAppending(
+    _ stream: String, field: String, on executor: any Executor,
+    reply: @escaping Catalog.Reply<Stream>
+  ) {
+    claim(stream, field: field, on: executor) { claimed in
+      reply(claimed.flatMap { $0.view == nil ? .success($0) : .failure(.appendsToView(stream, field: field)) })
+    }
+  }
+
   func release() {
     let streams = taken.withLock { taken in
       defer { taken = [] }
@@ -45,7 +55,11 @@ final class StreamClaims: Sendable {
 // MARK: - Usage
 
 /// The kinds of resources that refer to streams.
-enum StreamUserKind { case subscription, connector }
+enum StreamUserKind {
+  case subscription, connector, query, view
+
+  init(_ kind: ContinuousQuery.Kind) { self = kind == .query ? .query : .view }
+}
 
 protocol StreamUser {
   static var kind: StreamUserKind { get }
@@ -61,6 +75,7 @@ final class CatalogLedger: Sendable {
   }
   private struct State {
     var shardCount = 0
+    var views = NameList()
     var users: [Use: NameList] = [:]
     /// The resources whose pending changes will use each stream. A name appears once per claim.
     var claims: [Use: [String]] = [:]
@@ -80,18 +95,41 @@ final class CatalogLedger: Sendable {
   }
 
   func replace<User: StreamUser>(_ before: User?, with now: User?) {
+    guard let name = before?.name ?? now?.name else { return }
+    replace(before?.streamsUsed ?? [], with: now?.streamsUsed ?? [], of: User.kind, name)
+  }
+
+  func replace(query before: ContinuousQuery?, with now: ContinuousQuery?) {
+    guard let query = now ?? before else { return }
+    let (gone, used) = (before?.spec.uses ?? [], now?.spec.uses ?? [])
+    replace(
+      Set(gone.map(\.name)).sorted(), with: Set(used.map(\.name)).sorted(),
+      of: StreamUserKind(query.kind), query.name)
+    guard query.kind == .view else { return }
+    state.withLock { state in
+      if before == nil { state.views.insert(query.name) }
+      if now == nil { state.views.remove(query.name) }
+    }
+  }
+
+  /// Returns the names of up to `limit` views, in order.
+  func views(prefix: String, after: String?, limit: Int) -> [String] {
+    state.withLock { Array($0.views.page(prefix: prefix, after: after, limit: limit)) }
+  }
+
+  private func replace(
+    _ gone: [String], with used: [String], of kind: StreamUserKind, _ name: String
+  ) {
     changes.wrappingAdd(1, ordering: .releasing)
-    let gone = before?.streamsUsed ?? []
-    let used = now?.streamsUsed ?? []
-    guard gone != used, let name = before?.name ?? now?.name else { return }
+    guard gone != used else { return }
     state.withLock { state in
       for stream in gone {
-        let use = Use(stream: stream, kind: User.kind)
+        let use = Use(stream: stream, kind: kind)
         state.users[use]?.remove(name)
         if state.users[use]?.isEmpty == true { state.users[use] = nil }
       }
       for stream in used {
-        state.users[Use(stream: stream, kind: User.kind), default: NameList()].insert(name)
+        state.users[Use(stream: stream, kind: kind), default: NameList()].insert(name)
       }
     }
   }

@@ -7,12 +7,13 @@ import Wire
 struct CatalogNotification {
   /// The message type. It differs from the first byte of every other peer message.
   private static let messageType: UInt8 = 101
-  var kind: Engine.CatalogKind
+  /// Nil for a query, which the public enum has no case for.
+  var kind: Engine.CatalogKind?
   var name: String
 
   var message: ByteBuffer {
     var buffer = ByteBuffer(integer: Self.messageType)
-    buffer.writePeer(kind.rawValue)
+    buffer.writePeer(kind?.rawValue ?? ContinuousQuery.Kind.query.rawValue)
     buffer.writePeer(name)
     return buffer
   }
@@ -22,9 +23,23 @@ struct CatalogNotification {
     guard message.getInteger(at: message.readerIndex) == Self.messageType else { return nil }
     var reader = PeerReader(message)
     guard (try? reader.byte()) != nil, let text = try? reader.text(),
-      let kind = Engine.CatalogKind(rawValue: text), let name = try? reader.text()
+      let name = try? reader.text()
     else { return nil }
-    (self.kind, self.name) = (kind, name)
+    (kind, self.name) = (Engine.CatalogKind(rawValue: text), name)
+    guard kind != nil || text == ContinuousQuery.Kind.query.rawValue else { return nil }
+  }
+
+  init(_ kind: ContinuousQuery.Kind, _ name: String) {
+    self.kind = kind == .view ? .stream : nil
+    self.name = name
+  }
+
+  /// Reloads the entry, and calls `then` on `executor`.
+  func apply(
+    to engine: Engine, on executor: any Executor, then: @escaping @Sendable (CatalogError?) -> Void
+  ) {
+    guard let kind else { return engine.learnQuery(.query, named: name, on: executor, then: then) }
+    engine.learn(kind, named: name, on: executor, then: then)
   }
 
   init(_ kind: Engine.CatalogKind, _ name: String) {
@@ -78,6 +93,7 @@ extension Engine {
     }
     meta.watch(StoredConnector.bucket) { [catalog] in catalog.connectors.handleChange($0, on: lane)
     }
+    meta.watch(StoredQuery.bucket) { [catalog] in catalog.queries.handleChange($0, on: lane) }
     meta.watch(StoredToken.bucket) { [catalog] in catalog.tokens.handleChange($0, on: lane) }
   }
 

@@ -32,7 +32,7 @@ private struct PeerRequestHandler: Sendable {
       return executor.execute { reply(stats.load.withLock { $0.message }) }
     }
     if let notification = CatalogNotification(message) {
-      return engine.learn(notification.kind, named: notification.name, on: executor) { _ in
+      return notification.apply(to: engine, on: executor) { _ in
         reply(PeerResponse.done { _ in })
       }
     }

@@ -162,26 +162,28 @@ extension Engine {
     of connector: Connector, on executor: any Executor,
     reply: @escaping @Sendable (RunGrant) -> Void
   ) {
-    connectorEpochs.grant(to: connector, of: self, on: executor, reply: reply)
+    runEpochs.grant(connector.journal, to: "connector", of: self, on: executor, reply: reply)
   }
 }
 
-/// Issues the epochs of connector runs. The high bits hold the node's epoch, and the low bits a run number.
-final class ConnectorEpochs: Sendable {
+/// Issues the epochs with which connectors and queries run. The high bits hold the node's epoch, and the low bits a run
+/// number.
+final class RunEpochs: Sendable {
   private static let runBits: UInt64 = 24
   private let runs = Atomic<UInt64>(0)
 
+  /// - Parameter noun: The kind of resource that `journal` belongs to, for messages.
   func grant(
-    to connector: Connector, of engine: Engine, on executor: any Executor,
+    _ journal: Shard, to noun: String, of engine: Engine, on executor: any Executor,
     reply: @escaping @Sendable (Engine.RunGrant) -> Void
   ) {
     let grantIn: @Sendable (Epoch) -> Void = { [self] epoch in
-      let grant = next(for: connector, of: engine, in: epoch)
+      let grant = next(for: journal, noun, of: engine, in: epoch)
       engine.services.mailboxes.post(to: executor) { reply(grant) }
     }
     guard let cluster = engine.services.cluster else { return grantIn(engine.epoch) }
-    guard cluster.home(of: connector.journal) == .here else {
-      return executor.execute { reply(.refused(reason: "the connector runs on another node")) }
+    guard cluster.home(of: journal) == .here else {
+      return executor.execute { reply(.refused(reason: "the \(noun) runs on another node")) }
     }
     cluster.epochs.raise(above: cluster.epochs.current, on: executor) { claimed in
       switch claimed {
@@ -191,14 +193,14 @@ final class ConnectorEpochs: Sendable {
     }
   }
 
-  private func next(for connector: Connector, of engine: Engine, in epoch: Epoch) -> Engine.RunGrant
+  private func next(for journal: Shard, _ noun: String, of engine: Engine, in epoch: Epoch) -> Engine.RunGrant
   {
     if engine.hasStopped { return .refused(reason: "the server is shutting down") }
-    if connector.journal.isRemoved { return .refused(reason: "the connector was deleted") }
+    if journal.isRemoved { return .refused(reason: "the \(noun) was deleted") }
     let run = runs.wrappingAdd(1, ordering: .relaxed).newValue
     if run < 1 << Self.runBits { return .granted(epoch: epoch.rawValue << Self.runBits | run) }
     return .refused(
-      reason: "the server has reached its limit of connector runs and must be restarted")
+      reason: "the server has reached its limit of \(noun) runs and must be restarted")
   }
 }
 

@@ -60,6 +60,13 @@ struct ProducerTable {
     guard stamp.epoch >= epoch else { throw .staleProducer(current: epoch) }
     let batches = producer.batches
     guard let last = batches.last, stamp.epoch == last.epoch else {
+      // A query's sequences continue across epochs. A used one means that a former run appended after the claim of this
+      // one, which happens if the shard moved in between, so this run must recover again.
+      if let last = batches.last, stamp.sequence <= last.sequence,
+        stamp.id.hasPrefix(ContinuousQuery.producerPrefix)
+      {
+        throw .sequenceReused
+      }
       try checkOrder(stamp, condition, now: now)
       return .new
     }

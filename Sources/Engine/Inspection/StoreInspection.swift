@@ -74,6 +74,11 @@ public struct StoreInspection: Sendable {
     public var journal: Shard
     public var log: Shard
   }
+  package struct Query: Sendable {
+    package var kind: ContinuousQuery.Kind
+    package var name: String
+    package var journal: Shard
+  }
   public struct Lane: Sendable {
     public var number: Int
     public var shards: Int
@@ -89,6 +94,8 @@ public struct StoreInspection: Sendable {
   public var streams: [Stream] = []
   public var subscriptions: [Subscription] = []
   public var connectors: [Connector] = []
+  /// The continuous queries and views.
+  package var queries: [Query] = []
   /// The shards of deleted streams, subscriptions and connectors. The server removes them at its next start.
   public var strays: [Shard] = []
   public var lanes: [Lane] = []

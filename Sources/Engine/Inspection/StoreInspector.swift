@@ -73,6 +73,10 @@ public final class StoreInspector {
       inspection.connectors.append(
         StoreInspection.Connector(name: name, journal: removeShard(journal), log: removeShard(log)))
     }
+    for (kind, name, journal) in catalog?.querySummaries ?? [] {
+      inspection.queries.append(
+        StoreInspection.Query(kind: kind, name: name, journal: removeShard(journal)))
+    }
     inspection.strays = shards.values.sorted { $0.id < $1.id }
     var missing: [SegmentCheckpoint] = []
     for lane in lanes {

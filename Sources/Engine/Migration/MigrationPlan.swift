@@ -28,6 +28,8 @@ public struct MigrationPlan: Sendable {
   public var streams = 0
   public var subscriptions = 0
   public var connectors = 0
+  /// The number of continuous queries and views.
+  package var queries = 0
   /// Ordered by descending size, so that no large shard is left to run alone at the end.
   public var shards: [Shard] = []
   public var names: [ShardID: ShardName] = [:]

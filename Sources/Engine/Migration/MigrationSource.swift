@@ -63,6 +63,7 @@ public final class MigrationSource {
     plan.streams = catalog.summaries.count
     plan.subscriptions = catalog.subscriptionSummaries.count
     plan.connectors = catalog.connectorSummaries.count
+    plan.queries = catalog.querySummaries.count
     plan.names = catalog.shardNames
     let live = catalog.liveShards
     for shard in lanes.flatMap(\.order) where live.contains(shard.id) && shard.tail > .zero {
@@ -105,7 +106,7 @@ public final class MigrationSource {
   }
 
   private func canSplit(_ batch: RecordLoss, bytesMax: Int) throws(MigrationFailure) -> Bool {
-    // A connector recovers an interrupted commit from whole frames of its journal.
+    // Connectors and queries recover from whole frames of their journal.
     if case .checkpoints? = plan.names[batch.shard] { return false }
     let chunk = try read(batch.shard, from: batch.offsets.lowerBound, bytesMax: 1)
     return chunk.frames(under: Epoch(0))[0].split(bytesMax: bytesMax) != nil
