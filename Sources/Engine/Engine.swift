@@ -37,6 +37,7 @@ public final class Engine: Sendable {
   let subscriptionChanges: SubscriptionChanges
   let connectorChanges: ConnectorChanges
   let queryChanges: QueryChanges
+  let queryCalls = WatcherBox<QueryCallHandler>()
   let runEpochs = RunEpochs()
   private let isStopping = Atomic<Bool>(false)
   let chunkCacheBudget = CacheBudget()

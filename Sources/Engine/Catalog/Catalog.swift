@@ -248,17 +248,20 @@ extension Catalog {
   ///   - force: Whether to delete a stream that is in use. Its readers then fail with `.streamReplaced`.
   ///   - isView: Whether the request is to delete a view. Only such a request deletes a view's stream.
   func deleteStream(
-    _ name: String, ifRevision: Revision?, force: Bool, isView: Bool = false, on executor: any Executor,
+    _ name: String, ifRevision: Revision?, force: Bool, isView: Bool = false,
+    on executor: any Executor,
     reply: @escaping Reply<Void>
   ) {
     guard force || !streams.isShared else {
       // Another node may have just created a subscription or connector for this stream.
       return catchUp(on: executor) { [self] unknown in
         if let unknown { return reply(.failure(unknown)) }
-        deleteKnown(name, ifRevision: ifRevision, force: force, isView: isView, on: executor, reply: reply)
+        deleteKnown(
+          name, ifRevision: ifRevision, force: force, isView: isView, on: executor, reply: reply)
       }
     }
-    deleteKnown(name, ifRevision: ifRevision, force: force, isView: isView, on: executor, reply: reply)
+    deleteKnown(
+      name, ifRevision: ifRevision, force: force, isView: isView, on: executor, reply: reply)
   }
 
   private func deleteKnown(
@@ -268,7 +271,9 @@ extension Catalog {
     streams.delete(
       name, ifRevision: ifRevision, on: executor,
       allow: { [self] stream throws(CatalogError) in
-        guard isView == (stream.view != nil) else { throw isView ? .notFound : .belongsToView(name) }
+        guard isView == (stream.view != nil) else {
+          throw isView ? .notFound : .belongsToView(name)
+        }
         if force { return }
         let (subscriptions, connectors) = (subscriptions(using: stream), connectors(using: stream))
         guard subscriptions.count + connectors.count == 0, !isUsedByQuery(stream) else {
@@ -412,7 +417,9 @@ extension Catalog {
     reply: @escaping Reply<Void>
   ) {
     guard let deadLetter = spec.deadLetter else { return reply(.success(())) }
-    claims.claimForAppending(deadLetter, field: "dead_letter.stream", on: executor) { reply($0.map { _ in }) }
+    claims.claimForAppending(deadLetter, field: "dead_letter.stream", on: executor) {
+      reply($0.map { _ in })
+    }
   }
 
   func proceed<Value, Other>(
@@ -581,6 +588,9 @@ extension Catalog {
       let (unresolved, before) = (remaining, spec)
       return claims.claim(name, field: field, on: executor) { [self] claimed in
         proceed(with: claimed, or: reply) { stream in
+          if stream.view != nil, before.settings["sink"] == nil {
+            return reply(.failure(.appendsToView(name, field: field)))
+          }
           var spec = before
           spec.streams.append(ConnectorSpec.Use(name: stream.name, incarnation: stream.incarnation))
           bind(unresolved, spec, to: bound, claims, on: executor, reply: reply)

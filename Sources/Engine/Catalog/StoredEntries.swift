@@ -26,7 +26,9 @@ struct StoredStream: DirectoryDocument {
   var features: Set<Feature> { view?.features ?? [] }
 
   /// - Parameter before: The stream's previous revision, whose quota usage is carried over.
-  func stream(revision: Revision, shards: [Shard], view: ContinuousQuery?, before: Stream?) -> Stream {
+  func stream(revision: Revision, shards: [Shard], view: ContinuousQuery?, before: Stream?)
+    -> Stream
+  {
     Stream(
       name: name, incarnation: incarnation, spec: spec, createdAt: createdAt, revision: revision,
       shards: shards, quota: Quota(spec.limits, of: .stream(name), before: before?.quota),
@@ -69,7 +71,9 @@ struct StoredStream: DirectoryDocument {
         bytes: try kept.optional("bytes") { $0.asString.flatMap { Int($0) } }),
       labels: try reader.texts("labels"), limits: try Limits(in: reader))
     restores = try RestoreHistory(in: reader, shardCount: shards.count)
-    if let stored = reader["view"] { view = try StoredQuery(StoredFields(name: name, value: stored)) }
+    if let stored = reader["view"] {
+      view = try StoredQuery(StoredFields(name: name, value: stored))
+    }
   }
 }
 

@@ -39,7 +39,10 @@ final class StreamClaims: Sendable {
     reply: @escaping Catalog.Reply<Stream>
   ) {
     claim(stream, field: field, on: executor) { claimed in
-      reply(claimed.flatMap { $0.view == nil ? .success($0) : .failure(.appendsToView(stream, field: field)) })
+      reply(
+        claimed.flatMap {
+          $0.view == nil ? .success($0) : .failure(.appendsToView(stream, field: field))
+        })
     }
   }
 

@@ -40,6 +40,7 @@ private struct PeerRequestHandler: Sendable {
       return learn(notification, on: executor) { reply(PeerResponse.done { _ in }) }
     }
     if ShardSurvey(engine: engine).answers(message, on: executor, reply: reply) { return }
+    if engine.answersQueryCall(message, on: executor, reply: reply) { return }
     if StreamRanking.answers(message, of: engine, on: executor, reply: reply) { return }
     let request: (shard: ShardID, time: Duration, call: PeerCall)
     do throws(PeerDecodingError) {

@@ -193,7 +193,8 @@ final class RunEpochs: Sendable {
     }
   }
 
-  private func next(for journal: Shard, _ noun: String, of engine: Engine, in epoch: Epoch) -> Engine.RunGrant
+  private func next(for journal: Shard, _ noun: String, of engine: Engine, in epoch: Epoch)
+    -> Engine.RunGrant
   {
     if engine.hasStopped { return .refused(reason: "the server is shutting down") }
     if journal.isRemoved { return .refused(reason: "the \(noun) was deleted") }

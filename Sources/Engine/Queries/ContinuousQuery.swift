@@ -10,7 +10,7 @@ package struct QuerySpec: Sendable, Equatable {
   }
   /// The statement and its options, which the IO module interprets. The Engine only stores them.
   package var settings: JSONValue
-  /// The streams that the statement reads, without duplicates.
+  /// One for each table of the statement, so a stream can occur more than once.
   package var inputs: [Input] = []
   /// Nil for a view, which appends to its own stream.
   package var into: ConnectorSpec.Use?
@@ -26,7 +26,6 @@ package struct QuerySpec: Sendable, Equatable {
 /// The requested configuration of a query or view, before its stream names are resolved.
 package struct QueryDraft: Sendable {
   package var settings: JSONValue
-  /// Without duplicates.
   package var inputs: [(stream: String, start: SubscriptionStart)]
   package var into: String?
   package var deadLetter: String?

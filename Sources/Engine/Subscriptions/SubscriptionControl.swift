@@ -118,7 +118,7 @@ extension Engine {
     }
   }
 
-  private func findOffsets(
+  package func findOffsets(
     of start: SubscriptionStart, in stream: Stream, on executor: any Executor,
     reply: @escaping @Sendable (Result<[Offset], CatalogError>) -> Void
   ) {

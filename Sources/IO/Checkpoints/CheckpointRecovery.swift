@@ -10,15 +10,15 @@ struct CheckpointRecovery {
   private(set) var isInJournal = true
   private var generation: UInt64 = 0
   private var newest: ByteBuffer?
-  private var finishedRun: ConnectorCheckpoint.Finished?
+  private var finishedRun: RunCheckpoint.Finished?
   /// When the latest commit became durable, or nil if there is none.
   private(set) var committedAt: Timestamp?
   /// The parts of the latest complete group in the journal.
-  private(set) var group: [ConnectorJournal.Entry] = []
-  private var pendingParts: [ConnectorJournal.Entry] = []
+  private(set) var group: [RunJournal.Entry] = []
+  private var pendingParts: [RunJournal.Entry] = []
 
   /// Adds journal entries. The caller must add all of them, in order.
-  mutating func add(journal entries: [ConnectorJournal.Entry]) {
+  mutating func add(journal entries: [RunJournal.Entry]) {
     for entry in entries {
       if let part = entry.checkpoint.part {
         // A group that a crash left incomplete is discarded when the next group starts.
@@ -44,7 +44,7 @@ struct CheckpointRecovery {
   /// Whether any run has written a checkpoint.
   var hasCheckpoint: Bool { committedAt != nil }
 
-  private mutating func add(_ entry: ConnectorJournal.Entry) {
+  private mutating func add(_ entry: RunJournal.Entry) {
     let checkpoint = entry.checkpoint
     committedAt = entry.timestamp
     commit = checkpoint.commit
@@ -54,7 +54,7 @@ struct CheckpointRecovery {
   }
 
   /// Returns the last run if it completed successfully and belongs to `generation`.
-  func finished(of generation: UInt64) -> ConnectorCheckpoint.Finished? {
+  func finished(of generation: UInt64) -> RunCheckpoint.Finished? {
     self.generation == generation ? finishedRun : nil
   }
 
@@ -65,7 +65,7 @@ struct CheckpointRecovery {
 
   /// Adds the last frame that the connector appended to a target shard. The frame determines the position only if it is
   /// newer than everything in the journal.
-  mutating func add(target entry: ConnectorJournal.Entry) {
+  mutating func add(target entry: RunJournal.Entry) {
     guard entry.checkpoint.part == nil, entry.checkpoint.commit > commit else { return }
     add(entry)
     isInJournal = false
@@ -73,7 +73,7 @@ struct CheckpointRecovery {
 
   /// Returns the parts of the latest group that never reached their target.
   /// - Parameter last: Returns the sequence of this connector's last frame in a target, or nil if there is none.
-  func missing(_ last: (ShardID) -> UInt64?) -> [ConnectorJournal.Entry] {
+  func missing(_ last: (ShardID) -> UInt64?) -> [RunJournal.Entry] {
     group.filter { entry in
       guard let part = entry.checkpoint.part else { return false }
       return last(part.target).map { part.sequence > $0 } ?? true

@@ -15,6 +15,8 @@ struct CommitQueue<Target: Hashable, Frame> {
     var frames: [(target: Target, frame: Frame, bytes: Int)]
     /// Increases with each commit.
     var number: UInt64
+    /// Whether the commit must be written as a group even if it has one frame.
+    var needsJournal = false
     var bytes: Int { frames.reduce(0) { $0 + $1.bytes } }
   }
   enum Step {
@@ -74,7 +76,7 @@ struct CommitQueue<Target: Hashable, Frame> {
   }
 
   private func canGoDirectly(_ commit: Commit) -> Bool {
-    guard commit.frames.count == 1 else { return false }
+    guard commit.frames.count == 1, !commit.needsJournal else { return false }
     let target = commit.frames[0].target
     if inFlight > 0 { return directTarget == target }
     // If the next commit has a different target, writing both as one group is faster.

@@ -29,7 +29,7 @@ package enum CheckpointFailure: Error, Equatable {
 
 /// The recovered state that a run starts with.
 package struct OpenedRun {
-  package var journal: ConnectorJournal
+  package var journal: RunJournal
   /// The number of the last commit. The next commit must have a higher number.
   package var commit: UInt64
   /// The position to resume from, as stored by the last commit.
@@ -43,7 +43,7 @@ package struct OpenedRun {
 package final class RunOpener {
   package typealias Reply = (Result<OpenedRun, CheckpointFailure>) -> Void
 
-  private let connector: Connector
+  private let owner: JournalOwner
   private let generation: UInt64
   private let targets: [Shard]
   private let engine: Engine
@@ -63,9 +63,19 @@ package final class RunOpener {
     on executor: any Executor, remainder: @escaping (ByteBuffer) -> ByteBuffer? = { $0 },
     reply: @escaping Reply
   ) {
-    let opening = RunOpener(connector, generation, targets, engine, executor, remainder, reply)
+    begin(
+      JournalOwner(connector, engine: engine), generation: generation, targets: targets,
+      engine: engine, on: executor, remainder: remainder, reply: reply)
+  }
+
+  static func begin(
+    _ owner: JournalOwner, generation: UInt64, targets: [Shard], engine: Engine,
+    on executor: any Executor, remainder: @escaping (ByteBuffer) -> ByteBuffer? = { $0 },
+    reply: @escaping Reply
+  ) {
+    let opening = RunOpener(owner, generation, targets, engine, executor, remainder, reply)
     let confined = opening.confined
-    engine.grantRun(of: connector, on: executor) { grant in
+    owner.grantRun(executor) { grant in
       switch grant {
       case .granted(let epoch):
         confined.value.epoch = epoch
@@ -76,11 +86,11 @@ package final class RunOpener {
   }
 
   private init(
-    _ connector: Connector, _ generation: UInt64, _ targets: [Shard], _ engine: Engine,
+    _ owner: JournalOwner, _ generation: UInt64, _ targets: [Shard], _ engine: Engine,
     _ executor: any Executor, _ remainder: @escaping (ByteBuffer) -> ByteBuffer?,
     _ reply: @escaping Reply
   ) {
-    self.connector = connector
+    self.owner = owner
     self.generation = generation
     self.targets = targets
     self.engine = engine
@@ -93,12 +103,12 @@ package final class RunOpener {
 
   /// Claims the journal before the targets, so that a fenced run cannot start another group.
   private func claim(_ index: Int) {
-    let shards = [connector.journal] + targets
+    let shards = [owner.journal] + targets
     guard index < shards.count else { return readJournal() }
     let shard = shards[index]
     let opening = confined
     engine.claimProducer(
-      ConnectorJournal.producer(of: connector), epoch: epoch, in: shard, on: executor
+      owner.producer, epoch: epoch, in: shard, on: executor
     ) { result in
       switch result {
       case .success(let position):
@@ -111,8 +121,8 @@ package final class RunOpener {
 
   private func readJournal() {
     let opening = confined
-    ConnectorJournal.read(
-      connector, generation: generation, engine: engine, on: executor
+    RunJournal.read(
+      owner, generation: generation, engine: engine, on: executor
     ) { result in
       switch result {
       case .success(let recovery):
@@ -127,8 +137,7 @@ package final class RunOpener {
   /// continued until it was fenced, and no position that it stored may be beyond these tails.
   private func refreshTails() {
     let opening = confined
-    let streams = connector.spec.streams.compactMap(engine.stream(of:))
-    engine.refresh(streams.flatMap(\.shards), on: executor) { error in
+    engine.refresh(owner.streams.flatMap(\.shards), on: executor) { error in
       if let error { return opening.value.reply(.failure(CheckpointFailure(error))) }
       opening.value.readTarget(0)
     }
@@ -147,7 +156,7 @@ package final class RunOpener {
       switch $0 {
       case .frames(let chunk):
         do throws(LogError) {
-          let entries = try ConnectorJournal.Entry.entries(
+          let entries = try RunJournal.Entry.entries(
             in: chunk, from: offsets.lowerBound, generation: this.generation)
           if let entry = entries.first { this.recovery.add(target: entry) }
         } catch {
@@ -168,9 +177,9 @@ package final class RunOpener {
       guard let part = entry.checkpoint.part else { continue }
       sequences[part.target] = max(part.sequence, sequences[part.target] ?? 0)
     }
-    let journal = ConnectorJournal(
-      of: connector, engine: engine, on: executor, epoch: epoch,
-      generation: generation, after: positions[connector.journal.id]?.sequence ?? 0)
+    let journal = RunJournal(
+      of: owner, engine: engine, on: executor, epoch: epoch,
+      generation: generation, after: positions[owner.journal.id]?.sequence ?? 0)
     let appenders = Dictionary(
       uniqueKeysWithValues: targets.map {
         ($0.id, SequencedAppender(to: $0, engine: engine, on: executor))
@@ -183,9 +192,10 @@ package final class RunOpener {
       appenders: appenders)
     GroupCopy.copy(missing, journal, to: { appenders[$0] }) { [self] failure in
       if let failure { return reply(.failure(failure)) }
-      if recovery.isInJournal, !hasFinished { return reply(.success(opened)) }
+      if recovery.isInJournal, !hasFinished, !owner.keepsState { return reply(.success(opened)) }
       // Write the position to the journal now, because an idle run writes nothing and the target's frame could be
-      // trimmed. This also clears the previous run's completion marker.
+      // trimmed. This also clears the previous run's completion marker. A query always writes, which makes its epoch
+      // durable and gives its first group a previous checkpoint.
       journal.append(journal.checkpoint(opened.commit, position: opened.position)) {
         [self] result in
         reply(result.map { _ in opened }.mapError { CheckpointFailure($0) })
@@ -198,7 +208,7 @@ package final class RunOpener {
 enum GroupCopy {
   /// Replies once all frames are durable. Skips frames whose target the connector no longer uses.
   static func copy(
-    _ entries: [ConnectorJournal.Entry], _ journal: ConnectorJournal,
+    _ entries: [RunJournal.Entry], _ journal: RunJournal,
     to appender: (ShardID) -> SequencedAppender?, reply: @escaping (CheckpointFailure?) -> Void
   ) {
     var left = 1
@@ -208,7 +218,7 @@ enum GroupCopy {
       left -= 1
       if left == 0 { reply(failure) }
     }
-    let producer = ConnectorJournal.producer(of: journal.connector)
+    let producer = journal.owner.producer
     for entry in entries {
       guard let part = entry.checkpoint.part, let appender = appender(part.target) else { continue }
       left += 1

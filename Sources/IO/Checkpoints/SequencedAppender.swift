@@ -1,4 +1,4 @@
-// Appends a connector's frames to one shard in order and exactly once, with several appends in flight.
+// Appends a run's frames to one shard in order and exactly once, with several appends in flight.
 //
 // The shard rejects a gap in the sequence. If one frame is rejected temporarily, the frames after it are therefore
 // rejected too, and all of them are resent in order.

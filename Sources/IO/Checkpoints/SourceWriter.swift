@@ -1,10 +1,11 @@
-// Commits a source's records and its state atomically.
+// Commits the records of a source or query atomically with its position.
 import Engine
 import NIOCore
 import Wire
 
 /// Records for one shard, to which a sequence and a checkpoint can still be added.
 package struct TargetFrame {
+  /// The journal's own ID for state, which stays in the journal and must precede the other frames of its commit.
   var shard: ShardID
   var builder: FrameBuilder
 
@@ -28,10 +29,11 @@ package final class SourceWriter {
 
   private let engine: Engine
   private let executor: any Executor
-  private let journal: ConnectorJournal
+  private let journal: RunJournal
   private let appenders: [ShardID: SequencedAppender]
   private var sequences: [ShardID: UInt64]
   private var queue = Queue(groupBytesMax: SourceWriter.groupBytesMax)
+  private let allowsDirectCommits: Bool
   private var positions: [UInt64: ByteBuffer] = [:]
   private var lastCommit: UInt64
   /// The latest durable commit and the source's position after it.
@@ -44,10 +46,14 @@ package final class SourceWriter {
   private var isJournaling = false
   private var journalTimer: ScheduledJob?
   private var whenIdle: (() -> Void)?
-  private var runFinished: ConnectorCheckpoint.Finished?
+  private var runFinished: RunCheckpoint.Finished?
   private var hasFailed = false
 
-  package init(_ run: OpenedRun, engine: Engine, on executor: any Executor) {
+  /// - Parameter allowsDirectCommits: Whether a commit of one frame may bypass the journal.
+  package init(
+    _ run: OpenedRun, allowsDirectCommits: Bool = true, engine: Engine, on executor: any Executor
+  ) {
+    self.allowsDirectCommits = allowsDirectCommits
     self.engine = engine
     self.executor = executor
     journal = run.journal
@@ -76,13 +82,14 @@ package final class SourceWriter {
     positions[lastCommit] = states
     queue.add(
       Queue.Commit(
-        frames: frames.map { ($0.shard, $0, $0.builder.valuesBytes) }, number: lastCommit))
+        frames: frames.map { ($0.shard, $0, $0.builder.valuesBytes) }, number: lastCommit,
+        needsJournal: !allowsDirectCommits || frames[0].shard == journal.owner.journal.id))
     start()
   }
 
   /// Calls `then` once all commits are durable and the last position is in the journal.
   /// - Parameter finished: Set if the run completed successfully.
-  package func finish(_ finished: ConnectorCheckpoint.Finished?, then: @escaping () -> Void) {
+  package func finish(_ finished: RunCheckpoint.Finished?, then: @escaping () -> Void) {
     whenIdle = then
     runFinished = finished
     if finished != nil { isJournaled = false }
@@ -135,28 +142,27 @@ package final class SourceWriter {
     }
     var frames = commits.flatMap { $0.frames.map(\.frame) }
     let records = frames.reduce(0) { $0 + $1.builder.count }
-    var left = frames.count
-    var start: Offset?
-    var lastStart = Offset.zero
+    let previous = journal.owner.keepsState ? journal.latest?.lowerBound : nil
+    let count = frames.count
+    let stateParts = frames.prefix { $0.shard == journal.owner.journal.id }.count
+    var written: [Range<Offset>] = []
     for index in frames.indices {
       let shard = frames[index].shard
-      let isLast = index == frames.count - 1
-      let part = ConnectorCheckpoint.Part(
-        index: UInt64(index), count: UInt64(frames.count), target: shard,
-        sequence: nextSequence(in: shard))
+      let part = RunCheckpoint.Part(
+        index: UInt64(index), count: UInt64(count), target: shard,
+        sequence: index < stateParts ? 0 : nextSequence(in: shard), previous: previous)
       let checkpoint = journal.checkpoint(
-        number, part: part, position: isLast ? positions[number] : nil)
+        number, part: part, position: index == count - 1 ? positions[number] : nil)
       journal.append(&frames[index].builder, checkpoint) { [self] result in
         switch result {
         case .failure(let error): fail(CheckpointFailure(error))
         case .success(let appended):
-          start = start ?? appended.offsets.lowerBound
-          lastStart = appended.offsets.lowerBound
-          left -= 1
-          guard left == 0, let start else { return }
-          copy(from: start, []) { [self] in
-            // Keep the last part, because it holds the state.
-            journal.trim(before: lastStart)
+          written.append(appended.offsets)
+          guard written.count == count else { return }
+          let (start, end) = (written[0].lowerBound, appended.offsets.upperBound)
+          copy((written.dropFirst(stateParts).first?.lowerBound ?? end)..<end, []) { [self] in
+            guard !hasFailed else { return }
+            journal.completed(start..<end, lastFrameAt: appended.offsets.lowerBound)
             finished(commits, records: records)
           }
         }
@@ -164,33 +170,37 @@ package final class SourceWriter {
     }
   }
 
-  /// Reads the group back from the journal, as recovery would, and copies it to its targets.
+  /// Reads the `remaining` parts of the group back from the journal, as recovery would, and copies it to its targets.
   private func copy(
-    from start: Offset, _ entries: [ConnectorJournal.Entry], then: @escaping () -> Void
+    _ remaining: Range<Offset>, _ entries: [RunJournal.Entry], then: @escaping () -> Void
   ) {
-    let writer = Confined(self, to: executor)
-    let after = Confined(then, to: executor)
-    let before = Confined(entries, to: executor)
-    engine.read(
-      journal.connector.journal, from: start, bytesMax: Self.groupBytesMax, on: executor
-    ) { outcome in
-      let this = writer.value
-      guard !this.hasFailed else { return }
+    guard !hasFailed else { return }
+    guard !remaining.isEmpty else {
+      return GroupCopy.copy(entries, journal, to: { appenders[$0] }) { [self] failure in
+        if let failure { return fail(failure) }
+        then()
+      }
+    }
+    let state = Confined((self, entries, then), to: executor)
+    let (start, end) = (remaining.lowerBound, remaining.upperBound)
+    engine.read(journal.owner.journal, from: start, bytesMax: Self.groupBytesMax, on: executor) {
+      outcome in
+      let (this, before, then) = state.value
       switch outcome {
       case .frames(let chunk):
         do throws(LogError) {
-          let entries = try ConnectorJournal.Entry.entries(
-            in: chunk, from: start, generation: this.journal.generation)
-          this.copy(from: chunk.end, before.value + entries, then: after.value)
+          // Any frames after the group belong to a later run.
+          let entries = try RunJournal.Entry.entries(
+            in: chunk, from: start, generation: this.journal.generation
+          ).filter { $0.offsets.lowerBound < end }
+          this.copy(min(chunk.end, end)..<end, before + entries, then: then)
         } catch {
           this.fail(.read(error))
         }
-      case .atTail:
-        GroupCopy.copy(before.value, this.journal, to: { this.appenders[$0] }) { failure in
-          if let failure { return this.fail(failure) }
-          after.value()
-        }
-      case .trimmed, .beyondTail: preconditionFailure("only this run writes and trims the journal")
+      // A later run has completed the group and trimmed it.
+      case .trimmed: this.fail(.fenced)
+      case .atTail, .beyondTail:
+        this.fail(.read(.lost("the journal ends before a group that it has acknowledged")))
       case .failed(let error): this.fail(.read(error))
       }
     }

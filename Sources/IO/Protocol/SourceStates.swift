@@ -72,8 +72,8 @@ struct SourceStates: Equatable, Sendable {
   static func canBeKept(_ state: StateLine) -> Bool {
     var states = SourceStates()
     states.apply(state)
-    let note = ConnectorCheckpoint(commit: 0, generation: 0, position: states.array)
-    return ConnectorCheckpoint(note.encoded) != nil
+    let note = RunCheckpoint(commit: 0, generation: 0, position: states.array)
+    return RunCheckpoint(note.encoded) != nil
   }
 
   /// The contents of the `--state` file: an array of states, or the state itself for a legacy connector.

@@ -17,7 +17,7 @@ final class SinkRun: ConnectorRun, ProcessClient {
 
   private let services: RunServices
   private let client: any RunClient
-  private let journal: ConnectorJournal
+  private let journal: RunJournal
   private let reader: RoundRobinReader
   private let text: SinkEncoder
   /// Whether the run overwrites the table, in which case a partial run must never be reported as complete.
@@ -44,7 +44,7 @@ final class SinkRun: ConnectorRun, ProcessClient {
   private var ticker: ScheduledJob?
   private let began: Timestamp
   /// Set once the run has completed successfully.
-  private var finished: ConnectorCheckpoint.Finished?
+  private var finished: RunCheckpoint.Finished?
 
   private var recordsSinceState = 0
   /// Whether the filter has skipped records that the saved position may not include yet.
@@ -402,7 +402,7 @@ final class SinkRun: ConnectorRun, ProcessClient {
     }
     position.isComplete = pace.ending == .whenCaughtUp && !wasStopped
     if position.isComplete {
-      finished = ConnectorCheckpoint.Finished(began: began, ended: services.clock.now)
+      finished = RunCheckpoint.Finished(began: began, ended: services.clock.now)
     }
     confirm(finalPosition ?? reader.position)
     whenAllStored { self.end(self.wasStopped ? .stopped : .done) }

@@ -251,7 +251,7 @@ final class SourceRun: ConnectorRun, ProcessClient {
     // Records after the last state are committed only if the run succeeded.
     if exitedCleanly, programFailure == nil, incompleteStream == nil { commit(batches.takeAll()) }
     let isDone = exitedCleanly && programFailure == nil && incompleteStream == nil
-    let finished = ConnectorCheckpoint.Finished(
+    let finished = RunCheckpoint.Finished(
       began: began, ended: services.clock.now, isRepeating: isRepeating)
     writer.finish(isDone ? finished : nil) { [self] in
       if isDone { return self.end(.done) }

@@ -42,7 +42,7 @@ struct ConnectorLifecycle {
   private var backoff = RetryDelay()
   private var began = Timestamp(milliseconds: 0)
   /// The last run, if it completed successfully.
-  private var finished: ConnectorCheckpoint.Finished?
+  private var finished: RunCheckpoint.Finished?
   private var isRunning = false
   private var isChecked: Bool
   /// Whether the settings changed during the run, so that another run must follow immediately.
@@ -54,7 +54,7 @@ struct ConnectorLifecycle {
     case none
     /// A run started but did not complete, and is resumed.
     case interrupted
-    case finished(ConnectorCheckpoint.Finished)
+    case finished(RunCheckpoint.Finished)
   }
 
   init(_ settings: ConnectorSettings, _ past: Past, now: Timestamp) {
@@ -148,7 +148,7 @@ struct ConnectorLifecycle {
     isRunning = false
     if case .failed(let failure) = end { lastFailure = (failure, now) }
     if end == .done {
-      finished = ConnectorCheckpoint.Finished(began: began, ended: now, isRepeating: isRepeating)
+      finished = RunCheckpoint.Finished(began: began, ended: now, isRepeating: isRepeating)
     }
     if isPaused {
       state = .paused
@@ -186,7 +186,7 @@ struct ConnectorLifecycle {
 }
 
 extension Schedule {
-  fileprivate func next(after run: ConnectorCheckpoint.Finished) -> Timestamp? {
+  fileprivate func next(after run: RunCheckpoint.Finished) -> Timestamp? {
     next(began: run.began, ended: run.ended, isRepeating: run.isRepeating)
   }
 }

@@ -61,8 +61,9 @@ final class ConnectorRunner {
   /// Reads the journal and then starts the lifecycle. Retries if the read fails.
   func start() {
     let confined = confined
-    ConnectorJournal.read(
-      connector, generation: settings.generation, engine: services.engine, on: runExecutor.executor
+    RunJournal.read(
+      JournalOwner(connector, engine: services.engine), generation: settings.generation,
+      engine: services.engine, on: runExecutor.executor
     ) { result in
       let runner = confined.value
       guard !runner.isOver else { return }
@@ -395,8 +396,9 @@ final class ConnectorRunner {
   func findCheckpoint(reply: @escaping (Result<ByteBuffer?, LogError>) -> Void) {
     if let checkpoint { return reply(.success(checkpoint)) }
     let generation = settings.generation
-    ConnectorJournal.read(
-      connector, generation: generation, engine: services.engine, on: runExecutor.executor
+    RunJournal.read(
+      JournalOwner(connector, engine: services.engine), generation: generation,
+      engine: services.engine, on: runExecutor.executor
     ) { result in reply(result.map { $0.position(of: generation) }) }
   }
 

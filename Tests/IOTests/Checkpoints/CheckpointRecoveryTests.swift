@@ -9,16 +9,16 @@ struct CheckpointRecoveryTests {
   private func checkpoint(
     _ commit: UInt64, _ position: String?, part: (UInt64, UInt64, target: UInt64, UInt64)? = nil,
     generation: UInt64 = 0
-  ) -> ConnectorJournal.Entry {
-    let checkpoint = ConnectorCheckpoint(
+  ) -> RunJournal.Entry {
+    let checkpoint = RunCheckpoint(
       commit: commit, generation: generation,
       part: part.map {
-        ConnectorCheckpoint.Part(
+        RunCheckpoint.Part(
           index: $0.0, count: $0.1, target: ShardID($0.target), sequence: $0.3)
       },
       position: position.map { ByteBuffer(string: $0) })
-    return ConnectorJournal.Entry(
-      checkpoint: ConnectorCheckpoint(checkpoint.encoded)!, frame: ByteBuffer(),
+    return RunJournal.Entry(
+      checkpoint: RunCheckpoint(checkpoint.encoded)!, frame: ByteBuffer(),
       offsets: Offset(0)..<Offset(1),
       timestamp: Timestamp(milliseconds: 0))
   }
@@ -31,9 +31,9 @@ struct CheckpointRecoveryTests {
     let checkpoint = checkpoint(
       7, #"[{"big":18446744073709551616}]"#, part: (1, 2, 71, 5), generation: 3
     ).checkpoint
-    #expect(ConnectorCheckpoint(checkpoint.encoded) == checkpoint)
-    #expect(ConnectorCheckpoint(ByteBuffer(string: "rubbish")) == nil)
-    #expect(ConnectorCheckpoint(ByteBuffer(string: #"{"commit":"1"}"#)) == nil)
+    #expect(RunCheckpoint(checkpoint.encoded) == checkpoint)
+    #expect(RunCheckpoint(ByteBuffer(string: "rubbish")) == nil)
+    #expect(RunCheckpoint(ByteBuffer(string: #"{"commit":"1"}"#)) == nil)
   }
 
   /// Builds consecutive frames, one for each annex.
@@ -55,7 +55,7 @@ struct CheckpointRecoveryTests {
 
   /// Returns the commits that a run of `generation` finds, or nil if it cannot start.
   private func commits(_ generation: UInt64, _ chunk: FrameChunk) -> [UInt64]? {
-    let entries = try? ConnectorJournal.Entry.entries(
+    let entries = try? RunJournal.Entry.entries(
       in: chunk, from: .zero, generation: generation)
     return entries?.map(\.checkpoint.commit)
   }

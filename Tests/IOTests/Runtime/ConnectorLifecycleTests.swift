@@ -85,7 +85,7 @@ struct ConnectorLifecycleTests {
       _ = lifecycle.wake(now: time(0))
       _ = lifecycle.ended(.done, isRepeating: true, now: time(5), random: &random)
       #expect(lifecycle.nextRun == time(next), "\(schedule)")
-      let run = ConnectorCheckpoint.Finished(began: time(0), ended: time(5), isRepeating: true)
+      let run = RunCheckpoint.Finished(began: time(0), ended: time(5), isRepeating: true)
       #expect(
         ConnectorLifecycle(settings(schedule), .finished(run), now: time(7)).nextRun == time(next))
     }
@@ -93,7 +93,7 @@ struct ConnectorLifecycleTests {
 
   @Test func `a completed run is not repeated after a server restart`() {
     let past = ConnectorLifecycle.Past.finished(
-      ConnectorCheckpoint.Finished(began: time(-100), ended: time(-90)))
+      RunCheckpoint.Finished(began: time(-100), ended: time(-90)))
     var once = ConnectorLifecycle(settings("once"), past, now: time(0))
     #expect(once.wake(now: time(0)) == [] && once.state == .completed)
     var hourly = ConnectorLifecycle(settings("every 1h"), past, now: time(0))

@@ -6,7 +6,7 @@ import Wire
 final class SimSink: SimConnector {
   private final class Run {
     let number: Int
-    let journal: ConnectorJournal
+    let journal: RunJournal
     let feed: RoundRobinReader
     var commit: UInt64
     /// For each shard, the offset below which everything was read or reported as a gap.

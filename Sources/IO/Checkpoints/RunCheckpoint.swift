@@ -1,4 +1,4 @@
-// Encodes the checkpoint in a frame's annex, which records the connector's position as of that frame's records.
+// Encodes the checkpoint in a frame's annex, which records a run's position as of that frame's records.
 import NIOCore
 import Wire
 
@@ -6,15 +6,18 @@ import Wire
 ///
 ///     {"commit":"12","generation":"0","part":"0","of":"2","target":"71","sequence":"5","place":…}
 ///     {"commit":"12","generation":"0","began":"1767225600000","ended":"1767225660000","repeats":"1","place":…}
-package struct ConnectorCheckpoint: Equatable {
+package struct RunCheckpoint: Equatable {
   /// Identifies one frame of a group. A group is written to the journal first and then copied to its target shards.
   package struct Part: Equatable {
     /// Starts at 0. The group is committed once its last part is in the journal.
     var index: UInt64
     var count: UInt64
+    /// The journal itself for a part that holds state, which is not copied.
     var target: ShardID
     /// The producer sequence to use in the target shard, which deduplicates the copy.
     var sequence: UInt64
+    /// In a journal that holds state, the offset of the previous complete group or checkpoint. Recovery reads from there.
+    var previous: Offset? = nil
   }
   /// Describes a run that completed successfully.
   package struct Finished: Equatable {
@@ -37,7 +40,7 @@ package struct ConnectorCheckpoint: Equatable {
   var isLastPart: Bool { part.map { $0.index + 1 == $0.count } ?? true }
 }
 
-extension ConnectorCheckpoint {
+extension RunCheckpoint {
   var encoded: ByteBuffer {
     var buffer = ByteBuffer()
     buffer.writeStaticString("{\"commit\":")
@@ -51,6 +54,10 @@ extension ConnectorCheckpoint {
       ] {
         buffer.writeString(",\"\(name)\":")
         JSONText.writeDecimalString(number, into: &buffer)
+      }
+      if let previous = part.previous {
+        buffer.writeStaticString(",\"previous\":")
+        JSONText.writeDecimalString(previous.rawValue, into: &buffer)
       }
     }
     if let finished {
@@ -70,7 +77,7 @@ extension ConnectorCheckpoint {
 
   /// Returns nil if the annex is not a checkpoint or was written by a newer version.
   init?(_ annex: ByteBuffer) {
-    let read = annex.withUnsafeReadableBytes { bytes -> ConnectorCheckpoint? in
+    let read = annex.withUnsafeReadableBytes { bytes -> RunCheckpoint? in
       guard (try? JSONScanner.value(bytes)) != nil else { return nil }
       var numbers: [String: UInt64] = [:]
       var position: ByteBuffer?
@@ -88,7 +95,9 @@ extension ConnectorCheckpoint {
         guard let count = numbers["of"], let target = numbers["target"],
           let sequence = numbers["sequence"], index < count
         else { return nil }
-        part = Part(index: index, count: count, target: ShardID(target), sequence: sequence)
+        part = Part(
+          index: index, count: count, target: ShardID(target), sequence: sequence,
+          previous: numbers["previous"].map { Offset($0) })
       }
       var finished: Finished?
       if let began = numbers["began"], let ended = numbers["ended"] {
@@ -97,7 +106,7 @@ extension ConnectorCheckpoint {
           ended: Timestamp(milliseconds: Int64(clamping: ended)),
           isRepeating: numbers["repeats"] == 1)
       }
-      return ConnectorCheckpoint(
+      return RunCheckpoint(
         commit: commit, generation: generation, part: part, finished: finished, position: position)
     }
     guard let read else { return nil }

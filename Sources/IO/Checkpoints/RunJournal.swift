@@ -1,20 +1,20 @@
-// Reads and writes a connector's checkpoint journal, a dedicated shard that is read in full when a run starts.
+// Reads and writes the journal of a connector, query or view: a dedicated shard from which each run recovers.
 import Engine
 import NIOCore
 import Wire
 
 /// Confined to one executor. Each run has its own instance and its own epoch.
-package final class ConnectorJournal {
+package final class RunJournal {
   /// A frame that carries a checkpoint, read from the journal or from a target shard.
   struct Entry {
-    var checkpoint: ConnectorCheckpoint
+    var checkpoint: RunCheckpoint
     /// For a part of a group, the complete frame to copy to its target. Otherwise empty.
     var frame: ByteBuffer
     var offsets: Range<Offset>
     var timestamp: Timestamp
   }
 
-  let connector: Connector
+  let owner: JournalOwner
   let engine: Engine
   let executor: any Executor
   /// The epoch of this run. Its appends are rejected once a later run has started.
@@ -24,64 +24,65 @@ package final class ConnectorJournal {
   private let appender: SequencedAppender
   private var sequence: UInt64
   private var isTrimming = false
-  private var trimWanted: Offset?
+  /// The offset before which no checkpoint is needed.
+  private var obsoleteBefore = Offset.zero
+  private var trimmedBefore = Offset.zero
+  /// The offset from which the journal holds state that is still needed, or nil if it holds none.
+  private var retainedFrom: Offset?
+  /// The offsets of the latest complete group or checkpoint that this run has written.
+  private(set) var latest: Range<Offset>?
 
-  /// - Parameter sequence: The producer sequence of the connector's last frame in the journal.
+  /// - Parameter sequence: The producer sequence of the owner's last frame in the journal.
   init(
-    of connector: Connector, engine: Engine, on executor: any Executor, epoch: UInt64,
+    of owner: JournalOwner, engine: Engine, on executor: any Executor, epoch: UInt64,
     generation: UInt64, after sequence: UInt64
   ) {
-    self.connector = connector
+    self.owner = owner
+    retainedFrom = owner.keepsState ? .zero : nil
     self.engine = engine
     self.executor = executor
     self.epoch = epoch
     self.generation = generation
     self.sequence = sequence
-    appender = SequencedAppender(to: connector.journal, engine: engine, on: executor)
+    appender = SequencedAppender(to: owner.journal, engine: engine, on: executor)
   }
 
-  /// Reads the entire journal without modifying it.
+  /// Reads the latest commit from the journal without modifying it.
   /// - Parameter generation: The current settings generation. Unreadable checkpoints of older generations are ignored.
   static func read(
-    _ connector: Connector, generation: UInt64, engine: Engine, on executor: any Executor,
+    _ owner: JournalOwner, generation: UInt64, engine: Engine, on executor: any Executor,
     reply: @escaping (Result<CheckpointRecovery, LogError>) -> Void
   ) {
     let reading = Confined(
-      JournalScan(connector.journal, generation, engine, executor, reply), to: executor)
-    engine.refresh([connector.journal], on: executor) { error in
+      JournalScan(owner.journal, generation, engine, executor, reply), to: executor)
+    engine.refresh([owner.journal], on: executor) { error in
       if let error { return reading.value.reply(.failure(LogError(error))) }
-      reading.value.proceed(from: connector.journal.earliest)
+      if owner.keepsState { return reading.value.proceedFromLatest() }
+      reading.value.proceed(from: owner.journal.earliest)
     }
   }
 
-  /// The connector's producer ID in every shard that it writes to. Clients cannot use this prefix.
-  static func producer(of connector: Connector) -> String {
-    "_connector.\(connector.incarnation)"
-  }
-
   /// The deduplication metadata for this run's frames. The sequence is set when a frame is finished.
-  var extras: FrameExtras { Self.extras(connector, epoch: epoch) }
-
-  static func extras(_ connector: Connector, epoch: UInt64) -> FrameExtras {
+  var extras: FrameExtras {
     // A sequence is never reused for a different batch, so no digest is needed.
     FrameExtras(
-      producer: ProducerStamp(id: producer(of: connector), epoch: epoch, sequence: 0),
+      producer: ProducerStamp(id: owner.producer, epoch: epoch, sequence: 0),
       digest: BodyDigest(high: 0, low: 0))
   }
 
   /// Creates a checkpoint for this run's generation.
   package func checkpoint(
-    _ commit: UInt64, part: ConnectorCheckpoint.Part? = nil,
-    finished: ConnectorCheckpoint.Finished? = nil,
+    _ commit: UInt64, part: RunCheckpoint.Part? = nil,
+    finished: RunCheckpoint.Finished? = nil,
     position: ByteBuffer?
-  ) -> ConnectorCheckpoint {
-    ConnectorCheckpoint(
+  ) -> RunCheckpoint {
+    RunCheckpoint(
       commit: commit, generation: generation, part: part, finished: finished, position: position)
   }
 
   /// Appends the records of `builder` together with a checkpoint.
   func append(
-    _ builder: inout FrameBuilder, _ checkpoint: ConnectorCheckpoint,
+    _ builder: inout FrameBuilder, _ checkpoint: RunCheckpoint,
     reply: @escaping SequencedAppender.Reply
   ) {
     sequence += 1
@@ -91,36 +92,46 @@ package final class ConnectorJournal {
   }
 
   /// Appends a checkpoint without records, then trims everything before it.
-  package func append(_ checkpoint: ConnectorCheckpoint, reply: @escaping SequencedAppender.Reply) {
+  package func append(_ checkpoint: RunCheckpoint, reply: @escaping SequencedAppender.Reply) {
     // A frame must contain at least one record.
     var builder = FrameBuilder(extras: extras, valuesBytesHint: 16)
     Array("null".utf8).withUnsafeBytes { builder.appendPlain($0) }
     append(&builder, checkpoint) { [self] result in
-      if case .success(let appended) = result { trim(before: appended.offsets.lowerBound) }
+      if case .success(let appended) = result {
+        completed(appended.offsets, lastFrameAt: appended.offsets.lowerBound)
+      }
       reply(result)
     }
   }
 
-  /// Trims the journal before `offset`, after any trim that is in progress.
-  func trim(before offset: Offset) {
-    trimWanted = max(offset, trimWanted ?? .zero)
+  /// Records that a group or checkpoint is complete, and trims the journal before its last frame, which has the position.
+  func completed(_ offsets: Range<Offset>, lastFrameAt lastFrame: Offset) {
+    if offsets.upperBound > latest?.upperBound ?? .zero { latest = offsets }
+    obsoleteBefore = max(obsoleteBefore, lastFrame)
+    continueTrim()
+  }
+
+  /// Keeps the journal from `offset` on, or allows all state to be trimmed if it is nil.
+  func retain(from offset: Offset?) {
+    retainedFrom = offset
     continueTrim()
   }
 
   private func continueTrim() {
-    guard !isTrimming, let before = trimWanted else { return }
+    let before = min(obsoleteBefore, retainedFrom ?? obsoleteBefore)
+    guard !isTrimming, before > trimmedBefore else { return }
     isTrimming = true
-    trimWanted = nil
+    trimmedBefore = before
     let journal = Confined(self, to: executor)
     // A failed trim is harmless: the next run only has more to read.
-    engine.trim(connector.journal, before: before, on: executor) { _ in
+    engine.trim(owner.journal, before: before, on: executor) { _ in
       journal.value.isTrimming = false
       journal.value.continueTrim()
     }
   }
 }
 
-extension ConnectorJournal.Entry {
+extension RunJournal.Entry {
   /// Returns the entries in the frames of `chunk` from `start` on, in order.
   /// - Parameter generation: The current settings generation. Unreadable checkpoints of older generations are skipped,
   ///   so that a reset recovers the connector.
@@ -133,8 +144,8 @@ extension ConnectorJournal.Entry {
     chunk.forEachFrame { header, frame in
       guard header.baseOffset >= start, let annex = header.annex(in: frame) else { return }
       let document = ByteBuffer(bytes: annex)
-      guard let checkpoint = ConnectorCheckpoint(document) else {
-        guard ConnectorCheckpoint.generation(ofUnreadable: document) >= generation else { return }
+      guard let checkpoint = RunCheckpoint(document) else {
+        guard RunCheckpoint.generation(ofUnreadable: document) >= generation else { return }
         corruption = .damaged(
           file: "shard \(header.shard)", position: Int(clamping: header.baseOffset.rawValue),
           "this version cannot read the connector's checkpoint; reset the connector to start from "
@@ -177,6 +188,22 @@ private final class JournalScan {
     self.reply = reply
   }
 
+  /// Starts at the offset that the journal's last frame names, which skips all but the last two groups.
+  func proceedFromLatest() {
+    let (earliest, tail) = (journal.earliest, journal.tail)
+    guard tail > earliest else { return proceed(from: earliest) }
+    let reading = Confined(self, to: executor)
+    engine.read(journal, from: Offset(tail.rawValue - 1), bytesMax: 1, on: executor) {
+      [generation] outcome in
+      guard case .frames(let chunk) = outcome,
+        let last = try? RunJournal.Entry.entries(in: chunk, from: .zero, generation: generation)
+          .last
+      else { return reading.value.proceed(from: earliest) }
+      let start = last.checkpoint.part.map { $0.previous ?? earliest } ?? last.offsets.lowerBound
+      reading.value.proceed(from: start)
+    }
+  }
+
   func proceed(from start: Offset) {
     let reading = Confined(self, to: executor)
     engine.read(journal, from: start, bytesMax: Self.readBytes, on: executor) { outcome in
@@ -197,7 +224,7 @@ private final class JournalScan {
 
   private func add(_ chunk: FrameChunk, from start: Offset) {
     do throws(LogError) {
-      let entries = try ConnectorJournal.Entry.entries(
+      let entries = try RunJournal.Entry.entries(
         in: chunk, from: start, generation: generation)
       if entries.contains(where: { $0.checkpoint.part == nil }) { corruption = nil }
       recovery.add(journal: entries)

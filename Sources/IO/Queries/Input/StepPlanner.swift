@@ -1,0 +1,143 @@
+// Decides which shards a query reads next, when a step is due, and which watermark it gets.
+import Wire
+
+/// Performs no I/O and reads no clock. `tails` always has the end of each shard of each input.
+///
+/// Invariants:
+/// - Each batch starts at the position of its shard, so no record is skipped or taken in twice.
+/// - Offsets, highest times and the watermark never decrease.
+struct StepPlanner {
+  typealias Now = WatermarkTracker.Now
+
+  /// `keep` drops groups at most this often when no records arrive.
+  private static let expiryIntervalMilliseconds: Int64 = 250
+
+  private(set) var position: InputPosition
+  let usesEventTime: Bool
+  /// The shards of sources and interval joins, numbered as in `watermarks`.
+  private let driving: [InputShard]
+  private let numbers: [InputShard: Int]
+  let latest: [InputShard]
+  /// Whether `tails` never grow.
+  private let isBounded: Bool
+  private var watermarks: WatermarkTracker
+  /// The first step runs even without records, because only its result tells what the state is waiting for.
+  private var hasMore = true
+  private var nextClose: Int64?
+  private var nextExpiry: Int64?
+  private var rotation = 0
+
+  init(
+    _ definition: ContinuousDefinition, _ plan: ContinuousPlan, at position: InputPosition,
+    isBounded: Bool, now: Duration
+  ) {
+    let all = position.tables.enumerated().flatMap { input, table in
+      table.offsets.indices.map { InputShard(input: input, shard: $0) }
+    }
+    self.position = position
+    self.isBounded = isBounded
+    usesEventTime = plan.usesEventTime
+    driving = all.filter { plan.inputs[$0.input].role != .latest }
+    numbers = Dictionary(uniqueKeysWithValues: zip(driving, driving.indices))
+    latest = all.filter { plan.inputs[$0.input].role == .latest }
+    watermarks = WatermarkTracker(
+      definition, highestTimes: driving.map { position.tables[$0.input].highestTimes[$0.shard] },
+      applied: position.watermarkMilliseconds, now: now)
+  }
+
+  func isUnread(_ shard: InputShard, _ tails: [[Offset]]) -> Bool {
+    position[shard] < tails[shard.input][shard.shard]
+  }
+
+  /// The unread shards of sources and interval joins, in the order in which to read them. With event time, the shard
+  /// that is furthest behind comes first, which keeps the state small. Otherwise they take turns.
+  mutating func readOrder(_ tails: [[Offset]]) -> [InputShard] {
+    let unread = driving.filter { isUnread($0, tails) }
+    guard unread.count > 1 else { return unread }
+    guard !usesEventTime else {
+      func time(_ shard: InputShard) -> Int64 {
+        position.tables[shard.input].highestTimes[shard.shard] ?? .min
+      }
+      return unread.sorted { (time($0), $0.input, $0.shard) < (time($1), $1.input, $1.shard) }
+    }
+    rotation = (rotation + 1) % unread.count
+    return Array(unread[rotation...] + unread[..<rotation])
+  }
+
+  private func backlogs(_ tails: [[Offset]]) -> [WatermarkTracker.Backlog] {
+    driving.map { isUnread($0, tails) ? .unread : isBounded ? .ended : .read }
+  }
+
+  func reliesOnSilence(_ tails: [[Offset]], now: Duration) -> Bool {
+    usesEventTime && watermarks.hasIdleShard(backlogs(tails), now: now)
+  }
+
+  /// Returns the step for `batches`, or nil if there are none and nothing else is due.
+  /// - Parameter holdsWatermark: Keeps the previous watermark, so that nothing closes while lookup tables are behind.
+  func step(
+    _ batches: [ContinuousStep.Batch], _ tails: [[Offset]], holdsWatermark: Bool = false,
+    isForced: Bool = false, now: Now
+  ) -> ContinuousStep? {
+    let applied = watermarks.applied
+    let watermark =
+      usesEventTime && !holdsWatermark ? watermarks.watermark(backlogs(tails), now: now) : applied
+    let closes = watermark != applied && nextClose.map { $0 <= watermark ?? .min } == true
+    let expires = nextExpiry.map { $0 <= now.wall.milliseconds } == true
+    guard !batches.isEmpty || isForced || hasMore || closes || expires else { return nil }
+    return ContinuousStep(
+      batches: batches, watermarkMilliseconds: watermark, nowMilliseconds: now.wall.milliseconds)
+  }
+
+  /// How long until a step may be due without new records, or nil if none will be.
+  func delay(_ tails: [[Offset]], now: Now) -> Duration? {
+    let close = nextClose.flatMap { watermarks.delay(until: $0, backlogs(tails), now: now) }
+    let expiry = nextExpiry.map {
+      Duration.milliseconds(min($0.subtractingClamped(now.wall.milliseconds), 3_600_000))
+    }
+    return [close, expiry].compactMap { $0 }.min().map { max($0, .milliseconds(1)) }
+  }
+
+  /// Applies the result of a step. The rows that seed a table do not move its offsets.
+  /// - Returns: The number of records that the step took in.
+  mutating func advance(_ step: ContinuousStep, _ result: StepResult, now: Duration) -> Int {
+    precondition(step.batches.count == result.progress.count, "every batch needs its progress")
+    var records = 0
+    for (batch, progress) in zip(step.batches, result.progress) {
+      let range = batch.records.range
+      precondition(
+        range.lowerBound <= progress.end && progress.end <= range.upperBound,
+        "the step ended at \(progress.end), outside \(range)")
+      records += progress.end.distance(from: range.lowerBound)
+      guard position.tables[batch.input].seed == nil else { continue }
+      let shard = InputShard(input: batch.input, shard: batch.records.shard)
+      precondition(range.lowerBound == position[shard], "\(range) is not at \(position[shard])")
+      position[shard] = progress.end
+      guard let time = progress.highestTimeMilliseconds, let number = numbers[shard] else {
+        continue
+      }
+      watermarks.observe(time, in: number, now: now)
+      let before = position.tables[shard.input].highestTimes[shard.shard]
+      position.tables[shard.input].highestTimes[shard.shard] = max(time, before ?? time)
+    }
+    watermarks.apply(step.watermarkMilliseconds)
+    position.watermarkMilliseconds = watermarks.applied
+    hasMore = result.hasMore
+    nextClose = result.nextCloseMilliseconds
+    nextExpiry = result.nextExpiryMilliseconds.map {
+      max($0, step.nowMilliseconds + Self.expiryIntervalMilliseconds)
+    }
+    return records
+  }
+
+  /// Records that a page of a view's rows has been taken in. The view's changes are read from the first page's offset
+  /// on, so they also bring the rows of later pages up to date.
+  mutating func seeded(_ input: Int, with page: ViewRows) {
+    if position.tables[input].seed?.after == nil { position.tables[input].offsets = [page.changes] }
+    position.tables[input].seed =
+      page.hasMore ? InputPosition.Seed(after: page.rows.last?.key) : nil
+  }
+
+  mutating func skip(_ shard: InputShard, to offset: Offset) {
+    position[shard] = max(position[shard], offset)
+  }
+}

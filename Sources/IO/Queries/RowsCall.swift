@@ -1,0 +1,116 @@
+// Encodes reads of a view's rows for the node that runs the view, and their results.
+import NIOCore
+import Wire
+
+struct RowsCall {
+  enum Action {
+    case read(RowsRequest, isFresh: Bool)
+    case release(snapshot: Int)
+  }
+
+  var view: String
+  var incarnation: UInt64
+  var action: Action
+
+  private enum Tag: UInt8 { case key = 1, page, release }
+  private enum ResultTag: UInt8 { case rows = 1, notFound, stopped, unavailable }
+
+  var encoded: ByteBuffer {
+    var buffer = ByteBuffer(integer: incarnation)
+    buffer.write(optional: ByteBuffer(string: view))
+    switch action {
+    case .release(let snapshot): buffer.writeMultipleIntegers(Tag.release.rawValue, snapshot)
+    case .read(let request, let isFresh):
+      switch request.selection {
+      case .key(let key):
+        buffer.writeMultipleIntegers(Tag.key.rawValue, 0, 0)
+        buffer.write(optional: key)
+      case .page(let after, let rowsMax, let bytesMax):
+        buffer.writeMultipleIntegers(Tag.page.rawValue, rowsMax, bytesMax)
+        buffer.write(optional: after)
+      }
+      buffer.writeInteger(UInt8(isFresh ? 1 : 0))
+      if let snapshot = request.snapshot { buffer.writeInteger(snapshot) }
+    }
+    return buffer
+  }
+
+  static func encode(_ result: Result<ViewRows, RowsFailure>) -> ByteBuffer {
+    var buffer = ByteBuffer()
+    switch result {
+    case .failure(let failure):
+      let tag: ResultTag =
+        switch failure {
+        case .notFound: .notFound
+        case .stopped: .stopped
+        case .unavailable: .unavailable
+        }
+      buffer.writeInteger(tag.rawValue)
+      buffer.writeString(failure.message)
+    case .success(let page):
+      buffer.writeMultipleIntegers(
+        ResultTag.rows.rawValue, page.changes.rawValue, UInt8(page.hasMore ? 1 : 0))
+      for row in page.rows {
+        buffer.write(optional: row.key)
+        buffer.write(optional: row.value)
+      }
+    }
+    return buffer
+  }
+
+  static func decodeResult(_ response: ByteBuffer) -> Result<ViewRows, RowsFailure> {
+    var buffer = response
+    let unreadable = RowsFailure.unavailable("The node that runs the view is not ready.")
+    switch buffer.readInteger().flatMap(ResultTag.init) {
+    case nil: return .failure(unreadable)
+    case .notFound: return .failure(.notFound)
+    case .stopped: return .failure(.stopped(String(buffer: buffer)))
+    case .unavailable: return .failure(.unavailable(String(buffer: buffer)))
+    case .rows:
+      guard let (changes, hasMore) = buffer.readMultipleIntegers(as: (UInt64, UInt8).self) else {
+        return .failure(unreadable)
+      }
+      var page = ViewRows(rows: [], hasMore: hasMore == 1, changes: Offset(changes))
+      while buffer.readableBytes > 0 {
+        guard let key = buffer.readOptional(), case let value?? = buffer.readOptional() else {
+          return .failure(unreadable)
+        }
+        page.rows.append(OutputRecord(key: key, value: value))
+      }
+      return .success(page)
+    }
+  }
+}
+
+extension RowsCall {
+  init?(_ message: ByteBuffer) {
+    var buffer = message
+    guard let incarnation: UInt64 = buffer.readInteger(), case let name?? = buffer.readOptional(),
+      let tag = buffer.readInteger().flatMap(Tag.init), let first: Int = buffer.readInteger()
+    else { return nil }
+    self.init(
+      view: String(buffer: name), incarnation: incarnation, action: .release(snapshot: first))
+    guard tag != .release else { return }
+    guard let bytesMax: Int = buffer.readInteger(), let key = buffer.readOptional(),
+      let isFresh: UInt8 = buffer.readInteger()
+    else { return nil }
+    let selection: RowsRequest.Selection =
+      tag == .key
+      ? .key(key ?? ByteBuffer()) : .page(after: key, rowsMax: first, bytesMax: bytesMax)
+    action = .read(RowsRequest(selection, snapshot: buffer.readInteger()), isFresh: isFresh == 1)
+  }
+}
+
+extension ByteBuffer {
+  /// Writes the length, which is -1 for nil, and then the bytes.
+  fileprivate mutating func write(optional bytes: ByteBuffer?) {
+    writeInteger(Int32(bytes?.readableBytes ?? -1))
+    if let bytes { writeImmutableBuffer(bytes) }
+  }
+
+  /// The outer optional is nil if the buffer is truncated.
+  fileprivate mutating func readOptional() -> ByteBuffer?? {
+    guard let length: Int32 = readInteger() else { return nil }
+    return length < 0 ? .some(nil) : readSlice(length: Int(length)).map { .some($0) }
+  }
+}
