@@ -810,7 +810,7 @@ paths:
         are streamed. If a statement fails after its response has started, NDJSON ends with the line `{"problem":…}`,
         and both NDJSON and CSV responses are aborted, which HTTP clients report as an error.
 
-        The name of a view means its rows.
+        The name of a view means its rows, all as of one moment.
 
         **Preview.** If the body has any field of a [continuous query](#/components/schemas/QuerySettings) other than
         `sql`, the statement runs as that query would over the existing records, and all its windows then close. Nothing
@@ -821,12 +821,16 @@ paths:
         and `value`, as for [the rows of a view](#/paths/~1v1~1views~1{view}~1rows/get). `ready` follows once the existing
         records have been processed, and `warning` reports rejected records. The response cannot be resumed.
 
+        A node runs at most 4 previews and 16 live statements at once, and then returns 429 `sql_busy`. A preview can run
+        for 30 seconds and produce 32 MiB.
+
         The statement is cancelled when the client disconnects.
       parameters:
         - name: live
           in: query
           description: Keep running the statement over new records, and deliver its results as server-sent events or NDJSON.
           schema: { enum: [sse, ndjson] }
+        - $ref: "#/components/parameters/fresh"
         - name: format
           in: query
           description: The response format. It overrides the `Accept` header.
@@ -1114,7 +1118,7 @@ paths:
         receives each change as a record with the key of the row. The value is the new row, or `null` for a removal.
 
         The token also needs `streams:read` for every input, and `streams:append` for the name of the view and for its
-        dead-letter stream.
+        dead-letter stream. If an ordinary stream has the name, the server returns 409 `stream_in_use`.
 
         A statement that cannot be maintained correctly returns 422 `invalid_sql` with advice. The settings cannot be
         changed later. This operation is idempotent: if the view exists, the server returns 200 if the settings match,
@@ -1174,6 +1178,10 @@ paths:
         the server returns 409 `stream_in_use`.
       parameters:
         - $ref: "#/components/parameters/ifMatchQuery"
+        - name: force
+          in: query
+          description: Set to `true` to delete the view even if its stream is in use.
+          schema: { type: boolean, default: false }
       responses:
         "204": { description: The view was deleted. }
         "400": { $ref: "#/components/responses/Problem" }
@@ -4043,6 +4051,7 @@ components:
           description: The event time before which windows and intervals have closed. Null if there is none.
           oneOf: [{ $ref: "#/components/schemas/Time" }, { type: "null" }]
         state_bytes: { description: The size of the state on disk., $ref: "#/components/schemas/UInt64" }
+        state_rows: { description: "The rows of a view, or the records that a query holds for windows and joins.", $ref: "#/components/schemas/UInt64" }
         records_in: { description: "The number of input records processed, including rejected ones.", $ref: "#/components/schemas/UInt64" }
         records_out: { description: "The number of output records, or of changes to a view.", $ref: "#/components/schemas/UInt64" }
         records_rejected:
@@ -4057,7 +4066,7 @@ components:
             message: { type: string }
             at: { $ref: "#/components/schemas/Time" }
         warnings:
-          description: Likely mistakes, such as a field that occurs in no record.
+          description: Likely mistakes, such as a field that occurs in no record. Absent unless the token may read every input.
           type: array
           items: { type: string }
         created_at: { $ref: "#/components/schemas/Time" }
@@ -5502,6 +5511,11 @@ components:
           type: array
           items: { $ref: "#/components/schemas/Name" }
         connector_count: { description: "For `stream_in_use`, the number of connectors that use the stream.", type: integer }
+        queries:
+          description: For `stream_in_use`, the first ten continuous queries and views that use the stream, if there are any.
+          type: array
+          items: { $ref: "#/components/schemas/Name" }
+        query_count: { description: "For `stream_in_use`, the number of continuous queries and views that use the stream.", type: integer }
         shard: { description: The shard that the error refers to., type: [integer, string] }
         host: { description: "The rejected `Host` header, which is not a loopback name or address.", type: string }
         origin: { description: "The rejected `Origin` header, which is not in the list of allowed origins.", type: string }

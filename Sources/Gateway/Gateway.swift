@@ -19,11 +19,14 @@ public final class Gateway: Sendable {
   let metricsPage = MetricsPage()
   let monitor = Monitor()
   let liveFilters = LiveFilterRegistry()
+  let previews = TemporaryQuerySlots(countMax: 4)
+  let liveStatements = TemporaryQuerySlots(countMax: 16)
   let tickets = UnusedTickets()
   let audit: AuditTrail
   private let server = Mutex<HTTPServer?>(nil)
   private let webhooks = Mutex<Webhooks?>(nil)
   private let connectors = Mutex<Connectors?>(nil)
+  private let queries = Mutex<Queries?>(nil)
   private let backups = Mutex<Backups?>(nil)
   private let signed = Mutex<SignedTokens?>(nil)
   private let clusterSource: Mutex<any ClusterSource>
@@ -72,6 +75,10 @@ public final class Gateway: Sendable {
   /// Attaches the connector runtime that the connector routes use.
   public func attach(_ connectors: Connectors) { self.connectors.withLock { $0 = connectors } }
   var attachedConnectors: Connectors? { connectors.withLock { $0 } }
+
+  /// Attaches the runtime of continuous queries and views.
+  package func attach(_ queries: Queries) { self.queries.withLock { $0 = queries } }
+  var attachedQueries: Queries? { queries.withLock { $0 } }
 
   /// Attaches the backup service. Without it, backup requests are rejected.
   public func attach(_ backups: Backups) { self.backups.withLock { $0 = backups } }
@@ -126,6 +133,7 @@ public final class Gateway: Sendable {
           loop.value.tails.drain()
           loop.value.messages.drain()
           loop.value.clusterReaders.drain()
+          loop.value.liveStatements.drain()
           loop.value.peerServer?.drain()
           loop.value.uploads.drain()
           continuation.resume()

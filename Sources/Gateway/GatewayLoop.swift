@@ -19,6 +19,7 @@ public final class GatewayLoop {
   let messages: MessageHub
   let access: AccessControl
   let clusterReaders: LiveReaders<ClusterEventReader>
+  let liveStatements: LiveReaders<LiveStatement>
   let uploads = UploadRegistry()
   let frames = FramePool()
   /// A counter that assigns records without a key to shards in round-robin order.
@@ -48,6 +49,7 @@ public final class GatewayLoop {
     messages = MessageHub(on: executor, metrics: metrics, settings: tails.settings)
     clusterReaders = LiveReaders(
       .cluster, on: executor, metrics: metrics, settings: tails.settings)
+    liveStatements = LiveReaders(.sql, on: executor, metrics: metrics, settings: tails.settings)
   }
 
   var configuration: GatewayConfiguration { gateway.configuration }

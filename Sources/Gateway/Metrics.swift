@@ -7,7 +7,7 @@ import Wire
 
 /// The kinds of long-running responses. The raw values are labels of `millrace_live_readers`.
 enum LiveReaderKind: String, CaseIterable, Sendable {
-  case sse, ndjson, poll, messages, pull, cluster
+  case sse, ndjson, poll, messages, pull, cluster, sql
 }
 
 /// The counters of one event loop. Only `/metrics` reads them from another thread, so the lock is rarely contended.

@@ -309,10 +309,13 @@ extension Problem {
   }
 
   init(_ error: CatalogError, of kind: Engine.CatalogKind) {
-    let noun = kind.rawValue
+    self.init(error, noun: kind.rawValue, notFound: kind.notFound)
+  }
+
+  init(_ error: CatalogError, noun: String, notFound: ProblemCode) {
     switch error {
     case .notFound:
-      self.init(kind.notFound, "The \(noun) does not exist.")
+      self.init(notFound, "The \(noun) does not exist.")
     case .alreadyExists:
       self.init(
         .alreadyExists,
@@ -338,6 +341,8 @@ extension Problem {
       self.init(
         .missingField, "The field \"\(field)\" is required for this \(noun).",
         facts: [("pointer", .text(Self.pointer(to: field)))])
+    case .invalid(CatalogError.nameField, let reason):
+      self.init(.streamInUse, reason)
     case .invalid(let field, let reason):
       self =
         error.unsupportedFeature.map { Problem(.featureUnsupported, $0) }

@@ -73,6 +73,10 @@ public enum ProblemCode: String, CaseIterable, Sendable {
   case sqlLimitExceeded = "sql_limit_exceeded"
   case sqlBusy = "sql_busy"
   case sqlUnavailable = "sql_unavailable"
+  case queryNotFound = "query_not_found"
+  case viewNotFound = "view_not_found"
+  case rowNotFound = "row_not_found"
+  case viewStopped = "view_stopped"
   // Tokens.
   case tokenNotFound = "token_not_found"
   case lastAdmin = "last_admin"
@@ -118,7 +122,7 @@ extension ProblemCode {
   /// The kind of resource that was not found, or nil for other codes.
   var missing: Engine.CatalogKind? {
     switch self {
-    case .streamNotFound: .stream
+    case .streamNotFound, .viewNotFound: .stream
     case .subscriptionNotFound: .subscription
     case .connectorNotFound: .connector
     case .tokenNotFound: .token
@@ -203,6 +207,10 @@ extension ProblemCode {
     case .sqlLimitExceeded: Row(422, "SQL exceeded a limit")
     case .sqlBusy: Row(429, "Too many SQL statements or filters", retryable: true)
     case .sqlUnavailable: Row(503, "SQL worker unavailable", retryable: true)
+    case .queryNotFound: Row(404, "Query not found")
+    case .viewNotFound: Row(404, "View not found")
+    case .rowNotFound: Row(404, "Row not found")
+    case .viewStopped: Row(409, "View is paused or has failed")
     case .tokenNotFound: Row(404, "Token not found")
     case .lastAdmin: Row(409, "Cannot remove the last admin token")
     case .trimmed: Row(410, "Requested records were trimmed")

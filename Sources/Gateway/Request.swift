@@ -183,12 +183,15 @@ final class Request {
     return String(head.path[start..<bytes.index(start, offsetBy: range.count)])
   }
 
-  /// Returns the journal of the route's subscription or connector, or nil if there is none.
+  /// Returns the journal of the route's resource, or nil if there is none.
   func journal(of route: Route) -> Shard? {
-    guard route.resource.hasOwner, let name = try? name() else { return nil }
+    guard route.resource.hasOwner, !route.traits.contains(.servesOnAnyNode), let name = try? name()
+    else { return nil }
     return switch route.resource {
     case .subscription: engine.subscription(named: name)?.journal
     case .connector: engine.connector(named: name)?.journal
+    case .query: engine.query(.query, named: name)?.journal
+    case .view: engine.query(.view, named: name)?.journal
     case .stream, .server, .checkedByHandler: nil
     }
   }

@@ -48,6 +48,8 @@ final class Route: Sendable {
     static let hasDryRun = Traits(rawValue: 256)
     /// The body may have the content type that `curl -d` sends. This is safe only for a route that changes nothing.
     static let acceptsForm = Traits(rawValue: 128)
+    /// The node that receives the request serves it, even if another node owns the resource.
+    static let servesOnAnyNode = Traits(rawValue: 1 << 19)
   }
 
   /// The route as used by a server whose `/metrics` requires no authentication.
@@ -59,18 +61,19 @@ final class Route: Sendable {
   enum Resource: String {
     /// The resource whose name is the first path parameter.
     case stream, subscription, connector
+    case query, view
     /// The whole server. Scopes that are limited to some names never apply.
     case server
     /// Any scope of the required kind is admitted. The handler must filter its results by the token's scopes, or
     /// authorize the names in the body.
     case checkedByHandler
 
-    static let named: [Resource] = [.stream, .subscription, .connector]
+    static let named: [Resource] = [.stream, .subscription, .connector, .query, .view]
 
     /// Whether scopes are matched against the name in the path.
-    var hasScopedName: Bool { self == .stream || self == .subscription }
+    var hasScopedName: Bool { Self.named.contains(self) && self != .connector }
     /// Whether only the node that owns the resource's journal can serve the request.
-    var hasOwner: Bool { self == .subscription || self == .connector }
+    var hasOwner: Bool { Self.named.contains(self) && self != .stream }
   }
 
   init(

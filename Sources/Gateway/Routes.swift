@@ -3,6 +3,7 @@
 enum Routes {
   static let all: [Route] =
     streams + records + subscriptions + consumption + webhooks + connectorTypes + connectors
+    + queries + views
     + cluster + tokens + browsers + monitoring + operation
 
   static let streams: [Route] = [
@@ -59,6 +60,60 @@ enum Routes {
     Route(
       "POST", "/v1/sql", "runSQL", StatementExecution.run, [.isBulk, .acceptsForm],
       on: .checkedByHandler, needs: .runSQL),
+  ]
+
+  static let queries: [Route] = [
+    Route(
+      "GET", "/v1/queries", "listQueries", QueryHandlers(.query).list, .refreshesCatalog,
+      on: .checkedByHandler, needs: .manageQueries),
+    Route(
+      "PUT", "/v1/queries/{query}", "ensureQuery", QueryHandlers(.query).ensure, .refreshesCatalog,
+      on: .query, needs: .manageQueries),
+    Route(
+      "GET", "/v1/queries/{query}", "getQuery", QueryHandlers(.query).get, .refreshesCatalog,
+      on: .query, needs: .manageQueries),
+    Route(
+      "DELETE", "/v1/queries/{query}", "deleteQuery", QueryHandlers(.query).delete, .refreshesCatalog,
+      on: .query, needs: .manageQueries),
+    Route(
+      "POST", "/v1/queries/{query}:pause", "pauseQuery", QueryHandlers(.query).pause, .refreshesCatalog,
+      on: .query, needs: .manageQueries),
+    Route(
+      "POST", "/v1/queries/{query}:resume", "resumeQuery", QueryHandlers(.query).resume, .refreshesCatalog,
+      on: .query, needs: .manageQueries),
+    Route(
+      "POST", "/v1/queries/{query}:reset", "resetQuery", QueryHandlers(.query).reset, .refreshesCatalog,
+      on: .query, needs: .manageQueries),
+  ]
+
+  static let views: [Route] = [
+    Route(
+      "GET", "/v1/views", "listViews", QueryHandlers(.view).list, .refreshesCatalog,
+      on: .checkedByHandler, needs: .anyOfViews),
+    Route(
+      "PUT", "/v1/views/{view}", "ensureView", QueryHandlers(.view).ensure, .refreshesCatalog,
+      on: .view, needs: .manageQueries),
+    Route(
+      "GET", "/v1/views/{view}", "getView", QueryHandlers(.view).get, .refreshesCatalog,
+      on: .view, needs: .anyOfViews),
+    Route(
+      "DELETE", "/v1/views/{view}", "deleteView", QueryHandlers(.view).delete, .refreshesCatalog,
+      on: .view, needs: .manageQueries),
+    Route(
+      "POST", "/v1/views/{view}:pause", "pauseView", QueryHandlers(.view).pause, .refreshesCatalog,
+      on: .view, needs: .manageQueries),
+    Route(
+      "POST", "/v1/views/{view}:resume", "resumeView", QueryHandlers(.view).resume, .refreshesCatalog,
+      on: .view, needs: .manageQueries),
+    Route(
+      "POST", "/v1/views/{view}:reset", "resetView", QueryHandlers(.view).reset, .refreshesCatalog,
+      on: .view, needs: .manageQueries),
+    Route(
+      "GET", "/v1/views/{view}/rows", "listRows", RowHandlers.list,
+      [.isBulk, .servesWhileStopping, .servesOnAnyNode], on: .view, needs: .readStreams),
+    Route(
+      "GET", "/v1/views/{view}/rows/{key}", "getRow", RowHandlers.get,
+      [.isBulk, .servesWhileStopping, .servesOnAnyNode], on: .view, needs: .readStreams),
   ]
 
   static let subscriptions: [Route] = [

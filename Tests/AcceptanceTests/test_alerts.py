@@ -9,6 +9,7 @@ import pytest
 import yaml
 
 from consumers import subscribe
+from query_api import create, wait_for
 from server import ROOT, Server
 
 FOLDER = ROOT / "deploy/prometheus"
@@ -24,6 +25,9 @@ ELSEWHERE = {
 @pytest.mark.parametrize("rule", RULES)
 def test_it_asks_for_what_there_is_and_says_what_to_do(rule: dict[str, Any], server: Server, stream: str) -> None:
     subscribe(server, f"{stream}-watched", stream)
+    if "millrace_query_" in rule["expr"]:
+        create(server, "views", f"{stream}-count", f'SELECT count(*) FROM "{stream}"')
+        wait_for(server, f"/v1/views/{stream}-count", lambda status: status["state"] == "running")
     metrics = server.get("/metrics").body.decode()
     names = re.findall(r"\bmillrace_\w+", rule["expr"])
     assert names

@@ -104,3 +104,18 @@ groups:
           description: >-
             Find the connector with `millrace connectors list`, and see the error with `millrace connectors show NAME`.
           runbook: docs/monitoring.md#millraceconnectorfailed
+      - alert: MillraceQueryFailed
+        expr: millrace_query_failed > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "The {{ $labels.kind }} {{ $labels.name }} has stopped."
+          description: "`millrace problems` shows the reason and the command that resumes it."
+          runbook: docs/monitoring.md#millracequeryfailed
+      - alert: MillraceQueryBehind
+        expr: min_over_time(millrace_query_lag_records[15m]) > 10000 and delta(millrace_query_lag_records[15m]) >= 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The {{ $labels.kind }} {{ $labels.name }} is not keeping up with its input."
+          description: "`millrace queries list` and `millrace views list` show its state and lag."
+          runbook: docs/monitoring.md#millracequerybehind

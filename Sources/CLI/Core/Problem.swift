@@ -96,6 +96,9 @@ struct Problem: Sendable {
       )
     case "already_exists": return ("The name already exists.", "Choose another name.")
     case "stream_in_use":
+      if document["query_count"] != nil || document["subscription_count"] == nil {
+        return (detail.replacing("?force=true", with: "--force"), nil)
+      }
       let users = ["subscription", "connector"].compactMap { kind -> String? in
         guard let count = document["\(kind)_count"]?.asInteger, count > 0 else { return nil }
         return "\(Readable.count(Int(count), kind)) (\(text(kind + "s"))\(count > 10 ? ", …" : ""))"

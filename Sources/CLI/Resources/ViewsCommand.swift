@@ -24,6 +24,7 @@ enum ViewKind: ContinuousKind {
   static let collection = "views"
   static let singular = "view"
   static let deletionEffect = "with its rows and its stream of changes"
+  static let forceHelp: String? = "Delete the view even if its changes are in use."
   static let resetEffect = "Records that have left the input stream will no longer count."
 }
 

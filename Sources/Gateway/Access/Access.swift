@@ -68,10 +68,11 @@ final class Access: Sendable {
   /// The header in which a forwarding node sends the client's name and scopes.
   static let header = "millrace-access"
 
-  /// Omits `sql:run`, which no forwarded request needs. An older node would grant nothing if it saw an unknown scope.
-  var forwardedHeader: String {
-    (holder ?? "-") + " "
-      + scopes.all.filter { $0.right != .runSQL }.map(\.text).joined(separator: " ")
+  /// Omits the newer scopes that `route` cannot need. An older node would grant nothing if it saw an unknown scope.
+  func forwardedHeader(for route: Route) -> String {
+    let omitted = Rights([.runSQL, .manageQueries]).subtracting(route.needs ?? [])
+    return (holder ?? "-") + " "
+      + scopes.all.filter { !omitted.contains($0.right) }.map(\.text).joined(separator: " ")
   }
 
   /// - Parameter text: nil if the forwarding node's version has no tokens.
@@ -169,7 +170,7 @@ final class AccessControl {
     try request.countUse(readsMuch: route.traits.contains(.isBulk))
     if request.access.scopes.allowAlways(needed) { return }
     switch route.resource {
-    case .stream, .subscription: try request.require(needed, on: try request.name())
+    case .stream, .subscription, .query, .view: try request.require(needed, on: try request.name())
     case .checkedByHandler: try request.require(needed, on: nil)
     // No resource is called "*", so only a scope for all names covers it.
     case .connector, .server: try request.require(needed, on: "*")

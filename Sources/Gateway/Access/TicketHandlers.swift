@@ -5,7 +5,7 @@ import Wire
 
 enum TicketHandlers {
   private static let ttl = Duration.seconds(1)...Duration.seconds(600)
-  private static let paths: Set = ["readStream", "readShard"]
+  private static let paths: Set = ["readStream", "readShard", "listRows", "getRow"]
 
   /// `POST /v1/tickets {"path":"/v1/streams/orders/records","ttl":"60s","where":"user = 'ada'"}`.
   static func make(_ request: Request) throws(Problem) {
@@ -21,9 +21,12 @@ enum TicketHandlers {
     }
     let ttl = try object.duration("ttl", in: Self.ttl) ?? .seconds(60)
     let router = request.loop.gateway.router
-    guard let (route, name) = router.find("GET", path), paths.contains(route.operation) else {
+    guard let (route, name) = router.find("GET", path), paths.contains(route.operation),
+      !path.contains(where: { $0 == "?" || $0 == "#" })
+    else {
       throw JSONFields.badValue(
-        "/path", "the path must have the form /v1/streams/NAME/records, without a query string.")
+        "/path", "the path must have the form /v1/streams/NAME/records, /v1/views/NAME/rows or "
+        + "/v1/views/NAME/rows/KEY, without a query string.")
     }
     try request.require(.readStreams, on: name)
     request.audited?.target = path
@@ -31,6 +34,12 @@ enum TicketHandlers {
       let spec = FilterSpec(pinned: condition, condition: nil, projection: nil)
     else {
       return try issue(request, path, of: name, ttl: ttl, condition: nil)
+    }
+    guard route.resource == .stream else {
+      throw JSONFields.badValue(
+        "/where",
+        "a ticket for a view cannot have a condition. To restrict it to one row, use the path "
+          + "/v1/views/\(name)/rows/KEY.")
     }
     try checkPinned(condition, request)
     SQLFilter(spec, try request.filters()).check(on: request.executor) { problem in

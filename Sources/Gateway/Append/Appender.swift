@@ -24,8 +24,9 @@ struct Appender {
 
   /// Counts the request against the stream's rate limits, before any work is spent on its body.
   /// - Parameter shard: The shard for all records, or nil to partition them by key.
-  /// - Throws: `rate_limited`.
+  /// - Throws: `rate_limited`, or `forbidden` for the stream of a view.
   init(_ request: Request, to stream: Stream, shard: Shard?) throws(Problem) {
+    if stream.view != nil { throw Problem(appendingToView: stream.name) }
     try request.countAppend(to: stream)
     self.request = request
     self.stream = stream

@@ -162,7 +162,7 @@ struct LiveWriter {
 }
 
 extension EventFormat {
-  fileprivate var prefix: StaticString {
+  var prefix: StaticString {
     name == .message ? "event: message\ndata: " : "event: record\ndata: "
   }
 }

@@ -15,6 +15,8 @@ struct TailRequest {
   var mark: String?
   /// The SQL filter, which applies in addition to `filter`. Readers with the same one share a tail.
   var liveFilter: LiveFilter?
+  /// If set, records that were trimmed before they were read close the reader, and this takes over the response.
+  var onGap: (() -> Void)?
 }
 
 /// A reader moves through these phases:
@@ -169,6 +171,10 @@ final class TailReader: SlotListMember, HistoryConsumer {
   private func skip(_ slot: Int, to earliest: Offset, _ state: ReadState) {
     let from = state.history.scan.offsets[slot]
     precondition(earliest > from, "offset \(from) was trimmed, but the earliest is \(earliest)")
+    if let onGap = request.onGap {
+      close()
+      return onGap()
+    }
     guard case .events = request.format else {
       // NDJSON cannot express a gap, so abort the response to make the client notice.
       return fail(

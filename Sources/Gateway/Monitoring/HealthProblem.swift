@@ -15,6 +15,9 @@ struct HealthProblem: Sendable, Equatable {
     case recordsDropped = "records_dropped"
     case recordsMissed = "records_missed"
     case filterMatchesNothing = "filter_matches_nothing"
+    case queryFailed = "query_failed"
+    case queryRetrying = "query_retrying"
+    case queryLagging = "query_lagging"
     case connectorFailed = "connector_failed"
     case connectorRetrying = "connector_retrying"
     case diskFull = "disk_full"
@@ -35,6 +38,7 @@ struct HealthProblem: Sendable, Equatable {
   struct Resource: Sendable, Hashable {
     enum Kind: String, Sendable {
       case subscription, connector, node
+      case query, view
       case natsServer = "nats_server"
     }
     var kind: Kind
@@ -65,6 +69,8 @@ struct HealthProblem: Sendable, Equatable {
     case .subscription:
       scopes.allow(.anyOfSubscriptions, on: resource.name)
         && (!readsAuditStream || scopes.allow(.readStreams, on: ResourceName.auditStream))
+    case .query: scopes.allow(.manageQueries, on: resource.name)
+    case .view: scopes.allow(.anyOfViews, on: resource.name)
     case .connector: scopes.allow(.connectors)
     case .node, .natsServer: scopes.allow(.monitoring)
     }

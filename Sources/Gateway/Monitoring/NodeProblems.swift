@@ -1,4 +1,4 @@
-// Finds the current problems of this node and of the subscriptions and connectors that it owns.
+// Finds the current problems of this node and of the subscriptions, queries, views and connectors that it owns.
 import Engine
 import IO
 import NIOPosix
@@ -26,6 +26,7 @@ final class NodeProblems: Sendable {
   }
 
   private let state = Mutex(State())
+  private let queryHealth = Mutex(QueryHealth())
   private let serverOnsets = Mutex(ProblemOnsets())
 
   /// The problems that do not belong to a subscription or connector. Finding them is cheap.
@@ -81,7 +82,8 @@ final class NodeProblems: Sendable {
           let unknown = healths.filter { !$0.isStreamDeleted && $0.summary?.lacksAge ?? true }
           finish(
             Findings(
-              problems: healths.flatMap { $0.problems(now: now) } + connectorProblems,
+              problems: healths.flatMap { $0.problems(now: now) } + connectorProblems
+                + checkQueries(gateway),
               unknown: unknown.map(\.subscription.name)),
             validUntil: gateway.clock.monotonic + max(lifetime, .milliseconds(500)))
         }
@@ -109,6 +111,15 @@ final class NodeProblems: Sendable {
       entries += slice
     }
     return entries
+  }
+
+  private func checkQueries(_ gateway: Gateway) -> [HealthProblem] {
+    let statuses = gateway.engine.allQueries.compactMap { query in
+      gateway.attachedQueries?.localStatus(of: query).map { (query, $0) }
+    }
+    return queryHealth.withLock {
+      $0.problems(of: statuses, now: gateway.clock.monotonic, wall: gateway.clock.now)
+    }
   }
 
   private static func checkConnectors(

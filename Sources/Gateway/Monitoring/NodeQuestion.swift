@@ -10,6 +10,8 @@ enum NodeQuestion: Sendable {
   case problems(Scopes)
   /// Asks for the statistics of those of the subscriptions that the node owns.
   case subscriptions([(name: String, incarnation: UInt64)])
+  /// Asks for the status of those of the queries and views, by incarnation, that the node runs.
+  case queries(Set<UInt64>)
 
   /// The message type. It differs from the first byte of every other peer message.
   fileprivate static let messageType: UInt8 = 105
@@ -23,6 +25,7 @@ enum NodeQuestion: Sendable {
       case .problems(let scopes): ["problems": .string(scopes.text)]
       case .subscriptions(let all):
         ["subscriptions": .array(all.map { [.string($0.name), "\($0.incarnation)"] })]
+      case .queries(let all): ["queries": .array(all.map { "\($0)" })]
       }
     var buffer = ByteBuffer(integer: Self.messageType)
     document.write(into: &buffer)
@@ -41,6 +44,8 @@ enum NodeQuestion: Sendable {
     } else if let all = document["subscriptions"]?.asArray {
       self = .subscriptions(
         all.map { ($0[0]?.asString ?? "", $0[1]?.asString.flatMap { UInt64($0) } ?? 0) })
+    } else if let all = document["queries"]?.asTexts {
+      self = .queries(Set(all.compactMap { UInt64($0) }))
     } else {
       return nil
     }
@@ -56,6 +61,7 @@ enum NodeQuestion: Sendable {
       reply(history.answer(count: points, now: gateway.clock.monotonic))
     case .problems(let scopes):
       gateway.monitor.problems.answer(for: scopes, gateway, on: executor, reply: reply)
+    case .queries(let wanted): reply(QueryDocument.localStatuses(of: wanted, gateway))
     case .subscriptions(let wanted):
       let subscriptions = wanted.compactMap { name, incarnation in
         gateway.engine.subscription(named: name).flatMap {

@@ -27,11 +27,15 @@ extension Request {
   func expectedRevision(
     of version: EntryVersion, _ kind: Engine.CatalogKind
   ) throws(Problem) -> Revision? {
+    try expectedRevision(of: version, noun: kind.rawValue)
+  }
+
+  func expectedRevision(of version: EntryVersion, noun: String) throws(Problem) -> Revision? {
     guard let condition = try header("if-match") else { return nil }
     let tags = EntityTags(condition)
     if tags.isAny { return nil }
     guard tags.matchesStrongly(EntityTags.tag(of: version)) else {
-      throw Problem(.revisionMismatch(version), of: kind)
+      throw Problem(.revisionMismatch(version), noun: noun, notFound: .notFound)
     }
     return version.revision
   }

@@ -104,7 +104,7 @@ struct ReadQuery {
     }
   }
 
-  private static func cursor(_ text: String, _ name: String) throws(Problem) -> Cursor {
+  static func cursor(_ text: String, _ name: String) throws(Problem) -> Cursor {
     do {
       return try Cursor(decoding: text)
     } catch {

@@ -15,6 +15,7 @@ struct RecordFilter {
 
   private enum Predicate {
     case key([UInt8])
+    case anyKey([[UInt8]])
   }
 
   /// A record must satisfy all of these.
@@ -38,6 +39,11 @@ struct RecordFilter {
     self.clock = clock
   }
 
+  init(anyKeyOf keys: [[UInt8]]) {
+    self.init(key: keys.count == 1 ? keys.first : nil)
+    if keys.count != 1 { predicates.append(.anyKey(keys)) }
+  }
+
   /// Decides about the next record. A record with another key is never reported as a failure.
   @inline(__always)
   func verdict(for record: RecordView, _ selection: inout SelectionCursor) -> Verdict {
@@ -48,6 +54,8 @@ struct RecordFilter {
     for predicate in predicates {
       switch predicate {
       case .key(let key): guard record.key?.elementsEqual(key) == true else { return false }
+      case .anyKey(let keys):
+        guard keys.contains(where: { record.key?.elementsEqual($0) == true }) else { return false }
       }
     }
     return true
@@ -84,6 +92,7 @@ struct RecordFilter {
     for predicate in predicates {
       switch predicate {
       case .key(let key): buffer.writeBytes(key)
+      case .anyKey: preconditionFailure("only live reads have several keys, and they have no ETag")
       }
     }
   }

@@ -8,12 +8,15 @@ import Wire
 final class StatementExecution {
   private static let progressInterval = Duration.milliseconds(250)
   /// A client that closes its side of the connection has almost always left. One that still reads gets this much time.
-  private static let halfCloseGrace = Duration.seconds(1)
+  static let halfCloseGrace = Duration.seconds(1)
+  static let halfClosed = Problem(
+    .sqlFailed, "The statement was cancelled, because the client closed its side of the connection.")
 
   private let request: Request
   private let parsed: StatementRequest
   private let source: StatementSource
   private let writer: ResultWriter
+  private let preview: QueryPreview.Results?
   /// Nil once the execution has ended.
   private var running: (any RunningStatement)?
   private var authorization: OpenResponse?
@@ -22,18 +25,25 @@ final class StatementExecution {
   private var progressTimer: ScheduledJob?
 
   static func run(_ request: Request) throws(Problem) {
-    let execution = StatementExecution(request, try StatementRequest(request))
-    execution.start(on: try request.statements())
+    let parsed = try StatementRequest(request)
+    switch (parsed.continuous, parsed.live) {
+    case (nil, _): StatementExecution(request, parsed).start(on: try request.statements())
+    case (let settings?, nil): try QueryPreview(request, parsed, settings).start()
+    case (let settings?, let format?):
+      try LiveStatement(request, settings, format, warnings: parsed.warnings).start()
+    }
   }
 
-  private init(_ request: Request, _ parsed: StatementRequest) {
+  /// - Parameter preview: The results that the statement selects, in place of streams.
+  init(_ request: Request, _ parsed: StatementRequest, preview: QueryPreview.Results? = nil) {
     self.request = request
     self.parsed = parsed
-    source = StatementSource(request)
+    source = StatementSource(request, fresh: parsed.fresh, preview: preview)
+    self.preview = preview
     writer = ResultWriter(request, parsed.format)
   }
 
-  private func start(on runner: any StatementRunner) {
+  func start(on runner: any StatementRunner) {
     let confined = Confined(self, to: request.executor)
     running = runner.run(parsed.statement, delegate: Relay(execution: confined))
     request.exchange.onClose = { [self] in end() }
@@ -83,7 +93,8 @@ final class StatementExecution {
       guard end() else { return }
       writer.finish(
         source.totals,
-        warnings: parsed.warnings + [source.trimWarning].compactMap { $0 } + fields.warnings,
+        warnings: parsed.warnings + [source.trimWarning].compactMap { $0 }
+          + (preview?.warnings ?? fields.warnings),
         elapsed: request.loop.gateway.clock.monotonic - request.arrivalTime)
     }
   }
@@ -113,11 +124,7 @@ final class StatementExecution {
   }
 
   private func failIfUnstarted() {
-    guard !writer.isStarted else { return }
-    fail(
-      Problem(
-        .sqlFailed,
-        "The statement was cancelled, because the client closed its side of the connection."))
+    if !writer.isStarted { fail(Self.halfClosed) }
   }
 
   private func fail(_ problem: Problem) {

@@ -1,4 +1,5 @@
 // Parses the body and the response format of `POST /v1/sql`.
+import IO
 import NIOCore
 import Wire
 
@@ -29,8 +30,8 @@ enum ResultFormat: String, CaseIterable {
   }
 
   /// Selects the format by the parameter `format`, or else by `Accept`.
-  fileprivate init(of request: Request) throws(Problem) {
-    if let name = try request.query(["format"])["format"] {
+  fileprivate init(of request: Request, _ query: Query) throws(Problem) {
+    if let name = query["format"] {
       guard let format = Self(rawValue: name) else {
         throw Query.invalid("format", "The value must be json, ndjson, csv or events.")
       }
@@ -57,12 +58,23 @@ struct StatementRequest {
   static let documentBytesMax = 32 << 20
 
   let format: ResultFormat
-  let statement: SQLStatement
+  private(set) var statement: SQLStatement
+  /// Whether views first catch up with their inputs.
+  let fresh: Bool
+  let live: LiveFormat?
+  /// Set if the statement is live, or if the body has fields of a continuous query.
+  private(set) var continuous: QuerySettings?
   /// Warnings about the request itself.
   private(set) var warnings: [String] = []
 
   init(_ request: Request) throws(Problem) {
-    format = try ResultFormat(of: request)
+    let query = try request.query(["format", "live", "fresh"])
+    live = try LiveFormat(parameter: query["live"])
+    guard live == nil || query["format"] == nil else {
+      throw Query.invalid("format", "This parameter does not apply to a live statement.")
+    }
+    format = live == nil ? try ResultFormat(of: request, query) : .events
+    fresh = try query.flag("fresh") ?? false
     var body = try request.limits.inflated(
       request.exchange.body, encoding: try request.header("content-encoding"),
       bytesMax: min(Self.bodyBytesMax, request.limits.bodyBytesMax))
@@ -71,9 +83,10 @@ struct StatementRequest {
       throw Problem(.invalidSQL, "The statement is not valid UTF-8.")
     }
     var parameters: [UInt8]?
+    var options = JSONObject()
     let isForm = try request.header("content-type").map { MediaType($0).isURLEncodedForm } ?? false
     if text.utf8.first(where: { $0 > 0x20 }) == UInt8(ascii: "{") {
-      (text, parameters) = try Self.fields(of: body)
+      (text, parameters, options) = try Self.fields(of: body)
     } else if isForm, text.utf8.starts(with: "sql=".utf8) {
       text = try Self.formField(in: text)
     } else if isForm, !text.utf8.contains(0x0a), Self.hasLineComment(text) {
@@ -89,23 +102,38 @@ struct StatementRequest {
     statement = SQLStatement(
       text: text, parameters: parameters, format: format.rowFormat,
       rowsMax: format == .json ? Self.documentRowsMax : nil)
+    guard live != nil || !options.isEmpty else { return }
+    options["sql"] = .string(text)
+    continuous = try QuerySettings(parsing: .object(options), kind: nil).binding(parameters)
   }
 
-  /// Reads `{"sql":…,"params":…}`. The parameters stay JSON text, so that their numbers stay exact.
-  private static func fields(of body: ByteBuffer) throws(Problem) -> (String, [UInt8]?) {
+  /// Returns a request for the result of `text` in the same format.
+  func selecting(_ text: String) -> StatementRequest {
+    var other = self
+    other.statement.text = text
+    other.statement.parameters = nil
+    return other
+  }
+
+  private typealias Fields = (sql: String, parameters: [UInt8]?, options: JSONObject)
+  private static let optionNames = [
+    "join", "window", "time", "lateness", "idle", "key", "keep", "start", "into", "dead_letter",
+  ]
+
+  /// Reads `{"sql":…,"params":…,…}`. The parameters stay JSON text, so that their numbers stay exact.
+  private static func fields(of body: ByteBuffer) throws(Problem) -> Fields {
     try body.withUnsafeReadableBytes { bytes in
       Result { () throws(Problem) in try fields(in: bytes) }
     }.get()
   }
 
-  private static func fields(in bytes: UnsafeRawBufferPointer) throws(Problem) -> (String, [UInt8]?)
-  {
+  private static func fields(in bytes: UnsafeRawBufferPointer) throws(Problem) -> Fields {
     let object = try JSONBody(bytes).value
     var found: [String: UnsafeRawBufferPointer] = [:]
     try JSONScanner.forEachMember(in: object) { name, range throws(Problem) in
       let pointer = JSONFields.pointer("", name)
-      guard name == "sql" || name == "params" else {
-        throw JSONFields.unknown(pointer, known: ["sql", "params"])
+      guard name == "sql" || name == "params" || optionNames.contains(name) else {
+        throw JSONFields.unknown(pointer, known: ["sql", "params"] + optionNames)
       }
       guard found.updateValue(.init(rebasing: object[range]), forKey: name) == nil else {
         throw JSONFields.duplicate(pointer)
@@ -118,7 +146,16 @@ struct StatementRequest {
     guard found["params"].map({ "{[".utf8.contains($0[0]) }) ?? true else {
       throw JSONFields.wrongType("/params", "an object or an array")
     }
-    return (JSONScanner.text(of: text), found["params"].map(Array.init))
+    var options = JSONObject()
+    for name in optionNames {
+      guard let option = found[name] else { continue }
+      do throws(JSONFault) {
+        options[name] = try JSONValue.parse(option)
+      } catch {
+        throw JSONFields.badValue("/\(name)", "\(error.reason).")
+      }
+    }
+    return (JSONScanner.text(of: text), found["params"].map(Array.init), options)
   }
 
   /// Reads the form that `curl --data-urlencode sql=…` sends.

@@ -18,10 +18,22 @@ final class StatementSource {
   private let request: Request
   private var snapshots: [String: StreamSnapshot] = [:]
   private var scans: [Int: StreamScan] = [:]
+  private var rowTables: [String: any RowTable] = [:]
+  private let fresh: Bool
+  private let preview: QueryPreview.Results?
   private var scanned = ScanTotals()
   private var trimmedCount = 0
 
-  init(_ request: Request) { self.request = request }
+  /// - Parameter fresh: Whether views first catch up with their inputs.
+  init(_ request: Request, fresh: Bool = false, preview: QueryPreview.Results? = nil) {
+    self.request = request
+    self.fresh = fresh
+    self.preview = preview
+    if let preview {
+      rowTables[QueryPreview.Results.tableName] = preview.table
+      scanned = preview.scanned
+    }
+  }
 
   var totals: ScanTotals {
     var totals = scanned
@@ -45,7 +57,7 @@ final class StatementSource {
 
   /// Authorizes `name` and fixes the stream's tails. Calls `reply` with nil on success.
   func open(_ name: String, reply: @escaping (OpenFailure?) -> Void) {
-    if snapshots[name] != nil { return reply(nil) }
+    if snapshots[name] != nil || rowTables[name] != nil { return reply(nil) }
     guard ResourceName.isStream(name) else { return reportMissing(name, reply) }
     do throws(Problem) {
       try request.require(.readStreams, on: name)
@@ -72,14 +84,8 @@ final class StatementSource {
   /// Calls `reply` with the scan's next batch, or with nil at its end.
   /// - Parameter scopes: The client's current scopes, which can be narrower than when the statement started.
   func next(_ scan: TableScan, scopes: Scopes, reply: @escaping StreamScan.Reply) {
-    // The worker is not trusted to scan only the streams that it has opened.
-    guard let snapshot = snapshots[scan.stream], scopes.allow(.readStreams, on: scan.stream) else {
-      let detail = "The token does not have the scope streams:read:\(scan.stream)."
-      return reply(.failure(Problem(.forbidden, detail)))
-    }
-    let pass = scans[scan.id] ?? StreamScan(scan, of: snapshot, on: request.loop.tails)
-    scans[scan.id] = pass
-    pass.next { [self] result in
+    if let preview { return preview.table.next(scan, reply: reply) }
+    let count: StreamScan.Reply = { [self] result in
       switch result {
       case .success(let batch?):
         let records = batch.range.upperBound.distance(from: batch.range.lowerBound)
@@ -91,18 +97,41 @@ final class StatementSource {
       }
       reply(result)
     }
+    let isAllowed = scopes.allow(.readStreams, on: scan.stream)
+    if isAllowed, let table = rowTables[scan.stream] { return table.next(scan, reply: count) }
+    // The worker is not trusted to scan only the streams that it has opened.
+    guard isAllowed, let snapshot = snapshots[scan.stream] else {
+      let detail = "The token does not have the scope streams:read:\(scan.stream)."
+      return reply(.failure(Problem(.forbidden, detail)))
+    }
+    let pass = scans[scan.id] ?? StreamScan(scan, of: snapshot, on: request.loop.tails)
+    scans[scan.id] = pass
+    pass.next(count)
   }
 
   func close(_ id: Int) {
+    for table in rowTables.values { table.close(scan: id) }
     guard let scan = scans.removeValue(forKey: id) else { return }
     trimmedCount += scan.trimmedCount
     scan.end()
   }
 
-  func closeAll() { scans.keys.forEach(close) }
+  func closeAll() {
+    scans.keys.forEach(close)
+    for table in rowTables.values { table.release() }
+    rowTables = [:]
+  }
 
   private func fixTails(of name: String, _ reply: @escaping (OpenFailure?) -> Void) {
     guard let stream = request.engine.stream(named: name) else { return reportMissing(name, reply) }
+    do throws(Problem) {
+      if let reader = try ViewReader(of: stream, request) {
+        rowTables[name] = ViewTable(reader, fresh: fresh, time: request.loop.gateway.clock.now)
+        return reply(nil)
+      }
+    } catch {
+      return reply(.request(error))
+    }
     let confined = Confined((self, reply), to: request.executor)
     request.loop.tails.source.refresh(stream.shards, on: request.executor) { error in
       let (source, reply) = confined.value

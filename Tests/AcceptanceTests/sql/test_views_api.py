@@ -39,8 +39,9 @@ def test_a_view_is_created_once_listed_and_deleted_with_its_stream(server, strea
     assert server.get(f"/v1/queries?prefix={view}").json["items"] == []
     assert server.get(f"/v1/queries/{view}").json["code"] == "query_not_found"
     assert server.request("DELETE", f"/v1/queries/{view}").status == 404
-    assert server.append(view, {"forged": True}).status in (403, 409)
+    assert server.append(view, {"forged": True}).status == 403
     assert server.request("DELETE", f"/v1/streams/{view}").status == 409
+    assert server.request("DELETE", f"/v1/streams/{stream}").json["queries"] == [view]
     assert server.request("DELETE", path, headers={"If-Match": '"0-0"'}).status == 412
     assert server.request("DELETE", path, headers={"If-Match": again.headers["etag"]}).status == 204
     assert server.get(f"{path}/rows").json["code"] == "view_not_found"
@@ -48,7 +49,7 @@ def test_a_view_is_created_once_listed_and_deleted_with_its_stream(server, strea
 
 
 @pytest.mark.parametrize("fields, code, words", [
-    ({"sql": None}, "wrong_type", "/sql"),
+    ({"sql": None}, "missing_field", "/sql"),
     ({"sql": "SELECT user, count(*) FROM {} GROUP BY user ORDER BY 2"}, "invalid_sql", "ORDER BY"),
     ({"sql": "SELECT user, count(*) FROM absent GROUP BY user"}, "sql_unknown_stream", "absent"),
     ({"kep": "1d"}, "unknown_field", "keep"),
@@ -74,7 +75,7 @@ def test_every_kind_of_group_has_a_key_that_finds_its_row(server, stream, name):
     assert len(found) == len(values) and list(found) == sorted(found, key=str.encode)
     for key, row in found.items():
         assert server.get(row_path(name, key)).json == row
-    for key, value in [("5", 5), ('"5"', "5"), ("7", "7"), ('"u1"', "u1"), ("null", None), ("a/b c:pause", values[1])]:
+    for key, value in [("5", 5), ('"5"', "5"), ("7", "7"), ('".."', ".."), ("null", None), ("a/b c:pause", values[1])]:
         assert server.get(row_path(name, key)).json == {"g": value, "n": 1}
     assert server.get(row_path(f"{name}.pairs", '["u1", 1]') + "?fresh=true").json == {"g": "u1", "h": 1, "n": 1}
     assert server.get(row_path(f"{name}.total", "[]") + "?fresh=true").json == {"n": len(values)}

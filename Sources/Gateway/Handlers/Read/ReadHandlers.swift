@@ -111,10 +111,14 @@ enum ReadHandlers {
     return shards.indices.first { range.start[$0] < shards[$0].earliest }
   }
 
-  /// Sends a retryable error as an event, because a browser's EventSource stops reconnecting after any status but 200.
   private static func fail(_ request: Request, _ query: ReadQuery, _ problem: Problem) {
-    guard query.format == .events, problem.retryable else { return request.fail(problem) }
-    request.start(200, query.format.liveHeaders)
+    fail(request, isEvents: query.format == .events, problem)
+  }
+
+  /// Sends a retryable error as an event, because a browser's EventSource stops reconnecting after any status but 200.
+  static func fail(_ request: Request, isEvents: Bool, _ problem: Problem) {
+    guard isEvents, problem.retryable else { return request.fail(problem) }
+    request.start(200, ReadFormat.events.liveHeaders)
     request.exchange.finish(problem, retry: request.loop.tails.settings.errorRetryDelay)
   }
 }

@@ -94,12 +94,7 @@ enum StreamHandlers {
       let request = confined.value
       switch $0 {
       case .success: request.respond(204, Headers(), nil)
-      case .failure(.inUse(var subscriptions, var connectors)):
-        subscriptions.names.removeAll { !request.may(.anyOfSubscriptions, $0) }
-        connectors.names.removeAll { !request.may(.connectors, $0) }
-        request.fail(
-          Problem(.inUse(subscriptions: subscriptions, connectors: connectors), of: .stream))
-      case .failure(let error): request.fail(Problem(error, of: .stream))
+      case .failure(let error): request.fail(Problem(error, deleting: stream, for: request))
       }
     }
   }

@@ -1,0 +1,59 @@
+// The error responses about continuous queries and views.
+import Engine
+import Wire
+
+extension ContinuousQuery.Kind {
+  fileprivate var notFound: ProblemCode { self == .view ? .viewNotFound : .queryNotFound }
+}
+
+extension Request {
+  /// Creates the 404 problem for a query or view that does not exist.
+  func missing(_ kind: ContinuousQuery.Kind, _ name: String) -> Problem {
+    let other: ContinuousQuery.Kind = kind == .view ? .query : .view
+    let advice =
+      may(.manageQueries, name) && engine.query(other, named: name) != nil
+      ? "the \(other.rawValue) with this name is at /v1/\(other.collection)/\(name)"
+      : "create it with PUT /v1/\(kind.collection)/\(name)"
+    return Problem(
+      kind.notFound, "The \(kind.rawValue) \"\(name)\" does not exist; \(advice).",
+      facts: [(kind.rawValue, .text(name))])
+  }
+}
+
+extension Problem {
+  init(_ error: CatalogError, of kind: ContinuousQuery.Kind) {
+    self.init(error, noun: kind.rawValue, notFound: kind.notFound)
+    if case .invalid(field: "sql", let reason) = error, error.unsupportedFeature == nil {
+      self.init(SQLError(.invalid, reason), text: nil)
+    }
+  }
+
+  init(appendingToView name: String) {
+    self.init(
+      .forbidden,
+      "The stream \"\(name)\" holds the changes of a view, and only the view appends to it. Append "
+        + "to the view's input instead.", facts: [("view", .text(name))])
+  }
+
+  /// Converts the error of deleting a stream or view, and names only those of its users that the client may see.
+  init(_ error: CatalogError, deleting stream: Stream, for request: Request) {
+    guard case .inUse(var subscriptions, var connectors) = error else {
+      self.init(error, of: .stream)
+      return
+    }
+    subscriptions.names.removeAll { !request.may(.anyOfSubscriptions, $0) }
+    connectors.names.removeAll { !request.may(.connectors, $0) }
+    self.init(.inUse(subscriptions: subscriptions, connectors: connectors), of: .stream)
+    let queries = request.engine.queries(using: stream)
+    guard !queries.isEmpty || subscriptions.count + connectors.count == 0 else { return }
+    let names = queries.map(\.name).filter { request.may(.manageQueries, $0) }.sorted().prefix(10)
+    let users =
+      (queries.count > 1 ? "\(queries.count) continuous queries or views" : "a continuous query or view")
+      + (names.isEmpty ? "" : " (\(names.joined(separator: ", ")))")
+    detail =
+      subscriptions.count + connectors.count == 0
+      ? "The stream is used by \(users). To delete the stream anyway, add ?force=true."
+      : "\(detail) It is also used by \(users)."
+    facts += [("queries", .list(Array(names))), ("query_count", .number(max(1, queries.count)))]
+  }
+}

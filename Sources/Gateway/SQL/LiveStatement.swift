@@ -1,0 +1,126 @@
+// Serves `POST /v1/sql?live=…`: sends the results of a temporary query until the client disconnects.
+import Engine
+import IO
+import NIOCore
+import Wire
+
+/// A slow client pauses the query, so nothing is buffered beyond one step's output. Must be used only on the request's
+/// event loop.
+final class LiveStatement: TemporaryQueryConsumer, LiveReader {
+  private static let chunkRowsMax = 1000
+
+  var listSlot = 0
+  private let request: Request
+  private let format: LiveFormat
+  private let query: TemporaryQuery
+  /// Warnings about the request itself.
+  private let requestWarnings: [String]
+  private var sentWarnings: Set<String> = []
+  /// The step that waits until the client has read the output.
+  private var blocked: (() -> Void)?
+  private var lastWriteTick = 0
+  private var isStarted = false
+  private var isReady = false
+
+  init(_ request: Request, _ settings: QuerySettings, _ format: LiveFormat, warnings: [String])
+    throws(Problem)
+  {
+    self.request = request
+    self.format = format
+    requestWarnings = warnings
+    query = try TemporaryQuery(request, settings, isPreview: false)
+  }
+
+  private var readers: LiveReaders<LiveStatement> { request.loop.liveStatements }
+
+  func start() throws(Problem) {
+    try request.countLive()
+    try query.start(self)
+  }
+
+  func opened(_ plan: ContinuousPlan) {
+    if readers.isDraining { return end() }
+    isStarted = true
+    readers.add(self)
+    request.exchange.onClose = { [self] in
+      query.stop()
+      close()
+    }
+    request.exchange.onDrain = { [self] in unblock() }
+    request.start(200, (format == .lines ? ReadFormat.lines : .events).liveHeaders)
+    guard format != .lines else { return }
+    send {
+      let data: JSONValue = [
+        "kind": plan.kind == .view ? "view" : "query",
+        "columns": .array(plan.columns.map(JSONValue.string)),
+        "heartbeat_ms": .integer(readers.settings.heartbeatInterval.milliseconds),
+      ]
+      RowEvents(format).write("open", data, into: &$0)
+    }
+  }
+
+  func stepped(_ result: StepResult, proceed: @escaping () -> Void) {
+    write(result.output[...], then: proceed)
+  }
+
+  func caughtUp() {
+    guard !isReady else { return }
+    isReady = true
+    warn()
+    send { RowEvents(format).write("ready", [:], into: &$0) }
+  }
+
+  func failed(_ problem: Problem) {
+    guard isStarted else { return request.fail(problem) }
+    close()
+    RowEvents(format).fail(request.exchange, problem, retry: readers.settings.errorRetryDelay)
+  }
+
+  func ticked() {
+    // `onDrain` fires only after the transport has buffered output, so also check on each tick.
+    guard blocked == nil else { return unblock() }
+    if isReady { warn() }
+    guard readers.heartbeat.isDue(since: lastWriteTick) else { return }
+    lastWriteTick = readers.heartbeat.tick
+    request.exchange.write(LiveEventEncoder.heartbeat(format))
+  }
+
+  func end() { query.fail(Problem.stopping) }
+
+  private func write(_ rows: ArraySlice<OutputRecord>, then proceed: @escaping () -> Void) {
+    var rows = rows
+    while request.exchange.unsentBytes <= readers.settings.unsentBytesMax {
+      let first = rows.prefix(Self.chunkRowsMax)
+      guard let chunk = RowEvents(format).chunk(of: first) else { return proceed() }
+      readers.metrics.countServed(records: first.count, bytes: chunk.bytes.readableBytes)
+      lastWriteTick = readers.heartbeat.tick
+      request.exchange.write(chunk)
+      rows = rows.dropFirst(first.count)
+    }
+    blocked = { [self, rows] in write(rows, then: proceed) }
+  }
+
+  private func unblock() {
+    let step = blocked
+    blocked = nil
+    step?()
+  }
+
+  /// Sends the warnings that are new or have a new count.
+  private func warn() {
+    let current = requestWarnings + query.warnings
+    let unsent = current.filter { !sentWarnings.contains($0) }
+    sentWarnings = Set(current)
+    if !unsent.isEmpty { send { FilterReport.write(warnings: unsent, format, into: &$0) } }
+  }
+
+  private func send(_ write: (inout ByteBuffer) -> Void) {
+    lastWriteTick = readers.heartbeat.tick
+    request.exchange.write(BodyChunk(write))
+  }
+
+  private func close() {
+    blocked = nil
+    readers.remove(self)
+  }
+}

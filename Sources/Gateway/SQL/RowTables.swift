@@ -1,0 +1,105 @@
+// The tables of an ad-hoc statement that consist of rows instead of stored records.
+import Engine
+import NIOCore
+import Wire
+
+/// Must be used only on the request's event loop.
+protocol RowTable: AnyObject {
+  /// Calls `reply` with the scan's next rows, or with nil at its end.
+  func next(_ scan: TableScan, reply: @escaping StreamScan.Reply)
+  func close(scan id: Int)
+  /// Called once, when the statement has ended.
+  func release()
+}
+
+/// The rows of a view. All scans of the statement see the same commit.
+final class ViewTable: RowTable {
+  private static let pageBytesMax = 256 << 10
+
+  private struct Position {
+    var lastKey: ByteBuffer?
+    var offset = Offset.zero
+    var hasMore = true
+  }
+
+  private let reader: ViewReader
+  private let fresh: Bool
+  private let time: Timestamp
+  private let snapshot = Int.random(in: 1..<(1 << 52))
+  /// The offset of the view's changes at the pinned commit. Nil until the first page has arrived.
+  private var pinnedAt: Offset?
+  private var positions: [Int: Position] = [:]
+  private var isReleased = false
+
+  /// - Parameter time: The value of `_time`.
+  init(_ reader: ViewReader, fresh: Bool, time: Timestamp) {
+    self.reader = reader
+    self.fresh = fresh
+    self.time = time
+  }
+
+  func next(_ scan: TableScan, reply: @escaping StreamScan.Reply) {
+    let position = positions[scan.id] ?? Position()
+    guard position.hasMore else { return reply(.success(nil)) }
+    let selection: RowsRequest.Selection =
+      scan.key.map { .key(ByteBuffer(bytes: $0)) }
+      ?? .page(after: position.lastKey, rowsMax: 10_000, bytesMax: Self.pageBytesMax)
+    reader.read(RowsRequest(selection, snapshot: snapshot), fresh: fresh && pinnedAt == nil) {
+      [self] result in
+      // A read that waited for the view pins its commit only now.
+      guard !isReleased else { return reader.release(snapshot: snapshot) }
+      reply(
+        result.flatMap { page in
+          guard page.changes == pinnedAt ?? page.changes else {
+            let detail = "The view \"\(scan.stream)\" restarted during the statement. Run it again."
+            return .failure(Problem(.sqlUnavailable, detail))
+          }
+          pinnedAt = page.changes
+          positions[scan.id] = Position(
+            lastKey: page.rows.last?.key, offset: position.offset + page.rows.count,
+            hasMore: page.hasMore)
+          return .success(ScanBatch(rows: page.rows, startingAt: position.offset, time: time))
+        })
+    }
+  }
+
+  func close(scan id: Int) { positions[id] = nil }
+
+  func release() {
+    isReleased = true
+    reader.release(snapshot: snapshot)
+  }
+}
+
+/// Rows that are held in memory.
+final class MemoryTable: RowTable {
+  private static let batchRowsMax = 1000
+
+  private var batches: [ScanBatch] = []
+  /// The index of each scan's next batch.
+  private var positions: [Int: Int] = [:]
+  private(set) var byteCount = 0
+
+  var isEmpty: Bool { batches.isEmpty }
+
+  func append(_ rows: some RandomAccessCollection<OutputRecord>, time: Timestamp) {
+    var remaining = rows[...]
+    while let batch = ScanBatch(
+      rows: Array(remaining.prefix(Self.batchRowsMax)),
+      startingAt: batches.last?.range.upperBound ?? .zero, time: time)
+    {
+      batches.append(batch)
+      byteCount += batch.chunk.byteCount
+      remaining = remaining.dropFirst(Self.batchRowsMax)
+    }
+  }
+
+  func next(_ scan: TableScan, reply: @escaping StreamScan.Reply) {
+    let index = positions[scan.id, default: 0]
+    positions[scan.id] = index + 1
+    reply(.success(index < batches.count ? batches[index] : nil))
+  }
+
+  func close(scan id: Int) { positions[id] = nil }
+  func release() { batches = [] }
+}
