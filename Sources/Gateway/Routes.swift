@@ -73,16 +73,20 @@ enum Routes {
       "GET", "/v1/queries/{query}", "getQuery", QueryHandlers(.query).get, .refreshesCatalog,
       on: .query, needs: .manageQueries),
     Route(
-      "DELETE", "/v1/queries/{query}", "deleteQuery", QueryHandlers(.query).delete, .refreshesCatalog,
+      "DELETE", "/v1/queries/{query}", "deleteQuery", QueryHandlers(.query).delete,
+      .refreshesCatalog,
       on: .query, needs: .manageQueries),
     Route(
-      "POST", "/v1/queries/{query}:pause", "pauseQuery", QueryHandlers(.query).pause, .refreshesCatalog,
+      "POST", "/v1/queries/{query}:pause", "pauseQuery", QueryHandlers(.query).pause,
+      .refreshesCatalog,
       on: .query, needs: .manageQueries),
     Route(
-      "POST", "/v1/queries/{query}:resume", "resumeQuery", QueryHandlers(.query).resume, .refreshesCatalog,
+      "POST", "/v1/queries/{query}:resume", "resumeQuery", QueryHandlers(.query).resume,
+      .refreshesCatalog,
       on: .query, needs: .manageQueries),
     Route(
-      "POST", "/v1/queries/{query}:reset", "resetQuery", QueryHandlers(.query).reset, .refreshesCatalog,
+      "POST", "/v1/queries/{query}:reset", "resetQuery", QueryHandlers(.query).reset,
+      .refreshesCatalog,
       on: .query, needs: .manageQueries),
   ]
 
@@ -103,7 +107,8 @@ enum Routes {
       "POST", "/v1/views/{view}:pause", "pauseView", QueryHandlers(.view).pause, .refreshesCatalog,
       on: .view, needs: .manageQueries),
     Route(
-      "POST", "/v1/views/{view}:resume", "resumeView", QueryHandlers(.view).resume, .refreshesCatalog,
+      "POST", "/v1/views/{view}:resume", "resumeView", QueryHandlers(.view).resume,
+      .refreshesCatalog,
       on: .view, needs: .manageQueries),
     Route(
       "POST", "/v1/views/{view}:reset", "resetView", QueryHandlers(.view).reset, .refreshesCatalog,

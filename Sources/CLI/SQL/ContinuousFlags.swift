@@ -33,7 +33,8 @@ struct EventTimeFlags: ParsableArguments {
         + "payments=0s,15m. Repeatable.", valueName: "TABLE=BEFORE,AFTER"))
   var within: [NameValue] = []
   @Option(
-    help: ArgumentHelp("Run the statement once for each window of this size.", valueName: "DURATION")
+    help: ArgumentHelp(
+      "Run the statement once for each window of this size.", valueName: "DURATION")
   )
   var window: String?
   @Option(

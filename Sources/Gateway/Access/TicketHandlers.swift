@@ -25,8 +25,9 @@ enum TicketHandlers {
       !path.contains(where: { $0 == "?" || $0 == "#" })
     else {
       throw JSONFields.badValue(
-        "/path", "the path must have the form /v1/streams/NAME/records, /v1/views/NAME/rows or "
-        + "/v1/views/NAME/rows/KEY, without a query string.")
+        "/path",
+        "the path must have the form /v1/streams/NAME/records, /v1/views/NAME/rows or "
+          + "/v1/views/NAME/rows/KEY, without a query string.")
     }
     try request.require(.readStreams, on: name)
     request.audited?.target = path

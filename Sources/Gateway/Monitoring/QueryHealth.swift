@@ -46,7 +46,9 @@ struct QueryHealth: Sendable {
         let run = Run(incarnation: query.incarnation, generation: query.spec.generation)
         guard let lag = status.lag, lag > 0 else { return nil }
         var pending = (earlier[run] ?? []).filter { $0.records > status.counts.recordsIn }
-        if pending.count < Self.marksMax, pending.last.map({ now - $0.at >= Self.markInterval }) ?? true {
+        if pending.count < Self.marksMax,
+          pending.last.map({ now - $0.at >= Self.markInterval }) ?? true
+        {
           pending.append((status.counts.recordsIn + lag, now))
         }
         marks[run] = pending
@@ -55,8 +57,10 @@ struct QueryHealth: Sendable {
           kind: .queryLagging, severity: .warning, resource: resource, since: wall,
           message: "The \(noun) is \(HealthProblem.count(lag, "record")) behind its input, and the "
             + "oldest has waited for at least \(HealthProblem.text(now - oldest.at)).",
-          nextStep: "Check with `\(command) show \(query.name)` whether the lag is falling. If it is "
-            + "not, simplify the statement or divide the input among several \(query.kind.collection).")
+          nextStep:
+            "Check with `\(command) show \(query.name)` whether the lag is falling. If it is "
+            + "not, simplify the statement or divide the input among several \(query.kind.collection)."
+        )
       }
     }
   }

@@ -10,7 +10,8 @@ final class StatementExecution {
   /// A client that closes its side of the connection has almost always left. One that still reads gets this much time.
   static let halfCloseGrace = Duration.seconds(1)
   static let halfClosed = Problem(
-    .sqlFailed, "The statement was cancelled, because the client closed its side of the connection.")
+    .sqlFailed, "The statement was cancelled, because the client closed its side of the connection."
+  )
 
   private let request: Request
   private let parsed: StatementRequest

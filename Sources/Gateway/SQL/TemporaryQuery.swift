@@ -81,7 +81,8 @@ final class TemporaryQuery {
         "This node is already running \(slots.countMax) "
           + (isPreview
             ? "previews. Retry shortly."
-            : "live statements. Close one, or create a view, which any number of clients can follow."))
+            : "live statements. Close one, or create a view, which any number of clients can follow.")
+      )
     }
     self.consumer = consumer
     request.exchange.onClose = { [self] in stop() }
@@ -119,7 +120,9 @@ final class TemporaryQuery {
   func relay<Value: Sendable>(_ body: @escaping (Value) -> Void) -> @Sendable (Value) -> Void {
     let confined = Confined((query: self, body: body), to: request.executor)
     return { value in
-      confined.executor.execute { if confined.value.query.consumer != nil { confined.value.body(value) } }
+      confined.executor.execute {
+        if confined.value.query.consumer != nil { confined.value.body(value) }
+      }
     }
   }
 
@@ -127,7 +130,8 @@ final class TemporaryQuery {
     guard consumer != nil else { return }
     self.plan = plan
     session = queries.runner.open(
-      settings.definition, state: .temporary, lost: relay { [self] (error: SQLError) in fail(error) },
+      settings.definition, state: .temporary,
+      lost: relay { [self] (error: SQLError) in fail(error) },
       reply: relay { [self] result in
         if case .failure(let error) = result { return fail(error) }
         queries.openSource(settings, plan, endsAtTails: isPreview, on: request.executor) {
@@ -156,7 +160,8 @@ final class TemporaryQuery {
         consumer?.caughtUp()
         if !isPreview { source?.wait { [self] in takeStep() } }
       case .failed(let failure):
-        let code: ProblemCode = if case .unavailable = failure { .ownerUnavailable } else { .sqlFailed }
+        let code: ProblemCode =
+          if case .unavailable = failure { .ownerUnavailable } else { .sqlFailed }
         fail(Problem(code, failure.message))
       }
     }
@@ -178,7 +183,8 @@ final class TemporaryQuery {
           source?.advance(result)
           stepCount += 1
           session?.commit(
-            StateVersion(step: stepCount), reply: relay { [self] in if let error = $0 { fail(error) } })
+            StateVersion(step: stepCount),
+            reply: relay { [self] in if let error = $0 { fail(error) } })
           consumer?.stepped(result) { [self] in takeStep() }
         }
       })

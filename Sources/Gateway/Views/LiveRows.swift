@@ -38,7 +38,9 @@ final class LiveRows {
     self.request = request
     self.reader = reader
     self.format = format
-    self.keys = keys?.sorted { $0.readableBytesView.lexicographicallyPrecedes($1.readableBytesView) }
+    self.keys = keys?.sorted {
+      $0.readableBytesView.lexicographicallyPrecedes($1.readableBytesView)
+    }
   }
 
   private var exchange: any Exchange { request.exchange }
@@ -56,7 +58,8 @@ final class LiveRows {
     listen()
     guard let cursor else { return readPage(fresh: fresh) }
     refresh { [self] in
-      guard let offset = reader.offset(of: cursor), (changes.earliest...changes.tail).contains(offset)
+      guard let offset = reader.offset(of: cursor),
+        (changes.earliest...changes.tail).contains(offset)
       else { return readPage(fresh: fresh) }
       open(id: self.cursor(at: offset).encoded())
       follow(from: offset)
@@ -95,10 +98,13 @@ final class LiveRows {
         if ranges.isEmpty { announceSnapshot() }
         write(page.rows)
         let hasMore = keys.map { ranges.count + 1 < $0.count } ?? page.hasMore
-        ranges.append(KeyRange(end: hasMore ? key ?? page.rows.last?.key : nil, offset: page.changes))
+        ranges.append(
+          KeyRange(end: hasMore ? key ?? page.rows.last?.key : nil, offset: page.changes))
         guard !hasMore else { return whenWritable { [self] in readPage() } }
         let offsets = ranges.map(\.offset)
-        refresh { [self] in correct(offsets.reduce(page.changes, min)..<offsets.reduce(page.changes, max)) }
+        refresh { [self] in
+          correct(offsets.reduce(page.changes, min)..<offsets.reduce(page.changes, max))
+        }
       }
     }
   }
@@ -119,8 +125,9 @@ final class LiveRows {
   private func correct(_ offsets: Range<Offset>) {
     guard !offsets.isEmpty else { return finishSnapshot(at: offsets.upperBound) }
     let confined = Confined(self, to: hub.executor)
-    hub.source.read(changes, from: offsets.lowerBound, bytesMax: Self.pageBytesMax, on: hub.executor)
-    { outcome in
+    hub.source.read(
+      changes, from: offsets.lowerBound, bytesMax: Self.pageBytesMax, on: hub.executor
+    ) { outcome in
       // A read can reply at once, and a long run of such replies would overflow the stack.
       confined.executor.execute { confined.value.correct(offsets, with: outcome) }
     }

@@ -15,8 +15,10 @@ struct ViewReader {
   /// Creates a reader of the view that the request's path names.
   init(_ request: Request) throws(Problem) {
     let name = try request.name()
-    guard let reader = try request.engine.stream(named: name).flatMap({ stream throws(Problem) in
-      try ViewReader(of: stream, request) })
+    guard
+      let reader = try request.engine.stream(named: name).flatMap({ stream throws(Problem) in
+        try ViewReader(of: stream, request)
+      })
     else { throw request.missing(.view, name) }
     self = reader
   }
@@ -43,8 +45,10 @@ struct ViewReader {
   func release(snapshot: Int) { queries.release(snapshot: snapshot, of: view, on: executor) }
 
   func cursor(at offset: Offset, mark: String? = nil, isEnded: Bool = false) -> Cursor {
-    ReadScope(incarnation: stream.incarnation, shardIndex: nil, mark: mark, restores: stream.restores)
-      .cursor(at: [offset], isEnded: isEnded)
+    ReadScope(
+      incarnation: stream.incarnation, shardIndex: nil, mark: mark, restores: stream.restores
+    )
+    .cursor(at: [offset], isEnded: isEnded)
   }
 
   /// Returns nil if the cursor belongs to another stream, or to changes that were lost in a restore.

@@ -5,7 +5,9 @@ import Wire
 
 enum QueryDocument {
   /// - Parameter status: The result of `fields(of:node:)` on the node that runs the query.
-  static func value(_ query: ContinuousQuery, status: JSONObject, for request: Request) -> JSONObject {
+  static func value(_ query: ContinuousQuery, status: JSONObject, for request: Request)
+    -> JSONObject
+  {
     var document: JSONObject = [
       "name": .string(query.name), "incarnation": .string(String(query.incarnation)),
     ]

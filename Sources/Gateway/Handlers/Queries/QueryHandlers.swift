@@ -11,7 +11,9 @@ struct QueryHandlers {
 
   func ensure(_ request: Request) throws(Problem) {
     _ = try request.query([])
-    let (name, createOnly, queries) = (try request.name(), try request.createsOnly(), try request.queries())
+    let (name, createOnly, queries) = (
+      try request.name(), try request.createsOnly(), try request.queries()
+    )
     try request.withDocument(bytesMax: StatementRequest.bodyBytesMax) { body throws(Problem) in
       try QuerySettings(parsing: body ?? [:], kind: kind)
     } then: { request, settings throws(Problem) in
@@ -94,14 +96,16 @@ struct QueryHandlers {
   private func findToRun(_ request: Request) throws(Problem) -> ContinuousQuery {
     let query = try find(request)
     for input in query.spec.inputs { try request.require(.readStreams, on: input.stream.name) }
-    for output in [kind == .view ? query.name : query.spec.into?.name, query.spec.deadLetter?.name] {
+    for output in [kind == .view ? query.name : query.spec.into?.name, query.spec.deadLetter?.name]
+    {
       if let output { try request.require(.appendToStreams, on: output) }
     }
     try request.requireNoFields()
     return query
   }
 
-  private func revision(of query: ContinuousQuery, _ request: Request) throws(Problem) -> Revision? {
+  private func revision(of query: ContinuousQuery, _ request: Request) throws(Problem) -> Revision?
+  {
     try request.expectedRevision(of: query.version, noun: kind.rawValue)
   }
 
@@ -116,14 +120,17 @@ struct QueryHandlers {
   }
 
   private func respond(_ request: Request, _ query: ContinuousQuery, isNew: Bool = false) {
-    guard let queries = request.loop.gateway.attachedQueries else { return request.fail(.sqlDisabled) }
+    guard let queries = request.loop.gateway.attachedQueries else {
+      return request.fail(.sqlDisabled)
+    }
     let confined = request.confined
     queries.status(of: query, on: request.executor) { status in
       let request = confined.value
       var headers = [("etag", EntityTags.tag(of: query.version))] + Request.noStore
       if isNew { headers.append(("location", "/v1/\(kind.collection)/\(query.name)")) }
       // Without a status, the query is new and belongs to another node, or is moving.
-      let fields = QueryDocument.fields(of: status ?? QueryStatus(), node: request.ownerName(of: query))
+      let fields = QueryDocument.fields(
+        of: status ?? QueryStatus(), node: request.ownerName(of: query))
       request.respond(
         QueryDocument.value(query, status: fields, for: request), status: isNew ? 201 : 200,
         headers: headers)
@@ -146,7 +153,8 @@ struct QueryHandlers {
       answers, _ in
       let request = confined.value
       request.respond(page, listed, next: next) { query in
-        let status = answers.lazy.compactMap { $0.answer[String(query.incarnation)]?.asObject }.first
+        let status = answers.lazy.compactMap { $0.answer[String(query.incarnation)]?.asObject }
+          .first
         return QueryDocument.value(query, status: status ?? ["state": "unknown"], for: request)
       }
     }

@@ -48,7 +48,8 @@ extension Problem {
     guard !queries.isEmpty || subscriptions.count + connectors.count == 0 else { return }
     let names = queries.map(\.name).filter { request.may(.manageQueries, $0) }.sorted().prefix(10)
     let users =
-      (queries.count > 1 ? "\(queries.count) continuous queries or views" : "a continuous query or view")
+      (queries.count > 1
+        ? "\(queries.count) continuous queries or views" : "a continuous query or view")
       + (names.isEmpty ? "" : " (\(names.joined(separator: ", ")))")
     detail =
       subscriptions.count + connectors.count == 0

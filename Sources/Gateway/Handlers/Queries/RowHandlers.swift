@@ -74,7 +74,9 @@ enum RowHandlers {
     guard isJSON else { return [exact] }
     // JSON encoders differ in their spaces and escapes.
     let compact = (try? JSONValue.parse(text)).flatMap { $0.asArray == nil ? nil : $0.text() }
-    let others = [compact, JSONValue.string(text).text()].compactMap { $0.map(ByteBuffer.init(string:)) }
+    let others = [compact, JSONValue.string(text).text()].compactMap {
+      $0.map(ByteBuffer.init(string:))
+    }
     return [exact] + others.filter { $0 != exact }
   }
 
@@ -129,9 +131,11 @@ enum RowHandlers {
     return true
   }
 
-  private static func liveFormat(_ request: Request, _ query: Query) throws(Problem) -> LiveFormat? {
+  private static func liveFormat(_ request: Request, _ query: Query) throws(Problem) -> LiveFormat?
+  {
     let offered = [ReadFormat.json, ReadFormat.eventStream]
-    let accepted = MediaRange.best(of: offered, type: { $0 }, for: request.head.headers.all("accept"))
+    let accepted = MediaRange.best(
+      of: offered, type: { $0 }, for: request.head.headers.all("accept"))
     let live = query["live"] ?? (accepted == ReadFormat.eventStream ? "sse" : nil)
     guard live != nil || accepted != nil else {
       throw Problem(
