@@ -24,18 +24,17 @@ package struct QuerySettings: Sendable, Equatable {
   private static let sharedFields = ["sql", "start", "join", "dead_letter"]
   private static let queryFields = ["into", "key", "window", "time", "lateness", "idle"]
 
-  /// - Parameter kind: Nil for a preview or live statement, which may have the fields of both kinds and `params`.
+  /// - Parameter kind: Nil for a preview or live statement, which may have the fields of both kinds.
   package init(_ body: JSONValue, kind: ContinuousQuery.Kind?) throws(Fault) {
     let own: [String] =
       switch kind {
       case .query: Self.queryFields
       case .view: ["keep"]
-      case nil: Self.queryFields + ["keep", "params"]
+      case nil: Self.queryFields + ["keep"]
       }
     let fields = try Fields(body, at: "", allowing: Self.sharedFields + own)
     guard let sql = try fields.text("sql") else { throw fields.missing("sql") }
     definition = ContinuousDefinition(kind: kind.map { $0 == .view ? .view : .query }, sql: sql)
-    definition.parameters = fields["params"].map { Array($0.text().utf8) }
     definition.joins = try Self.joins(in: fields)
     definition.window = try Self.window(in: fields)
     definition.time = try Self.time(in: fields)
@@ -59,6 +58,13 @@ package struct QuerySettings: Sendable, Equatable {
       deadLetter = try target.name("stream", isValid: ResourceName.isValid)
       if deadLetter == nil { throw target.missing("stream") }
     }
+  }
+
+  /// Returns these settings with the JSON text of the statement's parameters, which keeps their numbers exact.
+  package func binding(_ parameters: [UInt8]?) -> QuerySettings {
+    var settings = self
+    settings.definition.parameters = parameters
+    return settings
   }
 
   private static func joins(in fields: Fields) throws(Fault) -> [ContinuousDefinition.Join] {

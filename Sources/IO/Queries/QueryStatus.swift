@@ -29,6 +29,8 @@ package struct QueryStatus: Sendable {
   /// The plan's warnings, and the latest skip and rejection.
   var notes: [String] = []
 
+  package init() {}
+
   package var watermark: Timestamp? {
     position?.watermarkMilliseconds.map(Timestamp.init(milliseconds:))
   }
