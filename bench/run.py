@@ -3,7 +3,7 @@
 
     bench/run.sh append|http2|batch|latency|streams|fanout|idle|catchup|restart|all
     bench/run.sh pull|consume-sse|webhooks|subscriptions|inflight
-    bench/run.sh connectors|membership|sql
+    bench/run.sh connectors|membership|sql|nexmark|views
     bench/run.sh cluster|cluster-reads|cluster-faults|cluster-shards
     BEFORE=/old/millrace bench/run.sh change
 
@@ -17,13 +17,20 @@ Environment variables:
     SQL_PARTS      Parts of the sql benchmark to run (default: scan,latency,fanout,memory)
     SQL_RECORDS    Number of records that its scan and latency parts query (default: 2000000)
     SQL_READERS    Number of readers in its fanout part (default: 2000)
+    NEXMARK_EVENTS        Number of events (default: 300000)
+    NEXMARK_QUERIES       Queries to run, such as q1,q5 (default: all that are supported)
+    VIEW_PARTS            Parts of the views benchmark to run (default: latency,recovery,memory)
+    VIEW_APPENDS          Number of appends in its latency part (default: 2000)
+    VIEW_RECOVERY_GROUPS  Number of groups in its recovery part (default: 1000000)
+    VIEW_MEMORY_GROUPS    Number of groups in its memory part (default: 10000000)
 """
 import sys
 
 import membership
-from harness import changes, cluster, connectors, machine, outages, sql, workloads
+from harness import changes, cluster, connectors, machine, nexmark, outages, sql, views, workloads
 
 ALL = workloads.ALL | connectors.ALL | cluster.ALL | outages.ALL | sql.ALL | {"membership": membership.measure}
+ALL |= nexmark.ALL | views.ALL
 
 
 def main() -> int:

@@ -3,7 +3,8 @@
 
 It starts a server of its own, appends the index as NDJSON, follows the stream by server-sent events with curl while it
 is being written, reads it once more as a whole, and proves that what came back is what was sent: in order, by count and
-by SHA-256. Nothing but Python's standard library and curl. Ends with 0 if everything holds, with 1 if not.
+by SHA-256. Meanwhile a view feeds a live dashboard, which must end with the totals of the input.
+Nothing but Python's standard library and curl. Ends with 0 if everything holds, with 1 if not.
 """
 import argparse
 import hashlib
@@ -20,6 +21,7 @@ import threading
 import time
 
 from cluster import Place
+from demo_dashboard import SQL, VIEW, Dashboard
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 STREAM = "debian-packages"
@@ -188,9 +190,9 @@ class Tail(threading.Thread):
         self.digest.add(data[data.index(b'"value":') + 8:-1])
 
 
-def append_all(server, records, tail, sent, rate):
+def append_all(server, records, tail, dashboard, sent, rate):
     """Appends every record, batch by batch, and shows how far it is; gives the seconds that it took."""
-    started, progress = time.monotonic(), Progress(len(records))
+    started, progress = time.monotonic(), Progress(len(records), dashboard)
     for sequence, batch in enumerate(batches(records, rate // 4 if rate else BATCH_RECORDS)):
         append(server, sequence, batch)
         for record in batch:
@@ -229,8 +231,8 @@ class Fault(Exception):
 class Progress:
     """A bar that moves on a terminal; elsewhere a line each quarter."""
 
-    def __init__(self, total):
-        self.total, self.shown, self.quarters = total, 0.0, 0
+    def __init__(self, total, dashboard):
+        self.total, self.dashboard, self.shown, self.quarters = total, dashboard, 0.0, 0
 
     def show(self, durable, tailed, seconds):
         rate = durable / max(seconds, 1e-6)
@@ -240,8 +242,7 @@ class Progress:
             if seconds - self.shown > 0.1 or durable == self.total:
                 self.shown = seconds
                 bar = "█" * (24 * durable // self.total)
-                sys.stdout.write(f"\r  {bar:░<24} {text}" + ("\n" if durable == self.total else ""))
-                sys.stdout.flush()
+                self.dashboard.draw(f"  {bar:░<24} {text}")
         elif 4 * durable // self.total > self.quarters:
             self.quarters = 4 * durable // self.total
             say(f"  {text}")
@@ -273,9 +274,12 @@ def prove(server, records, rate):
     """Streams the records through the server; gives what does not hold."""
     tail = Tail(f"{server.url}/v1/streams/{STREAM}/records?from=earliest&until={len(records)}")
     tail.start()
+    dashboard = Dashboard(server.port)
+    dashboard.start()
     sent = Digest()
-    seconds = append_all(server, records, tail, sent, rate)
+    seconds = append_all(server, records, tail, dashboard, sent, rate)
     tail.join(60)
+    is_view_correct = dashboard.finish(records)
     say(f"  {sent.count / seconds:,.0f} records and {sent.bytes / seconds / 1e6:.1f} MB per second, "
         f"acknowledged only after being synced to disk\n")
     started = time.monotonic()
@@ -283,6 +287,8 @@ def prove(server, records, rate):
     seconds = time.monotonic() - started
 
     faults = [tail.fault] if tail.fault else []
+    if not is_view_correct:
+        faults.append("the view differs from the totals of the input")
     if not tail.ended:
         faults.append("the live read did not reach the end of the stream")
     say("Comparing the received records with the sent records")
@@ -310,11 +316,16 @@ def run(arguments):
     try:
         server.wait_until_ready()
         server.call("PUT", f"/v1/streams/{STREAM}", b"{}", {"Content-Type": "application/json"})
-        page = f"{server.url}/console/streams/{STREAM}"
+        status, body = server.call(
+            "PUT", f"/v1/views/{VIEW}", json.dumps({"sql": SQL}), {"Content-Type": "application/json"})
+        if status != 201:
+            raise Fault(f"creating the view failed with status {status}: {body.decode()}")
         say(f"Server   {server.url}, with data in a temporary directory")
+        say(f"View     {SQL}")
         if arguments.console:
-            say(f"Browser  {page}")
-            input("         Open this URL, and then press Enter to start. ")
+            say(f"Browser  {server.url}/console/views/{VIEW}?sort=packages (the live dashboard)")
+            say(f"         {server.url}/console/streams/{STREAM} (the records)")
+            input("         Open these URLs, and then press Enter to start. ")
         else:
             say("         (to watch in a browser at a slower rate, run: make demo DEMO=--console)")
         say("\nAppending over HTTP while curl follows the stream with server-sent events")
@@ -330,7 +341,8 @@ def run(arguments):
     if faults:
         say("FAILED: " + "; ".join(faults))
         return 1
-    say("PASSED: every record was read back once, in order and unchanged. The server stopped cleanly.")
+    say("PASSED: every record was read back once, in order and unchanged, and the view has the correct totals. "
+        "The server stopped cleanly.")
     return 0
 
 

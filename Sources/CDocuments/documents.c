@@ -109,6 +109,9 @@ static const millrace_console_file files[] = {
   {"pages/overview.js", (const unsigned char[]){
 #embed "../Console/pages/overview.js" suffix(,)
   0}},
+  {"pages/queries.js", (const unsigned char[]){
+#embed "../Console/pages/queries.js" suffix(,)
+  0}},
   {"pages/sql.js", (const unsigned char[]){
 #embed "../Console/pages/sql.js" suffix(,)
   0}},
@@ -120,6 +123,27 @@ static const millrace_console_file files[] = {
   0}},
   {"pages/tokens.js", (const unsigned char[]){
 #embed "../Console/pages/tokens.js" suffix(,)
+  0}},
+  {"pages/views.js", (const unsigned char[]){
+#embed "../Console/pages/views.js" suffix(,)
+  0}},
+  {"queries/actions.js", (const unsigned char[]){
+#embed "../Console/queries/actions.js" suffix(,)
+  0}},
+  {"queries/detail.js", (const unsigned char[]){
+#embed "../Console/queries/detail.js" suffix(,)
+  0}},
+  {"queries/form.js", (const unsigned char[]){
+#embed "../Console/queries/form.js" suffix(,)
+  0}},
+  {"queries/list.js", (const unsigned char[]){
+#embed "../Console/queries/list.js" suffix(,)
+  0}},
+  {"queries/model.js", (const unsigned char[]){
+#embed "../Console/queries/model.js" suffix(,)
+  0}},
+  {"queries/rows.js", (const unsigned char[]){
+#embed "../Console/queries/rows.js" suffix(,)
   0}},
   {"reference/description.js", (const unsigned char[]){
 #embed "../Console/reference/description.js" suffix(,)

@@ -16,6 +16,8 @@ export const PAGES = [
   { id: "overview", title: "Overview", needs: [] },
   { id: "streams", title: "Streams", needs: ["streams:read", "streams:append", "streams:manage"] },
   { id: "sql", title: "SQL", needs: ["sql:run"] },
+  { id: "queries", title: "Queries", needs: ["queries:manage"] },
+  { id: "views", title: "Views", needs: ["queries:manage", "streams:read"] },
   { id: "subscriptions", title: "Subscriptions", needs: ["subscriptions:consume", "subscriptions:manage"] },
   { id: "connectors", title: "Connectors", needs: ["connectors:admin"] },
   { id: "cluster", title: "Cluster", needs: ["cluster:admin"] },

@@ -29,6 +29,8 @@ const PROBLEMS_SHOWN_AT_FIRST = 8;
  */
 const RESOURCES = {
   subscription: ["Subscription", "subscriptions"],
+  query: ["Query", "queries"],
+  view: ["View", "views"],
   connector: ["Connector", "connectors"],
   node: ["Node", "cluster"],
   nats_server: ["NATS server", "cluster"],

@@ -37,7 +37,7 @@ function cellPreview(cell) {
 }
 
 /** @param {Statement} statement */
-function resultTable({ columns, rows }) {
+export function resultTable({ columns, rows }) {
   const node = h("div", { class: "stack sql-table" });
   const numeric = columns.map((_, index) => isNumeric(rows, index));
   const hasLongValues = rows.some(row => row.some(isLong));

@@ -67,10 +67,12 @@ export class Statement {
   failure = null;
   #characters = 0;
   #controller;
+  #request;
 
-  /** @param {string} sql @param {AbortSignal} signal */
-  constructor(sql, signal) {
+  /** @param {string} sql @param {AbortSignal} signal @param {import("../core/api.js").Request} [request] */
+  constructor(sql, signal, request = statementRequest(sql, "events")) {
     this.sql = sql;
+    this.#request = request;
     this.#controller = childController(signal);
   }
 
@@ -86,7 +88,7 @@ export class Statement {
   async run(onProgress) {
     const { signal } = this.#controller;
     try {
-      const { body } = await open(statementRequest(this.sql, "events"), signal);
+      const { body } = await open(this.#request, signal);
       for await (const { name, data } of body ? events(body) : []) {
         if (data) this.#handle(name, data);
         if (this.state !== "running") return;

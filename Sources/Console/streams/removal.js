@@ -113,7 +113,7 @@ function listed(names, total) {
 }
 
 /**
- * Asks a second time if subscriptions or connectors use the stream.
+ * Asks a second time if subscriptions, queries, views or connectors use the stream.
  * @param {string} name
  * @param {() => unknown} onDelete
  */
@@ -158,6 +158,9 @@ export async function deleteStream(name, onDelete) {
                   `${listed(users.subscriptions ?? [], users.subscription_count)}.`,
               users.subscription_count > 0 &&
                 "A subscription that reads this stream cannot be resumed, even if you create the stream again.",
+              users.query_count > 0 &&
+                `${plural(users.query_count, "query or view", "queries or views")} will fail: ` +
+                  `${listed(users.queries ?? [], users.query_count)}.`,
               users.connector_count > 0 &&
                 `${plural(users.connector_count, "connector")} will lose this stream: ` +
                   `${listed(users.connectors ?? [], users.connector_count)}.`,

@@ -13,6 +13,7 @@ const PERMISSIONS = [
   ["streams:manage:", "Manage streams"],
   ["subscriptions:consume:", "Consume from subscriptions"],
   ["subscriptions:manage:", "Manage subscriptions"],
+  ["queries:manage:", "Manage continuous queries and views"],
   ["sql:run", "Run SQL statements on readable streams"],
   ["connectors:admin", "Manage connectors"],
   ["cluster:admin", "Manage the cluster"],

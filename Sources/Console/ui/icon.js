@@ -5,6 +5,8 @@ const PATHS = {
   overview: "M1.5 8h3l2-5 3 10 2-5h3",
   streams: "M2 4h12M2 8h8M2 12h10",
   sql: "M2 3h12v10H2zm0 3.5h12M6.5 6.5V13",
+  queries: "M2 3h12L9.5 8.5V13l-3-1.5v-3z",
+  views: "M3 13.5V8m5 5.5v-11m5 11V6",
   subscriptions: "M2 8h4m0 0c3 0 2-4.5 5-4.5h3M6 8c3 0 2 4.5 5 4.5h3M6 8h8",
   connectors: "M6 2v3m4-3v3M4 5h8v3a4 4 0 0 1-8 0zm4 7v2.5",
   cluster: "M2.5 2.5h11v4.5h-11zm0 6.5h11v4.5h-11zM5 4.75h.01M5 11.25h.01",

@@ -18,7 +18,7 @@ all() ->
      a_rejected_record_fails_alone, appends_during_stop_are_stored_or_rejected, a_callback_can_append,
      bad_verdicts_do_not_stop_the_consumer, large_numbers_round_trip, a_linked_exit_fails_one_message,
      a_filtered_read_resumes_after_empty_pages, a_filter_is_never_ignored, statements_return_exact_rows,
-     a_streamed_result_is_complete_or_an_error].
+     a_streamed_result_is_complete_or_an_error, views_are_managed_read_and_followed].
 
 suite() -> [{timetrap, {seconds, 120}}].
 
@@ -83,6 +83,38 @@ problems_are_facts(_) ->
     ?assertEqual([], [Code || [Code] <- Known] -- [atom_to_binary(Code) || Code <- millrace_client:codes()]),
     ?assertMatch({error, {already_started, _}}, millrace:start_client(here, #{urls => ["http://localhost"]})),
     ?assertMatch({error, _}, millrace:start_client({any, "term"}, #{urls => ["localhost"]})).
+
+%%% Queries and views
+
+views_are_managed_read_and_followed(Config) ->
+    Stream = ?config(stream, Config),
+    Append = fun(Key, Value) -> {ok, _} = millrace:append(here, Stream, #{key => Key, value => Value}) end,
+    [Append(Key, #{n => 1}) || Key <- [<<"a/b">>, <<"c">>, <<"d">>]],
+    View = {view, <<"current">>},
+    {ok, _} = millrace_views:ensure(here, View, #{sql => <<"SELECT * FROM ", Stream/binary, " GROUP BY _key">>}),
+    ?assertEqual({ok, #{<<"n">> => 1}}, millrace_views:row(here, <<"current">>, <<"a/b">>, #{fresh => true})),
+    ?assertMatch({error, #{code := row_not_found}}, millrace_views:row(here, <<"current">>, 5)),
+    Keys = fun(Key, _, Before) -> {ok, Before ++ [Key]} end,
+    ?assertEqual(
+        {ok, [<<"a/b">>, <<"c">>, <<"d">>]}, millrace_views:fold_rows(here, <<"current">>, Keys, [], #{page => 2})),
+    Copy = fun
+        (snapshot, _) -> {ok, #{}};
+        (ready, Rows) -> Append(<<"c">>, null), {ok, Rows};
+        ({row, Key, null}, Rows) -> {stop, maps:remove(Key, Rows)};
+        ({row, Key, Value}, Rows) -> {ok, Rows#{Key => Value}}
+    end,
+    {ok, Copied, Cursor} = millrace_views:follow(here, <<"current">>, Copy, none, #{page => 2}),
+    ?assertEqual([<<"a/b">>, <<"d">>], lists:sort(maps:keys(Copied))),
+    Append(<<"e">>, #{n => 2}),
+    Next = fun(ready, Acc) -> {ok, Acc}; (Event, _) -> {stop, Event} end,
+    ?assertMatch(
+        {ok, {row, <<"e">>, _}, _}, millrace_views:follow(here, <<"current">>, Next, none, #{cursor => Cursor})),
+    ?assertMatch({ok, #{<<"desired_state">> := <<"paused">>}}, millrace_views:pause(here, View)),
+    ?assertMatch({ok, #{<<"desired_state">> := <<"running">>}}, millrace_views:resume(here, View)),
+    {ok, _} = millrace_views:reset(here, View),
+    ?assertMatch({ok, [#{<<"name">> := <<"current">>}]}, millrace_views:list(here, view)),
+    {ok, _} = millrace_views:delete(here, View),
+    ?assertMatch({error, #{code := view_not_found}}, millrace_views:status(here, View)).
 
 %%% Filters and SQL
 

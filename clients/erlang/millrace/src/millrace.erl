@@ -8,7 +8,8 @@
 %% '''
 %%
 %% For high throughput, use a producer ({@link millrace_producer}). To consume a subscription (consumer group), use a
-%% consumer ({@link millrace_consumer}). The name of a client, producer or consumer can be any term.
+%% consumer ({@link millrace_consumer}). For continuous queries and views, see {@link millrace_views}.
+%% The name of a client, producer or consumer can be any term.
 -module(millrace).
 
 -export([start_client/2, start_producer/2, start_consumer/2, stop/1, stop/2]).

@@ -9,7 +9,8 @@
 %% @doc Checks that the required options are present, and that every option is known and valid.
 %% The options of other kinds are ignored, because a program may pass one map to several functions. A filter is
 %% never ignored.
--spec check(client | producer | consumer | reader | append | sql, term()) -> ok | {error, millrace_client:failure()}.
+-spec check(client | producer | consumer | reader | append | sql | resume | row | rows | follow, term()) ->
+    ok | {error, millrace_client:failure()}.
 check(Kind, Options) when is_map(Options) ->
     {Required, Types} = schema(Kind),
     Known = maps:keys(Types) ++ [
@@ -66,6 +67,10 @@ schema(reader) ->
         values => {one_of, [terms, json]}, page => {integer, 1, 10000}, first => {integer, 1, 10000},
         where => text, select => text, on_skipped => function, on_warning => function}};
 schema(sql) -> {[], #{params => params, timeout => {ms, 1}}};
+schema(resume) -> {[], #{skip => {one_of, [true, false]}}};
+schema(row) -> {[], #{fresh => {one_of, [true, false]}}};
+schema(rows) -> {[], #{fresh => {one_of, [true, false]}, page => {integer, 1, 1000}}};
+schema(follow) -> {[], #{cursor => {either, name, {one_of, [none]}}, page => {integer, 1, 1000}}};
 schema(append) -> {[], #{idempotency_key => header}}.
 
 is_valid(any, _) -> true;

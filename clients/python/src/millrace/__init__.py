@@ -37,13 +37,14 @@ from .producer import Delivery, Producer
 from .reader import Reader, SkippedRecord
 from .records import Appended, New, Range, Record
 from .sql import SQLResult, SQLRows
+from .views import Row, ViewEvent
 from .webhooks import NotGenuine, Webhook, WebhookVerificationError, verify_webhook
 
 __version__ = "1.0.0"
 __all__ = [
     "Appended", "AsyncClient", "BadRequest", "Client", "Closed", "Conflict", "Consumer", "DecodeError", "Delivery",
     "FilterMismatch", "Forbidden", "IncompleteResult", "Message", "MillraceError", "New", "NotFound", "NotGenuine",
-    "Problem", "Producer", "Range", "RateLimited", "Reader", "Record", "SQLResult", "SQLRows", "ServerError",
-    "ServerTrouble", "Settling", "SkippedRecord", "StaleProducer", "StreamReplaced",
-    "TokenError", "Trimmed", "Unauthenticated", "Unreachable", "Webhook", "WebhookVerificationError", "verify_webhook",
+    "Problem", "Producer", "Range", "RateLimited", "Reader", "Record", "Row", "SQLResult", "SQLRows", "ServerError",
+    "ServerTrouble", "Settling", "SkippedRecord", "StaleProducer", "StreamReplaced", "TokenError", "Trimmed",
+    "Unauthenticated", "Unreachable", "ViewEvent", "Webhook", "WebhookVerificationError", "verify_webhook",
 ]

@@ -15,8 +15,8 @@ import uuid
 import weakref
 from typing import TYPE_CHECKING, Any, Callable
 
-from . import shutdown
-from .arguments import check_function, check_header_value, check_text
+from . import shutdown, views
+from .arguments import check_function, check_header_value, check_integer, check_text
 from .consumer import Consumer
 from .errors import Closed, MillraceError, NotFound
 from .producer import Delivery, Producer
@@ -301,6 +301,101 @@ class AsyncClient:
         """Moves the subscription's position to `earliest`, `tail`, `@TIME`, or a mapping from shard to offset."""
         place = to if isinstance(to, str) else {str(shard): str(offset) for shard, offset in to.items()}
         return await self.call("POST", f"/v1/subscriptions/{name(subscription)}:seek", {"to": place})
+
+    # Continuous queries
+
+    async def create_query(self, query: str, sql: str, *, into: str, **settings: Any) -> dict[str, Any]:
+        """Creates a continuous query that appends to the stream `into`. Also succeeds if the same query exists.
+
+        `settings` are the fields of the HTTP API, such as `window={"size": "1m"}` or `time="ts"`.
+        """
+        return await self._put("queries", query, {"sql": sql, "into": into, **settings})
+
+    async def get_query(self, query: str) -> dict[str, Any]:
+        """Returns the settings and the status, such as `state`, `lag` and `last_error`."""
+        return await self.call("GET", f"/v1/queries/{name(query)}")
+
+    def list_queries(self, prefix: str = "") -> AsyncIterator[dict[str, Any]]:
+        return self._list("queries", {"prefix": prefix} if prefix else {})
+
+    async def pause_query(self, query: str) -> dict[str, Any]:
+        return await self.call("POST", f"/v1/queries/{name(query)}:pause")
+
+    async def resume_query(self, query: str, *, skip: bool = False) -> dict[str, Any]:
+        """Continues a paused or failed query. `skip=True` drops the window, record or gap at which it failed."""
+        return await self.call("POST", f"/v1/queries/{name(query)}:resume{'?skip=true' if skip else ''}", once=skip)
+
+    async def reset_query(self, query: str) -> dict[str, Any]:
+        """Discards the state and starts again, so the output stream receives the results a second time."""
+        return await self.call("POST", f"/v1/queries/{name(query)}:reset", once=True)
+
+    async def delete_query(self, query: str) -> None:
+        """Deletes a query and its state, but not its output."""
+        await self._delete(f"/v1/queries/{name(query)}")
+
+    # Views
+
+    async def create_view(self, view: str, sql: str, **settings: Any) -> dict[str, Any]:
+        """Creates a materialized view, with `settings` such as `keep="30d"`. Also succeeds if the same view exists."""
+        return await self._put("views", view, {"sql": sql, **settings})
+
+    async def get_view(self, view: str) -> dict[str, Any]:
+        """Returns the settings and the status, such as `state`, `lag` and `last_error`."""
+        return await self.call("GET", f"/v1/views/{name(view)}")
+
+    def list_views(self, prefix: str = "") -> AsyncIterator[dict[str, Any]]:
+        return self._list("views", {"prefix": prefix} if prefix else {})
+
+    async def pause_view(self, view: str) -> dict[str, Any]:
+        return await self.call("POST", f"/v1/views/{name(view)}:pause")
+
+    async def resume_view(self, view: str, *, skip: bool = False) -> dict[str, Any]:
+        """Continues a paused or failed view. `skip=True` drops the record or gap at which it failed."""
+        return await self.call("POST", f"/v1/views/{name(view)}:resume{'?skip=true' if skip else ''}", once=skip)
+
+    async def reset_view(self, view: str) -> dict[str, Any]:
+        """Discards the rows, and computes them again from the records that the input still has."""
+        return await self.call("POST", f"/v1/views/{name(view)}:reset")
+
+    async def delete_view(self, view: str, *, force: bool = False) -> None:
+        """Deletes a view with its rows and changes. Pass `force=True` if its stream of changes is still in use."""
+        await self._delete(f"/v1/views/{name(view)}{'?force=true' if force else ''}")
+
+    async def get_row(self, view: str, key: Any, *, fresh: bool = False) -> dict[str, Any] | None:
+        """Returns one row of a view, or None if there is no such row.
+
+        Args:
+            key: The `key` of a row, its `GROUP BY` value, or a tuple of several. Without `GROUP BY`, pass `()`.
+            fresh: Whether to wait until the view includes all earlier appends.
+        """
+        if not (isinstance(key, str) and key):
+            key = json.dumps(key, ensure_ascii=False, separators=(",", ":"))
+        try:
+            return await self.call("GET", f"/v1/views/{name(view)}/rows/{name(key)}{'?fresh=true' if fresh else ''}")
+        except NotFound as problem:
+            if problem.code != "row_not_found":
+                raise
+            return None
+
+    async def rows(self, view: str, *, fresh: bool = False, page: int = 1000) -> AsyncIterator[views.Row]:
+        """Lists the rows in the order of their keys: `async for key, value in client.rows("spend")`.
+
+        Each `page` of rows shows the view at one moment. For all rows as of one moment, use `stream_sql`.
+        """
+        check_integer("page", page, 1, 1000)
+        async for document in views.pages(self._transport, f"/v1/views/{name(view)}", page=page, fresh=fresh):
+            for item in document["items"]:
+                yield views.Row(item["key"], item["value"])
+
+    def follow_view(self, view: str, *, cursor: str | None = None, page: int = 1000) -> AsyncIterator[views.ViewEvent]:
+        """Yields the current rows and then every change, with no gap. See `ViewEvent`.
+
+        With the `cursor` of an earlier event, it yields only the changes since then, or a new snapshot if they are no
+        longer stored. After `ready`, it keeps retrying while servers are unreachable.
+        """
+        check_text("cursor", cursor)
+        check_integer("page", page, 1, 1000)
+        return views.follow(self._transport, view, f"/v1/views/{name(view)}", cursor, page)
 
     # Streams
 

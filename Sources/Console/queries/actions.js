@@ -1,0 +1,74 @@
+// The buttons that pause, resume, reset and delete a query or view, with their confirmations.
+import { call } from "../core/api.js";
+import { href, navigate } from "../core/router.js";
+import { button, toast } from "../ui/basics.js";
+import { confirmDialog } from "../ui/dialog.js";
+import { VIEW, pathOf } from "./model.js";
+
+/**
+ * @param {import("./model.js").Kind} kind
+ * @param {import("./model.js").Query} query
+ * @param {string} etag
+ * @param {() => Promise<unknown>} refresh
+ */
+export function actions(kind, { name, state, desired_state: desired, into }, etag, refresh) {
+  /** @param {string} verb */
+  const post = verb => ({ method: "POST", path: pathOf(kind, name, `:${verb}`) });
+  const pause = () =>
+    confirmDialog({
+      title: `Pause the ${kind.noun}?`,
+      submitLabel: "Pause",
+      danger: false,
+      consequences: [
+        kind === VIEW ? "The rows stay readable, but stop changing." : `The stream ${into} receives no more results.`,
+        "Resume before the retention of the inputs deletes unprocessed records.",
+      ],
+      request: () => post("pause"),
+      done: refresh,
+    });
+  const skip = () =>
+    confirmDialog({
+      title: "Skip and resume?",
+      submitLabel: "Skip and resume",
+      consequences: ["The window, record or gap that caused the failure will be missing from the results."],
+      request: () => ({ ...post("resume"), query: { skip: true } }),
+      done: refresh,
+    });
+  const reset = () =>
+    confirmDialog({
+      title: `Reset the ${kind.noun}?`,
+      submitLabel: "Reset",
+      typeToConfirm: name,
+      consequences: [
+        "Its state is discarded, and it starts again with the records that its inputs still have.",
+        kind === VIEW
+          ? "Records that retention has deleted no longer count in the rows."
+          : `The stream ${into} receives those results a second time.`,
+      ],
+      request: () => post("reset"),
+      done: refresh,
+    });
+  const remove = () =>
+    confirmDialog({
+      title: `Delete the ${kind.noun}?`,
+      submitLabel: "Delete",
+      typeToConfirm: name,
+      consequences:
+        kind === VIEW
+          ? ["Its rows and its stream of changes are deleted permanently.", "Its inputs are not affected."]
+          : ["Its state and position are deleted permanently.", `The stream ${into} keeps its records.`],
+      request: () => ({ method: "DELETE", path: pathOf(kind, name), headers: { "If-Match": etag } }),
+      done() {
+        navigate(href(kind.page));
+        toast(`Deleted the ${kind.noun} ${name}.`);
+      },
+    });
+  return [
+    desired === "paused" || state === "failed"
+      ? button("Resume", () => call(post("resume")).then(refresh), { icon: "play", kind: "primary" })
+      : button("Pause", pause, { icon: "pause" }),
+    state === "failed" && button("Skip and resume", skip),
+    button("Reset", reset),
+    button("Delete", remove, { kind: "danger" }),
+  ];
+}

@@ -1,0 +1,115 @@
+// One query or view: its status, its definition, and the rows of a view.
+import { h } from "../core/dom.js";
+import { ago, bytes, count, fullTime } from "../core/format.js";
+import { stringify } from "../core/json.js";
+import { href } from "../core/router.js";
+import { can } from "../core/session.js";
+import { facts, notice, section, stats, withCode } from "../ui/basics.js";
+import { curlButton } from "../ui/copy.js";
+import { resourcePage, retained } from "../ui/resource.js";
+import { warningsNotice } from "../ui/sql.js";
+import { actions } from "./actions.js";
+import { VIEW, known, pathOf, stateBadge } from "./model.js";
+import { rowsPanel } from "./rows.js";
+
+/** @typedef {import("./model.js").Kind} Kind */
+/** @typedef {import("./model.js").Query} Query */
+
+const SETTINGS = {
+  window: "Window",
+  join: "Joins",
+  time: "Event time",
+  lateness: "Lateness",
+  idle: "Idle after",
+  key: "Output key",
+  keep: "Keep rows for",
+  start: "Start",
+};
+
+/** @param {string} name */
+const streamLink = name => (can("streams:read", name) ? h("a", { href: href("streams", name) }, name) : name);
+
+/** @param {Kind} kind @param {Query} query */
+function notices({ noun }, { state, last_error: error, warnings }) {
+  return [
+    error &&
+      (state === "failed" || state === "backoff") &&
+      notice(
+        state === "failed" ? "bad" : "warn",
+        state === "failed" ? `The ${noun} stopped ` : "The server is retrying after an error ",
+        ago(error.at),
+        ": ",
+        withCode(error.message),
+      ),
+    state === "paused" && notice("info", `The ${noun} is paused. Records wait in its inputs until you resume.`),
+    state === "unknown" && notice("warn", `The node that runs this ${noun} did not respond.`),
+    warningsNotice(warnings ?? []),
+  ];
+}
+
+/** @param {Kind} kind @param {Query} query */
+function headline(kind, query) {
+  return stats([
+    { label: "Lag", value: known(query.lag, count), detail: "unprocessed records" },
+    { label: "Processed", value: known(query.records_in, count), detail: "input records" },
+    { label: "Written", value: known(query.records_out, count), detail: kind === VIEW ? "changes" : "output records" },
+    {
+      label: "Rejected",
+      value: known(query.records_rejected, count),
+      detail: `${known(query.records_late, count)} late`,
+    },
+    {
+      label: kind === VIEW ? "Rows" : "Records held",
+      value: known(query.state_rows, count),
+      detail: `${known(query.state_bytes, bytes)} on disk`,
+    },
+  ]);
+}
+
+/** @param {Kind} kind @param {Query} query */
+function definition(kind, query) {
+  /** @type {[string, Node][]} */
+  const settings = Object.entries(SETTINGS)
+    .filter(([field]) => query[field])
+    .map(([field, title]) => [
+      title,
+      h("code", null, typeof query[field] === "string" ? query[field] : stringify(query[field])),
+    ]);
+  return section(
+    { title: "Definition" },
+    facts([
+      ["Statement", h("pre", null, query.sql)],
+      ["Inputs", query.inputs.map((name, index) => [index > 0 && ", ", streamLink(name)])],
+      kind === VIEW ? ["Changes", streamLink(query.name)] : ["Output", streamLink(query.into)],
+      ["Dead letters", query.dead_letter ? streamLink(query.dead_letter.stream) : "Counted, but not kept"],
+      ...settings,
+      query.watermark && ["Watermark", fullTime(query.watermark)],
+      query.node && ["Node", query.node],
+      ["Created", ago(query.created_at)],
+    ]),
+  );
+}
+
+/** @param {Kind} kind @param {import("../core/router.js").Route} route */
+export function detailPage(kind, route) {
+  const retain = retained(route.signal);
+  const request = { path: pathOf(kind, route.name) };
+  /** @type {() => Promise<unknown>} */
+  const refresh = () => page.refresh();
+  const page = resourcePage({
+    route,
+    parent: { title: kind.title, href: href(kind.page) },
+    request,
+    header: (/** @type {Query} */ query, etag) => ({
+      badges: stateBadge(query),
+      actions: [curlButton(request), can("queries:manage", query.name) && actions(kind, query, etag, refresh)],
+    }),
+    render: query => [
+      notices(kind, query),
+      headline(kind, query),
+      kind === VIEW && can("streams:read", query.name) && retain(signal => rowsPanel(query, signal)),
+      definition(kind, query),
+    ],
+  });
+  return page.nodes;
+}

@@ -1,0 +1,153 @@
+// The rows of a view: a live, sortable copy of a small view, or the pages of a large one.
+import { call } from "../core/api.js";
+import { childController } from "../core/connection.js";
+import { h, replace, update } from "../core/dom.js";
+import { count, plural } from "../core/format.js";
+import { RawJSON, parse, stringify } from "../core/json.js";
+import { follow } from "../core/live.js";
+import { rememberQuery } from "../core/router.js";
+import { badge, emptyState, section } from "../ui/basics.js";
+import { curlButton } from "../ui/copy.js";
+import { cut } from "../ui/json-view.js";
+import { pageRequest } from "../ui/resource.js";
+import { pager, table } from "../ui/table.js";
+import { errorState, loadingState, view } from "../ui/view.js";
+import { VIEW, pathOf } from "./model.js";
+
+/** @typedef {{key: string, cells: Map<string, unknown>}} Row */
+
+const LIVE_ROWS_MAX = 5000;
+const LIVE_CHARACTERS_MAX = 16_000_000;
+const ROWS_SHOWN = 50;
+const COLUMNS_SHOWN = 30;
+const CELL_LENGTH_MAX = 200;
+const REDRAW_MS = 200;
+
+/** @param {string} key @param {unknown} value @returns {Row} */
+function rowOf(key, value) {
+  const isObject = typeof value === "object" && !Array.isArray(value) && !(value instanceof RawJSON);
+  return { key, cells: new Map(isObject ? Object.entries(value ?? {}) : [["_value", value]]) };
+}
+
+/** @param {unknown} value */
+function cell(value) {
+  const text = typeof value === "string" ? value : value === undefined ? "" : stringify(value);
+  const shown = text.length > CELL_LENGTH_MAX ? `${cut(text, CELL_LENGTH_MAX)}…` : text;
+  return h("div", { class: value === null ? "muted" : "clipped", title: shown }, shown);
+}
+
+/** @param {unknown} value */
+const isNumber = value => typeof value === "number" || value instanceof RawJSON;
+
+/** Orders missing values before numbers, and numbers before everything else. @param {unknown} a @param {unknown} b */
+function compare(a, b) {
+  const [rankA, rankB] = [a, b].map(value => ((value ?? null) === null ? 0 : isNumber(value) ? 1 : 2));
+  if (rankA !== rankB) return rankA - rankB;
+  return rankA === 1 ? Number(a) - Number(b) : stringify(a).localeCompare(stringify(b));
+}
+
+/** @param {Row[]} rows @param {import("../ui/table.js").Sort} [sort] */
+function rowTable(rows, sort) {
+  if (rows.length === 0) return emptyState("No rows", "Rows appear here when records match the statement.");
+  const names = [...new Set(rows.flatMap(row => [...row.cells.keys()]))];
+  /** @type {import("../ui/table.js").Column<Row>[]} */
+  const columns = names.slice(0, COLUMNS_SHOWN).map(name => ({
+    title: name,
+    sort: name,
+    numeric: rows.some(row => isNumber(row.cells.get(name))),
+    cell: row => cell(row.cells.get(name)),
+  }));
+  return [
+    table({
+      label: "Rows",
+      columns: [{ title: "Key", cell: row => cell(row.key) }, ...columns],
+      rows,
+      key: row => row.key,
+      sort,
+    }),
+    names.length > COLUMNS_SHOWN && h("p", { class: "muted" }, `The first ${COLUMNS_SHOWN} of ${names.length} columns`),
+  ];
+}
+
+/** @param {string} path @param {AbortSignal} signal */
+function pagedRows(path, signal) {
+  return view({
+    signal,
+    load: attempt => call(pageRequest(path), attempt),
+    render: ({ items, next_page_token: next }) => [
+      rowTable(items.map((/** @type {any} */ { key, value }) => rowOf(key, value))),
+      pager(next, "This view is too large to follow live, so the page is refreshed every five seconds."),
+    ],
+  }).node;
+}
+
+/** @param {import("./model.js").Query} view @param {AbortSignal} signal */
+export function rowsPanel({ name, state_rows: size }, signal) {
+  const path = pathOf(VIEW, name, "/rows");
+  const request = { path, query: { live: "sse" } };
+  const status = h("span", { role: "status" });
+  const content = h("div", { class: "stack" }, loadingState());
+  const live = childController(signal);
+  const query = new URLSearchParams(location.search);
+  /** @type {Map<string, Row & {characters: number}>} */
+  const rows = new Map();
+  let [characters, isReady, timer] = [0, false, 0];
+  const sort = {
+    by: query.get("sort") ?? "",
+    descending: query.get("order") !== "ascending",
+    /** @param {string} by */
+    change(by) {
+      [sort.by, sort.descending] = [by, by !== sort.by || !sort.descending];
+      rememberQuery({ sort: by, order: sort.descending ? null : "ascending" });
+      draw();
+    },
+  };
+
+  function draw() {
+    timer = 0;
+    if (!isReady || live.signal.aborted) return;
+    const direction = sort.descending ? -1 : 1;
+    const sorted = [...rows.values()].sort(
+      (a, b) => direction * compare(a.cells.get(sort.by), b.cells.get(sort.by)) || (a.key < b.key ? -1 : 1),
+    );
+    const summary = rows.size > ROWS_SHOWN && `The first ${count(ROWS_SHOWN)} of ${plural(rows.size, "row")}`;
+    update(content, rowTable(sorted.slice(0, ROWS_SHOWN), sort), summary && h("p", { class: "muted" }, summary));
+  }
+
+  /** @param {import("../core/dom.js").Child} replacement */
+  function stop(replacement) {
+    live.abort();
+    rows.clear();
+    replace(status);
+    replace(content, replacement);
+  }
+
+  /** @param {string} event @param {any} data */
+  function onEvent(event, data) {
+    if (event === "end") return stop(emptyState("The view was deleted", "It has no rows any more."));
+    if (event === "ready") isReady = true;
+    if (event === "snapshot") {
+      rows.clear();
+      [characters, isReady] = [0, false];
+    }
+    if (event === "record") {
+      const text = stringify(data.value);
+      characters -= rows.get(data.key)?.characters ?? 0;
+      rows.delete(data.key);
+      if (text !== "null") {
+        rows.set(data.key, { ...rowOf(data.key, parse(text)), characters: text.length });
+        characters += text.length;
+      }
+      if (rows.size > LIVE_ROWS_MAX || characters > LIVE_CHARACTERS_MAX) return stop(pagedRows(path, signal));
+    }
+    timer ||= setTimeout(draw, event === "ready" ? 0 : REDRAW_MS);
+  }
+
+  if (Number(size) > LIVE_ROWS_MAX) stop(pagedRows(path, signal));
+  else
+    follow(request, live.signal, {
+      onEvent,
+      onState: state => replace(status, state === "live" ? badge("Live", "good") : badge("Reconnecting", "warn")),
+    }).catch(error => live.signal.aborted || stop(errorState(error)));
+  return section({ title: "Rows", actions: [status, curlButton(request)] }, content);
+}

@@ -1,0 +1,87 @@
+"""Continuous queries and views through the client, against a real server."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+from server import drawn_seed
+
+import millrace
+
+
+@pytest.fixture
+def client(url):
+    with millrace.Client(url) as client:
+        yield client
+
+
+def test_a_query_is_created_paused_resumed_reset_and_deleted(client, stream):
+    name = f"{stream}.double"
+    client.append(stream, {"n": 2})
+    client.create_query(name, f'SELECT n * 2 AS n FROM "{stream}"', into=name)
+    output = client.tail(name, from_="earliest")
+    assert next(output).value == {"n": 4}
+    assert client.pause_query(name)["desired_state"] == "paused"
+    assert client.resume_query(name)["desired_state"] == "running"
+    client.reset_query(name)
+    assert next(output).value == {"n": 4}
+    assert [query["name"] for query in client.list_queries(name)] == [name]
+    client.delete_query(name)
+    with pytest.raises(millrace.NotFound):
+        client.get_query(name)
+
+
+def test_rows_are_read_by_key_and_in_pages(client, stream):
+    name, keys = f"{stream}.counts", ["..", "a/b ?%+", "é", 5]
+    client.append_many(stream, [{"k": key} for key in keys])
+    client.create_view(name, f'SELECT k, count(*) AS n FROM "{stream}" GROUP BY k')
+    assert [client.get_row(name, key, fresh=True) for key in keys] == [{"k": key, "n": 1} for key in keys]
+    assert client.get_row(name, "absent") is None
+    assert [row.key for row in client.rows(name, page=3)] == sorted(map(str, keys))
+    client.create_view(f"{name}.pairs", f'SELECT count(*) AS n FROM "{stream}" GROUP BY k, 1 + 1')
+    assert client.get_row(f"{name}.pairs", ("é", 2), fresh=True) == {"n": 1}
+    client.delete_view(name)
+    with pytest.raises(millrace.NotFound):
+        client.get_row(name, "absent")
+
+
+def test_a_follower_equals_the_view_across_changes_resumption_and_trimming(client, stream):
+    chance, name = random.Random(drawn_seed()), f"{stream}.current"
+    client.create_view(name, f'SELECT * FROM "{stream}" GROUP BY _key')
+    model, copy = {}, {}
+
+    def change(count):
+        for _ in range(count):
+            key, value = f"k{chance.randrange(20)}", chance.choice([None, *[{"n": chance.random()}] * 3])
+            client.append(stream, value, key)
+            if value:
+                model[key] = value
+            else:
+                model.pop(key, None)
+        client.get_row(name, "k0", fresh=True)
+
+    def until_ready(events, changes=0):
+        kinds = []
+        for event in events:
+            event.apply(copy)
+            kinds.append(event.kind)
+            if event.kind == "ready":
+                assert copy == model
+                return kinds.count("snapshot"), event.cursor
+            if len(kinds) <= changes:
+                change(2)
+
+    change(30)
+    events = client.follow_view(name, page=3)
+    assert until_ready(events, changes=5)[0] == 1
+    change(5)
+    while copy != model:
+        next(events).apply(copy)
+    _, cursor = until_ready(client.follow_view(name))
+    change(10)
+    snapshots, cursor = until_ready(client.follow_view(name, cursor=cursor))
+    assert snapshots == 0
+    change(10)
+    client.call("POST", f"/v1/streams/{name}:trim", {"before": "tail"})
+    assert until_ready(client.follow_view(name, cursor=cursor))[0] == 1
