@@ -25,6 +25,7 @@ struct Settings {
   /// The streams that connectors use. It is empty in runs without connectors.
   var connectorStreams: [String] = []
   var connectorShards = 1
+  var hasQueries = false
   /// The bug to plant, if any.
   var bug: PlantedBug?
 
@@ -71,6 +72,15 @@ struct Settings {
   mutating func addConnectors(_ random: inout Random) {
     connectorStreams = (0...random.below(3)).map { "io\($0)" }
     connectorShards = 1 + random.below(2)
+    reduceClients()
+  }
+
+  mutating func addQueries() {
+    hasQueries = true
+    reduceClients()
+  }
+
+  private mutating func reduceClients() {
     appenders = 1
     followers = 1
     visitors = 1

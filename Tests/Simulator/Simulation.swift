@@ -9,6 +9,8 @@ public final class Simulation {
   public static let stepsInTests = 2_500
   /// Seeds that are a multiple of this number test connectors.
   private static let connectorsEvery: UInt64 = 4
+  /// Seeds that leave a remainder of 2 when divided by this number test continuous queries and views.
+  private static let queriesEvery: UInt64 = 8
 
   let world: World
   let settings: Settings
@@ -22,7 +24,7 @@ public final class Simulation {
 
   private let seed: UInt64
   private var random: Random
-  private let time: SimTime
+  let time: SimTime
   private let injector: FaultInjector
   private var machine: Machine
   private var clients: [Client] = []
@@ -72,7 +74,11 @@ public final class Simulation {
     world = World(seed: seed, trace: trace)
     var settings = Settings.draw(&random)
     settings.bug = bug
-    if seed % Self.connectorsEvery == 0 { settings.addConnectors(&random) }
+    if bug?.needsQueries ?? (seed % Self.queriesEvery == 2) {
+      settings.addQueries()
+    } else if seed % Self.connectorsEvery == 0 {
+      settings.addConnectors(&random)
+    }
     self.settings = settings
     injector = FaultInjector(seed: seed)
     time = SimTime(world)
@@ -112,6 +118,7 @@ public final class Simulation {
         SimSink("sink", self, seed: random.next(), streamNames: [first]),
       ]
     }
+    if settings.hasQueries { clients.append(QueryClient("queries", self, seed: random.next())) }
     makeSubscribers()
   }
 

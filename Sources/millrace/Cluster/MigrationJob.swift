@@ -48,7 +48,7 @@ struct MigrationJob {
     """
     \(directory): \(plan.records) records, \(ByteCount.readable(plan.bytes)) in \
     \(plan.shards.count) logs; streams: \(plan.streams), subscriptions: \(plan.subscriptions), \
-    connectors: \(plan.connectors)
+    connectors: \(plan.connectors)\(plan.queries > 0 ? ", queries and views: \(plan.queries)" : "")
 
     """
   }
@@ -108,7 +108,7 @@ struct MigrationJob {
     let mebibytes = (largest.bytes >> 20) + 2
     throw MigrationFailure(
       "\(misfits.count) batches exceed the maximum message size of the NATS servers, and cannot "
-        + "be split because they hold a larger record or a connector's unfinished commit:\n"
+        + "be split because they hold a larger record or a commit of a connector or query:\n"
         + misfits.prefix(10).map { "  \($0.words(plan.names))" }.joined(separator: "\n"),
       "Set max_payload: \(mebibytes)MB in the configuration of every NATS server.")
   }

@@ -16,7 +16,10 @@ enum InspectionJSON {
       "lanes": .array(inspection.lanes.map(lane)),
       "findings": .array(inspection.findings.map { finding($0, inspection.shardNames) }),
     ])
-    return document.text() + "\n"
+    guard !inspection.queries.isEmpty else { return document.text() + "\n" }
+    var members = document.asObject ?? JSONObject()
+    members["queries"] = .array(inspection.queries.map(query))
+    return JSONValue.object(members).text() + "\n"
   }
 
   static func text(_ verification: StoreVerification, of directory: String) -> String {
@@ -69,6 +72,14 @@ enum InspectionJSON {
       "name": .string(connector.name),
       "journal": shard(connector.journal, index: nil),
       "log": shard(connector.log, index: nil),
+    ])
+  }
+
+  private static func query(_ query: StoreInspection.Query) -> JSONValue {
+    .members([
+      "name": .string(query.name),
+      "kind": .string(query.kind.rawValue),
+      "journal": shard(query.journal, index: nil),
     ])
   }
 

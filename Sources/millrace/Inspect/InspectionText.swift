@@ -19,6 +19,7 @@ enum InspectionText {
     text += table.isEmpty ? "No streams.\n" : table.text
     if !inspection.subscriptions.isEmpty { text += "\n" + subscriptions(inspection).text }
     if !inspection.connectors.isEmpty { text += "\n" + connectors(inspection).text }
+    if !inspection.queries.isEmpty { text += "\n" + queries(inspection).text }
     if !inspection.features.isEmpty {
       text += "\nFeatures in use: \(inspection.features.joined(separator: ", ")). "
       text += "Versions without them cannot open this store.\n"
@@ -26,6 +27,7 @@ enum InspectionText {
     let all =
       inspection.streams.flatMap(\.shards) + inspection.subscriptions.map(\.journal)
       + inspection.connectors.flatMap { [$0.journal, $0.log] } + inspection.strays
+      + inspection.queries.map(\.journal)
     let bytes = all.reduce(0) { $0 + $1.bytes }
     let subscribed =
       inspection.subscriptions.isEmpty
@@ -137,6 +139,20 @@ enum InspectionText {
     return table
   }
 
+  /// Lists the journal of each continuous query and view.
+  private static func queries(_ inspection: StoreInspection) -> TextTable {
+    var table = TextTable(["QUERY OR VIEW", "KIND", "FROM", "TO", "SIZE", "SEGMENTS", "LAST"])
+    for query in inspection.queries {
+      let shard = query.journal
+      table.add([
+        query.name, query.kind.rawValue, "\(shard.earliest)", "\(shard.tail)",
+        ByteCount.readable(shard.bytes), "\(shard.segments)",
+        shard.lastTimestamp.map(RFC3339.text) ?? "",
+      ])
+    }
+    return table
+  }
+
   private static func findings(
     _ findings: [StoreFinding], _ names: [ShardID: ShardName]
   ) -> String {
@@ -175,7 +191,9 @@ extension RecordLoss {
       switch names[shard] {
       case .shard(let stream, let index): "\(stream), shard \(index) (id \(shard))"
       case .journal(let subscription): "the journal of subscription \(subscription) (id \(shard))"
-      case .checkpoints(let connector): "the checkpoints of connector \(connector) (id \(shard))"
+      case .checkpoints(let connector):
+        names[shard]?.query.map { "the journal of \($0.kind.rawValue) \($0.name) (id \(shard))" }
+          ?? "the checkpoints of connector \(connector) (id \(shard))"
       case .log(let connector): "the log of connector \(connector) (id \(shard))"
       case nil: nil
       }

@@ -10,13 +10,15 @@ public enum ClusterBug: String, CaseIterable, Codable, Sendable {
   case epochGivenTwice
   /// A subscription's snapshot marks one record too many as settled.
   case floorOneTooFar
+  /// A worker writes each step to the state file before the journal has it.
+  case stepCommittedEarly
 
   /// The part of the bug that sits between the store and the replicated logs.
   var inLogs: LogBug? {
     switch self {
     case .twoOwners: .noExpectation
     case .retryRenamed: .renamedRetries
-    case .epochGivenTwice, .floorOneTooFar: nil
+    case .epochGivenTwice, .floorOneTooFar, .stepCommittedEarly: nil
     }
   }
 
@@ -25,7 +27,7 @@ public enum ClusterBug: String, CaseIterable, Codable, Sendable {
     switch self {
     case .epochGivenTwice: .epochNotClaimed
     case .floorOneTooFar: .floorOneTooFar
-    case .twoOwners, .retryRenamed: nil
+    case .twoOwners, .retryRenamed, .stepCommittedEarly: nil
     }
   }
 }

@@ -26,6 +26,7 @@ struct ClusterSettings {
   var recordBytes: Int
   /// The maximum time between two injected faults, or nil for a run without faults.
   var faultInterval: Duration?
+  var hasQueries = false
   var bug: ClusterBug?
 
   static func draw(_ random: inout Random) -> ClusterSettings {

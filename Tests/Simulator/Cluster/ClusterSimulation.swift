@@ -32,6 +32,10 @@ public final class ClusterSimulation {
     var settings = ClusterSettings.draw(&random)
     settings.bug = bug
     if bug == .floorOneTooFar { settings.subscriptions = max(1, settings.subscriptions) }
+    if bug.map({ $0 == .stepCommittedEarly }) ?? (seed % 4 == 2) {
+      (settings.hasQueries, settings.appenders, settings.followers) = (true, 1, 1)
+      settings.subscriptions = 0
+    }
     cluster = SimCluster(world, settings, seed: random.next())
     faultInjector = ClusterFaultInjector(cluster, seed: random.next())
     model = Model(
@@ -169,6 +173,9 @@ public final class ClusterSimulation {
     for index in 0..<cluster.settings.followers {
       let shard = pickShard(&random)
       clients.append(ClusterFollower("f\(index)", self, seed: random.next(), shard))
+    }
+    if cluster.settings.hasQueries {
+      clients.append(ClusterQueryClient("queries", self, seed: random.next()))
     }
     guard !subscriptions.isEmpty else { return }
     for index in 0..<cluster.settings.consumers {

@@ -17,10 +17,16 @@ final class SimCluster {
   private let director: SimExecutor
   private var due: [() -> Void] = []
 
+  /// Nil in runs without continuous queries.
+  let queryWorkload: QueryWorkload?
+
   init(_ world: World, _ settings: ClusterSettings, seed: UInt64) {
     self.world = world
     self.settings = settings
     time = SimTime(world)
+    queryWorkload =
+      settings.hasQueries
+      ? QueryWorkload(world, seed: seed, commitsEarly: settings.bug == .stepCommittedEarly) : nil
     random = Random(seed: seed)
     network = SimNetwork(world, seed: random.next())
     witness = EpochChecker(world)

@@ -36,6 +36,7 @@ final class NodeProcess {
   /// The node's name and the number of this start.
   let name: String
   private(set) var started: Engine?
+  private(set) var queryHost: QueryHost?
   private(set) var startError: String?
   private(set) var isStopped = false
   /// Whether the process has released all shards that now belong to other nodes.
@@ -111,14 +112,18 @@ final class NodeProcess {
     configuration.balancing = cluster.settings.balancing
     let held = Held(cluster)
     configuration.moved = { [name] move in held.value.moved(move, seenBy: name) }
-    let process = Held(self)
+    let (process, machine) = (Held(self), node.name)
     Engine.open(
       try CatalogContents.load(meta), meta: meta, log: bug.map { BuggyLog(log, $0) } ?? log,
       time: cluster.time, lanes: lanes, settings: cluster.settings.engine, cluster: configuration,
       on: gateway
     ) { result in
       switch result {
-      case .success(let engine): process.value.started = engine
+      case .success(let engine):
+        process.value.started = engine
+        process.value.queryHost = held.value.queryWorkload.map {
+          QueryHost(engine, $0, machine: machine, time: held.value.time, on: process.value.gateway)
+        }
       case .failure(let error): process.value.startError = "\(error)"
       }
     }
@@ -158,6 +163,6 @@ final class NodeProcess {
     let victims = threads
     world.kill { thread in victims.contains { $0 === thread } }
     logs.close()
-    started = nil
+    (started, queryHost) = (nil, nil)
   }
 }

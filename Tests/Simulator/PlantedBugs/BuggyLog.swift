@@ -32,6 +32,10 @@ final class BuggyLog: LogStore {
         let last = recovery.stamps.lastIndex { BuggyConfirmations.areIn($0.extras) }
         if let last { recovery.stamps.remove(at: last) }
       }
+      if bug == .queryCopyForgotten {
+        let last = recovery.stamps.lastIndex { $0.extras.producer?.id.hasPrefix("_query.") == true }
+        if let last { recovery.stamps.remove(at: last) }
+      }
       for index in recovery.stamps.indices {
         let isDeadLetter =
           recovery.stamps[index].extras.producer?.id.hasPrefix("_subscription.") ?? false

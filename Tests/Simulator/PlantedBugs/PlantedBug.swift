@@ -65,6 +65,12 @@ public enum PlantedBug: String, CaseIterable, Codable, Sendable {
   case restoresNotStored
   /// Ack IDs depend only on the epoch, which a restored store repeats.
   case ackIDsReused
+  /// A shard forgets the last frame that a query appended, so recovery copies it again.
+  case queryCopyForgotten
+  /// A worker writes each step to the state file before the journal has it.
+  case stepCommittedEarly
+
+  var needsQueries: Bool { self == .queryCopyForgotten || self == .stepCommittedEarly }
 }
 
 /// A time source whose monotonic clock never advances.
