@@ -32,21 +32,19 @@ extension Catalog {
       || [.query, .view].contains { !ledger.claims(on: stream.name, $0).isEmpty }
   }
 
+  /// - Parameter spec: Nil if the caller found the name in use.
   func ensureQuery(
-    _ kind: ContinuousQuery.Kind, _ name: String, createOnly: Bool,
+    _ kind: ContinuousQuery.Kind, _ name: String, _ spec: QuerySpec?, createOnly: Bool,
     differences: @escaping @Sendable (ContinuousQuery) -> [String],
-    bind: @escaping @Sendable (_ reply: @escaping Reply<QuerySpec>) -> Void,
     on executor: any Executor, reply: @escaping Reply<Directory<ContinuousQuery>.Ensured>
   ) {
     let draftQuery: @Sendable (@escaping Reply<StoredQuery>) -> Void = { [self] reply in
-      bind { [self] bound in
-        proceed(with: bound, or: reply) { spec in
-          shardIDs.allocate(1, on: executor) { [time] taken in
-            reply(
-              taken.map { StoredQuery(name: name, spec: spec, createdAt: time.now, journal: $0[0]) }
-            )
-          }
-        }
+      guard let spec else {
+        return reply(.failure(.failed("the name was deleted concurrently", applied: .no)))
+      }
+      shardIDs.allocate(1, on: executor) { [time] taken in
+        reply(
+          taken.map { StoredQuery(name: name, spec: spec, createdAt: time.now, journal: $0[0]) })
       }
     }
     guard kind == .view else {
@@ -82,20 +80,15 @@ extension Catalog {
   /// Replaces the spec of this incarnation. Fails with `.notFound` if the name has been reused.
   func change(
     _ query: ContinuousQuery, ifRevision: Revision?, on executor: any Executor,
-    edit: @escaping @Sendable (QuerySpec, _ reply: @escaping Reply<QuerySpec>) -> Void,
+    edit: @escaping @Sendable (inout QuerySpec) -> Void,
     reply: @escaping Reply<ContinuousQuery>
   ) {
     let editQuery: @Sendable (ContinuousQuery?, @escaping Reply<StoredQuery>) -> Void = {
       now, reply in
       guard let now, now.incarnation == query.incarnation else { return reply(.failure(.notFound)) }
-      edit(now.spec) { edited in
-        reply(
-          edited.map { spec in
-            var document = now.document
-            document.spec = spec
-            return document
-          })
-      }
+      var document = now.document
+      edit(&document.spec)
+      reply(.success(document))
     }
     guard query.kind == .view else {
       return queries.change(

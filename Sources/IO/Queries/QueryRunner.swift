@@ -174,7 +174,8 @@ final class QueryRunner {
       }
     if let stop, run == nil, retryTimer == nil { return reads.failAll(.stopped(stop)) }
     guard let session = run?.readableSession, let position = run?.progress?.input else { return }
-    reads.serve(from: session, at: position, stoppedBecause: stop)
+    let isCurrent = run?.hasStepped == true || stop != nil
+    reads.serve(from: session, at: isCurrent ? position : nil, stoppedBecause: stop)
   }
 
   func release(snapshot: Int) { reads.release(snapshot: snapshot) }

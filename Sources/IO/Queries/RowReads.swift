@@ -63,15 +63,15 @@ final class RowReads {
     if timer == nil { expire() }
   }
 
-  /// Runs the reads whose tails `position` has reached.
+  /// Runs the reads whose tails `position` has reached. Without a position, only those without tails run.
   /// - Parameter stop: Set if the position will not advance, which fails the other reads.
   func serve(
-    from session: any ContinuousSession, at position: InputPosition, stoppedBecause stop: String?
+    from session: any ContinuousSession, at position: InputPosition?, stoppedBecause stop: String?
   ) {
     let all = waiting
     waiting = []
     for entry in all {
-      if position.lag(behind: entry.read.tails) == 0 {
+      if entry.read.tails.isEmpty || position?.lag(behind: entry.read.tails) == 0 {
         run(entry.read, in: session)
       } else if let stop {
         entry.read.reply(.failure(.stopped(stop)))

@@ -139,6 +139,7 @@ package final class StepSource {
     cancelWait()
     guard !isStopped else { return }
     let awake = executor.confine { [weak self] (_: Void) in self?.awake() }
+    if position.lag(behind: tails) > 0 { hasChanged = true }
     let delay = hasChanged ? nil : planner.delay(tails, now: now)
     waiter = (wake, delay.map { executor.schedule(after: $0) { awake(()) } })
     if hasChanged { executor.execute { awake(()) } }
