@@ -18,6 +18,7 @@ final class Server: Sendable {
   private let gateway: Gateway
   private let webhooks: Webhooks
   private let connectors: Connectors
+  private let queries: Queries
   private let sql: SQLPools
   private let http: HTTPServer
   private let store: OpenedStore
@@ -77,10 +78,16 @@ final class Server: Sendable {
     } else {
       try await Self.detectRestore(in: configuration.data, engine, store, on: lanes[0], logger)
     }
+    let queries = Queries(engine: engine, runner: sql.continuous, clock: clock) {
+      logger.warning("\($0)")
+    }
+    self.queries = queries
     let gateway = Gateway(
       engine: engine, configuration: configuration.gateway(sql), clock: clock, logger: logger,
       loopWatch: loopWatch,
-      otherMetrics: { [sql] in ProcessMetrics.samples + loopWatch.samples + sql.samples })
+      otherMetrics: { [sql] in
+        ProcessMetrics.samples + loopWatch.samples + sql.samples + queries.metrics
+      })
     self.gateway = gateway
     if let backups = store.backups { gateway.attach(backups) }
     signedTokens = try configuration.signedTokens(clock: clock, logger: logger)
@@ -91,6 +98,7 @@ final class Server: Sendable {
     gateway.attach(webhooks)
     connectors = try Self.makeConnectors(engine, configuration, clock: clock, logger: logger)
     gateway.attach(connectors)
+    gateway.attach(queries)
     cluster?.attach(to: gateway, engine)
     gateway.startMonitoring(on: lanes[0])
     let executors = Dictionary(
@@ -116,6 +124,7 @@ final class Server: Sendable {
     }
     webhooks.start(on: lanes[0])
     connectors.start()
+    queries.start()
     try await cluster?.join(engine, port: http.port, superseded: superseded)
   }
 
@@ -215,12 +224,14 @@ final class Server: Sendable {
     }
     await gateway.drain()
     async let atRest: Void = connectors.drain()
+    async let queriesStopped: Void = queries.drain()
     async let delivered: Void = webhooks.drain(
       within: min(configuration.stopTimeout, Self.deliveryTime), on: lanes[0])
     // Subtract the time that the handover took, because both share one deadline.
     await drain(within: max(.zero, end - SystemTime().monotonic))
     await delivered
     await atRest
+    await queriesStopped
     await withCheckedContinuation { continuation in
       engine.stop(on: lanes[0]) { continuation.resume() }
     }
@@ -314,6 +325,7 @@ extension Configuration {
     settings.catalogLimits.streamsMax = streamsMax
     settings.catalogLimits.shardsMax = shardsMax
     settings.catalogLimits.subscriptionsMax = subscriptionsMax
+    settings.catalogLimits.queriesPerNodeMax = sql.queriesMax
     settings.shardLimits.idempotencyKeysMax = idempotencyKeysMax
     settings.shardLimits.producersMax = producersMax
     return settings
