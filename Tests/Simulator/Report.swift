@@ -59,6 +59,8 @@ public struct Counts: Sendable, CustomStringConvertible {
   /// Connector runs that started, and records that were committed together with their state.
   public var runs = 0
   public var committed = 0
+  /// Input records of continuous queries whose results were checked.
+  public var queried = 0
   public var corruptOpened = 0
   public var corruptRejected = 0
   /// Cluster events: drains, pauses, partitions, lost responses, and notifications of shard moves.
@@ -84,6 +86,7 @@ public struct Counts: Sendable, CustomStringConvertible {
         + "\(seeks) seeks, \(replays) replays, \(statusChecks) status checks"
     }
     if runs > 0 { text += "; \(runs) runs of connectors, \(committed) records committed" }
+    if queried > 0 { text += "; \(queried) records through queries" }
     if corruptOpened + corruptRejected > 0 {
       text += "; corrupt stores: \(corruptOpened) opened, \(corruptRejected) rejected"
     }
@@ -103,7 +106,7 @@ public struct Counts: Sendable, CustomStringConvertible {
       \.subscriptions, \.delivered, \.redelivered, \.settled, \.stale, \.cancelled, \.returned,
       \.closed, \.attempts, \.deadLetters, \.seeks, \.replays, \.statusChecks, \.runs, \.committed,
       \.corruptOpened, \.corruptRejected, \.drains, \.pauses, \.cuts, \.responsesLost,
-      \.moves,
+      \.moves, \.queried,
     ] { sum[keyPath: part] += other[keyPath: part] }
   }
 }

@@ -122,15 +122,25 @@ final class Catalog: Sendable {
       contents.tokens, meta: meta, gate: features, isShared: index != nil,
       make: { Token($0, revision: $1, before: $2) },
       changed: { [tokenIndex] in tokenIndex.replace($0, with: $1) })
+    registerStoredEntries(in: index)
+    for query in allStoredQueries { registerQuery(nil, query) }
+  }
+
+  /// Unlike `allQueries`, this does not depend on the ledger.
+  private var allStoredQueries: [ContinuousQuery] {
+    queries.entries(prefix: "", after: nil, limit: .max)
+      + streams.entries(prefix: "", after: nil, limit: .max).compactMap(\.view)
+  }
+
+  /// Does for the entries that were loaded at startup what the directories' watchers do for later ones.
+  private func registerStoredEntries(in index: ShardIndex?) {
     for token in tokens.entries(prefix: "", after: nil, limit: .max) {
       tokenIndex.replace(nil, with: token)
     }
     for stream in streams.entries(prefix: "", after: nil, limit: .max) {
       ledger.replace(nil, with: stream)
       index?.replace(nil, with: stream.shards, of: stream.name)
-      if let view = stream.view { registerQuery(nil, view) }
     }
-    for query in queries.entries(prefix: "", after: nil, limit: .max) { registerQuery(nil, query) }
     for subscription in subscriptions.entries(prefix: "", after: nil, limit: .max) {
       ledger.replace(nil, with: subscription)
       index?.replace(nil, with: [subscription.journal], of: nil)

@@ -16,7 +16,7 @@ package struct RunCheckpoint: Equatable {
     var target: ShardID
     /// The producer sequence to use in the target shard, which deduplicates the copy.
     var sequence: UInt64
-    /// In a journal that holds state, the offset of the previous complete group or checkpoint. Recovery reads from there.
+    /// In a journal that holds state, the offset of the previous complete commit. Recovery reads from there.
     var previous: Offset? = nil
   }
   /// Describes a run that completed successfully.

@@ -104,7 +104,7 @@ package final class RunJournal {
     }
   }
 
-  /// Records that a group or checkpoint is complete, and trims the journal before its last frame, which has the position.
+  /// Records that a group or checkpoint is complete, and trims the journal before its last frame.
   func completed(_ offsets: Range<Offset>, lastFrameAt lastFrame: Offset) {
     if offsets.upperBound > latest?.upperBound ?? .zero { latest = offsets }
     obsoleteBefore = max(obsoleteBefore, lastFrame)

@@ -118,7 +118,8 @@ package final class Queries: Sendable {
     return .invalid(
       field: "sql",
       reason: "\"\(name)\" is a view, and its changes cannot feed a view, a window, an interval "
-        + "join or a join with itself. Read the view's own input, or join it with {\"latest\":true}."
+        + "join or a join with itself. Read the view's own input, or join it with "
+        + "{\"latest\":true}."
     )
   }
 

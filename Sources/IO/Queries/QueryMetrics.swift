@@ -36,7 +36,8 @@ enum QueryMetrics {
       counter(
         "records_in", "Input records that queries and views processed.", totals.records.recordsIn),
       counter(
-        "records_out", "Output records of queries and changes of views.", totals.records.recordsOut),
+        "records_out", "Output records of queries and changes of views.",
+        totals.records.recordsOut),
       counter("steps", "Steps that queries and views committed.", totals.steps),
       counter("retries", "Temporary errors after which a query or view restarted.", totals.retries),
       counter(

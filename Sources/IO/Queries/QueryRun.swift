@@ -1,8 +1,8 @@
 // One run of a query or view: recovers from the journal, and then evaluates and commits one step at a time.
 //
 // A step is evaluated in an open transaction of the state file. Its state changes, output and position are then written
-// to the journal as one group, the output is copied to its shards, and the file is committed last. The file is therefore
-// never ahead of the journal, and committed steps are never evaluated again.
+// to the journal as one group, the output is copied to its shards, and the file is committed last. The file is
+// therefore never ahead of the journal, and committed steps are never evaluated again.
 import Engine
 import NIOCore
 import Wire

@@ -2,8 +2,8 @@
 import Engine
 import Wire
 
-/// Confined to the journal's executor. A paused or failed query keeps a run that takes no steps, so that its position is
-/// known and a view's rows stay readable.
+/// Confined to the journal's executor. A paused or failed query keeps a run that takes no steps, so that its position
+/// is known and a view's rows stay readable.
 ///
 /// A failure is not stored. After a restart the query tries again, and fails again if the cause remains.
 final class QueryRunner {

@@ -26,6 +26,7 @@ final class QueryClient: Client {
     guard let host else { return }
     workload.isWindingDown = isWindingDown
     workload.act(on: host, executor)
+    model.counts.queried = workload.checkedRecords
     later(pause()) { self.act() }
   }
 }
@@ -39,6 +40,7 @@ final class ClusterQueryClient: ClusterClient {
       !process.isPaused, let host = process.queryHost
     else { return }
     workload.isWindingDown = isWindingDown
+    model.counts.queried = workload.checkedRecords
     let loop = process.pickLoop(&random)
     let job = Held { workload.act(on: host, loop) }
     loop.execute { job.value() }

@@ -1,6 +1,6 @@
 // Appends numbers, pauses, resets and reads queries, and checks that each number has its effect exactly once.
 //
-// The same workload runs on a single server and on a cluster. A request can be lost with its process, so none is awaited.
+// The same workload runs on a single server and on a cluster, so any request can be lost with its process.
 import Engine
 import IO
 import NIOCore
@@ -44,11 +44,17 @@ final class QueryWorkload {
 
   func drawRandom() -> Random { Random(seed: random.next()) }
 
-  func files(of machine: String) -> SimStateFiles {
+  /// Returns the files that a starting process finds. A request may have been lost with the previous process.
+  func restart(_ machine: String) -> SimStateFiles {
+    requestedAt = nil
     let found = files[machine] ?? SimStateFiles()
+    found.restart(&random)
     files[machine] = found
     return found
   }
+
+  /// The number of input records whose results have been checked.
+  var checkedRecords: Int { inputs.count }
 
   private var expectedRows: [String: [Int]] {
     Dictionary(grouping: inputs, by: ModelStatement.group).mapValues {
@@ -155,7 +161,7 @@ final class QueryWorkload {
     } else if !isWindingDown, random.oneIn(15) {
       let query = queries[random.below(queries.count)]
       host.engine.setPaused(true, of: query, ifRevision: nil, on: executor, reply: finished())
-    } else if !isWindingDown, random.oneIn(25) {
+    } else if !isWindingDown, random.oneIn(40) {
       world.note("resets the view")
       host.queries.reset(queries[0], ifRevision: nil, on: executor, reply: finished())
     } else {
@@ -178,9 +184,22 @@ final class QueryWorkload {
         guard isFresh else { return }
         lastFreshRows = Self.rows(page)
         let count = Self.rows(page).values.reduce(0) { $0 + $1[0] }
+        checkBound(count, host.engine, executor)
         if count < least {
           world.violate("fresh rows include every append", "\(count) of \(least)")
         }
+      })
+  }
+
+  /// Checks that a view has not counted more records than its input has.
+  private func checkBound(_ count: Int, _ engine: Engine, _ executor: SimExecutor) {
+    guard let shards = engine.stream(named: ModelStatement.input)?.shards else { return }
+    engine.refresh(
+      shards, on: executor,
+      then: reply { [self] error in
+        let stored = shards.reduce(0) { $0 + $1.tail.distance(from: .zero) }
+        guard error == nil, count > stored else { return }
+        world.violate(Self.invariant, "the view has counted \(count) of \(stored) records")
       })
   }
 

@@ -28,8 +28,7 @@ final class QueryHost {
   ) {
     self.engine = engine
     var random = workload.drawRandom()
-    let files = workload.files(of: machine)
-    files.restart(&random)
+    let files = workload.restart(machine)
     var tuning = QueryTuning()
     tuning.stepBytes = 200 << random.below(5)
     tuning.journalBytesMin = 500 << random.below(5)
@@ -61,6 +60,15 @@ private final class WorkerState {
     self.workload = workload
     self.random = random
     self.executor = executor
+  }
+
+  /// Returns whether the session is closed, after possibly crashing its worker.
+  func crashes(_ session: SessionState) -> Bool {
+    if !session.isClosed, !workload.isWindingDown, random.oneIn(50) {
+      session.isClosed = true
+      if random.oneIn(3) { files.restart(&random) }
+    }
+    return session.isClosed
   }
 
   /// Runs `job` after all earlier ones.
@@ -144,11 +152,7 @@ private final class SimSession: ContinuousSession {
   ) {
     let (workers, session) = held.value
     workers.enqueue {
-      if !session.isClosed, !workers.workload.isWindingDown, workers.random.oneIn(40) {
-        session.isClosed = true
-        if workers.random.oneIn(3) { workers.files.restart(&workers.random) }
-      }
-      if session.isClosed { failed(Self.crash) } else { body(workers, session) }
+      if workers.crashes(session) { failed(Self.crash) } else { body(workers, session) }
     }
   }
 
@@ -162,6 +166,8 @@ private final class SimSession: ContinuousSession {
       let result = state.evaluate(session.statement, step, recordsMax: recordsMax)
       session.pending = state
       if workers.workload.commitsEarly { workers.files.commits[session.name] = [state] }
+      // The worker can also crash after the evaluation.
+      if workers.crashes(session) { return reply(.failure(Self.crash)) }
       reply(.success(result))
     }
   }

@@ -18,8 +18,8 @@ package enum InputFailure: Error, Equatable, Sendable {
     switch self {
     case .deleted(let stream): "The input stream \"\(stream)\" was deleted."
     case .trimmed(let stream, let shard, let lost):
-      "Records \(lost.lowerBound) to \(lost.upperBound.rawValue - 1) in shard \(shard) of the stream "
-        + "\"\(stream)\" were trimmed before they were read."
+      "Records \(lost.lowerBound) to \(lost.upperBound.rawValue - 1) in shard \(shard) of the "
+        + "stream \"\(stream)\" were trimmed before they were read."
     case .damaged(let reason), .unavailable(let reason): "An input cannot be read: \(reason)."
     }
   }

@@ -1,4 +1,4 @@
-// Tracks which part of a journal holds a query's state, and decides when to rewrite the state so that it can be trimmed.
+// Tracks which part of a journal holds a query's state, and decides when to rewrite the state for compaction.
 import NIOCore
 import Wire
 
