@@ -109,7 +109,8 @@ QUERIES = {
         settings=event_time(join={"bid": {"before": "0s", "after": f"{AUCTION_MS_MAX}ms"}})),
     # Flink merges sessions that touch, so its gap is a millisecond shorter.
     "q11": Query(
-        "user sessions", "SELECT bidder, count(*) AS n, min(ts) AS first_ts, max(ts) AS last_ts FROM bid GROUP BY bidder",
+        "user sessions",
+        "SELECT bidder, count(*) AS n, min(ts) AS first_ts, max(ts) AS last_ts FROM bid GROUP BY bidder",
         duckdb="""SELECT bidder, count(*), min(ts), max(ts) FROM (
                     SELECT *, count(*) FILTER (WHERE pause >= 10000) OVER (PARTITION BY bidder ORDER BY ts) AS number
                     FROM (SELECT bidder, ts, ts - lag(ts) OVER (PARTITION BY bidder ORDER BY ts) AS pause FROM bid))

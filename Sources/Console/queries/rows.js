@@ -39,7 +39,11 @@ function cell(value) {
 /** @param {unknown} value */
 const isNumber = value => typeof value === "number" || value instanceof RawJSON;
 
-/** Orders missing values before numbers, and numbers before everything else. @param {unknown} a @param {unknown} b */
+/**
+ * Orders missing values before numbers, and numbers before everything else.
+ * @param {unknown} a
+ * @param {unknown} b
+ */
 function compare(a, b) {
   const [rankA, rankB] = [a, b].map(value => ((value ?? null) === null ? 0 : isNumber(value) ? 1 : 2));
   if (rankA !== rankB) return rankA - rankB;
@@ -140,7 +144,7 @@ export function rowsPanel({ name, state_rows: size }, signal) {
       }
       if (rows.size > LIVE_ROWS_MAX || characters > LIVE_CHARACTERS_MAX) return stop(pagedRows(path, signal));
     }
-    timer ||= setTimeout(draw, event === "ready" ? 0 : REDRAW_MS);
+    if (!timer) timer = setTimeout(draw, event === "ready" ? 0 : REDRAW_MS);
   }
 
   if (Number(size) > LIVE_ROWS_MAX) stop(pagedRows(path, signal));

@@ -50,7 +50,7 @@ def test_sign_in_scopes_and_sign_out(console, fresh):
     console.sign_in(reader)
     expect(console.rows("Records")).to_contain_text(['{"n": 7}'])
     expect(page.get_by_role("navigation", name="Main").get_by_role("link")).to_have_text(
-        ["Overview", "Streams", "API reference"])
+        ["Overview", "Streams", "Views", "API reference"])
     expect(page.locator(".page-header button")).to_have_count(0)
     command = console.copied()
     assert "$MILLRACE_TOKEN" in command and reader not in command

@@ -71,6 +71,7 @@ def test_a_follower_equals_the_view_across_changes_resumption_and_trimming(clien
                 return kinds.count("snapshot"), event.cursor
             if len(kinds) <= changes:
                 change(2)
+        raise AssertionError("the events ended")
 
     change(30)
     events = client.follow_view(name, page=3)

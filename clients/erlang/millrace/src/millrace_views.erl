@@ -45,7 +45,8 @@ pause(Client, Resource) -> call(Client, post, Resource, <<":pause">>, none).
 -spec resume(term(), resource()) -> result().
 resume(Client, Resource) -> resume(Client, Resource, #{}).
 
-%% @doc Like {@link resume/2}. With `skip', it continues without the window, record or gap at which it failed.
+%% @doc Like {@link resume/2}. With `skip', it continues without the window, record or gap at which it failed. If the
+%% client has to repeat the request after a lost response, a second failure can be skipped too.
 -spec resume(term(), resource(), #{skip => boolean()}) -> result().
 resume(Client, Resource, Options) ->
     Suffix = [<<":resume">>, query(flag(skip, Options))],
