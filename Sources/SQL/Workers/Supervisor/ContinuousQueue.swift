@@ -78,6 +78,16 @@ final class ContinuousQueue: Sendable {
     }
   }
 
+  /// Whether the session's owner has closed it.
+  func hasClose(of session: Int) -> Bool {
+    state.withLock {
+      $0.jobs.contains { job in
+        guard case .call(let call) = job, case .close = call.call else { return false }
+        return call.session?.id == session
+      }
+    }
+  }
+
   /// Adds a job without running anything. Call `dispatch` afterwards.
   func add(_ job: ContinuousJob) { state.withLock { $0.jobs.append(job) } }
 

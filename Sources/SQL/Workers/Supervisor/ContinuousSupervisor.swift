@@ -9,6 +9,7 @@ import Wire
 /// caller learns of it. A session that is opened in response can therefore be placed on any worker.
 final class ContinuousSupervisor {
   /// A step that takes longer than this while other sessions wait is stopped, and its statement is isolated.
+  /// Such a step is also stopped if its session has been closed and no other would be lost.
   private static let slowStepTime = Duration.seconds(2)
   /// A worker that gets no CPU time for this long is suspended, or its disk does not respond.
   private static let stallTime = Duration.seconds(30)
@@ -149,11 +150,9 @@ final class ContinuousSupervisor {
       if cpuTime > used { (used, lastProgress) = (cpuTime, now) }
       if used > limit { throw Interruption(reason: .timeout) }
       if now - lastProgress > Self.stallTime { throw Interruption(reason: .stalled) }
-      if case .step = call, movesSlowStatements, used > Self.slowStepTime,
-        queue.hasCalls(except: id)
-      {
-        throw Interruption(reason: .moved)
-      }
+      guard case .step = call, used > Self.slowStepTime else { continue }
+      if sessions.count == 1, queue.hasClose(of: id) { throw Interruption(reason: .cancelled) }
+      if movesSlowStatements, queue.hasCalls(except: id) { throw Interruption(reason: .moved) }
     }
   }
 

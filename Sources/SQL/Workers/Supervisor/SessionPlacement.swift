@@ -53,7 +53,7 @@ struct SessionPlacement {
   /// Returns the worker whose thread removes the file.
   mutating func admitRemoval(of file: String) -> Int {
     isolatedUntil[file] = nil
-    return claim(file, in: .validation)
+    return claim(file, in: .regular)
   }
 
   /// Ends one session or removal.
