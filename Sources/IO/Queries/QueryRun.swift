@@ -1,8 +1,8 @@
 // One run of a query or view: recovers from the journal, and then evaluates and commits one step at a time.
 //
 // A step is evaluated in an open transaction of the state file. Its state changes, output and position are then written
-// to the journal as one group, the output is copied to its shards, and the file is committed last. The file is therefore
-// never ahead of the journal, and committed steps are never evaluated again.
+// to the journal as one group, the output is copied to its shards, and the file is committed last. The file is
+// therefore never ahead of the journal, and committed steps are never evaluated again.
 import Engine
 import NIOCore
 import Wire
@@ -42,6 +42,9 @@ final class QueryRun {
   private(set) var progress: QueryProgress?
   private(set) var plan: ContinuousPlan?
   private(set) var size = StateSize()
+  /// Whether a step has been committed. Until then `size` can be that of an outdated file, and a view without GROUP BY
+  /// may lack its row.
+  private(set) var hasStepped = false
 
   private let query: ContinuousQuery
   private let settings: QuerySettings
@@ -308,8 +311,10 @@ final class QueryRun {
     phase = .evaluating
     var step = planned
     step.skipsFailedWindow = skip == .window
-    step.sweep = progress.state.sweepRequest(
-      stateBytes: size.bytes, lastStepBytes: lastStepBytes, services.tuning)
+    if hasStepped {
+      step.sweep = progress.state.sweepRequest(
+        stateBytes: size.bytes, lastStepBytes: lastStepBytes, services.tuning)
+    }
     // An otherwise idle query has no output that a larger part would delay.
     if step.batches.isEmpty { step.sweep?.bytesMax = services.tuning.stepBytes / 4 }
     loader?.session?.step(
@@ -353,8 +358,9 @@ final class QueryRun {
     if query.kind == .view { progress.changes += changes }
     let bytes = frames.frames.isEmpty ? 0 : frames.byteCount + Self.groupOverheadBytes
     let hasStatePart = frames.frames.first?.shard == query.journal.id
+    let isMarked = changesState || hasStatePart && before.state.stored != nil
     progress.state.record(
-      bytes: bytes, mark: hasStatePart ? StateMark(offset: end, epoch: journal.epoch) : nil,
+      bytes: bytes, mark: isMarked ? StateMark(offset: end, epoch: journal.epoch) : nil,
       sweep: result.sweep)
     lastStepBytes = max(0, bytes - (step.sweep?.bytesMax ?? 0))
     journal.retain(from: before.state.stored?.start ?? progress.state.stored?.start)
@@ -409,7 +415,7 @@ final class QueryRun {
     loader?.session?.commit(
       progress.version,
       reply: resume { run, error in if let error { run.fail(QueryFailure(error)) } })
-    (self.progress, size, phase) = (progress, result.size, .idle)
+    (self.progress, size, phase, hasStepped) = (progress, result.size, .idle, true)
     if !skips.isEmpty, skip != .gap { skip = nil }
     skips.forEach(skipped)
     stepped(result)

@@ -2,8 +2,8 @@
 import Engine
 import Wire
 
-/// Confined to the journal's executor. A paused or failed query keeps a run that takes no steps, so that its position is
-/// known and a view's rows stay readable.
+/// Confined to the journal's executor. A paused or failed query keeps a run that takes no steps, so that its position
+/// is known and a view's rows stay readable.
 ///
 /// A failure is not stored. After a restart the query tries again, and fails again if the cause remains.
 final class QueryRunner {
@@ -174,7 +174,8 @@ final class QueryRunner {
       }
     if let stop, run == nil, retryTimer == nil { return reads.failAll(.stopped(stop)) }
     guard let session = run?.readableSession, let position = run?.progress?.input else { return }
-    reads.serve(from: session, at: position, stoppedBecause: stop)
+    let isCurrent = run?.hasStepped == true || stop != nil
+    reads.serve(from: session, at: isCurrent ? position : nil, stoppedBecause: stop)
   }
 
   func release(snapshot: Int) { reads.release(snapshot: snapshot) }
