@@ -45,8 +45,8 @@ extension ContinuousStatement {
       throw SQLError(
         .invalid,
         "`time` lists \(name), which is not one of the tables that have an event time: "
-          + "\(timed.map(\.table).joined(separator: ", ")). Use the name that follows FROM or JOIN, "
-          + "not its alias.")
+          + "\(timed.map(\.table).joined(separator: ", ")). Use the name that follows FROM or "
+          + "JOIN, not its alias.")
     }
   }
 
@@ -56,14 +56,15 @@ extension ContinuousStatement {
     guard every <= size else {
       throw SQLError(
         .invalid,
-        "`window.every` is \(format(every)), which is longer than `window.size` (\(format(size))), so "
-          + "some records would be in no window. Swap them, or omit `every`.")
+        "`window.every` is \(format(every)), which is longer than `window.size` "
+          + "(\(format(size))), so some records would be in no window. Swap them, or omit "
+          + "`every`.")
     }
     guard size <= every * overlapMax else {
       throw SQLError(
         .invalid,
-        "Each record would be in \((size + every - 1) / every) windows. The limit is \(overlapMax). "
-          + "Raise `window.every` or lower `window.size`.")
+        "Each record would be in \((size + every - 1) / every) windows. The limit is "
+          + "\(overlapMax). Raise `window.every` or lower `window.size`.")
     }
   }
 

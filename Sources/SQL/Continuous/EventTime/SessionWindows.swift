@@ -14,7 +14,7 @@ final class SessionWindows: TimeGrouping {
   private let by: RecordExpression?
   private let tables: [TimedTable]
   private let state: StateFile
-  /// The times that were added since `flush`. A group is its key after the key's length, so none is a prefix of another.
+  /// The times that were added since `flush`. A group starts with its length, so none is a prefix of another.
   private var addedTimes: [[UInt8]: [Int64]] = [:]
   private var key = ByteBuffer()
   private var group = ByteBuffer()
