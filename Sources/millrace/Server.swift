@@ -101,31 +101,38 @@ final class Server: Sendable {
     gateway.attach(queries)
     cluster?.attach(to: gateway, engine)
     gateway.startMonitoring(on: lanes[0])
+    http = try await Self.listen(configuration, for: gateway, descriptors, on: group, lanes)
+    gateway.attach(http)
+    webhooks.start(on: lanes[0])
+    connectors.start()
+    queries.start()
+    try await cluster?.join(engine, port: http.port, superseded: superseded)
+  }
+
+  private static func listen(
+    _ configuration: Configuration, for gateway: Gateway, _ descriptors: DescriptorBudget,
+    on group: MultiThreadedEventLoopGroup, _ lanes: [EventLoopExecutor]
+  ) async throws(StartFailure) -> HTTPServer {
     let executors = Dictionary(
       uniqueKeysWithValues: lanes.map { (ObjectIdentifier($0.eventLoop), $0) })
     do {
-      var transport = configuration.transport(logger)
+      var transport = configuration.transport(gateway.logger)
       transport.limits.connectionsMax = descriptors.connections
       transport.limits.rejectedConnectionsMax = descriptors.rejectedConnections
       transport.admit = { gateway.admit($0, contentLength: $1, origin: $2) }
       transport.isBulk = { gateway.isBulk($0) }
       transport.takesOpenBody = { gateway.takesOpenBody($0) }
-      http = try await HTTPServer.start(transport, on: group) { loop in
+      return try await HTTPServer.start(transport, on: group) { loop in
         guard let executor = executors[ObjectIdentifier(loop)] else {
           preconditionFailure("a connection arrived on an unknown event loop")
         }
         return gateway.handler(on: loop, executor: executor)
       }
-      gateway.attach(http)
     } catch let error as TLSError {
       throw StartFailure(error)
     } catch {
       throw .listening(on: configuration.listen, error)
     }
-    webhooks.start(on: lanes[0])
-    connectors.start()
-    queries.start()
-    try await cluster?.join(engine, port: http.port, superseded: superseded)
   }
 
   private static func detectRestore(

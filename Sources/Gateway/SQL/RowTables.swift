@@ -25,7 +25,8 @@ final class ViewTable: RowTable {
   private let reader: ViewReader
   private let fresh: Bool
   private let time: Timestamp
-  private let snapshot = Int.random(in: 1..<(1 << 52))
+  /// A random number, so that statements on different nodes do not share a snapshot.
+  private let snapshot = SecretBytes.generate(count: 7).reduce(0) { $0 << 8 | Int($1) }
   /// The offset of the view's changes at the pinned commit. Nil until the first page has arrived.
   private var pinnedAt: Offset?
   private var positions: [Int: Position] = [:]

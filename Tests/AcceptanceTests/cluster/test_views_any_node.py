@@ -46,7 +46,8 @@ def test_views_and_queries_work_through_any_node(cluster):
     append(server, "s1", [{"user": "u1"}])
     lookup = "SELECT v.spent FROM s1 JOIN spend v ON v.user = s1.user"
     join = {"spend": {"latest": True}}
-    assert [server.request("POST", "/v1/sql", {"sql": lookup, "join": join}).json["rows"] for _ in nodes] == [[[31]]] * 3
+    preview = {"sql": lookup, "join": join}
+    assert [server.request("POST", "/v1/sql", preview).json["rows"] for _ in nodes] == [[[31]]] * 3
     for number in nodes:
         create(server, "queries", f"lookup{number}", lookup, join=join, into=f"out{number}")
         assert [record["value"] for record in wait_for_records(server, f"out{number}", 1)] == [{"spent": 31}]

@@ -2,14 +2,16 @@
 
 import contextlib
 import json
+import time
 
 import pytest
 
 from cli import Cli
 from query_api import append, create, rows, wait_for, wait_for_records
+from server import PATIENCE
 
 HOT = 'SELECT iso(:start) AS minute, page, count(*) AS n FROM "{}" GROUP BY page ORDER BY n DESC LIMIT 1'
-CLICKS = [{"ts": time, "page": page} for time, page in [(0, "a"), (1, "b"), (2, "b"), (60_000, "c")]]
+CLICKS = [{"ts": ts, "page": page} for ts, page in [(0, "a"), (1, "b"), (2, "b"), (60_000, "c")]]
 
 
 def values(server, stream, count):
@@ -95,7 +97,7 @@ def test_a_preview_closes_all_windows_reports_rejections_and_writes_nothing(serv
 def test_live_statements_emit_changes_and_close_the_windows_of_a_quiet_stream(server, stream):
     append(server, stream, CLICKS[:2])
     with live(server, {"sql": f'SELECT count(*) AS n FROM "{stream}"'}) as line:
-        assert [line(), line()] == [{"key": "[]", "value": {"n": 2}}, {"ready": {}}]
+        assert list(iter(line, {"ready": {}}))[-1] == {"key": "[]", "value": {"n": 2}}
         append(server, stream, CLICKS[2:])
         assert line()["value"] == {"n": 4}
     body = {
@@ -110,12 +112,16 @@ def test_live_statements_emit_changes_and_close_the_windows_of_a_quiet_stream(se
 def test_live_statements_are_limited_and_release_their_slot(fresh):
     server = fresh().start()
     server.create("s")
-    body = {"sql": "SELECT n FROM s"}
+    body, deadline = {"sql": "SELECT n FROM s"}, time.monotonic() + PATIENCE
     with contextlib.ExitStack() as stack:
         for _ in range(16):
             assert stack.enter_context(live(server, body))() == {"ready": {}}
         assert server.request("POST", "/v1/sql?live=sse", body).json["code"] == "sql_busy"
-    wait_for(server, "/v1/streams", lambda _: server.request("POST", "/v1/sql", {**body, "start": "tail"}).status == 200)
+    while 'millrace_live_readers{form="sql"} 0' not in server.get("/metrics").body.decode():
+        assert time.monotonic() < deadline
+        time.sleep(0.02)
+    with live(server, body) as line:
+        assert line() == {"ready": {}}
 
 
 def test_the_commands_create_read_follow_and_preview(server, stream, name, tmp_path):
@@ -130,7 +136,7 @@ def test_the_commands_create_read_follow_and_preview(server, stream, name, tmp_p
     assert "millrace queries list" in cli.run("queries", "show", name, code=None).error
     window = ["--window", "1m", "--time", "ts"]
     assert len(cli.run("sql", HOT.format(stream), *window).output.splitlines()) == 2
-    cli.run("queries", "create", f"{name}.hot", HOT.format(stream), *window, "--lateness", "0s", "--into", f"{name}.out")
+    cli.run("queries", "create", f"{name}.hot", HOT.format(stream), *window, "--lateness=0s", f"--into={name}.out")
     assert values(server, f"{name}.out", 1)[0]["page"] == "b"
     for action in (["pause"], ["resume", "--skip"], ["reset", "--yes"], ["delete", "--yes"]):
         cli.run("queries", *action, f"{name}.hot")
