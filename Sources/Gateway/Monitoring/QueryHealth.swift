@@ -59,7 +59,7 @@ struct QueryHealth: Sendable {
             + "oldest has waited for at least \(HealthProblem.text(now - oldest.at)).",
           nextStep:
             "Check with `\(command) show \(query.name)` whether the lag is falling. If it is "
-            + "not, simplify the statement or divide the input among several \(query.kind.collection)."
+            + "not, simplify the statement or split its input."
         )
       }
     }

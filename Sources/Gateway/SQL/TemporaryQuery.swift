@@ -68,7 +68,8 @@ final class TemporaryQuery {
     (plan?.warnings ?? []) + fields.warnings
       + RejectedRecord.Reason.allCases.compactMap { reason in
         rejections[reason].map {
-          "Rejected \(HealthProblem.count($0.count, "record")) (\(reason.name)). The first is \($0.first)"
+          "Rejected \(HealthProblem.count($0.count, "record")) (\(reason.name)). "
+            + "The first is \($0.first)"
         }
       }
   }
@@ -81,7 +82,7 @@ final class TemporaryQuery {
         "This node is already running \(slots.countMax) "
           + (isPreview
             ? "previews. Retry shortly."
-            : "live statements. Close one, or create a view, which any number of clients can follow.")
+            : "live statements. Close one, or create a view, which many clients can follow.")
       )
     }
     self.consumer = consumer
@@ -201,9 +202,10 @@ final class TemporaryQuery {
     }
     fields.merge(result.fields)
     for record in result.rejected {
+      let stream = plan?.inputs[record.input].stream ?? ""
       let first =
         rejections[record.reason]?.first
-        ?? "offset \(record.offset) of shard \(record.shard) of \(plan?.inputs[record.input].stream ?? ""): "
+        ?? "offset \(record.offset) of shard \(record.shard) of \(stream): "
         + HealthProblem.sentence(record.message)
       rejections[record.reason] = ((rejections[record.reason]?.count ?? 0) + 1, first)
     }

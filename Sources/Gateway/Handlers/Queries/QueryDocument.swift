@@ -80,7 +80,7 @@ extension QuerySettings {
     case (.unknown, "/into"), (.unknown, "/key"):
       "A view writes to its own stream. To write to another one, create a query under /v1/queries."
     case (.unknown, "/keep"), (.missing, "/into"):
-      "A query appends its results to a stream. To keep them as rows, create a view under /v1/views."
+      "A query appends its results to a stream. To keep rows, create a view under /v1/views."
     default: nil
     }
   }
