@@ -112,11 +112,12 @@ def test_live_statements_emit_changes_and_close_the_windows_of_a_quiet_stream(se
 def test_live_statements_are_limited_and_release_their_slot(fresh):
     server = fresh().start()
     server.create("s")
-    body, deadline = {"sql": "SELECT n FROM s"}, time.monotonic() + PATIENCE
+    body = {"sql": "SELECT n FROM s"}
     with contextlib.ExitStack() as stack:
         for _ in range(16):
             assert stack.enter_context(live(server, body))() == {"ready": {}}
         assert server.request("POST", "/v1/sql?live=sse", body).json["code"] == "sql_busy"
+    deadline = time.monotonic() + PATIENCE
     while 'millrace_live_readers{form="sql"} 0' not in server.get("/metrics").body.decode():
         assert time.monotonic() < deadline
         time.sleep(0.02)
