@@ -177,7 +177,10 @@ extension Random {
     for term in terms where oneIn(3) {
       results.append(element(of: ["(\(term)) = '1'", "(\(term)) * 2 + count(*)", "(\(term)) < 2"]))
     }
-    if terms.count == 2, oneIn(2) { results.append("(\(terms[0])) = (\(terms[1]))") }
+    // A comparison that converts a term to text would show whether a group has chosen 1 or 1.0.
+    if terms.count == 2, !terms.contains("coalesce(o.a, o.b)"), !terms.contains("o.a + o.b") {
+      results.append("(\(terms[0])) = (\(terms[1]))")
+    }
     results += (0...below(3)).map { "\(aggregate()) \(oneIn(2) ? "AS " : "")v\($0)" }
     var sql = "SELECT \(results.joined(separator: ", ")) FROM orders o"
     if hasJoin { sql += " \(element(of: ["", "LEFT"])) JOIN users u ON u._key = o._key" }

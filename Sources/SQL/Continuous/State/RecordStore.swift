@@ -4,7 +4,8 @@ import NIOCore
 import Wire
 
 /// The owner chooses each record's key, which determines the order of scans. The first scan that compares columns for
-/// equality creates an index on their hash. SQLite maintains the index from then on, also during a replay.
+/// equality creates an index on their hash, with a copy of each record so that a lookup searches one tree. SQLite
+/// maintains the index from then on, also during a replay.
 final class RecordStore: RecordSource {
   let acceptsConstraints = true
   let format: StoredRecord
@@ -96,7 +97,7 @@ final class RecordStore: RecordSource {
       let isOwn =
         "+k >= x'\(prefix.hexText)' AND +k < x'\(upperBound(nil).readableBytesView.hexText)'"
       try state.connection.execute(
-        "CREATE INDEX IF NOT EXISTS \(index) ON state(\(hash)) WHERE \(isOwn)")
+        "CREATE INDEX IF NOT EXISTS \(index) ON state(\(hash), k, v) WHERE \(isOwn)")
       sql =
         "SELECT k, v FROM state INDEXED BY \(index) "
         + "WHERE k >= ?1 AND k < ?2 AND \(hash) = ?3 AND \(isOwn) ORDER BY k"

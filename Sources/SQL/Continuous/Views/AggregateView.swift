@@ -73,6 +73,9 @@ final class AggregateView: ContinuousOperator {
 
   func run(_ step: ContinuousStep, output: StepOutput) throws(SQLError) {
     defer { discardGroups() }
+    let ranges = step.batches.filter { $0.input == 0 }.map(\.records.range)
+    let records = ranges.reduce(0) { $0 + $1.upperBound.distance(from: $1.lowerBound) }
+    groups.reserveCapacity(min(records, 1 << 14))
     let before = output.result
     let isDone = step.skipsFailedWindow ? false : try addUnchecked(step, output: output)
     if !isDone {
