@@ -82,7 +82,7 @@ private final class PlainTables {
     functionOwner = try SQLConnection(isDeterministic: true)
     database = try HelperDatabase(isInMemory: true, owner: functionOwner)
     try database.execute(
-      "CREATE TABLE orders(_key TEXT, n, a, b, x, y); CREATE TABLE users(_key TEXT UNIQUE, id, name)"
+      "CREATE TABLE orders(_key TEXT, n, a, b, x, y); CREATE TABLE users(_key TEXT, id, name)"
     )
     let handle = sqlite3_db_handle(try database.statement("SELECT 1"))
     // SQLite lacks first, last, min_by and max_by, so they are those of ad-hoc statements.
@@ -147,9 +147,9 @@ private final class PlainTables {
   private func insert(
     into table: String, key: String?, fields: [(String, String)], _ random: inout Random
   ) throws -> Sample {
-    let literals = fields.map { String($1.map { $0 == "\"" ? "'" : $0 }) }
+    let literals = [key.map { "'\($0)'" } ?? "NULL"] + fields.map { $1.replacing("\"", with: "'") }
     try database.execute(
-      "INSERT INTO \(table) VALUES (\(key.map { "'\($0)'" } ?? "NULL"), \(literals.joined(separator: ", ")))"
+      "INSERT INTO \(table) VALUES (\(literals.joined(separator: ", ")))"
     )
     let members = fields.filter { $1 != "null" || random.oneIn(2) }.map { "\"\($0)\":\($1)" }
     return Sample("{" + members.joined(separator: ",") + "}", key: key)

@@ -41,7 +41,8 @@ import Wire
   @Test func anEndlessRecordFailsTheStepUntilItIsSkipped() throws {
     let query = try ContinuousHarness(
       .query,
-      "SELECT (WITH RECURSIVE r(i) AS (SELECT 1 UNION ALL SELECT i FROM r) SELECT max(i) FROM r) FROM s"
+      "SELECT (WITH RECURSIVE r(i) AS (SELECT 1 UNION ALL SELECT i FROM r) "
+        + "SELECT max(i) FROM r) FROM s"
     )
     query.timeLimit = .milliseconds(20)
     #expect(throws: SQLError.self) { try query.send("{}") }

@@ -48,7 +48,7 @@ import Wire
     let view = try ContinuousHarness(
       .view,
       """
-      SELECT j.key AS k, count(DISTINCT _offset) AS n, sum(j.value) AS total, abs(min(j.value)) AS low
+      SELECT j.key AS k, count(DISTINCT _offset) AS n, sum(j.value) AS total, abs(min(j.value)) low
       FROM s, json_each(s.v) j WHERE abs(coalesce(s.w, 0)) >= 0 GROUP BY k
       """)
     let output = try view.send(

@@ -101,8 +101,8 @@ package final class ContinuousEngine {
       throw SQLError(
         .limitExceeded,
         "The state would grow to \(result.size.bytes) bytes. The limit is "
-          + "\(ByteCount.format(stateBytesMax)). Raise --query-state-bytes-max and resume, or create "
-          + "a statement with fewer groups, a shorter window or `keep`.")
+          + "\(ByteCount.format(stateBytesMax)). Raise --query-state-bytes-max and resume, or "
+          + "create a statement with fewer groups, a shorter window or `keep`.")
     }
     return result
   }

@@ -110,8 +110,9 @@ final class ContinuousStatement {
         definition.kind == .view
         ? "" : ", or with \"before\" and \"after\" to join the records around each source record"
       throw text.error(
-        "The statement reads \(first) and \(second), but only one stream can be the source. List the "
-          + "other in `join`, as in {\"\(second)\":{\"latest\":true}}\(interval).", at: sources[1])
+        "The statement reads \(first) and \(second), but only one stream can be the source. List "
+          + "the other in `join`, as in "
+          + "{\"\(second)\":{\"latest\":true}}\(interval).", at: sources[1])
     }
     return sources.map {
       .init(table: text.tokens[$0].text, stream: text.tokens[$0].text, role: .source)
@@ -176,8 +177,8 @@ final class DerivedStatement {
     guard error.kind == .failed else { throw error }
     throw SQLError(
       .invalid,
-      "The statement cannot be maintained as a view. \(error.message) Use aliases of result columns "
-        + "only in WHERE, GROUP BY and HAVING.")
+      "The statement cannot be maintained as a view. \(error.message) Use aliases of result "
+        + "columns only in WHERE, GROUP BY and HAVING.")
   }
 
   deinit { sqlite3_finalize(handle) }

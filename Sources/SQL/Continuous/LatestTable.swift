@@ -24,7 +24,8 @@ final class LatestTable {
     guard store.hasScannedAll else { return nil }
     return
       "The whole table \(name) is read for each source record. To look up rows instead, compare "
-      + "one of its columns with =, as in JOIN \(name) ON \(name).id = ..., or in EXISTS instead of IN."
+      + "one of its columns with =, as in JOIN \(name) ON \(name).id = ..., or in EXISTS instead "
+      + "of IN."
   }
 
   func apply(_ step: ContinuousStep, output: StepOutput) throws(SQLError) {

@@ -70,8 +70,8 @@ struct SourceUse {
     }
     if let repeated {
       throw text.error(
-        "The statement sees one record of the source \(source) at a time, so it cannot join or search "
-          + "that stream here. Give the other records a name in `join`, as in "
+        "The statement sees one record of the source \(source) at a time, so it cannot join or "
+          + "search that stream here. Give the other records a name in `join`, as in "
           + "{\"other\":{\"stream\":\"\(source)\",\"latest\":true}}.", at: repeated)
     }
     // The parentheses whose compound operators, ORDER BY and LIMIT apply to source records.
@@ -122,11 +122,12 @@ struct SourceUse {
   private func orderingProblem(at index: Int) -> String? {
     switch text.tokens[index].syntax {
     case "order", "limit":
-      "A query without a window sees one record at a time, so ORDER BY and LIMIT cannot apply across "
-        + "records. Remove them, or add a `window`."
+      "A query without a window sees one record at a time, so ORDER BY and LIMIT cannot apply "
+        + "across records. Remove them, or add a `window`."
     case "union" where outline.syntax(at: index + 1) != "all", "except", "intersect":
-      "A query without a window sees one record at a time, so \(text.tokens[index].text.uppercased()) "
-        + "cannot remove duplicates across records. Use UNION ALL or EXISTS, or add a `window`."
+      "A query without a window sees one record at a time, so "
+        + "\(text.tokens[index].text.uppercased()) cannot remove duplicates across records. Use "
+        + "UNION ALL or EXISTS, or add a `window`."
     default: nil
     }
   }

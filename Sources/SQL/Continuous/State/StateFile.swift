@@ -12,6 +12,10 @@ import Wire
 final class StateFile {
   /// The `user_version` of the file. A file with another one is replaced.
   private static let format = 1
+  /// A replay can touch every page many times, so it gets a larger cache until its commit. Both caches shrink when the
+  /// process nears its memory limit.
+  private static let stepCache = "PRAGMA cache_size = -32768"
+  private static let replayCache = "PRAGMA cache_size = -131072"
   static let selectKey = "SELECT k, v FROM state WHERE k = ?1"
   static let selectRange = "SELECT k, v FROM state WHERE k >= ?1 AND k < ?2 ORDER BY k"
   static let selectVersion = "SELECT step, checkpoint FROM version"
@@ -23,6 +27,7 @@ final class StateFile {
   private var savedRowCount = 0
   private var changes = StateChanges()
   private let isTemporary: Bool
+  private var isReplaying = false
   private var stored = ByteBuffer()
   private let pageBytes: Int
   private let select, selectRange, insert, deleteKey, deleteRange: OpaquePointer?
@@ -56,7 +61,7 @@ final class StateFile {
     try connection.execute(
       """
       PRAGMA synchronous = OFF; PRAGMA journal_mode = WAL; PRAGMA secure_delete = OFF;
-      PRAGMA cache_size = -32768; PRAGMA wal_autocheckpoint = 8192; PRAGMA temp_store = FILE;
+      \(Self.stepCache); PRAGMA wal_autocheckpoint = 8192; PRAGMA temp_store = FILE;
       PRAGMA journal_size_limit = \(64 << 20); PRAGMA cell_size_check = ON;
       PRAGMA synchronous = \(isTemporary ? "OFF" : "NORMAL")
       """)
@@ -101,6 +106,8 @@ final class StateFile {
     }
     try connection.step(updateVersion)
     try connection.execute("COMMIT")
+    if isReplaying { try connection.execute(Self.stepCache) }
+    isReplaying = false
   }
 
   func version() throws(SQLError) -> StateVersion {
@@ -161,6 +168,8 @@ final class StateFile {
 
   func replay(_ blocks: [ByteBuffer]) throws(SQLError) {
     try begin()
+    if !isReplaying { try connection.execute(Self.replayCache) }
+    isReplaying = true
     for block in blocks { try StateChanges.forEach(in: block, apply) }
     try loadRowCount()
   }

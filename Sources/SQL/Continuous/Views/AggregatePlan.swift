@@ -120,7 +120,7 @@ struct AggregatePlan {
     try add(slot, inputs: [term.sql], at: term)
   }
 
-  /// Replaces aggregate calls and terms with the columns of their slots. Also returns the slot, if that is all there is.
+  /// Replaces aggregate calls and terms with the columns of their slots. Also returns the slot if it stands alone.
   private mutating func rewrite(_ expression: ViewExpression) throws(SQLError) -> (
     sql: String, slot: Int?
   ) {

@@ -2,7 +2,7 @@
 import NIOCore
 import Wire
 
-/// Two rows get the same key exactly if SQLite puts them into one group. So 1, 1.0 and `true` share the key `1`, and the
+/// Two rows get the same key exactly if SQLite groups them together. So 1, 1.0 and `true` share the key `1`, and the
 /// text '1' has the key `"1"`. Keys are UTF-8.
 enum GroupKey {
   static let bytesMax = 4096
@@ -37,7 +37,8 @@ enum GroupKey {
     guard key.count > bytesMax else { return }
     throw SQLError(
       .failed,
-      "The key of the group has \(key.count) bytes. The limit is \(bytesMax). Group by shorter values."
+      "The key of the group has \(key.count) bytes. The limit is \(bytesMax). Group by shorter "
+        + "values."
     )
   }
 

@@ -24,8 +24,8 @@ struct ViewOutline {
     for index in tokens.indices
     where ["union", "except", "intersect"].contains(tokens[index].syntax) {
       throw error(
-        "A view cannot use \(tokens[index].text.uppercased()). Create one view for each SELECT, and "
-          + "combine them in the statement that reads them.", at: index)
+        "A view cannot use \(tokens[index].text.uppercased()). Create one view for each SELECT, "
+          + "and combine them in the statement that reads them.", at: index)
     }
     for index in tokens.indices {
       if let problem = problem(at: index) { throw error(problem, at: index) }
@@ -40,7 +40,8 @@ struct ViewOutline {
     guard !groupTerms.isEmpty || statement.definition.keepMilliseconds == nil else {
       throw SQLError(
         .invalid,
-        "`keep` drops groups, so it needs GROUP BY. For recent totals, group by tumble(_time, '1h')."
+        "`keep` drops groups, so it needs GROUP BY. For recent totals, group by tumble(_time, "
+          + "'1h')."
       )
     }
   }
@@ -76,7 +77,8 @@ struct ViewOutline {
     case "over" where outline.syntax(at: index - 1) == ")" && startsWindow(index + 1),
       "window" where outline.syntax(at: index + 2) == "as" && outline.syntax(at: index + 3) == "(":
       return
-        "A view cannot use window functions. Use them \(whenReading), or in a query with a `window`."
+        "A view cannot use window functions. Use them \(whenReading), or in a query with a "
+        + "`window`."
     case "collate" where [.result, .groupBy, .having].contains(outline.contexts[index].clause):
       return "A view can use COLLATE only in WHERE and ON. To ignore case, use lower()."
     default: return nil
