@@ -52,7 +52,7 @@ final class BuggyLog: LogStore {
     client.staged.append(frame)
     if bug == .lengthsExchanged { return base.append(MisdescribedFrame.exchanged(frame)) }
     if bug == .notesNotWritten { return base.append(BuggyConfirmations.rewritten(frame)) }
-    guard BuggyJournal.isJournal(frame) else { return base.append(frame) }
+    guard !bug.needsQueries, BuggyJournal.isJournal(frame) else { return base.append(frame) }
     client.isJournal = true
     if bug == .journalAnsweredEarly {
       let held = Held(client)
