@@ -155,11 +155,12 @@ extension Engine {
         result, of: CatalogNotification(kind, name), created: QueryOutcome.created,
         exists: QueryOutcome.exists, on: executor, reply: reply)
     }
-    binder.prepare(isNew: query(kind, named: name) == nil) { [catalog] error in
-      if let error { return finish(.failure(error)) }
-      catalog.ensureQuery(
-        kind, name, createOnly: createOnly, differences: differences, bind: binder.bind,
-        on: executor, reply: finish)
+    binder.bindIfNew { [catalog] bound in
+      catalog.proceed(with: bound, or: finish) { spec in
+        catalog.ensureQuery(
+          kind, name, spec, createOnly: createOnly, differences: differences, on: executor,
+          reply: finish)
+      }
     }
   }
 
@@ -168,10 +169,8 @@ extension Engine {
     _ isPaused: Bool, of query: ContinuousQuery, ifRevision: Revision?, on executor: any Executor,
     reply: @escaping QueryReply<ContinuousQuery>
   ) {
-    catalog.change(query, ifRevision: ifRevision, on: executor) { spec, reply in
-      var spec = spec
+    catalog.change(query, ifRevision: ifRevision, on: executor) { spec in
       spec.isPaused = isPaused
-      reply(.success(spec))
     } reply: { [self] result in
       propagate(result, of: CatalogNotification(query.kind, query.name), on: executor, reply: reply)
     }
@@ -187,21 +186,15 @@ extension Engine {
       binder.release()
       propagate(result, of: CatalogNotification(query.kind, query.name), on: executor, reply: reply)
     }
-    binder.prepare(isNew: false) { [catalog] error in
-      if let error { return finish(.failure(error)) }
-      catalog.change(
-        query, ifRevision: ifRevision, on: executor,
-        edit: { before, reply in
-          binder.bind { bound in
-            reply(
-              bound.map { bound in
-                var spec = bound
-                spec.isPaused = before.isPaused
-                spec.generation = before.generation + 1
-                return spec
-              })
-          }
-        }, reply: finish)
+    binder.rebind { [catalog] bound in
+      catalog.proceed(with: bound, or: finish) { bound in
+        catalog.change(query, ifRevision: ifRevision, on: executor) { spec in
+          (spec.inputs, spec.into, spec.deadLetter) = (bound.inputs, bound.into, bound.deadLetter)
+          spec.generation += 1
+        } reply: {
+          finish($0)
+        }
+      }
     }
   }
 

@@ -3,6 +3,9 @@ import Storage
 import Wire
 
 /// Serves one request. The streams that it binds can be deleted only by force until `release`.
+///
+/// Binding waits for exclusive access to each stream, so it must precede the change of the entry. A view's entry is a
+/// stream's, and two views that name each other would otherwise wait for each other.
 struct QueryBinder: Sendable {
   private let kind: ContinuousQuery.Kind
   private let name: String
@@ -33,25 +36,37 @@ struct QueryBinder: Sendable {
     }
   }
 
-  /// Loads the changes of other nodes and checks the limit. Call it before taking exclusive access to the entry.
-  func prepare(isNew: Bool, then: @escaping @Sendable (CatalogError?) -> Void) {
-    let check: @Sendable (CatalogError?) -> Void = { [self] error in
+  /// Replies with the spec of a new query or view, or with nil if its name is in use.
+  func bindIfNew(reply: @escaping Catalog.Reply<QuerySpec?>) {
+    afterCatchingUp(or: reply) { [self] in
+      let isTaken =
+        kind == .view ? engine.stream(named: name) != nil : catalog.query(kind, named: name) != nil
+      if isTaken { return reply(.success(nil)) }
       let limit = catalog.limits.queriesPerNodeMax
       let nodes = max(1, engine.services.cluster?.lastView?.nodes.count ?? 1)
-      guard error == nil, isNew, catalog.allQueries.count >= limit * nodes else {
-        return then(error)
+      guard catalog.allQueries.count < limit * nodes else {
+        let message =
+          "The limit of \(limit) queries and views per node has been reached. Delete one, or raise "
+          + "--queries-max."
+        return reply(.failure(.limit(message)))
       }
-      then(
-        .limit(
-          "The limit of \(limit) queries and views per node has been reached. Delete one, or "
-            + "raise --queries-max."))
+      bind { reply($0.map { $0 }) }
     }
-    guard engine.isOneOfSeveral else { return check(nil) }
-    catalog.catchUp(on: executor, then: check)
   }
 
-  /// Replies with a spec of the first generation.
-  @Sendable func bind(reply: @escaping Catalog.Reply<QuerySpec>) {
+  /// Replies with a spec of the first generation for an existing query or view.
+  func rebind(reply: @escaping Catalog.Reply<QuerySpec>) {
+    afterCatchingUp(or: reply) { [self] in bind(reply: reply) }
+  }
+
+  private func afterCatchingUp<Value>(
+    or reply: @escaping Catalog.Reply<Value>, then: @escaping @Sendable () -> Void
+  ) {
+    guard engine.isOneOfSeveral else { return then() }
+    catalog.catchUp(on: executor) { error in error.map { reply(.failure($0)) } ?? then() }
+  }
+
+  private func bind(reply: @escaping Catalog.Reply<QuerySpec>) {
     do throws(CatalogError) { try checkConnections() } catch { return reply(.failure(error)) }
     bindInput(QuerySpec(settings: draft.settings)) { [self] bound in
       catalog.proceed(with: bound, or: reply) { spec in

@@ -18,8 +18,8 @@ package enum InputFailure: Error, Equatable, Sendable {
     switch self {
     case .deleted(let stream): "The input stream \"\(stream)\" was deleted."
     case .trimmed(let stream, let shard, let lost):
-      "Records \(lost.lowerBound) to \(lost.upperBound.rawValue - 1) in shard \(shard) of the stream "
-        + "\"\(stream)\" were trimmed before they were read."
+      "Records \(lost.lowerBound) to \(lost.upperBound.rawValue - 1) in shard \(shard) of the "
+        + "stream \"\(stream)\" were trimmed before they were read."
     case .damaged(let reason), .unavailable(let reason): "An input cannot be read: \(reason)."
     }
   }
@@ -139,6 +139,7 @@ package final class StepSource {
     cancelWait()
     guard !isStopped else { return }
     let awake = executor.confine { [weak self] (_: Void) in self?.awake() }
+    if position.lag(behind: tails) > 0 { hasChanged = true }
     let delay = hasChanged ? nil : planner.delay(tails, now: now)
     waiter = (wake, delay.map { executor.schedule(after: $0) { awake(()) } })
     if hasChanged { executor.execute { awake(()) } }
