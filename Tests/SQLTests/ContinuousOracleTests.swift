@@ -82,7 +82,7 @@ private final class PlainTables {
     functionOwner = try SQLConnection(isDeterministic: true)
     database = try HelperDatabase(isInMemory: true, owner: functionOwner)
     try database.execute(
-      "CREATE TABLE orders(_key TEXT, n, a, b, x, y); CREATE TABLE users(_key TEXT UNIQUE, id, name)"
+      "CREATE TABLE orders(_key TEXT, n, a, b, x, y); CREATE TABLE users(_key TEXT, id, name)"
     )
     let handle = sqlite3_db_handle(try database.statement("SELECT 1"))
     // SQLite lacks first, last, min_by and max_by, so they are those of ad-hoc statements.
@@ -147,9 +147,9 @@ private final class PlainTables {
   private func insert(
     into table: String, key: String?, fields: [(String, String)], _ random: inout Random
   ) throws -> Sample {
-    let literals = fields.map { String($1.map { $0 == "\"" ? "'" : $0 }) }
+    let literals = [key.map { "'\($0)'" } ?? "NULL"] + fields.map { $1.replacing("\"", with: "'") }
     try database.execute(
-      "INSERT INTO \(table) VALUES (\(key.map { "'\($0)'" } ?? "NULL"), \(literals.joined(separator: ", ")))"
+      "INSERT INTO \(table) VALUES (\(literals.joined(separator: ", ")))"
     )
     let members = fields.filter { $1 != "null" || random.oneIn(2) }.map { "\"\($0)\":\($1)" }
     return Sample("{" + members.joined(separator: ",") + "}", key: key)
@@ -177,7 +177,10 @@ extension Random {
     for term in terms where oneIn(3) {
       results.append(element(of: ["(\(term)) = '1'", "(\(term)) * 2 + count(*)", "(\(term)) < 2"]))
     }
-    if terms.count == 2, oneIn(2) { results.append("(\(terms[0])) = (\(terms[1]))") }
+    // A comparison that converts a term to text would show whether a group has chosen 1 or 1.0.
+    if terms.count == 2, !terms.contains("coalesce(o.a, o.b)"), !terms.contains("o.a + o.b") {
+      results.append("(\(terms[0])) = (\(terms[1]))")
+    }
     results += (0...below(3)).map { "\(aggregate()) \(oneIn(2) ? "AS " : "")v\($0)" }
     var sql = "SELECT \(results.joined(separator: ", ")) FROM orders o"
     if hasJoin { sql += " \(element(of: ["", "LEFT"])) JOIN users u ON u._key = o._key" }
