@@ -1320,6 +1320,9 @@ paths:
         description: |
           The key of the row, percent-encoded. With one `GROUP BY` term, this is its value, such as `u1`, `42` or `null`.
           With several, it is a JSON array of their values, such as `["DE",2026]`. Without `GROUP BY`, it is `[]`.
+
+          Text that is empty or looks like JSON has a quoted key, so that the groups `5` and `"5"` differ, unless the term
+          is `_key`. A request for `5` finds `"5"` if there is no row `5`. Request `.` and `..` in quotes.
         schema: { type: string, minLength: 1 }
         example: u1
     get:

@@ -164,9 +164,9 @@ struct ViewsGet: ClientCommand {
   @OptionGroup var reading: RowReading
 
   func execute() throws(CommandError) {
-    // libcurl would remove a path segment that consists of dots.
+    // A URL cannot have these path segments.
     let segment =
-      key.allSatisfy { $0 == "." } ? JSONValue.string(key).text() : key
+      ["", ".", ".."].contains(key) ? JSONValue.string(key).text() : key
     let path = Request.path("views", name, "rows") + "/" + Request.escaped(segment)
     if reading.follow { return try reading.follow(path) }
     let client = Client(try reading.serverOptions.server())

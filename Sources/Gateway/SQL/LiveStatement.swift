@@ -80,7 +80,10 @@ final class LiveStatement: TemporaryQueryConsumer, LiveReader {
     // `onDrain` fires only after the transport has buffered output, so also check on each tick.
     guard blocked == nil else { return unblock() }
     if isReady { warn() }
-    guard readers.heartbeat.isDue(since: lastWriteTick) else { return }
+    // Only a write reveals whether a client that has finished sending is gone, and until then it holds a slot.
+    guard readers.heartbeat.isDue(since: lastWriteTick) || request.exchange.hasHungUp else {
+      return
+    }
     lastWriteTick = readers.heartbeat.tick
     request.exchange.write(LiveEventEncoder.heartbeat(format))
   }

@@ -21,8 +21,8 @@ AGGREGATES = [
 GROUPS = ["a", "b", "x % 3", "upper(a)", "y > 1"]
 CONDITIONS = ["1", "x > -5", "a IS NOT NULL", "b <> 2 OR y < 0"]
 HAVING = ["count(*) % 3 <> 0", "sum(x) > 0", "max(y) < 9"]
-# This raises an error for a record whose `raw` is not JSON.
-POISON = "json_array_length(coalesce(raw, '[]')) >= 0"
+# This overflows for a record whose `raw` is the lowest 64-bit integer.
+POISON = "abs(coalesce(raw, 0)) >= 0"
 
 
 def make_records(generator, count, disorder=0, first_id=0):
@@ -103,7 +103,7 @@ def test_a_view_equals_its_statement_over_the_accepted_records(server, name, rou
     server.create(source, {"shards": shards})
     records = make_records(generator, 150)
     for record in generator.sample(records, 4):
-        record["raw"] = "not JSON"
+        record["raw"] = -2**63
     statements = {
         f"{name}.{number}": make_statement(
             generator, source, condition=f"CASE WHEN {POISON} THEN {generator.choice(CONDITIONS)} END")
