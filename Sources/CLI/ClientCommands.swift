@@ -14,8 +14,8 @@ public enum ClientCommands {
 
   public static var resources: [any ParsableCommand.Type] {
     [
-      StreamsCommand.self, SubscriptionsCommand.self, InboxesCommand.self, ConnectorsCommand.self,
-      ProfilesCommand.self,
+      StreamsCommand.self, SubscriptionsCommand.self, InboxesCommand.self, QueriesCommand.self,
+      ViewsCommand.self, ConnectorsCommand.self, ProfilesCommand.self,
     ]
   }
 

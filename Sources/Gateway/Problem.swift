@@ -341,6 +341,8 @@ extension Problem {
       self.init(
         .missingField, "The field \"\(field)\" is required for this \(noun).",
         facts: [("pointer", .text(Self.pointer(to: field)))])
+    case .invalid(CatalogError.nameField, let reason):
+      self.init(.streamInUse, reason)
     case .invalid(let field, let reason):
       self =
         error.unsupportedFeature.map { Problem(.featureUnsupported, $0) }

@@ -18,6 +18,7 @@ final class Server: Sendable {
   private let gateway: Gateway
   private let webhooks: Webhooks
   private let connectors: Connectors
+  private let queries: Queries
   private let sql: SQLPools
   private let http: HTTPServer
   private let store: OpenedStore
@@ -77,10 +78,16 @@ final class Server: Sendable {
     } else {
       try await Self.detectRestore(in: configuration.data, engine, store, on: lanes[0], logger)
     }
+    let queries = Queries(engine: engine, runner: sql.continuous, clock: clock) {
+      logger.warning("\($0)")
+    }
+    self.queries = queries
     let gateway = Gateway(
       engine: engine, configuration: configuration.gateway(sql), clock: clock, logger: logger,
       loopWatch: loopWatch,
-      otherMetrics: { [sql] in ProcessMetrics.samples + loopWatch.samples + sql.samples })
+      otherMetrics: { [sql] in
+        ProcessMetrics.samples + loopWatch.samples + sql.samples + queries.metrics
+      })
     self.gateway = gateway
     if let backups = store.backups { gateway.attach(backups) }
     signedTokens = try configuration.signedTokens(clock: clock, logger: logger)
@@ -91,32 +98,41 @@ final class Server: Sendable {
     gateway.attach(webhooks)
     connectors = try Self.makeConnectors(engine, configuration, clock: clock, logger: logger)
     gateway.attach(connectors)
+    gateway.attach(queries)
     cluster?.attach(to: gateway, engine)
     gateway.startMonitoring(on: lanes[0])
+    http = try await Self.listen(configuration, for: gateway, descriptors, on: group, lanes)
+    gateway.attach(http)
+    webhooks.start(on: lanes[0])
+    connectors.start()
+    queries.start()
+    try await cluster?.join(engine, port: http.port, superseded: superseded)
+  }
+
+  private static func listen(
+    _ configuration: Configuration, for gateway: Gateway, _ descriptors: DescriptorBudget,
+    on group: MultiThreadedEventLoopGroup, _ lanes: [EventLoopExecutor]
+  ) async throws(StartFailure) -> HTTPServer {
     let executors = Dictionary(
       uniqueKeysWithValues: lanes.map { (ObjectIdentifier($0.eventLoop), $0) })
     do {
-      var transport = configuration.transport(logger)
+      var transport = configuration.transport(gateway.logger)
       transport.limits.connectionsMax = descriptors.connections
       transport.limits.rejectedConnectionsMax = descriptors.rejectedConnections
       transport.admit = { gateway.admit($0, contentLength: $1, origin: $2) }
       transport.isBulk = { gateway.isBulk($0) }
       transport.takesOpenBody = { gateway.takesOpenBody($0) }
-      http = try await HTTPServer.start(transport, on: group) { loop in
+      return try await HTTPServer.start(transport, on: group) { loop in
         guard let executor = executors[ObjectIdentifier(loop)] else {
           preconditionFailure("a connection arrived on an unknown event loop")
         }
         return gateway.handler(on: loop, executor: executor)
       }
-      gateway.attach(http)
     } catch let error as TLSError {
       throw StartFailure(error)
     } catch {
       throw .listening(on: configuration.listen, error)
     }
-    webhooks.start(on: lanes[0])
-    connectors.start()
-    try await cluster?.join(engine, port: http.port, superseded: superseded)
   }
 
   private static func detectRestore(
@@ -215,12 +231,14 @@ final class Server: Sendable {
     }
     await gateway.drain()
     async let atRest: Void = connectors.drain()
+    async let queriesStopped: Void = queries.drain()
     async let delivered: Void = webhooks.drain(
       within: min(configuration.stopTimeout, Self.deliveryTime), on: lanes[0])
     // Subtract the time that the handover took, because both share one deadline.
     await drain(within: max(.zero, end - SystemTime().monotonic))
     await delivered
     await atRest
+    await queriesStopped
     await withCheckedContinuation { continuation in
       engine.stop(on: lanes[0]) { continuation.resume() }
     }
@@ -228,6 +246,7 @@ final class Server: Sendable {
     tokens.close()
     signedTokens?.stop()
     sql.statements.removeDirectories()
+    sql.continuous.removeTemporaryStates()
     store.release()
     for thread in store.threads { thread.stop() }
   }
@@ -313,6 +332,7 @@ extension Configuration {
     settings.catalogLimits.streamsMax = streamsMax
     settings.catalogLimits.shardsMax = shardsMax
     settings.catalogLimits.subscriptionsMax = subscriptionsMax
+    settings.catalogLimits.queriesPerNodeMax = sql.queriesMax
     settings.shardLimits.idempotencyKeysMax = idempotencyKeysMax
     settings.shardLimits.deliveryIDsMax = deliveryIDsMax
     settings.shardLimits.producersMax = producersMax

@@ -69,6 +69,7 @@ RIGHTS = {
     "anyOfSubscriptions": ["subscriptions:consume", "subscriptions:manage"], "connectors": ["connectors:admin"],
     "cluster": ["cluster:admin"], "metrics": ["metrics:read"], "admin": ["admin"], "any": [None],
     "deleteInboxes": ["streams:append", "streams:manage"],
+    "manageQueries": ["queries:manage"], "anyOfViews": ["queries:manage", "streams:read"],
     "runSQL": ["sql:run"], "monitoring": ["metrics:read", "cluster:admin"]}
 """How scopes call what routes need."""
 

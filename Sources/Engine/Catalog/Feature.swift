@@ -14,6 +14,8 @@ package enum Feature: String, CaseIterable, Sendable {
   case inboxes
   /// `auth`, `tls` and `secret_url` on webhooks.
   case webhookAuth = "webhook-auth"
+  /// Continuous queries and views, whose journals an earlier release would delete.
+  case queries
 
   /// The names of the features that this release supports.
   package static let names = Set(allCases.map(\.rawValue))

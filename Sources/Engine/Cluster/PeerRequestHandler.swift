@@ -32,7 +32,7 @@ private struct PeerRequestHandler: Sendable {
       return executor.execute { reply(stats.load.withLock { $0.message }) }
     }
     if let notification = CatalogNotification(message) {
-      return engine.learn(notification.kind, named: notification.name, on: executor) { _ in
+      return notification.apply(to: engine, on: executor) { _ in
         reply(PeerResponse.done { _ in })
       }
     }
@@ -40,6 +40,7 @@ private struct PeerRequestHandler: Sendable {
       return learn(notification, on: executor) { reply(PeerResponse.done { _ in }) }
     }
     if ShardSurvey(engine: engine).answers(message, on: executor, reply: reply) { return }
+    if engine.answersQueryCall(message, on: executor, reply: reply) { return }
     if StreamRanking.answers(message, of: engine, on: executor, reply: reply) { return }
     let request: (shard: ShardID, time: Duration, call: PeerCall)
     do throws(PeerDecodingError) {

@@ -49,6 +49,11 @@ final class RecordTable {
         ScanPlan(
           stream: table.stream, columns: table.columns,
           acceptsConstraints: table.source.acceptsConstraints, info: info))
+      if table.source.hasSingleRow {
+        (info.pointee.estimatedRows, info.pointee.estimatedCost) = (1, 1)
+      } else if table.source.isSmall {
+        info.pointee.estimatedRows = max(info.pointee.estimatedRows / 100, 2)
+      }
       return SQLITE_OK
     }
     module.xOpen = { _, result in
