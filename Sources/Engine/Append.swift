@@ -14,6 +14,9 @@ public struct AppendCondition: Sendable, Equatable {
   var waitsUntil: Duration?
   /// The monotonic time after which the append must not start, because the client has stopped waiting.
   public var deadline: Duration?
+  /// Whether the producer's sequence numbers must start at 0 in each epoch and have no gaps. Any number that was used
+  /// is then a duplicate, whatever its body. Requires the order `.next`.
+  package var isStrict = false
   public init(expectedTail: Offset? = nil, refusesGap: Bool = false, deadline: Duration? = nil) {
     self.expectedTail = expectedTail
     self.refusesGap = refusesGap
@@ -37,6 +40,10 @@ public struct Appended: Sendable, Equatable {
   public var offsets: Range<Offset>
   /// Whether the batch had already been appended at these offsets.
   public var isDuplicate: Bool
+  /// The shard's tail, if it is closed.
+  package var finalTail: Offset?
+  /// For a strict producer's duplicate: its highest sequence number. `offsets` are those of that batch.
+  package var highestSequence: UInt64?
   public init(offsets: Range<Offset>, isDuplicate: Bool) {
     self.offsets = offsets
     self.isDuplicate = isDuplicate

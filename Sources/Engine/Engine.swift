@@ -76,7 +76,10 @@ public final class Engine: Sendable {
           PlacementMonitor(engine: engine, cluster: cluster).start()
           for lane in lanes { lane.execute { IdleShardOpener(engine, on: lane).schedule() } }
         }
-        engine.catalog.features.start(on: lanes[0]) { [weak engine] executor, then in
+        ExpirySweeper.start(in: engine)
+        let mayUseFeatures = (log as? any RecoveredWriteStates)?.hadWriteStates ?? true
+        engine.catalog.features.start(on: lanes[0], logsMayUseFeatures: mayUseFeatures) {
+          [weak engine] executor, then in
           guard let engine else { return then(.stopping) }
           engine.catalog.catchUp(on: executor, then: then)
         }
@@ -166,14 +169,7 @@ public final class Engine: Sendable {
     _ name: String, _ fields: StreamFields, createOnly: Bool, on executor: any Executor,
     reply: @escaping @Sendable (Result<EnsureOutcome, CatalogError>) -> Void
   ) {
-    catalog.ensureStream(name, fields, createOnly: createOnly, on: executor) { [self] result in
-      if case .success(.created) = result {
-        services.meters.streamsCreated.wrappingAdd(1, ordering: .relaxed)
-      }
-      propagate(
-        result, of: CatalogNotification(.stream, name), created: EnsureOutcome.created,
-        exists: EnsureOutcome.exists, on: executor, reply: reply)
-    }
+    ensureStream(name, fields, content: [], createOnly: createOnly, on: executor, reply: reply)
   }
 
   /// Applies `fields` as a merge patch. Fails if `ifRevision` is set and is not the current revision.
@@ -207,6 +203,13 @@ public final class Engine: Sendable {
     _ draft: consuming FrameDraft, to shard: Shard, if condition: AppendCondition,
     on executor: any Executor, reply: @escaping AppendReply
   ) {
+    if draft.flags.changesWriteState || condition.isStrict, !catalog.features.isPinned(.lifecycle) {
+      let draft = draft
+      return whenLifecycleIsEnabled(on: executor) { [self] error in
+        if let error { return reply(.failure(error)) }
+        append(draft, to: shard, if: condition, on: executor, reply: reply)
+      }
+    }
     if let router {
       return router.append(draft, to: shard, if: condition, on: executor, reply: reply)
     }
@@ -429,6 +432,17 @@ public final class Engine: Sendable {
       MetricSample(
         "millrace_streams_deleted_total", .counter, "Streams deleted since the server started.",
         value: Double(meters.streamsDeleted.load(ordering: .relaxed))),
+      MetricSample(
+        "millrace_streams_expiring", .gauge,
+        "Number of streams with an expiry time or an idle TTL.",
+        value: Double(catalog.expiries.streamCount)),
+      MetricSample(
+        "millrace_streams_expired_total", .counter,
+        "Streams that this server deleted because they had expired.",
+        value: Double(meters.streamsExpired.load(ordering: .relaxed))),
+      MetricSample(
+        "millrace_shards_closed_total", .counter, "Shards closed since the server started.",
+        value: Double(meters.shardsClosed.load(ordering: .relaxed))),
       MetricSample(
         "millrace_records_appended_total", .counter,
         "Records acknowledged since the server started, excluding duplicates.",

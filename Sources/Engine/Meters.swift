@@ -11,6 +11,8 @@ final class Meters: Sendable {
   let misdescribed = Atomic<Int>(0)
   let streamsCreated = Atomic<Int>(0)
   let streamsDeleted = Atomic<Int>(0)
+  let streamsExpired = Atomic<Int>(0)
+  let shardsClosed = Atomic<Int>(0)
   /// The records that subscriptions have delivered, and their approximate stored size.
   let deliveredRecords = Atomic<Int>(0)
   let deliveredBytes = Atomic<Int>(0)

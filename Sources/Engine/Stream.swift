@@ -8,6 +8,7 @@ public struct StreamSpec: Sendable, Equatable {
   public var retention: Retention
   public var labels: [String: String]
   public var limits: Limits
+  package var lifecycle = StreamLifecycle()
   public init(
     shardCount: Int = 1, retention: Retention = Retention(age: .seconds(7 * 86_400), bytes: nil),
     labels: [String: String] = [:], limits: Limits = [:]
@@ -50,6 +51,7 @@ public struct StreamFields: Sendable, Equatable {
   /// For PUT, all labels. For PATCH, the labels to change, where nil removes one.
   public var labels: Field<[String: String?]> = .absent
   public var limits: Field<LimitChanges> = .absent
+  package var lifecycle = LifecycleFields()
   public init() {}
 }
 
@@ -66,6 +68,10 @@ public final class Stream: Sendable {
   /// Nil if the stream has no limits.
   public let quota: Quota?
   public let restores: RestoreHistory
+  /// The stored time of a recent use, if the stream has an idle TTL.
+  let usedAt: Timestamp
+  /// Nil unless the stream is in the catalog.
+  let schedule: ExpirySchedule?
 
   public convenience init(
     name: String, incarnation: UInt64, spec: StreamSpec, createdAt: Timestamp, revision: Revision,
@@ -78,8 +84,11 @@ public final class Stream: Sendable {
 
   init(
     name: String, incarnation: UInt64, spec: StreamSpec, createdAt: Timestamp, revision: Revision,
-    shards: [Shard], quota: Quota?, restores: RestoreHistory
+    shards: [Shard], quota: Quota?, restores: RestoreHistory, usedAt: Timestamp? = nil,
+    schedule: ExpirySchedule? = nil
   ) {
+    self.usedAt = usedAt ?? createdAt
+    self.schedule = schedule
     self.restores = restores
     self.name = name
     self.incarnation = incarnation
@@ -88,6 +97,21 @@ public final class Stream: Sendable {
     self.revision = revision
     self.shards = shards
     self.quota = quota
+  }
+
+  /// Returns a stream of one shard that is not in the catalog, to build frames for a stream that does not exist yet.
+  /// Nothing may be appended to its shard.
+  package static func placeholder(
+    _ name: String, _ lifecycle: StreamLifecycle = StreamLifecycle(), on executor: any Executor
+  ) -> Stream {
+    var spec = StreamSpec()
+    spec.lifecycle = lifecycle
+    let shard = Shard(
+      id: ShardID(0), index: 0, shardCount: 1, executor: executor,
+      summary: ShardSummary(earliest: .zero, tail: .zero, bytes: 0))
+    return Stream(
+      name: name, incarnation: 0, spec: spec, createdAt: Timestamp(milliseconds: 0),
+      revision: Revision(0), shards: [shard])
   }
 
   public var version: EntryVersion {

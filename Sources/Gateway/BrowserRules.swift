@@ -112,12 +112,13 @@ struct BrowserRules: Sendable {
 
   static let exposedHeaders =
     "ETag, Location, Millrace-Cursor, Millrace-Up-To-Date, RateLimit, RateLimit-Policy, "
-    + "Request-Id, Retry-After, Millrace-Skipped, Millrace-Skipped-Count, Millrace-Warnings"
+    + "Request-Id, Retry-After, Millrace-Skipped, Millrace-Skipped-Count, Millrace-Warnings, "
+    + "Millrace-Closed"
 
   private static let knownHeaderList =
     "Accept, Authorization, Cache-Control, Content-Encoding, Content-Type, Idempotency-Key, "
     + "If-Match, If-None-Match, Last-Event-ID, Producer-Epoch, Producer-Id, Producer-Seq, "
-    + "Prefer, Record-Key, Request-Id, Traceparent"
+    + "Prefer, Record-Key, Request-Id, Stream-Closed, Stream-Seq, Traceparent"
 
   private static let knownHeaders = Set(
     knownHeaderList.split(separator: ",").map { $0.trimmed().lowercased() } + ["origin"])

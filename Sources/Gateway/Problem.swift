@@ -184,7 +184,9 @@ extension Problem {
         "No space is left in the data directory. Nothing was appended. "
           + "Free some disk space, then retry.")
     case .device(let reason, let applied):
-      self.init(.storageFailed, "A storage operation failed: \(reason)", applied: applied)
+      self =
+        error.rejection.map(Problem.init)
+        ?? Problem(.storageFailed, "A storage operation failed: \(reason)", applied: applied)
     case .unavailable(let reason, let applied):
       self.init(
         .ownerMoved, "The node that owns the shard is unavailable: \(reason).", applied: applied)
@@ -192,6 +194,25 @@ extension Problem {
       self.init(.streamNotFound, "The stream was deleted. Nothing was appended.")
     case .stopping:
       self.init(.stopping, "The server is shutting down. Nothing was appended; retry the request.")
+    }
+  }
+
+  private init(_ rejection: AppendRejection) {
+    switch rejection {
+    case .closed(let tail):
+      self.init(
+        .streamClosed,
+        "The stream is closed at offset \(tail) and accepts no more records. Append to another "
+          + "stream.", facts: [("tail", .long(tail.rawValue))])
+    case .streamSequenceStale:
+      self.init(
+        .staleStreamSeq,
+        "Stream-Seq must be greater than that of the previous append. Values are compared byte by "
+          + "byte, so pad numbers with zeros.")
+    case .epochStartsAboveZero:
+      self = AppendHeaders.invalid(
+        "producer-seq", "The first request of a new Producer-Epoch must have the value 0.")
+    case .unsupported(let message): self.init(.featureUnsupported, message)
     }
   }
 

@@ -54,6 +54,9 @@ public enum ProblemCode: String, CaseIterable, Sendable {
   case catalogFailed = "catalog_failed"
   case streamReplaced = "stream_replaced"
   case streamInUse = "stream_in_use"
+  case streamClosed = "stream_closed"
+  case contentTypeMismatch = "content_type_mismatch"
+  case staleStreamSeq = "stale_stream_seq"
   // Subscriptions.
   case subscriptionNotFound = "subscription_not_found"
   case wrongDelivery = "wrong_delivery"
@@ -187,6 +190,9 @@ extension ProblemCode {
     case .catalogFailed: Row(503, "Metadata catalog unavailable", retryable: true)
     case .streamReplaced: Row(410, "Stream was deleted or recreated")
     case .streamInUse: Row(409, "Stream is in use")
+    case .streamClosed: Row(409, "Stream is closed")
+    case .contentTypeMismatch: Row(409, "Content type does not match the stream")
+    case .staleStreamSeq: Row(409, "Stream-Seq is not greater than the previous one")
     case .subscriptionNotFound: Row(404, "Subscription not found")
     case .attemptNotFound: Row(404, "Webhook attempt not found")
     case .wrongDelivery: Row(409, "Operation not supported for this delivery type")

@@ -154,7 +154,7 @@ final class Request {
   /// Returns the stream named by the first path parameter.
   func stream() throws(Problem) -> Stream {
     let name = try name()
-    guard let stream = engine.stream(named: name) else {
+    guard let stream = engine.stream(named: name), !engine.hasExpired(stream) else {
       throw Problem(missing: .stream, name)
     }
     return stream

@@ -26,6 +26,9 @@ enum Routes {
       "POST", "/v1/streams/{stream}:trim", "trimStream", TrimHandlers.trimStream, .hasDryRun,
       on: .stream, needs: .manageStreams),
     Route(
+      "POST", "/v1/streams/{stream}:close", "closeStream", CloseHandler.close, on: .stream,
+      needs: .appendToStreams),
+    Route(
       "GET", "/v1/streams/{stream}/shards", "listShards", StreamHandlers.shards,
       on: .stream, needs: .anyOfStreams),
     Route(

@@ -6,6 +6,7 @@ import Wire
 /// Creates `Shard` handles from the state that the log store recovered.
 struct ShardFactory: Sendable {
   let log: any LogStore
+  let prefilled = PrefilledShards()
 
   func shards(_ ids: [ShardID], of stream: String? = nil) -> [Shard] {
     let recovered = log.recovered
@@ -14,7 +15,8 @@ struct ShardFactory: Sendable {
     return ids.enumerated().map { index, id in
       Shard(
         id: id, index: index, shardCount: ids.count, executor: log.executor(of: id),
-        summary: recovered[id] ?? empty, streamName: stream, lastRecordAt: times?[id])
+        summary: recovered[id] ?? prefilled.take(id) ?? empty, streamName: stream,
+        lastRecordAt: times?[id])
     }
   }
 }
@@ -40,6 +42,8 @@ final class Catalog: Sendable {
   let ledger = CatalogLedger()
   let shardIDs: ShardIDs
   let features: FeatureGate
+  let expiries: ExpirySchedule
+  let prefilled: PrefilledShards
   let time: any TimeSource
   let limits: CatalogLimits
   private let meta: any MetaStore
@@ -61,18 +65,21 @@ final class Catalog: Sendable {
     self.meta = meta
     shardIDs = ShardIDs(contents.shardIDs, meta: meta)
     features = FeatureGate(contents, meta: meta, cluster: cluster)
-    let ledger = ledger
+    prefilled = maker.prefilled
+    let (ledger, expiries) = (ledger, ExpirySchedule(time))
+    self.expiries = expiries
     streams = Directory(
       contents.streams, meta: meta, gate: features, isShared: index != nil,
       make: { document, revision, before in
         document.stream(
           revision: revision,
           shards: before?.shards ?? maker.shards(document.shards, of: document.name),
-          before: before)
+          before: before, schedule: expiries)
       },
       changed: { before, now in
         ledger.replace(before, with: now)
         index?.replace(before?.shards, with: now?.shards, of: (now ?? before)?.name)
+        expiries.replace(before, with: now)
         if let before, now == nil { streamRemoved(before) }
       })
     // Streams are reloaded before the entries that refer to them. Otherwise a new stream would appear to be deleted.
@@ -109,6 +116,7 @@ final class Catalog: Sendable {
     for stream in streams.entries(prefix: "", after: nil, limit: .max) {
       ledger.replace(nil, with: stream)
       index?.replace(nil, with: stream.shards, of: stream.name)
+      expiries.replace(nil, with: stream, isStored: true)
     }
     for subscription in subscriptions.entries(prefix: "", after: nil, limit: .max) {
       ledger.replace(nil, with: subscription)
@@ -134,13 +142,19 @@ final class Catalog: Sendable {
 
 extension Catalog {
   func ensureStream(
-    _ name: String, _ fields: StreamFields, createOnly: Bool, on executor: any Executor,
+    _ name: String, _ fields: StreamFields, content: InitialContent? = nil, createOnly: Bool,
+    on executor: any Executor,
     reply: @escaping Reply<Directory<Stream>.Ensured>
   ) {
     streams.ensure(
       name, createOnly: createOnly, on: executor,
       differences: { fields.differences(from: $0.spec) },
-      draft: { [self] reply in draft(name, fields.spec, on: executor, reply: reply) },
+      draft: { [self] reply in
+        draft(name, fields.spec, on: executor) { drafted in
+          guard let content, case .success(let document) = drafted else { return reply(drafted) }
+          content.write(for: document, reply: reply)
+        }
+      },
       reply: reply)
   }
 
@@ -183,12 +197,40 @@ extension Catalog {
   ) {
     streams.change(
       name, ifRevision: ifRevision, on: executor,
-      edit: { stream, reply in
+      edit: { [time] stream, reply in
         if case .set(let count) = fields.shardCount, count != stream.spec.shardCount {
           return reply(.failure(.fixed(field: "shards")))
         }
         var document = stream.document
         fields.patch(&document.spec)
+        let (old, new) = (stream.spec.lifecycle, document.spec.lifecycle)
+        guard new.contentType == old.contentType else {
+          return reply(.failure(.fixed(field: "content_type")))
+        }
+        guard new.expiry == nil || name != ResourceName.auditStream else {
+          let field = new.idleTTL == nil ? "expires_at" : "idle_ttl"
+          return reply(.failure(.invalid(field: field, reason: "the audit stream cannot expire.")))
+        }
+        if new.idleTTL != old.idleTTL { document.usedAt = new.idleTTL == nil ? nil : time.now }
+        reply(.success(document))
+      },
+      reply: reply)
+  }
+
+  /// Sets `used_at`, unless the stream has been deleted or has lost its idle TTL.
+  func storeUse(
+    of stream: Stream, at time: Timestamp, on executor: any Executor, reply: @escaping Reply<Stream>
+  ) {
+    streams.change(
+      stream.name, ifRevision: nil, on: executor,
+      edit: { current, reply in
+        var document = current.document
+        // Another write may have renewed it in the meantime.
+        if current.incarnation == stream.incarnation, current.usedAt == stream.usedAt,
+          current.spec.lifecycle.idleTTL != nil
+        {
+          document.usedAt = time
+        }
         reply(.success(document))
       },
       reply: reply)

@@ -6,6 +6,12 @@ import Wire
 package enum Feature: String, CaseIterable, Sendable {
   /// `where` and `select` on subscriptions and sinks.
   case filters
+  /// Closing, `Stream-Seq`, strict producers, and the members of `StreamLifecycle`.
+  case lifecycle
+
+  /// Whether logs use the feature too. Frames outlive the entries of their streams, so the marker is then kept while
+  /// the server runs, and is deleted only by a single server that finds no use at startup.
+  var isInLogs: Bool { self == .lifecycle }
 
   /// The names of the features that this release supports.
   package static let names = Set(allCases.map(\.rawValue))

@@ -8,6 +8,8 @@ import Wire
 /// The store changes one key at a time, so one node can delete a marker while another adds an entry. The deletion is
 /// therefore conditional on the revision that was read before the entries were counted, and a node in a cluster writes
 /// the marker again after its entry. One of the two writes either fails the deletion or undoes it.
+///
+/// A feature that logs use is *pinned* once its marker is durable. Using it then costs no further reads or writes.
 final class FeatureGate: Sendable {
   /// Loads every catalog change that was committed before the call.
   typealias CatchUp =
@@ -20,6 +22,7 @@ final class FeatureGate: Sendable {
     var users: [Feature: Int] = [:]
     /// The features whose marker may be missing or no longer needed.
     var unchecked: Set<Feature> = []
+    var pinned: Set<Feature> = []
     var catchUp: CatchUp?
   }
 
@@ -36,12 +39,18 @@ final class FeatureGate: Sendable {
 
   /// Follows the markers of other nodes, and repairs those that a crash left behind. Call it once, after `count` was
   /// called for the stored entries.
-  func start(on executor: any Executor, catchUp: @escaping CatchUp) {
+  /// - Parameter logsMayUseFeatures: False if the logs are known to be readable by earlier releases.
+  func start(on executor: any Executor, logsMayUseFeatures: Bool, catchUp: @escaping CatchUp) {
     state.withLock { state in
       state.catchUp = catchUp
-      for feature in Feature.allCases
-      where (state.markers[feature.rawValue] != nil) != (state.users[feature, default: 0] > 0) {
-        state.unchecked.insert(feature)
+      for feature in Feature.allCases {
+        let isMarked = state.markers[feature.rawValue] != nil
+        let isUsed = state.users[feature, default: 0] > 0
+        if feature.isInLogs, isMarked, isUsed || logsMayUseFeatures {
+          state.pinned.insert(feature)
+        } else if isMarked != isUsed {
+          state.unchecked.insert(feature)
+        }
       }
     }
     if cluster != nil {
@@ -55,6 +64,8 @@ final class FeatureGate: Sendable {
 
   /// The names of the features in use, sorted.
   var enabled: [String] { state.withLock { $0.markers.filter(\.value.isPresent).keys.sorted() } }
+
+  func isPinned(_ feature: Feature) -> Bool { state.withLock { $0.pinned.contains(feature) } }
 
   /// The reason that this node must not serve, if a newer node enabled a feature while this one was unreachable.
   var refusal: String? {
@@ -80,7 +91,7 @@ final class FeatureGate: Sendable {
       for feature in now.subtracting(before) { state.users[feature, default: 0] += 1 }
       for feature in before.subtracting(now) {
         state.users[feature, default: 0] -= 1
-        state.unchecked.insert(feature)
+        if !state.pinned.contains(feature) { state.unchecked.insert(feature) }
       }
     }
   }
@@ -92,7 +103,7 @@ final class FeatureGate: Sendable {
     _ features: Set<Feature>, on executor: any Executor, reply: @escaping Catalog.Reply<Value>,
     write: @escaping @Sendable (_ reply: @escaping Catalog.Reply<Value>) -> Void
   ) {
-    guard let feature = features.first else { return write(reply) }
+    guard let feature = features.first(where: { !isPinned($0) }) else { return write(reply) }
     count(from: [], to: [feature])
     let finish: Catalog.Reply<Value> = { [self] result in
       count(from: [feature], to: [])
@@ -108,8 +119,11 @@ final class FeatureGate: Sendable {
       }
       putMarker(of: feature, on: executor) { [self] error in
         if let error { return finish(.failure(.failed("\(error)", applied: .no))) }
+        if feature.isInLogs { state.withLock { _ = $0.pinned.insert(feature) } }
         let written: Catalog.Reply<Value> = { [self] result in
-          guard cluster != nil, case .success = result else { return finish(result) }
+          guard cluster != nil, !feature.isInLogs, case .success = result else {
+            return finish(result)
+          }
           // If this write fails, `updateMarkers` checks the marker before the client gets its response.
           putMarker(of: feature, on: executor) { _ in finish(result) }
         }
@@ -164,11 +178,12 @@ final class FeatureGate: Sendable {
     _ marker: MetaRecord?, of feature: Feature, on executor: any Executor,
     then: @escaping @Sendable (_ isUpdated: Bool) -> Void
   ) {
-    let isUsed = state.withLock { $0.users[feature, default: 0] > 0 }
+    let isUsed = state.withLock { $0.users[feature, default: 0] > 0 || $0.pinned.contains(feature) }
     guard let marker else {
       return isUsed ? putMarker(of: feature, on: executor) { then($0 == nil) } : then(true)
     }
-    if isUsed { return then(true) }
+    // Another node may have pinned the feature.
+    if isUsed || feature.isInLogs && cluster != nil { return then(true) }
     meta.delete(Feature.bucket, feature.key, if: .at(marker.revision), on: executor) {
       [self] result in
       if case .success = result { note(feature.rawValue, false, at: marker.revision) }

@@ -312,7 +312,7 @@ private struct StorageLimit: Sendable {
       // A concurrent request has reserved this name, and only one of the two can create the stream.
       if state.newStreams.contains(name) { return nil }
       var names = state.newStreams
-      forEachStream(scopes, .manageStreams) { stream in
+      forEachStream(scopes, [.manageStreams, .createStreams]) { stream in
         names.insert(stream.name)
         return names.count < max
       }

@@ -19,15 +19,17 @@ public struct Rights: OptionSet, Hashable, Sendable {
   public static let admin = Rights(rawValue: 256)
   /// Runs ad-hoc SQL. The statement also needs the right to read each of its streams.
   package static let runSQL = Rights(rawValue: 512)
+  /// Creates a stream by appending to it.
+  package static let createStreams = Rights(rawValue: 1 << 13)
 
-  public static let any = Rights(rawValue: 1023)
+  public static let any = Rights(rawValue: 1023).union(.createStreams)
   public static let anyOfStreams: Rights = [.readStreams, .appendToStreams, .manageStreams]
   public static let anyOfSubscriptions: Rights = [.consumeSubscriptions, .manageSubscriptions]
 
   /// Each right's name in a scope, and whether the scope must also have a name pattern.
   public static let words: [(right: Rights, word: String, isNamed: Bool)] = [
     (.readStreams, "streams:read", true), (.appendToStreams, "streams:append", true),
-    (.manageStreams, "streams:manage", true),
+    (.createStreams, "streams:create", true), (.manageStreams, "streams:manage", true),
     (.consumeSubscriptions, "subscriptions:consume", true),
     (.manageSubscriptions, "subscriptions:manage", true),
     (.connectors, "connectors:admin", false), (.cluster, "cluster:admin", false),
@@ -129,6 +131,11 @@ public struct Scopes: Sendable, Equatable {
 
   /// Whether one of `rights` is granted for all names.
   public func allowAlways(_ rights: Rights) -> Bool { !everywhere.isDisjoint(with: rights) }
+
+  /// Whether a scope names `right` itself for `name`. `admin` does not count.
+  package func mention(_ right: Rights, on name: String) -> Bool {
+    all.contains { $0.right == right && $0.covers(name) }
+  }
 
   /// Whether one of `rights` is granted for `name`. The audit stream requires a scope with its exact name; neither `*`
   /// nor `admin` covers it.

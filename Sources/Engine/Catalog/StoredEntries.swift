@@ -10,6 +10,8 @@ struct StoredStream: DirectoryDocument {
   var createdAt: Timestamp
   var shards: [ShardID]
   var restores = RestoreHistory()
+  /// See `Stream.usedAt`. Nil means `createdAt`.
+  var usedAt: Timestamp?
 
   init(name: String, spec: StreamSpec, createdAt: Timestamp, shards: [ShardID]) {
     self.name = name
@@ -21,18 +23,22 @@ struct StoredStream: DirectoryDocument {
   /// The first shard's ID, which is unique because shard IDs are never reused.
   var incarnation: UInt64 { shards[0].rawValue }
 
+  var features: Set<Feature> { spec.lifecycle.isEmpty ? [] : [.lifecycle] }
+
   /// - Parameter before: The stream's previous revision, whose quota usage is carried over.
-  func stream(revision: Revision, shards: [Shard], before: Stream?) -> Stream {
+  func stream(revision: Revision, shards: [Shard], before: Stream?, schedule: ExpirySchedule? = nil)
+    -> Stream
+  {
     Stream(
       name: name, incarnation: incarnation, spec: spec, createdAt: createdAt, revision: revision,
       shards: shards, quota: Quota(spec.limits, of: .stream(name), before: before?.quota),
-      restores: restores)
+      restores: restores, usedAt: usedAt, schedule: schedule)
   }
 
   var encoded: [UInt8] {
     let labels = spec.labels.sorted { $0.key < $1.key }
       .map { ($0.key, JSONValue.string($0.value)) }
-    var document: JSONValue = [
+    var members: JSONObject = [
       "created_at": .integer(createdAt.milliseconds),
       "shards": .array(shards.map { .string($0.description) }),
       "retention": [
@@ -41,6 +47,9 @@ struct StoredStream: DirectoryDocument {
       ],
       "labels": .object(JSONObject(labels)),
     ]
+    spec.lifecycle.store(in: &members)
+    if let usedAt { members["used_at"] = .integer(usedAt.milliseconds) }
+    var document = JSONValue.object(members)
     spec.limits.store(in: &document)
     restores.store(in: &document)
     return Array(document.text().utf8)
@@ -60,6 +69,8 @@ struct StoredStream: DirectoryDocument {
         age: try kept.optional("age_ms") { $0.asInteger.map { .milliseconds($0) } },
         bytes: try kept.optional("bytes") { $0.asString.flatMap { Int($0) } }),
       labels: try reader.texts("labels"), limits: try Limits(in: reader))
+    spec.lifecycle = try StreamLifecycle(in: reader)
+    usedAt = try reader.optional("used_at", \.asInteger).map(Timestamp.init(milliseconds:))
     restores = try RestoreHistory(in: reader, shardCount: shards.count)
   }
 }
@@ -78,6 +89,7 @@ extension StreamFields {
     retentionAge.patch(&spec.retention.age)
     retentionBytes.patch(&spec.retention.bytes)
     spec.limits.patch(limits)
+    lifecycle.patch(&spec.lifecycle)
     if case .set(let changes) = labels {
       for (label, value) in changes { spec.labels[label] = value }
     }
@@ -90,6 +102,7 @@ extension StreamFields {
     different.compare(retentionAge, with: spec.retention.age, "retention.age")
     different.compare(retentionBytes, with: spec.retention.bytes, "retention.bytes")
     different.compare(limits, with: spec.limits)
+    lifecycle.compare(with: spec.lifecycle, &different)
     if case .set(let wanted) = labels, wanted.compactMapValues({ $0 }) != spec.labels {
       different.names.append("labels")
     }
@@ -102,6 +115,7 @@ extension Stream: DirectoryEntry {
     var document = StoredStream(
       name: name, spec: spec, createdAt: createdAt, shards: shards.map(\.id))
     document.restores = restores
+    document.usedAt = usedAt == createdAt ? nil : usedAt
     return document
   }
 }

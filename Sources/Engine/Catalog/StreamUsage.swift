@@ -102,7 +102,7 @@ final class CatalogLedger: Sendable {
   ) -> [String] {
     state.withLock { state in
       let users = state.users[Use(stream: stream, kind: kind)]
-      return Array(users?.page(prefix: prefix, after: after, limit: limit) ?? [])
+      return users?.page(prefix: prefix, after: after, limit: limit) ?? []
     }
   }
 

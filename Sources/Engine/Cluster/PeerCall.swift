@@ -147,7 +147,7 @@ extension AppendCondition {
     switch order {
     case nil: buffer.writeInteger(UInt8(refusesGap ? 1 : 0))
     case .near: buffer.writeInteger(UInt8(2))
-    case .next: buffer.writeInteger(UInt8(3))
+    case .next: buffer.writeInteger(UInt8(isStrict ? 5 : 3))
     case .after(let other):
       buffer.writeInteger(UInt8(4))
       buffer.writePeer(number: other)
@@ -161,6 +161,7 @@ extension AppendCondition {
     case 2: order = .near
     case 3: (refusesGap, order) = (true, .next)
     case 4: order = .after(try reader.number())
+    case 5: (refusesGap, order, isStrict) = (true, .next, true)
     default: throw PeerDecodingError()
     }
   }

@@ -39,6 +39,9 @@ private struct PeerRequestHandler: Sendable {
     if let notification = TrimNotification(message) {
       return learn(notification, on: executor) { reply(PeerResponse.done { _ in }) }
     }
+    if let response = ExpirySweeper(engine).response(to: message) {
+      return executor.execute { reply(response) }
+    }
     if ShardSurvey(engine: engine).answers(message, on: executor, reply: reply) { return }
     if StreamRanking.answers(message, of: engine, on: executor, reply: reply) { return }
     let request: (shard: ShardID, time: Duration, call: PeerCall)
@@ -107,13 +110,19 @@ private struct PeerRequestHandler: Sendable {
         reply: answer { $0.writePeer(optional: $1) { $1.write(into: &$0) } })
     case .rememberedKeys:
       owner.rememberedKeys(answer { $0.writePeer(list: $1) { $1.write(into: &$0) } })
-    case .status: owner.status(answer { $1.write(into: &$0) })
+    case .status:
+      owner.status(
+        answer { buffer, status in
+          status.write(into: &buffer)
+          status.writeClosed(into: &buffer)
+        })
     case .openStatus(let ids):
       guard let router = engine.router else { return reply(PeerResponse.elsewhere()) }
       router.openStatus(of: ids.map { router.cluster.shards[$0]?.shard }, on: executor) { status in
         reply(
           PeerResponse.done { buffer in
             buffer.writePeer(list: status) { $0.writePeer(optional: $1) { $1.write(into: &$0) } }
+            for open in status { open?.writeClosed(into: &buffer) }
           })
       }
     case .claimKey(let key, let digest, let number):
@@ -192,7 +201,7 @@ private struct PeerRequestHandler: Sendable {
     let feed = TailFeed(shard, from: from, engine) { event in
       executor.execute {
         switch event {
-        case .records, .trimmed, .unreadable, .gone: send(event.message)
+        case .records, .trimmed, .unreadable, .closed, .gone: send(event.message)
         case .moved: send(nil)
         }
         if case .gone = event { send(nil) }

@@ -77,9 +77,17 @@ extension Appended {
   func write(into buffer: inout ByteBuffer) {
     buffer.writePeer(offsets)
     buffer.writeInteger(UInt8(isDuplicate ? 1 : 0))
+    // Earlier releases neither write nor read the remaining fields.
+    guard finalTail != nil || highestSequence != nil else { return }
+    buffer.writePeer(optional: finalTail) { $0.writePeer($1) }
+    buffer.writePeer(optional: highestSequence) { $0.writePeer(number: $1) }
   }
   init(_ reader: inout PeerReader) throws(PeerDecodingError) {
     self.init(offsets: try reader.offsets(), isDuplicate: try reader.byte() == 1)
+    guard reader.buffer.readableBytes > 0 else { return }
+    finalTail = try reader.optional { reader throws(PeerDecodingError) in try reader.offset() }
+    highestSequence = try reader.optional { reader throws(PeerDecodingError) in try reader.number()
+    }
   }
 }
 
@@ -125,9 +133,20 @@ struct ShardStatus: Sendable {
 extension ShardStatus {
   /// Decodes the response to `openStatus`, in which a shard that is not open is nil.
   static func readOpen(_ reader: inout PeerReader) throws(PeerDecodingError) -> [ShardStatus?] {
-    try reader.list { reader throws(PeerDecodingError) in
+    var all = try reader.list { reader throws(PeerDecodingError) in
       try reader.optional { reader throws(PeerDecodingError) in try ShardStatus(&reader) }
     }
+    for index in all.indices { try all[index]?.readClosed(&reader) }
+    return all
+  }
+
+  /// This field follows all other fields of a response, because earlier releases neither write nor read it.
+  func writeClosed(into buffer: inout ByteBuffer) {
+    buffer.writeInteger(UInt8(summary.isClosed ? 1 : 0))
+  }
+
+  mutating func readClosed(_ reader: inout PeerReader) throws(PeerDecodingError) {
+    if reader.buffer.readableBytes > 0 { summary.isClosed = try reader.byte() == 1 }
   }
 
   init(_ reader: inout PeerReader) throws(PeerDecodingError) {

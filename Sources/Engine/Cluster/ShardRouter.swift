@@ -42,7 +42,11 @@ struct ShardRouter: Sendable {
         owner.append(draft.nextDraft(), if: condition, on: executor, reply: reply)
       },
       there: { .append(draft.frame(for: shard.id), condition) },
-      read: { reader throws(PeerDecodingError) in try Appended(&reader) })
+      read: { reader throws(PeerDecodingError) in
+        let appended = try Appended(&reader)
+        if let tail = appended.finalTail { shard.learn(finalTail: tail) }
+        return appended
+      })
     call.deadline = condition.deadline
     send(call, on: executor, reply: reply)
   }
@@ -202,7 +206,11 @@ struct ShardRouter: Sendable {
   ) {
     var call = OwnerCall<ShardStatus>(
       shard: shard, isIdempotent: true, here: { $0.status($1) }, there: { .status },
-      read: { reader throws(PeerDecodingError) in try ShardStatus(&reader) })
+      read: { reader throws(PeerDecodingError) in
+        var status = try ShardStatus(&reader)
+        try status.readClosed(&reader)
+        return status
+      })
     call.deadline = maxWait.map { services.time.monotonic + $0 }
     send(call, on: executor) { result in
       if case .success(let status) = result { shard.learn(status.summary, status.epoch) }

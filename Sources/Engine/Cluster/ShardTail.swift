@@ -176,6 +176,7 @@ final class ShardTail {
       // The followers fall back to reading from storage, where they get the error.
       shard.learn(tail: tail, addingBytes: 0)
       endAtGap()
+    case .closed(let tail): shard.learn(finalTail: tail)
     case .gone: finish(gone: true)
     case .moved: engine.hasStopped ? finish(gone: false) : restart()
     }

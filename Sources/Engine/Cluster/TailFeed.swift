@@ -9,6 +9,8 @@ enum FeedEvent: Sendable {
   case trimmed(earliest: Offset)
   /// The next record cannot be read, although the shard extends to `tail`. The feed ends.
   case unreadable(tail: Offset)
+  /// The shard is closed, and the feed has sent all of its records.
+  case closed(tail: Offset)
   /// The shard was deleted. The feed ends.
   case gone
   /// The shard has moved, or this node is stopping. The feed ends.
@@ -29,6 +31,9 @@ enum FeedEvent: Sendable {
       // A node of version 0.1.0 does not know this event, and retries after a backoff.
       buffer.writeInteger(UInt8(3))
       buffer.writePeer(tail)
+    case .closed(let tail):
+      buffer.writeInteger(UInt8(4))
+      buffer.writePeer(tail)
     case .moved: preconditionFailure("it has no message")
     }
     return buffer
@@ -41,6 +46,7 @@ enum FeedEvent: Sendable {
     case 1: self = .trimmed(earliest: try reader.offset())
     case 2: self = .gone
     case 3: self = .unreadable(tail: try reader.offset())
+    case 4: self = .closed(tail: try reader.offset())
     default: throw PeerDecodingError()
     }
   }
@@ -54,6 +60,7 @@ final class TailFeed {
   private let receive: @Sendable (FeedEvent) -> Void
   private var position: Offset
   private var following: Following?
+  private var closeWatch: Shard.TrimWatch?
   private var isFinished = false
 
   init(
@@ -91,7 +98,11 @@ final class TailFeed {
   private func joined(_ outcome: Engine.FollowOutcome) {
     switch outcome {
     case .following(let following):
-      if isFinished { following.cancel() } else { self.following = following }
+      guard !isFinished else { return following.cancel() }
+      self.following = following
+      let feed = confined
+      closeWatch = shard.watchClose { feed.executor.execute { feed.value.reportClose() } }
+      reportClose()
     case .behind: read()
     case .gone: end(shard.isRemoved ? .gone : .moved)
     }
@@ -108,6 +119,13 @@ final class TailFeed {
   private func pass(_ chunk: FrameChunk) {
     position = chunk.end
     receive(.records(chunk))
+    reportClose()
+  }
+
+  private func reportClose() {
+    guard closeWatch != nil, shard.finalTail == position else { return }
+    closeWatch = nil
+    receive(.closed(tail: position))
   }
 
   private func read() {
@@ -145,5 +163,6 @@ final class TailFeed {
     isFinished = true
     following?.cancel()
     following = nil
+    closeWatch = nil
   }
 }

@@ -81,6 +81,21 @@ struct ProducerTable {
     return .new
   }
 
+  /// Returns the producer's latest batch if `stamp` has its epoch and the same or a lower sequence number.
+  func latestBatch(covering stamp: ProducerStamp) -> ProducerPlace? {
+    guard let last = producers[stamp.id]?.batches.last, last.epoch == stamp.epoch,
+      stamp.sequence <= last.sequence
+    else { return nil }
+    return ProducerPlace(last)
+  }
+
+  /// Rejects a strict producer's first batch of an epoch, unless it has the sequence number 0.
+  func checkStart(of stamp: ProducerStamp) throws(AppendError) {
+    guard stamp.sequence > 0 else { return }
+    guard let epoch = producers[stamp.id]?.epoch else { throw .sequenceGap(expected: 0) }
+    if stamp.epoch > epoch { throw .rejected(.epochStartsAboveZero) }
+  }
+
   /// Checks the order of a batch whose wait has ended.
   private mutating func checkOrder(
     _ stamp: ProducerStamp, _ condition: AppendCondition, now: Timestamp

@@ -183,6 +183,7 @@ public final class Migration: Sendable {
       throw .log(error)
     }
     var next = found.summary.tail
+    var isClosed = found.writeState.isClosed
     guard state.tail <= next, next <= shard.tail, found.summary.earliest <= shard.earliest else {
       await target.release()
       throw .stale
@@ -207,8 +208,16 @@ public final class Migration: Sendable {
         throw .log(error)
       }
       next = frames.last!.endOffset
+      isClosed = frames.last!.flags.contains(.closes)
     }
     do throws(LogError) {
+      if shard.writeState.isClosed, !isClosed {
+        // The closing frame had no records, or was trimmed.
+        let close = FrameDraft.close(by: shard.writeState.closedBy)
+          .with(closes: true, streamSequence: shard.writeState.sequence)
+          .seal(shard: shard.id, baseOffset: shard.tail, epoch: epoch, timestamp: time.now)
+        try await target.append([close], bytesMax: 0)
+      }
       try await target.finish()
       if found.summary.earliest < shard.earliest { try await target.trim(before: shard.earliest) }
     } catch {
@@ -284,6 +293,9 @@ extension Migration {
         shard,
         "the target has offsets \(found.summary.earliest) up to \(found.summary.tail), and the "
           + "source has \(shard.earliest) up to \(shard.tail)")
+    }
+    guard found.writeState == shard.writeState else {
+      throw difference(shard, "only one of them is closed, or their Stream-Seq is different")
     }
     for offset in samples(of: shard) {
       guard !Task.isCancelled else { break }

@@ -15,7 +15,7 @@ public struct MigrationFailure: Error, Sendable, Equatable {
 }
 
 public struct MigrationPlan: Sendable {
-  /// A shard that has had at least one record.
+  /// A shard that has had at least one record, or is closed.
   public struct Shard: Sendable {
     public var id: ShardID
     public var earliest: Offset
@@ -23,6 +23,7 @@ public struct MigrationPlan: Sendable {
     /// The size of the retained frames.
     public var bytes: Int
     var lastTimestamp: Timestamp
+    var writeState = WriteState()
   }
 
   public var streams = 0

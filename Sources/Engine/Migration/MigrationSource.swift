@@ -65,11 +65,12 @@ public final class MigrationSource {
     plan.connectors = catalog.connectorSummaries.count
     plan.names = catalog.shardNames
     let live = catalog.liveShards
-    for shard in lanes.flatMap(\.order) where live.contains(shard.id) && shard.tail > .zero {
+    for shard in lanes.flatMap(\.order)
+    where live.contains(shard.id) && (shard.tail > .zero || shard.writeState.isClosed) {
       plan.shards.append(
         MigrationPlan.Shard(
           id: shard.id, earliest: shard.earliest, tail: shard.tail, bytes: shard.bytes,
-          lastTimestamp: shard.lastTimestamp))
+          lastTimestamp: shard.lastTimestamp, writeState: shard.writeState))
     }
     plan.shards.sort { ($0.bytes, $1.id) > ($1.bytes, $0.id) }
     self.plan = plan
@@ -197,13 +198,16 @@ public final class MigrationSource {
     }
     let isEmpty = start == shard.tail
     let stamps = start == .zero ? [] : try stamps(of: shard.id)
-    return ShardLogState(
+    var state = ShardLogState(
       shard.id, sequence: 0, epoch: epoch, earliest: start, tail: start,
       // The frames that will be copied may have any timestamp.
       lastTimestamp: isEmpty ? shard.lastTimestamp : Timestamp(milliseconds: .min), position: 0,
       index: LogIndex(),
       stamps: DeduplicationTable(stamps.filter { $0.offsets.lowerBound < start }),
       fencedSequences: [])
+    // The frame with the latest `Stream-Seq` may have been trimmed.
+    state.writeState.sequence = shard.writeState.sequence
+    return state
   }
 
   private func stamps(of shard: ShardID) throws(MigrationFailure) -> [StampedRange] {

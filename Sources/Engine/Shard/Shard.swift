@@ -27,6 +27,7 @@ public final class Shard: Sendable {
   private let publishedBytes: Atomic<Int>
   private let totalWork = Atomic<Int>(0)
   private let publishedRemoved = Atomic<Bool>(false)
+  private let publishedClosed: Atomic<Bool>
   private let knownEpoch = Atomic<UInt64>(0)
   /// The cached placement: the map's version in the upper 48 bits, and the owner's node index in the lower 16.
   private let cachedPlacement = Atomic<UInt64>(0)
@@ -35,6 +36,7 @@ public final class Shard: Sendable {
   private let trimWatchers = Mutex(TrimWatchers())
   let local: Confined<LocalState>
   let activity = ShardActivity()
+  let use = StreamUse()
 
   /// The objects that serve the shard on this node. Each is created on first use.
   final class LocalState {
@@ -59,6 +61,7 @@ public final class Shard: Sendable {
     publishedTail = Atomic(summary.tail.rawValue)
     publishedEarliest = Atomic(summary.earliest.rawValue)
     publishedBytes = Atomic(summary.bytes)
+    publishedClosed = Atomic(summary.isClosed)
     local = Confined(LocalState(), to: executor)
     if let lastRecordAt { activity.setLastRecord(at: lastRecordAt) }
   }
@@ -68,6 +71,8 @@ public final class Shard: Sendable {
   /// The offset of the first retained record.
   public var earliest: Offset { Offset(publishedEarliest.load(ordering: .acquiring)) }
   public var bytes: Int { publishedBytes.load(ordering: .relaxed) }
+  /// The tail, if the shard is closed and so gets no more records.
+  package var finalTail: Offset? { publishedClosed.load(ordering: .acquiring) ? tail : nil }
   /// Whether the shard's stream was deleted.
   public var isRemoved: Bool { publishedRemoved.load(ordering: .acquiring) }
 
@@ -132,26 +137,51 @@ public final class Shard: Sendable {
     guard summary.tail >= tail else { return }
     publishedBytes.store(summary.bytes, ordering: .relaxed)
     publishedTail.max(summary.tail.rawValue, ordering: .acquiringAndReleasing)
+    if summary.isClosed { learn(finalTail: summary.tail) }
+  }
+  func learn(finalTail: Offset) {
+    publishedTail.max(finalTail.rawValue, ordering: .acquiringAndReleasing)
+    guard !publishedClosed.exchange(true, ordering: .acquiringAndReleasing) else { return }
+    notifyWatchers(of: .close)
   }
   func learn(earliest: Offset) {
     let (before, now) = publishedEarliest.max(earliest.rawValue, ordering: .acquiringAndReleasing)
     guard now > before else { return }
-    for watcher in trimWatchers.withLock({ $0.all }) { watcher.notify() }
+    notifyWatchers(of: .trim)
+  }
+
+  private func notifyWatchers(of event: TrimWatchers.Event) {
+    for watcher in trimWatchers.withLock({ $0.all }) where watcher.event == event {
+      watcher.notify()
+    }
   }
 
   /// Calls `notify` on any thread after each trim, for as long as the caller retains the result.
-  func watchTrims(_ notify: @escaping @Sendable () -> Void) -> TrimWatch {
+  func watchTrims(_ notify: @escaping @Sendable () -> Void) -> TrimWatch { watch(.trim, notify) }
+
+  /// Calls `notify` on any thread when `finalTail` becomes known, if the caller still retains the result. Check
+  /// `finalTail` after this call, because it may be known already. Records before it may still be on their way to
+  /// followers. In a cluster, a node learns of the close while it follows the shard, or from `Engine.refresh`.
+  package func watchClose(_ notify: @escaping @Sendable () -> Void) -> TrimWatch {
+    watch(.close, notify)
+  }
+
+  private func watch(_ event: TrimWatchers.Event, _ notify: @escaping @Sendable () -> Void)
+    -> TrimWatch
+  {
     let id = trimWatchers.withLock { watchers in
       watchers.lastID += 1
-      watchers.all.append(TrimWatchers.Watcher(id: watchers.lastID, notify: notify))
+      watchers.all.append(TrimWatchers.Watcher(id: watchers.lastID, event: event, notify: notify))
       return watchers.lastID
     }
     return TrimWatch(self, id)
   }
 
   private struct TrimWatchers {
+    enum Event { case trim, close }
     struct Watcher {
       let id: UInt64
+      let event: Event
       let notify: @Sendable () -> Void
     }
     /// An array in order of registration. Ordering by address would make simulations nondeterministic.
@@ -159,7 +189,7 @@ public final class Shard: Sendable {
     var lastID: UInt64 = 0
   }
 
-  final class TrimWatch: Sendable {
+  package final class TrimWatch: Sendable {
     private let shard: Shard
     private let id: UInt64
 

@@ -18,6 +18,7 @@ public struct ShardLimits: Sendable {
 /// Invariants:
 /// - `durable <= tail`, and `durable` never decreases.
 /// - Every batch in the deduplication tables ends at or before `tail`.
+/// - Nothing is staged after a frame that closes the shard.
 final class ShardCore {
   let shard: ShardID
   let epoch: Epoch
@@ -26,6 +27,9 @@ final class ShardCore {
   /// All records before this offset are durable.
   private(set) var durable: Offset
   private(set) var lastTimestamp: Timestamp
+  /// Includes the frames that are not durable yet.
+  private(set) var writeState: WriteState
+  private(set) var durableWriteState: WriteState
   private let limits: ShardLimits
   /// Created on first use, because most shards never need deduplication.
   private var producers: ProducerTable?
@@ -38,6 +42,8 @@ final class ShardCore {
     tail = recovery.summary.tail
     durable = recovery.summary.tail
     lastTimestamp = recovery.lastTimestamp
+    writeState = recovery.writeState
+    durableWriteState = recovery.writeState
     for stamp in recovery.stamps {
       remember(stamp.extras, at: stamp.offsets, timestamp: stamp.timestamp)
     }
@@ -51,21 +57,30 @@ final class ShardCore {
   }
 
   /// Assigns the next offsets to `draft`, unless it is a duplicate or `condition` fails. A rejected batch changes
-  /// nothing.
+  /// nothing. The shard must not be closed.
   func stage(
     _ draft: consuming FrameDraft, if condition: AppendCondition, now: Timestamp
   ) throws(AppendError) -> Staged {
     precondition(durable <= tail, "durable \(durable), tail \(tail)")
+    precondition(!writeState.isClosed, "shard \(shard) is closed")
     let isStamped = !draft.flags.isDisjoint(with: [.producer, .idempotency])
     let extras = isStamped ? draft.extras : .none
     if isStamped, let known = try classify(extras, condition, now: now) { return .duplicate(known) }
     if let expected = condition.expectedTail, expected != tail { throw .tailMoved(tail: tail) }
+    let change = draft.flags.changesWriteState ? draft.writeState : nil
+    if let next = change?.sequence, let last = writeState.sequence,
+      !last.lexicographicallyPrecedes(next)
+    {
+      throw .rejected(.streamSequenceStale)
+    }
     if let producer = extras.producer { try producers?.evictIfFull(for: producer.id, now: now) }
 
     // Small clock skew is hidden. After a larger step the clock is trusted, because one wrong timestamp would otherwise
     // persist.
     let timestamp = lastTimestamp.isFarAhead(of: now) ? now : max(now, lastTimestamp)
     let frame = draft.seal(shard: shard, baseOffset: tail, epoch: epoch, timestamp: timestamp)
+    if let change { writeState.apply(change) }
+    guard frame.count > 0 else { return .frame(frame) }
     if isStamped { remember(extras, at: tail..<frame.endOffset, timestamp: timestamp) }
     lastTimestamp = timestamp
     tail = frame.endOffset
@@ -79,6 +94,7 @@ final class ShardCore {
     guard let digest = extras.digest else { return nil }
     if let producer = extras.producer {
       if producers == nil, condition.order != nil { producers = ProducerTable(limits) }
+      if condition.isStrict { try producers?.checkStart(of: producer) }
       if producers != nil,
         case .duplicate(let offsets) = try producers!.classify(
           producer, digest, condition, now: now)
@@ -112,11 +128,41 @@ final class ShardCore {
     }
   }
 
+  /// Returns the result of an append to a shard that is durably closed. Only a retry or another close succeeds.
+  func resultAfterClose(
+    of draft: borrowing FrameDraft, if condition: AppendCondition, now: Timestamp
+  ) -> Result<Appended, AppendError> {
+    precondition(durableWriteState.isClosed && durable == tail, "shard \(shard) is not closed")
+    let extras = draft.extras
+    var appended = Appended(offsets: tail..<tail, isDuplicate: true)
+    appended.finalTail = tail
+    if let stamp = extras.producer, let closer = writeState.closedBy,
+      condition.isStrict || draft.count == 0, (stamp.id, stamp.epoch) == (closer.id, closer.epoch),
+      stamp.sequence <= closer.sequence
+    {
+      appended.highestSequence = closer.sequence
+    } else if draft.count == 0 {
+      guard extras.producer == nil else { return .failure(.rejected(.closed(tail: tail))) }
+    } else if condition.isStrict, let latest = extras.producer.flatMap(latestBatch(covering:)) {
+      (appended.offsets, appended.highestSequence) = (latest.offsets, latest.sequence)
+    } else if let offsets = try? classify(extras, .none, now: now) {
+      appended.offsets = offsets
+    } else {
+      return .failure(.rejected(.closed(tail: tail)))
+    }
+    return .success(appended)
+  }
+
   // MARK: Producers
 
   /// Returns what a producer's batch must wait for, or nil if it can proceed.
   func early(_ stamp: ProducerStamp, _ order: ProducerOrder) -> WaitReason? {
     (producers ?? ProducerTable(limits)).early(stamp, order)
+  }
+
+  /// Returns the producer's latest batch, which may not be durable yet, if a strict `stamp` is a duplicate.
+  func latestBatch(covering stamp: ProducerStamp) -> ProducerPlace? {
+    producers?.latestBatch(covering: stamp)
   }
 
   func refuse(_ stamp: ProducerStamp) { producers?.refuse(stamp) }
@@ -160,11 +206,20 @@ final class ShardCore {
     durable = offset
   }
 
+  /// Marks the changes of `frames` to the write state as durable.
+  func commitWriteState(of frames: [Frame]) {
+    guard !writeState.isEmpty else { return }
+    for frame in frames where frame.flags.changesWriteState {
+      durableWriteState.apply(frame.writeState)
+    }
+  }
+
   /// Discards the batches that are not durable. The next batch reuses their offsets.
   func rollBack() {
     producers?.forget(from: durable)
     idempotency?.forget(from: durable)
     tail = durable
+    writeState = durableWriteState
     if Invariants.isEnabled {
       checkInvariants(producer: nil)
       producers?.checkInvariants(tail: tail)

@@ -56,6 +56,10 @@ final class ShardOwner: LogClient, StoppableOwner {
   /// The callers that wait for the lease to be renewed.
   private var leaseWaiters: [(AppendError?) -> Void] = []
   private var early = OutOfOrderRequests()
+  /// The sender of a close without records that is not durable yet.
+  private var closer: Waiter?
+  /// The appends that arrived after a close that is not durable yet. Each is repeated unless it gets an error.
+  private var behindClose: [(AppendError?) -> Void] = []
 
   init(_ shard: Shard, _ services: OwnerServices) {
     self.shard = shard
@@ -89,6 +93,12 @@ final class ShardOwner: LogClient, StoppableOwner {
       let late = AppendError.unavailable("the request deadline was exceeded", applied: .no)
       return respond(executor, reply, .failure(late))
     }
+    if core.writeState.isClosed {
+      return appendAfterClose(draft, if: condition, core, on: executor, reply: reply)
+    }
+    if condition.isStrict, let latest = draft.extras.producer.flatMap(core.latestBatch(covering:)) {
+      return acknowledge(latest, core, on: executor, reply: reply)
+    }
     if let order = condition.order, let stamp = draft.extras.producer,
       let early = core.early(stamp, order),
       hold(draft, stamp, early, if: condition, on: executor, reply: reply)
@@ -114,12 +124,23 @@ final class ShardOwner: LogClient, StoppableOwner {
       shard.publish(roomAt: time)
     }
     switch staged {
+    case .failure(let error)
+    where core.tail > core.durable && error.rejection == .streamSequenceStale:
+      // The client may conclude that its earlier request is stored, so that must be true first.
+      wait(for: core.durable..<core.tail, on: executor) {
+        reply($0.flatMap { _ in .failure(error) })
+      }
     case .failure(let error):
       refuse(error, condition, on: executor, reply: reply)
     case .success(.duplicate(let offsets)) where offsets.upperBound <= core.durable:
       respond(executor, reply, .success(Appended(offsets: offsets, isDuplicate: true)))
     case .success(.duplicate(let offsets)):
       wait(for: offsets, on: executor, reply: reply)
+    case .success(.frame(let frame)) where frame.count == 0:
+      closer = Waiter(
+        offsets: frame.baseOffset..<frame.endOffset, isDuplicate: false, executor: executor,
+        reply: reply)
+      services.log.append(frame)
     case .success(.frame(let frame)):
       waiters.append(
         Waiter(
@@ -129,6 +150,43 @@ final class ShardOwner: LogClient, StoppableOwner {
       services.log.append(frame)
       if let producer { advance(producer) }
     }
+  }
+
+  /// The result depends on whether the close becomes durable, so the append waits for that.
+  private func appendAfterClose(
+    _ draft: FrameDraft, if condition: AppendCondition, _ core: ShardCore,
+    on executor: any Executor, reply: @escaping AppendReply
+  ) {
+    if core.durableWriteState.isClosed {
+      let result = core.resultAfterClose(of: draft, if: condition, now: services.time.now)
+      return respond(executor, reply, result)
+    }
+    guard behindClose.count < Self.openingQueueMax else {
+      return respond(executor, reply, .failure(.busy))
+    }
+    behindClose.append { [self] error in
+      if let error { return respond(executor, reply, .failure(error)) }
+      append(draft, if: condition, on: executor, reply: reply)
+    }
+  }
+
+  private func resumeBehindClose(_ error: AppendError?) {
+    let waiting = behindClose
+    behindClose = []
+    for resume in waiting { resume(error) }
+  }
+
+  /// Replies to a strict producer's duplicate once its latest batch is durable.
+  private func acknowledge(
+    _ latest: ProducerPlace, _ core: ShardCore, on executor: any Executor,
+    reply: @escaping AppendReply
+  ) {
+    var appended = Appended(offsets: latest.offsets, isDuplicate: true)
+    appended.highestSequence = latest.sequence
+    guard latest.offsets.upperBound > core.durable else {
+      return respond(executor, reply, .success(appended))
+    }
+    wait(for: latest.offsets, on: executor) { [appended] in reply($0.map { _ in appended }) }
   }
 
   /// Rejects an append. In a cluster, another node may have written the missing records while this one was stalled, so
@@ -285,13 +343,20 @@ final class ShardOwner: LogClient, StoppableOwner {
     let durable = core.durable
     hasUncertainWrites = false
     lease?.accepted(upTo: durable)
-    self.shard.publish(tail: durable, adding: frames)
-    services.meters.activity.committed(frames, to: self.shard)
-    if !followers.isEmpty { followers.publish(.records(FrameChunk(frames))) }
-    replyToWaiters(upTo: durable)
+    core.commitWriteState(of: frames)
+    let records = last.count > 0 ? frames : Array(frames.dropLast())
+    self.shard.publish(tail: durable, adding: records)
+    services.meters.activity.committed(records, to: self.shard)
+    if !followers.isEmpty, !records.isEmpty { followers.publish(.records(FrameChunk(records))) }
+    guard core.durableWriteState.isClosed else { return replyToWaiters(upTo: durable) }
+    services.meters.shardsClosed.wrappingAdd(1, ordering: .relaxed)
+    self.shard.learn(finalTail: durable)
+    if let closer = closer.take() { waiters.append(closer) }
+    replyToWaiters(upTo: durable, isClosed: true)
+    resumeBehindClose(nil)
   }
 
-  private func replyToWaiters(upTo durable: Offset) {
+  private func replyToWaiters(upTo durable: Offset, isClosed: Bool = false) {
     var readyCount = 0
     while readyCount < waiters.count, waiters[readyCount].offsets.upperBound <= durable {
       readyCount += 1
@@ -300,7 +365,8 @@ final class ShardOwner: LogClient, StoppableOwner {
     let ready = Array(waiters[..<readyCount])
     waiters.removeFirst(readyCount)
     for waiter in ready {
-      let appended = Appended(offsets: waiter.offsets, isDuplicate: waiter.isDuplicate)
+      var appended = Appended(offsets: waiter.offsets, isDuplicate: waiter.isDuplicate)
+      if isClosed { appended.finalTail = durable }
       if !waiter.isDuplicate {
         services.meters.records.wrappingAdd(
           waiter.offsets.upperBound.distance(from: waiter.offsets.lowerBound), ordering: .relaxed)
@@ -324,6 +390,7 @@ final class ShardOwner: LogClient, StoppableOwner {
       hasUncertainWrites = true
     }
     lease?.lost()
+    if let closer = closer.take() { waiters.append(closer) }
     let failed = waiters
     waiters = []
     if error == .full, !failed.isEmpty {
@@ -344,7 +411,9 @@ final class ShardOwner: LogClient, StoppableOwner {
       failTrimmers(AppendError(error, applied: applied))
       // The followers would miss the records that another owner has written.
       followers.end(gone: false)
-    case .full, .gone, .device, .damaged: break
+      resumeBehindClose(.fenced)
+    case .gone: resumeBehindClose(.gone)
+    case .full, .device, .damaged: resumeBehindClose(nil)
     }
   }
 
@@ -482,6 +551,8 @@ final class ShardOwner: LogClient, StoppableOwner {
     }
     state = .ended(error)
     for then in opening { then(.failure(error)) }
+    if let closer = closer.take() { waiters.append(closer) }
+    resumeBehindClose(error)
     let failed = waiters
     waiters = []
     for waiter in failed { respond(waiter.executor, waiter.reply, .failure(error)) }
@@ -494,7 +565,7 @@ final class ShardOwner: LogClient, StoppableOwner {
 
   var isSettled: Bool {
     if case .opening = state { return false }
-    return waiters.isEmpty && trimmers.isEmpty && nextTrimmers.isEmpty
+    return waiters.isEmpty && closer == nil && trimmers.isEmpty && nextTrimmers.isEmpty
   }
 }
 
@@ -796,8 +867,9 @@ extension ShardOwner {
   var openStatus: ShardStatus? { isExclusive ? currentStatus : nil }
 
   private var currentStatus: ShardStatus {
-    ShardStatus(
-      summary: ShardSummary(earliest: shard.earliest, tail: shard.tail, bytes: shard.bytes),
-      epoch: epoch)
+    let isClosed = shard.finalTail != nil
+    var summary = ShardSummary(earliest: shard.earliest, tail: shard.tail, bytes: shard.bytes)
+    summary.isClosed = isClosed
+    return ShardStatus(summary: summary, epoch: epoch)
   }
 }

@@ -95,6 +95,8 @@ public struct Pulled: Sendable {
   public var delivery: Delivery?
   public var backlog: Backlog
   public var state: SubscriptionSpec.State
+  /// Whether the stream is closed and all of its records are settled.
+  package var isFinished = false
   public init(delivery: Delivery?, backlog: Backlog, state: SubscriptionSpec.State) {
     self.delivery = delivery
     self.backlog = backlog

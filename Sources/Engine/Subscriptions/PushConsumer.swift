@@ -64,6 +64,10 @@ public struct Attachment: Sendable {
     case close
   }
   let send: @Sendable (Command) -> Void
+  /// Whether the stream was closed and all of its records were settled when the consumer attached.
+  package var isFinished = false
+
+  init(send: @escaping @Sendable (Command) -> Void) { self.send = send }
 
   /// Sets the number of deliveries that the consumer accepts from now on.
   /// - Parameter newFirst: Whether records that were never delivered take priority over redeliveries.
@@ -97,6 +101,9 @@ public struct PullTicket: Sendable {
 }
 
 extension ConsumerEnd {
+  /// The stream is closed and all of its records are settled. A new case would break exhaustive switches.
+  package static let closed = ConsumerEnd.failed("the stream is closed")
+
   init(_ error: SubscriptionError) {
     switch error {
     case .notFound: self = .deleted

@@ -54,6 +54,8 @@ public struct SubscriptionStatus: Sendable {
   package var filterFailure: String?
   /// Likely mistakes in the filter, judged by the records that it has evaluated on this node.
   package var filterWarnings: [String] = []
+  /// Whether the stream is closed and all of its records are settled.
+  package var isFinished = false
 }
 
 /// `acked`, `redeliveries` and `filtered` count since the server started, and the others since the subscription was

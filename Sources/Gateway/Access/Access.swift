@@ -68,10 +68,12 @@ final class Access: Sendable {
   /// The header in which a forwarding node sends the client's name and scopes.
   static let header = "millrace-access"
 
-  /// Omits `sql:run`, which no forwarded request needs. An older node would grant nothing if it saw an unknown scope.
+  /// Omits `sql:run` and `streams:create`, which no forwarded request needs. An older node would grant nothing if it
+  /// saw an unknown scope.
   var forwardedHeader: String {
     (holder ?? "-") + " "
-      + scopes.all.filter { $0.right != .runSQL }.map(\.text).joined(separator: " ")
+      + scopes.all.filter { $0.right != .runSQL && $0.right != .createStreams }.map(\.text).joined(
+        separator: " ")
   }
 
   /// - Parameter text: nil if the forwarding node's version has no tokens.

@@ -5,12 +5,30 @@ import Wire
 
 /// The frames of one append, ready for `Appender.append`.
 struct AppendBatch: Sendable {
-  let drafts: [(shard: Shard, draft: FrameDraft)]
+  private(set) var drafts: [(shard: Shard, draft: FrameDraft)]
   var condition: AppendCondition
   /// The idempotency key, if it must be claimed across shards before anything is appended.
   let keyToClaim: (key: String, digest: BodyDigest)?
   /// The producer, if its requests must be ordered across shards.
   let producerToOrder: ProducerStamp?
+
+  /// Whether the batch is the last one. `Appender` then also closes the shards that get no records.
+  var closesStream: Bool { drafts[0].draft.flags.contains(.closes) }
+
+  /// Makes the batch close the stream, or gives it a `Stream-Seq`, which requires a single shard and at most
+  /// `WriteState.sequenceBytesMax` bytes. Call it at most once.
+  mutating func mark(closes: Bool, streamSequence: [UInt8]?) {
+    guard closes || streamSequence != nil else { return }
+    drafts = drafts.map {
+      ($0.shard, $0.draft.with(closes: closes, streamSequence: streamSequence))
+    }
+  }
+
+  /// Applies the rules of `AppendCondition.isStrict` to the batch's producer, if it has one. Requires a single shard.
+  mutating func makeProducerStrict() {
+    guard condition.order != nil else { return }
+    (condition.order, condition.refusesGap, condition.isStrict) = (.next, true, true)
+  }
 }
 
 /// The destination and limits of one append. It can be used on any thread, so that large bodies are parsed off the
@@ -47,6 +65,12 @@ struct AppendTarget: Sendable {
   ) throws(Problem) -> AppendBatch {
     let draft = try Self.singleValueDraft(body, extras, limits)
     return batch(of: [(defaultShard(key: nil, extras), draft)], extras, expectedTail)
+  }
+
+  /// Builds a batch without records that closes the stream. A producer requires a single shard.
+  func closingBatch(by producer: ProducerStamp?) -> AppendBatch {
+    let draft = FrameDraft.close(by: producer)
+    return batch(of: [(shard ?? stream.shards[0], draft)], draft.extras, nil)
   }
 
   private func batch(

@@ -4,7 +4,7 @@ import NIOCore
 import Wire
 
 /// The offsets of a committed append. The case for one shard avoids allocating an array.
-enum AppendReceipt {
+enum AppendReceipt: Sendable {
   case shard(index: Int, Appended)
   case shards([(shard: Int, appended: Appended)])
 }
@@ -27,6 +27,7 @@ struct Appender {
   /// - Throws: `rate_limited`.
   init(_ request: Request, to stream: Stream, shard: Shard?) throws(Problem) {
     try request.countAppend(to: stream)
+    stream.markUsed()
     self.request = request
     self.stream = stream
     self.shard = shard
@@ -45,7 +46,7 @@ struct Appender {
   /// - Returns: False, without any effect, if quotas apply or the value is invalid. Use `append` in that case.
   func tryAppend(json body: ByteBuffer, then completion: @escaping Completion) -> Bool {
     let loop = request.loop
-    guard request.quotas.isEmpty,
+    guard request.quotas.isEmpty, stream.acceptsJSON,
       let draft = try? AppendTarget.singleValueDraft(body, .none, loop.limits, pool: loop.frames)
     else { return false }
     loop.shardRotation &+= 1
@@ -61,7 +62,11 @@ struct Appender {
   /// - Throws: `quota_full`, in which case `completion` is not called.
   func append(_ batch: AppendBatch, then completion: @escaping Completion) throws(Problem) {
     var batch = batch
-    var pending = PendingAppend(request: request.confined, stream: stream, completion: completion)
+    var pending = PendingAppend(
+      request: request.confined, stream: stream,
+      completion: batch.closesStream ? closingOtherShards(then: completion) : completion)
+    // A stream that is full can still be closed.
+    if batch.drafts[0].draft.count == 0 { return pending.claimKey(for: batch) }
     do throws(Problem) {
       try request.holdRoom(for: batch.drafts.reduce(0) { $0 + $1.draft.byteCount }, in: stream)
     } catch {
@@ -73,6 +78,39 @@ struct Appender {
       batch.condition.expectedTail = haveRecords ? .zero : Offset(UInt64(Int64.max))
     }
     pending.claimKey(for: batch)
+  }
+
+  /// The other shards are closed only after the records are stored, so that a rejected request closes nothing.
+  private func closingOtherShards(then completion: @escaping Completion) -> Completion {
+    { [stream] request, result in
+      guard case .success(let receipt) = result, stream.shards.count > 1 else {
+        return completion(request, result)
+      }
+      Self.close(stream, for: request, hasAppended: true) { request, problem in
+        completion(request, problem.map { .failure($0) } ?? .success(receipt))
+      }
+    }
+  }
+
+  /// Closes every shard of the stream. Calls `then` on the request's event loop, with a problem unless all are closed.
+  static func close(
+    _ stream: Stream, for request: Request, hasAppended: Bool,
+    then: @escaping @Sendable (Request, Problem?) -> Void
+  ) {
+    let confined = request.confined
+    request.engine.close(stream.shards, until: request.deadline, on: request.executor) { results in
+      let errors = results.compactMap { if case .failure(let error) = $0 { error } else { nil } }
+      guard let error = errors.first else { return then(confined.value, nil) }
+      guard hasAppended || errors.count < results.count else {
+        return then(confined.value, Problem(error))
+      }
+      let problem = Problem(
+        .partlyApplied,
+        (hasAppended ? "The records were appended, but " : "The stream is partly closed: ")
+          + "\(errors.count) of \(results.count) shards could not be closed: \(error). Send POST "
+          + "/v1/streams/\(stream.name):close to close them.", applied: .maybe)
+      then(confined.value, problem)
+    }
   }
 
   /// Reports that a producer's request was permanently rejected before it reached a shard, so that the producer's next

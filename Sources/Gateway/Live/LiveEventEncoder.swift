@@ -39,7 +39,7 @@ struct ReadScope: Sendable {
 }
 
 /// The reason why a live response ends permanently.
-enum LiveEnd: String, Sendable { case limit, until, deleted }
+enum LiveEnd: String, Sendable { case limit, until, deleted, closed }
 
 /// Encodes records for one reader or for a shared round, and advances `offsets` with each record.
 struct LiveWriter {

@@ -62,6 +62,11 @@ final class MessageReader: LiveReader {
 
   private func receive(_ result: Result<Attachment, SubscriptionError>) {
     switch (result, phase) {
+    case (.success(let attachment), .attaching) where attachment.isFinished:
+      // This status stops a browser from reconnecting.
+      attachment.close()
+      close()
+      request.respond(204, Headers(), nil)
     case (.success(let attachment), .attaching):
       phase = .attached(attachment)
       begin()
@@ -138,6 +143,7 @@ final class MessageReader: LiveReader {
     }
     guard case .attached = phase else { return }
     switch reason {
+    case .closed: finish("closed")
     case .deleted: finish("deleted")
     case .streamReplaced: finish("stream_deleted")
     case .wrongDelivery: finish("delivery_changed")
@@ -149,7 +155,7 @@ final class MessageReader: LiveReader {
     }
   }
 
-  /// Ends the response permanently. A reconnect gets an error status, which stops a browser from retrying.
+  /// Ends the response permanently. A reconnect gets a status other than 200, which stops a browser from retrying.
   private func finish(_ reason: StaticString) {
     close()
     exchange.write(

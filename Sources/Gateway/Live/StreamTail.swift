@@ -70,6 +70,7 @@ final class StreamTail {
   private enum Phase: Equatable { case opening, open, ending(TailEnd), closed }
   private var phase = Phase.opening
   private var followings: [Following?]
+  private var closeWatches: [Shard.TrimWatch] = []
   /// The number of shards that are not followed yet.
   private var unopened: Int
   /// The offsets that shared readers have reached, or will reach when the current round ends. Valid once the tail is
@@ -123,6 +124,8 @@ final class StreamTail {
 
   func open() {
     for slot in shards.indices { follow(slot) }
+    let tail = Confined(self, to: hub.executor)
+    closeWatches = shards.map { $0.watchClose { tail.executor.execute { tail.value.schedule() } } }
   }
 
   private func follow(_ slot: Int) {
@@ -229,6 +232,13 @@ final class StreamTail {
     phase = .closed
   }
 
+  /// Ends the tail of a closed stream. Some readers are still joining, so each finds the end in the log by itself.
+  private func endAtClose() {
+    removeAllReaders { .catchUp($0) }
+    wakePollers { _ in true }
+    close()
+  }
+
   func close() {
     cancelFollowings()
     phase = .closed
@@ -236,6 +246,7 @@ final class StreamTail {
 
   private func cancelFollowings() {
     for following in followings { following?.cancel() }
+    closeWatches = []
     followings = Array(repeating: nil, count: shards.count)
   }
 
@@ -349,6 +360,10 @@ final class StreamTail {
       return true
     }
     if pending.isEmpty {
+      if phase == .open, shards.areExhausted(at: sharedOffsets) {
+        endAtClose()
+        return true
+      }
       guard case .ending(let reason) = phase else { return false }
       endAll(reason)
       return true

@@ -87,6 +87,7 @@ final class TailReader: SlotListMember, HistoryConsumer {
 
   func start() {
     hub.metrics.countLive(kind, 1)
+    request.stream.beginUse()
     hub.beginCatchUp(self)
     exchange.onDrain = { [self] in pump() }
     exchange.onClose = { [self] in close() }
@@ -106,6 +107,8 @@ final class TailReader: SlotListMember, HistoryConsumer {
       incarnation: request.stream.incarnation, shardIndex: request.shardIndex, mark: request.mark,
       restores: request.stream.restores)
   }
+
+  private var isStreamClosed: Bool { shards.allSatisfy { $0.finalTail != nil } }
 
   private var isSlow: Bool { exchange.unsentBytes > hub.settings.unsentBytesMax }
 
@@ -191,6 +194,12 @@ final class TailReader: SlotListMember, HistoryConsumer {
     guard let state else { return false }
     switch phase {
     case .catchingUp:
+      if isStreamClosed {
+        state.history.scan.setStops(shards.map(\.tail))
+        guard state.history.scan.isAtStops else { return true }
+        finish(.closed)
+        return false
+      }
       if state.scannedBytes > hub.settings.joinBufferBytesMax / 4 {
         state.scannedBytes = 0
         state.history.scan.setStops(shards.map(\.tail))
@@ -406,8 +415,9 @@ final class TailReader: SlotListMember, HistoryConsumer {
     case .deleted: finish(.deleted)
     case .filterFailed(let error, let spec): fail(Problem(error, in: spec))
     case .stopping:
-      // NDJSON cannot report the shutdown. No record is missing, so end the response normally.
-      if case .lines = request.format { return finishStopped() }
+      // NDJSON cannot report the shutdown. No record is missing, so end the response normally, unless the client
+      // would take that for the end of a closed stream.
+      if case .lines = request.format { return isStreamClosed ? abort() : finishStopped() }
       fail(
         Problem(
           .stopping, "The server is shutting down. Reconnect after the delay in the retry field."))
@@ -460,6 +470,7 @@ final class TailReader: SlotListMember, HistoryConsumer {
     phase = .closed
     state = nil
     hub.metrics.countLive(kind, -1)
+    request.stream.endUse()
     exchange.onDrain = nil
     exchange.onClose = nil
   }

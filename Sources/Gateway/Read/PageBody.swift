@@ -80,7 +80,9 @@ struct PageBody {
     JSONValue.array(items).write(into: &buffer)
   }
 
-  mutating func finish(_ cursor: Cursor, isUpToDate: Bool, warnings: [String]) -> ByteBuffer {
+  mutating func finish(
+    _ cursor: Cursor, isUpToDate: Bool, isClosed: Bool = false, warnings: [String]
+  ) -> ByteBuffer {
     if format == .lines { FilterReport.write(warnings: warnings, .lines, into: &buffer) }
     if format == .page {
       buffer.writeStaticString("]")
@@ -89,7 +91,8 @@ struct PageBody {
       buffer.writeStaticString(",\"cursor\":\"")
       cursor.write(into: &buffer)
       buffer.writeStaticString(
-        isUpToDate ? "\",\"up_to_date\":true}\n" : "\",\"up_to_date\":false}\n")
+        isUpToDate ? "\",\"up_to_date\":true" : "\",\"up_to_date\":false")
+      buffer.writeStaticString(isClosed ? ",\"closed\":true}\n" : "}\n")
     }
     return buffer
   }

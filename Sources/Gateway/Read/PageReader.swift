@@ -10,6 +10,8 @@ struct RecordPage {
   /// The position after the page.
   let cursor: Cursor
   let isUpToDate: Bool
+  /// Whether the stream is closed and has no records after the page.
+  let isClosed: Bool
   /// Nil if later appends could change the page.
   let entityTag: String?
   /// The headers that report skipped records and warnings, if the body cannot.
@@ -73,6 +75,7 @@ final class PageReader: HistoryConsumer {
 
   func start() {
     history.consumer = self
+    if !request.isHead { plan.target.stream.markUsed() }
     exchange.onClose = { [self] in close() }
     history.scan.stopFinishedShards(until: plan.query.filter.until)
     readWhenAdmitted()
@@ -234,7 +237,7 @@ final class PageReader: HistoryConsumer {
 
   private var mayWait: Bool {
     deadline > tails.clock.monotonic && !request.isHead && !tails.isDraining
-      && !history.scan.isFinished
+      && !history.scan.isFinished && !shards.areExhausted(at: history.scan.offsets)
   }
 
   /// Starts waiting for a record. Returns false if one is already available.
@@ -258,6 +261,7 @@ final class PageReader: HistoryConsumer {
     // timeout.
     if request.metered != nil { exchange.onInputEnd = { [self] in timedOut() } }
     tails.metrics.countLive(.poll, 1)
+    plan.target.stream.beginUse()
     releaseReservation()
     return true
   }
@@ -280,6 +284,7 @@ final class PageReader: HistoryConsumer {
     guard let (tail, poller, timer) = waiting else { return }
     waiting = nil
     tails.metrics.countLive(.poll, -1)
+    plan.target.stream.endUse()
     timer.cancel()
     tail.remove(poller)
   }
@@ -298,13 +303,17 @@ final class PageReader: HistoryConsumer {
     close()
     let cursor = plan.target.scope.cursor(at: history.scan.offsets)
     let isUpToDate = history.scan.isAtStops
+    // A page with an ETag must not depend on whether the stream was closed later.
+    let isClosed = !isBelowTail && shards.areExhausted(at: history.scan.offsets)
     let warnings = history.observations.warnings
     var reportHeaders: [(name: String, value: String)] = []
     if case .raw = plan.query.format { reportHeaders = page.report.fields(warnings: warnings) }
     let result = RecordPage(
-      plan: plan, body: page.finish(cursor, isUpToDate: isUpToDate, warnings: warnings),
+      plan: plan,
+      body: page.finish(cursor, isUpToDate: isUpToDate, isClosed: isClosed, warnings: warnings),
       recordCount: page.records,
-      cursor: cursor, isUpToDate: isUpToDate, entityTag: isBelowTail ? entityTag(warnings) : nil,
+      cursor: cursor, isUpToDate: isUpToDate, isClosed: isClosed,
+      entityTag: isBelowTail ? entityTag(warnings) : nil,
       reportHeaders: reportHeaders)
     completion(request, .success(result))
   }

@@ -102,7 +102,10 @@ final class StatementSource {
   func closeAll() { scans.keys.forEach(close) }
 
   private func fixTails(of name: String, _ reply: @escaping (OpenFailure?) -> Void) {
-    guard let stream = request.engine.stream(named: name) else { return reportMissing(name, reply) }
+    guard let stream = request.engine.stream(named: name), !request.engine.hasExpired(stream) else {
+      return reportMissing(name, reply)
+    }
+    stream.markUsed()
     let confined = Confined((self, reply), to: request.executor)
     request.loop.tails.source.refresh(stream.shards, on: request.executor) { error in
       let (source, reply) = confined.value

@@ -86,6 +86,9 @@ package final class RoundRobinReader {
     }
   }
 
+  /// Whether the stream is closed and all of its records have been read.
+  var isExhausted: Bool { stream.shards.areExhausted(at: position.offsets) }
+
   /// Replies with the next item. Only one call can be in progress at a time.
   package func next(bytesMax: Int, reply: @escaping (Item) -> Void) {
     let count = stream.shards.count

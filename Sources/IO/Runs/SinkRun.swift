@@ -84,6 +84,8 @@ final class SinkRun: ConnectorRun, ProcessClient {
   /// The number of records between the destination's last confirmation and the tail.
   var lag: Int { reader.lag + unconfirmed }
   private var unconfirmed = 0
+  /// Whether the stream is closed and the destination has confirmed all of its records.
+  var isAtClosedEnd: Bool { reader.isExhausted && unconfirmed == 0 }
 
   /// Starts the program once there is a record, because an idle program would only use memory.
   /// - Parameter savesPosition: Whether the position was moved back and must be saved now. Otherwise the stream could
@@ -273,6 +275,10 @@ final class SinkRun: ConnectorRun, ProcessClient {
 
   private func decide() {
     guard process != nil, !isFinishing else { return }
+    if isCaughtUp, reader.isExhausted {
+      client.run(logs: .info, "The stream is closed, and all of its records have been sent.")
+      return finish()
+    }
     switch pace.decide(isCaughtUp: isCaughtUp, now: services.clock.monotonic) {
     case .proceed: break
     case .state: writeState()

@@ -36,6 +36,8 @@ public struct ConnectorView: Sendable {
   public var isAtLeastOnce: Bool
   /// The delay between the runs of a continuous source, once its sync modes are known.
   public var pause: Duration?
+  /// Whether a sink's stream is closed and the destination has confirmed all of its records.
+  package var isAtClosedEnd = false
 }
 
 /// The totals of all connectors, for `/metrics`.

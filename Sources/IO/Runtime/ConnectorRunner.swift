@@ -406,7 +406,8 @@ final class ConnectorRunner {
       nextRunAt: lifecycle?.nextRun, restarts: lifecycle?.restarts ?? 0,
       lastFailure: lifecycle?.lastFailure ?? journalFailure,
       counters: counters, lag: (run as? SinkRun)?.lag,
-      isAtLeastOnce: isAtLeastOnce, pause: pause)
+      isAtLeastOnce: isAtLeastOnce, pause: pause,
+      isAtClosedEnd: (run as? SinkRun)?.isAtClosedEnd ?? false)
   }
 
   private var pause: Duration? {

@@ -3,10 +3,11 @@ import Wire
 
 /// In the data directory, `millrace.store` is the manifest, `lanes/N/wal-K.log` are the write-ahead logs and
 /// `shards/ID÷1000/ID/BASE.seg` are the segments. Each lane's checkpoint store lists the segments of its shards.
-public final class EmbeddedStore: LogStore, RecoveredTimestamps {
+public final class EmbeddedStore: LogStore, RecoveredTimestamps, RecoveredWriteStates {
   public let report: RecoveryReport
   public let recovered: [ShardID: ShardSummary]
   package let recoveredTimestamps: [ShardID: Timestamp]
+  package let hadWriteStates: Bool
   public let frameBytesMax: Int
   /// The corruption that readers and backups have found since the store was opened.
   public let corruption: CorruptionLog
@@ -68,6 +69,9 @@ public final class EmbeddedStore: LogStore, RecoveredTimestamps {
         times[id] = shard.lastTimestamp
       }
     }
+    hadWriteStates =
+      report.hasLoggedWriteStates
+      || lanes.contains { $0.shards.values.contains { !$0.writeState.isEmpty } }
     counters = lanes.map(\.counters)
     self.lanes = lanes.map(\.confined)
     for lane in self.lanes { lane.executor.execute { lane.value.start() } }

@@ -258,6 +258,7 @@ final class LaneCommitter {
         FrameEntry(
           base: frame.baseOffset, timestamp: frame.timestamp, flags: frame.flags,
           address: address, byteCount: frame.byteCount), end: frame.endOffset)
+      if frame.flags.changesWriteState { shard.writeState.apply(frame.writeState) }
       shard.justCommitted.append(frame)
     case .trim:
       lane.applyTrim(to: shard, before: frame.baseOffset)

@@ -243,26 +243,25 @@ final class LaneReader {
   ) {
     let stamped = shard.stamped
     let summary = shard.summary
-    let lastTimestamp = shard.lastTimestamp
+    var unstamped = ShardRecovery(summary: summary, lastTimestamp: shard.lastTimestamp, stamps: [])
+    unstamped.writeState = shard.writeState
     guard shard.hasStoredStamps || !stamped.isEmpty else {
-      let recovery = ShardRecovery(summary: summary, lastTimestamp: lastTimestamp, stamps: [])
-      return lane.executor.execute { reply(.success(recovery)) }
+      return lane.executor.execute { [unstamped] in reply(.success(unstamped)) }
     }
     let id = shard.id
     let firstInLog = stamped.first?.base
     let reader = lane.log.pin()
     let store = lane.context.checkpointer.store
-    lane.context.checkpointExecutor.execute { [lane = lane.confined] in
+    lane.context.checkpointExecutor.execute { [lane = lane.confined, unstamped] in
       let result: Result<ShardRecovery, LogError>
       do throws(LogError) {
         let stored: [StampedRange]
         do { stored = try store.stamps(of: id) } catch { throw .device("\(error)") }
         // A checkpoint may since have stored entries that are also read from the log.
         let older = firstInLog.map { first in stored.filter { $0.offsets.lowerBound < first } }
-        result = .success(
-          ShardRecovery(
-            summary: summary, lastTimestamp: lastTimestamp,
-            stamps: (older ?? stored) + (try reader.stamps(stamped))))
+        var recovery = unstamped
+        recovery.stamps = (older ?? stored) + (try reader.stamps(stamped))
+        result = .success(recovery)
       } catch {
         result = .failure(error)
       }

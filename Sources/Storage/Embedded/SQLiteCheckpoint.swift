@@ -1,4 +1,5 @@
 // The SQLite implementation of `CheckpointStore`.
+import NIOCore
 import Wire
 
 public final class SQLiteCheckpoint: CheckpointStore {
@@ -17,6 +18,7 @@ public final class SQLiteCheckpoint: CheckpointStore {
     CREATE TABLE IF NOT EXISTS shards (
       shard INTEGER PRIMARY KEY, earliest INTEGER, tail INTEGER, last_timestamp INTEGER,
       epoch INTEGER);
+    CREATE TABLE IF NOT EXISTS write_states (shard INTEGER PRIMARY KEY, state BLOB);
     CREATE TABLE IF NOT EXISTS segments (
       shard INTEGER, base_offset INTEGER, end_offset INTEGER, bytes INTEGER,
       first_timestamp INTEGER, last_timestamp INTEGER,
@@ -55,6 +57,12 @@ public final class SQLiteCheckpoint: CheckpointStore {
           lastTimestamp: Timestamp(milliseconds: shards.integer(3)),
           epoch: Epoch(shards.unsigned(4))))
     }
+    let writeStates = try writeStates()
+    for index in state.shards.indices {
+      if let found = writeStates[state.shards[index].shard] {
+        state.shards[index].writeState = found
+      }
+    }
     let segments = try database.prepare(
       """
       SELECT shard, base_offset, end_offset, bytes, first_timestamp, last_timestamp FROM segments
@@ -70,6 +78,21 @@ public final class SQLiteCheckpoint: CheckpointStore {
     }
     state.stampedShards = try stampedShards()
     return state
+  }
+
+  private func writeStates() throws(MetaError) -> [ShardID: WriteState] {
+    // Earlier releases did not create this table.
+    let table = try database.prepare("SELECT 1 FROM sqlite_schema WHERE name = 'write_states'")
+    guard try table.step() else { return [:] }
+    var states: [ShardID: WriteState] = [:]
+    let rows = try database.prepare("SELECT shard, state FROM write_states")
+    while try rows.step() {
+      guard let state = WriteState(decoding: rows.bytes(1)) else {
+        throw .failed("the write state of shard \(rows.unsigned(0)) is corrupt")
+      }
+      states[ShardID(rows.unsigned(0))] = state
+    }
+    return states
   }
 
   /// Skips from shard to shard through the primary keys, so the cost does not depend on a shard's number of rows.
@@ -141,7 +164,7 @@ public final class SQLiteCheckpoint: CheckpointStore {
 
   private func remove(_ change: CheckpointChange) throws(MetaError) {
     if !change.removedShards.isEmpty {
-      for table in ["shards", "segments", "producers", "keys"] {
+      for table in ["shards", "write_states", "segments", "producers", "keys"] {
         let delete = try database.prepare("DELETE FROM \(table) WHERE shard = ?")
         for shard in change.removedShards {
           try delete.bind(.unsigned(shard.rawValue))
@@ -164,6 +187,13 @@ public final class SQLiteCheckpoint: CheckpointStore {
         .unsigned(row.tail.rawValue), .integer(row.lastTimestamp.milliseconds),
         .unsigned(row.epoch.rawValue))
       try put.run()
+    }
+    let putState = try database.prepare("INSERT OR REPLACE INTO write_states VALUES (?, ?)")
+    for row in shards where !row.writeState.isEmpty {
+      var encoded = ByteBuffer()
+      row.writeState.write(into: &encoded)
+      try putState.bind(.unsigned(row.shard.rawValue), .bytes(Array(encoded.readableBytesView)))
+      try putState.run()
     }
   }
 

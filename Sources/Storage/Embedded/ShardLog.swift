@@ -37,10 +37,11 @@ package final class ShardLog {
   var epoch: Epoch
   var client: (any LogClient)?
 
-  // These three values describe only durable frames.
+  // These four values describe only durable frames.
   package var earliest: Offset
   package var tail: Offset
   package var lastTimestamp: Timestamp
+  package var writeState: WriteState
   /// Contiguous and sorted by base offset. The last segment may still grow.
   package var segments: [SegmentCheckpoint]
   /// Trimmed segments whose files and rows have yet to be deleted.
@@ -86,6 +87,7 @@ package final class ShardLog {
     earliest = row.earliest
     tail = row.tail
     lastTimestamp = row.lastTimestamp
+    writeState = row.writeState
     stagedTail = row.tail
     stagedTimestamp = row.lastTimestamp
     self.segments = segments
@@ -110,15 +112,23 @@ package final class ShardLog {
     (trimmedFlushing + flushing + trimmed + recent).filter { $0.marks.contains(.stamped) }
   }
 
-  var summary: ShardSummary { ShardSummary(earliest: earliest, tail: tail, bytes: bytes) }
+  var summary: ShardSummary {
+    var summary = ShardSummary(earliest: earliest, tail: tail, bytes: bytes)
+    summary.isClosed = writeState.isClosed
+    return summary
+  }
 
   var row: ShardCheckpoint {
-    ShardCheckpoint(
+    var row = ShardCheckpoint(
       shard: id, earliest: earliest, tail: tail, lastTimestamp: lastTimestamp, epoch: epoch)
+    row.writeState = writeState
+    return row
   }
 
   func commitRecords(_ entry: FrameEntry, end: Offset) {
     precondition(entry.base == tail, "shard \(id): frame at \(entry.base), tail \(tail)")
+    // A close without records is kept only in the checkpoint, not in a segment.
+    guard end > tail else { return }
     recent.append(entry)
     recentBytes += Int(entry.byteCount)
     tail = end

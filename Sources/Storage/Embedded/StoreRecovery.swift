@@ -260,6 +260,7 @@ package struct StoreRecovery {
   /// The frame is known to continue its shard, because `recover` validates each group first.
   private mutating func replay(_ frame: ReplayedFrame, into lane: inout RecoveredLane) {
     let header = frame.header
+    if !frame.writeState.isEmpty { report.hasLoggedWriteStates = true }
     guard isLive(header.shard) else { return }
     let shard = lane.shards[header.shard] ?? ShardLog(new: header.shard)
     if lane.shards[header.shard] == nil { lane.add(shard) }
@@ -270,6 +271,7 @@ package struct StoreRecovery {
         FrameEntry(
           base: header.baseOffset, timestamp: header.timestamp, flags: header.flags,
           address: frame.address, byteCount: header.frameBytes), end: header.endOffset)
+      shard.writeState.apply(frame.writeState)
       report.replayedFrames += 1
       report.replayedBytes += header.frameBytes
       if frame.repeatsLength { report.mended.note(header) }

@@ -11,6 +11,7 @@ struct ReplayedFrame {
   var address: WALAddress
   /// See `FrameHeader.repeatsLength(in:)`.
   var repeatsLength: Bool
+  var writeState: WriteState
 }
 
 struct WALRecovery {
@@ -294,7 +295,8 @@ struct WALRecovery {
           return ReplayedFrame(
             header: header,
             address: WALAddress(generation: file.generation, position: start + done),
-            repeatsLength: header.repeatsLength(in: remaining))
+            repeatsLength: header.repeatsLength(in: remaining),
+            writeState: WriteState(header, in: remaining))
         }
         group.frames.append(frame)
         done += frame.header.frameBytes

@@ -27,6 +27,7 @@ public struct ShardCheckpoint: Sendable, Equatable {
   public var tail: Offset
   public var lastTimestamp: Timestamp
   public var epoch: Epoch
+  package var writeState = WriteState()
   public init(
     shard: ShardID, earliest: Offset, tail: Offset, lastTimestamp: Timestamp, epoch: Epoch
   ) {

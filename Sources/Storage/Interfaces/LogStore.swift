@@ -93,6 +93,12 @@ package protocol RecoveredTimestamps {
   var recoveredTimestamps: [ShardID: Timestamp] { get }
 }
 
+/// A store that knows at startup whether an earlier release could read all of its frames.
+package protocol RecoveredWriteStates {
+  /// Whether a live shard had a `WriteState`, or the write-ahead log had a frame of any shard that changes one.
+  var hadWriteStates: Bool { get }
+}
+
 /// The status of the servers that store a cluster's logs.
 public struct LogServers: Sendable, Equatable {
   /// The number of servers, or nil if they have not reported it.
@@ -131,7 +137,8 @@ extension LogStore {
 
 /// The owner of a shard, which the store notifies on the shard's executor.
 public protocol LogClient: AnyObject {
-  /// Reports that `frames` are durable and readable. Frames are reported in order and without gaps.
+  /// Reports that `frames` are durable and readable. Frames are reported in order and without gaps. A closing frame
+  /// may have no records.
   func log(_ shard: ShardID, committed frames: [Frame])
   /// Reports that the store dropped all unacknowledged frames and trims, and continues after the last committed frame.
   /// With `.full`, `.fenced` and `.gone` they had no effect. Otherwise their outcome is unknown.
@@ -153,6 +160,8 @@ public struct ShardSummary: Sendable, Equatable {
   public var tail: Offset
   /// The size of the retained frames.
   public var bytes: Int
+  /// Whether `tail` is final.
+  package var isClosed = false
   public init(earliest: Offset, tail: Offset, bytes: Int) {
     self.earliest = earliest
     self.tail = tail
@@ -169,6 +178,7 @@ public struct ShardRecovery: Sendable {
   public var stamps: [StampedRange]
   /// Another node owned the shard and may not have noticed yet that it is fenced.
   public var hasFormerOwner: Bool
+  package var writeState = WriteState()
   public init(
     summary: ShardSummary, lastTimestamp: Timestamp, stamps: [StampedRange],
     hasFormerOwner: Bool = false

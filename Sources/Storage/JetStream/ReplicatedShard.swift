@@ -225,7 +225,8 @@ final class ReplicatedShard {
       loop.counters.messages.add(1)
       loop.counters.frames.add(frames.count)
       loop.counters.bytes.add(frames.reduce(0) { $0 + $1.byteCount })
-      loop.recent.append(FrameChunk(frames), at: sequence, of: id)
+      let chunk = FrameChunk(frames)
+      if !chunk.isEmpty { loop.recent.append(chunk, at: sequence, of: id) }
       client?.log(id, committed: frames)
     case .trimmed:
       guard let summary = writer?.state.summary else { return }

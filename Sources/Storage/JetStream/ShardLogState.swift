@@ -29,6 +29,7 @@ package struct ShardLogState: Sendable {
   private(set) var position: Int
   private(set) var index: LogIndex
   private(set) var stamps: DeduplicationTable
+  package var writeState = WriteState()
   /// The sequence numbers of messages from fenced owners, which readers skip.
   private(set) var fencedSequences: [UInt64]
   var snapshot = SnapshotLocation()
@@ -68,13 +69,17 @@ package struct ShardLogState: Sendable {
   var keptSequence: UInt64 { index.entries.first?.sequence ?? sequence + 1 }
 
   var summary: ShardSummary {
-    ShardSummary(earliest: earliest, tail: tail, bytes: position - keptFrom)
+    var summary = ShardSummary(earliest: earliest, tail: tail, bytes: position - keptFrom)
+    summary.isClosed = writeState.isClosed
+    return summary
   }
 
   var recovery: ShardRecovery {
-    ShardRecovery(
+    var recovery = ShardRecovery(
       summary: summary, lastTimestamp: lastTimestamp, stamps: stamps.all,
       hasFormerOwner: hasFormerOwner)
+    recovery.writeState = writeState
+    return recovery
   }
 
   /// A corrupt message.
@@ -144,6 +149,7 @@ package struct ShardLogState: Sendable {
       switch frame.kind {
       case .records:
         guard frame.baseOffset == next else { throw .field("base offset") }
+        guard frame.count > 0 else { continue }
         next = frame.endOffset
         stepsBack = stepsBack || frame.timestamp < previous
         (previous, newest) = (frame.timestamp, max(newest, frame.timestamp))
@@ -175,6 +181,8 @@ package struct ShardLogState: Sendable {
     case .epoch: break
     case .trim: earliest = max(earliest, frame.baseOffset)
     case .records:
+      if frame.flags.changesWriteState { writeState.apply(frame.writeState) }
+      guard frame.count > 0 else { return }
       tail = frame.endOffset
       lastTimestamp = frame.timestamp
       position += frame.byteCount

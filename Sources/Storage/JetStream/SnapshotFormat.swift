@@ -113,6 +113,7 @@ extension ShardLogState {
       buffer.write(stamp, after: offset)
       offset = stamp.offsets.lowerBound
     }
+    if !writeState.isEmpty { writeState.write(into: &buffer) }
     return buffer
   }
 
@@ -191,13 +192,16 @@ private struct SnapshotReader: FormatReader {
     var fencedSequences: [UInt64] = []
     for _ in 0..<(try count()) { fencedSequences.append(try varint()) }
     let stamps = try stamps()
+    let writeState = self.position < bytes.count ? try WriteState(from: &self) : WriteState()
     guard self.position == bytes.count else { throw fault("unexpected trailing bytes") }
-    return ShardLogState(
+    var state = ShardLogState(
       shard, sequence: sequence, epoch: epoch, earliest: earliest, tail: tail,
       lastTimestamp: lastTimestamp, position: position,
       index: LogIndex(entries, stride: max(stride, LogIndex.strideMin)),
       stamps: DeduplicationTable(stamps),
       fencedSequences: fencedSequences)
+    state.writeState = writeState
+    return state
   }
 
   private mutating func entries() throws(FormatFault) -> [LogIndex.Entry] {

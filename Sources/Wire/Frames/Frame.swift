@@ -38,7 +38,7 @@ public enum FrameLayout {
 }
 
 public enum FrameKind: UInt8, Sendable {
-  /// Contains records with consecutive offsets.
+  /// Contains records with consecutive offsets. Only a frame that closes its shard may have none.
   case records = 0
   /// Records a trim. `baseOffset` is the shard's new earliest offset.
   case trim = 1
@@ -59,7 +59,9 @@ public struct FrameFlags: OptionSet, Sendable {
   public static let opaque = FrameFlags(rawValue: 8)
   /// The frame ends with an annex.
   public static let annex = FrameFlags(rawValue: 16)
-  static let known: FrameFlags = [.plain, .producer, .idempotency, .opaque, .annex]
+  static let known: FrameFlags = [
+    .plain, .producer, .idempotency, .opaque, .annex, .closes, .streamSequence,
+  ]
 }
 
 /// The producer ID, epoch and sequence number that deduplicate a batch.

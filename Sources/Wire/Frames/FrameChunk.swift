@@ -67,6 +67,7 @@ public struct FrameChunk: Sendable {
 
   public mutating func append(_ frame: Frame) {
     precondition(frame.kind == .records, "chunks carry records only")
+    guard frame.count > 0 else { return }
     precondition(
       buffers.isEmpty || frame.baseOffset == end,
       "frame at \(frame.baseOffset), chunk ends at \(end)")
@@ -113,7 +114,7 @@ public struct FrameChunk: Sendable {
         throw error
       }
       let frameEnd = position + header.frameBytes
-      if header.kind == .records {
+      if header.count > 0 {
         if isEmpty, next.isEmpty { next = FrameChunk(emptyAt: header.baseOffset) }
         guard header.baseOffset == next.end else { throw .field("base offset") }
         next.end = header.endOffset

@@ -72,7 +72,7 @@ public struct FrameDraft: Sendable {
         capacity: FrameLayout.headerBytes + 64 + producer.id.utf8.count + records.count
           + annexBytes)
       buffer.writeRepeatingByte(0, count: FrameLayout.headerBytes)
-      var flags = header.flags.subtracting(.annex)
+      var flags = header.flags.subtracting([.annex, .closes, .streamSequence])
       flags.formUnion(FrameExtras(producer: producer, digest: digest).write(into: &buffer))
       let valuesStart = buffer.writerIndex
       buffer.writeBytes(records)

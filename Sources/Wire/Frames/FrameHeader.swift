@@ -60,11 +60,15 @@ public struct FrameHeader: Sendable {
     let count = Int(bytes.little(UInt32.self, at: FrameLayout.atCount))
     let base = bytes.little(UInt64.self, at: FrameLayout.atBaseOffset)
     switch kind {
+    case .records where count == 0:
+      guard flags.isSuperset(of: [.plain, .closes]), !flags.contains(.annex),
+        length == FrameLayout.headerBytes + extras
+      else { throw .field("count") }
     case .records:
       // Each record needs at least one value byte (its LF) and one metadata byte.
       let annex = flags.contains(.annex) ? FrameLayout.annexSizeBytes : 0
       let meta = length - FrameLayout.headerBytes - extras - values - annex
-      guard count > 0, count <= values, count <= meta else { throw .field("count") }
+      guard count <= values, count <= meta else { throw .field("count") }
       guard !base.addingReportingOverflow(UInt64(count)).overflow else {
         throw .field("base offset")
       }
@@ -93,6 +97,7 @@ public struct FrameHeader: Sendable {
       try skipText()
     }
     if flags.contains(.idempotency) { try skipText() }
+    if flags.contains(.streamSequence) { try skipText() }
     guard position == valuesStart else { throw .field("extras") }
   }
 

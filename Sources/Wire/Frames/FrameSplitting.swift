@@ -5,11 +5,11 @@ extension Frame {
   /// Returns frames of at most `bytesMax` bytes with the same records, offsets and timestamp, or nil if a single
   /// record does not fit. The result depends only on the frame and the limit.
   ///
-  /// The last frame carries the producer stamp, the idempotency key and the annex, because they state that the whole
-  /// batch is stored.
+  /// The last frame carries the producer stamp, the idempotency key, the write state and the annex, because they
+  /// state that the whole batch is stored.
   package func split(bytesMax: Int) -> [Frame]? {
     guard byteCount > bytesMax else { return [self] }
-    let (extras, annex) = (extras, annex)
+    let (extras, annex, writeState) = (extras, annex, writeState)
     var frames: [Frame] = []
     bytes.withUnsafeReadableBytes { raw in
       let header = FrameHeader(validated: raw)
@@ -28,8 +28,10 @@ extension Frame {
         record.forEachHeader { attributes.headers.append(($0, $1)) }
         builder!.append(record.value, attributes)
         guard record.offset + 1 == ends.first else { return true }
+        let draft = builder!.finish(annex: isLast ? annex : nil).with(
+          closes: isLast && writeState.isClosed, streamSequence: isLast ? writeState.sequence : nil)
         frames.append(
-          builder!.finish(annex: isLast ? annex : nil).seal(
+          draft.seal(
             shard: shard, baseOffset: frames.last?.endOffset ?? baseOffset, epoch: epoch,
             timestamp: timestamp))
         builder = nil

@@ -81,6 +81,15 @@ final class ActiveSubscription {
   var hasWritesInFlight: Bool { journal.owesReplies || deadLetters.isWriting }
   var isIdle: Bool { journal.isIdle && !session.isSeeking && deadLetters.isIdle }
 
+  /// Whether the stream is closed and all of its records are durably settled. Only a seek or a replay changes that.
+  var isFinished: Bool {
+    guard session.stream.isClosed, isIdle else { return false }
+    let summary = session.dispatcher.summary
+    return summary.deadLettersWaiting == 0 && summary.cursors.allSatisfy { $0.end == nil }
+      && session.stream.shards.areExhausted(at: summary.cursors.map(\.floor))
+      && session.owner.settlements.isIdle
+  }
+
   /// The earliest time at which another pass is needed.
   var nextDue: Duration? {
     var due = session.dispatcher.nextDue
@@ -111,6 +120,7 @@ final class ActiveSubscription {
     // With no waiting consumers, this call starts the fetcher's idle timeout.
     if !wasShort || owner.consumers.queue.isEmpty { fetcher.fetch(now) }
     session.cache.yieldToOthers()
+    if isFinished { owner.consumers.endAtClose() }
   }
 
   /// Passes the dispatcher's changes to the journal. A failure can close the session before this returns.

@@ -96,6 +96,17 @@ final class ConsumerGroup {
     for consumer in registry.all.reversed() { disconnect(consumer, ConsumerEnd(error)) }
   }
 
+  /// Ends the pull requests and event streams, because no records remain. A webhook stays attached for replays.
+  func endAtClose() {
+    for pull in queue.remove(where: { _ in true }) {
+      stoppedWaiting(pull)
+      respond(to: pull, with: nil, isFinished: true)
+    }
+    for consumer in registry.all.reversed() where consumer.kind == .sse {
+      disconnect(consumer, .closed)
+    }
+  }
+
   private func disconnect(_ consumer: RegisteredConsumer, _ reason: ConsumerEnd) {
     guard !consumer.isRemoved, let push = consumer.push else { return }
     remove(consumer)
@@ -225,11 +236,11 @@ final class ConsumerGroup {
     }
   }
 
-  private func respond(to pull: WaitingPull, with delivery: Delivery?) {
-    let backlog = owner.stats.backlog
-    respond(
-      to: pull,
-      .success(Pulled(delivery: delivery, backlog: backlog, state: owner.subscription.spec.state)))
+  private func respond(to pull: WaitingPull, with delivery: Delivery?, isFinished: Bool = false) {
+    var pulled = Pulled(
+      delivery: delivery, backlog: owner.stats.backlog, state: owner.subscription.spec.state)
+    pulled.isFinished = isFinished
+    respond(to: pull, .success(pulled))
   }
 
   /// Replies on the request's executor. If the request is cancelled before that, its lease is released.
@@ -247,7 +258,7 @@ final class ConsumerGroup {
   // MARK: Push consumers
 
   func attach(_ push: RegisteredConsumer.Push, reply: SubscriptionReply<Attachment>) {
-    owner.whenActive(orFail: reply) { [self, owner] _ in
+    owner.whenActive(orFail: reply) { [self, owner] active in
       guard accepts(push.options.kind) else { return reply(.failure(.wrongDelivery)) }
       guard let consumer = register(push.options.name, push: push, owner.now) else {
         return reply(.failure(.tooManyConsumers(max: Self.consumersMax)))
@@ -256,11 +267,12 @@ final class ConsumerGroup {
       let (state, mailboxes) = (
         Confined((owner: owner, consumer: consumer), to: owner.executor), reply.mailboxes
       )
-      let attachment = Attachment { command in
+      var attachment = Attachment { command in
         mailboxes.post(to: state.executor) {
           state.value.owner.consumers.handle(command, from: state.value.consumer, on: push.executor)
         }
       }
+      attachment.isFinished = active.isFinished
       reply(.success(attachment))
       owner.schedulePass()
     }

@@ -254,6 +254,7 @@ final class RecordFetcher {
       start < chunk.end
     else { return }
     cursorRetries[cursor] = nil
+    session.stream.markUsed()
     if let spec = filter.spec {
       return admit(start..<min(chunk.end, end ?? chunk.end), of: chunk, cursor, shard, spec)
     }

@@ -29,7 +29,7 @@ struct SubscriptionInspector {
       gaps: history.gaps.map { .init(shard: $0.shardIndex, offsets: $0.offsets) },
       blockedBy: blocker(of: active, summary), replays: session.replayStatus,
       filterFailure: active.filter.retry.reason,
-      filterWarnings: owner.stats.filterDiagnostics.warnings)
+      filterWarnings: owner.stats.filterDiagnostics.warnings, isFinished: active.isFinished)
   }
 
   /// The reason why delivery is stalled, as far as it is known without loading the subscription.

@@ -167,11 +167,12 @@ final class SubscriptionOwner: SubscriptionService {
         shardCount: stream.shards.count, bytesMax: tuning.shelfBytes,
         budget: engine.chunkCacheBudget)
     self.cache = cache
-    // A trim can unblock records that a consumer is waiting for.
+    // A trim can unblock records that a consumer is waiting for, and a close can end its wait.
     let (owner, mailboxes) = (confined, services.mailboxes)
-    let trimWatches = stream.shards.map { shard in
-      shard.watchTrims { mailboxes.queue(to: owner.executor) { owner.value.schedulePass() } }
+    let wake: @Sendable () -> Void = {
+      mailboxes.queue(to: owner.executor) { owner.value.schedulePass() }
     }
+    let trimWatches = stream.shards.flatMap { [$0.watchTrims(wake), $0.watchClose(wake)] }
     // The truncated state must be journaled before any change that builds on it.
     if outcome.isTruncated {
       services.notice(
@@ -224,7 +225,10 @@ final class SubscriptionOwner: SubscriptionService {
 
   // MARK: Unloading
 
-  func journalCommitted() { consecutiveJournalFailures = 0 }
+  func journalCommitted() {
+    consecutiveJournalFailures = 0
+    if stream?.isClosed == true { schedulePass() }
+  }
 
   /// Discards the loaded state after a journal failure. Consumers stay connected until the reload.
   func backOff(after error: SubscriptionError) {

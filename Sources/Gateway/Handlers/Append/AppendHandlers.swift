@@ -10,7 +10,40 @@ enum AppendHandlers {
 
   /// `POST /v1/streams/{stream}/records`: each record's key selects its shard.
   static func appendToStream(_ request: Request) throws(Problem) {
-    try append(request, to: try request.stream(), shard: nil)
+    let stream: Stream
+    do throws(Problem) {
+      stream = try request.stream()
+    } catch {
+      guard error.code == .streamNotFound, let creation = try CreateOnAppend(request) else {
+        throw error
+      }
+      return try append(request, after: creation)
+    }
+    try append(request, to: stream, shard: nil)
+  }
+
+  /// Validates the request first, so that an invalid one creates nothing.
+  private static func append(_ request: Request, after creation: CreateOnAppend) throws(Problem) {
+    let placeholder = creation.placeholder(for: request)
+    func create(_ request: Request) throws(Problem) {
+      try creation.create(for: request) { request, stream throws(Problem) in
+        try append(request, to: stream, shard: nil)
+      }
+    }
+    if isUpload(request) {
+      _ = try UploadOptions(request, to: placeholder, nil)
+      return try create(request)
+    }
+    let input = try Input(request, Appender(request, to: placeholder, shard: nil))
+    try request.withBody(longFrom: longBodyBytes) { () throws(Problem) in
+      _ = try parse(input)
+    } then: { request, _ throws(Problem) in
+      try create(request)
+    }
+  }
+
+  private static func isUpload(_ request: Request) -> Bool {
+    request.head.method == "PUT" || StreamingUpload.isRequested(by: request.head.query)
   }
 
   /// `POST /v1/streams/{stream}/shards/{shard}/records`.
@@ -27,7 +60,7 @@ enum AppendHandlers {
     {
       return
     }
-    if request.head.method == "PUT" || StreamingUpload.isRequested(by: request.head.query) {
+    if isUpload(request) {
       return try StreamingUpload.begin(request, to: stream, shard: shard)
     }
     let input = try Input(request, appender)
@@ -64,6 +97,11 @@ enum AppendHandlers {
   ) throws(Problem) {
     do throws(Problem) {
       let (batch, opaqueType) = try parsed.get()
+      if batch.closesStream {
+        return try appender.append(batch) {
+          respond($0, $1, opaqueType: opaqueType, isClosed: true)
+        }
+      }
       // A closure that captures nothing needs no allocation.
       guard let opaqueType else { return try appender.append(batch) { respond($0, $1) } }
       try appender.append(batch) { respond($0, $1, opaqueType: opaqueType) }
@@ -76,7 +114,8 @@ enum AppendHandlers {
   }
 
   private static func respond(
-    _ request: Request, _ result: Result<AppendReceipt, Problem>, opaqueType: String? = nil
+    _ request: Request, _ result: Result<AppendReceipt, Problem>, opaqueType: String? = nil,
+    isClosed: Bool = false
   ) {
     let loop = request.loop
     switch result {
@@ -85,13 +124,13 @@ enum AppendHandlers {
       AppendResponse.write(
         count: appended.recordCount, isDuplicate: appended.isDuplicate,
         CollectionOfOne((index, appended.offsets)), opaqueType: opaqueType,
-        over: &loop.appendResponse)
+        isClosed: isClosed, over: &loop.appendResponse)
       request.respond(200, Request.json, loop.appendResponse)
     case .success(.shards(let shards)):
       let text = AppendResponse.text(
         count: shards.reduce(0) { $0 + $1.appended.recordCount },
         isDuplicate: shards.allSatisfy(\.appended.isDuplicate),
-        shards.map { ($0.shard, $0.appended.offsets) }, loop.allocator)
+        shards.map { ($0.shard, $0.appended.offsets) }, isClosed: isClosed, loop.allocator)
       request.respond(200, Request.json, text)
     }
   }
@@ -99,9 +138,28 @@ enum AppendHandlers {
   // MARK: Parsing
 
   private static func parse(_ input: Input) throws(Problem) -> Parsed {
+    let stream = input.target.stream
+    let closes = try input.headers.closesStream()
+    let sequence = try input.headers.streamSequenceBytes(
+      isSingleShard: input.target.shard != nil || stream.shards.count == 1)
+    // A body of another type is reported as such, not by the errors that parsing it would give.
+    if !stream.acceptsJSON { try stream.checkContentType(input.headers.contentType) }
+    var parsed = try parseRecords(input)
+    try stream.checkContentType(
+      input.headers.contentType,
+      isJSON: parsed.batch.drafts.allSatisfy { !$0.draft.flags.contains(.opaque) })
+    parsed.batch.mark(closes: closes, streamSequence: sequence)
+    return parsed
+  }
+
+  private static func parseRecords(_ input: Input) throws(Problem) -> Parsed {
     let query = try input.query.map { raw throws(Problem) in
-      try Query(raw, known: ["key_pointer", "split", "stream"])
+      try Query(
+        raw,
+        known: input.target.shard == nil
+          ? CreateOnAppend.known : ["key_pointer", "split", "stream"])
     }
+    try CreateOnAppend.check(query)
     if try query?.flag("stream") == true {
       throw Query.invalid("stream", "Write stream=true literally, without percent-encoding.")
     }

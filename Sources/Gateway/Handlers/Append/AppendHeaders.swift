@@ -16,12 +16,15 @@ struct AppendHeaders {
   var producerSequence: String?
   var idempotencyKey: String?
   var ifMatch: String?
+  var streamClosed: String?
+  var streamSequence: String?
   /// The W3C Trace Context header.
   private var traceParent: String?
 
   private enum Field {
     case ifMatch, key, producerID, traceParent, contentType, producerSequence, producerEpoch
     case idempotencyKey, contentEncoding, eventAttribute, recordHeader
+    case streamClosed, streamSequence
 
     static let eventPrefix = "ce-"
     static let recordPrefix = "record-header-"
@@ -32,10 +35,12 @@ struct AppendHeaders {
       case 4 where name == "host", 14 where name == "content-length": return nil
       case 8 where name == "if-match": self = .ifMatch
       case 10 where name == "record-key": self = .key
+      case 10 where name == "stream-seq": self = .streamSequence
       case 11 where name == "producer-id": self = .producerID
       case 11 where name == "traceparent": self = .traceParent
       case 12 where name == "content-type": self = .contentType
       case 12 where name == "producer-seq": self = .producerSequence
+      case 13 where name == "stream-closed": self = .streamClosed
       case 14 where name == "producer-epoch": self = .producerEpoch
       case 15 where name == "idempotency-key": self = .idempotencyKey
       case 16 where name == "content-encoding": self = .contentEncoding
@@ -60,6 +65,8 @@ struct AppendHeaders {
       case .producerEpoch: try Self.set(&producerEpoch, name, value)
       case .idempotencyKey: try Self.set(&idempotencyKey, name, value)
       case .contentEncoding: try Self.set(&contentEncoding, name, value)
+      case .streamClosed: try Self.set(&streamClosed, name, value)
+      case .streamSequence: try Self.set(&streamSequence, name, value)
       case .eventAttribute:
         let short = String(name.dropFirst(Field.eventPrefix.count))
         try Self.add(short, name, value, to: &eventAttributes)
@@ -174,6 +181,8 @@ struct AppendHeaders {
     add("key_pointer", keyPointer?.description)
     add("shard", shard.map(String.init))
     add("record-key", key)
+    add("stream-closed", streamClosed?.lowercased() == "true" ? "true" : nil)
+    add("stream-seq", streamSequence)
     // Sort the headers, because a proxy may reorder them.
     for header in recordHeaders.sorted(by: { $0.name < $1.name }) {
       add("record-header-" + header.name, header.value)
@@ -228,6 +237,31 @@ struct AppendHeaders {
         "For an append, the value must be the expected tail offset in quotes, such as \"1044\".")
     }
     return Offset(tail)
+  }
+
+  /// Whether the append closes the stream.
+  func closesStream() throws(Problem) -> Bool {
+    guard let streamClosed else { return false }
+    guard let closes = Bool(streamClosed.lowercased()) else {
+      throw Self.invalid("stream-closed", "The value must be true or false.")
+    }
+    return closes
+  }
+
+  /// Returns the bytes of `Stream-Seq`.
+  /// - Parameter isSingleShard: Whether all records of the request go to a known shard.
+  func streamSequenceBytes(isSingleShard: Bool) throws(Problem) -> [UInt8]? {
+    guard let streamSequence else { return nil }
+    guard (1...WriteState.sequenceBytesMax).contains(streamSequence.utf8.count) else {
+      throw Self.invalid(
+        "stream-seq", "The value must be 1 to \(WriteState.sequenceBytesMax) bytes long.")
+    }
+    guard isSingleShard else {
+      throw Self.invalid(
+        "stream-seq",
+        "This header applies to one shard. Append to /v1/streams/{stream}/shards/{shard}/records.")
+    }
+    return Array(streamSequence.utf8)
   }
 
   /// Rejects the headers that apply only to a single record. `body` describes the format for the error message.

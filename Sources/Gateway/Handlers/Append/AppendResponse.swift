@@ -11,20 +11,23 @@ enum AppendResponse {
 
   static func text(
     count: Int, isDuplicate: Bool, _ ranges: some Collection<(shard: Int, offsets: Range<Offset>)>,
-    repeated: Int? = nil, opaqueType: String? = nil, _ allocator: ByteBufferAllocator
+    repeated: Int? = nil, opaqueType: String? = nil, isClosed: Bool = false,
+    _ allocator: ByteBufferAllocator
   ) -> ByteBuffer {
     var buffer = allocator.buffer(capacity: bytesMax(ranges: ranges.count))
     write(
       count: count, isDuplicate: isDuplicate, ranges, repeated: repeated, opaqueType: opaqueType,
-      over: &buffer)
+      isClosed: isClosed, over: &buffer)
     return buffer
   }
 
   static func write(
     count: Int, isDuplicate: Bool, _ ranges: some Collection<(shard: Int, offsets: Range<Offset>)>,
-    repeated: Int? = nil, opaqueType: String? = nil, over buffer: inout ByteBuffer
+    repeated: Int? = nil, opaqueType: String? = nil, isClosed: Bool = false,
+    over buffer: inout ByteBuffer
   ) {
     let capacity = bytesMax(ranges: ranges.count)
+    let isComplete = opaqueType == nil && repeated == nil && !isClosed
     buffer.clear(minimumCapacity: capacity)
     buffer.writeWithUnsafeMutableBytes(minimumWritableBytes: capacity) { memory in
       var writer = RawWriter(memory)
@@ -43,10 +46,11 @@ enum AppendResponse {
         writer.write(decimal: Int(offsets.upperBound.rawValue))
         writer.write("\"}")
       }
-      writer.write(opaqueType == nil && repeated == nil ? "]}\n" : "]")
+      writer.write(isComplete ? "]}\n" : "]")
       return writer.count
     }
-    if opaqueType == nil && repeated == nil { return }
+    if isComplete { return }
+    if isClosed { buffer.writeStaticString(",\"closed\":true") }
     if let repeated { buffer.writeString(",\"repeated\":\(repeated)") }
     if let opaqueType {
       buffer.writeStaticString(",\"kept_as\":")

@@ -71,12 +71,13 @@ final class StreamingUpload {
   }
 
   static func begin(_ request: Request, to stream: Stream, shard: Shard?) throws(Problem) {
-    let options = try UploadOptions(request, shard)
+    let options = try UploadOptions(request, to: stream, shard)
     try request.countLive()
     let upload = StreamingUpload(request, options, to: stream, shard: shard)
     // A retry after a catalog refresh would run the upload twice.
     request.mayRetryAfterRefresh = false
     request.loop.uploads.add(upload)
+    stream.beginUse()
     upload.watch()
     guard let key = options.key else {
       upload.isReading = false
@@ -363,6 +364,7 @@ final class StreamingUpload {
     deadline?.cancel()
     body.close()
     request.loop.uploads.remove(self)
+    stream.endUse()
   }
 
   private func respond() {
@@ -371,9 +373,13 @@ final class StreamingUpload {
     let text = AppendResponse.text(
       count: appended, isDuplicate: appended > 0 && repeated == appended, sortedRanges,
       repeated: options.key == nil ? nil : repeated,
-      opaqueType: hasText ? UploadOptions.textType : nil,
+      opaqueType: hasText ? UploadOptions.textType : nil, isClosed: options.closesStream,
       request.loop.allocator)
-    request.respond(200, Request.json, text)
+    guard options.closesStream else { return request.respond(200, Request.json, text) }
+    Appender.close(stream, for: request, hasAppended: appended > 0) { request, problem in
+      if let problem { return request.fail(problem) }
+      request.respond(200, Request.json, text)
+    }
   }
 
   /// Fails the request with the upload's progress and instructions for resuming.

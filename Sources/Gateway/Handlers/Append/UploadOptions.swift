@@ -15,16 +15,24 @@ struct UploadOptions: Sendable {
   let textParts: RecordParts
   let recordKey: String?
   let key: UploadKey?
+  /// Whether the stream is closed after the whole body has been stored.
+  let closesStream: Bool
 
-  init(_ request: Request, _ shard: Shard?) throws(Problem) {
+  init(_ request: Request, to stream: Stream, _ shard: Shard?) throws(Problem) {
     let headers = try AppendHeaders(request.head.headers)
-    let query = try request.query(["stream", "key_pointer"])
+    let query = try request.query(
+      ["stream", "key_pointer"] + (shard == nil ? CreateOnAppend.parameters : []))
+    try CreateOnAppend.check(query)
+    closesStream = try headers.closesStream()
     guard try query.flag("stream") != false else {
       throw Query.invalid(
         "stream", "PUT always streams the upload. Use POST to append without streaming.")
     }
     try Self.rejectUnsupported(headers)
-    kind = try Self.kind(of: headers.contentType)
+    let declared = try Self.kind(of: headers.contentType)
+    try stream.checkContentType(headers.contentType, isJSON: declared != .text)
+    // A stream of JSON must not get the lines that would otherwise be stored as text.
+    kind = declared == .either && stream.spec.lifecycle.contentType != nil ? .json : declared
     isCompressed = try RequestLimits.isCompressed(headers.contentEncoding)
     keyPointer = try AppendHandlers.keyPointer(
       query, kind == .text ? .opaque : .ndjson, headers)
@@ -53,6 +61,10 @@ struct UploadOptions: Sendable {
         name,
         "Producer headers are not supported on a streaming upload, which is appended in several "
           + "batches. Use Idempotency-Key instead.")
+    }
+    if headers.streamSequence != nil {
+      throw AppendHeaders.invalid(
+        "stream-seq", "This header is not supported on a streaming upload.")
     }
     if headers.ifMatch != nil {
       throw AppendHeaders.invalid("if-match", "This header is not supported on a streaming upload.")

@@ -166,6 +166,7 @@ enum ConnectorDocument {
     document["repaired_records"] = .string(String(statistics.repairedRecords))
     document["filtered_records"] = .string(String(statistics.filteredRecords))
     document["lag"] = view?.lag.map { .string(String($0)) } ?? .null
+    if view?.isAtClosedEnd == true { document["closed"] = true }
     document["guarantee"] = view?.isAtLeastOnce == true ? "at_least_once" : "exactly_once"
   }
 }

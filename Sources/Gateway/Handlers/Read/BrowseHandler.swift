@@ -24,6 +24,7 @@ enum BrowseHandler {
     let shard = try query.integer("shard", in: 0...(stream.shards.count - 1))
     if shard == nil { try checkWholeStream(stream, read) }
     let target = try ReadTarget(stream, shard, read)
+    if !request.isHead { stream.markUsed() }
     ReadPlan.resolve(read, target, on: request.loop.tails) { result in
       switch result {
       case .failure(let problem): request.fail(problem)

@@ -22,6 +22,7 @@ enum PageResponse {
     if format != .page {
       headers.append((ReadHeader.cursor, page.cursor.encoded()))
       headers.append((ReadHeader.upToDate, page.isUpToDate ? "true" : "false"))
+      if page.isClosed { headers.append((ReadHeader.closed, "true")) }
     }
     headers.append(contentsOf: page.reportHeaders)
     request.loop.metrics.countRead(records: page.recordCount)

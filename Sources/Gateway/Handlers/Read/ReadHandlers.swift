@@ -88,6 +88,11 @@ enum ReadHandlers {
             target, slot: slot, offsets: range.start, earliest: target.shards[slot].earliest))
       }
       headers.fields.append((ReadHeader.cursor, cursor.encoded()))
+      if query.filter.remaining == nil, query.filter.until == nil,
+        target.shards.allSatisfy({ $0.finalTail != nil })
+      {
+        headers.fields.append((ReadHeader.closed, "true"))
+      }
     }
     request.start(200, headers)
     if query.format == .events {
@@ -123,6 +128,8 @@ enum ReadHandlers {
 enum ReadHeader {
   static let cursor = "millrace-cursor"
   static let upToDate = "millrace-up-to-date"
+  /// The stream is closed, and no records follow those of this response.
+  static let closed = "millrace-closed"
   static let skipped = "millrace-skipped"
   static let skippedCount = "millrace-skipped-count"
   static let warnings = "millrace-warnings"

@@ -42,6 +42,7 @@ final class StreamedResponse: HistoryConsumer {
   func start() {
     if request.isHead { return request.respondHead(200, headers) }
     tails.streamedResponseCount += 1
+    plan.target.stream.beginUse()
     history.consumer = self
     exchange.onDrain = { [self] in history.pump() }
     exchange.onClose = { [self] in close() }
@@ -68,6 +69,7 @@ final class StreamedResponse: HistoryConsumer {
       (ReadHeader.cursor, plan.target.scope.cursor(at: ends).encoded()),
       (ReadHeader.upToDate, "true"),
     ])
+    if shards.areExhausted(at: ends) { headers.fields.append((ReadHeader.closed, "true")) }
     if hasSQL, isRaw { headers.fields += report.fields(warnings: history.observations.warnings) }
     return headers
   }
@@ -251,6 +253,7 @@ final class StreamedResponse: HistoryConsumer {
     heartbeatTimer?.cancel()
     heartbeatTimer = nil
     tails.streamedResponseCount -= 1
+    plan.target.stream.endUse()
     exchange.onDrain = nil
     exchange.onClose = nil
     exchange.onInputEnd = nil

@@ -23,15 +23,20 @@ enum StreamDocument {
       "labels": .strings(spec.labels),
     ]
     if let limits = LimitsDocument.value(spec.limits) { document["limits"] = limits }
+    LifecycleDocument.write(stream, into: &document)
     document["created_at"] = .time(stream.createdAt)
     return document
   }
 
   /// Parses the body of a PUT or PATCH. In a PATCH, a null label is removed.
-  static func fields(of body: JSONValue?, isPatch: Bool) throws(Problem) -> StreamFields {
+  static func fields(of body: JSONValue?, isPatch: Bool, now: Timestamp) throws(Problem)
+    -> StreamFields
+  {
     var fields = StreamFields()
     guard let body else { return fields }
-    let object = try JSONFields(body, known: ["shards", "retention", "labels", "limits"])
+    let object = try JSONFields(
+      body, known: ["shards", "retention", "labels", "limits"] + LifecycleDocument.names)
+    fields.lifecycle = try LifecycleDocument.fields(in: object, now: now)
     if let shards = try object.integer("shards", in: 1...shardsMax) {
       fields.shardCount = .set(shards)
     }

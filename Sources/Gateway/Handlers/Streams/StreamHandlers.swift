@@ -11,9 +11,9 @@ enum StreamHandlers {
     let name = try request.name()
     if name == ResourceName.auditStream { throw Problem.auditIsReadOnly }
     let createOnly = try request.createsOnly()
-    let limits = request.limits
+    let (limits, now) = (request.limits, request.loop.gateway.clock.now)
     try request.withDocument(bytesMax: limits.documentBytesMax) { body throws(Problem) in
-      let fields = try StreamDocument.fields(of: body, isPatch: false)
+      let fields = try StreamDocument.fields(of: body, isPatch: false, now: now)
       if case .set(let labels) = fields.labels { try checkCount(labels.count, limits) }
       return fields
     } then: { request, fields throws(Problem) in
@@ -40,9 +40,34 @@ enum StreamHandlers {
   static func get(_ request: Request) throws(Problem) {
     let includesStats = try request.query(["stats"]).flag("stats") ?? false
     let stream = try request.stream()
-    if includesStats { return StatsHandlers.show(stream, request) }
+    let confined = request.confined
+    learnIfClosed(stream, request) {
+      includesStats
+        ? StatsHandlers.show(stream, confined.value) : revalidate(stream, confined.value)
+    }
+  }
+
+  /// In a cluster, only the owners of the shards know whether they are closed. The settings remain available while an
+  /// owner is not.
+  private static func learnIfClosed(
+    _ stream: Stream, _ request: Request, then: @escaping @Sendable () -> Void
+  ) {
+    let (engine, executor) = (request.engine, request.executor)
+    guard engine.isOneOfSeveral, engine.mayHaveClosedStreams,
+      let unknown = stream.shards.first(where: { $0.finalTail == nil })
+    else { return then() }
+    engine.refresh([unknown], within: .seconds(2), on: executor) { _ in
+      guard unknown.finalTail != nil, !stream.isClosed else { return then() }
+      engine.refresh(stream.shards, within: .seconds(2), on: executor) { _ in then() }
+    }
+  }
+
+  private static func revalidate(_ stream: Stream, _ request: Request) {
     let tag = StreamDocument.entityTag(of: stream)
-    if let known = request.head.headers["if-none-match"], EntityTags(known).matchesWeakly(tag) {
+    // Closing does not change the ETag, which identifies the settings.
+    if !stream.isClosed, let known = request.head.headers["if-none-match"],
+      EntityTags(known).matchesWeakly(tag)
+    {
       return request.respond(304, Headers([("etag", tag), ("cache-control", "no-cache")]), nil)
     }
     show(stream, request)
@@ -61,11 +86,11 @@ enum StreamHandlers {
   static func change(_ request: Request) throws(Problem) {
     _ = try request.query([])
     let stream = try request.stream()
-    let limits = request.limits
+    let (limits, now) = (request.limits, request.loop.gateway.clock.now)
     try request.withDocument(
       types: Request.patchTypes, bytesMax: limits.documentBytesMax
     ) { body throws(Problem) in
-      let fields = try StreamDocument.fields(of: body, isPatch: true)
+      let fields = try StreamDocument.fields(of: body, isPatch: true, now: now)
       if case .set(let changes) = fields.labels {
         let merged = stream.spec.labels.keys.filter { changes[$0] == nil }.count
         try checkCount(merged + changes.values.count { $0 != nil }, limits)
@@ -152,13 +177,15 @@ enum StreamHandlers {
   private static func document(of shard: Shard, owner: String?, _ epoch: Epoch) -> JSONObject {
     let range = shard.keyRange
     // Read the tail after the earliest offset, so that concurrent appends and trims cannot make it the smaller one.
-    let earliest = shard.earliest
-    return [
+    let (earliest, isClosed) = (shard.earliest, shard.finalTail != nil)
+    var document: JSONObject = [
       "shard": .int(shard.index),
       "key_range": [hexadecimal(range.lowerBound), hexadecimal(range.upperBound)],
       "earliest": "\(earliest)", "tail": "\(shard.tail)", "bytes": "\(shard.bytes)",
       "owner": owner.map(JSONValue.string) ?? .null, "epoch": "\(epoch)",
     ]
+    if isClosed { document["closed"] = true }
+    return document
   }
 
   private static func hexadecimal(_ value: UInt64) -> JSONValue {

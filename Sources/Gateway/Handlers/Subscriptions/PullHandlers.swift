@@ -109,7 +109,9 @@ final class PullResponse: SlotListMember {
         release(pulled)
       } else {
         close()
-        if !respond(pulled.delivery, pulled.backlog, pulled.state) { release(pulled) }
+        if !respond(pulled.delivery, pulled.backlog, pulled.state, isFinished: pulled.isFinished) {
+          release(pulled)
+        }
       }
     case .failure(let error):
       guard !isFinished else { return }
@@ -125,7 +127,8 @@ final class PullResponse: SlotListMember {
 
   /// - Returns: False if the client will not receive the response.
   private func respond(
-    _ delivery: Delivery?, _ backlog: Backlog?, _ state: SubscriptionSpec.State
+    _ delivery: Delivery?, _ backlog: Backlog?, _ state: SubscriptionSpec.State,
+    isFinished: Bool = false
   ) -> Bool {
     let hint = delivery.map(MessageEncoder.bytesHint) ?? 0
     var buffer = request.loop.allocator.buffer(capacity: hint + 128)
@@ -146,7 +149,7 @@ final class PullResponse: SlotListMember {
     }
     buffer.writeStaticString(",\"state\":\"")
     buffer.writeStaticString(state.name)
-    buffer.writeStaticString("\"}\n")
+    buffer.writeStaticString(isFinished ? "\",\"closed\":true}\n" : "\"}\n")
     return request.trySend(200, Self.headers, buffer)
   }
 

@@ -30,6 +30,7 @@ enum SubscriptionStatusDocument {
       ],
       "shards": .array(shards), "gaps": .array(gaps), "replays": .array(status.replays.map(replay)),
     ]
+    if status.isFinished { document["closed"] = true }
     if !status.filterWarnings.isEmpty {
       document["warnings"] = .array(status.filterWarnings.map(JSONValue.string))
     }
