@@ -317,6 +317,44 @@ paths:
         "415": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
 
+  /v1/streams/{stream}:close:
+    parameters:
+      - $ref: "#/components/parameters/stream"
+    post:
+      operationId: closeStream
+      security: [{ token: [streams:append] }]
+      tags: [streams]
+      summary: Close a stream
+      description: |
+        Closes every shard of the stream permanently. Later appends return 409 `stream_closed`, and readers learn that
+        the end is final. The request is idempotent. To close the stream atomically with a last append, send that append
+        with `Stream-Closed: true` instead.
+      responses:
+        "200":
+          description: The stream is closed.
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [closed, shards]
+                additionalProperties: false
+                properties:
+                  closed: { description: Always true., type: boolean }
+                  shards:
+                    description: The final tail of each shard.
+                    type: array
+                    items:
+                      type: object
+                      required: [shard, tail]
+                      additionalProperties: false
+                      properties:
+                        shard: { type: integer, minimum: 0 }
+                        tail: { $ref: "#/components/schemas/Offset" }
+        "400": { $ref: "#/components/responses/Problem" }
+        "404": { $ref: "#/components/responses/Problem" }
+        "409": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+
   /v1/streams/{stream}/shards:
     parameters:
       - $ref: "#/components/parameters/stream"
@@ -425,6 +463,12 @@ paths:
         - $ref: "#/components/parameters/producerSeq"
         - $ref: "#/components/parameters/idempotencyKey"
         - $ref: "#/components/parameters/contentEncoding"
+        - $ref: "#/components/parameters/streamClosed"
+        - $ref: "#/components/parameters/streamSeq"
+        - $ref: "#/components/parameters/create"
+        - $ref: "#/components/parameters/createContentType"
+        - $ref: "#/components/parameters/createExpiresAt"
+        - $ref: "#/components/parameters/createIdleTTL"
       requestBody: &records
         required: true
         description: |
@@ -506,13 +550,18 @@ paths:
 
         If the upload has an `Idempotency-Key`, you can resend the entire body with the same key for one day. The server
         skips the lines that it has already appended, regardless of how the first request ended.
-      parameters: &upload
+      parameters:
         - $ref: "#/components/parameters/stream_"
         - $ref: "#/components/parameters/keyPointer"
         - $ref: "#/components/parameters/recordKey"
         - $ref: "#/components/parameters/recordHeader"
         - $ref: "#/components/parameters/idempotencyKey"
         - $ref: "#/components/parameters/contentEncoding"
+        - $ref: "#/components/parameters/streamClosed"
+        - $ref: "#/components/parameters/create"
+        - $ref: "#/components/parameters/createContentType"
+        - $ref: "#/components/parameters/createExpiresAt"
+        - $ref: "#/components/parameters/createIdleTTL"
       requestBody: &lines
         description: One record per line. An empty body is accepted, because a pipe may produce no lines.
         content:
@@ -557,7 +606,8 @@ paths:
         - `warning` reports a likely mistake in `where` or `select`, such as a field that never occurred.
         - `problem` reports an error just before the server closes the connection. Its `retry:` field specifies when to
           reconnect.
-        - `end` means that no more records will follow. A client that reconnects after this event receives 204.
+        - `end` means that no more records will follow. Its reason is `limit`, `until`, `closed` or `deleted`. A client
+          that reconnects after this event receives 204.
 
         With a SQL filter, NDJSON has the lines `{"skipped":{…}}` and `{"warning":{"message":"…"}}` among its records,
         and `{"problem":{…}}` before the response is aborted. Blank lines are heartbeats.
@@ -592,6 +642,9 @@ paths:
             Millrace-Up-To-Date:
               description: For NDJSON and raw values, whether the response reaches the end. If it is false, continue even after an empty response.
               schema: { type: string, enum: ["true", "false"] }
+            Millrace-Closed:
+              description: For NDJSON and raw values, present if the stream is closed and no records follow this response.
+              schema: { type: string, enum: ["true"] }
             Millrace-Skipped-Count:
               description: For raw values, the number of records for which `where` or `select` raised an error.
               schema: { type: integer }
@@ -736,6 +789,8 @@ paths:
         - $ref: "#/components/parameters/producerSeq"
         - $ref: "#/components/parameters/idempotencyKey"
         - $ref: "#/components/parameters/contentEncoding"
+        - $ref: "#/components/parameters/streamClosed"
+        - $ref: "#/components/parameters/streamSeq"
       requestBody: *records
       responses: *appended
     put:
@@ -746,7 +801,14 @@ paths:
       description: |
         Works like [Upload lines as records](#/paths/~1v1~1streams~1{stream}~1records/put), but appends all records to
         this shard regardless of their keys.
-      parameters: *upload
+      parameters:
+        - $ref: "#/components/parameters/stream_"
+        - $ref: "#/components/parameters/keyPointer"
+        - $ref: "#/components/parameters/recordKey"
+        - $ref: "#/components/parameters/recordHeader"
+        - $ref: "#/components/parameters/idempotencyKey"
+        - $ref: "#/components/parameters/contentEncoding"
+        - $ref: "#/components/parameters/streamClosed"
       requestBody: *lines
       responses: *appended
     get:
@@ -1373,7 +1435,8 @@ paths:
         - `message` contains one message, in the same format as
           [Pull messages](#/paths/~1v1~1subscriptions~1{subscription}:pull/post).
         - `problem` reports a transient error. Its `retry:` field specifies when to reconnect.
-        - `end` means that the subscription or its stream was deleted, or that the delivery type changed.
+        - `end` means that the subscription or its stream was deleted, that the delivery type changed, or that the stream
+          is closed and all of its records are settled.
       parameters:
         - name: consumer
           in: query
@@ -1393,6 +1456,7 @@ paths:
           content:
             text/event-stream:
               schema: { $ref: "#/components/schemas/MessageEvent" }
+        "204": { description: The stream is closed and all of its records are settled. Do not reconnect. }
         "400": { $ref: "#/components/responses/Problem" }
         "404": { $ref: "#/components/responses/Problem" }
         "406": { $ref: "#/components/responses/Problem" }
@@ -3157,6 +3221,42 @@ components:
       in: header
       description: The sequence number of this request within the epoch.
       schema: { $ref: "#/components/schemas/UInt64" }
+    streamClosed:
+      name: Stream-Closed
+      in: header
+      description: |
+        With `true`, these are the last records, and the whole stream is closed. A rejected request closes nothing.
+      schema: { type: boolean }
+      example: false
+    streamSeq:
+      name: Stream-Seq
+      in: header
+      description: |
+        The append succeeds only if this value is greater, byte by byte, than the last one that the shard accepted.
+        Otherwise it returns 409 `stale_stream_seq`. A stream of several shards requires the URL of a shard.
+      schema: { type: string, minLength: 1, maxLength: 255 }
+    create:
+      name: create
+      in: query
+      description: |
+        Whether to create the stream, with one shard, if it does not exist. That requires the scope `streams:create` or
+        `streams:manage`. The default is true only if the token has `streams:create` itself for the name.
+      schema: { type: boolean }
+    createContentType:
+      name: content_type
+      in: query
+      description: The fixed content type of the stream, if this request creates it.
+      schema: { type: string, pattern: "^[A-Za-z0-9.+_-]{1,127}/[A-Za-z0-9.+_-]{1,127}(;.*)?$" }
+    createExpiresAt:
+      name: expires_at
+      in: query
+      description: The time at which the stream is deleted, if this request creates it.
+      schema: { $ref: "#/components/schemas/Time" }
+    createIdleTTL:
+      name: idle_ttl
+      in: query
+      description: The idle time after which the stream is deleted, if this request creates it.
+      schema: { $ref: "#/components/schemas/Duration" }
     idempotencyKey:
       name: Idempotency-Key
       in: header
@@ -3329,6 +3429,23 @@ components:
     LabelName:
       type: string
       pattern: "^[A-Za-z0-9][A-Za-z0-9._~-]{0,62}$"
+    StreamContentType:
+      description: |
+        The media type that every append must have. Case and parameters are ignored. It cannot be changed later.
+      type: [string, "null"]
+      pattern: "^[A-Za-z0-9.+_-]{1,127}/[A-Za-z0-9.+_-]{1,127}(;.*)?$"
+    StreamExpiresAt:
+      description: The time at which the stream is deleted, which must be in the future. It excludes `idle_ttl`.
+      anyOf:
+        - { $ref: "#/components/schemas/Time" }
+        - { type: "null" }
+    StreamIdleTTL:
+      description: |
+        The stream is deleted after this long without an append, a read or an open live reader. The maximum is `3650d`.
+        It excludes `expires_at`.
+      anyOf:
+        - { $ref: "#/components/schemas/Duration" }
+        - { type: "null" }
     StreamSettings:
       type: object
       additionalProperties: false
@@ -3346,6 +3463,9 @@ components:
           maxProperties: 64
           propertyNames: { $ref: "#/components/schemas/LabelName" }
           additionalProperties: { type: string, maxLength: 255 }
+        content_type: { $ref: "#/components/schemas/StreamContentType" }
+        expires_at: { $ref: "#/components/schemas/StreamExpiresAt" }
+        idle_ttl: { $ref: "#/components/schemas/StreamIdleTTL" }
     StreamPatch:
       type: object
       additionalProperties: false
@@ -3361,6 +3481,9 @@ components:
             anyOf:
               - { type: string, maxLength: 255 }
               - { type: "null" }
+        content_type: { $ref: "#/components/schemas/StreamContentType" }
+        expires_at: { $ref: "#/components/schemas/StreamExpiresAt" }
+        idle_ttl: { $ref: "#/components/schemas/StreamIdleTTL" }
     SQLResult:
       type: object
       required: [columns, rows, row_count, scanned, elapsed, warnings]
@@ -3387,7 +3510,7 @@ components:
           items: { type: string }
     Scope:
       type: string
-      pattern: "^((streams:(read|append|manage)|subscriptions:(consume|manage)):([A-Za-z0-9][A-Za-z0-9._~-]{0,254}[*]?|[*])|streams:(read|manage):_audit|connectors:admin|cluster:admin|metrics:read|sql:run|admin)$"
+      pattern: "^((streams:(read|append|create|manage)|subscriptions:(consume|manage)):([A-Za-z0-9][A-Za-z0-9._~-]{0,254}[*]?|[*])|streams:(read|manage):_audit|connectors:admin|cluster:admin|metrics:read|sql:run|admin)$"
       examples: ["streams:read:orders.*", "subscriptions:consume:mailer", admin]
     Scopes:
       type: array
@@ -3463,6 +3586,10 @@ components:
           $ref: "#/components/schemas/StreamLimits"
         created_at: { $ref: "#/components/schemas/Time" }
         stats: { $ref: "#/components/schemas/StreamStats" }
+        content_type: { description: Present only if the stream has a fixed content type., type: string }
+        expires_at: { description: Present only if the stream expires at a time., $ref: "#/components/schemas/Time" }
+        idle_ttl: { description: Present only if the stream expires when it is idle., $ref: "#/components/schemas/Duration" }
+        closed: { description: "Present and true if all shards are closed. In a cluster, a list of streams may not show it yet.", type: boolean }
       examples:
         - { name: orders, incarnation: "12", shards: 4, retention: { age: 7d, bytes: null },
             labels: { team: a }, created_at: "2026-01-01T00:00:00.000Z" }
@@ -3604,6 +3731,7 @@ components:
         epoch:
           description: The ownership epoch, which increases when a new owner takes over the shard.
           $ref: "#/components/schemas/UInt64"
+        closed: { description: "Present and true if the shard is closed, so that its tail is final.", type: boolean }
       examples:
         - { shard: 0, key_range: ["0000000000000000", "3fffffffffffffff"], earliest: "120",
             tail: "1044", bytes: "52311", owner: n1, epoch: "7" }
@@ -3998,6 +4126,7 @@ components:
         up_to_date:
           description: True if no more records were available when the server sent this response.
           type: boolean
+        closed: { description: "Present and true if the stream is closed and no records follow this page.", type: boolean }
       examples:
         - records:
             - { shard: 0, offset: "1044", timestamp: "2026-01-01T00:00:00.000Z", key: u1,
@@ -4108,6 +4237,7 @@ components:
             The content type, if the value was stored as opaque bytes instead of JSON. Reads return such a value in
             `value_base64`.
           type: string
+        closed: { description: "Present and true if the request closed the stream.", type: boolean }
     ConsumerName:
       description: A name that identifies the consumer in the list of consumers. It must not contain control characters.
       type: string
@@ -4183,6 +4313,7 @@ components:
         state:
           description: The state of the subscription. Only an `active` subscription delivers messages.
           $ref: "#/components/schemas/DeliveryState"
+        closed: { description: "Present and true if the stream is closed and all of its records are settled.", type: boolean }
     Settlement:
       type: object
       additionalProperties: false
@@ -4245,7 +4376,7 @@ components:
     MessageEvent:
       description: |
         One server-sent event. `data` is JSON text. It contains a Message for `message` events and a Problem for
-        `problem` events. For `end` events, it gives the reason: `deleted`, `stream_deleted` or `delivery_changed`.
+        `problem` events. For `end` events, it gives the reason: `closed`, `deleted`, `stream_deleted` or `delivery_changed`.
       type: object
       required: [event, data]
       properties:
@@ -4356,6 +4487,7 @@ components:
         blocked_by:
           description: |
             The reason why delivery is stalled even though records and consumers are available, or null.
+        closed: { description: "Present and true if the stream is closed and all of its records are settled.", type: boolean }
 
             - `window`: There are too many records between `floor` (the oldest unsettled offset) and the newest
               delivered record.
@@ -4645,6 +4777,7 @@ components:
         state:
           description: |
             The current state of the connector. Between runs, it can be one of the following:
+        closed: { description: "Present and true if the stream of a continuous destination is closed and all of its records are confirmed.", type: boolean }
 
             - `backoff`: The last run failed, and the connector is waiting to retry.
             - `completed`: The last run finished, and the connector is waiting for its next scheduled run, if any.
@@ -4807,7 +4940,7 @@ components:
         shard: { description: The shard that the error refers to., type: [integer, string] }
         host: { description: "The rejected `Host` header, which is not a loopback name or address.", type: string }
         origin: { description: "The rejected `Origin` header, which is not in the list of allowed origins.", type: string }
-        content_type: { description: The unsupported content type., type: string }
+        content_type: { description: "The unsupported content type. For `content_type_mismatch`, the content type of the stream.", type: string }
         content_encoding: { description: The unsupported content encoding., type: string }
         hint: { description: A suggestion for fixing the request., type: string }
         file: { description: "For `damaged`, the path of the corrupt file, relative to the data directory.", type: string }
@@ -4885,6 +5018,9 @@ components:
         - catalog_failed
         - stream_replaced
         - stream_in_use
+        - stream_closed
+        - content_type_mismatch
+        - stale_stream_seq
         - subscription_not_found
         - wrong_delivery
         - too_many_consumers
@@ -4983,6 +5119,9 @@ x-problem-codes:
   catalog_failed: { status: 503, title: "Metadata catalog unavailable", retryable: true }
   stream_replaced: { status: 410, title: "Stream was deleted or recreated", retryable: false }
   stream_in_use: { status: 409, title: "Stream is in use", retryable: false }
+  stream_closed: { status: 409, title: "Stream is closed", retryable: false }
+  content_type_mismatch: { status: 409, title: "Content type does not match the stream", retryable: false }
+  stale_stream_seq: { status: 409, title: "Stream-Seq is not greater than the previous one", retryable: false }
   subscription_not_found: { status: 404, title: "Subscription not found", retryable: false }
   wrong_delivery: { status: 409, title: "Operation not supported for this delivery type", retryable: false }
   too_many_consumers: { status: 429, title: "Too many consumers", retryable: true }

@@ -68,7 +68,7 @@ public final class Stream: Sendable {
   /// Nil if the stream has no limits.
   public let quota: Quota?
   public let restores: RestoreHistory
-  /// The stored time of a recent use, if the stream has an idle TTL.
+  /// When the expiry was set. With an idle TTL, it advances to the time of a recent use.
   let usedAt: Timestamp
   /// Nil unless the stream is in the catalog.
   let schedule: ExpirySchedule?

@@ -184,9 +184,7 @@ extension Problem {
         "No space is left in the data directory. Nothing was appended. "
           + "Free some disk space, then retry.")
     case .device(let reason, let applied):
-      self =
-        error.rejection.map(Problem.init)
-        ?? Problem(.storageFailed, "A storage operation failed: \(reason)", applied: applied)
+      self = error.rejection.map(Problem.init) ?? .storageFailed(reason, applied)
     case .unavailable(let reason, let applied):
       self.init(
         .ownerMoved, "The node that owns the shard is unavailable: \(reason).", applied: applied)
@@ -195,6 +193,10 @@ extension Problem {
     case .stopping:
       self.init(.stopping, "The server is shutting down. Nothing was appended; retry the request.")
     }
+  }
+
+  private static func storageFailed(_ reason: String, _ applied: Applied) -> Problem {
+    Problem(.storageFailed, "A storage operation failed: \(reason)", applied: applied)
   }
 
   private init(_ rejection: AppendRejection) {

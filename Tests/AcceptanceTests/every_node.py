@@ -53,6 +53,12 @@ CONTRACT = {
         "test_the_end_is_said_and_whoever_comes_back_gets_204", "test_a_deleted_stream_ends",
         "test_only_one_key_with_checkpoints"],
     "sse_parsers": [],
+    # Only a shard's owner knows that it is closed, and any node may see the uses of a stream that expires.
+    "closing": [
+        "test_a_closed_stream_accepts_only_retries", "test_a_last_append_closes_all_shards",
+        "test_waiting_readers_end_at_the_close", "test_a_subscription_ends_once_all_records_are_settled",
+        "test_a_close_ends_a_waiting_pull", "test_stream_seq_must_grow_bytewise"],
+    "expiry": ["test_a_use_restarts_the_idle_ttl_and_head_does_not", "test_an_append_creates_its_stream_on_request"],
     # What one node made, changed or deleted, any other has to know for the next request.
     "streams": [
         "test_put_creates_then_finds_it_so", "test_create_only", "test_patch_merges_and_refuses_a_lost_race",

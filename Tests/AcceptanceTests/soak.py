@@ -407,6 +407,7 @@ WAYS: dict[str, tuple[int, Way]] = {
     "changeStream": (2, lambda client: Ask({"labels": {"a": client.any("1", "2", None)}})),
     "deleteStream": (2, lambda client: Ask(query=client.any("", "?force=true"), names=client.own("stream"))),
     "trimStream": (1, lambda client: Ask({"before": client.any("tail", "@2026-01-01T00:00:00Z")})),
+    "closeStream": (1, lambda client: Ask(names=client.own("stream"))),
     "trimShard": (2, lambda client: Ask({"before": client.any("tail", "0", "5", "99999")})),
     "appendToStream": (30, append), "appendToShard": (10, append), "readStream": (12, read), "readShard": (12, read),
     "uploadToStream": (3, upload), "uploadToShard": (2, upload), "takeBackup": (1, PLAIN),

@@ -96,7 +96,7 @@ class Tokens:
         """A token that may do everything but what takes one of `needed`, and that to other things."""
         key = " ".join(needed)
         if key not in self.without:
-            words = ["streams:read", "streams:append", "streams:manage", "subscriptions:consume",
+            words = ["streams:read", "streams:append", "streams:create", "streams:manage", "subscriptions:consume",
                      "subscriptions:manage", "connectors:admin", "cluster:admin", "metrics:read", "sql:run"]
             named = ("streams", "subscriptions")
             scopes = [word + (":*" if word.startswith(named) else "") for word in words if word not in needed]

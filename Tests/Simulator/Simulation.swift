@@ -9,6 +9,8 @@ public final class Simulation {
   public static let stepsInTests = 2_500
   /// Seeds that are a multiple of this number test connectors.
   private static let connectorsEvery: UInt64 = 4
+  /// One seed in this many also tests streams that close and expire.
+  private static let shortStreamsEvery: UInt64 = 3
 
   let world: World
   let settings: Settings
@@ -111,6 +113,9 @@ public final class Simulation {
         SimSource("source", self, seed: random.next(), streamNames: streams),
         SimSink("sink", self, seed: random.next(), streamNames: [first]),
       ]
+    }
+    if seed % Self.shortStreamsEvery == 0 {
+      clients.append(ShortStreamWriter("chat", self, seed: random.next()))
     }
     makeSubscribers()
   }

@@ -211,7 +211,7 @@ extension Catalog {
           let field = new.idleTTL == nil ? "expires_at" : "idle_ttl"
           return reply(.failure(.invalid(field: field, reason: "the audit stream cannot expire.")))
         }
-        if new.idleTTL != old.idleTTL { document.usedAt = new.idleTTL == nil ? nil : time.now }
+        if new.expiry != old.expiry { document.usedAt = new.expiry == nil ? nil : time.now }
         reply(.success(document))
       },
       reply: reply)

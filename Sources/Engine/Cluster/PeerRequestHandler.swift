@@ -110,20 +110,11 @@ private struct PeerRequestHandler: Sendable {
         reply: answer { $0.writePeer(optional: $1) { $1.write(into: &$0) } })
     case .rememberedKeys:
       owner.rememberedKeys(answer { $0.writePeer(list: $1) { $1.write(into: &$0) } })
-    case .status:
-      owner.status(
-        answer { buffer, status in
-          status.write(into: &buffer)
-          status.writeClosed(into: &buffer)
-        })
+    case .status: owner.status(answer { $1.writeSingle(into: &$0) })
     case .openStatus(let ids):
       guard let router = engine.router else { return reply(PeerResponse.elsewhere()) }
       router.openStatus(of: ids.map { router.cluster.shards[$0]?.shard }, on: executor) { status in
-        reply(
-          PeerResponse.done { buffer in
-            buffer.writePeer(list: status) { $0.writePeer(optional: $1) { $1.write(into: &$0) } }
-            for open in status { open?.writeClosed(into: &buffer) }
-          })
+        reply(PeerResponse.done { ShardStatus.writeOpen(status, into: &$0) })
       }
     case .claimKey(let key, let digest, let number):
       guard let stream = stream(of: entry) else { return reply(PeerResponse.elsewhere()) }

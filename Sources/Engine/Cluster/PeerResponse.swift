@@ -140,12 +140,29 @@ extension ShardStatus {
     return all
   }
 
+  static func writeOpen(_ all: [ShardStatus?], into buffer: inout ByteBuffer) {
+    buffer.writePeer(list: all) { $0.writePeer(optional: $1) { $1.write(into: &$0) } }
+    for status in all { status?.writeClosed(into: &buffer) }
+  }
+
+  /// Decodes the response to `status`.
+  static func readSingle(_ reader: inout PeerReader) throws(PeerDecodingError) -> ShardStatus {
+    var status = try ShardStatus(&reader)
+    try status.readClosed(&reader)
+    return status
+  }
+
+  func writeSingle(into buffer: inout ByteBuffer) {
+    write(into: &buffer)
+    writeClosed(into: &buffer)
+  }
+
   /// This field follows all other fields of a response, because earlier releases neither write nor read it.
-  func writeClosed(into buffer: inout ByteBuffer) {
+  private func writeClosed(into buffer: inout ByteBuffer) {
     buffer.writeInteger(UInt8(summary.isClosed ? 1 : 0))
   }
 
-  mutating func readClosed(_ reader: inout PeerReader) throws(PeerDecodingError) {
+  private mutating func readClosed(_ reader: inout PeerReader) throws(PeerDecodingError) {
     if reader.buffer.readableBytes > 0 { summary.isClosed = try reader.byte() == 1 }
   }
 

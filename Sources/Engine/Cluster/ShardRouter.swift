@@ -206,11 +206,7 @@ struct ShardRouter: Sendable {
   ) {
     var call = OwnerCall<ShardStatus>(
       shard: shard, isIdempotent: true, here: { $0.status($1) }, there: { .status },
-      read: { reader throws(PeerDecodingError) in
-        var status = try ShardStatus(&reader)
-        try status.readClosed(&reader)
-        return status
-      })
+      read: { reader throws(PeerDecodingError) in try ShardStatus.readSingle(&reader) })
     call.deadline = maxWait.map { services.time.monotonic + $0 }
     send(call, on: executor) { result in
       if case .success(let status) = result { shard.learn(status.summary, status.epoch) }

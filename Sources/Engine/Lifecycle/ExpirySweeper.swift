@@ -114,11 +114,11 @@ struct ExpirySweeper: Sendable {
     }
   }
 
-  /// Forward steps of the clock during the stream's life do not count.
+  /// Forward steps of the clock since the expiry was set do not count.
   fileprivate func timeLeft(of stream: Stream, until end: Timestamp) -> Duration {
     let now = time.now
     guard now >= end else { return end - now }
-    return end - engine.clock.retentionTime(forAge: max(.zero, now - stream.createdAt))
+    return end - engine.clock.retentionTime(forAge: max(.zero, now - stream.usedAt))
   }
 
   private func timeLeft(of stream: Stream, ttl: Duration) -> Duration {

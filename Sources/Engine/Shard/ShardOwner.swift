@@ -124,12 +124,6 @@ final class ShardOwner: LogClient, StoppableOwner {
       shard.publish(roomAt: time)
     }
     switch staged {
-    case .failure(let error)
-    where core.tail > core.durable && error.rejection == .streamSequenceStale:
-      // The client may conclude that its earlier request is stored, so that must be true first.
-      wait(for: core.durable..<core.tail, on: executor) {
-        reply($0.flatMap { _ in .failure(error) })
-      }
     case .failure(let error):
       refuse(error, condition, on: executor, reply: reply)
     case .success(.duplicate(let offsets)) where offsets.upperBound <= core.durable:
@@ -195,6 +189,14 @@ final class ShardOwner: LogClient, StoppableOwner {
     _ error: AppendError, _ condition: AppendCondition, on executor: any Executor,
     reply: @escaping AppendReply
   ) {
+    if case .open(let core) = state, core.tail > core.durable,
+      error.rejection == .streamSequenceStale
+    {
+      // The client may conclude that its earlier request is stored, so that must be true first.
+      return wait(for: core.durable..<core.tail, on: executor) {
+        reply($0.flatMap { _ in .failure(error) })
+      }
+    }
     let isMissing =
       switch error {
       case .sequenceGap: true

@@ -20,6 +20,8 @@ public enum PlantedBug: String, CaseIterable, Codable, Sendable {
   case producersForgotten
   /// Idempotency keys are lost when their frames move from the WAL into segments.
   case keysForgotten
+  /// A checkpoint does not record that a shard is closed.
+  case closeForgotten
   /// Reads return records that are staged but not yet synced.
   case shownBeforeDurable
   /// A live read starts at the current tail instead of at the reader's position.
@@ -147,6 +149,8 @@ final class BuggyCheckpoint: CheckpointStore {
       for index in change.stamps.indices {
         change.stamps[index].stamp.extras.idempotencyKey = nil
       }
+    case .closeForgotten:
+      for index in change.shards.indices { change.shards[index].writeState.isClosed = false }
     case .checkpointOneTooFar: change.logSequence += 1
     default: break
     }

@@ -83,7 +83,7 @@ final class ActiveSubscription {
 
   /// Whether the stream is closed and all of its records are durably settled. Only a seek or a replay changes that.
   var isFinished: Bool {
-    guard session.stream.isClosed, isIdle else { return false }
+    guard session.stream.isClosed, session.isOpen, isIdle else { return false }
     let summary = session.dispatcher.summary
     return summary.deadLettersWaiting == 0 && summary.cursors.allSatisfy { $0.end == nil }
       && session.stream.shards.areExhausted(at: summary.cursors.map(\.floor))
