@@ -4487,7 +4487,6 @@ components:
         blocked_by:
           description: |
             The reason why delivery is stalled even though records and consumers are available, or null.
-        closed: { description: "Present and true if the stream is closed and all of its records are settled.", type: boolean }
 
             - `window`: There are too many records between `floor` (the oldest unsettled offset) and the newest
               delivered record.
@@ -4550,6 +4549,7 @@ components:
             evaluated since the filter was changed or the subscription's node started. Absent if there are none.
           type: array
           items: { type: string }
+        closed: { description: "Present and true if the stream is closed and all of its records are settled.", type: boolean }
     Cluster:
       type: object
       required: [id, store, node, view, shards, without_owner, reason, unready]
@@ -4777,7 +4777,6 @@ components:
         state:
           description: |
             The current state of the connector. Between runs, it can be one of the following:
-        closed: { description: "Present and true if the stream of a continuous destination is closed and all of its records are confirmed.", type: boolean }
 
             - `backoff`: The last run failed, and the connector is waiting to retry.
             - `completed`: The last run finished, and the connector is waiting for its next scheduled run, if any.
@@ -4835,6 +4834,7 @@ components:
             with Millrace, still store each record only once.
           enum: [exactly_once, at_least_once]
         created_at: { $ref: "#/components/schemas/Time" }
+        closed: { description: "Present and true if the stream of a continuous destination is closed and all of its records are confirmed.", type: boolean }
     AuditEntry:
       description: |
         A record in the stream `_audit` that describes one administrative request. The entry is stored before the server
