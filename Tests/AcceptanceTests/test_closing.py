@@ -86,7 +86,7 @@ def test_waiting_readers_end_at_the_close(server, name):
             assert reader.take(1)[0]["value"] == {"n": 1}
         close(server, name)
         assert (poll.result().json["records"], poll.result().json["closed"]) == ([], True)
-        assert [json.loads(line)["value"] for line in lines.read().split()] == [{"n": 1}]
+        assert [json.loads(line)["value"] for line in lines.read().splitlines() if line] == [{"n": 1}]
     for reader in readers:
         assert (reader.take(1, "end"), reader.next()) == ([{"reason": "closed"}], None)
         reader.close()
@@ -134,7 +134,7 @@ def test_a_subscription_ends_once_all_records_are_settled(server, stream):
     assert server.get(path).json["status"]["closed"] is True
     assert server.get(f"{path}/messages", headers={"Accept": "text/event-stream"}).status == 204
     assert server.request("POST", f"{path}:seek", {"to": "earliest"}).status == 200
-    assert [message["value"] for message in take(server, stream, 1)] == [1]
+    assert [message["record"]["value"] for message in take(server, stream, 1)] == [1]
 
 
 def test_a_close_ends_a_waiting_pull(server, stream):
