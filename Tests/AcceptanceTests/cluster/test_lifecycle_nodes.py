@@ -6,6 +6,7 @@ import shutil
 from asking import is_served, until
 from lifecycle import check_states, close, exists, write_states
 from server import BINARY, EventReader, Server
+from test_damage import tool
 from test_migrate import Node, run
 
 
@@ -54,6 +55,7 @@ def test_closes_survive_a_migration():
             target.start_servers()
             migrated = run(source, target)
             assert migrated.returncode == 0, migrated
+        assert tool("member", "keys", "generate", "--key-file", target.key).returncode == 0
         for node in target.nodes:
             node.start()
         target.wait_ready(target.nodes, 120)
