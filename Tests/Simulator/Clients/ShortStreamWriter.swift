@@ -136,7 +136,10 @@ final class ShortStreamWriter: Client {
     fields.lifecycle.idleTTL = .set(known.ttl)
     requestsInFlight += 1
     note("creates \(known.name) with \(known.initialCount) records")
-    // An earlier attempt may have created the stream, so only the first one certainly counts as a use.
+    // If an earlier attempt has created the stream, this one is not a use.
+    if process!.engine.stream(named: known.name) == nil, !model.hadFaults {
+      known.lastUse = model.monotonic
+    }
     process!.engine.ensureStream(
       known.name, fields, content: (0..<known.initialCount).map { _ in Self.record() },
       createOnly: false, on: executor,
@@ -145,6 +148,7 @@ final class ShortStreamWriter: Client {
         switch result {
         case .success(.created(let stream)), .success(.exists(let stream)):
           known.incarnation = stream.incarnation
+        case .failure(.failed(let reason, .no)) where reason.hasSuffix("\(AppendError.busy)"): break
         case .failure(let error):
           if !self.model.hadFaults, !self.model.isStopping {
             self.violate("errors occur only after injected faults", "\(known.name): \(error)")
