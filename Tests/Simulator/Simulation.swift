@@ -11,6 +11,8 @@ public final class Simulation {
   private static let connectorsEvery: UInt64 = 4
   /// Seeds that leave a remainder of 2 when divided by this number test continuous queries and views.
   private static let queriesEvery: UInt64 = 8
+  /// One seed in this many also tests streams that close and expire.
+  private static let shortStreamsEvery: UInt64 = 3
 
   let world: World
   let settings: Settings
@@ -119,6 +121,9 @@ public final class Simulation {
       ]
     }
     if settings.hasQueries { clients.append(QueryClient("queries", self, seed: random.next())) }
+    if seed % Self.shortStreamsEvery == 0 {
+      clients.append(ShortStreamWriter("chat", self, seed: random.next()))
+    }
     makeSubscribers()
   }
 

@@ -12,6 +12,8 @@ struct StoredStream: DirectoryDocument {
   var restores = RestoreHistory()
   /// The view whose changes the stream holds.
   var view: StoredQuery?
+  /// See `Stream.usedAt`. Nil means `createdAt`.
+  var usedAt: Timestamp?
 
   init(name: String, spec: StreamSpec, createdAt: Timestamp, shards: [ShardID]) {
     self.name = name
@@ -23,22 +25,27 @@ struct StoredStream: DirectoryDocument {
   /// The first shard's ID, which is unique because shard IDs are never reused.
   var incarnation: UInt64 { shards[0].rawValue }
 
-  var features: Set<Feature> { view?.features ?? [] }
+  var features: Set<Feature> {
+    (view?.features ?? []).union(spec.lifecycle.isEmpty ? [] : [.lifecycle])
+  }
 
   /// - Parameter before: The stream's previous revision, whose quota usage is carried over.
-  func stream(revision: Revision, shards: [Shard], view: ContinuousQuery?, before: Stream?)
+  func stream(
+    revision: Revision, shards: [Shard], view: ContinuousQuery?, before: Stream?,
+    schedule: ExpirySchedule? = nil
+  )
     -> Stream
   {
     Stream(
       name: name, incarnation: incarnation, spec: spec, createdAt: createdAt, revision: revision,
       shards: shards, quota: Quota(spec.limits, of: .stream(name), before: before?.quota),
-      restores: restores, view: view)
+      restores: restores, view: view, usedAt: usedAt, schedule: schedule)
   }
 
   var encoded: [UInt8] {
     let labels = spec.labels.sorted { $0.key < $1.key }
       .map { ($0.key, JSONValue.string($0.value)) }
-    var document: JSONValue = [
+    var members: JSONObject = [
       "created_at": .integer(createdAt.milliseconds),
       "shards": .array(shards.map { .string($0.description) }),
       "retention": [
@@ -47,6 +54,9 @@ struct StoredStream: DirectoryDocument {
       ],
       "labels": .object(JSONObject(labels)),
     ]
+    spec.lifecycle.store(in: &members)
+    if let usedAt { members["used_at"] = .integer(usedAt.milliseconds) }
+    var document = JSONValue.object(members)
     spec.limits.store(in: &document)
     restores.store(in: &document)
     if let view, var object = document.asObject {
@@ -70,6 +80,8 @@ struct StoredStream: DirectoryDocument {
         age: try kept.optional("age_ms") { $0.asInteger.map { .milliseconds($0) } },
         bytes: try kept.optional("bytes") { $0.asString.flatMap { Int($0) } }),
       labels: try reader.texts("labels"), limits: try Limits(in: reader))
+    spec.lifecycle = try StreamLifecycle(in: reader)
+    usedAt = try reader.optional("used_at", \.asInteger).map(Timestamp.init(milliseconds:))
     restores = try RestoreHistory(in: reader, shardCount: shards.count)
     if let stored = reader["view"] {
       view = try StoredQuery(StoredFields(name: name, value: stored))
@@ -91,6 +103,7 @@ extension StreamFields {
     retentionAge.patch(&spec.retention.age)
     retentionBytes.patch(&spec.retention.bytes)
     spec.limits.patch(limits)
+    lifecycle.patch(&spec.lifecycle)
     if case .set(let changes) = labels {
       for (label, value) in changes { spec.labels[label] = value }
     }
@@ -103,6 +116,7 @@ extension StreamFields {
     different.compare(retentionAge, with: spec.retention.age, "retention.age")
     different.compare(retentionBytes, with: spec.retention.bytes, "retention.bytes")
     different.compare(limits, with: spec.limits)
+    lifecycle.compare(with: spec.lifecycle, &different)
     if case .set(let wanted) = labels, wanted.compactMapValues({ $0 }) != spec.labels {
       different.names.append("labels")
     }
@@ -116,6 +130,7 @@ extension Stream: DirectoryEntry {
       name: name, spec: spec, createdAt: createdAt, shards: shards.map(\.id))
     document.restores = restores
     document.view = view?.document
+    document.usedAt = usedAt == createdAt ? nil : usedAt
     return document
   }
 }

@@ -77,7 +77,7 @@ final class Access: Sendable {
 
   /// Omits the newer scopes that `route` cannot need. An older node would grant nothing if it saw an unknown scope.
   func forwardedHeader(for route: Route) -> String {
-    let omitted = Rights([.runSQL, .manageQueries]).subtracting(route.needs ?? [])
+    let omitted = Rights([.runSQL, .manageQueries, .createStreams]).subtracting(route.needs ?? [])
     return (holder ?? "-") + " "
       + scopes.all.filter { !omitted.contains($0.right) }.map(\.text).joined(separator: " ")
   }

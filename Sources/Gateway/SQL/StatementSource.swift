@@ -123,7 +123,9 @@ final class StatementSource {
   }
 
   private func fixTails(of name: String, _ reply: @escaping (OpenFailure?) -> Void) {
-    guard let stream = request.engine.stream(named: name) else { return reportMissing(name, reply) }
+    guard let stream = request.engine.stream(named: name), !request.engine.hasExpired(stream) else {
+      return reportMissing(name, reply)
+    }
     do throws(Problem) {
       if let reader = try ViewReader(of: stream, request) {
         rowTables[name] = ViewTable(reader, fresh: fresh, time: request.loop.gateway.clock.now)
@@ -132,6 +134,7 @@ final class StatementSource {
     } catch {
       return reply(.request(error))
     }
+    stream.markUsed()
     let confined = Confined((self, reply), to: request.executor)
     request.loop.tails.source.refresh(stream.shards, on: request.executor) { error in
       let (source, reply) = confined.value

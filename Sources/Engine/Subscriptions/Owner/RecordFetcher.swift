@@ -263,6 +263,7 @@ final class RecordFetcher {
       start < chunk.end
     else { return }
     cursorRetries[cursor] = nil
+    session.stream.markUsed()
     let dueEnd = min(endOfDueRecords(in: chunk, from: start, cursor, shard), end ?? chunk.end)
     guard start < dueEnd else { return }
     if let spec = filter.spec { return admit(start..<dueEnd, of: chunk, cursor, shard, spec) }
