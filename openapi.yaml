@@ -1137,7 +1137,7 @@ paths:
               totals:
                 value: { sql: "SELECT user, count(*) AS n, sum(total) AS spent FROM orders GROUP BY user" }
               latest:
-                value: { sql: "SELECT _key AS key, last(_value) AS value FROM orders GROUP BY _key" }
+                value: { sql: "SELECT * FROM users GROUP BY _key" }
       responses:
         "200": { $ref: "#/components/responses/View" }
         "201":
