@@ -33,7 +33,8 @@ function rowOf(key, value) {
 function cell(value) {
   const text = typeof value === "string" ? value : value === undefined ? "" : stringify(value);
   const shown = text.length > CELL_LENGTH_MAX ? `${cut(text, CELL_LENGTH_MAX)}…` : text;
-  return h("div", { class: value === null ? "muted" : "clipped", title: shown }, shown);
+  if (value === null || isNumber(value)) return h("span", { class: value === null ? "muted" : null }, shown);
+  return h("div", { class: "clipped", title: shown }, shown);
 }
 
 /** @param {unknown} value */

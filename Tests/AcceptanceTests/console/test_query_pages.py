@@ -38,6 +38,9 @@ def test_a_view_is_previewed_created_followed_and_deleted(console, server):
     console.see("The view is paused")
     console.click("Resume")
     console.see("Running")
+    query_api.append(server, "page-orders", [{"user": f"u{number}", "total": 1} for number in range(5000)])
+    console.see("too large to follow live")
+    expect(rows).to_have_count(50)
     confirm(console, "Delete", "page-spend")
     console.see("Deleted the view page-spend")
     assert server.get("/v1/views/page-spend").status == 404
