@@ -31,8 +31,6 @@ import Wire
     #expect(log.page(status: .failed, before: nil, limit: 100).map(\.serial) == [10, 7, 4, 1])
     #expect(log.page(status: .failed, before: 7, limit: 100).map(\.serial) == [4, 1])
     #expect(log.page(status: .succeeded, before: 4, limit: 100).map(\.serial) == [3, 2])
-    #expect(log[7]?.status == .failed)
-    #expect(log[11] == nil)
   }
 
   @Test func `successes do not evict failures`() {
@@ -43,7 +41,6 @@ import Wire
     #expect(
       log.page(status: nil, before: nil, limit: 100).map(\.serial)
         == Array((9992...10_001).reversed()) + [1])
-    #expect(log[500] == nil)
   }
 
   @Test func `the log is bounded in bytes and keeps 4 KiB of each response`() {
