@@ -67,13 +67,14 @@ struct Problem: Sendable {
     case "stream_not_found", "subscription_not_found", "connector_not_found", "token_not_found",
       "inbox_not_found":
       let kind = String(code.prefix { $0 != "_" })
+      let command = kind == "inbox" ? "inboxes" : kind + "s"
       // Only the server can create the audit stream, as its detail explains.
       guard let name = document[kind]?.asString, name != "_audit", name != "_webhook_events" else {
         return (detail, nil)
       }
       return (
         "The \(kind) \"\(name)\" does not exist.",
-        "Run `millrace \(kind)s list` to see what exists, or `millrace \(kind)s create \(name)` "
+        "Run `millrace \(command) list` to see what exists, or `millrace \(command) create \(name)` "
           + "to create it."
       )
     case "query_not_found", "view_not_found":
@@ -98,18 +99,7 @@ struct Problem: Sendable {
         "Run `millrace cluster status` to list the nodes."
       )
     case "already_exists": return ("The name already exists.", "Choose another name.")
-    case "stream_in_use":
-      if document["query_count"] != nil || document["subscription_count"] == nil {
-        return (detail.replacing("?force=true", with: "--force"), nil)
-      }
-      let users = ["subscription", "connector"].compactMap { kind -> String? in
-        guard let count = document["\(kind)_count"]?.asInteger, count > 0 else { return nil }
-        return "\(Readable.count(Int(count), kind)) (\(text(kind + "s"))\(count > 10 ? ", …" : ""))"
-      }
-      return (
-        "The stream is used by \(users.joined(separator: " and ")).",
-        "To delete the stream anyway, add --force."
-      )
+    case "stream_in_use": return streamInUseExplanation
     case "last_admin":
       return (
         "This is the last token with the scope admin.",
@@ -124,6 +114,20 @@ struct Problem: Sendable {
       )
     default: return (detail(naming: field), nil)
     }
+  }
+
+  private var streamInUseExplanation: (String, String?) {
+    if document["query_count"] != nil || document["subscription_count"] == nil {
+      return (detail.replacing("?force=true", with: "--force"), nil)
+    }
+    let users = ["subscription", "connector"].compactMap { kind -> String? in
+      guard let count = document["\(kind)_count"]?.asInteger, count > 0 else { return nil }
+      return "\(Readable.count(Int(count), kind)) (\(text(kind + "s"))\(count > 10 ? ", …" : ""))"
+    }
+    return (
+      "The stream is used by \(users.joined(separator: " and ")).",
+      "To delete the stream anyway, add --force."
+    )
   }
 
   private func text(_ field: String) -> String { document[field]?.displayText ?? "" }
