@@ -126,6 +126,7 @@ public final class Gateway: Sendable {
           loop.value.tails.drain()
           loop.value.messages.drain()
           loop.value.clusterReaders.drain()
+          loop.value.multiReaders.drain()
           loop.value.peerServer?.drain()
           loop.value.uploads.drain()
           continuation.resume()

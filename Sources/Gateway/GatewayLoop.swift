@@ -19,6 +19,7 @@ public final class GatewayLoop {
   let messages: MessageHub
   let access: AccessControl
   let clusterReaders: LiveReaders<ClusterEventReader>
+  let multiReaders: MultiReaders
   let uploads = UploadRegistry()
   let frames = FramePool()
   /// A counter that assigns records without a key to shards in round-robin order.
@@ -46,6 +47,7 @@ public final class GatewayLoop {
       settings: TailSettings(gateway.configuration), liveFilters: gateway.liveFilters)
     access = AccessControl(gateway, on: executor)
     messages = MessageHub(on: executor, metrics: metrics, settings: tails.settings)
+    multiReaders = MultiReaders(on: executor, metrics: metrics, settings: tails.settings)
     clusterReaders = LiveReaders(
       .cluster, on: executor, metrics: metrics, settings: tails.settings)
   }

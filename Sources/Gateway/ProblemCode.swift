@@ -46,6 +46,7 @@ public enum ProblemCode: String, CaseIterable, Sendable {
   // Streams.
   case streamNotFound = "stream_not_found"
   case shardNotFound = "shard_not_found"
+  case recordNotFound = "record_not_found"
   case existsDifferently = "exists_differently"
   case alreadyExists = "already_exists"
   case revisionMismatch = "revision_mismatch"
@@ -182,6 +183,7 @@ extension ProblemCode {
     case .headersTooLarge: Row(431, "Request headers too large")
     case .streamNotFound: Row(404, "Stream not found")
     case .shardNotFound: Row(404, "Shard not found")
+    case .recordNotFound: Row(404, "Record not found")
     case .existsDifferently: Row(409, "Resource already exists with different settings")
     case .alreadyExists: Row(412, "Resource already exists")
     case .revisionMismatch: Row(412, "ETag does not match")

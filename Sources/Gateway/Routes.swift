@@ -42,6 +42,12 @@ enum Routes {
       "GET", "/v1/streams/{stream}/records:browse", "browseStream", BrowseHandler.browse, .isBulk,
       on: .stream, needs: .readStreams),
     Route(
+      "GET", "/v1/records", "readStreams", MultiReadHandler.read, [.isBulk, .servesWhileStopping],
+      on: .checkedByHandler, needs: .readStreams),
+    Route(
+      "GET", "/v1/streams/{stream}/keys/{key}", "getLastRecord", LastRecordHandler.get, .isBulk,
+      on: .stream, needs: .readStreams),
+    Route(
       "GET", "/v1/streams/{stream}/records", "readStream", ReadHandlers.readStream,
       [.isBulk, .servesWhileStopping], on: .stream, needs: .readStreams),
     Route(

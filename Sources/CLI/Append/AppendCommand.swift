@@ -81,6 +81,9 @@ struct AppendCommand: ClientCommand {
   @Flag(help: "Check the input and show how it is read, without appending anything.")
   var dryRun = false
   @Flag(help: "Create the stream, with one shard, if it does not exist.") var create = false
+  @OptionGroup(title: "Expiry of a stream that --create creates") var expiry: ExpiryOptions
+  @Flag(help: "Close the stream after the last record, so that its readers finish.")
+  var close = false
   @Flag(help: "Start from the beginning instead of resuming an interrupted run.")
   var restart = false
   @Option(
@@ -117,6 +120,9 @@ struct AppendCommand: ClientCommand {
       throw ValidationError(
         "--encoding must be one of \(TextEncoding.names). Convert other encodings first: iconv "
           + "-f \(encoding) -t UTF-8 FILE | millrace append \(stream)")
+    }
+    if expiry.isSet, !create {
+      throw ValidationError("--idle-ttl and --expires-at require --create.")
     }
     if let shard, shard < 0 { throw ValidationError("--shard must be 0 or greater.") }
     guard recordHeaders.count == recordHeader.count else {
@@ -162,24 +168,27 @@ struct AppendCommand: ClientCommand {
     if dryRun { return try DryRun(source: source).run() }
 
     let client = Client(try serverOptions.server())
-    let incarnation = try findStream(client)
+    let found = try findStream(client)
+    let incarnation = found ?? ""
     let resumeFile =
       isResumable
       ? try ResumeFile(server: client.server, stream: stream, files: paths, warnings) : nil
     let knownSizes = sizes.compactMap(\.self)
     var resumed: ResumeFile.State?
-    if let resumeFile, let state = try stateToResume(resumeFile, incarnation) {
+    if let resumeFile, let state = try stateToResume(resumeFile, found) {
       let check = ResumeCheck(file: resumeFile, inputs: inputs, options: options)
       resumed = try resume(state, check, source, sizes: knownSizes, warnings)
     }
     let settings = AppendJob.Settings(
       path: shard.map { Request.path("streams", stream, "shards", String($0), "records") }
         ?? Request.path("streams", stream, "records"),
+      query: found == nil ? [("create", "true")] + expiry.query : [],
       incarnation: incarnation, retryFor: DurationArgument.parse(retryFor) ?? .zero,
       fingerprint: fingerprint, totalBytes: sizes.contains(nil) ? nil : knownSizes.reduce(0, +))
     let job = AppendJob(
       client, source, encoder, settings, resumeFile: resumeFile, resumed: resumed, warnings)
     try job.run()
+    if close { _ = try client.send(StreamsClose.request(stream)) }
     report(job)
   }
 
@@ -217,14 +226,23 @@ struct AppendCommand: ClientCommand {
     return status.st_mode & S_IFMT == S_IFREG ? Int(status.st_size) : nil
   }
 
-  /// Returns the stream's incarnation, after creating the stream if `--create` allows it.
-  private func findStream(_ client: Client) throws(CommandError) -> String {
+  /// Returns the stream's incarnation, after creating the stream if `--create` allows it. Returns nil if the first
+  /// append must create it, because the scope `streams:create` allows no other way.
+  private func findStream(_ client: Client) throws(CommandError) -> String? {
     let path = Request.path("streams", stream)
     do throws(CommandError) {
       return try client.json(Request("GET", path))["incarnation"]?.asString ?? ""
     } catch {
       guard create, error.problem?.code == "stream_not_found" else { throw error }
-      return try client.json(Request("PUT", path, json: [:]))["incarnation"]?.asString ?? ""
+      var fields = JSONObject()
+      expiry.add(to: &fields)
+      do throws(CommandError) {
+        let request = Request("PUT", path, json: .object(fields))
+        return try client.json(request)["incarnation"]?.asString ?? ""
+      } catch {
+        guard error.problem?.code == "forbidden" else { throw error }
+        return nil
+      }
     }
   }
 
@@ -253,9 +271,11 @@ struct AppendCommand: ClientCommand {
   }
 
   private func stateToResume(
-    _ file: ResumeFile, _ incarnation: String
+    _ file: ResumeFile, _ incarnation: String?
   ) throws(CommandError) -> ResumeFile.State? {
-    guard let state = file.interrupted, !restart, state.incarnation == incarnation,
+    // A run that created the stream by appending did not know its incarnation.
+    guard let state = file.interrupted, !restart, incarnation != nil,
+      state.incarnation == incarnation || state.incarnation.isEmpty,
       state.start.records > 0 || !state.batchEnds.isEmpty
     else {
       file.reset()

@@ -5,6 +5,7 @@ final class AppendJob {
   struct Settings {
     /// The path to which the records are posted.
     var path: String
+    var query: [(name: String, value: String)]
     var incarnation: String
     var retryFor: Duration
     /// A checksum of the options that affect the records.
@@ -53,7 +54,8 @@ final class AppendJob {
     var random = SystemRandomNumberGenerator()
     let producer = "cli-\(String(random.next(), radix: 36))\(String(random.next(), radix: 36))"
     uploader = BatchUploader(
-      client, path: settings.path, encoder: encoder, producer: previous?.producer ?? producer,
+      client, path: settings.path, query: settings.query, encoder: encoder,
+      producer: previous?.producer ?? producer,
       sequence: previous?.sequence ?? 0, retryFor: settings.retryFor)
     firstNewSequence = uploader.nextSequence + endsToResend.count
     recordsBefore = source.position.records

@@ -41,6 +41,7 @@ final class BatchUploader {
 
   private let client: Client
   private let path: String
+  private let query: [(name: String, value: String)]
   private let encoder: RecordEncoder
   private var retryPolicy: RetryPolicy
   private var retryAt = Duration.zero
@@ -50,11 +51,13 @@ final class BatchUploader {
   private var accepted = (bytes: 0, count: 0, recordBytes: 0)
 
   init(
-    _ client: Client, path: String, encoder: RecordEncoder, producer: String, sequence: Int,
+    _ client: Client, path: String, query: [(name: String, value: String)], encoder: RecordEncoder,
+    producer: String, sequence: Int,
     retryFor: Duration
   ) {
     self.client = client
     self.path = path
+    self.query = query
     self.encoder = encoder
     self.producer = producer
     retryPolicy = RetryPolicy(retryFor)
@@ -113,6 +116,7 @@ final class BatchUploader {
   private func startRequest(_ batch: Batch) {
     batch.state = .sent
     var request = encoder.request(path: path, records: batch.body)
+    request.query += query
     request.headers += [
       ("producer-id", producer), ("producer-epoch", "1"), ("producer-seq", String(batch.sequence)),
     ]

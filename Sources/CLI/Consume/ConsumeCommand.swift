@@ -14,7 +14,8 @@ struct ConsumeCommand: ClientCommand {
         millrace consume images --exec 'cat > "$MILLRACE_OFFSET.png"' --parallel 8
         millrace consume billing --exec './handle.sh' --until-empty
 
-      Without --exec, each record is printed and then acknowledged.
+      Without --exec, each record is printed and then acknowledged. The command exits when its \
+      stream is closed and all records are settled.
 
       A filter belongs to the subscription. With --stream, --where and --select create the \
       subscription with that filter. An existing subscription must already have it.
@@ -158,7 +159,7 @@ struct ConsumeCommand: ClientCommand {
       for message in pulled.messages { try printer.add(message.json, of: stream) }
       printer.flush()
       if ids.isEmpty {
-        if untilEmpty, pulled.backlog == 0 { break }
+        if pulled.isClosed || untilEmpty && pulled.backlog == 0 { break }
         continue
       }
       remaining -= ids.count

@@ -68,7 +68,7 @@ final class Consumer {
 
   // MARK: - Event loop
 
-  /// Runs until a signal, an error, the limit or an empty backlog stops it. Running commands finish first.
+  /// Runs until a signal, an error, the limit, an empty backlog or a closed end stops it. Running commands finish first.
   func run() throws(CommandError) {
     while true {
       ChildProcess.ExitPipe.clear()
@@ -177,7 +177,7 @@ final class Consumer {
     monitor.pulled()
     guard let message = pulled.messages.first else {
       pulledCount -= 1
-      let isEmpty = settings.untilEmpty && pulled.backlog == 0
+      let isEmpty = pulled.isClosed || settings.untilEmpty && pulled.backlog == 0
       worker.state = isEmpty ? .ended : .due(.zero)
       return
     }

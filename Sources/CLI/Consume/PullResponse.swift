@@ -23,11 +23,14 @@ struct PullResponse {
   let messages: [Message]
   /// The number of unsettled records, or nil if the server does not know it.
   let backlog: UInt64?
+  /// Whether the stream is closed and all of its records are settled.
+  let isClosed: Bool
 
   init?(_ body: [UInt8]) {
     let response = JSONSlice(body[...])
     guard let elements = response["messages"]?.elements else { return nil }
     messages = elements.compactMap(Message.init)
+    isClosed = response["closed"]?.source == "true"
     backlog = response["backlog"]?["records"].flatMap { UInt64($0.text) }
   }
 

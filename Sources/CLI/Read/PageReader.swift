@@ -161,7 +161,7 @@ final class PageReader {
     source.start = ("cursor", page.cursor)
     source.isLive = source.isCaughtUp
     if page.isUpToDate { source.isCaughtUp = true }
-    if page.isUpToDate, !settings.follows {
+    if page.isClosed || page.isUpToDate && !settings.follows {
       source.state = .ended
     } else if page.records.count < remaining, otherWork == nil {
       // Prefetch, so that the server prepares the next page while this one is written.
@@ -265,6 +265,8 @@ struct Page {
   let records: [JSONSlice]
   let cursor: String
   let isUpToDate: Bool
+  /// Whether the stream is closed and no records follow.
+  let isClosed: Bool
   /// The records for which a SQL filter raised an error.
   private(set) var skipped: [JSONSlice] = []
   private(set) var warnings: [String] = []
@@ -273,11 +275,13 @@ struct Page {
   init?(_ body: [UInt8]) {
     var (records, cursor, isUpToDate): ([JSONSlice]?, String, Bool) = (nil, "", false)
     var (skipped, warnings): ([JSONSlice], [JSONSlice]) = ([], [])
+    var isClosed = false
     JSONSlice(body[...]).forEachMember { name, member in
       switch name {
       case "records": records = member.elements
       case "skipped": skipped = member.elements ?? []
       case "warnings": warnings = member.elements ?? []
+      case "closed": isClosed = member.source == "true"
       case "cursor": cursor = member.text
       case "up_to_date": isUpToDate = member.source == "true"
       default: break
@@ -286,6 +290,7 @@ struct Page {
     }
     guard let records, !cursor.isEmpty else { return nil }
     (self.records, self.cursor, self.isUpToDate) = (records, cursor, isUpToDate)
+    self.isClosed = isClosed
     (self.skipped, self.warnings) = (skipped, warnings.map(\.text))
   }
 }

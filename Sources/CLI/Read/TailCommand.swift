@@ -9,18 +9,26 @@ struct TailCommand: ClientCommand {
     discussion: """
         millrace tail orders
         millrace tail orders payments --since 10m
+        millrace tail --prefix job-
         millrace tail orders --where 'total > 100'
         millrace tail logs --grep 'error|timeout' -i
         millrace tail orders --from earliest --key ada
         millrace tail orders -n 0 --json | jq .value
 
       If the connection fails or the server restarts, the command reconnects and resumes without \
-      printing any record twice. Press Ctrl-C to stop.
+      printing any record twice. It exits at the end of closed streams. Press Ctrl-C to stop earlier.
 
       \(ExitCodes.help)
       """)
 
-  @Argument(help: "One or more stream names.") var streams: [String]
+  @Argument(help: "One or more stream names.") var streams: [String] = []
+  @Option(
+    help: ArgumentHelp(
+      """
+      Follow all streams whose names start with this text, including those created later. \
+      --last then applies to each shard.
+      """, valueName: "TEXT"))
+  var prefix: String?
   @Option(
     name: [.customShort("n"), .long],
     help: ArgumentHelp("Number of matching records to print first. (default: 10)", valueName: "N"))
@@ -37,6 +45,15 @@ struct TailCommand: ClientCommand {
   private static let searchMax = 256_000
 
   func validate() throws {
+    if streams.isEmpty == (prefix == nil) {
+      throw ValidationError("Specify either one or more stream names or --prefix.")
+    }
+    let settings = selection.readerSettings
+    if prefix != nil,
+      (settings.key ?? settings.condition ?? settings.projection) != nil || start.shard != nil
+    {
+      throw ValidationError("--prefix cannot be used with --key, --where, --select or --shard.")
+    }
     if last != nil, start.since != nil || start.from != nil {
       throw ValidationError("--last conflicts with --since and --from. Use only one of them.")
     }
@@ -53,9 +70,13 @@ struct TailCommand: ClientCommand {
   func execute() throws(CommandError) {
     let from = try start.position()
     let filter = try selection.filter(for: output)
-    let printer = try RecordPrinter(output, namesStreams: streams.count > 1)
+    let printer = try RecordPrinter(output, namesStreams: streams.count != 1)
     let client = Client(try serverOptions.server())
     let last = last ?? 10
+    if let prefix {
+      let reader = PrefixReader(client: client, filter: filter, printer: printer)
+      return try reader.follow(prefix, from: from ?? (last > 0 ? "-\(last)" : "tail"), limit: limit)
+    }
     var sources: [ReadSource] = []
     for stream in streams {
       let position =

@@ -14,6 +14,7 @@ struct StreamsCommand: ParsableCommand {
     subcommands: [
       StreamsList.self, ShowCommand<StreamKind>.self, StreamsCreate.self, StreamsChange.self,
       DeleteCommand<StreamKind>.self, StreamsTrim.self, StreamsShards.self, StreamsCopy.self,
+      StreamsClose.self, StreamsLast.self,
     ], defaultSubcommand: StreamsList.self)
 }
 
@@ -40,10 +41,12 @@ struct StreamFields: ParsableArguments {
       "Label to set. Use NAME= with `change` to remove a label. Can be repeated.",
       valueName: "NAME=VALUE"))
   var label: [NameValue] = []
+  @OptionGroup var expiry: ExpiryOptions
   @OptionGroup var extra: SettingOptions
 
   func body(_ more: JSONObject = [:], isChange: Bool) throws(CommandError) -> JSONValue {
     var fields = more
+    expiry.add(to: &fields)
     var retention = JSONObject()
     if let keep { retention["age"] = .some(keep == "none" ? .null : DurationArgument.json(keep)) }
     if let keepBytes {
@@ -76,11 +79,16 @@ struct StreamsCreate: ClientCommand {
       valueName: "N")
   )
   var shards: Int?
+  @Option(
+    help: ArgumentHelp(
+      "The only media type that appends may have. Cannot be changed later.", valueName: "TYPE"))
+  var contentType: String?
   @OptionGroup var fields: StreamFields
   @OptionGroup var response: ResponseOptions
 
   func execute() throws(CommandError) {
-    let more: JSONObject = shards.map { ["shards": .integer(Int64($0))] } ?? [:]
+    var more: JSONObject = shards.map { ["shards": .integer(Int64($0))] } ?? [:]
+    if let contentType { more["content_type"] = .string(contentType) }
     let body = try fields.body(more, isChange: false)
     try response.show(Request("PUT", Request.path("streams", name), json: body))
   }

@@ -40,6 +40,7 @@ final class Catalog: Sendable {
   let tokens: Directory<Token>
   let tokenIndex = TokenIndex()
   let ledger = CatalogLedger()
+  let streamWatchers = StreamWatchers()
   let shardIDs: ShardIDs
   let features: FeatureGate
   let expiries: ExpirySchedule
@@ -68,6 +69,7 @@ final class Catalog: Sendable {
     prefilled = maker.prefilled
     let (ledger, expiries) = (ledger, ExpirySchedule(time))
     self.expiries = expiries
+    let streamWatchers = streamWatchers
     streams = Directory(
       contents.streams, meta: meta, gate: features, isShared: index != nil,
       make: { document, revision, before in
@@ -81,6 +83,7 @@ final class Catalog: Sendable {
         index?.replace(before?.shards, with: now?.shards, of: (now ?? before)?.name)
         expiries.replace(before, with: now)
         if let before, now == nil { streamRemoved(before) }
+        streamWatchers.replace(before, with: now)
       })
     // Streams are reloaded before the entries that refer to them. Otherwise a new stream would appear to be deleted.
     let knowStreams: @Sendable (any Executor, @escaping @Sendable (MetaError?) -> Void) -> Void = {
@@ -177,6 +180,14 @@ extension Catalog {
       )
     }
     if !isOwn, ledger.shardCount + spec.shardCount > limits.shardsMax {
+      if streams.isShared {
+        return reply(
+          .failure(
+            .limit(
+              "The stream would exceed the cluster's limit of \(limits.shardsMax) shards, each of "
+                + "which is a NATS stream. Delete streams, let them expire sooner, or raise "
+                + "--shards-max on every node.")))
+      }
       return reply(
         .failure(
           .limit(

@@ -344,7 +344,8 @@ extension Gateway {
       let mark = last.flatMap { last in
         last.lastIndex(of: ".").map { String(last[last.index(after: $0)...]) }
       }
-      let access = try access(by: .ticket(ticket, path: head.path), isReturning: mark != nil)
+      let path = StreamSelection.ticketTarget(of: head)
+      let access = try access(by: .ticket(ticket, path: path), isReturning: mark != nil)
       guard mark.map({ TokenSecret.areEqual($0, access.mark ?? "") }) != false else {
         throw Problem(
           unauthenticated:

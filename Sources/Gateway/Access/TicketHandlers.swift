@@ -20,10 +20,15 @@ enum TicketHandlers {
         .missingField, "The field \"path\" is required.", facts: [("pointer", .text("/path"))])
     }
     let ttl = try object.duration("ttl", in: Self.ttl) ?? .seconds(60)
+    if path.hasPrefix(StreamSelection.path + "?") {
+      return try issue(request, forStreamsIn: path, ttl: ttl, condition: try object.text("where"))
+    }
     let router = request.loop.gateway.router
     guard let (route, name) = router.find("GET", path), paths.contains(route.operation) else {
       throw JSONFields.badValue(
-        "/path", "the path must have the form /v1/streams/NAME/records, without a query string.")
+        "/path",
+        "the path must have the form /v1/streams/NAME/records without a query string, "
+          + "/v1/records?streams=NAME,NAME or /v1/records?prefix=TEXT.")
     }
     try request.require(.readStreams, on: name)
     request.audited?.target = path
@@ -46,6 +51,20 @@ enum TicketHandlers {
     }
   }
 
+  /// Issues a ticket for a multi-stream read. It is valid only for the list or prefix in `path`.
+  private static func issue(
+    _ request: Request, forStreamsIn path: String, ttl: Duration, condition: String?
+  ) throws(Problem) {
+    guard condition == nil else {
+      throw JSONFields.badValue("/where", "a multi-stream read cannot have a SQL condition.")
+    }
+    let query = String(path.dropFirst(StreamSelection.path.count + 1))
+    let selection = try StreamSelection(try Query(query, known: ["streams", "prefix"]))
+    try selection.authorize(request)
+    request.audited?.target = selection.target
+    try issue(request, selection.target, of: nil, ttl: ttl, condition: nil)
+  }
+
   private static func checkPinned(_ condition: String, _ request: Request) throws(Problem) {
     guard request.access.basis != nil else {
       throw JSONFields.badValue(
@@ -62,7 +81,7 @@ enum TicketHandlers {
   }
 
   private static func issue(
-    _ request: Request, _ path: String, of name: String, ttl: Duration, condition: String?
+    _ request: Request, _ path: String, of name: String?, ttl: Duration, condition: String?
   ) throws(Problem) {
     let now = request.loop.gateway.clock.now
     let end = now + ttl
@@ -70,7 +89,8 @@ enum TicketHandlers {
       request.access, path, of: name, condition: condition, until: end, now: now)
     request.respondJSON(201, headers: [("cache-control", "no-store")]) {
       JSONValue.object([
-        "ticket": .string(ticket), "url": .string("\(path)?ticket=\(ticket)"),
+        "ticket": .string(ticket),
+        "url": .string("\(path)\(name == nil ? "&" : "?")ticket=\(ticket)"),
         "expires_at": .string(RFC3339.text(end)),
       ]).write(into: &$0)
     }
@@ -120,14 +140,17 @@ extension Gateway {
   /// The name by which other nodes call this one.
   var ownName: String { attachedPeers?.clients.directory.node.text ?? configuration.nodeName }
 
+  /// - Parameter stream: Nil if `path` selects several streams.
   /// - Throws: `overloaded`
   func makeTicket(
-    _ access: Access, _ path: String, of stream: String, condition: String?, until end: Timestamp,
+    _ access: Access, _ path: String, of stream: String?, condition: String?, until end: Timestamp,
     now: Timestamp
   ) throws(Problem) -> String {
     // While authentication is off, tickets are never checked.
     guard let basis = access.basis else { return "none-needed" }
-    let scopes = Scopes([Scope("streams:read:\(stream)")].compactMap { $0 })
+    let scopes =
+      stream.map { Scopes([Scope("streams:read:\($0)")].compactMap { $0 }) }
+      ?? access.scopes.onlyReading
     let (token, key) = try sealed(basis.token, basis.key, scopes)
     var seal = AccessSeal(.ticket, until: end, node: ownName, token: token)
     seal.condition = condition

@@ -47,6 +47,12 @@ struct Query {
   /// The decoded value of a parameter. It is empty if the parameter has no value, and nil if it is absent.
   subscript(name: String) -> String? { items.first { $0.name == name }?.value }
 
+  func without(_ names: [String]) -> Query {
+    var query = self
+    query.items.removeAll { names.contains($0.name) }
+    return query
+  }
+
   static func invalid(_ name: String, _ reason: String) -> Problem {
     Problem(.badParameter, "\(name): \(reason)", facts: [("parameter", .text(name))])
   }

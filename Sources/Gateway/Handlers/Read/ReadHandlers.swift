@@ -117,7 +117,7 @@ enum ReadHandlers {
   }
 
   /// Sends a retryable error as an event, because a browser's EventSource stops reconnecting after any status but 200.
-  private static func fail(_ request: Request, _ query: ReadQuery, _ problem: Problem) {
+  static func fail(_ request: Request, _ query: ReadQuery, _ problem: Problem) {
     guard query.format == .events, problem.retryable else { return request.fail(problem) }
     request.start(200, query.format.liveHeaders)
     request.exchange.finish(problem, retry: request.loop.tails.settings.errorRetryDelay)

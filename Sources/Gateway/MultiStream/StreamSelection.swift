@@ -1,0 +1,106 @@
+// The streams that a multi-stream read covers: a list of names or a prefix.
+import Engine
+import Wire
+
+enum StreamSelection {
+  /// Sorted and without duplicates. The streams need not exist yet.
+  case names([String])
+  case prefix(String)
+
+  static let path = "/v1/records"
+  /// The limit for the shards of all selected streams. A cursor has an offset for each, and this keeps it below the
+  /// 8 KiB that proxies commonly allow for one header.
+  static let shardsMax = 500
+
+  init(_ query: Query) throws(Problem) {
+    switch (query["streams"], query["prefix"]) {
+    case (let list?, nil):
+      let names = list.split(separator: ",", omittingEmptySubsequences: false).map(String.init)
+      if let invalid = names.first(where: { !ResourceName.isStream($0) }) {
+        throw Query.invalid("streams", "\"\(invalid)\" is not a stream name. \(ResourceName.rule)")
+      }
+      let unique = Set(names).sorted()
+      guard unique.count <= Self.shardsMax else { throw Self.overLimit }
+      self = .names(unique)
+    case (nil, let prefix?):
+      guard prefix.isEmpty || ResourceName.isValid(prefix) else {
+        throw Query.invalid(
+          "prefix",
+          "\"\(prefix)\" is not the start of a stream name. Do not add a wildcard. "
+            + ResourceName.rule)
+      }
+      self = .prefix(prefix)
+    default:
+      throw Query.invalid(
+        "streams", "Set exactly one of streams=NAME,NAME and prefix=TEXT to select the streams.")
+    }
+  }
+
+  /// The canonical path and query, to which tickets and cursors are bound.
+  var target: String {
+    switch self {
+    case .names(let names): "\(Self.path)?streams=\(names.joined(separator: ","))"
+    case .prefix(let prefix): "\(Self.path)?prefix=\(prefix)"
+    }
+  }
+
+  /// The text for which the ticket of a request must have been issued. For a multi-stream read it includes the
+  /// selection, and otherwise it is the path.
+  static func ticketTarget(of head: RequestHead) -> String {
+    guard head.path == path,
+      let query = try? Query(head.query ?? "", known: MultiReadHandler.parameters),
+      let selection = try? StreamSelection(query)
+    else { return head.path }
+    return selection.target
+  }
+
+  /// The listed names, or none for a prefix.
+  var names: [String] { if case .names(let names) = self { names } else { [] } }
+
+  /// Every selected name starts with one of these.
+  var prefixes: [String] { if case .prefix(let prefix) = self { [prefix] } else { names } }
+
+  /// - Throws: `forbidden` unless the client may read every listed stream, or some name with the prefix.
+  func authorize(_ request: Request) throws(Problem) {
+    for name in names { try request.require(.readStreams, on: name) }
+    guard case .prefix(let prefix) = self else { return }
+    let overlaps = request.access.scopes.onlyReading.all.contains { scope in
+      let pattern = scope.pattern ?? "*"
+      return pattern.hasPrefix(prefix)
+        || pattern.hasSuffix("*") && prefix.hasPrefix(pattern.dropLast())
+    }
+    if !overlaps { try request.require(.readStreams, on: prefix + "*") }
+  }
+
+  /// Returns the selected streams that exist and that `scopes` may read, in order of name.
+  /// - Throws: `too_many_shards`, or `forbidden` if a listed stream may no longer be read.
+  func streams(in engine: Engine, for scopes: Scopes) throws(Problem) -> [Stream] {
+    var streams: [Stream]
+    switch self {
+    case .names(let names):
+      if let name = names.first(where: { !scopes.allow(.readStreams, on: $0) }) {
+        throw Problem(.forbidden, "The token no longer has the scope streams:read:\(name).")
+      }
+      streams = names.compactMap { engine.stream(named: $0) }
+    case .prefix(let prefix):
+      streams = scopes.visible(
+        .readStreams, prefix: prefix, after: nil, limit: Self.shardsMax + 2, name: \.name,
+        page: engine.streams(prefix:after:limit:))
+      streams.removeAll { $0.name == ResourceName.auditStream }
+    }
+    guard streams.reduce(0, { $0 + $1.shards.count }) <= Self.shardsMax else {
+      throw Self.overLimit
+    }
+    // This rejects a stream with more shards than any whole-stream read supports.
+    for stream in streams { _ = try ReadTarget(stream, nil, ReadQuery()) }
+    return streams.filter { !engine.hasExpired($0) }
+  }
+
+  private static var overLimit: Problem {
+    Problem(
+      .tooManyShards,
+      "The selected streams have more than \(shardsMax) shards in total, which is the limit for "
+        + "one read. Use a longer prefix or a shorter list, or delete finished streams.",
+      facts: [("shards_max", .number(shardsMax))])
+  }
+}
