@@ -672,6 +672,109 @@ paths:
         "416": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
 
+  /v1/records:
+    get:
+      operationId: readStreams
+      security: [{ token: [streams:read] }]
+      tags: [records]
+      summary: Read several streams
+      description: |
+        Reads a list of streams or all streams with a prefix, including streams that are created later. Set exactly one of
+        `streams` and `prefix`. The token must be allowed to read every listed stream. A prefix selects only the streams
+        that the token may read. The selected streams can have at most 500 shards in total and 64 each; beyond that, the
+        read fails with `too_many_shards`.
+
+        The response is a JSON page, server-sent events or live NDJSON. Each has the events of `StreamEvent`. A live
+        response begins with `open`, and every event has a cursor (the SSE `id`) that resumes exactly after it. When all
+        listed streams are closed and read, a live response sends `end`, and a page has `closed`.
+      parameters:
+        - name: streams
+          in: query
+          description: Stream names, separated by commas. The streams need not exist yet.
+          schema: { type: string }
+        - name: prefix
+          in: query
+          description: The start of the stream names. An empty prefix selects all streams except `_audit`.
+          schema: { type: string }
+        - name: from
+          in: query
+          description: |
+            Where to start in the streams that exist now: `earliest` (the default), `tail`, `-N` for the last N records of
+            each shard, or `@TIME`. Streams that are created later are read from their start.
+          schema: { type: string }
+        - name: cursor
+          in: query
+          description: The cursor of an earlier read with the same `streams` or `prefix`. Overrides `from`.
+          schema: { type: string }
+        - name: limit
+          in: query
+          description: The maximum number of records in a page.
+          schema: { type: integer, minimum: 1, maximum: 10000, default: 1000 }
+        - $ref: "#/components/parameters/maxBytes"
+        - $ref: "#/components/parameters/wait"
+        - $ref: "#/components/parameters/live"
+        - $ref: "#/components/parameters/event"
+        - $ref: "#/components/parameters/lastEventID"
+        - $ref: "#/components/parameters/lastEventIDInQuery"
+        - $ref: "#/components/parameters/ticket"
+      responses:
+        "200":
+          description: Events of the selected streams.
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [events, cursor, up_to_date]
+                additionalProperties: false
+                properties:
+                  events:
+                    type: array
+                    items: { $ref: "#/components/schemas/StreamEvent" }
+                  cursor: { description: The position after this page., type: string }
+                  up_to_date: { description: Whether the page reached the tail of every stream., type: boolean }
+                  closed: { description: Present if all listed streams are closed and no events follow., type: boolean }
+            application/x-ndjson:
+              schema: { type: string, description: "One event per line, with the fields `event` and `cursor`. Blank lines are heartbeats." }
+            text/event-stream:
+              schema: { type: string, description: Server-sent events. The event's name replaces the field `event`. }
+        "204": { description: "`Last-Event-ID` is the ID of the `end` event." }
+        "400": { $ref: "#/components/responses/Problem" }
+        "406": { $ref: "#/components/responses/Problem" }
+        "416": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+
+  /v1/streams/{stream}/keys/{key}:
+    parameters:
+      - $ref: "#/components/parameters/stream"
+      - name: key
+        in: path
+        required: true
+        description: The record key, percent-encoded.
+        schema: { type: string }
+    get:
+      operationId: getLastRecord
+      security: [{ token: [streams:read] }]
+      tags: [records]
+      summary: Get the last record of a key
+      description: |
+        Returns the last record with this key in the shard that the key maps to, or 404 `record_not_found`. The search goes
+        backward from the tail. A single server uses the key index. A cluster scans the records, and fails with
+        `deadline_exceeded` after 30 seconds.
+      parameters:
+        - name: shard
+          in: query
+          description: Search this shard instead, for records that were appended to a chosen shard.
+          schema: { type: integer, minimum: 0, maximum: 1023 }
+      responses:
+        "200":
+          description: The record.
+          content:
+            application/json:
+              schema: { $ref: "#/components/schemas/Record" }
+        "400": { $ref: "#/components/responses/Problem" }
+        "404": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+
   /v1/streams/{stream}/records:browse:
     parameters:
       - $ref: "#/components/parameters/stream"
@@ -2605,9 +2708,11 @@ paths:
               additionalProperties: false
               properties:
                 path:
-                  description: The records path of the stream or shard to read, without a query string.
+                  description: |
+                    The records path of the stream or shard to read, without a query string. For several streams, use
+                    `/v1/records?streams=NAME,NAME` or `/v1/records?prefix=TEXT`, which do not support `where`.
                   type: string
-                  pattern: "^/v1/streams/([A-Za-z0-9][A-Za-z0-9._~-]{0,254}|_audit)(/shards/[0-9]+)?/records$"
+                  pattern: "^/v1/(streams/([A-Za-z0-9][A-Za-z0-9._~-]{0,254}|_audit)(/shards/[0-9]+)?/records|records[?](streams|prefix)=.*)$"
                 ttl:
                   description: The time within which the ticket must first be used, from 1s to 10m. The default is 60s.
                   $ref: "#/components/schemas/Duration"
@@ -4087,6 +4192,25 @@ components:
             at: { $ref: "#/components/schemas/Time" }
             http_status: { type: integer }
             error: { type: string }
+    StreamEvent:
+      description: |
+        An event of a multi-stream read. A `record` also has the fields of `Record`, and a `gap` has `shard`, `from`, `to`
+        and `reason`.
+      type: object
+      required: [event, stream]
+      properties:
+        event:
+          description: |
+            `stream` precedes a stream's first record, and `closed` follows its last. `removed` means that it was deleted,
+            expired or is no longer readable. `gap` reports trimmed records, and `restored` that a restore from a backup
+            lost records that the reader had received.
+          enum: [record, stream, closed, removed, gap, restored]
+        stream:
+          description: The stream's name. Null for a stream under a prefix that was removed between two requests.
+          type: [string, "null"]
+        incarnation:
+          description: Identifies the stream in `stream`, `closed`, `removed` and `restored`.
+          $ref: "#/components/schemas/UInt64"
     Record:
       type: object
       required: [shard, offset, timestamp]
@@ -5010,6 +5134,7 @@ components:
         - headers_too_large
         - stream_not_found
         - shard_not_found
+        - record_not_found
         - exists_differently
         - already_exists
         - revision_mismatch
@@ -5111,6 +5236,7 @@ x-problem-codes:
   headers_too_large: { status: 431, title: "Request headers too large", retryable: false }
   stream_not_found: { status: 404, title: "Stream not found", retryable: false }
   shard_not_found: { status: 404, title: "Shard not found", retryable: false }
+  record_not_found: { status: 404, title: "Record not found", retryable: false }
   exists_differently: { status: 409, title: "Resource already exists with different settings", retryable: false }
   already_exists: { status: 412, title: "Resource already exists", retryable: false }
   revision_mismatch: { status: 412, title: "ETag does not match", retryable: false }

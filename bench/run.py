@@ -3,6 +3,7 @@
 
     bench/run.sh append|http2|batch|latency|streams|fanout|idle|catchup|restart|all
     bench/run.sh pull|consume-sse|webhooks|subscriptions|inflight
+    bench/run.sh short-streams|protocol-append|cluster-short-streams
     bench/run.sh connectors|membership|sql
     bench/run.sh cluster|cluster-reads|cluster-faults|cluster-shards
     BEFORE=/old/millrace bench/run.sh change
@@ -14,6 +15,8 @@ Environment variables:
     BENCH_DIR      Directory for server data (default: a temporary directory)
     MILLRACE       Binary to measure instead of the current build
     FILL_GB        Gigabytes to store for the restart and sql benchmarks (default: 10)
+    SHORT_STREAMS  Number of streams in the short-streams benchmark (default: 1000000)
+    CLUSTER_STREAMS  Number of streams up to which cluster-short-streams goes (default: 4000)
     SQL_PARTS      Parts of the sql benchmark to run (default: scan,latency,fanout,memory)
     SQL_RECORDS    Number of records that its scan and latency parts query (default: 2000000)
     SQL_READERS    Number of readers in its fanout part (default: 2000)
@@ -21,9 +24,10 @@ Environment variables:
 import sys
 
 import membership
-from harness import changes, cluster, connectors, machine, outages, sql, workloads
+from harness import changes, cluster, connectors, machine, outages, short_streams, sql, workloads
 
 ALL = workloads.ALL | connectors.ALL | cluster.ALL | outages.ALL | sql.ALL | {"membership": membership.measure}
+ALL |= short_streams.ALL
 
 
 def main() -> int:

@@ -169,6 +169,9 @@ static const millrace_console_file files[] = {
   {"streams/filter-report.js", (const unsigned char[]){
 #embed "../Console/streams/filter-report.js" suffix(,)
   0}},
+  {"streams/lifecycle.js", (const unsigned char[]){
+#embed "../Console/streams/lifecycle.js" suffix(,)
+  0}},
   {"streams/position.js", (const unsigned char[]){
 #embed "../Console/streams/position.js" suffix(,)
   0}},

@@ -194,6 +194,7 @@ class Client:
             if f"{{{kind}}}" in path:
                 path = path.replace(f"{{{kind}}}", names.get(kind) or self.some(kind))
         path = path.replace("{shard}", self.any("0", "0", "1")).replace("{type}", self.any(*TYPES))
+        path = path.replace("{key}", "none")
         path = path.replace("{node}", self.soak.node).replace("{attempt}", names.get("attempt", "1-1"))
         path = path.replace("{token}", "nobody").replace("{folder}/{file}", "core/main.js")
         path = path.replace("{page}", "streams").replace("{name}", "kept")
@@ -433,6 +434,8 @@ WAYS: dict[str, tuple[int, Way]] = {
     "openapi": (1, PLAIN), "docs": (1, PLAIN), "home": (1, PLAIN), "console": (1, PLAIN), "tailPage": (1, PLAIN),
     "runSQL": (3, statement), "whoami": (1, PLAIN), "listProblems": (1, PLAIN), "getHistory": (1, PLAIN),
     "browseStream": (2, lambda client: Ask(query=client.any("", "?direction=forward", "?where=_offset>1"))),
+    "readStreams": (2, lambda client: Ask(query=client.any("?streams=kept,none&limit=50", "?prefix=&from=-1"))),
+    "getLastRecord": (2, PLAIN),
     "listNodeShards": (1, LIST), "getAttemptRequest": (2, lambda client: Ask(names=client.attempt)),
     "consolePage": (1, PLAIN), "consoleDetailPage": (1, PLAIN), "consoleAsset": (1, PLAIN),
     # With the first token every request would need one: these find none, and make none.

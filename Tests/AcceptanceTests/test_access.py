@@ -51,8 +51,8 @@ def test_nobody_gets_in_with_a_bad_token(tokens, method, path, needed):
 
 @pytest.mark.parametrize("method, path, needed", closed())
 def test_a_token_that_is_too_narrow_learns_what_it_lacks_and_nothing_else(tokens, method, path, needed):
-    if not needed or path == "/v1/tickets":
-        return  # any token will do, or the body says for what
+    if not needed or path in ("/v1/tickets", "/v1/records"):
+        return  # Any token is enough, or the body or query names the streams.
     secret = tokens.too_narrow(needed)
     if path in LISTS:
         # It may see others.

@@ -13,7 +13,7 @@ from test_openapi import operations
 from tokens import Tokens, call
 
 NAMED_SCOPES = ["streams:read", "streams:append", "streams:manage", "subscriptions:consume", "subscriptions:manage"]
-NAMES = {"stream": "orders", "subscription": "billing", "shard": "0", "attempt": "none"}
+NAMES = {"stream": "orders", "subscription": "billing", "shard": "0", "attempt": "none", "key": "none"}
 NAMED_ROUTES = [
     (method, path) for (method, path), _, _ in operations() if "{stream}" in path or "{subscription}" in path]
 CONNECTOR_CHANGES = [

@@ -10,6 +10,7 @@ from server import BINARY, PATIENCE
 from test_openapi import operations
 
 PLACES = {
+    "key": "none",
     "stream": "orders", "shard": "0", "subscription": "billing", "connector": "none", "type": "none", "node": "none",
     "token": "narrow", "attempt": "none"}
 """What paths are filled with."""

@@ -13,10 +13,22 @@ import { view } from "../ui/view.js";
 
 const PAGE_SIZE = 50;
 
+async function askForPrefix() {
+  (await imported(import("../streams/lifecycle.js"))).choosePrefix(follow => navigate(href("streams", "", { follow })));
+}
+
+/** @param {string} prefix @param {AbortSignal} signal */
+async function followPage(prefix, signal) {
+  const { prefixFeed } = await imported(import("../streams/lifecycle.js"));
+  const parent = { title: "Streams", href: href("streams") };
+  return [pageHeader({ title: `Following ${prefix}*`, parent }), prefixFeed(prefix, signal)];
+}
+
 /** @param {import("../core/router.js").Route} route */
 export default async function streamsPage(route) {
   if (route.name) return (await imported(import("../streams/stream-page.js"))).streamPage(route);
   const { query, signal } = route;
+  if (query.has("follow")) return followPage(query.get("follow") ?? "", signal);
   const sortBy = query.get("sort") ?? "name";
   const descending = (query.get("order") ?? (sortBy === "name" ? "asc" : "desc")) === "desc";
   const request = () => ({
@@ -72,7 +84,10 @@ export default async function streamsPage(route) {
     },
   });
   return [
-    pageHeader({ title: "Streams", actions: can("streams:manage") && createButton() }),
+    pageHeader({
+      title: "Streams",
+      actions: [can("streams:read") && button("Follow a prefix", askForPrefix), can("streams:manage") && createButton()],
+    }),
     h("div", { class: "toolbar" }, searchBox("Search streams", query.get("search") ?? "", search), curlButton(request)),
     list.node,
   ];

@@ -71,7 +71,10 @@ export async function loadPage(selection, position, signal) {
  * Paging from either cursor therefore misses nothing. Sampling keeps this true by replacing the whole window.
  */
 export class RecordWindow {
-  /** @type {"history" | "scanning" | "connecting" | "live" | "reconnecting" | "sampling" | "paused" | "ended"} */
+  /**
+   * @type {"history" | "scanning" | "connecting" | "live" | "reconnecting" | "sampling" | "paused" | "ended"
+   *   | "closed"}
+   */
   state = "history";
   /** The number of records that were trimmed before the window could receive them. */
   trimmed = 0n;
@@ -92,6 +95,8 @@ export class RecordWindow {
    */
   #chunks = [];
   #following = new AbortController();
+  /** Whether the live read has reached the end of a closed stream. */
+  #isClosed = false;
   #scanning = new AbortController();
   #selection;
   #signal;
@@ -120,7 +125,7 @@ export class RecordWindow {
   }
 
   get isFollowing() {
-    return !["history", "scanning", "paused", "ended"].includes(this.state);
+    return !["history", "scanning", "paused", "ended", "closed"].includes(this.state);
   }
 
   /**
@@ -179,7 +184,7 @@ export class RecordWindow {
     } catch (error) {
       if (!signal.aborted) this.failure = error;
     }
-    if (!signal.aborted) this.#setState("ended");
+    if (!signal.aborted) this.#setState(this.#isClosed ? "closed" : "ended");
   }
 
   /** @param {RecordWindow["state"]} state */
@@ -231,6 +236,7 @@ export class RecordWindow {
         }
         if (name === "warning") this.report.warn(data.message);
         if (name === "gap") this.trimmed += BigInt(data.to) - BigInt(data.from);
+        if (name === "end") this.#isClosed = data.reason === "closed";
         if (id && name !== "end") this.newer = id;
         this.#onChange();
       },

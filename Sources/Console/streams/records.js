@@ -32,6 +32,7 @@ const STATES = {
   sampling: ["Sampling", "warn"],
   paused: ["Paused", "neutral"],
   ended: ["Stopped", "bad"],
+  closed: ["End of stream", "neutral"],
 };
 
 /**
@@ -131,7 +132,7 @@ export function recordsTab(stream, query, signal, onEnd) {
     if (!page) return null;
     /** @type {RecordWindow} */
     const shown = new RecordWindow(selection, page, loading, () => {
-      if (shown.state === "ended") onEnd();
+      if (shown.state === "ended" || shown.state === "closed") onEnd();
       if (redrawTimer) return;
       redrawTimer = setTimeout(() => {
         redrawTimer = 0;

@@ -43,10 +43,19 @@ function readSize(values, name) {
 }
 
 /**
- * The fields that both dialogs have.
- * @param {Pick<Stream, "retention" | "labels" | "limits">} stream
+ * Returns the value of an optional field for a merge patch: undefined if it is unchanged, and null if it was cleared.
+ * @param {string} text
+ * @param {string | undefined} before
  */
-function settingsFields({ retention, labels, limits }) {
+function changed(text, before) {
+  return text.trim() === (before ?? "") ? undefined : text.trim() || null;
+}
+
+/**
+ * The fields that both dialogs have.
+ * @param {Pick<Stream, "retention" | "labels" | "limits" | "idle_ttl" | "expires_at">} stream
+ */
+function settingsFields({ retention, labels, limits, idle_ttl: idleTTL, expires_at: expiresAt }) {
   const labelsField = pairsField({ title: "Labels", noun: "label", pointer: "/labels", initial: labels });
   const placeholder = "No limit";
   const nodes = [
@@ -72,6 +81,24 @@ function settingsFields({ retention, labels, limits }) {
     ),
     h("p", { class: "hint" }, "At either limit, the oldest records are deleted, even if no consumer has read them."),
     labelsField.node,
+    h(
+      "details",
+      { open: Boolean(idleTTL ?? expiresAt) },
+      h("summary", null, "Expiry"),
+      h("p", { class: "hint" }, "An expired stream is deleted with all of its records. Set at most one of these."),
+      h(
+        "div",
+        { class: "columns" },
+        field({ label: "Delete when idle for", name: "idle", pointer: "/idle_ttl", value: idleTTL, placeholder: "1h" }),
+        field({
+          label: "Delete at",
+          name: "expires",
+          pointer: "/expires_at",
+          value: expiresAt,
+          placeholder: "2030-01-01T00:00:00Z",
+        }),
+      ),
+    ),
     h(
       "details",
       { open: limits !== undefined },
@@ -114,6 +141,8 @@ function settingsFields({ retention, labels, limits }) {
     };
     return {
       retention: { age: values.age.replaceAll(" ", "") || null, bytes: readSize(values, "size") },
+      idle_ttl: changed(values.idle, idleTTL),
+      expires_at: changed(values.expires, expiresAt),
       // In a merge patch, null removes a label.
       labels: { ...Object.fromEntries(Object.keys(labels).map(name => [name, null])), ...labelsField.read() },
       limits: limits || Object.values(newLimits).some(limit => limit !== null) ? newLimits : undefined,
@@ -132,7 +161,8 @@ export function createStream() {
         "Use 1 to 255 letters, digits and the characters . _ ~ -, starting with a letter or digit.",
       );
     }
-    const body = { shards: Number(values.shards), ...settings.read(values) };
+    const contentType = values.type.trim() || undefined;
+    const body = { shards: Number(values.shards), content_type: contentType, ...settings.read(values) };
     return { method: "PUT", path: path`/v1/streams/${values.name.trim()}`, headers: { "If-None-Match": "*" }, body };
   };
   formDialog({
@@ -148,6 +178,13 @@ export function createStream() {
         value: 1,
         required: true,
         hint: "Records with the same key stay in order within one shard (partition). The number cannot be changed later.",
+      }),
+      field({
+        label: "Content type",
+        name: "type",
+        pointer: "/content_type",
+        placeholder: "Any",
+        hint: "Appends of other types are rejected. The type cannot be changed later.",
       }),
       settings.nodes,
     ],

@@ -38,12 +38,20 @@ export function streamPage({ name, query, signal }) {
   /** @param {Stream | null} stream */
   function showStream(stream) {
     const append = async () => stream && (await imported(import("./append.js"))).appendRecord(stream, summary.refresh);
+    const close = async () => (await imported(import("./lifecycle.js"))).closeStream(name, summary.refresh);
+    const findKey = async () =>
+      (await imported(import("./lifecycle.js"))).findLastRecord(name, ({ shard, offset }) =>
+        navigate(href("streams", name, { shard, from: offset, open: true })),
+      );
+    const isAppendable = name !== "_audit" && !stream?.closed && can("streams:append", name);
     update(
       header,
       pageHeader({
         title: name,
         parent: { title: "Streams", href: href("streams") },
+        badges: stream?.closed && badge("Closed"),
         actions: stream && [
+          can("streams:read", name) && button("Find key", findKey),
           canOpen("sql") &&
             can("streams:read", name) &&
             button("Query", href("sql", "", { stream: name, where: query.get("where"), select: query.get("select") }), {
@@ -54,9 +62,8 @@ export function streamPage({ name, query, signal }) {
             () => navigate(),
             () => navigate(href("streams")),
           ),
-          name !== "_audit" &&
-            can("streams:append", name) &&
-            button("Append record", append, { kind: "primary", icon: "plus" }),
+          isAppendable && button("Close stream", close),
+          isAppendable && button("Append record", append, { kind: "primary", icon: "plus" }),
         ],
       }),
     );
@@ -114,7 +121,9 @@ function tabToolbar(request, description) {
 }
 
 /** @param {Stream} stream @param {import("../core/api.js").Request} request */
-function settingsTab({ shards, retention, limits, labels, created_at: createdAt, incarnation }, request) {
+function settingsTab(stream, request) {
+  const { shards, retention, limits, labels, created_at: createdAt, incarnation } = stream;
+  const expiry = stream.idle_ttl ? `After ${stream.idle_ttl} without use` : "Never";
   const size = (/** @type {string | null | undefined} */ limit) => (limit ? bytes(limit) : "No limit");
   const badges = Object.entries(labels).map(([name, value]) => badge(`${name}: ${value}`));
   return [
@@ -129,6 +138,8 @@ function settingsTab({ shards, retention, limits, labels, created_at: createdAt,
         ["Requests per second", limits?.requests_per_second ? count(limits.requests_per_second) : "No limit"],
         ["Bytes per second", size(limits?.bytes_per_second)],
         ["Storage quota", size(limits?.stored_bytes)],
+        ["Expires", stream.expires_at ? fullTime(stream.expires_at) : expiry],
+        ["Content type", stream.content_type ?? "Any"],
         ["Labels", badges.length ? h("div", { class: "row" }, badges) : "None"],
         ["Created", fullTime(createdAt)],
         ["Incarnation", incarnation],

@@ -5,7 +5,7 @@ import { h } from "../core/dom.js";
 import { ago, bytes, compact, count } from "../core/format.js";
 import { href } from "../core/router.js";
 import { can } from "../core/session.js";
-import { button, emptyState } from "../ui/basics.js";
+import { badge, button, emptyState } from "../ui/basics.js";
 import { sparkline } from "../ui/chart.js";
 import { codeBlock } from "../ui/copy.js";
 import { table } from "../ui/table.js";
@@ -20,6 +20,10 @@ import { table } from "../ui/table.js";
  * @property {{requests_per_second?: number | null, bytes_per_second?: string | null, stored_bytes?: string | null}}
  *   [limits]
  * @property {string} created_at
+ * @property {boolean} [closed]
+ * @property {string} [content_type]
+ * @property {string} [expires_at]
+ * @property {string} [idle_ttl]
  * @property {{records: string, bytes: string, last_record_at: string | null, records_per_second: number,
  *   bytes_per_second: number, history: number[], complete: boolean}} stats
  */
@@ -90,7 +94,10 @@ export function streamTable(streams, { sort, onChange } = {}) {
         title: "Name",
         sort: "name",
         grow: true,
-        cell: ({ name }) => h("a", { href: href("streams", name), title: name }, name),
+        cell: ({ name, closed }) => [
+          h("a", { href: href("streams", name), title: name }, name),
+          closed && [" ", badge("Closed")],
+        ],
       },
       { title: "Shards", numeric: true, secondary: true, cell: stream => count(stream.shards) },
       {

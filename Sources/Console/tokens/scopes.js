@@ -10,6 +10,7 @@ import { FieldError, field } from "../ui/form.js";
 const PERMISSIONS = [
   ["streams:read:", "Read streams"],
   ["streams:append:", "Append to streams"],
+  ["streams:create:", "Create streams by appending"],
   ["streams:manage:", "Manage streams"],
   ["subscriptions:consume:", "Consume from subscriptions"],
   ["subscriptions:manage:", "Manage subscriptions"],

@@ -215,3 +215,13 @@ def test_three_nodes_that_write_at_once_leave_the_reserve(limited):
         assert cluster["n2"].call("POST", "/v1/streams/wide:trim", trim, timeout=60)[0] == 200
         until(lambda: all(append(shard, 900_000) == 200 for shard in range(6)), "the trim frees space")
         assert cluster["n3"].call("DELETE", "/v1/streams/wide", timeout=60)[0] == 204
+
+
+def test_the_limit_on_shards_names_its_cause_and_its_setting(store):
+    node = store.start().node("--shards-max", "2")
+    node.create("first", {"shards": 2})
+    for response in (node.request("PUT", "/v1/streams/second"), node.append("second", 1, query="?create=true")):
+        assert response.json["code"] == "catalog_full"
+        assert "NATS stream" in response.json["detail"] and "--shards-max" in response.json["detail"]
+    assert node.request("DELETE", "/v1/streams/first").status == 204
+    node.create("second")

@@ -18,7 +18,7 @@ all() ->
      a_rejected_record_fails_alone, appends_during_stop_are_stored_or_rejected, a_callback_can_append,
      bad_verdicts_do_not_stop_the_consumer, large_numbers_round_trip, a_linked_exit_fails_one_message,
      a_filtered_read_resumes_after_empty_pages, a_filter_is_never_ignored, statements_return_exact_rows,
-     a_streamed_result_is_complete_or_an_error].
+     a_streamed_result_is_complete_or_an_error, readers_and_consumers_end_at_a_close].
 
 suite() -> [{timetrap, {seconds, 120}}].
 
@@ -56,6 +56,28 @@ values_come_back(Config) ->
     ?assertEqual({json, <<"{\"b\" : 1.50}">>}, Text),
     %% What was read can be appended as it stands.
     {ok, _} = millrace:append(here, Stream, [maps:with([key, value, headers], Record) || Record <- Records]).
+
+readers_and_consumers_end_at_a_close(_) ->
+    Stream = <<"short.job">>,
+    Record = #{key => <<"a/b">>, value => 1},
+    {ok, _} = millrace:append(here, Stream, Record, #{create => #{idle_ttl => <<"1h">>}}),
+    {ok, _} = millrace:append(here, Stream, Record#{value := 2}, #{close => true}),
+    {ok, #{<<"closed">> := true}} = millrace:close_stream(here, Stream),
+    ?assertMatch({error, #{code := stream_closed, retryable := false}}, millrace:append(here, Stream, Record)),
+    ?assertMatch({ok, #{value := 2}}, millrace:last_record(here, Stream, <<"a/b">>)),
+    ?assertMatch({error, #{code := record_not_found}}, millrace:last_record(here, Stream, <<"c">>)),
+    Collect = fun(Item, Seen) -> {ok, Seen ++ [Item]} end,
+    ?assertMatch({ok, [#{value := 1}, #{value := 2}], _}, millrace:fold(here, Stream, Collect, [], #{follow => true})),
+    {ok, Events, _} = millrace:fold_streams(here, [Stream], Collect, [], #{follow => true}),
+    ?assertMatch([{stream, Stream, _}, {record, Stream, #{value := 1}}, {record, _, _}, {closed, Stream, _}], Events),
+    ?assertMatch({ok, Events, _}, millrace:fold_streams(here, {prefix, "short."}, Collect, [], #{})),
+    {ok, _} = millrace:ensure_subscription(here, Stream, #{stream => Stream, start => earliest}),
+    Test = self(),
+    Handler = fun(#{value := Value}) -> Test ! {handled, Value, self()}, receive continue -> ack end end,
+    ok = millrace:start_consumer(short, #{client => here, subscription => Stream, handler => Handler}),
+    Monitor = monitor(process, millrace_names:whereis_name(short)),
+    [receive {handled, Value, Worker} -> Worker ! continue end || Value <- [1, 2]],
+    receive {'DOWN', Monitor, process, _, Reason} -> ?assertEqual(normal, Reason) end.
 
 a_cursor_in_the_middle_of_a_page(Config) ->
     Stream = ?config(stream, Config),

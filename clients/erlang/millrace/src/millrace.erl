@@ -14,9 +14,11 @@
 -export([start_client/2, start_producer/2, start_consumer/2, stop/1, stop/2]).
 -export([client_spec/2, producer_spec/2, consumer_spec/2]).
 -export([append/3, append/4, fold/5, call/3, call/4, ensure_stream/3, ensure_subscription/3]).
+-export([close_stream/2, last_record/3, fold_streams/5]).
 -export([sql/2, sql/3, fold_sql/5]).
 -export([deadline/1, format_error/1]).
 -export_type([record/0, stored/0, value/0, failure/0, sql_options/0, sql_result/0, sql_summary/0, row/0]).
+-export_type([append_options/0, selection/0, event/0]).
 
 %% OTP 29 has a built-in type of the same name.
 -compile({nowarn_redefined_builtin_type, {record, 0}}).
@@ -31,6 +33,16 @@
 -type failure() :: millrace_client:failure().
 %% An error, such as `#{code := stream_not_found, detail := Text, applied := no, ...}'. `applied' reports whether the
 %% request took effect: `no', `yes' or `maybe'. See {@link format_error/1}.
+-type append_options() :: #{
+    idempotency_key => binary(), close => boolean(),
+    create => boolean() | #{idle_ttl | expires_at | content_type => binary()}}.
+%% The options of an append. `close' closes the stream atomically with the append. `create' creates a missing stream,
+%% optionally with settings.
+-type selection() :: [binary()] | {prefix, unicode:chardata()}.
+%% A list of streams, or all streams whose names start with a prefix.
+-type event() ::
+    {record, binary(), stored()} | {stream | closed | removed | gap | restored | binary(), binary() | null, map()}.
+%% An event of {@link fold_streams/5}: its kind, the name of its stream, and the record or the event's fields.
 -type sql_options() :: #{params => map() | [millrace_json:json()], timeout => pos_integer()}.
 %% The options of a statement. `params' has the values of named parameters (`:name') as a map, or of positional ones
 %% (`?') as a list. `timeout' (60 s) is how long each attempt waits for data, and replaces the client's `timeout'.
@@ -135,7 +147,7 @@ append(Client, Stream, Records) -> append(Client, Stream, Records, #{}).
 
 %% @doc Like {@link append/3}, with options. The server always deduplicates the client's automatic retries. Set
 %% `idempotency_key' to also deduplicate your own repeated calls for ten minutes.
--spec append(term(), binary(), record() | [record()], #{idempotency_key => binary()}) -> millrace_producer:result().
+-spec append(term(), binary(), record() | [record()], append_options()) -> millrace_producer:result().
 append(Client, Stream, Records, Options) ->
     case check(append, Stream, Options) of
         ok -> send(Client, Stream, Records, Options);
@@ -156,9 +168,10 @@ send(Client, Stream, Records, Options) ->
                 _ -> binary:encode_hex(crypto:strong_rand_bytes(16))
             end,
             Request = #{
-                method => <<"POST">>, path => [stream(Stream), <<"/records">>],
+                method => <<"POST">>, path => [stream(Stream), <<"/records">>, create_query(Options)],
                 headers => [
-                    {<<"Content-Type">>, <<"application/vnd.millrace.records+json">>}, {<<"Idempotency-Key">>, Key}],
+                    {<<"Content-Type">>, <<"application/vnd.millrace.records+json">>}, {<<"Idempotency-Key">>, Key}
+                    | [{<<"Stream-Closed">>, <<"true">>} || maps:get(close, Options, false)]],
                 body => [<<"{\"records\":[">>, Text, <<"]}">>]},
             case millrace_client:request(Client, Request, #{deadline => deadline(Client)}) of
                 {ok, Answer} -> millrace_producer:appended(Answer);
@@ -166,6 +179,46 @@ send(Client, Stream, Records, Options) ->
             end;
         {error, Failure} -> {error, Failure}
     end.
+
+create_query(#{create := true}) -> <<"?create=true">>;
+create_query(#{create := #{} = Settings}) ->
+    Parameters = [{atom_to_binary(Name), Value} || {Name, Value} <- maps:to_list(Settings)],
+    [$?, uri_string:compose_query([{<<"create">>, <<"true">>} | Parameters])];
+create_query(_) -> <<>>.
+
+%% @doc Closes a stream permanently. Later appends fail with `stream_closed', and readers end after the last record.
+-spec close_stream(term(), binary()) -> {ok, map()} | {error, failure()}.
+close_stream(Client, Stream) ->
+    case millrace_options:argument(stream, name, Stream) of
+        ok -> call(Client, post, [stream(Stream), <<":close">>]);
+        Error -> Error
+    end.
+
+%% @doc Returns the last record with `Key'. If there is none, the error is `record_not_found'.
+-spec last_record(term(), binary(), binary()) -> {ok, stored()} | {error, failure()}.
+last_record(Client, Stream, Key) ->
+    case {millrace_options:argument(stream, name, Stream), millrace_options:argument(key, name, Key)} of
+        {ok, ok} ->
+            Request = #{method => <<"GET">>, path => [stream(Stream), <<"/keys/">>, uri_string:quote(Key)]},
+            decode_record(millrace_client:request(Client, Request, #{deadline => deadline(Client)}));
+        {ok, Error} -> Error;
+        {Error, _} -> Error
+    end.
+
+decode_record({ok, #{body := Body}}) ->
+    case millrace_json:decode(Body, millrace_record:level(records, terms)) of
+        {ok, #{<<"offset">> := _} = Document} -> {ok, millrace_record:decode(Document)};
+        _ -> {error, millrace_client:failure(unexpected_answer, <<"the response is not from Millrace">>, no)}
+    end;
+decode_record(Error) -> Error.
+
+%% @doc Like {@link fold/5} for several streams, including those that are created later. The options are `from',
+%% `cursor', `follow' and `values'. With `follow', a list ends when all of its streams are closed. After `{stop, Acc}',
+%% the returned cursor misses no event, but can repeat the events of one response.
+-spec fold_streams(term(), selection(), fun((event(), Acc) -> {ok | stop, Acc}), Acc, map()) ->
+    {ok, Acc, none | binary()} | {error, failure(), Acc, none | binary()}.
+fold_streams(Client, Selection, Function, Acc, Options) ->
+    millrace_multistream:fold(Client, Selection, Function, Acc, Options).
 
 %% @doc Calls `Function' for each record, in order. `Function' returns `{ok, Acc}' to continue or `{stop, Acc}' to stop.
 %% Both a successful result and an error include a cursor. To resume, pass it as the `cursor' option.

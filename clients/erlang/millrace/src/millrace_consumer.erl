@@ -15,7 +15,8 @@
 %% that it holds. If a handler crashes, its message is redelivered.
 %%
 %% Server errors never stop a consumer. If the subscription does not exist or access is denied, the consumer retries
-%% periodically. {@link stop/2} lets running handlers finish and releases all other messages at once.
+%% periodically. {@link stop/2} lets running handlers finish and releases all other messages at once. The consumer exits
+%% normally when its stream is closed and all records are settled.
 -module(millrace_consumer).
 -behaviour(gen_server).
 
@@ -304,6 +305,7 @@ guarded(Request) ->
 pulled({error, Failure}, _, _) -> {error, Failure};
 pulled({ok, #{body := Body, headers := Headers}}, Server, Values) ->
     case millrace_json:decode(Body, millrace_record:level(messages, Values)) of
+        {ok, #{<<"messages">> := [], <<"closed">> := true}} -> closed;
         {ok, #{<<"messages">> := Documents} = Page} ->
             Messages = [
                 (millrace_record:decode(Record))#{id => {Server, Id}, delivery => Delivery}
@@ -600,6 +602,9 @@ handle_info({pulled, {ok, Messages, Span, Backlog}}, State) ->
         none -> assign(taken(Messages, Span, Known));
         _ -> lists:foldl(fun(#{id := {_, Id}}, Next) -> say(Id, {nak, 0}, none, Next) end, Known, Messages)
     end);
+handle_info({pulled, closed}, State) ->
+    Stopping = stopping(State#state{is_pulling = false, connection = none}),
+    go_on(Stopping#state{stoppers = [self | Stopping#state.stoppers]});
 handle_info({pulled, {error, _}}, #state{stoppers = [_ | _]} = State) ->
     go_on(State#state{is_pulling = false, connection = none});
 handle_info({pulled, {error, Failure}}, State) ->

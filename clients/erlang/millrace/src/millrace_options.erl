@@ -9,12 +9,13 @@
 %% @doc Checks that the required options are present, and that every option is known and valid.
 %% The options of other kinds are ignored, because a program may pass one map to several functions. A filter is
 %% never ignored.
--spec check(client | producer | consumer | reader | append | sql, term()) -> ok | {error, millrace_client:failure()}.
+-spec check(client | producer | consumer | reader | multistream | append | sql, term()) ->
+    ok | {error, millrace_client:failure()}.
 check(Kind, Options) when is_map(Options) ->
     {Required, Types} = schema(Kind),
     Known = maps:keys(Types) ++ [
         Name || Any <- [client, producer, consumer, reader, append], Name <- maps:keys(element(2, schema(Any))),
-                Name =/= where, Name =/= select],
+                Name =/= where, Name =/= select, Name =/= close, Name =/= create, Kind =/= multistream],
     case {maps:keys(maps:without(Known, Options)), Required -- maps:keys(Options)} of
         {[Unknown | _], _} ->
             failure(Unknown, "unknown ~s option ~0tP; the options are ~0tp",
@@ -65,8 +66,10 @@ schema(reader) ->
         follow => {one_of, [true, false]}, gaps => {either, {one_of, [stop, skip]}, function},
         values => {one_of, [terms, json]}, page => {integer, 1, 10000}, first => {integer, 1, 10000},
         where => text, select => text, on_skipped => function, on_warning => function}};
+schema(multistream) -> {[], maps:with([from, cursor, follow, values], element(2, schema(reader)))};
 schema(sql) -> {[], #{params => params, timeout => {ms, 1}}};
-schema(append) -> {[], #{idempotency_key => header}}.
+schema(append) ->
+    {[], #{idempotency_key => header, close => {one_of, [true, false]}, create => create}}.
 
 is_valid(any, _) -> true;
 is_valid(atom, Value) -> is_atom(Value);
@@ -82,6 +85,12 @@ is_valid(header, Value) ->
     iolist_size(Value) > 0 andalso [C || <<C>> <= iolist_to_binary(Value), C < 32 orelse C =:= 127] =:= [];
 is_valid(position, Value) ->
     lists:member(Value, [earliest, tail]) orelse is_integer(Value) orelse is_valid(text, Value);
+is_valid(selection, {prefix, Prefix}) -> is_valid(text, Prefix);
+is_valid(selection, Names) -> Names =/= [] andalso lists:all(fun(Name) -> is_valid(name, Name) end, Names);
+is_valid(create, Value) ->
+    is_boolean(Value) orelse lists:all(fun({Name, Text}) ->
+        lists:member(Name, [idle_ttl, expires_at, content_type]) andalso is_valid(name, Text)
+    end, maps:to_list(Value));
 is_valid(params, Values) -> (is_map(Values) orelse is_list(Values)) andalso millrace_json:encode(Values, 1) =/= [];
 is_valid(urls, Urls) -> Urls =/= [] andalso lists:all(fun(Url) -> millrace_http:address(Url) =/= error end, Urls);
 is_valid(token, Token) -> is_function(Token, 0) orelse millrace_token:normalize(Token) =/= error;
@@ -93,6 +102,8 @@ is_valid(handler, {Module, _}) -> is_atom(Module) andalso is_valid(handler, Modu
 is_valid(handler, Module) ->
     code:ensure_loaded(Module) =:= {module, Module} andalso erlang:function_exported(Module, handle_message, 2).
 
+describe(selection) -> "a list of stream names as binaries, or {prefix, Text}";
+describe(create) -> "true, false, or a map with binaries for idle_ttl, expires_at or content_type";
 describe(any) -> "the name of a client";
 describe(atom) -> "an atom";
 describe(function) -> "a function of one argument";

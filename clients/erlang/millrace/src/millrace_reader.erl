@@ -46,7 +46,7 @@
 %% <li>`on_skipped': called for each record for which `where' or `select' raises an error. By default these records are
 %% logged.</li>
 %% <li>`on_warning': called once with each warning about the filter. By default warnings are logged.</li>
-%% <li>`follow': wait for new records indefinitely, and keep retrying while the server is unreachable.</li>
+%% <li>`follow': wait for new records until the stream is closed, and keep retrying during outages.</li>
 %% <li>`gaps': what to do if the next records were trimmed. `stop' (the default) returns the error `trimmed', and `skip'
 %% skips the gap. A function is called with the error, and then the gap is skipped.</li>
 %% <li>`values': with `json', values are returned undecoded, as `{json, Text}'.</li>
@@ -98,7 +98,7 @@ from(Offset) when is_integer(Offset) -> integer_to_binary(Offset);
 from(Time) -> Time.
 
 %% @doc Returns the next page, which contains at least one record. Returns `done' at the end of the stream, unless the
-%% option `follow' is set.
+%% option `follow' is set and the stream is not closed.
 -spec next(reader()) -> {ok, [millrace:stored(), ...], reader()} | {done, reader()} | {error, millrace:failure()}.
 next(Reader) ->
     case page(Reader) of
@@ -142,7 +142,8 @@ taken({ok, #{<<"records">> := Documents, <<"cursor">> := After, <<"up_to_date">>
     Warned = lists:foldl(fun warn/2, Reader, maps:get(<<"warnings">>, Page, [])),
     report_skipped(maps:get(<<"skipped">>, Page, []), Reader),
     {Records, Left} = fresh([millrace_record:decode(Document) || Document <- Documents], Reader#reader.had),
-    Next = Warned#reader{place = After, had = Left, is_up_to_date = IsUpToDate},
+    Next = Warned#reader{place = After, had = Left, is_up_to_date = IsUpToDate,
+                         follows = Reader#reader.follows andalso not is_map_key(<<"closed">>, Page)},
     case Records of
         [] -> {ok, [], Next};
         _ -> {ok, Records, Next#reader{limit = Next#reader.page}}

@@ -27,12 +27,14 @@ from .errors import (
     ServerError,
     ServerTrouble,
     StaleProducer,
+    StreamClosed,
     StreamReplaced,
     TokenError,
     Trimmed,
     Unauthenticated,
     Unreachable,
 )
+from .multistream import StreamEvent
 from .producer import Delivery, Producer
 from .reader import Reader, SkippedRecord
 from .records import Appended, New, Range, Record
@@ -44,6 +46,6 @@ __all__ = [
     "Appended", "AsyncClient", "BadRequest", "Client", "Closed", "Conflict", "Consumer", "DecodeError", "Delivery",
     "FilterMismatch", "Forbidden", "IncompleteResult", "Message", "MillraceError", "New", "NotFound", "NotGenuine",
     "Problem", "Producer", "Range", "RateLimited", "Reader", "Record", "SQLResult", "SQLRows", "ServerError",
-    "ServerTrouble", "Settling", "SkippedRecord", "StaleProducer", "StreamReplaced",
+    "ServerTrouble", "Settling", "SkippedRecord", "StaleProducer", "StreamClosed", "StreamEvent", "StreamReplaced",
     "TokenError", "Trimmed", "Unauthenticated", "Unreachable", "Webhook", "WebhookVerificationError", "verify_webhook",
 ]

@@ -324,6 +324,10 @@ class Reader:
     def is_up_to_date(self) -> bool:
         return self._core.is_up_to_date
 
+    @property
+    def is_closed(self) -> bool:
+        return self._core.is_closed
+
 
 class SQLRows:
     """An iterator over the rows of a statement, created by `Client.stream_sql`. See `millrace.SQLRows`."""
@@ -514,6 +518,8 @@ class Client:
     read = _making(Reader)(AsyncClient.read)
     tail = _making(Reader)(AsyncClient.tail)
     create_reader = read
+    tail_many = _listing(AsyncClient.tail_many)
+    last_record = _waiting(AsyncClient.last_record)
     sql = _waiting(AsyncClient.sql)
     stream_sql = _making(SQLRows)(AsyncClient.stream_sql)
     new_consumer = _making(Consumer)(AsyncClient.new_consumer)
@@ -524,11 +530,13 @@ class Client:
     seek = _waiting(AsyncClient.seek)
     create_stream = _waiting(AsyncClient.create_stream)  # type: ignore[arg-type]
     get_stream = _waiting(AsyncClient.get_stream)
+    close_stream = _waiting(AsyncClient.close_stream)
     delete_stream = _waiting(AsyncClient.delete_stream)
     list_streams = _listing(AsyncClient.list_streams)
     create_token = _waiting(AsyncClient.create_token)  # type: ignore[arg-type]
     delete_token = _waiting(AsyncClient.delete_token)
     create_ticket = _waiting(AsyncClient.create_ticket)
+    create_ticket_for_many = _waiting(AsyncClient.create_ticket_for_many)
     create_connector = _waiting(AsyncClient.create_connector)  # type: ignore[arg-type]
     get_connector = _waiting(AsyncClient.get_connector)
     delete_connector = _waiting(AsyncClient.delete_connector)

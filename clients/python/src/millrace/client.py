@@ -15,13 +15,14 @@ import uuid
 import weakref
 from typing import TYPE_CHECKING, Any, Callable
 
-from . import shutdown
+from . import multistream, shutdown
 from .arguments import check_function, check_header_value, check_text
 from .consumer import Consumer
+from .decoding import decode_page
 from .errors import Closed, MillraceError, NotFound
 from .producer import Delivery, Producer
 from .reader import Reader
-from .records import Appended, Dumps, Loads, New, encode, envelope
+from .records import Appended, Dumps, Loads, New, Record, encode, envelope
 from .sql import SQLResult, SQLRows, Statement
 from .telemetry import Tracing, span
 from .transport import Transport
@@ -125,36 +126,54 @@ class AsyncClient:
 
     async def append(
         self, stream: str, value: Any, key: str | None = None, *, headers: Mapping[str, str] | None = None,
-        content_type: str | None = None, idempotency_key: str | None = None,
+        content_type: str | None = None, idempotency_key: str | None = None, close: bool = False,
+        create: bool | Mapping[str, str] = False,
     ) -> Appended:
         """Appends one record and returns when it is durable.
 
         `value` is a JSON-serializable object or `bytes`. The server deduplicates the client's automatic retries, so the
         record is stored once. Pass an `idempotency_key` to also deduplicate your own repeated calls for ten minutes.
         For thousands of records per second, use `new_producer`.
+
+        Args:
+            close: Whether to close the stream atomically with this append.
+            create: Whether to create the stream if it is missing. To set `idle_ttl`, `expires_at` or `content_type`,
+                pass them as a mapping.
         """
         record = encode(value, key, headers, content_type, self._dumps, self._tracing)
-        return await self._append(stream, [record], idempotency_key)
+        return await self._append(stream, [record], idempotency_key, close, create)
 
     async def append_many(
-        self, stream: str, values: Iterable[Any], *, idempotency_key: str | None = None
+        self, stream: str, values: Iterable[Any], *, idempotency_key: str | None = None, close: bool = False,
+        create: bool | Mapping[str, str] = False,
     ) -> Appended:
         """Appends several records in one request. Records in the same shard become visible atomically.
 
         Each element of `values` is a value, or a `New(value, key=…)` to set a key, headers or a content type.
+        `close` and `create` work as for `append`.
         """
         if isinstance(values, (str, bytes, bytearray, memoryview, collections.abc.Mapping, New)):
             raise TypeError(f"values must be a list of records, not a single {type(values).__name__}; use append")
         records = [encode(one, None, None, None, self._dumps, self._tracing) for one in values]
-        return await self._append(stream, records, idempotency_key)
+        return await self._append(stream, records, idempotency_key, close, create)
 
-    async def _append(self, stream: str, records: Sequence[bytes], idempotency_key: str | None) -> Appended:
+    async def _append(
+        self, stream: str, records: Sequence[bytes], idempotency_key: str | None, close: bool,
+        create: bool | Mapping[str, str],
+    ) -> Appended:
         check_header_value("idempotency_key", idempotency_key)
+        settings = {} if isinstance(create, bool) else create
+        query = "" if create is False else "?" + urllib.parse.urlencode({"create": "true", **settings})
         if not records:
+            if create is not False:
+                raise ValueError("an append without records cannot create a stream; use create_stream")
+            if close:
+                await self.close_stream(stream)
             return Appended(0, ())
         with span(self._tracing, "send", stream, len(records)):
             answer = await self._transport.call(
-                "POST", f"/v1/streams/{name(stream)}/records", body=envelope(records), headers={
+                "POST", f"/v1/streams/{name(stream)}/records{query}", body=envelope(records), headers={
+                    **({"Stream-Closed": "true"} if close else {}),
                     "Content-Type": "application/vnd.millrace.records+json",
                     "Idempotency-Key": idempotency_key or uuid.uuid4().hex})
         return Appended.read(json.loads(answer.body))
@@ -227,12 +246,35 @@ class AsyncClient:
         where: str | None = None, select: str | None = None,
         on_skipped: Callable[[SkippedRecord], object] | None = None, on_warning: Callable[[str], object] | None = None,
     ) -> Reader:
-        """Like `read`, but waits for new records indefinitely, and keeps retrying while servers are unreachable."""
+        """Like `read`, but waits for new records until the stream is closed, and keeps retrying during outages."""
         return Reader(
             self._transport, stream, from_=from_, cursor=cursor, shard=shard, key=key, follow=True,
             skip_gaps=skip_gaps, page=page, where=where, select=select, on_skipped=on_skipped, on_warning=on_warning)
 
     create_reader = read
+
+    def tail_many(
+        self, streams: Sequence[str] | None = None, *, prefix: str | None = None, from_: str | int = "earliest",
+        cursor: str | None = None,
+    ) -> AsyncIterator[multistream.StreamEvent]:
+        """Follows a list of streams, or all streams with a prefix: `async for event in client.tail_many(prefix="job-")`.
+
+        Streams that are created later are read from their start. For a list, the iteration ends when all of its
+        streams are closed. To resume, pass the `cursor` of an event together with the same list or prefix.
+        """
+        check_text("cursor", cursor)
+        return multistream.events(self._transport, multistream.selection(streams, prefix), from_, cursor)
+
+    async def last_record(self, stream: str, key: str, *, shard: int | None = None) -> Record | None:
+        """Returns the last record with `key`, or None. Pass `shard` for a record that was appended to a chosen shard."""
+        query = "" if shard is None else f"?shard={shard}"
+        try:
+            answer = await self._transport.call("GET", f"/v1/streams/{name(stream)}/keys/{name(key)}{query}")
+        except NotFound as problem:
+            if problem.code != "record_not_found":
+                raise
+            return None
+        return Record(decode_page(b'{"records":[%b]}' % answer.body, self._transport.loads, "records")["records"][0])
 
     # SQL
 
@@ -307,12 +349,16 @@ class AsyncClient:
     async def create_stream(self, stream: str, **settings: Any) -> dict[str, Any]:
         """Creates a stream. Also succeeds if the stream already exists with the same settings.
 
-        `settings` are the fields of the HTTP API, such as `shards=4` or `retention={"age": "90d"}`.
+        `settings` are the fields of the HTTP API, such as `shards=4`, `idle_ttl="1h"` or `retention={"age": "90d"}`.
         """
         return await self._put("streams", stream, settings)
 
     async def get_stream(self, stream: str) -> dict[str, Any]:
         return await self.call("GET", f"/v1/streams/{name(stream)}")
+
+    async def close_stream(self, stream: str) -> dict[str, Any]:
+        """Closes a stream permanently. Later appends raise `StreamClosed`, and readers end after the last record."""
+        return await self.call("POST", f"/v1/streams/{name(stream)}:close")
 
     async def delete_stream(self, stream: str, *, force: bool = False) -> None:
         """Deletes a stream and its records. Pass `force=True` if subscriptions or connectors still use it."""
@@ -344,6 +390,14 @@ class AsyncClient:
         pinned = {} if where is None else {"where": where}
         made = await self.call(
             "POST", "/v1/tickets", {"path": f"/v1/streams/{name(stream)}/records", "ttl": ttl, **pinned})
+        return self._transport.urls[0] + str(made["url"])
+
+    async def create_ticket_for_many(
+        self, streams: Sequence[str] | None = None, *, prefix: str | None = None, ttl: str = "60s"
+    ) -> str:
+        """Like `create_ticket`, for a list of streams or a prefix."""
+        path = "/v1/records?" + urllib.parse.urlencode(multistream.selection(streams, prefix))
+        made = await self.call("POST", "/v1/tickets", {"path": path, "ttl": ttl})
         return self._transport.urls[0] + str(made["url"])
 
     # Connectors, the cluster and everything else

@@ -153,7 +153,7 @@ class Consumer:
 
     Use either `async for message in consumer` or `await consumer.run(handler)`. The consumer keeps retrying while
     servers are unreachable. On `close()`, or at the end of an `async with` block, it releases its unsettled messages
-    for redelivery.
+    for redelivery. It stops by itself when its stream is closed and all records are settled.
     """
 
     def __init__(
@@ -329,8 +329,11 @@ class Consumer:
             self._prefetch = max(self._prefetch // 2, 2 * self._parallel)
 
     def _take(self, answer: Answer) -> None:
-        documents = decode_page(answer.body, self._transport.loads, "messages")["messages"]
+        page = decode_page(answer.body, self._transport.loads, "messages")
+        documents = page["messages"]
         if not documents:
+            if page.get("closed"):
+                self.stop()
             return
         now = time.monotonic()
         if "deadline" in documents[0] and "Date" in answer.headers:

@@ -21,7 +21,7 @@ class Undecodable(NamedTuple):
 
 
 def decode_page(body: bytes, loads: Loads, field: str) -> dict[str, Any]:
-    """Decodes a read response (`field` is `records`) or a pull response (`field` is `messages`)."""
+    """Decodes a read response (`field` is `records` or `events`) or a pull response (`field` is `messages`)."""
     loads = _strict_loads if loads is json.loads else loads
     try:
         page = loads(body)
@@ -29,7 +29,7 @@ def decode_page(body: bytes, loads: Loads, field: str) -> dict[str, Any]:
             return page
     except Exception:
         pass  # The values are decoded individually below.
-    skeleton, values = _extract_values(body, 3 if field == "records" else 4)
+    skeleton, values = _extract_values(body, 4 if field == "messages" else 3)
     document: dict[str, Any] = json.loads(skeleton)
     for item in document[field]:
         record = item.get("record", item)

@@ -118,6 +118,10 @@ class Conflict(Problem):
     """The request conflicts with the current state of the resource (409), or a precondition failed (412)."""
 
 
+class StreamClosed(Conflict):
+    """The stream is closed and accepts no more records. The client does not retry the append."""
+
+
 class StreamReplaced(Problem):
     """The cursor or subscription belongs to a stream that was deleted, and possibly recreated with the same name."""
 
@@ -146,6 +150,7 @@ ServerTrouble = ServerError
 
 _BY_CODE: dict[str, type[Problem]] = {
     "stream_replaced": StreamReplaced, "trimmed": Trimmed, "stale_producer": StaleProducer,
+    "stream_closed": StreamClosed,
 }
 _BY_STATUS: dict[int, type[Problem]] = {
     401: Unauthenticated, 403: Forbidden, 404: NotFound, 409: Conflict, 412: Conflict, 429: RateLimited,

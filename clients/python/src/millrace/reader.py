@@ -80,7 +80,7 @@ class Reader:
         self._index = 0
         self._after: str | None = None
         """The place after the whole page."""
-        self._is_up_to_date = False
+        self._is_up_to_date = self._is_closed = False
         self.on_gap: Callable[[errors.Trimmed], None] | None = None
         """An optional callback that is called for each gap that `skip_gaps` skips."""
 
@@ -98,6 +98,11 @@ class Reader:
         """Whether the reader has returned every record that existed at the time of the last response."""
         return self._is_up_to_date and self._index == len(self._page)
 
+    @property
+    def is_closed(self) -> bool:
+        """Whether the stream is closed and the reader has returned its last record."""
+        return self._is_closed and self._index == len(self._page)
+
     def __aiter__(self) -> Reader:
         return self
 
@@ -112,7 +117,7 @@ class Reader:
 
     @property
     def is_over(self) -> bool:
-        return self._after is not None and self._is_up_to_date and not self._follow
+        return self._after is not None and self._is_up_to_date and (self._is_closed or not self._follow)
 
     def take(self) -> Record | None:
         """Returns the next record of the current page without waiting, or None."""
@@ -163,6 +168,7 @@ class Reader:
         self._report(page)
         self._place, self._page, self._index = place, page["records"], 0
         self._after, self._is_up_to_date = page["cursor"], page["up_to_date"]
+        self._is_closed = page.get("closed", False)
         if not self._page:
             self._end_page()
 

@@ -1,0 +1,104 @@
+// Runs the life of many short streams: create, follow with SSE, append, close, and leave the stream to expire.
+import CLinux
+import Glibc
+
+/// Each session has a writing and a following connection, and works on one stream at a time. It starts the next stream
+/// when the follower has received every record and the end event.
+enum ShortStreams {
+  private final class Session {
+    let writer: HTTPClient
+    let follower: HTTPClient
+    var path = ""
+    /// The responses that the writer has received for this stream: one for the creation, and one per append.
+    var responses = 0
+    var hasFollowerEnded = false
+
+    init(port: Int) {
+      writer = HTTPClient(port: port)
+      follower = HTTPClient(port: port)
+    }
+  }
+
+  static func run(_ options: Options) -> Report {
+    let (first, count) = (options.integer("first", 0), options.integer("streams"))
+    let appends = options.integer("appends", 20)
+    let settings = Array("{\"idle_ttl\":\"\(options.text("idle-ttl", "5s"))\"}".utf8)
+    let record = Payload.record(bytes: options.integer("record-bytes", 100))
+    let ports = options.ports()
+    let poller = Poller()
+    let sessions = (0..<options.integer("sessions", 128)).map { index in
+      let session = Session(port: ports[index % ports.count])
+      poller.add(session.writer.descriptor, index: 2 * index)
+      poller.add(session.follower.descriptor, index: 2 * index + 1)
+      return session
+    }
+    var (started, finished) = (0, 0)
+
+    func request(_ method: String, _ path: String, _ body: [UInt8], extra: String = "") -> [UInt8] {
+      HTTP1.request(method, path: path, contentType: "application/json", body: body, extra: extra)
+        .bytes
+    }
+
+    func begin(_ session: Session) {
+      guard started < count else { return }
+      session.path = "/v1/streams/short-\(first + started)"
+      (session.responses, session.hasFollowerEnded) = (0, false)
+      started += 1
+      session.writer.send(request("PUT", session.path, settings))
+    }
+
+    func continueWriting(_ session: Session) {
+      session.responses += 1
+      let records = session.path + "/records"
+      if session.responses == 1 { session.follower.send(request("GET", records + "?live=sse", [])) }
+      guard session.responses <= appends else { return }
+      let extra = session.responses == appends ? "Stream-Closed: true\r\n" : ""
+      session.writer.send(request("POST", records, record, extra: extra))
+    }
+
+    var window = Window(options)
+    _ = window.opens(at: .max)
+    sessions.forEach(begin)
+    while finished < count {
+      let events = poller.wait(milliseconds: 60_000) { index, _ in
+        let session = sessions[index / 2]
+        let isWriter = index % 2 == 0
+        guard let (status, body) = (isWriter ? session.writer : session.follower).receive() else {
+          return
+        }
+        guard status / 100 == 2 else {
+          fail("\(session.path): \(String(decoding: body, as: UTF8.self))")
+        }
+        if isWriter {
+          continueWriting(session)
+        } else {
+          guard occurrences(of: "event: record\n", in: body) == appends,
+            occurrences(of: "\"reason\":\"closed\"", in: body) == 1
+          else { fail("\(session.path): incomplete: \(String(decoding: body, as: UTF8.self))") }
+          session.hasFollowerEnded = true
+        }
+        guard session.hasFollowerEnded, session.responses > appends else { return }
+        finished += 1
+        begin(session)
+      }
+      if events == 0 { fail("the server has not responded for a minute") }
+    }
+    var report = Report()
+    let (seconds, _) = window.close(into: &report)
+    report.add("streams", finished)
+    report.add("streams_per_second", Double(finished) / seconds)
+    return report
+  }
+
+  private static func occurrences(of text: StaticString, in bytes: UnsafeRawBufferPointer) -> Int {
+    guard let base = bytes.baseAddress else { return 0 }
+    var (position, count) = (0, 0)
+    while let found = memmem(
+      base + position, bytes.count - position, text.utf8Start, text.utf8CodeUnitCount)
+    {
+      position = UnsafeRawPointer(found) - base + text.utf8CodeUnitCount
+      count += 1
+    }
+    return count
+  }
+}
