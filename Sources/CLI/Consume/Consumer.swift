@@ -68,7 +68,8 @@ final class Consumer {
 
   // MARK: - Event loop
 
-  /// Runs until a signal, an error, the limit, an empty backlog or a closed end stops it. Running commands finish first.
+  /// Runs until a signal, an error, the limit, an empty backlog or a closed end stops it. Running commands finish
+  /// first.
   func run() throws(CommandError) {
     while true {
       ChildProcess.ExitPipe.clear()

@@ -24,7 +24,7 @@ struct PrefixReader {
         throw Problem(response).fault(client.server)
       }
       for event in events where remaining > 0 {
-        if try print(event) { remaining -= 1 }
+        if try handle(event) { remaining -= 1 }
       }
       printer.flush()
       if Terminal.output.isPipeClosed { Interruption.end(by: SIGPIPE) }
@@ -33,7 +33,7 @@ struct PrefixReader {
   }
 
   /// Returns whether the event was a record that matches the filter.
-  private func print(_ event: JSONSlice) throws(CommandError) -> Bool {
+  private func handle(_ event: JSONSlice) throws(CommandError) -> Bool {
     let stream = event["stream"]?.text ?? ""
     switch event["event"]?.text {
     case "record":

@@ -16,7 +16,8 @@ struct TailCommand: ClientCommand {
         millrace tail orders -n 0 --json | jq .value
 
       If the connection fails or the server restarts, the command reconnects and resumes without \
-      printing any record twice. It exits at the end of closed streams. Press Ctrl-C to stop earlier.
+      printing any record twice. It exits at the end of closed streams. Press Ctrl-C to stop \
+      earlier.
 
       \(ExitCodes.help)
       """)

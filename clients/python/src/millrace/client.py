@@ -257,7 +257,7 @@ class AsyncClient:
         self, streams: Sequence[str] | None = None, *, prefix: str | None = None, from_: str | int = "earliest",
         cursor: str | None = None,
     ) -> AsyncIterator[multistream.StreamEvent]:
-        """Follows a list of streams, or all streams with a prefix: `async for event in client.tail_many(prefix="job-")`.
+        """Follows a list of streams or a prefix: `async for event in client.tail_many(prefix="job-")`.
 
         Streams that are created later are read from their start. For a list, the iteration ends when all of its
         streams are closed. To resume, pass the `cursor` of an event together with the same list or prefix.
@@ -266,7 +266,7 @@ class AsyncClient:
         return multistream.events(self._transport, multistream.selection(streams, prefix), from_, cursor)
 
     async def last_record(self, stream: str, key: str, *, shard: int | None = None) -> Record | None:
-        """Returns the last record with `key`, or None. Pass `shard` for a record that was appended to a chosen shard."""
+        """Returns the last record with `key`, or None. Pass `shard` if it was appended to a chosen shard."""
         query = "" if shard is None else f"?shard={shard}"
         try:
             answer = await self._transport.call("GET", f"/v1/streams/{name(stream)}/keys/{name(key)}{query}")
