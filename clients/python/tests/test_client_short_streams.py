@@ -38,4 +38,4 @@ def test_tail_many_includes_later_streams_and_resumes(url, stream):
         assert events[1].record.value == 2
         assert f"/v1/records?prefix={stream}&ticket=" in client.create_ticket_for_many(prefix=stream)
         with pytest.raises(TypeError):
-            client.tail_many(stream)
+            next(client.tail_many(stream))
