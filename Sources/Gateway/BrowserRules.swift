@@ -85,13 +85,33 @@ struct BrowserRules: Sendable {
     headers.fields.append(("vary", "Origin"))
     guard let origin = head.sharedHeaders["origin"], isAllowed(origin) else { return headers }
     headers.fields.append(("access-control-allow-origin", origin))
-    headers.fields.append(("access-control-expose-headers", Self.exposedHeaders))
+    let isDurable = head.path.hasPrefix(DurablePath.prefix)
+    headers.fields.append(
+      (
+        "access-control-expose-headers",
+        isDurable ? Self.exposedDurableHeaders : Self.exposedHeaders
+      ))
     // Credentials support pages behind a proxy that authenticates by cookie. They are never allowed for the wildcard
     // origin (Fetch §3.2.5).
     if origins.contains(origin.lowercased()) {
       headers.fields.append(("access-control-allow-credentials", "true"))
     }
     return headers
+  }
+
+  /// Keeps a browser from running stored HTML or SVG on this server's origin, which the console shares.
+  static let sandbox: [(name: String, value: String)] = [
+    ("content-security-policy", "sandbox"), ("x-content-type-options", "nosniff"),
+  ]
+
+  /// Adds the headers for a response whose content type a client chose. Only allowed origins may embed it.
+  func isolate(_ headers: inout Headers, for head: RequestHead) {
+    let isShared =
+      anyOrigin || !origins.isEmpty && head.sharedHeaders["origin"].map(isAllowed) == true
+    headers.fields.reserveCapacity(headers.fields.count + Self.sandbox.count + 1)
+    headers.fields.append(contentsOf: Self.sandbox)
+    headers.fields.append(
+      ("cross-origin-resource-policy", isShared ? "cross-origin" : "same-origin"))
   }
 
   /// Adds the response headers for a CORS preflight request from an allowed origin.
@@ -115,10 +135,17 @@ struct BrowserRules: Sendable {
     + "Request-Id, Retry-After, Millrace-Skipped, Millrace-Skipped-Count, Millrace-Warnings, "
     + "Millrace-Closed"
 
+  private static let exposedDurableHeaders =
+    "ETag, Location, Producer-Epoch, Producer-Expected-Seq, Producer-Received-Seq, Producer-Seq, "
+    + "RateLimit, RateLimit-Policy, Request-Id, Retry-After, Stream-Closed, Stream-Cursor, "
+    + "Stream-Expires-At, Stream-Next-Offset, Stream-SSE-Data-Encoding, Stream-TTL, "
+    + "Stream-Up-To-Date"
+
   private static let knownHeaderList =
     "Accept, Authorization, Cache-Control, Content-Encoding, Content-Type, Idempotency-Key, "
     + "If-Match, If-None-Match, Last-Event-ID, Producer-Epoch, Producer-Id, Producer-Seq, "
-    + "Prefer, Record-Key, Request-Id, Stream-Closed, Stream-Seq, Traceparent"
+    + "Prefer, Record-Key, Request-Id, Stream-Closed, Stream-Expires-At, Stream-Fork-Offset, "
+    + "Stream-Fork-Sub-Offset, Stream-Forked-From, Stream-Seq, Stream-TTL, Traceparent"
 
   private static let knownHeaders = Set(
     knownHeaderList.split(separator: ",").map { $0.trimmed().lowercased() } + ["origin"])

@@ -21,6 +21,8 @@ public final class GatewayLoop {
   let clusterReaders: LiveReaders<ClusterEventReader>
   let uploads = UploadRegistry()
   let frames = FramePool()
+  /// Limits the memory of the forks that are being copied.
+  private(set) lazy var forks = PageLimiter(on: executor)
   /// A counter that assigns records without a key to shards in round-robin order.
   var shardRotation = 0
   /// The buffer of the last append response. The next response reuses it, unless a connection still references it.

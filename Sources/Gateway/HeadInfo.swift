@@ -8,7 +8,9 @@ final class HeadInfo: Sendable {
   /// The index of the matched route in the router, or nil.
   let routeIndex: Int?
   let route: Route?
-  /// The first path parameter, if it is a valid resource name without percent-encoding.
+  let isDurableStreams: Bool
+  /// The first path parameter, if it is a valid resource name without percent-encoding, or the name that a valid
+  /// Durable Streams path maps to.
   let name: String?
   /// Whether the path is for calls between nodes.
   let isForPeers: Bool
@@ -27,7 +29,11 @@ final class HeadInfo: Sendable {
     routeIndex = if case .route(let index) = match.outcome { index } else { nil }
     let route = routeIndex.map { router.routes[$0] }
     self.route = route
-    name = match.first.flatMap { Self.unescapedName(in: path, at: $0) }
+    isDurableStreams = route?.traits.contains(.isDurableStreams) == true
+    name =
+      isDurableStreams
+      ? try? DurablePath.name(of: String(path.dropFirst(DurablePath.prefix.count)))
+      : match.first.flatMap { Self.unescapedName(in: path, at: $0) }
     isForPeers = path.hasPrefix(PeerPath.prefix)
     hasValidFields =
       route?.traits.contains(.isStaticFile) == true

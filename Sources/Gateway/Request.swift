@@ -142,6 +142,7 @@ final class Request {
   func name() throws(Problem) -> String {
     if let name = headInfo.name { return name }
     let raw = text(of: headInfo.match.first!)
+    if headInfo.isDurableStreams { return try DurablePath.name(of: raw) }
     let name = PercentCoding.decoded(raw, plusIsSpace: false)
     if let name, try isAuditStream(name) { return name }
     guard let name, ResourceName.isValid(name) else {
@@ -283,6 +284,7 @@ final class Request {
   private func finalHeaders(_ headers: Headers) -> Headers {
     if isForwarded { return headers }
     var headers = loop.gateway.browserRules.withCORS(headers, for: head)
+    if headInfo.isDurableStreams { loop.gateway.browserRules.isolate(&headers, for: head) }
     if !quotas.isEmpty {
       RateLimitFields.add(for: quotas, at: loop.gateway.clock.monotonic, to: &headers.fields)
     }

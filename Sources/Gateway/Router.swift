@@ -22,7 +22,7 @@ final class Route: Sendable {
   /// The resource that `needs` is checked against.
   let resource: Resource
   /// Whether requests are recorded in the audit trail. This covers routes marked `isAudited`, and all authenticated
-  /// writes except appending, consuming and querying.
+  /// writes except appending, creating streams with `streams:create`, consuming and querying.
   let isAdministrative: Bool
 
   struct Traits: OptionSet {
@@ -48,6 +48,9 @@ final class Route: Sendable {
     static let hasDryRun = Traits(rawValue: 256)
     /// The body may have the content type that `curl -d` sends. This is safe only for a route that changes nothing.
     static let acceptsForm = Traits(rawValue: 128)
+    /// The route belongs to the Durable Streams protocol. Its parameter is the whole rest of the path, and its responses
+    /// can have any content type.
+    static let isDurableStreams = Traits(rawValue: 1 << 24)
   }
 
   /// The route as used by a server whose `/metrics` requires no authentication.
@@ -96,7 +99,8 @@ final class Route: Sendable {
     self.traits = traits
     isAdministrative =
       traits.contains(.isAudited)
-      || method != "GET" && needs != nil && needs != .appendToStreams
+      || method != "GET" && method != "HEAD" && needs != nil
+        && needs != [.createStreams, .manageStreams] && needs != .appendToStreams
         && needs != .consumeSubscriptions && needs != .runSQL
   }
 }
@@ -125,6 +129,8 @@ struct Router: Sendable {
   private struct Node: Sendable {
     var literals: [(text: [UInt8], node: Int)] = []
     var parameter: Int?
+    /// Whether the node is a parameter that includes all remaining segments.
+    var isRestOfPath = false
     /// The actions, such as `:trim`, that can follow a parameter.
     var verbs: [(text: [UInt8], node: Int)] = []
     var methods: [(name: String, route: Int)] = []
@@ -137,7 +143,7 @@ struct Router: Sendable {
     for (index, route) in routes.enumerated() { add(route, index) }
     for index in nodes.indices where !nodes[index].methods.isEmpty {
       var names: [String] = []
-      for (name, _) in nodes[index].methods {
+      for (name, _) in nodes[index].methods where name != "HEAD" {
         names.append(name)
         if name == "GET" { names.append("HEAD") }
       }
@@ -159,6 +165,7 @@ struct Router: Sendable {
         nodes[node].parameter = nodes.count - 1
       }
       node = nodes[node].parameter!
+      if route.traits.contains(.isDurableStreams) { nodes[node].isRestOfPath = true }
       if let colon = segment.firstIndex(of: ":") {
         node = child(of: node, Array(segment[segment.index(after: colon)...].utf8), \.verbs)
       }
@@ -205,8 +212,11 @@ struct Router: Sendable {
         node = literal
       } else if let parameter = nodes[node].parameter, !segment.isEmpty {
         node = parameter
+        if nodes[node].isRestOfPath { end = path.count }
         var range = position..<end
-        if end == path.count, let colon = segment.lastIndex(of: UInt8(ascii: ":")) {
+        if end == path.count, !nodes[node].isRestOfPath,
+          let colon = segment.lastIndex(of: UInt8(ascii: ":"))
+        {
           let verb = UnsafeBufferPointer(rebasing: segment[(colon + 1)...])
           if let action = Self.node(for: verb, among: nodes[node].verbs) {
             node = action
@@ -252,7 +262,10 @@ struct Router: Sendable {
           "No route matches this path. To request redelivery, send "
             + "{\"nak\":[{\"ack_id\":\"ID\"}]} to /v1/subscriptions/{subscription}:ack.")
       }
-      let suggestion = nearest(to: head.path).map { "Did you mean \($0)? " } ?? ""
+      let otherProtocol =
+        head.path.hasPrefix("/v1/streams/")
+        ? "The Durable Streams protocol is at \(DurablePath.prefix)PATH. " : ""
+      let suggestion = nearest(to: head.path).map { "Did you mean \($0)? " } ?? otherProtocol
       throw Problem(
         .notFound, "No route matches this path. \(suggestion)GET /docs lists all routes.")
     }
@@ -271,15 +284,16 @@ struct Router: Sendable {
       given.insert("v1", at: 0)
     }
     if let action = action(given) { return action }
-    let paths = Set(routes.map(\.template)).compactMap { template -> String? in
-      let segments = template.split(separator: "/")
-      guard segments.count == given.count else { return nil }
-      return zip(segments, given).map { segment, given in
-        guard segment.hasPrefix("{") else { return "/\(segment)" }
-        let verb = segment.firstIndex(of: ":").map { segment[$0...] } ?? ""
-        return "/\(given.prefix { $0 != ":" || verb.isEmpty })\(verb)"
-      }.joined()
-    }
+    let paths = Set(routes.filter { !$0.traits.contains(.isDurableStreams) }.map(\.template))
+      .compactMap { template -> String? in
+        let segments = template.split(separator: "/")
+        guard segments.count == given.count else { return nil }
+        return zip(segments, given).map { segment, given in
+          guard segment.hasPrefix("{") else { return "/\(segment)" }
+          let verb = segment.firstIndex(of: ":").map { segment[$0...] } ?? ""
+          return "/\(given.prefix { $0 != ":" || verb.isEmpty })\(verb)"
+        }.joined()
+      }
     let target = given.map { "/\($0)" }.joined()
     return Spelling.nearest(to: target, among: paths.filter { $0 != path }.sorted())
   }
@@ -301,7 +315,7 @@ struct Router: Sendable {
     _ method: String, _ node: Node, hasUnknownVerb: Bool
   ) -> RouteMatch.Outcome {
     if node.methods.isEmpty { return .none }
-    let target = method == "HEAD" ? "GET" : method
+    let target = method == "HEAD" && !node.methods.contains { $0.name == method } ? "GET" : method
     if let known = node.methods.first(where: { $0.name == target }) { return .route(known.route) }
     if method == "OPTIONS" { return .preflight(allow: node.allow) }
     // POST /v1/streams/orders:nope is an unknown action (404), not an unsupported method on a stream (405).

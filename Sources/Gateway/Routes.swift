@@ -2,7 +2,8 @@
 
 enum Routes {
   static let all: [Route] =
-    streams + records + subscriptions + consumption + webhooks + connectorTypes + connectors
+    streams + records + durableStreams + subscriptions + consumption + webhooks + connectorTypes
+    + connectors
     + cluster + tokens + browsers + monitoring + operation
 
   static let streams: [Route] = [

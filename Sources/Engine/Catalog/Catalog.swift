@@ -183,10 +183,16 @@ extension Catalog {
             "The stream would exceed this node's limit of \(limits.shardsMax) shards. Use fewer "
               + "shards or raise --shards-max.")))
     }
+    // A fork accepts the offsets of its source, which depend on the source's restores.
+    let source = spec.lifecycle.fork.flatMap {
+      stream(named: $0.source, incarnation: $0.sourceIncarnation)
+    }
     shardIDs.allocate(spec.shardCount, on: executor) { [time] taken in
       reply(
         taken.map { ids in
-          StoredStream(name: name, spec: spec, createdAt: time.now, shards: ids)
+          var document = StoredStream(name: name, spec: spec, createdAt: time.now, shards: ids)
+          if let source { document.restores = source.restores }
+          return document
         })
     }
   }

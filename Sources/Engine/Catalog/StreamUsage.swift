@@ -67,6 +67,7 @@ final class CatalogLedger: Sendable {
   }
   private let state = Mutex(State())
   private let changes = Atomic<Int>(0)
+  let forks = ForkIndex()
 
   /// The number of changes to streams, subscriptions and connectors.
   var version: Int { changes.load(ordering: .acquiring) }
@@ -76,6 +77,7 @@ final class CatalogLedger: Sendable {
 
   func replace(_ before: Stream?, with now: Stream?) {
     changes.wrappingAdd(1, ordering: .releasing)
+    forks.replace(before, with: now)
     state.withLock { $0.shardCount += (now?.shards.count ?? 0) - (before?.shards.count ?? 0) }
   }
 

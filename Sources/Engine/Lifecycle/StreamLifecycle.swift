@@ -22,6 +22,8 @@ package struct StreamFork: Sendable, Equatable {
   package var offset: Offset
   /// The length of the prefix that was copied from the data at `offset`.
   package var subOffset: Int
+  /// The sources of `source`, nearest first.
+  var ancestors: [String] = []
 
   package init(
     origin: UInt64, source: String, sourceIncarnation: UInt64, offset: Offset, subOffset: Int = 0
@@ -40,8 +42,6 @@ package struct StreamLifecycle: Sendable, Equatable {
   package var contentType: String?
   package var expiry: StreamExpiry?
   package var fork: StreamFork?
-  /// Whether the stream was deleted, and its entry remains only for its forks.
-  package var isTombstone = false
 
   package init() {}
 
@@ -58,9 +58,9 @@ package struct StreamLifecycle: Sendable, Equatable {
         "origin": "\(fork.origin)", "source": .string(fork.source),
         "source_incarnation": "\(fork.sourceIncarnation)", "offset": "\(fork.offset)",
         "sub_offset": .integer(Int64(fork.subOffset)),
+        "ancestors": .array(fork.ancestors.map(JSONValue.string)),
       ]
     }
-    if isTombstone { document["tombstone"] = true }
   }
 
   init(in reader: StoredFields) throws(CatalogLoadError) {
@@ -77,8 +77,8 @@ package struct StreamLifecycle: Sendable, Equatable {
         sourceIncarnation: try stored.unsigned("source_incarnation"),
         offset: Offset(try stored.unsigned("offset")),
         subOffset: Int(try stored.integer("sub_offset")))
+      fork?.ancestors = try stored.array("ancestors") { $0.asString }
     }
-    isTombstone = reader["tombstone"] == true
   }
 }
 
@@ -88,14 +88,12 @@ package struct LifecycleFields: Sendable, Equatable {
   package var expiresAt: Field<Timestamp?> = .absent
   package var idleTTL: Field<Duration?> = .absent
   package var fork: Field<StreamFork?> = .absent
-  package var isTombstone: Field<Bool> = .absent
 
   package init() {}
 
   func patch(_ lifecycle: inout StreamLifecycle) {
     contentType.patch(&lifecycle.contentType)
     fork.patch(&lifecycle.fork)
-    isTombstone.patch(&lifecycle.isTombstone)
     if case .set(let time) = expiresAt, time != nil || lifecycle.expiresAt != nil {
       lifecycle.expiry = time.map(StreamExpiry.at)
     }
@@ -109,6 +107,5 @@ package struct LifecycleFields: Sendable, Equatable {
     different.compare(expiresAt, with: lifecycle.expiresAt, "expires_at")
     different.compare(idleTTL, with: lifecycle.idleTTL, "idle_ttl")
     different.compare(fork, with: lifecycle.fork, "fork")
-    different.compare(isTombstone, with: lifecycle.isTombstone, "tombstone")
   }
 }

@@ -258,7 +258,9 @@ private enum PresentedCredential {
       found = .ticket(ticket)
     }
     // Browsers attach cookies automatically, so accept the session only from same-origin pages. This prevents CSRF.
+    // Durable Streams paths serve stored pages and scripts, so the session never applies to them.
     if found == nil, head.sharedHeaders["sec-fetch-site"] == "same-origin",
+      !head.path.hasPrefix(DurablePath.prefix),
       let session = Self.session(in: head.sharedHeaders)
     {
       found = .session(session)

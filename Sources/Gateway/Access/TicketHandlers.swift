@@ -5,7 +5,7 @@ import Wire
 
 enum TicketHandlers {
   private static let ttl = Duration.seconds(1)...Duration.seconds(600)
-  private static let paths: Set = ["readStream", "readShard"]
+  private static let paths: Set = ["readStream", "readShard", "readDurableStream"]
 
   /// `POST /v1/tickets {"path":"/v1/streams/orders/records","ttl":"60s","where":"user = 'ada'"}`.
   static func make(_ request: Request) throws(Problem) {
@@ -23,7 +23,9 @@ enum TicketHandlers {
     let router = request.loop.gateway.router
     guard let (route, name) = router.find("GET", path), paths.contains(route.operation) else {
       throw JSONFields.badValue(
-        "/path", "the path must have the form /v1/streams/NAME/records, without a query string.")
+        "/path",
+        "the path must have the form /v1/streams/NAME/records or /v1/stream/PATH, without a query "
+          + "string.")
     }
     try request.require(.readStreams, on: name)
     request.audited?.target = path
@@ -31,6 +33,12 @@ enum TicketHandlers {
       let spec = FilterSpec(pinned: condition, condition: nil, projection: nil)
     else {
       return try issue(request, path, of: name, ttl: ttl, condition: nil)
+    }
+    guard !route.traits.contains(.isDurableStreams) else {
+      throw JSONFields.badValue(
+        "/where",
+        "the Durable Streams protocol cannot filter records. Request the ticket for "
+          + "/v1/streams/\(name)/records.")
     }
     try checkPinned(condition, request)
     SQLFilter(spec, try request.filters()).check(on: request.executor) { problem in
@@ -106,11 +114,13 @@ extension Router {
   /// Returns the route that matches `path`, and the stream name in its first parameter.
   fileprivate func find(_ method: String, _ path: String) -> (route: Route, name: String)? {
     let match = match(method: method, path: path)
-    guard case .route(let index) = match.outcome, let range = match.first,
-      case let name = String(decoding: Array(path.utf8)[range], as: UTF8.self),
+    guard case .route(let index) = match.outcome, let range = match.first else { return nil }
+    let (route, text) = (routes[index], String(decoding: Array(path.utf8)[range], as: UTF8.self))
+    guard
+      let name = route.traits.contains(.isDurableStreams) ? try? DurablePath.name(of: text) : text,
       ResourceName.isStream(name)
     else { return nil }
-    return (routes[index], name)
+    return (route, name)
   }
 }
 

@@ -8,6 +8,12 @@ enum LiveFormat: Hashable, Sendable {
   case events(EventFormat)
   /// One record per line, with blank lines as heartbeats.
   case lines
+  case durable(DurableEventEncoder)
+
+  /// The format for buffers that several readers receive.
+  var shared: LiveFormat {
+    if case .durable(let encoder) = self { .durable(encoder.shared) } else { self }
+  }
 }
 
 struct EventFormat: Hashable, Sendable {
@@ -55,6 +61,10 @@ struct LiveWriter {
   private(set) var hasSkipped = false
   private var batchRecords = 0
   private var batchStart = 0
+  /// The values of the open Durable Streams event, which are encoded together.
+  private var batchValues: ByteBuffer?
+  /// Whether an event has reported the end of a closed stream.
+  private(set) var hasWrittenEnd = false
 
   init(_ format: LiveFormat, _ scope: ReadScope, at offsets: [Offset]) {
     self.format = format
@@ -127,6 +137,12 @@ struct LiveWriter {
     case .lines:
       encoder.write(record, projection, into: &buffer)
       buffer.writeInteger(UInt8(ascii: "\n"))
+    case .durable(let durable):
+      var values = batchValues.take() ?? ByteBuffer()
+      durable.mode.write(record, isFirst: batchRecords == 0, into: &values)
+      batchValues = values
+      batchRecords += 1
+      if values.readableBytes > Self.batchBytesMax { closeBatch(into: &buffer) }
     case .events(let events) where events.isBatched:
       if batchRecords == 0 {
         batchStart = buffer.writerIndex
@@ -155,6 +171,10 @@ struct LiveWriter {
   mutating func closeBatch(into buffer: inout ByteBuffer) {
     guard batchRecords > 0 else { return }
     batchRecords = 0
+    if case .durable(let durable) = format, let values = batchValues.take() {
+      hasWrittenEnd = durable.write(values, endingAt: offsets[0], into: &buffer)
+      return
+    }
     buffer.writeStaticString("]\n")
     SSEText.writeID(scope.cursor(at: offsets), into: &buffer)
     buffer.writeInteger(UInt8(ascii: "\n"))
@@ -238,7 +258,7 @@ enum LiveEventEncoder {
   static func heartbeat(_ format: LiveFormat) -> BodyChunk {
     BodyChunk(bytesHint: 16) { buffer in
       switch format {
-      case .events: SSEText.writeComment("hb", into: &buffer)
+      case .events, .durable: SSEText.writeComment("hb", into: &buffer)
       case .lines: buffer.writeInteger(UInt8(ascii: "\n"))
       }
     }

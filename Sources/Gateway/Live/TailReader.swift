@@ -83,7 +83,7 @@ final class TailReader: SlotListMember, HistoryConsumer {
     state = ReadState(history, filter)
   }
 
-  private var kind: LiveReaderKind { if case .events = request.format { .sse } else { .ndjson } }
+  private var kind: LiveReaderKind { request.format == .lines ? .ndjson : .sse }
 
   func start() {
     hub.metrics.countLive(kind, 1)
@@ -173,7 +173,7 @@ final class TailReader: SlotListMember, HistoryConsumer {
     let from = state.history.scan.offsets[slot]
     precondition(earliest > from, "offset \(from) was trimmed, but the earliest is \(earliest)")
     guard case .events = request.format else {
-      // NDJSON cannot express a gap, so abort the response to make the client notice.
+      // The other formats cannot express a gap, so fail the response to make the client notice.
       return fail(
         ReadProblem.trimmed(
           shards, scope, slot: slot, offsets: state.history.scan.offsets, earliest: earliest))
@@ -290,7 +290,7 @@ final class TailReader: SlotListMember, HistoryConsumer {
       return
     }
     tail.remove(individual: self)
-    let channel = tail.addShared(self, request.format)
+    let channel = tail.addShared(self, request.format.shared)
     if state.hasUnreportedProgress { channel.hasUnreportedProgress = true }
     phase = .sharing(channel)
     self.state = nil
@@ -355,6 +355,7 @@ final class TailReader: SlotListMember, HistoryConsumer {
       hub.metrics.countServed(records: writer.records, bytes: chunk.bytes.readableBytes)
       send(chunk, state)
     }
+    if writer.hasWrittenEnd { return finishStopped() }
     if writer.hasSkipped { state.hasUnreportedProgress = true }
     state.stopFinishedShards()
     _ = endIfSatisfied(state)
@@ -431,6 +432,13 @@ final class TailReader: SlotListMember, HistoryConsumer {
     close()
     if case .events = request.format {
       exchange.write(BodyChunk { LiveEventEncoder.writeEnd(reason, at: cursor, into: &$0) })
+    } else if case .durable(let encoder) = request.format {
+      guard reason == .closed else {
+        return exchange.finish(Problem(LogError.gone), retry: hub.settings.reconnectDelay)
+      }
+      let end = cursor.positions[0]
+      exchange.write(
+        BodyChunk { encoder.writeControl(at: end, isUpToDate: true, isClosed: true, into: &$0) })
     }
     exchange.finish()
   }
@@ -444,7 +452,7 @@ final class TailReader: SlotListMember, HistoryConsumer {
   /// Ends the response with an error. The client can resume from its last cursor.
   private func fail(_ problem: Problem) {
     guard state != nil else { return }
-    guard case .events = request.format else {
+    guard request.format != .lines else {
       if request.liveFilter != nil {
         exchange.write(FilterReport.line(problem, requestID: exchange.requestID))
       }

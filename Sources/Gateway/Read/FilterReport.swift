@@ -33,7 +33,7 @@ enum FilterReport {
       let warning = JSONValue.object(["message": .string(message)])
       switch format {
       case .lines: writeLine(.object(["warning": warning]), into: &buffer)
-      case .events:
+      case .events, .durable:
         buffer.writeStaticString("event: warning\ndata: ")
         writeLine(warning, into: &buffer)
         SSEText.endEvent(into: &buffer)

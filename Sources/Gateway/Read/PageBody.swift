@@ -30,6 +30,7 @@ struct PageBody {
     quantumBytesMax = max(query.filter.sql == nil ? 4096 : 256 << 10, bytesMax / shardCount)
     buffer = ByteBufferAllocator().buffer(capacity: 4096)
     if format == .page { buffer.writeStaticString("{\"records\":[") }
+    if format == .durable(.json) { buffer.writeStaticString("[") }
   }
 
   /// Whether the page has neither records nor reports of skipped ones.
@@ -44,6 +45,7 @@ struct PageBody {
     let start = buffer.writerIndex
     switch format {
     case .raw(let framing): RawEncoder.write(record, projection, framing, into: &buffer)
+    case .durable(let mode): mode.write(record, isFirst: records == 0, into: &buffer)
     case .lines, .events:
       encoder.write(record, projection, into: &buffer)
       buffer.writeInteger(UInt8(ascii: "\n"))
@@ -65,7 +67,7 @@ struct PageBody {
   mutating func append(_ record: SkippedRecord) {
     skippedCount += 1
     switch format {
-    case .raw: report.add(record)
+    case .raw, .durable: report.add(record)
     case .lines, .events: FilterReport.writeLine(record, into: &buffer)
     case .page: skipped.append(record.json)
     }
@@ -84,6 +86,7 @@ struct PageBody {
     _ cursor: Cursor, isUpToDate: Bool, isClosed: Bool = false, warnings: [String]
   ) -> ByteBuffer {
     if format == .lines { FilterReport.write(warnings: warnings, .lines, into: &buffer) }
+    if format == .durable(.json) { buffer.writeStaticString("]") }
     if format == .page {
       buffer.writeStaticString("]")
       writeMember("skipped", skipped)

@@ -16,6 +16,8 @@ enum ReadFormat: Equatable, Sendable {
   /// Only the values, from a single shard.
   case raw(RawFraming)
   case events
+  /// Only the values, as the Durable Streams protocol returns them.
+  case durable(DurableMode)
 
   static let json = "application/json"
   static let ndjson = "application/x-ndjson"
@@ -27,6 +29,7 @@ enum ReadFormat: Equatable, Sendable {
     switch self {
     case .page: Self.json
     case .lines: Self.ndjson
+    case .durable(let mode): mode == .json ? Self.json : Self.octets
     case .raw(let framing): "\(Self.octets);framing=\(framing.rawValue)"
     case .events: "\(Self.eventStream); charset=utf-8"
     }

@@ -1,5 +1,16 @@
 // Sends a page of records with its cursor and caching headers.
+import Engine
 import Wire
+
+extension ReadPlan {
+  /// The raw values of a stream with a fixed content type can be a complete HTML or SVG document.
+  var sandboxHeaders: [(name: String, value: String)] {
+    guard case .raw = query.format, target.stream.spec.lifecycle.contentType != nil else {
+      return []
+    }
+    return BrowserRules.sandbox
+  }
+}
 
 enum PageResponse {
   static func send(_ request: Request, _ result: Result<RecordPage, Problem>) {
@@ -9,6 +20,7 @@ enum PageResponse {
     var headers: [(name: String, value: String)] = [
       ("content-type", format.contentType), ("vary", "Accept"),
     ]
+    headers.append(contentsOf: page.plan.sandboxHeaders)
     if let tag = page.entityTag {
       headers.append(("etag", tag))
       headers.append(("cache-control", cacheControl(page.plan, request)))

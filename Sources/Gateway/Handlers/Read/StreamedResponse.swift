@@ -70,6 +70,7 @@ final class StreamedResponse: HistoryConsumer {
       (ReadHeader.upToDate, "true"),
     ])
     if shards.areExhausted(at: ends) { headers.fields.append((ReadHeader.closed, "true")) }
+    headers.fields += plan.sandboxHeaders
     if hasSQL, isRaw { headers.fields += report.fields(warnings: history.observations.warnings) }
     return headers
   }

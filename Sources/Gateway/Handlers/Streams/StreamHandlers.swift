@@ -110,7 +110,10 @@ enum StreamHandlers {
 
   static func delete(_ request: Request) throws(Problem) {
     let force = try request.query(["force"]).flag("force") ?? false
-    let stream = try request.stream()
+    try delete(try request.stream(), force: force, request)
+  }
+
+  static func delete(_ stream: Stream, force: Bool, _ request: Request) throws(Problem) {
     let revision = try request.expectedRevision(of: stream.version, .stream)
     let confined = request.confined
     request.engine.deleteStream(
