@@ -100,7 +100,7 @@ final class Route: Sendable {
     isAdministrative =
       traits.contains(.isAudited)
       || method != "GET" && method != "HEAD" && needs != nil
-        && needs != [.createStreams, .manageStreams] && needs != .appendToStreams
+        && needs != .createOrManageStreams && needs != .appendToStreams
         && needs != .consumeSubscriptions && needs != .runSQL
   }
 }

@@ -65,6 +65,24 @@ enum Routes {
       on: .checkedByHandler, needs: .runSQL),
   ]
 
+  static let durableStreams: [Route] = [
+    Route(
+      "PUT", "/v1/stream/{stream}", "createDurableStream", DurableCreation.handle,
+      [.isDurableStreams, .refreshesCatalog], on: .stream, needs: .createOrManageStreams),
+    Route(
+      "POST", "/v1/stream/{stream}", "appendToDurableStream", DurableAppend.handle,
+      .isDurableStreams, on: .stream, needs: .appendToStreams),
+    Route(
+      "GET", "/v1/stream/{stream}", "readDurableStream", DurableRead.handle,
+      [.isDurableStreams, .isBulk, .servesWhileStopping], on: .stream, needs: .readStreams),
+    Route(
+      "HEAD", "/v1/stream/{stream}", "describeDurableStream", DurableMetadata.describe,
+      .isDurableStreams, on: .stream, needs: .anyOfStreams),
+    Route(
+      "DELETE", "/v1/stream/{stream}", "deleteDurableStream", DurableMetadata.delete,
+      [.isDurableStreams, .refreshesCatalog], on: .stream, needs: .manageStreams),
+  ]
+
   static let subscriptions: [Route] = [
     Route(
       "GET", "/v1/subscriptions", "listSubscriptions", SubscriptionHandlers.list, .refreshesCatalog,

@@ -1,28 +1,12 @@
-// The routes of the Durable Streams protocol, revision 82f9963, and the mapping of their paths to stream names.
+// Finds the stream that a request of the Durable Streams protocol (revision 82f9963) names.
 //
 // The protocol is a second front end on ordinary streams of one shard. Its handlers only translate headers and offsets:
 // `Appender`, `PageReader` and `TailReader` do the work. See docs/decisions/031-durable-streams.md.
 import Engine
 import Wire
 
-extension Routes {
-  static let durableStreams: [Route] = [
-    Route(
-      "PUT", "/v1/stream/{stream}", "createDurableStream", DurableCreation.handle,
-      [.isDurableStreams, .refreshesCatalog], on: .stream, needs: [.createStreams, .manageStreams]),
-    Route(
-      "POST", "/v1/stream/{stream}", "appendToDurableStream", DurableAppend.handle,
-      .isDurableStreams, on: .stream, needs: .appendToStreams),
-    Route(
-      "GET", "/v1/stream/{stream}", "readDurableStream", DurableRead.handle,
-      [.isDurableStreams, .isBulk, .servesWhileStopping], on: .stream, needs: .readStreams),
-    Route(
-      "HEAD", "/v1/stream/{stream}", "describeDurableStream", DurableMetadata.describe,
-      .isDurableStreams, on: .stream, needs: .anyOfStreams),
-    Route(
-      "DELETE", "/v1/stream/{stream}", "deleteDurableStream", DurableMetadata.delete,
-      [.isDurableStreams, .refreshesCatalog], on: .stream, needs: .manageStreams),
-  ]
+extension Rights {
+  static let createOrManageStreams: Rights = [.createStreams, .manageStreams]
 }
 
 /// The path `/v1/stream/chat/42` is the stream `chat~42`.
@@ -67,6 +51,11 @@ extension Request {
     let name = try name()
     if let stream = try durableStream(named: name) { return stream }
     guard !engine.hasForks(name) else { throw Problem(.streamReplaced, deletedSource: name) }
+    // This path is more likely a mistyped native one. A cluster node refreshes its catalog first.
+    if name.hasSuffix("~records"), hasRefreshedCatalog || !engine.isOneOfSeveral {
+      let native = "/v1/streams/" + head.path.dropFirst(DurablePath.prefix.count)
+      throw Problem(.notFound, "No stream exists at this path. Did you mean \(native)?")
+    }
     throw Problem(missingDurableStream: name)
   }
 
