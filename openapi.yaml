@@ -75,6 +75,7 @@ servers:
 tags:
   - { name: streams, description: Create and manage streams and their shards (partitions). }
   - { name: records, description: Append (produce) and read records. }
+  - { name: durable-streams, description: Use streams of one shard through the Durable Streams protocol. }
   - { name: sql, description: Query streams with SQL. }
   - name: subscriptions
     description: |
@@ -850,6 +851,216 @@ paths:
         "406": { $ref: "#/components/responses/Problem" }
         "410": { $ref: "#/components/responses/Problem" }
         "416": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+
+  /v1/stream/{stream}:
+    parameters:
+      - name: stream
+        in: path
+        required: true
+        description: |
+          The path of the stream, which may contain slashes. The path `chat/42` is the stream `chat~42` in the native API
+          and in scopes. Paths below `__ds`, the protocol's optional subscriptions, return 501.
+        schema: { type: string, pattern: "^[A-Za-z0-9][A-Za-z0-9._/-]{0,254}$" }
+        example: orders
+    put:
+      operationId: createDurableStream
+      security: [{ token: [streams:create] }, { token: [streams:manage] }]
+      tags: [durable-streams]
+      summary: Create or fork a stream
+      description: |
+        Creates a stream with one shard and no retention limit. `Content-Type` becomes its fixed content type; the default
+        is `application/octet-stream`. A body or `Stream-Closed` also requires the scope `streams:append`, and a fork
+        requires `streams:read` for its source.
+      parameters:
+        - name: Stream-TTL
+          in: header
+          description: The stream is deleted after this many seconds without a read or an append.
+          schema: { type: integer, minimum: 0, maximum: 315360000 }
+        - name: Stream-Expires-At
+          in: header
+          description: The time at which the stream is deleted. It excludes `Stream-TTL`.
+          schema: { $ref: "#/components/schemas/Time" }
+        - name: Stream-Closed
+          in: header
+          description: With `true`, the body is the last data, and the stream is closed. Other values are ignored.
+          schema: { type: string }
+        - name: Stream-Forked-From
+          in: header
+          description: The URL path of the stream to fork, such as `/v1/stream/chat/42`. A fork inherits up to 64 MiB.
+          schema: { type: string }
+        - name: Stream-Fork-Offset
+          in: header
+          description: The offset in the source at which the inherited data ends. The default is the tail.
+          schema: { type: string }
+        - name: Stream-Fork-Sub-Offset
+          in: header
+          description: The number of JSON messages, or else bytes, to inherit from the append after that offset.
+          schema: { type: integer, minimum: 0 }
+      requestBody:
+        description: The first data of the stream. It is ignored if the stream exists.
+        content:
+          application/json:
+            schema: {}
+            example: [{ n: 1 }, { n: 2 }]
+          "*/*":
+            schema: { type: string, format: binary }
+      responses:
+        "200":
+          description: The stream exists with the same content type, expiry, closed state and source.
+          headers:
+            Stream-Next-Offset: { $ref: "#/components/headers/StreamNextOffset" }
+            Stream-Closed: { $ref: "#/components/headers/StreamClosed" }
+            Stream-TTL: { $ref: "#/components/headers/StreamTTL" }
+            Stream-Expires-At: { $ref: "#/components/headers/StreamExpiresAt" }
+        "201":
+          description: The stream was created.
+          headers:
+            Stream-Next-Offset: { $ref: "#/components/headers/StreamNextOffset" }
+            Stream-Closed: { $ref: "#/components/headers/StreamClosed" }
+            Stream-TTL: { $ref: "#/components/headers/StreamTTL" }
+            Stream-Expires-At: { $ref: "#/components/headers/StreamExpiresAt" }
+        "400": { $ref: "#/components/responses/Problem" }
+        "404": { $ref: "#/components/responses/Problem" }
+        "409": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+    post:
+      operationId: appendToDurableStream
+      security: [{ token: [streams:append] }]
+      tags: [durable-streams]
+      summary: Append to or close a stream
+      description: |
+        `Content-Type` must match the stream's. In a stream of `application/json`, each element of an array becomes one
+        record. A producer starts each epoch with `Producer-Seq: 0`. A gap returns 409 with `Producer-Expected-Seq` and
+        `Producer-Received-Seq`, and an old epoch returns 403 with the current `Producer-Epoch`.
+      parameters:
+        - name: Stream-Closed
+          in: header
+          description: With `true`, the body is the last data, and the stream is closed. Other values are ignored.
+          schema: { type: string }
+        - name: Stream-Seq
+          in: header
+          description: The append succeeds only if this value is greater, byte by byte, than the stream's previous one.
+          schema: { type: string, minLength: 1, maxLength: 255 }
+        - $ref: "#/components/parameters/producerID"
+        - $ref: "#/components/parameters/producerEpoch"
+        - $ref: "#/components/parameters/producerSeq"
+        - $ref: "#/components/parameters/contentEncoding"
+      requestBody:
+        description: The data. It may be empty only with `Stream-Closed`.
+        content:
+          application/json:
+            schema: {}
+            example: [{ n: 1 }, { n: 2 }]
+          "*/*":
+            schema: { type: string, format: binary }
+      responses:
+        "200":
+          description: A producer's data was appended. `Producer-Epoch` and `Producer-Seq` confirm its position.
+          headers:
+            Stream-Next-Offset: { $ref: "#/components/headers/StreamNextOffset" }
+            Stream-Closed: { $ref: "#/components/headers/StreamClosed" }
+        "204":
+          description: The data was appended without a producer, the request was a duplicate, or it only closed the stream.
+          headers:
+            Stream-Next-Offset: { $ref: "#/components/headers/StreamNextOffset" }
+            Stream-Closed: { $ref: "#/components/headers/StreamClosed" }
+        "400": { $ref: "#/components/responses/Problem" }
+        "404": { $ref: "#/components/responses/Problem" }
+        "409": { $ref: "#/components/responses/Problem" }
+        "410": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+    get:
+      operationId: readDurableStream
+      security: [{ token: [streams:read] }]
+      tags: [durable-streams]
+      summary: Read or follow a stream
+      description: |
+        Returns about 1 MiB at most: an array for a stream of `application/json`, and otherwise the concatenated bytes.
+        With `live=sse`, the response consists of `data` events, each followed by a `control` event. Unknown query
+        parameters are ignored.
+      parameters:
+        - name: offset
+          in: query
+          description: A `Stream-Next-Offset`, `-1` for the beginning, or `now` for the tail. A live read requires it.
+          schema: { type: string, pattern: "^(-1|now|[0-9a-f]{16}_[0-9a-f]{16})$" }
+        - name: live
+          in: query
+          description: Whether to wait up to 20 seconds for data, or to follow the stream with server-sent events.
+          schema: { type: string, enum: [long-poll, sse] }
+        - name: cursor
+          in: query
+          description: The `Stream-Cursor` of the previous response.
+          schema: { type: string }
+        - name: Last-Event-ID
+          in: header
+          description: With `live=sse`, the ID of the last event received. It replaces `offset`.
+          schema: { type: string }
+        - name: If-None-Match
+          in: header
+          description: The `ETag` of an earlier response.
+          schema: { type: string }
+        - $ref: "#/components/parameters/ticket"
+      responses:
+        "200":
+          description: The data, with the stream's content type, or an event stream.
+          headers:
+            Stream-Next-Offset: { $ref: "#/components/headers/StreamNextOffset" }
+            Stream-Up-To-Date: { $ref: "#/components/headers/StreamUpToDate" }
+            Stream-Closed: { $ref: "#/components/headers/StreamClosed" }
+            Stream-Cursor: { $ref: "#/components/headers/StreamCursor" }
+          content:
+            "*/*":
+              schema: {}
+        "204":
+          description: A long poll received no data, or `Last-Event-ID` is that of the last event of a closed stream.
+          headers:
+            Stream-Next-Offset: { $ref: "#/components/headers/StreamNextOffset" }
+            Stream-Up-To-Date: { $ref: "#/components/headers/StreamUpToDate" }
+            Stream-Closed: { $ref: "#/components/headers/StreamClosed" }
+            Stream-Cursor: { $ref: "#/components/headers/StreamCursor" }
+        "304": { description: The response would be the same as the one with this ETag. }
+        "400": { $ref: "#/components/responses/Problem" }
+        "404": { $ref: "#/components/responses/Problem" }
+        "409": { $ref: "#/components/responses/Problem" }
+        "410": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+    head:
+      operationId: describeDurableStream
+      security: [{ token: [streams:read] }, { token: [streams:append] }, { token: [streams:manage] }]
+      tags: [durable-streams]
+      summary: Get a stream's tail and settings
+      description: This request does not restart the stream's TTL.
+      responses:
+        "200":
+          description: The stream exists. `Content-Type` is its content type.
+          headers:
+            Stream-Next-Offset: { $ref: "#/components/headers/StreamNextOffset" }
+            Stream-Closed: { $ref: "#/components/headers/StreamClosed" }
+            Stream-TTL: { $ref: "#/components/headers/StreamTTL" }
+            Stream-Expires-At: { $ref: "#/components/headers/StreamExpiresAt" }
+        "400": { $ref: "#/components/responses/Problem" }
+        "404": { $ref: "#/components/responses/Problem" }
+        "409": { $ref: "#/components/responses/Problem" }
+        "410": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+    delete:
+      operationId: deleteDurableStream
+      security: [{ token: [streams:manage] }]
+      tags: [durable-streams]
+      summary: Delete a stream and keep its forks
+      description: While forks of the stream exist, its path returns 410 and cannot be created again.
+      parameters:
+        - name: force
+          in: query
+          description: Whether to delete the stream although subscriptions or connectors use it.
+          schema: { type: boolean }
+      responses:
+        "204": { description: The stream was deleted. }
+        "400": { $ref: "#/components/responses/Problem" }
+        "404": { $ref: "#/components/responses/Problem" }
+        "409": { $ref: "#/components/responses/Problem" }
+        "410": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
 
   /v1/sql:
@@ -2605,9 +2816,9 @@ paths:
               additionalProperties: false
               properties:
                 path:
-                  description: The records path of the stream or shard to read, without a query string.
+                  description: The records path of the stream or shard to read, or a Durable Streams path, without a query string.
                   type: string
-                  pattern: "^/v1/streams/([A-Za-z0-9][A-Za-z0-9._~-]{0,254}|_audit)(/shards/[0-9]+)?/records$"
+                  pattern: "^/v1/(streams/([A-Za-z0-9][A-Za-z0-9._~-]{0,254}|_audit)(/shards/[0-9]+)?/records|stream/[A-Za-z0-9][A-Za-z0-9._/%-]*)$"
                 ttl:
                   description: The time within which the ticket must first be used, from 1s to 10m. The default is 60s.
                   $ref: "#/components/schemas/Duration"
@@ -3281,6 +3492,24 @@ components:
       schema: { enum: [gzip, x-gzip, identity, ""] }
 
   headers:
+    StreamNextOffset:
+      description: The offset at which to continue reading. Offsets are opaque, and sort as text.
+      schema: { type: string }
+    StreamUpToDate:
+      description: Present if the response reaches the tail.
+      schema: { type: string, enum: ["true"] }
+    StreamClosed:
+      description: Present if the stream is closed and no data follows `Stream-Next-Offset`.
+      schema: { type: string, enum: ["true"] }
+    StreamCursor:
+      description: The value of `cursor` for the next live read.
+      schema: { type: string }
+    StreamTTL:
+      description: The idle time in seconds after which the stream is deleted.
+      schema: { type: integer }
+    StreamExpiresAt:
+      description: The time at which the stream is deleted.
+      schema: { type: string }
     ETag:
       description: The version of the resource's settings. It changes whenever they are updated.
       schema: { type: string }

@@ -40,6 +40,9 @@ def before_call(context, case, kwargs):
     if operation != "streamMessages" and case.path_parameters.get("subscription") == LISTENED:
         # Schemathesis asks again for names that it saw in answers; this one is not to be paused or moved.
         case.path_parameters["subscription"] = SUBSCRIPTIONS[1]
+    if operation == "readDurableStream" and case.query:
+        # This protocol has no parameter that limits a live read.
+        case.query = {name: value for name, value in case.query.items() if name != "live"}
     if not case.meta or not case.meta.generation.mode.is_positive:
         return
     name = case.path_parameters.get("stream")

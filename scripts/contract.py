@@ -47,6 +47,11 @@ enabled = false
 [[operations]]
 include-path-regex = ":[a-z-]+$"
 checks.ensure_resource_availability.enabled = false
+# The Durable Streams protocol ignores unknown parameters, and a stream can be created already expired.
+[[operations]]
+include-path-regex = "^/v1/stream/"
+checks.negative_data_rejection.enabled = false
+checks.ensure_resource_availability.enabled = false
 """
 STREAMS = [
     ("orders", {}, "application/json", b'{"n":1}'),

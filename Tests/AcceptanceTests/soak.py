@@ -408,6 +408,12 @@ WAYS: dict[str, tuple[int, Way]] = {
     "deleteStream": (2, lambda client: Ask(query=client.any("", "?force=true"), names=client.own("stream"))),
     "trimStream": (1, lambda client: Ask({"before": client.any("tail", "@2026-01-01T00:00:00Z")})),
     "closeStream": (1, lambda client: Ask(names=client.own("stream"))),
+    "createDurableStream": (2, lambda client: Ask(
+        [1], client.any({}, {"Stream-Forked-From": f"/v1/stream/{client.some('stream')}"}),
+        names=client.own("stream"))),
+    "appendToDurableStream": (3, lambda client: Ask(client.any({"n": 1}, [1, 2]))),
+    "readDurableStream": (3, lambda client: client.any(PLAIN(client), Ask(query="?offset=-1&live=sse", is_live=True))),
+    "describeDurableStream": (1, PLAIN), "deleteDurableStream": (1, lambda client: Ask(names=client.own("stream"))),
     "trimShard": (2, lambda client: Ask({"before": client.any("tail", "0", "5", "99999")})),
     "appendToStream": (30, append), "appendToShard": (10, append), "readStream": (12, read), "readShard": (12, read),
     "uploadToStream": (3, upload), "uploadToShard": (2, upload), "takeBackup": (1, PLAIN),

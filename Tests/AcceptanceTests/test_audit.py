@@ -31,7 +31,8 @@ def administrative():
     read, query, append nor consume, and the backup, which reads everything."""
     for (method, path), operation, _ in operations():
         needed = [scope for one in operation["security"] for scope in one["token"]]
-        changes = method != "GET" and needed not in (["streams:append"], ["subscriptions:consume"], ["sql:run"])
+        changes = method not in ("GET", "HEAD") and needed not in (
+            ["streams:append"], ["streams:create", "streams:manage"], ["subscriptions:consume"], ["sql:run"])
         if operation["security"] and (changes or operation["operationId"] == "takeBackup"):
             yield operation["operationId"], method, path.format(**PLACES), needed
 

@@ -64,6 +64,7 @@ def test_openapi_operations_are_the_routes():
 
 RIGHTS = {
     "readStreams": ["streams:read"], "appendToStreams": ["streams:append"], "manageStreams": ["streams:manage"],
+    "createOrManageStreams": ["streams:create", "streams:manage"],
     "anyOfStreams": ["streams:read", "streams:append", "streams:manage"],
     "consumeSubscriptions": ["subscriptions:consume"], "manageSubscriptions": ["subscriptions:manage"],
     "anyOfSubscriptions": ["subscriptions:consume", "subscriptions:manage"], "connectors": ["connectors:admin"],

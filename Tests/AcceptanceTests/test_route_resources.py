@@ -15,7 +15,8 @@ from tokens import Tokens, call
 NAMED_SCOPES = ["streams:read", "streams:append", "streams:manage", "subscriptions:consume", "subscriptions:manage"]
 NAMES = {"stream": "orders", "subscription": "billing", "shard": "0", "attempt": "none"}
 NAMED_ROUTES = [
-    (method, path) for (method, path), _, _ in operations() if "{stream}" in path or "{subscription}" in path]
+    (method, path) for (method, path), _, _ in operations()
+    if method != "HEAD" and ("{stream}" in path or "{subscription}" in path)]
 CONNECTOR_CHANGES = [
     (method, path) for (method, path), _, _ in operations() if "{connector}" in path and method not in ("GET", "PUT")]
 
