@@ -48,8 +48,8 @@ final class Route: Sendable {
     static let hasDryRun = Traits(rawValue: 256)
     /// The body may have the content type that `curl -d` sends. This is safe only for a route that changes nothing.
     static let acceptsForm = Traits(rawValue: 128)
-    /// The route belongs to the Durable Streams protocol. Its parameter is the whole rest of the path, and its responses
-    /// can have any content type.
+    /// The route belongs to the Durable Streams protocol. Its parameter is the whole rest of the path, and its
+    /// responses can have any content type.
     static let isDurableStreams = Traits(rawValue: 1 << 24)
   }
 

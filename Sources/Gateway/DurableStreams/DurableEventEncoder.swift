@@ -25,7 +25,7 @@ struct DurableEventEncoder: Hashable, Sendable {
   }
 
   /// The encoder for buffers that several readers receive.
-  var shared: DurableEventEncoder {
+  var forBroadcast: DurableEventEncoder {
     var encoder = self
     encoder.readerCursor = nil
     return encoder

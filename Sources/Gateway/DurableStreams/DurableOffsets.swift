@@ -82,6 +82,7 @@ enum DurableCursor {
     guard let given = text.flatMap({ Int(decimal: $0) }), given >= current,
       given < .max - jitterMax
     else { return current }
-    return given + .random(in: 1...jitterMax)
+    // The jitter only has to differ between requests, so the clock supplies it.
+    return given + 1 + Int(now.milliseconds.magnitude % UInt64(jitterMax))
   }
 }

@@ -33,8 +33,8 @@ enum DurablePath {
       throw Problem(
         .badName,
         "A stream's path must start with a letter or digit and have at most 255 characters. It can "
-          + "contain ASCII letters, digits, \".\", \"_\", \"-\" and \"/\". No segment can be empty, "
-          + "\".\" or \"..\".", facts: [("name", .text(raw))])
+          + "contain ASCII letters, digits, \".\", \"_\", \"-\" and \"/\". No segment can be "
+          + "empty, \".\" or \"..\".", facts: [("name", .text(raw))])
     }
     return name
   }
@@ -66,8 +66,9 @@ extension Request {
     guard stream.shards.count == 1 else {
       throw Problem(
         .existsDifferently,
-        "The stream \"\(name)\" has \(stream.shards.count) shards, but the Durable Streams protocol "
-          + "requires one. Use /v1/streams/\(name)/records.", facts: [("fields", .list(["shards"]))]
+        "The stream \"\(name)\" has \(stream.shards.count) shards, but the Durable Streams "
+          + "protocol requires one. Use /v1/streams/\(name)/records.",
+        facts: [("fields", .list(["shards"]))]
       )
     }
     return stream
@@ -104,8 +105,8 @@ extension Problem {
   init(_ code: ProblemCode, deletedSource name: String) {
     self.init(
       code,
-      "The stream \"\(name)\" was deleted, and its path is reserved until its last fork is deleted. "
-        + "Use a fork or another path.", facts: [("stream", .text(name))])
+      "The stream \"\(name)\" was deleted, and its path is reserved until its last fork is "
+        + "deleted. Use a fork or another path.", facts: [("stream", .text(name))])
   }
 }
 

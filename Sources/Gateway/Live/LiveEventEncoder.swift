@@ -11,8 +11,8 @@ enum LiveFormat: Hashable, Sendable {
   case durable(DurableEventEncoder)
 
   /// The format for buffers that several readers receive.
-  var shared: LiveFormat {
-    if case .durable(let encoder) = self { .durable(encoder.shared) } else { self }
+  var forBroadcast: LiveFormat {
+    if case .durable(let encoder) = self { .durable(encoder.forBroadcast) } else { self }
   }
 }
 

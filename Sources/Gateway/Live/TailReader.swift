@@ -290,7 +290,7 @@ final class TailReader: SlotListMember, HistoryConsumer {
       return
     }
     tail.remove(individual: self)
-    let channel = tail.addShared(self, request.format.shared)
+    let channel = tail.addShared(self, request.format.forBroadcast)
     if state.hasUnreportedProgress { channel.hasUnreportedProgress = true }
     phase = .sharing(channel)
     self.state = nil
