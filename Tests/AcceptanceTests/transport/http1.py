@@ -127,7 +127,8 @@ class Http1Client:
         responses = []
         for number, request in enumerate(requests, 1):
             try:
-                responses.append(connection.read_body(connection.read_headers()))
+                response = connection.read_headers()
+                responses.append(response if request.method == "HEAD" else connection.read_body(response))
             except Exception as error:
                 error.add_note(f"in response {number} of {len(requests)}, to {request}")
                 raise
