@@ -2,7 +2,8 @@
 
 enum Routes {
   static let all: [Route] =
-    streams + records + subscriptions + consumption + webhooks + connectorTypes + connectors
+    streams + records + durableStreams + subscriptions + consumption + webhooks + connectorTypes
+    + connectors
     + cluster + tokens + browsers + monitoring + operation
 
   static let streams: [Route] = [
@@ -68,6 +69,24 @@ enum Routes {
     Route(
       "POST", "/v1/sql", "runSQL", StatementExecution.run, [.isBulk, .acceptsForm],
       on: .checkedByHandler, needs: .runSQL),
+  ]
+
+  static let durableStreams: [Route] = [
+    Route(
+      "PUT", "/v1/stream/{stream}", "createDurableStream", DurableCreation.handle,
+      [.isDurableStreams, .refreshesCatalog], on: .stream, needs: .createOrManageStreams),
+    Route(
+      "POST", "/v1/stream/{stream}", "appendToDurableStream", DurableAppend.handle,
+      .isDurableStreams, on: .stream, needs: .appendToStreams),
+    Route(
+      "GET", "/v1/stream/{stream}", "readDurableStream", DurableRead.handle,
+      [.isDurableStreams, .isBulk, .servesWhileStopping], on: .stream, needs: .readStreams),
+    Route(
+      "HEAD", "/v1/stream/{stream}", "describeDurableStream", DurableMetadata.describe,
+      .isDurableStreams, on: .stream, needs: .anyOfStreams),
+    Route(
+      "DELETE", "/v1/stream/{stream}", "deleteDurableStream", DurableMetadata.delete,
+      [.isDurableStreams, .refreshesCatalog], on: .stream, needs: .manageStreams),
   ]
 
   static let subscriptions: [Route] = [

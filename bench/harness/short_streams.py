@@ -42,7 +42,7 @@ def lifecycle() -> Report:
             count = min(per_step, STREAMS - first)
             result = loads.load(
                 "short-streams", cores=settings.BOTH_CORES, port=server.port, pids=server.pids(), first=first,
-                streams=count)
+                streams=count, warmup=0)
             steps.append(result | {
                 "total": first + count, "memory": server.resident_bytes(), "live": live_streams(server),
                 "disk": disk_bytes(server.directory + "/data")})
@@ -94,7 +94,7 @@ def cluster_capacity() -> Report:
             try:
                 result = loads.load(
                     "short-streams", cores=settings.BOTH_CORES, port=nodes.ports, pids=nodes.pids, first=first,
-                    streams=per_step, sessions=16, idle_ttl="1d")
+                    streams=per_step, sessions=16, idle_ttl="1d", warmup=0)
             except RuntimeError as error:
                 failure = f"A request failed after {first:,} streams: {error}"
                 break

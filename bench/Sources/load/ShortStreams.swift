@@ -57,7 +57,7 @@ enum ShortStreams {
     }
 
     var window = Window(options)
-    _ = window.opens(at: .max)
+    while !window.opens(at: now()) { usleep(1000) }
     sessions.forEach(begin)
     while finished < count {
       let events = poller.wait(milliseconds: 60_000) { index, _ in
