@@ -3,6 +3,7 @@
 
     bench/run.sh append|http2|batch|latency|streams|fanout|idle|catchup|restart|all
     bench/run.sh pull|consume-sse|webhooks|ingest|subscriptions|inflight
+    bench/run.sh short-streams|protocol-append|cluster-short-streams
     bench/run.sh connectors|membership|sql|nexmark|views
     bench/run.sh cluster|cluster-reads|cluster-faults|cluster-shards
     BEFORE=/old/millrace bench/run.sh change|attempt-history
@@ -14,6 +15,8 @@ Environment variables:
     BENCH_DIR      Directory for server data (default: a temporary directory)
     MILLRACE       Binary to measure instead of the current build
     FILL_GB        Gigabytes to store for the restart and sql benchmarks (default: 10)
+    SHORT_STREAMS  Number of streams in the short-streams benchmark (default: 1000000)
+    CLUSTER_STREAMS  Number of streams up to which cluster-short-streams goes (default: 4000)
     SQL_PARTS      Parts of the sql benchmark to run (default: scan,latency,fanout,memory)
     SQL_RECORDS    Number of records that its scan and latency parts query (default: 2000000)
     SQL_READERS    Number of readers in its fanout part (default: 2000)
@@ -27,11 +30,22 @@ Environment variables:
 import sys
 
 import membership
-from harness import changes, cluster, connectors, inboxes, machine, nexmark, outages, sql, views, workloads
+from harness import (
+    changes,
+    cluster,
+    connectors,
+    inboxes,
+    machine,
+    nexmark,
+    outages,
+    short_streams,
+    sql,
+    views,
+    workloads,
+)
 
 ALL = (workloads.ALL | inboxes.ALL | connectors.ALL | cluster.ALL | outages.ALL | sql.ALL
-       | {"membership": membership.measure})
-ALL |= nexmark.ALL | views.ALL
+       | nexmark.ALL | views.ALL | short_streams.ALL | {"membership": membership.measure})
 
 
 def main() -> int:

@@ -135,6 +135,7 @@ public final class Gateway: Sendable {
           loop.value.messages.drain()
           loop.value.clusterReaders.drain()
           loop.value.liveStatements.drain()
+          loop.value.multiReaders.drain()
           loop.value.peerServer?.drain()
           loop.value.uploads.drain()
           continuation.resume()

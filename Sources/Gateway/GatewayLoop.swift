@@ -20,8 +20,11 @@ public final class GatewayLoop {
   let access: AccessControl
   let clusterReaders: LiveReaders<ClusterEventReader>
   let liveStatements: LiveReaders<LiveStatement>
+  let multiReaders: MultiReaders
   let uploads = UploadRegistry()
   let frames = FramePool()
+  /// Limits the memory of the forks that are being copied.
+  private(set) lazy var forks = PageLimiter(on: executor)
   /// A counter that assigns records without a key to shards in round-robin order.
   var shardRotation = 0
   /// The buffer of the last append response. The next response reuses it, unless a connection still references it.
@@ -47,6 +50,7 @@ public final class GatewayLoop {
       settings: TailSettings(gateway.configuration), liveFilters: gateway.liveFilters)
     access = AccessControl(gateway, on: executor)
     messages = MessageHub(on: executor, metrics: metrics, settings: tails.settings)
+    multiReaders = MultiReaders(on: executor, metrics: metrics, settings: tails.settings)
     clusterReaders = LiveReaders(
       .cluster, on: executor, metrics: metrics, settings: tails.settings)
     liveStatements = LiveReaders(.sql, on: executor, metrics: metrics, settings: tails.settings)

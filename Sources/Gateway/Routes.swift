@@ -2,8 +2,8 @@
 
 enum Routes {
   static let all: [Route] =
-    streams + records + subscriptions + consumption + webhooks + connectorTypes + connectors
-    + inboxes + queries + views
+    streams + records + durableStreams + subscriptions + consumption + webhooks + connectorTypes
+    + connectors + inboxes + queries + views
     + cluster + tokens + browsers + monitoring + operation
 
   static let streams: [Route] = [
@@ -41,6 +41,12 @@ enum Routes {
   static let records: [Route] = [
     Route(
       "GET", "/v1/streams/{stream}/records:browse", "browseStream", BrowseHandler.browse, .isBulk,
+      on: .stream, needs: .readStreams),
+    Route(
+      "GET", "/v1/records", "readStreams", MultiReadHandler.read, [.isBulk, .servesWhileStopping],
+      on: .checkedByHandler, needs: .readStreams),
+    Route(
+      "GET", "/v1/streams/{stream}/keys/{key}", "getLastRecord", LastRecordHandler.get, .isBulk,
       on: .stream, needs: .readStreams),
     Route(
       "GET", "/v1/streams/{stream}/records", "readStream", ReadHandlers.readStream,
@@ -122,6 +128,24 @@ enum Routes {
     Route(
       "GET", "/v1/views/{view}/rows/{key}", "getRow", RowHandlers.get,
       [.isBulk, .servesWhileStopping, .servesOnAnyNode], on: .view, needs: .readStreams),
+  ]
+
+  static let durableStreams: [Route] = [
+    Route(
+      "PUT", "/v1/stream/{stream}", "createDurableStream", DurableCreation.handle,
+      [.isDurableStreams, .refreshesCatalog], on: .stream, needs: .createOrManageStreams),
+    Route(
+      "POST", "/v1/stream/{stream}", "appendToDurableStream", DurableAppend.handle,
+      .isDurableStreams, on: .stream, needs: .appendToStreams),
+    Route(
+      "GET", "/v1/stream/{stream}", "readDurableStream", DurableRead.handle,
+      [.isDurableStreams, .isBulk, .servesWhileStopping], on: .stream, needs: .readStreams),
+    Route(
+      "HEAD", "/v1/stream/{stream}", "describeDurableStream", DurableMetadata.describe,
+      .isDurableStreams, on: .stream, needs: .anyOfStreams),
+    Route(
+      "DELETE", "/v1/stream/{stream}", "deleteDurableStream", DurableMetadata.delete,
+      [.isDurableStreams, .refreshesCatalog], on: .stream, needs: .manageStreams),
   ]
 
   static let subscriptions: [Route] = [

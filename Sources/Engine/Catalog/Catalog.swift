@@ -43,6 +43,7 @@ final class Catalog: Sendable {
   let inboxes: Directory<Inbox>
   let tokenIndex = TokenIndex()
   let ledger = CatalogLedger()
+  let streamWatchers = StreamWatchers()
   let shardIDs: ShardIDs
   let features: FeatureGate
   let expiries: ExpirySchedule
@@ -77,6 +78,7 @@ final class Catalog: Sendable {
       ledger.replace(query: before, with: now)
       index?.replace(before.map { [$0.journal] }, with: now.map { [$0.journal] }, of: nil)
     }
+    let streamWatchers = streamWatchers
     streams = Directory(
       contents.streams, meta: meta, gate: features, isShared: index != nil,
       make: { document, revision, before in
@@ -94,6 +96,7 @@ final class Catalog: Sendable {
         guard (now ?? before)?.view != nil else { return }
         registerQuery(before?.view, now?.view)
         queryChanged(before?.view, now?.view)
+        streamWatchers.replace(before, with: now)
       })
     // Streams are reloaded before the entries that refer to them. Otherwise a new stream would appear to be deleted.
     let knowStreams: @Sendable (any Executor, @escaping @Sendable (MetaError?) -> Void) -> Void = {
@@ -214,16 +217,30 @@ extension Catalog {
       )
     }
     if !isOwn, ledger.shardCount + spec.shardCount > limits.shardsMax {
+      if streams.isShared {
+        return reply(
+          .failure(
+            .limit(
+              "The stream would exceed the cluster's limit of \(limits.shardsMax) shards, each of "
+                + "which is a NATS stream. Delete streams, let them expire sooner, or raise "
+                + "--shards-max on every node.")))
+      }
       return reply(
         .failure(
           .limit(
             "The stream would exceed this node's limit of \(limits.shardsMax) shards. Use fewer "
               + "shards or raise --shards-max.")))
     }
+    // A fork accepts the offsets of its source, which depend on the source's restores.
+    let source = spec.lifecycle.fork.flatMap {
+      stream(named: $0.source, incarnation: $0.sourceIncarnation)
+    }
     shardIDs.allocate(spec.shardCount, on: executor) { [time] taken in
       reply(
         taken.map { ids in
-          StoredStream(name: name, spec: spec, createdAt: time.now, shards: ids)
+          var document = StoredStream(name: name, spec: spec, createdAt: time.now, shards: ids)
+          if let source { document.restores = source.restores }
+          return document
         })
     }
   }

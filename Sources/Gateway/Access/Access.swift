@@ -266,7 +266,9 @@ private enum PresentedCredential {
       found = .ticket(ticket)
     }
     // Browsers attach cookies automatically, so accept the session only from same-origin pages. This prevents CSRF.
+    // Durable Streams paths serve stored pages and scripts, so the session never applies to them.
     if found == nil, head.sharedHeaders["sec-fetch-site"] == "same-origin",
+      !head.path.hasPrefix(DurablePath.prefix),
       let session = Self.session(in: head.sharedHeaders)
     {
       found = .session(session)
@@ -352,7 +354,8 @@ extension Gateway {
       let mark = last.flatMap { last in
         last.lastIndex(of: ".").map { String(last[last.index(after: $0)...]) }
       }
-      let access = try access(by: .ticket(ticket, path: head.path), isReturning: mark != nil)
+      let path = StreamSelection.ticketTarget(of: head)
+      let access = try access(by: .ticket(ticket, path: path), isReturning: mark != nil)
       guard mark.map({ TokenSecret.areEqual($0, access.mark ?? "") }) != false else {
         throw Problem(
           unauthenticated:
