@@ -116,7 +116,7 @@ enum ReadHandlers {
     return shards.indices.first { range.start[$0] < shards[$0].earliest }
   }
 
-  private static func fail(_ request: Request, _ query: ReadQuery, _ problem: Problem) {
+  static func fail(_ request: Request, _ query: ReadQuery, _ problem: Problem) {
     fail(request, isEvents: query.format == .events, problem)
   }
 
