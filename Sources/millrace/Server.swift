@@ -331,6 +331,7 @@ extension Configuration {
     settings.background = { job in NIOThreadPool.singleton.submit { _ in job() } }
     settings.catalogLimits.streamsMax = streamsMax
     settings.catalogLimits.shardsMax = shardsMax
+    settings.catalogLimits.shortStreamShardsMax = shortStreamShardsMax
     settings.catalogLimits.subscriptionsMax = subscriptionsMax
     settings.catalogLimits.queriesPerNodeMax = sql.queriesMax
     settings.shardLimits.idempotencyKeysMax = idempotencyKeysMax

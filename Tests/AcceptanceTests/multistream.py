@@ -73,7 +73,7 @@ def change(draw, server, model, name):
 
 
 def check_random_history(seed, servers, prefix, is_list, rounds):
-    """Changes streams while a reader is connected and while it is away, and disconnects it after arbitrary events."""
+    """Changes streams with and without a connected reader, which disconnects after arbitrary events."""
     draw, model, view, cursor = random.Random(seed), {}, View(), None
     names = [f"{prefix}{number}" for number in range(4)]
     # The stream that is never created keeps the read of a list from ending.

@@ -4,6 +4,7 @@ import os
 import pathlib
 import sys
 import time
+from typing import Any
 
 from harness import loads, settings
 from harness.interleave import interleave
@@ -67,7 +68,7 @@ def lifecycle() -> Report:
 def protocol_appends() -> Report:
     report = Report("Appends through the Durable Streams protocol, compared with native appends")
 
-    def append(server: Server, path: str) -> dict:
+    def append(server: Server, path: str) -> dict[str, Any]:
         assert isinstance(server, Millrace)
         for stream in range(10):
             server.call("PUT", f"/v1/streams/s{stream:05}", {"content_type": "application/json"})

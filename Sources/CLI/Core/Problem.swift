@@ -74,8 +74,8 @@ struct Problem: Sendable {
       }
       return (
         "The \(kind) \"\(name)\" does not exist.",
-        "Run `millrace \(command) list` to see what exists, or `millrace \(command) create \(name)` "
-          + "to create it."
+        "Run `millrace \(command) list` to see what exists, or "
+          + "`millrace \(command) create \(name)` to create it."
       )
     case "query_not_found", "view_not_found":
       let (kind, command) = code == "view_not_found" ? ("view", "views") : ("query", "queries")

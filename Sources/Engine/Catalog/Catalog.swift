@@ -24,6 +24,8 @@ struct ShardFactory: Sendable {
 public struct CatalogLimits: Sendable {
   public var streamsMax = 100_000
   public var shardsMax = 200_000
+  /// Replaces `shardsMax` in a cluster when a stream with an expiry or a content type is created.
+  package var shortStreamShardsMax = 3000
   public var shardsPerStreamMax = 1024
   public var subscriptionsMax = 100_000
   public var connectorsMax = 10_000
@@ -136,8 +138,7 @@ final class Catalog: Sendable {
     inboxes = Directory(
       contents.inboxes, meta: meta, gate: features, isShared: index != nil,
       make: { Inbox($0, revision: $1, before: $2) }, changed: { _, _ in }, prepare: knowStreams)
-    registerStoredEntries(in: index)
-    for query in allStoredQueries { registerQuery(nil, query) }
+    registerStoredEntries(in: index, registerQuery)
   }
 
   /// Unlike `allQueries`, this does not depend on the ledger.
@@ -147,7 +148,10 @@ final class Catalog: Sendable {
   }
 
   /// Does for the entries that were loaded at startup what the directories' watchers do for later ones.
-  private func registerStoredEntries(in index: ShardIndex?) {
+  private func registerStoredEntries(
+    in index: ShardIndex?, _ registerQuery: Directory<ContinuousQuery>.Watcher
+  ) {
+    defer { for query in allStoredQueries { registerQuery(nil, query) } }
     for token in tokens.entries(prefix: "", after: nil, limit: .max) {
       tokenIndex.replace(nil, with: token)
     }
@@ -198,39 +202,36 @@ extension Catalog {
       reply: reply)
   }
 
+  /// Returns a description of the limit that a new stream would exceed, or nil if there is none.
+  private func exceededLimit(_ name: String, _ spec: StreamSpec) -> String? {
+    if spec.shardCount > limits.shardsPerStreamMax {
+      return "A stream can have at most \(limits.shardsPerStreamMax) shards."
+    }
+    if ResourceName.isSystemStream(name) { return nil }
+    if streams.count >= limits.streamsMax {
+      return "This node has reached its limit of \(limits.streamsMax) streams. Delete a stream or "
+        + "raise --streams-max."
+    }
+    let shardCount = ledger.shardCount + spec.shardCount
+    guard streams.isShared else {
+      guard shardCount > limits.shardsMax else { return nil }
+      return "The stream would exceed this node's limit of \(limits.shardsMax) shards. Use fewer "
+        + "shards or raise --shards-max."
+    }
+    let isShort = !spec.lifecycle.isEmpty && limits.shortStreamShardsMax < limits.shardsMax
+    let (limit, flag) =
+      isShort
+      ? (limits.shortStreamShardsMax, "short-stream-shards-max") : (limits.shardsMax, "shards-max")
+    guard shardCount > limit else { return nil }
+    return "The stream would exceed the cluster's limit of \(limit) shards, each of which is a "
+      + "NATS stream. Delete streams, let them expire sooner, or raise --\(flag) on every node."
+  }
+
   func draft(
     _ name: String, _ spec: StreamSpec, on executor: any Executor,
     reply: @escaping Reply<StoredStream>
   ) {
-    if spec.shardCount > limits.shardsPerStreamMax {
-      return reply(
-        .failure(.limit("A stream can have at most \(limits.shardsPerStreamMax) shards.")))
-    }
-    // System streams are exempt from the node's limits.
-    let isOwn = ResourceName.isSystemStream(name)
-    if !isOwn, streams.count >= limits.streamsMax {
-      return reply(
-        .failure(
-          .limit(
-            "This node has reached its limit of \(limits.streamsMax) streams. Delete a stream or "
-              + "raise --streams-max."))
-      )
-    }
-    if !isOwn, ledger.shardCount + spec.shardCount > limits.shardsMax {
-      if streams.isShared {
-        return reply(
-          .failure(
-            .limit(
-              "The stream would exceed the cluster's limit of \(limits.shardsMax) shards, each of "
-                + "which is a NATS stream. Delete streams, let them expire sooner, or raise "
-                + "--shards-max on every node.")))
-      }
-      return reply(
-        .failure(
-          .limit(
-            "The stream would exceed this node's limit of \(limits.shardsMax) shards. Use fewer "
-              + "shards or raise --shards-max.")))
-    }
+    if let reason = exceededLimit(name, spec) { return reply(.failure(.limit(reason))) }
     // A fork accepts the offsets of its source, which depend on the source's restores.
     let source = spec.lifecycle.fork.flatMap {
       stream(named: $0.source, incarnation: $0.sourceIncarnation)

@@ -160,7 +160,7 @@ public final class Shard: Sendable {
   func watchTrims(_ notify: @escaping @Sendable () -> Void) -> TrimWatch { watch(.trim, notify) }
 
   /// Calls `notify` on any thread when `finalTail` becomes known, if the caller still retains the result. Check
-  /// `finalTail` after this call, because it may be known already. Records before it may still be on their way to
+  /// `finalTail` after this call, because it may be known already. Records before it may still be in flight to
   /// followers. In a cluster, a node learns of the close while it follows the shard, or from `Engine.refresh`.
   package func watchClose(_ notify: @escaping @Sendable () -> Void) -> TrimWatch {
     watch(.close, notify)

@@ -84,7 +84,7 @@ package final class Queries: Sendable {
   }
 
   /// Continues a paused or failed query. Call it on the node that runs the query, because only that knows the failure.
-  /// - Parameter skip: Whether to pass over the window, gap or oversized record at which the query failed.
+  /// - Parameter skip: Whether to skip the window, gap or oversized record at which the query failed.
   package func resume(
     _ query: ContinuousQuery, skip: Bool, ifRevision: Revision? = nil, on executor: any Executor,
     reply: @escaping Engine.QueryReply<ContinuousQuery>

@@ -31,11 +31,11 @@ final class QueryRun {
   var changed: () -> Void = {}
   /// Called at most once.
   var failed: (QueryFailure) -> Void = { _ in }
-  /// Receives a description of what a skip has passed over.
+  /// Receives a description of what was skipped.
   var skipped: (String) -> Void = { _ in }
   /// Receives the result of each committed step.
   var stepped: (StepResult) -> Void = { _ in }
-  /// What to pass over. It is cleared when it has been used or the run has caught up.
+  /// The input or window to skip. It is cleared when it has been used or the run has caught up.
   var skip: QueryFailure.Skip?
 
   /// The last committed progress of the current generation.

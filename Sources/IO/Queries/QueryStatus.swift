@@ -39,7 +39,7 @@ package struct QueryStatus: Sendable {
 
 /// The reason that a run ended.
 struct QueryFailure: Error, Equatable {
-  /// What `:resume?skip=true` passes over.
+  /// The input or window that `:resume?skip=true` skips.
   enum Skip { case gap, window, oversizedRecords }
 
   /// One or more complete sentences.

@@ -107,6 +107,12 @@ struct Configuration: Sendable, Equatable {
   var shardsMax: Int = 200_000
   @Declared(
     .count(
+      "short-stream-shards-max",
+      "Number of shards above which a cluster rejects new streams with an expiry or content type.",
+      \.shortStreamShardsMax, in: 1...4_000_000))
+  var shortStreamShardsMax: Int = 3000
+  @Declared(
+    .count(
       "subscriptions-max", "Maximum number of subscriptions.", \.subscriptionsMax, in: 1...1_000_000
     ))
   var subscriptionsMax: Int = 100_000

@@ -225,3 +225,13 @@ def test_the_limit_on_shards_names_its_cause_and_its_setting(store):
         assert "NATS stream" in response.json["detail"] and "--shards-max" in response.json["detail"]
     assert node.request("DELETE", "/v1/streams/first").status == 204
     node.create("second")
+
+
+def test_short_streams_have_a_lower_limit_than_other_streams(store):
+    node = store.start().node("--short-stream-shards-max", "1")
+    node.create("first", {"idle_ttl": "1h"})
+    for response in (node.request("PUT", "/v1/streams/second", {"idle_ttl": "1h"}),
+                     node.request("PUT", "/v1/stream/second")):
+        assert response.json["code"] == "catalog_full"
+        assert "--short-stream-shards-max" in response.json["detail"]
+    node.create("second")

@@ -14,7 +14,7 @@ final class SubscriptionJournal {
     var deliveries: [PendingDelivery] = []
     /// Each completion receives the offset of the set's first record.
     var completions: [Completion] = []
-    /// Whether the set came from the dispatcher, which must then be told about the commit.
+    /// Whether the set came from the dispatcher, which must then be notified of the commit.
     var hasChanges = true
     /// For a snapshot, the offset before which the journal is no longer needed.
     var trimBefore: Offset?

@@ -41,7 +41,7 @@ enum QueryDocument {
     return fields
   }
 
-  /// The answer to `NodeQuestion.queries`: the status of each one that runs on this node, by incarnation.
+  /// The response to `NodeQuestion.queries`: the status of each one that runs on this node, by incarnation.
   static func localStatuses(of incarnations: Set<UInt64>, _ gateway: Gateway) -> JSONValue {
     let statuses = gateway.engine.allQueries.compactMap { query -> (String, JSONValue)? in
       guard incarnations.contains(query.incarnation),

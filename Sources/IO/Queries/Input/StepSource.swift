@@ -46,7 +46,7 @@ package final class StepSource {
 
   /// Indexed like `ContinuousPlan.inputs`.
   package let streams: [Stream]
-  /// Whether to pass over trimmed records instead of failing. Each such range is added to `skipped`.
+  /// Whether to skip trimmed records instead of failing. Each such range is added to `skipped`.
   var skipsGaps = false
   var skipped: [InputFailure] = []
 
