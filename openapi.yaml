@@ -2503,6 +2503,26 @@ paths:
         "413": { $ref: "#/components/responses/Problem" }
         "429": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
+    get:
+      operationId: probeInbox
+      security: []
+      tags: [inboxes]
+      summary: Test an inbox's URL
+      description: |
+        Some senders test a URL with `GET` or `HEAD` before they accept it. The request stores nothing and needs no
+        signature. An inbox with the scheme `url` requires its secret.
+      parameters:
+        - name: secret
+          in: query
+          description: The secret of an inbox with the scheme `url`.
+          schema: { type: string }
+      responses:
+        "200":
+          description: The inbox exists. The body is empty.
+        "400": { $ref: "#/components/responses/Problem" }
+        "401": { $ref: "#/components/responses/Problem" }
+        "404": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
 
   /v1/tokens:
     get:

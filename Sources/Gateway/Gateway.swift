@@ -156,7 +156,8 @@ public final class Gateway: Sendable {
         return nil
       }
       if let route = try route(of: head, headInfo) {
-        if route.traits.contains(.verifiesSender), let name = headInfo.name {
+        if route.traits.contains(.verifiesSender), route.method == "POST", let name = headInfo.name
+        {
           try InboxReceiver.admit(
             head, to: name, contentLength: contentLength, origin: origin, self)
         }

@@ -218,6 +218,11 @@ struct Router: Sendable {
           }
         }
         if match.first == nil { match.first = range } else { match.second = range }
+      } else if position == path.count,
+        nodes[node].methods.contains(where: { routes[$0.route].traits.contains(.verifiesSender) })
+      {
+        // An inbox's URL may end with a slash, because its user never sees the response to a provider.
+        break
       } else {
         return match
       }

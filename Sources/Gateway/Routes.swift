@@ -123,6 +123,7 @@ enum Routes {
     Route(
       "POST", "/hooks/{inbox}", "receiveWebhook", InboxReceiver.receive, .verifiesSender,
       needs: nil),
+    Route("GET", "/hooks/{inbox}", "probeInbox", InboxReceiver.probe, .verifiesSender, needs: nil),
   ]
 
   /// Routes that consume from a subscription, or inspect and control its delivery.

@@ -8,6 +8,7 @@ import hashlib
 import hmac
 import json
 import random
+import re
 import struct
 import time
 import urllib.parse
@@ -207,6 +208,53 @@ def test_bodies_become_json_or_keep_their_bytes(server, name):
     assert record["key"] == "1.0"
 
 
+def test_url_tests_succeed_and_store_nothing(server, name):
+    signed, unsigned = Inbox(server, f"{name}-signed", "github"), Inbox(server, name, "url")
+    for method in "GET", "HEAD":
+        for url, status in [(signed.url, 200), (unsigned.url, 200), (unsigned.url + "x", 401), (f"/hooks/{name}", 401),
+                            (unsigned.url + "&event=paid", 400), (f"/hooks/{name}-absent", 404)]:
+            assert server.request(method, url, headers={"Host": "hooks.example"}).status == status, (method, url)
+    assert server.request("GET", unsigned.url, {"event": "paid"}).status == 400
+    assert unsigned.report()["rejected"] == {"invalid_signature": 2, "missing_signature": 2, "invalid_body": 3}
+    assert signed.records() == unsigned.records() == []
+
+
+def test_trailing_slash_and_appended_parameters(server, name):
+    inbox = Inbox(server, name, "url")
+    urls = [inbox.url.replace("?", "/?"), inbox.url + "?a=1", inbox.url + "&a=1", inbox.url.replace("?", "//?")]
+    assert [server.request("POST", url, {"n": 1}).status for url in urls] == [200, 200, 200, 404]
+    assert server.get(inbox.path + "/").status == 404
+
+
+def test_unpaired_surrogates_are_replaced_and_counted(server, name):
+    inbox = Inbox(server, name, "url")
+    seed = drawn_seed()
+    chance, expected = random.Random(seed), []
+    for _ in range(30):
+        body = json.dumps(["".join(chance.choices(["\ud83d", "\ude00", "\\", "ud83d", '"', "é"], k=6))])
+        form = urllib.parse.urlencode({"payload": body})
+        request = chance.choice([(body,), (body, {"Content-Type": "text/plain"}), (form, FORM)])
+        assert inbox.post(*request).status == 200, seed
+        text, count = re.subn("[\ud800-\udfff]", "\ufffd", json.loads(body)[0])
+        expected.append(([text], {"replaced-surrogates": str(count)} if count else {}))
+    assert [inbox.post(body).status for body in ('["\\ud83d', '"\\', '"\\ud8')] == [400] * 3
+    assert [(record["value"], record.get("headers", {})) for record in inbox.records()] == expected, seed
+
+    raw = Inbox(server, f"{name}-raw", "url", raw=True, delivery_id={"pointer": "/id"})
+    body = b'{"id":"1","text":"\\ud83d"}'
+    assert [raw.post(body).json["duplicate"] for _ in range(2)] == [False, True]
+    [record] = raw.records()
+    assert (base64.b64decode(record["value_base64"]), record["headers"]) == (body, {"delivery-id": "1"})
+
+
+def test_errors_name_the_next_step(server, name):
+    inbox = Inbox(server, name, "url")
+    detail = inbox.post(json.dumps("x" * (1 << 20))).json["detail"]
+    assert "--record-bytes-max" in detail and "limits.body_bytes" not in detail
+    assert "Configure the sender" in inbox.post("").json["detail"]
+    assert "secrets:rotate" in server.request("PATCH", inbox.path, {"secret": "s" * 24}).json["detail"]
+
+
 def test_concurrent_retries_all_succeed_and_store_one_record(server, name):
     inbox = Inbox(server, name, "github", shards=3)
     with concurrent.futures.ThreadPoolExecutor(8) as pool:
@@ -261,6 +309,7 @@ def test_limits_reject_openly_and_junk_does_not_use_them_up(fresh):
     ({"scheme": "url", "secret": "short"}, "bad_value"), ({"scheme": "svix", "secret": "whsec_!"}, "bad_value"),
     ({"scheme": "github", "tolerance": "1m"}, "bad_value"), ({"scheme": "github", "secret": ""}, "bad_value"),
     ({"scheme": "gitlab", "headers": ["X-Gitlab-Token"]}, "bad_value"), ({"scheme": "url", "x": 1}, "unknown_field"),
+    ({"scheme": "stripe", "secret": "sk_test_1"}, "bad_value"), ({"scheme": "slack", "secret": "xoxb-1"}, "bad_value"),
     ({"scheme": "url", "stream": "absent"}, "stream_not_found")])
 def test_invalid_settings_create_nothing(server, stream, name, fields, code):
     assert server.request("PUT", f"/v1/inboxes/{name}", {"stream": stream, **fields}).json["code"] == code

@@ -7,6 +7,7 @@ import Wire
 struct InboxEvent: Sendable {
   static let idHeader = "delivery-id"
   static let typeHeader = "event-type"
+  private static let repairsHeader = "replaced-surrogates"
   private static let formFieldsMax = 10_000
 
   enum Outcome: Sendable {
@@ -27,10 +28,15 @@ struct InboxEvent: Sendable {
   func convert() throws(Problem) -> Outcome {
     let content = try target.limits.inflated(
       body, encoding: headers["content-encoding"], bytesMax: bodyBytesMax)
-    guard content.readableBytes > 0 else { throw AppendBody.empty }
+    guard content.readableBytes > 0 else {
+      var problem = AppendBody.empty
+      problem.detail = "The body is empty. Configure the sender to put the event in the body."
+      throw problem
+    }
+    var repairs = 0
     let json: ByteBuffer?
     do throws(Problem) {
-      json = try self.json(in: content)
+      json = try self.json(in: content, &repairs)
     } catch {
       guard settings.isRaw else { throw error }
       json = nil
@@ -43,6 +49,9 @@ struct InboxEvent: Sendable {
     let (id, type) = (find(settings.deliveryID, json), find(settings.eventType, json))
     if let id { try parts.addHeader(Self.idHeader.utf8, id.utf8, repeated: repeated()) }
     if let type { try parts.addHeader(Self.typeHeader.utf8, type.utf8, repeated: repeated()) }
+    if repairs > 0, !settings.isRaw {
+      try parts.addHeader(Self.repairsHeader.utf8, String(repairs).utf8, repeated: repeated())
+    }
     for name in verifier.storedHeaders {
       let values = headers.all(name)
       if values.isEmpty { continue }
@@ -132,18 +141,33 @@ struct InboxEvent: Sendable {
   // MARK: Bodies
 
   /// Returns the body as one line of JSON, or nil if it is neither JSON nor a form.
-  private func json(in content: ByteBuffer) throws(Problem) -> ByteBuffer? {
+  /// - Parameter repairs: Is set to the number of unpaired surrogate escapes that were replaced, if there were any.
+  private func json(in content: ByteBuffer, _ repairs: inout Int) throws(Problem) -> ByteBuffer? {
     var content = content
     content.moveReaderIndex(forwardBy: UTF8Check.markLength(content.readableBytesView))
     let declared = headers["content-type"]
-    if declared == "application/json" { return try Self.singleLine(content) }
+    if declared == "application/json" { return try Self.repaired(content, &repairs) }
     let type = MediaType(declared ?? AppendBody.unknownType)
     if type.essence == "application/json" || type.isJSONAlias {
-      return try Self.singleLine(content)
+      return try Self.repaired(content, &repairs)
     }
     // Senders such as Amazon SNS and `curl -d` send JSON with other content types.
-    if let document = Self.document(content) { return document }
-    return type.isURLEncodedForm ? try Self.form(content) : nil
+    if let document = Self.document(content, &repairs) { return document }
+    return type.isURLEncodedForm ? try Self.form(content, &repairs) : nil
+  }
+
+  private static func repaired(
+    _ content: ByteBuffer, _ repairs: inout Int
+  ) throws(Problem) -> ByteBuffer {
+    do throws(Problem) {
+      return try singleLine(content)
+    } catch {
+      let repair = SurrogateRepair(content)
+      guard repair.replacementCount > 0 else { throw error }
+      let json = try singleLine(repair.text)
+      repairs = repair.replacementCount
+      return json
+    }
   }
 
   private static func singleLine(_ content: ByteBuffer) throws(Problem) -> ByteBuffer {
@@ -155,16 +179,18 @@ struct InboxEvent: Sendable {
   }
 
   /// Returns nil unless `content` is a JSON object or array.
-  private static func document(_ content: ByteBuffer) -> ByteBuffer? {
-    guard let json = try? singleLine(content), let first = json.readableBytesView.first,
+  private static func document(_ content: ByteBuffer, _ repairs: inout Int) -> ByteBuffer? {
+    guard let first = content.readableBytesView.first(where: { !" \t\r\n".utf8.contains($0) }),
       "{[".utf8.contains(first)
     else { return nil }
-    return json
+    return try? repaired(content, &repairs)
   }
 
   /// Converts a form to an object of strings, with an array for a repeated name. A form whose only field is `payload`
   /// with a JSON document, as GitHub and Slack send it, becomes that document.
-  private static func form(_ content: ByteBuffer) throws(Problem) -> ByteBuffer {
+  private static func form(_ content: ByteBuffer, _ repairs: inout Int) throws(Problem)
+    -> ByteBuffer
+  {
     let pairs = content.readableBytesView.split(
       separator: UInt8(ascii: "&"), maxSplits: formFieldsMax)
     guard pairs.count <= formFieldsMax else {
@@ -188,7 +214,9 @@ struct InboxEvent: Sendable {
           "Field \(index + 1) of the form is not percent-encoded UTF-8. To store such bodies, set "
             + "raw on the inbox.")
       }
-      if pairs.count == 1, name == "payload", let json = document(ByteBuffer(string: value)) {
+      if pairs.count == 1, name == "payload",
+        let json = document(ByteBuffer(string: value), &repairs)
+      {
         return json
       }
       let position = positions[Array(name.utf8)] ?? fields.count

@@ -78,6 +78,10 @@ enum InboxHandlers {
     try request.requireControl(of: inbox)
     let patch =
       try RequestJSON(of: request, types: Request.patchTypes, bytesMax: 64 << 10).value() ?? [:]
+    guard patch["secret"] == nil else {
+      throw JSONFields.badValue(
+        "/secret", "change the secret with POST /v1/inboxes/\(inbox.name)/secrets:rotate.")
+    }
     let object = try JSONFields(patch, known: ["stream"] + InboxSettings.fields)
     guard object["stream"] == nil || object["stream"] == .string(inbox.spec.stream) else {
       throw Problem(inbox: .fixed(field: "stream"))

@@ -1,4 +1,4 @@
-// Handles `POST /hooks/{inbox}`: applies limits, verifies the sender, and responds once the event is durable.
+// Handles `/hooks/{inbox}`: applies limits, verifies the sender, and responds once the event is durable.
 import Engine
 import NIOCore
 import Wire
@@ -21,6 +21,33 @@ struct InboxReceiver {
     let receiver = InboxReceiver(
       request: request, inbox: inbox, verifier: try inbox.verifier(), activity: inbox.localActivity)
     do throws(InboxRejection) { try receiver.verify() } catch { receiver.reject(error) }
+  }
+
+  /// `GET` and `HEAD`, with which senders such as Mailchimp and Trello test a URL before they accept it. Those requests
+  /// are not signed, so only a secret in the URL is checked.
+  static func probe(_ request: Request) throws(Problem) {
+    request.mayRetryAfterRefresh = false
+    let inbox = try request.inbox()
+    let (verifier, now) = (try inbox.verifier(), request.loop.gateway.clock.now)
+    do throws(InboxRejection) {
+      if verifier.settings.scheme == .url {
+        try verifier.verify(try verifier.proof(in: request.head, now: now), ByteBuffer(), now: now)
+      }
+      // A success would tell a sender that puts its events in the query that they were stored.
+      let parameters = request.head.query?.split(whereSeparator: SenderVerifier.separatesParameters)
+      guard request.exchange.body.readableBytes == 0,
+        (parameters ?? []).allSatisfy({ $0.hasPrefix("secret=") })
+      else {
+        throw InboxRejection(
+          Problem(
+            .badParameter,
+            "\(request.head.method) only tests the URL, and accepts no body and no parameter other "
+              + "than secret. Send events with POST."))
+      }
+      request.respond(200, Headers(Request.noStore), ByteBuffer())
+    } catch {
+      reject(error, request, inbox.localActivity)
+    }
   }
 
   /// Applies the checks that need no body to a request whose body has not been read yet.
@@ -48,11 +75,16 @@ struct InboxReceiver {
   ) throws(InboxRejection) -> SenderVerifier.Proof {
     let bytesMax = bodyBytesMax(verifier.settings, gateway.configuration.limits)
     guard bodyBytes <= bytesMax else {
+      let limits = gateway.configuration.limits
+      let exceeded = [
+        ("the inbox's limits.body_bytes", verifier.settings.bodyBytesMax ?? .max),
+        ("--record-bytes-max", limits.recordBytesMax), ("--body-bytes-max", limits.bodyBytesMax),
+      ].filter { $0.1 < bodyBytes }.map { $0.0 }.joined(separator: " and ")
       throw InboxRejection(
         Problem(
           .bodyTooLarge,
           "The body has \(bodyBytes) bytes, and the inbox accepts at most \(bytesMax). Send a "
-            + "smaller body, or raise the inbox's limits.body_bytes.",
+            + "smaller body, or raise \(exceeded).",
           facts: Problem.limit("body_bytes", bytesMax)))
     }
     let proof = try verifier.proof(in: head, now: gateway.clock.now)

@@ -77,6 +77,10 @@ final class SenderVerifier: Sendable {
         "have 1 to \(secretBytesMax) bytes, without control characters or surrounding spaces")
     }
     switch settings.scheme {
+    case .stripe where ["sk_", "rk_", "pk_"].contains(where: { secret.hasPrefix($0) }):
+      throw invalid("be the endpoint's signing secret, which starts with whsec_, not an API key")
+    case .slack where ["xoxb-", "xoxp-", "xapp-"].contains(where: { secret.hasPrefix($0) }):
+      throw invalid("be the app's signing secret, not a token")
     case .standardWebhooks, .svix:
       let encoded = secret.hasPrefix("whsec_") ? String(secret.dropFirst(6)) : secret
       guard let key = Base64.decodeAnyVariant(encoded), !key.isEmpty else {
@@ -106,6 +110,11 @@ final class SenderVerifier: Sendable {
 
   // MARK: Reading the headers
 
+  /// Some senders append their parameters with `?` even if the URL already has a query.
+  static func separatesParameters(_ character: Character) -> Bool {
+    character == "&" || character == "?"
+  }
+
   /// Extracts the evidence and checks its timestamp. The cost does not depend on the body.
   func proof(in head: RequestHead, now: Timestamp) throws(InboxRejection) -> Proof {
     let headers = head.sharedHeaders
@@ -113,7 +122,8 @@ final class SenderVerifier: Sendable {
     switch settings.scheme {
     case .url:
       let prefix = "secret="
-      guard let part = head.query?.split(separator: "&").first(where: { $0.hasPrefix(prefix) })
+      let parameters = head.query?.split(whereSeparator: Self.separatesParameters)
+      guard let part = parameters?.first(where: { $0.hasPrefix(prefix) })
       else { throw InboxRejection(.missingSignature, "The URL lacks the parameter secret.") }
       return Proof(candidates: [TokenSecret.hash(of: String(part.dropFirst(prefix.count)))])
     case .gitlab:
