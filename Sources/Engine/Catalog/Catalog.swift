@@ -95,10 +95,10 @@ final class Catalog: Sendable {
         index?.replace(before?.shards, with: now?.shards, of: (now ?? before)?.name)
         expiries.replace(before, with: now)
         if let before, now == nil { streamRemoved(before) }
+        streamWatchers.replace(before, with: now)
         guard (now ?? before)?.view != nil else { return }
         registerQuery(before?.view, now?.view)
         queryChanged(before?.view, now?.view)
-        streamWatchers.replace(before, with: now)
       })
     // Streams are reloaded before the entries that refer to them. Otherwise a new stream would appear to be deleted.
     let knowStreams: @Sendable (any Executor, @escaping @Sendable (MetaError?) -> Void) -> Void = {
