@@ -1089,7 +1089,7 @@ paths:
         - name: offset
           in: query
           description: A `Stream-Next-Offset`, `-1` for the beginning, or `now` for the tail. A live read requires it.
-          schema: { type: string, pattern: "^(-1|now|[0-9a-f]{16}_[0-9a-f]{16})$" }
+          schema: { type: string, pattern: "^(-1|now|[0-9a-f]{16}(_[0-9a-f]{16}){1,2})$" }
         - name: live
           in: query
           description: Whether to wait up to 20 seconds for data, or to follow the stream with server-sent events.

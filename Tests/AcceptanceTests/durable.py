@@ -118,8 +118,10 @@ class Model:
         self.server, self.rng = server, rng
         self.paths = [f"{prefix}/{number}" for number in range(5)]
         self.streams = {}
+        self.offsets = set()
 
     def step(self):
+        self.offsets.update(*(state.marks for state in self.streams.values()))
         path = self.rng.choice(self.paths)
         if path not in self.streams:
             return self.create(path)
@@ -199,6 +201,10 @@ class Model:
         with state.stream.events(offset) as events:
             received = list(itertools.takewhile(lambda event: event[0] == "data" or "upToDate" not in event[1], events))
         assert decode_events(received, state.stream.content_type) == content
+        foreign = sorted(self.offsets - state.marks.keys())
+        related = [other for other in foreign if other[:16] == max(state.marks)[:16]]
+        if foreign:
+            assert state.stream.get(self.rng.choice(related or foreign)).status == 410
 
     def delete(self, path):
         assert self.streams.pop(path).stream.request("DELETE").status == 204

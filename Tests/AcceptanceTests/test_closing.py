@@ -7,8 +7,9 @@ import random
 
 import pytest
 
+import scripted_source
 from connectors import ConnectorServer
-from consumers import ack, pull, subscribe, take, until
+from consumers import ack, pull, settle, status, subscribe, take, until
 from lifecycle import CLOSE, check_states, close, code, producer, values, write_states
 from server import EventReader, drawn_seed
 from test_backup import take as take_backup
@@ -156,6 +157,37 @@ def test_a_destination_finishes_at_the_close(tmp_path):
         assert server.wait_for("sink", lambda document: document.get("closed"))["lag"] == "0"
         assert [json.loads(line)["id"] for line in (tmp_path / "out").read_text().splitlines()] == [1]
         assert "The stream is closed" in str(server.log_lines("sink"))
+
+
+def test_a_source_whose_stream_is_closed_fails_without_retries(fresh, tmp_path):
+    server = fresh(*scripted_source.register(tmp_path / "types")).start()
+    server.append("job", 0, CLOSE, query="?create=true")
+    config = {"lines": [scripted_source.record({"id": 1}), scripted_source.state()]}
+    fields = {"type": "source-scripted", "config": config, "streams": [{"name": "rows", "stream": "job"}]}
+    assert server.request("PUT", "/v1/connectors/source", fields).status == 201
+    error = until(lambda: server.get("/v1/connectors/source").json["last_error"])
+    assert error["type"] == "config_error" and "is closed" in error["message"]
+
+
+def test_dead_letters_wait_until_a_closed_dead_letter_stream_is_replaced(server, stream, name):
+    server.create(f"{name}.open")
+    server.append(name, 0, CLOSE, query="?create=true")
+    server.append(stream, 1)
+    subscribe(server, name, stream, dead_letter={"stream": name})
+    settle(server, name, term=[{"ack_id": take(server, name, 1)[0]["ack_id"]}])
+    assert f"dead-letter stream {name} is closed" in until(lambda: status(server, name)["blocked_by"])["detail"]
+    server.request("PATCH", f"/v1/subscriptions/{name}", {"dead_letter": {"stream": f"{name}.open"}})
+    assert until(lambda: values(server, f"{name}.open")) == [1]
+
+
+def test_a_delayed_subscription_delivers_the_last_record_before_it_ends(server, stream):
+    subscribe(server, stream, stream, delay="1h")
+    server.append(stream, 1, CLOSE)
+    waiting = pull(server, stream)
+    assert (waiting["messages"], waiting.get("closed")) == ([], None)
+    server.request("PATCH", f"/v1/subscriptions/{stream}", {"delay": None})
+    ack(server, stream, take(server, stream, 1))
+    until(lambda: pull(server, stream).get("closed"))
 
 
 def test_stream_seq_must_grow_bytewise(server, stream, name):

@@ -150,6 +150,25 @@ def test_offsets_of_missing_records_are_rejected(server, name):
     assert code(stream.get(tail)) == (410, "stream_replaced")
 
 
+def test_a_fork_rejects_the_offsets_of_other_branches(fresh):
+    server = fresh().start()
+    question, answer, edit = (Durable(server, name) for name in ("question", "answer", "edit"))
+    shared = question.create(b"q")
+    later = question.append(b"-")
+    fork = {"Stream-Forked-From": question.path, "Stream-Fork-Offset": shared}
+    discarded = answer.create(b"old", fork)
+    answer.request("DELETE")
+    inherited = answer.create(b"new", fork)
+    own = edit.create(b"!", {"Stream-Forked-From": answer.path})
+    assert shared < inherited < own
+    server.kill()
+    server.start()
+    foreign = [(answer, discarded), (answer, later), (answer, own), (edit, discarded), (question, inherited)]
+    for stream, offset in foreign:
+        assert code(stream.get(offset)) == (410, "stream_replaced")
+    assert [edit.read(offset)[0] for offset in (shared, inherited, own)] == [b"new!", b"!", b""]
+
+
 def test_a_long_poll_ends_with_data_or_the_close(server, name):
     stream = Durable(server, name)
     start = stream.create()

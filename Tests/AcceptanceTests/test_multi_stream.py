@@ -87,6 +87,8 @@ def test_invalid_requests_are_rejected(server, stream):
     for query in ("", "streams=", "streams=a,,b", "streams=a&prefix=a", "prefix=a*", "prefix=a&from=3",
                   "prefix=a&live=sse&limit=1"):
         problem(server.get(f"/v1/records?{query}"), 400, "bad_parameter")
+    for query in ("prefix=chat/", "streams=chat/1"):
+        assert 'write "~" in place of each "/"' in server.get(f"/v1/records?{query}").json["detail"]
     cursor = server.get(f"/v1/records?streams={stream}").json["cursor"]
     for query in (f"prefix={stream}&cursor={cursor}", f"streams={stream}&cursor={cursor[:-2]}", "prefix=a&cursor=",
                   f"streams={stream}&cursor={server.read(stream).json['cursor']}"):

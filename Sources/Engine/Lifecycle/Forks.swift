@@ -1,4 +1,4 @@
-// Tracks which names have forks, so that the path of a deleted source stays reserved without a catalog entry.
+// Tracks the ancestry of forks, which identifies their offsets and keeps the path of a deleted source reserved.
 import Storage
 import Synchronization
 import Wire
@@ -13,10 +13,23 @@ extension StreamFork {
       origin: parent?.origin ?? source.incarnation, source: source.name,
       sourceIncarnation: source.incarnation, offset: offset, subOffset: subOffset)
     ancestors = Array((parent?.lineage ?? []).prefix(Self.ancestorsMax))
+    guard let parent else { return }
+    let all = parent.branches + [Branch(incarnation: source.incarnation, offset: parent.offset)]
+    branches = Array(all.filter { $0.offset < offset }.suffix(Self.ancestorsMax))
   }
 
   /// The names of the streams that the fork descends from, nearest first.
   fileprivate var lineage: [String] { [source] + ancestors }
+}
+
+extension Stream {
+  /// Returns the incarnation of the fork that appended the record before `position`, which is this stream or one of its
+  /// sources. Returns nil if the record comes from the first stream in the chain, or from a forgotten fork.
+  package func forkIncarnation(before position: Offset) -> UInt64? {
+    guard let fork = spec.lifecycle.fork else { return nil }
+    if position > fork.offset { return incarnation }
+    return fork.branches.last { $0.offset < position }?.incarnation
+  }
 }
 
 /// Counts the existing streams that descend from each name. Thread-safe.

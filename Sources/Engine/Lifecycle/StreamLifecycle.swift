@@ -24,6 +24,14 @@ package struct StreamFork: Sendable, Equatable {
   package var subOffset: Int
   /// The sources of `source`, nearest first.
   var ancestors: [String] = []
+  /// The earlier forks that appended some of the inherited records, in order of offset.
+  var branches: [Branch] = []
+
+  /// The point from which a fork has its own records.
+  struct Branch: Sendable, Equatable {
+    var incarnation: UInt64
+    var offset: Offset
+  }
 
   package init(
     origin: UInt64, source: String, sourceIncarnation: UInt64, offset: Offset, subOffset: Int = 0
@@ -59,6 +67,8 @@ package struct StreamLifecycle: Sendable, Equatable {
         "source_incarnation": "\(fork.sourceIncarnation)", "offset": "\(fork.offset)",
         "sub_offset": .integer(Int64(fork.subOffset)),
         "ancestors": .array(fork.ancestors.map(JSONValue.string)),
+        "branches": .array(
+          fork.branches.map { ["incarnation": "\($0.incarnation)", "offset": "\($0.offset)"] }),
       ]
     }
   }
@@ -78,6 +88,12 @@ package struct StreamLifecycle: Sendable, Equatable {
         offset: Offset(try stored.unsigned("offset")),
         subOffset: Int(try stored.integer("sub_offset")))
       fork?.ancestors = try stored.array("ancestors") { $0.asString }
+      for branch in try stored.array("branches", { StoredFields(name: reader.name, value: $0) }) {
+        let (incarnation, offset) = (
+          try branch.unsigned("incarnation"), try branch.unsigned("offset")
+        )
+        fork?.branches.append(StreamFork.Branch(incarnation: incarnation, offset: Offset(offset)))
+      }
     }
   }
 }

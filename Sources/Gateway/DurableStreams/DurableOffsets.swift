@@ -3,17 +3,22 @@ import Engine
 import Wire
 
 /// An offset as clients see it: `ORIGIN_POSITION`, each in 16 lower-case hexadecimal digits, so that offsets sort.
+/// After a record that was appended to a fork, `_BRANCH` follows.
 struct DurableOffset: Equatable {
   /// The incarnation of the stream, or of the first stream in its chain of forks. After a restore, positions beyond the
   /// restored tail have the ID of the restore instead, which is greater.
   let origin: UInt64
   /// The offset of the next record.
   let position: Offset
+  /// The incarnation of the fork that appended the previous record. The forks of a stream share their origin, but have
+  /// different records at the same position.
+  let branch: UInt64?
 
   private static let digits = 16
 
   init(_ position: Offset, in stream: Stream) {
     self.position = position
+    branch = stream.forkIncarnation(before: position)
     origin =
       stream.restores.isEmpty
       ? stream.origin
@@ -24,16 +29,18 @@ struct DurableOffset: Equatable {
   init?(_ text: some StringProtocol) {
     let parts = text.split(separator: "_", omittingEmptySubsequences: false)
     let isDigit = { (byte: UInt8) in "0123456789abcdef".utf8.contains(byte) }
-    guard parts.count == 2,
+    guard parts.count == 2 || parts.count == 3,
       parts.allSatisfy({ $0.utf8.count == Self.digits && $0.utf8.allSatisfy(isDigit) }),
       let origin = UInt64(parts[0], radix: 16), let position = UInt64(parts[1], radix: 16)
     else { return nil }
     (self.origin, self.position) = (origin, Offset(position))
+    branch = parts.count == 3 ? UInt64(parts[2], radix: 16) : nil
   }
 
   /// Every append response contains this text, so it is built with one allocation.
   var text: String {
-    String(unsafeUninitializedCapacity: 2 * Self.digits + 1) { target in
+    let length = branch == nil ? 2 * Self.digits + 1 : 3 * Self.digits + 2
+    return String(unsafeUninitializedCapacity: length) { target in
       func put(_ number: UInt64, at start: Int) {
         for index in 0..<Self.digits {
           let nibble = UInt8(truncatingIfNeeded: number >> (60 - 4 * index)) & 15
@@ -43,17 +50,22 @@ struct DurableOffset: Equatable {
       put(origin, at: 0)
       target[Self.digits] = UInt8(ascii: "_")
       put(position.rawValue, at: Self.digits + 1)
-      return 2 * Self.digits + 1
+      if let branch {
+        target[2 * Self.digits + 1] = UInt8(ascii: "_")
+        put(branch, at: 2 * Self.digits + 2)
+      }
+      return length
     }
   }
 
   /// All zeros mean the beginning of any stream.
-  var isBeginning: Bool { origin == 0 && position == .zero }
+  var isBeginning: Bool { origin == 0 && position == .zero && branch == nil }
 
   /// Whether `stream` can have issued this offset, for records that it still has or has trimmed.
   func belongs(to stream: Stream) -> Bool {
     let cursor = Cursor(incarnation: origin, place: .allShards([position]), isEnded: false)
     return stream.restores.validity(of: cursor, incarnation: stream.origin) == .valid
+      && branch == stream.forkIncarnation(before: position)
   }
 }
 

@@ -17,7 +17,8 @@ enum StreamSelection {
     case (let list?, nil):
       let names = list.split(separator: ",", omittingEmptySubsequences: false).map(String.init)
       if let invalid = names.first(where: { !ResourceName.isStream($0) }) {
-        throw Query.invalid("streams", "\"\(invalid)\" is not a stream name. \(ResourceName.rule)")
+        throw Query.invalid(
+          "streams", "\"\(invalid)\" is not a stream name. \(Self.rule(for: invalid))")
       }
       let unique = Set(names).sorted()
       guard unique.count <= Self.shardsMax else { throw Self.overLimit }
@@ -27,13 +28,18 @@ enum StreamSelection {
         throw Query.invalid(
           "prefix",
           "\"\(prefix)\" is not the start of a stream name. Do not add a wildcard. "
-            + ResourceName.rule)
+            + Self.rule(for: prefix))
       }
       self = .prefix(prefix)
     default:
       throw Query.invalid(
         "streams", "Set exactly one of streams=NAME,NAME and prefix=TEXT to select the streams.")
     }
+  }
+
+  private static func rule(for name: String) -> String {
+    guard name.contains("/") else { return ResourceName.rule }
+    return "For a path of the Durable Streams protocol, write \"~\" in place of each \"/\"."
   }
 
   /// The canonical path and query, to which tickets and cursors are bound.

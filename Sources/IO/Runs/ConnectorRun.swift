@@ -88,7 +88,15 @@ extension CheckpointFailure {
           .configuration,
           "A record or state needs \(bytes) bytes, which exceeds the limit of \(bytesMax) bytes."))
     case .append(let error):
-      .failed(ConnectorFailure(.transient, "Records could not be appended: \(error)."))
+      if case .closed = error.rejection {
+        .failed(
+          ConnectorFailure(
+            .configuration,
+            "A stream that the connector appends to is closed. Delete the connector, and recreate "
+              + "it with a stream that is open."))
+      } else {
+        .failed(ConnectorFailure(.transient, "Records could not be appended: \(error)."))
+      }
     case .read(let error):
       .failed(ConnectorFailure(.transient, "The checkpoint could not be read: \(error)."))
     case .shortened(let shard, let tail, let position):

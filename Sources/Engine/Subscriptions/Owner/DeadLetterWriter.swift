@@ -185,7 +185,7 @@ final class DeadLetterWriter {
         case .success(let last):
           writer.lastFrames[part.shard.id] = .some(last)
           writer.send(part, of: batch, to: target)
-        case .failure(let error): writer.finishPart(batch, "\(error)")
+        case .failure(let error): writer.finishPart(batch, Self.describe(error, of: target))
         }
       }
     }
@@ -223,9 +223,14 @@ final class DeadLetterWriter {
           batch.appended.append((serial, DeadLetterLocation(shard: index, offset: Offset(offset))))
         }
         writer.finishPart(batch)
-      case .failure(let error): writer.finishPart(batch, "\(error)")
+      case .failure(let error): writer.finishPart(batch, Self.describe(error, of: target))
       }
     }
+  }
+
+  private static func describe(_ error: AppendError, of target: Stream) -> String {
+    guard case .closed = error.rejection else { return "\(error)" }
+    return "the dead-letter stream \(target.name) is closed; set dead_letter to another stream"
   }
 
   /// Marks the dead letters that the shard already has as appended, and returns their number.
