@@ -37,6 +37,7 @@ enum InboxHandlers {
       guard fields.isEmpty else { throw Problem(inbox: .existsDifferently(fields: fields)) }
       return show(existing, request)
     }
+    if request.engine.stream(named: stream)?.view != nil { throw Problem(appendingToView: stream) }
     let secret = if let given { given } else { try SenderVerifier.generateSecret(for: settings) }
     _ = try SenderVerifier.key(of: secret, settings)
     let spec = InboxSpec(

@@ -101,6 +101,7 @@ final class TemporaryQuery {
   func stop() {
     guard consumer != nil else { return }
     consumer = nil
+    for stream in source?.streams ?? [] { stream.endUse() }
     source?.stop()
     session?.close()
     (source, session) = (nil, nil)
@@ -147,6 +148,7 @@ final class TemporaryQuery {
     case .success(let source):
       guard let consumer else { return source.stop() }
       self.source = source
+      for stream in source.streams { stream.beginUse() }
       consumer.opened(plan)
       takeStep()
     }

@@ -350,6 +350,8 @@ final class QueryRun {
       )
     }
     skips += try dropOversized(in: frames)
+    try checkIsOpen(output, role: "output", for: frames)
+    if let deadLetters { try checkIsOpen(deadLetters, role: "dead-letter", for: frames) }
     let holds = try reserveStorage(for: frames, in: [output, deadLetters].compactMap { $0 })
 
     var progress = before
@@ -388,6 +390,15 @@ final class QueryRun {
       )
     }
     return [message]
+  }
+
+  /// Fails before the journal holds a step that can never be copied, which would keep the state from being loaded.
+  private func checkIsOpen(_ stream: Stream, role: String, for frames: StepFrames)
+    throws(QueryFailure)
+  {
+    let closed = Set(stream.shards.lazy.filter { $0.finalTail != nil }.map(\.id))
+    guard frames.frames.contains(where: { closed.contains($0.shard) }) else { return }
+    throw .closed("The \(role) stream \"\(stream.name)\"")
   }
 
   private func reserveStorage(

@@ -31,8 +31,14 @@ package struct QueryStatus: Sendable {
 
   package init() {}
 
+  /// The end of the year 9999, which is the latest time that RFC 3339 can express.
+  private static let endOfTimeMilliseconds: Int64 = 253_402_300_799_999
+
+  /// Once all inputs are closed and read, this is the end of the year 9999.
   package var watermark: Timestamp? {
-    position?.watermarkMilliseconds.map(Timestamp.init(milliseconds:))
+    position?.watermarkMilliseconds.map {
+      Timestamp(milliseconds: min($0, Self.endOfTimeMilliseconds))
+    }
   }
   package var warnings: [String] { notes + fields.warnings.filter { !notes.contains($0) } }
 }
@@ -60,8 +66,15 @@ struct QueryFailure: Error, Equatable {
 
   static func deleted(_ stream: String, role: String) -> QueryFailure {
     QueryFailure(
-      message: "The \(role) stream \"\(stream)\" was deleted. Create it again, and then use :reset "
-        + "to start over with the new stream.")
+      message: "The \(role) stream \"\(stream)\" was deleted or has expired. Create it again, and "
+        + "then use :reset to start over with the new stream.")
+  }
+
+  /// - Parameter subject: Names the stream, as the start of a sentence.
+  static func closed(_ subject: String) -> QueryFailure {
+    QueryFailure(
+      message: "\(subject) is closed, and accepts no more records. Create a query or view that "
+        + "writes to another stream, or delete the stream, create it again and use :reset.")
   }
 }
 
@@ -93,10 +106,16 @@ extension QueryFailure {
       self.init(
         message: "A batch of \(bytes) bytes exceeds the store's limit of \(bytesMax). Raise "
           + "max_payload in the configuration of every NATS server, and then resume.")
+    case .append(let error) where error.isCausedByClose:
+      self = .closed("The output or dead-letter stream")
     case .append(let error): self = .temporary("A write failed: \(error).")
     case .read(.damaged(let file, let position, let reason)):
       self = .damagedJournal("\(file), byte \(position): \(reason)")
     case .read(let error): self = .temporary("The journal cannot be read: \(error).")
     }
   }
+}
+
+extension AppendError {
+  fileprivate var isCausedByClose: Bool { if case .closed = rejection { true } else { false } }
 }

@@ -21,6 +21,9 @@ enum TimeFunctions {
   /// The years 0000 to 9999, which RFC 3339 can express.
   static let printableTimes: ClosedRange<Int64> = -62_167_219_200_000...253_402_300_799_999
 
+  /// Days in January and February 1970 as milliseconds, and the years 2001 to 2096 as seconds.
+  static let likelySeconds: Range<Int64> = 1_000_000_000..<4_000_000_000
+
   private static func milliseconds(_ call: FunctionCall) throws(SQLError) {
     if let duration = duration(call[0]) { return call.finish(.integer(duration)) }
     if let time = time(of: call) { call.finish(.integer(time)) }
@@ -52,6 +55,12 @@ enum TimeFunctions {
         .failed, "The size of tumble() must be a positive duration, such as '5m' or 300000.")
     }
     guard let time = time(of: call) else { return }
+    // With a size that is a number, the caller may be counting in seconds on purpose.
+    if likelySeconds.contains(time), case .text = call[1] {
+      call.connection.notes.insert(
+        "tumble() received times in January or February 1970. If they are seconds, multiply them "
+          + "by 1000.")
+    }
     let remainder = time % size
     let (start, overflow) = time.subtractingReportingOverflow(
       remainder < 0 ? remainder + size : remainder)

@@ -72,6 +72,9 @@ final class RecordTable {
       cursor.pointee.endPass()
       do throws(SQLError) {
         let arguments = Array(UnsafeBufferPointer(start: arguments, count: Int(count)))
+        if plan.comparesKeyWithNumber(arguments) {
+          table.connection.notes.insert(ScanPlan.numericKeyNote)
+        }
         cursor.pointee.startPass(plan, supply: try table.source.open(plan, arguments: arguments))
         try cursor.pointee.refill()
         return SQLITE_OK

@@ -109,3 +109,17 @@ final class ScanPlan {
     return Constraint(column: column, comparison: comparison, isLiteral: isLiteral)
   }
 }
+
+extension ScanPlan {
+  static let numericKeyNote =
+    "_key is text, so it never equals a number. Convert the number, as in "
+    + "u._key = CAST(o.user AS TEXT), or compare it with a field."
+
+  /// - Parameter arguments: The values of the constraints in one pass.
+  func comparesKeyWithNumber(_ arguments: [OpaquePointer?]) -> Bool {
+    zip(constraints, arguments).contains { constraint, value in
+      constraint.column == RecordColumns.Metadata.key.rawValue && constraint.comparison == .equal
+        && [SQLITE_INTEGER, SQLITE_FLOAT].contains(sqlite3_value_type(value))
+    }
+  }
+}

@@ -45,9 +45,11 @@ extension SQLText {
     case ("date", _) where isString, ("timestamp", _) where isString:
       return "Omit the type before a date, as in _time >= '2026-01-31'."
     case ("emit", _), (_, "emit"):
-      return "A statement reads the existing records. To follow a stream, read it with `where` and "
-        + "`live=sse`."
+      return "Omit EMIT. A view or continuous query always emits its results. To follow a "
+        + "statement, send it to /v1/sql?live=sse."
     case ("window", "tumbling"): return "Use GROUP BY tumble(_time, '1m')."
+    case ("window", "hopping"), ("window", "session"):
+      return #"Create a query with "window":{"size":"10m","every":"1m"} or {"gap":"30m"}."#
     case ("top", _) where word(-2) == "select", ("fetch", _), (_, "fetch"): return "Use LIMIT."
     case ("distinct", "on"), ("qualify", _), (_, "qualify"):
       return "Compute row_number() OVER (...) in a subquery and filter on it, or use max_by()."

@@ -10,7 +10,11 @@ extension SQLText {
     // SQLite reports a first word that is no keyword as a syntax error.
     if first.isKeyword || first.syntax == ";", !["select", "with", "values"].contains(first.syntax)
     {
-      throw error("Only SELECT statements are allowed, not \(first.text.uppercased()).", at: 0)
+      let advice =
+        first.syntax == "create"
+        ? " Send the SELECT alone, with PUT /v1/views/NAME or PUT /v1/queries/NAME." : ""
+      throw error(
+        "Only SELECT statements are allowed, not \(first.text.uppercased()).\(advice)", at: 0)
     }
     if let write = tokens.indices.first(where: {
       ["delete", "insert", "update", "replace"].contains(tokens[$0].syntax)

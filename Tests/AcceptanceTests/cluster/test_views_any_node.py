@@ -55,3 +55,17 @@ def test_views_and_queries_work_through_any_node(cluster):
         wait_for(server, f"/v1/queries/lookup{number}", lambda status: status["state"] == "paused")
         assert server.request("DELETE", f"/v1/queries/lookup{number}").status == 204
     until(lambda: server.request("DELETE", "/v1/views/spend").status == 204, "the view is deleted")
+
+
+def test_closing_an_input_on_any_node_closes_the_last_window(cluster):
+    server = AnyNode(cluster)
+    server.create("jobs", {"shards": 4})
+    names = [f"count{index}" for index in range(3)]
+    for name in names:
+        create(server, "queries", name, "SELECT count(*) AS n FROM jobs", into=name, window={"size": "1m"}, time="ts", idle=None)
+    append(server, "jobs", [{"id": number, "ts": 0} for number in range(10)], key="id")
+    for name in names:
+        wait_for(server, f"/v1/queries/{name}", lambda query: query["records_in"] == "10")
+    assert server.request("POST", "/v1/streams/jobs:close").status == 200
+    for name in names:
+        assert [record["value"] for record in wait_for_records(server, name, 1)] == [{"n": 10}]

@@ -41,6 +41,14 @@ import Wire
     #expect(tracker([10_000], idle: nil).delay(until: 20_000, [.read], now: after(7)) == nil)
   }
 
+  @Test func `waits for every shard again after a pause, but not after each of many pauses`() {
+    var tracker = tracker([10_000, 10_000])
+    tracker.observe(90_000, in: 0, now: .seconds(20))
+    #expect(tracker.watermark([.read, .read], now: after(24)) == 8000)
+    tracker.observe(95_000, in: 0, now: .seconds(25))
+    #expect(tracker.watermark([.read, .read], now: after(25)) == 93_000)
+  }
+
   @Test func `completes everything once every shard has ended`() {
     #expect(tracker([1, 9000]).watermark([.ended, .unread], now: after(0)) == 7000)
     #expect(tracker([1, nil]).watermark([.ended, .ended], now: after(0)) == .max)

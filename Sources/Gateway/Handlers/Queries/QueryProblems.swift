@@ -35,6 +35,14 @@ extension Problem {
         + "to the view's input instead.", facts: [("view", .text(name))])
   }
 
+  /// - Parameter action: What the stream cannot do, such as "be closed".
+  init(endingView name: String, action: String) {
+    self.init(
+      .forbidden,
+      "The stream \"\(name)\" holds the changes of a view, and cannot \(action). Pause or delete "
+        + "the view at /v1/views/\(name) instead.", facts: [("view", .text(name))])
+  }
+
   /// Converts the error of deleting a stream or view, and names only those of its users that the client may see.
   init(_ error: CatalogError, deleting stream: Stream, for request: Request) {
     guard case .inUse(var subscriptions, var connectors) = error else {

@@ -7,6 +7,7 @@ enum CloseHandler {
   static func close(_ request: Request) throws(Problem) {
     _ = try request.query([])
     let stream = try request.stream()
+    if stream.view != nil { throw Problem(endingView: stream.name, action: "be closed") }
     guard request.exchange.body.readableBytes == 0 || (try? request.jsonBody()) == [:] else {
       throw Problem(
         .unknownField,

@@ -91,6 +91,11 @@ enum StreamHandlers {
       types: Request.patchTypes, bytesMax: limits.documentBytesMax
     ) { body throws(Problem) in
       let fields = try StreamDocument.fields(of: body, isPatch: true, now: now)
+      switch (fields.lifecycle.expiresAt, fields.lifecycle.idleTTL) {
+      case (.set(.some), _), (_, .set(.some)):
+        if stream.view != nil { throw Problem(endingView: stream.name, action: "expire") }
+      default: break
+      }
       if case .set(let changes) = fields.labels {
         let merged = stream.spec.labels.keys.filter { changes[$0] == nil }.count
         try checkCount(merged + changes.values.count { $0 != nil }, limits)

@@ -6,7 +6,7 @@ import Wire
 ///
 /// Invariant: `cachedBytes` is the size of the chunks in `cache`.
 final class InputFeed {
-  /// Called when a shard has new records, or may have missed some.
+  /// Called when a shard has new records, may have missed some, or is closed.
   var changed: () -> Void = {}
 
   private static let cachedBytesMax = 8 << 20
@@ -15,6 +15,7 @@ final class InputFeed {
   private let engine: Engine
   private let executor: any Executor
   private var following: [ShardID: Following] = [:]
+  private var closeWatches: [Shard.TrimWatch] = []
   private var cache: [ShardID: FrameChunk] = [:]
   private var cachedBytes = 0
   private var isStopped = false
@@ -26,6 +27,12 @@ final class InputFeed {
 
   /// Call it once for each shard.
   func follow(_ shard: Shard) {
+    let closed = executor.confine { [weak self] (_: Void) in self?.changed() }
+    closeWatches.append(shard.watchClose { [executor] in executor.execute { closed(()) } })
+    join(shard)
+  }
+
+  private func join(_ shard: Shard) {
     engine.follow(
       shard, from: nil, on: executor,
       deliver: executor.confine { [weak self] event in self?.handle(event, of: shard) },
@@ -54,7 +61,7 @@ final class InputFeed {
       following[shard.id] = nil
       guard !gone else { break }
       let again = executor.confine { [weak self] (_: Void) in
-        if self?.isStopped == false { self?.follow(shard) }
+        if self?.isStopped == false { self?.join(shard) }
       }
       executor.schedule(after: Self.followDelay) { again(()) }
     }
@@ -85,7 +92,7 @@ final class InputFeed {
     isStopped = true
     changed = {}
     for id in following.keys.sorted() { following[id]?.cancel() }
-    (following, cache, cachedBytes) = ([:], [:], 0)
+    (following, closeWatches, cache, cachedBytes) = ([:], [], [:], 0)
   }
 }
 

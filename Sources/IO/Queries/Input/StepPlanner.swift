@@ -20,6 +20,8 @@ struct StepPlanner {
   let latest: [InputShard]
   /// Whether `tails` never grow.
   private let isBounded: Bool
+  /// The tails of the shards that are known to be closed.
+  private var finalTails: [InputShard: Offset] = [:]
   private var watermarks: WatermarkTracker
   /// The first step runs even without records, because only its result tells what the state is waiting for.
   private var hasMore = true
@@ -65,8 +67,15 @@ struct StepPlanner {
   }
 
   private func backlogs(_ tails: [[Offset]]) -> [WatermarkTracker.Backlog] {
-    driving.map { isUnread($0, tails) ? .unread : isBounded ? .ended : .read }
+    driving.map { shard in
+      if isUnread(shard, tails) { return .unread }
+      guard let end = finalTails[shard] else { return isBounded ? .ended : .read }
+      return isBounded || position[shard] >= end ? .ended : .unread
+    }
   }
+
+  /// Records that `shard` is closed, so that it stops holding the watermark once it is read.
+  mutating func close(_ shard: InputShard, at tail: Offset) { finalTails[shard] = tail }
 
   func reliesOnSilence(_ tails: [[Offset]], now: Duration) -> Bool {
     usesEventTime && watermarks.hasIdleShard(backlogs(tails), now: now)

@@ -16,7 +16,7 @@ package enum InputFailure: Error, Equatable, Sendable {
   /// A complete sentence.
   package var message: String {
     switch self {
-    case .deleted(let stream): "The input stream \"\(stream)\" was deleted."
+    case .deleted(let stream): "The input stream \"\(stream)\" was deleted or has expired."
     case .trimmed(let stream, let shard, let lost):
       "Records \(lost.lowerBound) to \(lost.upperBound.rawValue - 1) in shard \(shard) of the "
         + "stream \"\(stream)\" were trimmed before they were read."
@@ -121,6 +121,8 @@ package final class StepSource {
     guard let (step, seed) = current else { preconditionFailure("no step awaits a result") }
     current = nil
     let records = planner.advance(step, result, now: clock.monotonic)
+    // A lookup table is in use as long as its source is, even if it has no new records.
+    if records > 0 { for stream in streams { stream.markUsed() } }
     if let seed {
       planner.seeded(seed.input, with: seed.page)
       return records
@@ -208,6 +210,7 @@ package final class StepSource {
   private func plan() {
     if let input = position.tables.firstIndex(where: { $0.seed != nil }) { return seed(input) }
     if let held { return catchUpTables(to: held.tails, for: held.batches) }
+    noteClosedShards()
     // The clocks are read before the tails, so that a shard cannot seem to have been silent for longer than it was.
     let now = now
     guard engine.isOneOfSeveral, planner.reliesOnSilence(tails, now: now.monotonic),
@@ -219,14 +222,45 @@ package final class StepSource {
     }
   }
 
+  private func noteClosedShards() {
+    guard planner.usesEventTime else { return }
+    for (input, stream) in streams.enumerated() {
+      for shard in stream.shards {
+        guard let tail = shard.finalTail else { continue }
+        planner.close(InputShard(input: input, shard: shard.index), at: tail)
+      }
+    }
+  }
+
   private func readSources(at now: StepPlanner.Now) {
     let tails = tails
     let order = planner.readOrder(tails)
     read(order[...], upTo: tails, stopsAtBacklog: planner.usesEventTime) { source, batches in
-      let lookups = source.planner.latest.map(source.shard)
       let isDue = source.planner.step(batches, source.tails, now: now) != nil
-      source.refresh(isDue ? lookups : []) { $0.catchUpTables(to: $0.tails, for: batches, at: now) }
+      let lookups = isDue ? source.planner.latest : []
+      let views = source.endsAtTails ? [] : lookups.compactMap { source.streams[$0.input].view }
+      source.awaitFresh(views[...]) { source in
+        source.refresh(lookups.map(source.shard)) {
+          $0.catchUpTables(to: $0.tails, for: batches, at: now)
+        }
+      }
     }
+  }
+
+  /// Waits until each view includes the records that its input has now, so that a lookup finds a row that was appended
+  /// before the source record. A paused or failed view is used as it is.
+  private func awaitFresh(
+    _ views: ArraySlice<ContinuousQuery>, then: @escaping (StepSource) -> Void
+  ) {
+    guard let view = views.first else { return then(self) }
+    readRows(
+      view, RowsRequest(.page(after: nil, rowsMax: 1, bytesMax: 1)), true,
+      resume { source, result in
+        if case .failure(.unavailable(let reason)) = result {
+          return source.finish(.failed(.unavailable("view \(view.name): \(reason.dropLast())")))
+        }
+        source.awaitFresh(views.dropFirst(), then: then)
+      })
   }
 
   /// Adds the records of the lookup tables to `sources`, or holds `sources` back if one step cannot take them all.

@@ -11,7 +11,7 @@ struct WatermarkTracker {
     /// The shard has unread records, so it is not idle.
     case unread
     case read
-    /// The shard is read and will get no more records, as in a preview.
+    /// The shard is read and will get no more records, because it is closed or a preview ends there.
     case ended
   }
 
@@ -23,7 +23,8 @@ struct WatermarkTracker {
 
   private struct Shard {
     var highest: Int64?
-    /// When the shard last reported a time, or when tracking began. Time without a running query is not silence.
+    /// When the shard last reported a time, or when tracking began or resumed. Time without a running query is not
+    /// silence.
     var activeAt: Duration
   }
 
@@ -32,6 +33,8 @@ struct WatermarkTracker {
   /// Whether event time is the time of the append, so that no future record can be earlier than the wall clock.
   private let isAppendTime: Bool
   private var shards: [Shard]
+  /// When a record last ended a pause of all shards.
+  private var resumedAt: Duration?
   /// The watermark of the last step.
   private(set) var applied: Int64?
 
@@ -46,7 +49,19 @@ struct WatermarkTracker {
   }
 
   mutating func observe(_ time: Int64, in shard: Int, now: Duration) {
+    resumeIfPaused(now: now)
     shards[shard] = Shard(highest: max(time, shards[shard].highest ?? time), activeAt: now)
+  }
+
+  /// After a pause of all shards, the first one to get a record would set the watermark alone, and make the rest of
+  /// the same append or backfill late. All shards therefore count again. That happens at most once in two idle periods,
+  /// so that a producer which sends once per period cannot hold the watermark forever.
+  private mutating func resumeIfPaused(now: Duration) {
+    guard let idle, resumedAt.map({ now - $0 >= idle * 2 }) ?? true,
+      shards.allSatisfy({ now - $0.activeAt >= idle })
+    else { return }
+    resumedAt = now
+    for index in shards.indices { shards[index].activeAt = now }
   }
 
   mutating func apply(_ watermark: Int64?) {

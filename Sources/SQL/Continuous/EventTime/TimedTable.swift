@@ -17,9 +17,6 @@ final class TimedTable {
   private var end = ByteBuffer()
   private var hasNotedSeconds = false
 
-  /// Days in January 1970 as milliseconds, and the years 2001 to 2096 as seconds.
-  private static let likelySeconds: Range<Int64> = 1_000_000_000..<4_000_000_000
-
   /// Becomes the source of the input's table.
   init(input: Int, of statement: ContinuousStatement, in state: StateFile) throws(SQLError) {
     self.input = input
@@ -34,7 +31,8 @@ final class TimedTable {
 
   func eventTime(of row: RecordRow) throws(SQLError) -> EventTime {
     let result = try time.evaluate(for: row) { EventTime($0, of: row, expression: time.text) }
-    if case .valid(let time) = result, Self.likelySeconds.contains(time), !hasNotedSeconds {
+    if case .valid(let time) = result, TimeFunctions.likelySeconds.contains(time), !hasNotedSeconds
+    {
       hasNotedSeconds = true
       connection.notes.insert(
         "Event times are in January or February 1970. If `time` gives seconds, multiply it by 1000."
