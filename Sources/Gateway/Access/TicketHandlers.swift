@@ -5,7 +5,9 @@ import Wire
 
 enum TicketHandlers {
   private static let ttl = Duration.seconds(1)...Duration.seconds(600)
-  private static let paths: Set = ["readStream", "readShard", "listRows", "getRow"]
+  private static let paths: Set = [
+    "readStream", "readShard", "listRows", "getRow", "readDurableStream",
+  ]
 
   /// `POST /v1/tickets {"path":"/v1/streams/orders/records","ttl":"60s","where":"user = 'ada'"}`.
   static func make(_ request: Request) throws(Problem) {
@@ -20,14 +22,18 @@ enum TicketHandlers {
         .missingField, "The field \"path\" is required.", facts: [("pointer", .text("/path"))])
     }
     let ttl = try object.duration("ttl", in: Self.ttl) ?? .seconds(60)
+    if path.hasPrefix(StreamSelection.path + "?") {
+      return try issue(request, forStreamsIn: path, ttl: ttl, condition: try object.text("where"))
+    }
     let router = request.loop.gateway.router
     guard let (route, name) = router.find("GET", path), paths.contains(route.operation),
       !path.contains(where: { $0 == "?" || $0 == "#" })
     else {
       throw JSONFields.badValue(
         "/path",
-        "the path must have the form /v1/streams/NAME/records, /v1/views/NAME/rows or "
-          + "/v1/views/NAME/rows/KEY, without a query string.")
+        "the path must be /v1/streams/NAME/records, /v1/stream/PATH, /v1/views/NAME/rows or "
+          + "/v1/views/NAME/rows/KEY without a query string, or /v1/records?streams=NAME,NAME or "
+          + "/v1/records?prefix=TEXT.")
     }
     try request.require(.readStreams, on: name)
     request.audited?.target = path
@@ -42,6 +48,12 @@ enum TicketHandlers {
         "a ticket for a view cannot have a condition. To restrict it to one row, use the path "
           + "/v1/views/\(name)/rows/KEY.")
     }
+    guard !route.traits.contains(.isDurableStreams) else {
+      throw JSONFields.badValue(
+        "/where",
+        "the Durable Streams protocol cannot filter records. Request the ticket for "
+          + "/v1/streams/\(name)/records.")
+    }
     try checkPinned(condition, request)
     SQLFilter(spec, try request.filters()).check(on: request.executor) { problem in
       do throws(Problem) {
@@ -54,6 +66,20 @@ enum TicketHandlers {
         request.fail(error)
       }
     }
+  }
+
+  /// Issues a ticket for a multi-stream read. It is valid only for the list or prefix in `path`.
+  private static func issue(
+    _ request: Request, forStreamsIn path: String, ttl: Duration, condition: String?
+  ) throws(Problem) {
+    guard condition == nil else {
+      throw JSONFields.badValue("/where", "a multi-stream read cannot have a SQL condition.")
+    }
+    let query = String(path.dropFirst(StreamSelection.path.count + 1))
+    let selection = try StreamSelection(try Query(query, known: ["streams", "prefix"]))
+    try selection.authorize(request)
+    request.audited?.target = selection.target
+    try issue(request, selection.target, of: nil, ttl: ttl, condition: nil)
   }
 
   private static func checkPinned(_ condition: String, _ request: Request) throws(Problem) {
@@ -72,7 +98,7 @@ enum TicketHandlers {
   }
 
   private static func issue(
-    _ request: Request, _ path: String, of name: String, ttl: Duration, condition: String?
+    _ request: Request, _ path: String, of name: String?, ttl: Duration, condition: String?
   ) throws(Problem) {
     let now = request.loop.gateway.clock.now
     let end = now + ttl
@@ -80,7 +106,8 @@ enum TicketHandlers {
       request.access, path, of: name, condition: condition, until: end, now: now)
     request.respondJSON(201, headers: [("cache-control", "no-store")]) {
       JSONValue.object([
-        "ticket": .string(ticket), "url": .string("\(path)?ticket=\(ticket)"),
+        "ticket": .string(ticket),
+        "url": .string("\(path)\(name == nil ? "&" : "?")ticket=\(ticket)"),
         "expires_at": .string(RFC3339.text(end)),
       ]).write(into: &$0)
     }
@@ -116,11 +143,13 @@ extension Router {
   /// Returns the route that matches `path`, and the stream name in its first parameter.
   fileprivate func find(_ method: String, _ path: String) -> (route: Route, name: String)? {
     let match = match(method: method, path: path)
-    guard case .route(let index) = match.outcome, let range = match.first,
-      case let name = String(decoding: Array(path.utf8)[range], as: UTF8.self),
+    guard case .route(let index) = match.outcome, let range = match.first else { return nil }
+    let (route, text) = (routes[index], String(decoding: Array(path.utf8)[range], as: UTF8.self))
+    guard
+      let name = route.traits.contains(.isDurableStreams) ? try? DurablePath.name(of: text) : text,
       ResourceName.isReadableStream(name)
     else { return nil }
-    return (routes[index], name)
+    return (route, name)
   }
 }
 
@@ -130,14 +159,17 @@ extension Gateway {
   /// The name by which other nodes call this one.
   var ownName: String { attachedPeers?.clients.directory.node.text ?? configuration.nodeName }
 
+  /// - Parameter stream: Nil if `path` selects several streams.
   /// - Throws: `overloaded`
   func makeTicket(
-    _ access: Access, _ path: String, of stream: String, condition: String?, until end: Timestamp,
+    _ access: Access, _ path: String, of stream: String?, condition: String?, until end: Timestamp,
     now: Timestamp
   ) throws(Problem) -> String {
     // While authentication is off, tickets are never checked.
     guard let basis = access.basis else { return "none-needed" }
-    let scopes = Scopes([Scope("streams:read:\(stream)")].compactMap { $0 })
+    let scopes =
+      stream.map { Scopes([Scope("streams:read:\($0)")].compactMap { $0 }) }
+      ?? access.scopes.onlyReading
     let (token, key) = try sealed(basis.token, basis.key, scopes)
     var seal = AccessSeal(.ticket, until: end, node: ownName, token: token)
     seal.condition = condition
