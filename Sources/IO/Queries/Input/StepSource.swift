@@ -121,8 +121,9 @@ package final class StepSource {
     guard let (step, seed) = current else { preconditionFailure("no step awaits a result") }
     current = nil
     let records = planner.advance(step, result, now: clock.monotonic)
-    // A lookup table is in use as long as its source is, even if it has no new records.
-    if records > 0 { for stream in streams { stream.markUsed() } }
+    // A lookup table is in use as long as its source is, even if it has no new records. The current revision is
+    // looked up because the idle TTL may have been set later.
+    if records > 0 { for stream in streams { engine.stream(of: stream.use)?.markUsed() } }
     if let seed {
       planner.seeded(seed.input, with: seed.page)
       return records
