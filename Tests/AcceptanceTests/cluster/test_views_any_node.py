@@ -61,8 +61,9 @@ def test_closing_an_input_on_any_node_closes_the_last_window(cluster):
     server = AnyNode(cluster)
     server.create("jobs", {"shards": 4})
     names = [f"count{index}" for index in range(3)]
+    fields = {"window": {"size": "1m"}, "time": "ts", "idle": None}
     for name in names:
-        create(server, "queries", name, "SELECT count(*) AS n FROM jobs", into=name, window={"size": "1m"}, time="ts", idle=None)
+        create(server, "queries", name, "SELECT count(*) AS n FROM jobs", into=name, **fields)
     append(server, "jobs", [{"id": number, "ts": 0} for number in range(10)], key="id")
     for name in names:
         wait_for(server, f"/v1/queries/{name}", lambda query: query["records_in"] == "10")

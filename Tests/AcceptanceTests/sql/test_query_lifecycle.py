@@ -1,6 +1,7 @@
 """Continuous queries and views whose streams close or expire, and lookups that could silently miss."""
 
 import pytest
+
 from consumers import until
 from query_api import append, create, rows, wait_for, wait_for_records
 
