@@ -12,9 +12,8 @@ import pytest
 
 from server import BINARY, EventReader, Server
 from test_openapi import operations
-from tokens import Tokens, bearer, call, closed
+from tokens import LISTS, Tokens, bearer, call, closed
 
-LISTS = {"/v1/streams", "/v1/subscriptions", "/v1/inboxes"}
 
 
 @pytest.fixture(scope="module")

@@ -10,10 +10,11 @@ from server import BINARY, PATIENCE
 from test_openapi import operations
 
 PLACES = {
-    "key": "none",
     "stream": "orders", "shard": "0", "subscription": "billing", "connector": "none", "type": "none", "node": "none",
     "inbox": "intake", "token": "narrow", "attempt": "none", "query": "none", "view": "none", "key": "none"}
 """What paths are filled with."""
+LISTS = {"/v1/streams", "/v1/subscriptions", "/v1/inboxes", "/v1/queries", "/v1/views"}
+"""These routes omit the items that a token may not see, instead of rejecting the request."""
 
 _sources = itertools.count()
 

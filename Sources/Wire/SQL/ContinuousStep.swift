@@ -44,7 +44,7 @@ package struct ContinuousStep: Sendable {
   }
 
   /// At most one batch for each input and shard, and about 4 MiB in total. Batches of `latest` inputs are applied
-  /// first and completely. The others are taken in the order given.
+  /// first and completely. The others are processed in the order given.
   package var batches: [Batch]
   /// The event time before which no more records are expected, or nil if there is none yet. A value below an earlier
   /// step's has no effect. `Int64.max` ends a preview: it completes everything, after the step's records.

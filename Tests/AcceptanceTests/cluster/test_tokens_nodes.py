@@ -10,7 +10,7 @@ import pytest
 
 from asking import is_whole, until
 from server import BINARY, PATIENCE
-from tokens import Tokens, bearer, call, closed
+from tokens import LISTS, Tokens, bearer, call, closed
 
 _turns = itertools.count()
 
@@ -56,7 +56,7 @@ def test_no_node_lets_a_bad_token_in(guarded, tokens, method, path, needed):
     for what in ("none", "foreign", "revoked", "expired", "two", "a node's word"):
         status, _, problem = call(other(guarded), method, path, None, tokens.wrong[what])
         assert (status, problem["code"]) == (401, "unauthenticated"), (what, problem)
-    if needed and path not in ("/v1/streams", "/v1/subscriptions", "/v1/inboxes", "/v1/tickets"):
+    if needed and path not in (*LISTS, "/v1/tickets", "/v1/records"):
         secret = tokens.too_narrow(needed)
         status, _, problem = call(other(guarded), method, path, None, bearer(secret))
         assert (status, problem["code"]) == (403, "forbidden"), problem

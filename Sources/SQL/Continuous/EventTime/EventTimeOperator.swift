@@ -28,7 +28,7 @@ enum EventTimeKey: UInt8 {
   var end: ByteBuffer { ByteBuffer(bytes: [Keyspace.eventTime.rawValue, rawValue + 1]) }
 }
 
-/// Invariant: records are taken in only when the stored watermark completes nothing that is still held. A record can
+/// Invariant: records are accepted only when the stored watermark completes nothing that is still held. A record can
 /// therefore never enter a window that has closed, and a backlog of output stops the input.
 final class EventTimeOperator: ContinuousOperator {
   private struct RecordID: Hashable {

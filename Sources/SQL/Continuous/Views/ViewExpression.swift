@@ -52,7 +52,7 @@ extension ViewExpression {
   var precedence: Int? { topLevel.compactMap { Self.precedences[self[$0].syntax] }.min() }
 
   /// Whether the atoms in `range`, whose weakest operator has this precedence, form a subexpression. For example,
-  /// `a + b` is one in `a + b > 1` but not in `a + b * 2`. In doubtful cases the answer is false.
+  /// `a + b` is one in `a + b > 1` but not in `a + b * 2`. In doubtful cases the result is false.
   func isSubexpression(_ range: Range<Int>, precedence: Int?) -> Bool {
     guard let precedence else { return true }
     let before = range.lowerBound > startIndex ? self[range.lowerBound - 1].syntax : "("
