@@ -51,7 +51,7 @@ def test_sign_in_scopes_and_sign_out(console, fresh):
     expect(console.rows("Records")).to_contain_text(['{"n": 7}'])
     expect(page.get_by_role("navigation", name="Main").get_by_role("link")).to_have_text(
         ["Overview", "Streams", "Views", "Inboxes", "API reference"])
-    expect(page.locator(".page-header button")).to_have_count(0)
+    expect(page.locator(".page-header button")).to_have_text(["Find key"])
     command = console.copied()
     assert "$MILLRACE_TOKEN" in command and reader not in command
     assert page.evaluate("document.cookie + localStorage.length + sessionStorage.length") == "00"
