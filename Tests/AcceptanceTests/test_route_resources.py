@@ -144,13 +144,15 @@ def test_a_server_without_tokens_ignores_a_proxy_password(server):
 
 
 def test_only_the_expected_routes_accept_a_foreign_origin_or_a_form(server):
-    def exempt(headers, code):
-        return {
-            path for (method, path), _, _ in operations()
-            if code not in server.request(method, re.sub(r"\{\w+\}", "0", path), headers=headers).body}
+    def exempt(headers, status, code):
+        def is_rejected(method, path):
+            response = server.request(method, re.sub(r"\{\w+\}", "0", path), headers=headers)
+            return response.status == status if method == "HEAD" else code in response.body
+
+        return {path for (method, path), _, _ in operations() if not is_rejected(method, path)}
 
     origin = {"Origin": "https://other.example"}
-    assert exempt(origin, b'"code":"foreign_origin"') == {"/console/assets/{folder}/{file}", "/hooks/{inbox}"}
+    assert exempt(origin, 403, b'"code":"foreign_origin"') == {"/console/assets/{folder}/{file}", "/hooks/{inbox}"}
     form = {"Content-Type": "application/x-www-form-urlencoded"}
-    assert exempt(form, b'"code":"unsupported_media_type"') == {
+    assert exempt(form, 415, b'"code":"unsupported_media_type"') == {
         "/console/assets/{folder}/{file}", "/v1/sql", "/hooks/{inbox}"}
