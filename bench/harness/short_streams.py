@@ -19,11 +19,12 @@ MB = 1e6
 
 
 def disk_bytes(directory: str) -> int:
+    """Ignores files and directories that the server deletes during the walk."""
     total = 0
-    for path in pathlib.Path(directory).rglob("*"):
-        # The server deletes files during the walk.
-        with contextlib.suppress(FileNotFoundError):
-            total += path.stat().st_blocks * 512
+    for folder, _, names in os.walk(directory):
+        for name in names:
+            with contextlib.suppress(FileNotFoundError):
+                total += pathlib.Path(folder, name).stat().st_blocks * 512
     return total
 
 

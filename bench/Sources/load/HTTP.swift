@@ -49,7 +49,9 @@ enum HTTP1: ResponseFraming {
 
   static func response(in bytes: UnsafeRawBufferPointer) -> ResponseStatus {
     guard let head = head(in: bytes) else { return .incomplete }
-    guard let length = head.contentLength else { fail("a response has no Content-Length") }
+    guard let length = head.status == 204 ? 0 : head.contentLength else {
+      fail("a response has no Content-Length")
+    }
     guard bytes.count >= head.bytes + length else { return .incomplete }
     return .complete(bytes: head.bytes + length, isSuccess: head.status / 100 == 2)
   }
