@@ -109,6 +109,7 @@ import Wire
       count += 1
     }
     switch reader.format {
+    case .durable: Issue.record("This test creates no Durable Streams readers.")
     case .lines: for position in reader.exchange.lines { try advance(position) }
     case .events:
       for event in reader.exchange.events {
