@@ -339,7 +339,7 @@ final class QueryRun {
     var skips = source.skipped.map(\.message) + [result.skippedWindow].compactMap { $0 }
     source.skipped = []
     let changesState = !result.changes.isEmpty || result.sweep != nil
-    // A skip is made durable at once, because a later run would not repeat it.
+    // Write a skip to the journal at once, because a later run would not repeat it.
     if changesState || !skips.isEmpty { frames.add(state: result.changes) }
     keylessShard += 1
     frames.add(output: result.output, to: output, keylessShard: keylessShard)
