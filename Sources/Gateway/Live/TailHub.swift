@@ -49,6 +49,7 @@ final class TailHub {
   private(set) lazy var pages = PageLimiter(on: executor)
   /// Pages with a SQL filter wait for workers, so they have their own limit and never delay other pages.
   private(set) lazy var filteredPages = PageLimiter(on: executor)
+  private(set) lazy var pageCache = PageCache(on: executor)
   private(set) var isDraining = false
 
   private struct TailKey: Hashable {

@@ -7,6 +7,8 @@ protocol HistoryConsumer: AnyObject {
   /// Whether the consumer can accept more records. Returning false applies backpressure.
   var isReady: Bool { get }
   var readBytesMax: Int { get }
+  /// Returns frames that contain the next offset of `slot`, if the consumer can supply them without a read.
+  func cachedFrames(_ slot: Int) -> FrameChunk?
   /// Processes the result of a read. The consumer must advance the scan past the records that it used. With a SQL
   /// filter, frames come with `HistoryReader.selection`, and the consumer must stop at its end.
   func handle(_ outcome: ReadOutcome, _ slot: Int)
@@ -19,6 +21,8 @@ protocol HistoryConsumer: AnyObject {
 }
 
 extension HistoryConsumer {
+  func cachedFrames(_ slot: Int) -> FrameChunk? { nil }
+
   func filterFailed(_ problem: Problem) {
     preconditionFailure("a consumer that reads with a SQL filter must handle its failure")
   }
@@ -79,6 +83,8 @@ final class HistoryReader {
       } else if let slot = scan.nextSlot() {
         if let pipeline, keyScan.mustSeek(at: scan.offsets[slot], slot) == nil {
           guard deliver(slot, from: pipeline, to: consumer) else { return }
+        } else if pipeline == nil, let chunk = consumer.cachedFrames(slot) {
+          consumer.handle(.frames(chunk), slot)
         } else {
           read(slot, for: consumer)
         }

@@ -6,6 +6,9 @@ struct PageBody {
   /// A page ends when it has reported this many skipped records.
   static let skippedMax = 1000
 
+  /// About what JSON adds to the stored size of a record.
+  private static let envelopeBytes = 96
+
   private let format: ReadFormat
   private let recordsMax: Int
   private let bytesMax: Int
@@ -37,6 +40,17 @@ struct PageBody {
   var isEmpty: Bool { records == 0 && skippedCount == 0 }
   var recordsLeft: Int { recordsMax - records }
   var bytesLeft: Int { max(0, bytesMax - buffer.readableBytes) }
+
+  /// Reserves capacity for as many of the records as the page can hold, so that the body is not copied as it grows.
+  mutating func reserve(records count: Int, storedBytesEach: Int, from cache: PageCache) {
+    let recordBytes = storedBytesEach + Self.envelopeBytes
+    // The record that exceeds `bytesMax` is written before it is removed.
+    let bytes = min(min(count, recordsLeft) * recordBytes, bytesMax + recordBytes)
+    guard bytes > buffer.capacity else { return }
+    var reserved = cache.emptyBody(capacity: bytes)
+    reserved.writeBuffer(&buffer)
+    buffer = reserved
+  }
 
   /// Appends `record`, or marks the page as full and returns false if it does not fit. The first record always fits.
   mutating func append(
@@ -97,6 +111,8 @@ struct PageBody {
         isUpToDate ? "\",\"up_to_date\":true" : "\",\"up_to_date\":false")
       buffer.writeStaticString(isClosed ? ",\"closed\":true}\n" : "}\n")
     }
-    return buffer
+    // Only the readable bytes count towards the memory limit for responses, so drop a reservation that was too large.
+    let isOversized = buffer.capacity > 4 * max(buffer.readableBytes, 4096)
+    return isOversized ? buffer.withUnsafeReadableBytes { ByteBuffer(bytes: $0) } : buffer
   }
 }

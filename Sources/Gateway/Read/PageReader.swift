@@ -104,15 +104,21 @@ final class PageReader: HistoryConsumer {
   }
 
   private var hasSQL: Bool { plan.query.filter.sql != nil }
+  private var isUnfiltered: Bool { plan.query.filter.allowsFrameCopy }
   private var limiter: PageLimiter { hasSQL ? tails.filteredPages : tails.pages }
 
   var isReady: Bool { !isFinished }
 
-  /// Reads less from storage when the page needs only a few records.
+  /// Reads less from storage when the page needs only a few records from a shard.
   var readBytesMax: Int {
     if hasSQL { return tails.historyBytesMax }
-    let estimate = min(page.bytesLeft, page.recordsLeft.multipliedReportingOverflow(by: 2048).0)
+    let records = min(page.recordsLeft, isUnfiltered ? page.quantumRecordsMax : .max)
+    let estimate = min(page.bytesLeft, records.multipliedReportingOverflow(by: 2048).0)
     return min(tails.historyBytesMax, max(16 << 10, estimate))
+  }
+
+  func cachedFrames(_ slot: Int) -> FrameChunk? {
+    tails.pageCache.takeUnread(of: shards[slot], from: history.scan.offsets[slot])
   }
 
   func skipped(scannedBytes: Int, hasMoved: Bool) {
@@ -176,6 +182,7 @@ final class PageReader: HistoryConsumer {
     let stop = min(history.scan.stops[slot], selection.end)
     var encoder = RecordEncoder(shard: shards[slot].index)
     var isQuantumUsed = false
+    if page.isEmpty, isUnfiltered { reserveBody(forRecordsLike: chunk) }
     chunk.forEachRecord(from: offset) { record in
       if record.offset >= stop || isQuantumUsed || mustYield || page.isFull { return false }
       if filter.isPast(record) {
@@ -209,6 +216,9 @@ final class PageReader: HistoryConsumer {
         : chunk.byteCount
     }
     history.scan.move(slot, to: offset)
+    if isUnfiltered, !mustYield {
+      tails.pageCache.keepUnread(chunk, of: shards[slot], from: offset)
+    }
     // Return the records before the non-JSON value. The request for the next page gets the error.
     if isOpaque { return page.isEmpty ? fail(RawEncoder.opaque) : complete() }
     history.scan.stopFinishedShards(until: plan.query.filter.until)
@@ -218,6 +228,14 @@ final class PageReader: HistoryConsumer {
       history.scan.advanceShard(of: slot)
     }
     completeIfFull()
+  }
+
+  private func reserveBody(forRecordsLike chunk: FrameChunk) {
+    let available = zip(history.scan.offsets, history.scan.stops).reduce(0) { sum, range in
+      sum + max(range.0, range.1).distance(from: range.0)
+    }
+    let storedBytes = chunk.byteCount / max(1, chunk.end.distance(from: chunk.start))
+    page.reserve(records: available, storedBytesEach: storedBytes, from: tails.pageCache)
   }
 
   private func trimmed(_ slot: Int, _ earliest: Offset) {
@@ -315,6 +333,7 @@ final class PageReader: HistoryConsumer {
       cursor: cursor, isUpToDate: isUpToDate, isClosed: isClosed,
       entityTag: isBelowTail ? entityTag(warnings) : nil,
       reportHeaders: reportHeaders)
+    tails.pageCache.keepBody(result.body)
     completion(request, .success(result))
   }
 

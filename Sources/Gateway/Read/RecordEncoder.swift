@@ -12,29 +12,35 @@ struct RecordEncoder {
   private let head: [UInt8]
   private var time: Timestamp?
   /// The cached text `","timestamp":"2026-01-01T00:00:00.000Z"` for `time`, which all records of a frame share.
-  private var timeText: [UInt8] = []
+  private var timeText = ByteBuffer()
 
   init(shard: Int) {
     head = Array("{\"shard\":\(shard),\"offset\":\"".utf8)
   }
 
-  /// An upper bound on everything but the value: the fixed text and a 20-digit offset.
+  /// An upper bound on everything but the key and the value: the fixed text and a 20-digit offset.
   private static let fixedBytes = 128
 
   mutating func write(_ record: RecordView, into buffer: inout ByteBuffer) {
     if record.timestamp != time { prepare(record.timestamp) }
-    guard record.key == nil, record.headerCount == 0, record.contentType == nil else {
+    guard record.headerCount == 0, record.contentType == nil, record.key.map(Self.isPlain) ?? true
+    else {
       return writeWithAttributes(record, into: &buffer)
     }
-    let bytesMax = Self.fixedBytes + record.value.count
+    let bytesMax = Self.fixedBytes + (record.key?.count ?? 0) + record.value.count
     buffer.writeWithUnsafeMutableBytes(minimumWritableBytes: bytesMax) { raw in
       var out = ReservedBytesWriter(raw)
       out.write(head)
       out.writeDecimal(record.offset.rawValue)
-      out.write(timeText)
-      out.write(Self.plainValue)
+      timeText.withUnsafeReadableBytes { out.write($0) }
+      if let key = record.key {
+        out.write(literal: ",\"key\":\"")
+        out.write(key)
+        out.write(literal: "\"")
+      }
+      out.write(literal: ",\"value\":")
       out.write(record.value)
-      out.write(UInt8(ascii: "}"))
+      out.write(literal: "}")
       return out.count
     }
   }
@@ -52,23 +58,26 @@ struct RecordEncoder {
     buffer.writeStaticString("}")
   }
 
-  private static let plainValue = Array(",\"value\":".utf8)
+  /// Whether `text` is ASCII that a JSON string contains without escapes.
+  private static func isPlain(_ text: UnsafeRawBufferPointer) -> Bool {
+    text.allSatisfy {
+      $0 >= 0x20 && $0 < 0x80 && $0 != UInt8(ascii: "\"") && $0 != UInt8(ascii: "\\")
+    }
+  }
 
   private mutating func prepare(_ timestamp: Timestamp) {
-    var text = ByteBuffer()
-    text.writeString("\",\"timestamp\":\"")
-    RFC3339.write(timestamp, into: &text)
-    text.writeString("\"")
-    timeText = Array(text.readableBytesView)
+    timeText.clear(minimumCapacity: 64)
+    timeText.writeStaticString("\",\"timestamp\":\"")
+    RFC3339.write(timestamp, into: &timeText)
+    timeText.writeStaticString("\"")
     time = timestamp
-    precondition(head.count + timeText.count + 20 + Self.plainValue.count < Self.fixedBytes)
   }
 
   /// Writes everything before the value.
   private func writeAttributes(_ record: RecordView, into buffer: inout ByteBuffer) {
     buffer.writeBytes(head)
     JSONText.writeDecimal(record.offset.rawValue, into: &buffer)
-    buffer.writeBytes(timeText)
+    buffer.writeImmutableBuffer(timeText)
     if let key = record.key {
       if Self.isUTF8(key) {
         buffer.writeStaticString(",\"key\":")
@@ -166,9 +175,8 @@ private struct ReservedBytesWriter {
   }
 
   @inline(__always)
-  mutating func write(_ byte: UInt8) {
-    memory[count] = byte
-    count += 1
+  mutating func write(literal: StaticString) {
+    write(UnsafeRawBufferPointer(start: literal.utf8Start, count: literal.utf8CodeUnitCount))
   }
 
   @inline(__always)

@@ -45,13 +45,14 @@ private func text(_ write: (inout ByteBuffer) -> Void) -> String {
           shard: ShardID(1), baseOffset: offset, epoch: Epoch(1), timestamp: time)
       }
       let plain = texts(frame(key: nil), &shared, shard: shard)
-      let keyed = texts(frame(key: "k"), &none, shard: shard)
-      let member = #""key":"k","#
-      for (plain, keyed) in zip(plain, keyed) {
-        let parts = keyed.split(separator: member, maxSplits: 1)
-        #expect(plain == parts.joined())
+      let keyed = texts(frame(key: "k"), &shared, shard: shard)
+      // A key that needs an escape takes the general path.
+      let general = texts(frame(key: "k\n"), &none, shard: shard).map {
+        $0.split(separator: #""key":"k\n","#, maxSplits: 1)
       }
-      #expect(plain.count == values.count && keyed.count == values.count)
+      #expect(plain == general.map { $0.joined() })
+      #expect(keyed == general.map { $0.joined(separator: #""key":"k","#) })
+      #expect(plain.count == values.count)
     }
   }
 
