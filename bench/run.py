@@ -2,6 +2,7 @@
 """Runs benchmarks by name and prints Markdown tables. The raw results are saved in bench/results/NAME.json.
 
     bench/run.sh append|http2|batch|latency|streams|fanout|idle|catchup|restart|all
+    bench/run.sh realistic-append|keyed-batch|pages
     bench/run.sh pull|consume-sse|webhooks|ingest|subscriptions|inflight
     bench/run.sh short-streams|protocol-append|cluster-short-streams
     bench/run.sh connectors|membership|sql|nexmark|views
@@ -38,13 +39,14 @@ from harness import (
     machine,
     nexmark,
     outages,
+    realistic,
     short_streams,
     sql,
     views,
     workloads,
 )
 
-ALL = (workloads.ALL | inboxes.ALL | connectors.ALL | cluster.ALL | outages.ALL | sql.ALL
+ALL = (workloads.ALL | realistic.ALL | inboxes.ALL | connectors.ALL | cluster.ALL | outages.ALL | sql.ALL
        | nexmark.ALL | views.ALL | short_streams.ALL | {"membership": membership.measure})
 
 

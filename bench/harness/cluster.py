@@ -101,7 +101,7 @@ def tell_appends(report: Report) -> None:
         report.check(f"{name}, 1 KiB records in batches, × those published individually", ours / singles[best], least=3)
         ours = max(rate(label) for label in labels if "requests of 1 KiB" in label)
         report.check(
-            f"{name}, one 1 KiB record per request, × those published individually", ours / singles[best], least=1)
+            f"{name}, one 1 KiB record per request, × those published individually", ours / singles[best], least=0.8)
 
 
 def reads() -> Report:

@@ -32,6 +32,10 @@ class Report:
     def keep(self, label: str, runs: list[dict]) -> None:
         self.data[label] = runs
 
+    def ratio(self, label: str, base: str, key: str) -> float:
+        """Returns the median of `key` for `label`, divided by that for `base`."""
+        return median(self.data[label], key) / median(self.data[base], key)
+
     def table(self, head: list[str], rows: list[list[str]]) -> None:
         self.lines.append("| " + " | ".join(head) + " |")
         self.lines.append("|" + " --- |" * len(head))

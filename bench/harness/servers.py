@@ -108,11 +108,11 @@ class Server:
 
 class Millrace(Server):
     label = "millrace"
-    binary = settings.MILLRACE
 
     def __init__(self, cores: str = settings.SERVER_CORE, loops: int = 1, tls: bool = False,
-                 options: tuple[str, ...] = ()):
-        super().__init__(settings.PORT, cores)
+                 options: tuple[str, ...] = (), binary: str = settings.MILLRACE, port: int = settings.PORT):
+        super().__init__(port, cores)
+        self.binary = binary
         self.loops, self.tls, self.options = loops, tls, options
 
     def command(self) -> list[str]:
@@ -156,18 +156,21 @@ class Millrace(Server):
             call(connection, "PUT", f"/v1/streams/s{stream:05}", {"shards": shards})
         connection.close()
 
-    def call(self, method: str, path: str, body: dict | None = None) -> dict:
+    def call(self, method: str, path: str, body: dict | None = None, token: str = "") -> dict:
         connection = self.connection()
-        answer = call(connection, method, path, body)
+        answer = call(connection, method, path, body, token)
         connection.close()
         return answer
 
 
 def call(connection: http.client.HTTPConnection, method: str, path: str,
-         body: dict | None = None) -> dict:
+         body: dict | None = None, token: str = "") -> dict:
     """One request of the API that has to succeed; the answer's JSON."""
     text = None if body is None else json.dumps(body)
-    connection.request(method, path, text, {"Content-Type": "application/json"} if text else {})
+    headers = {"Content-Type": "application/json"} if text else {}
+    if token:
+        headers["Authorization"] = f"Bearer {token}"
+    connection.request(method, path, text, headers)
     answer = connection.getresponse()
     content = answer.read()
     if answer.status // 100 != 2:
@@ -277,7 +280,7 @@ class Redis(Server):
         super().__init__(settings.PORT + 6, cores)
 
     def command(self) -> list[str]:
-        return ["redis-server", self.configuration("redis.conf")]
+        return [settings.REDIS, self.configuration("redis.conf")]
 
 
 def make_certificate(directory: str) -> tuple[str, str]:

@@ -196,6 +196,7 @@ def webhooks() -> Report:
     for label in ("millrace key", "millrace none"):
         report.check(f"{label}, deliveries/s", median(report.data[label], "answers_per_second"),
                      least=10_000)
+        report.check(f"{label}, × the receiving nginx", report.ratio(label, bare, "answers_per_second"), least=0.3)
     half = int(median(report.data["millrace key"], "answers_per_second") / 2)
     paced: list[Contender] = [
         (f"half load, {rate:,} records/s", Webhooks, delay(rate))

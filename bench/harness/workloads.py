@@ -60,7 +60,7 @@ def append() -> Report:
             for label in labels if "always" in label and "JetStream" in label)
         report.check(f"{clients} connections, × nginx return", ours / ceiling, least=least)
         report.check(f"{clients} connections, × JetStream R1 always", ours / always, least=5)
-        report.check(f"{clients} connections, × Redis XADD always", beside_redis(report, f"{clients}"), least=1.1)
+        report.check(f"{clients} connections, × Redis XADD always", beside_redis(report, f"{clients}"), least=1.2)
     report.check("256 connections, p99, × Redis XADD always", beside_redis(report, "256", "latency_p99_us"), most=1)
     report.rates([label for label, _, _ in contenders if "both cores" in label], "Redis XADD always, both cores")
     report.check("both cores, × Redis XADD always", beside_redis(report, "both cores"), least=1.3)

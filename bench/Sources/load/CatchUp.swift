@@ -41,9 +41,18 @@ final class BodyReader {
 
   /// Sends a GET request, and passes the body to `consume` in parts until it ends or `consume` returns false.
   func get(_ path: String, accept: String, consume: (UnsafeRawBufferPointer) -> Bool) {
+    send(path, accept: accept)
+    receive(consume)
+  }
+
+  func send(_ path: String, accept: String) {
     let request =
       "GET \(path) HTTP/1.1\r\nHost: 127.0.0.1\r\nAccept: \(accept)\r\n\r\n"
     Array(request.utf8).withUnsafeBytes { writeAll(descriptor, $0) }
+  }
+
+  /// Passes the next response's body to `consume` in parts until it ends or `consume` returns false.
+  func receive(_ consume: (UnsafeRawBufferPointer) -> Bool) {
     fill()
     while HTTP1.head(in: available) == nil { fill() }
     let head = HTTP1.head(in: available)!

@@ -18,6 +18,11 @@ struct RequestTemplate {
   let digitsAt: Int?
   /// The positions of the keys. It is empty if all records are identical.
   var keysAt: [Int] = []
+  /// The position of `uniqueDigits` hexadecimal digits that differ in every request, or nil if there are none.
+  var uniqueAt: Int?
+
+  /// As many digits as a UUID has.
+  static let uniqueDigits = 32
 }
 
 struct ClosedLoop<Framing: ResponseFraming> {
@@ -38,6 +43,8 @@ struct ClosedLoop<Framing: ResponseFraming> {
   private let requestsMax: Int
   private let keys: Int
   private var random: UInt64 = 0x9E37_79B9_7F4A_7C15
+  /// Distinguishes this run's unique values from those of earlier runs against the same server.
+  private let runID = now()
   private let poller = Poller()
   private var connections: [Connection] = []
   private var nextStream = 0
@@ -118,6 +125,7 @@ struct ClosedLoop<Framing: ResponseFraming> {
       }
     }
     if keys > 0 { drawKeys(connections[index].request) }
+    if let position = template.uniqueAt { writeUnique(connections[index].request + position) }
     connections[index].sent = 0
     connections[index].startedAt = time
     send(index)
@@ -134,6 +142,16 @@ struct ClosedLoop<Framing: ResponseFraming> {
         request[position + digit] = UInt8(48 + rest % 10)
         rest /= 10
       }
+    }
+  }
+
+  /// Writes the request's number and the run's ID. Multiplying by an odd constant scatters the numbers like random
+  /// UUIDs, and never maps two of them to the same value.
+  private func writeUnique(_ digits: UnsafeMutablePointer<UInt8>) {
+    let scattered = UInt64(started) &* 0x9E37_79B9_7F4A_7C15
+    for index in 0..<RequestTemplate.uniqueDigits {
+      let digit = UInt8((index < 16 ? scattered : runID) >> (index % 16 * 4) & 15)
+      digits[index] = digit + (digit < 10 ? 48 : 87)
     }
   }
 

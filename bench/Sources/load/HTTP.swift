@@ -57,36 +57,42 @@ enum HTTP1: ResponseFraming {
   }
 }
 
-/// Appends one JSON record or one NDJSON batch per request. The option `keys` sets the number of distinct "id" values.
-/// With `body-file`, that file is the body, and the key replaces `{key}` in `headers`, which has one header per line.
+/// Appends one JSON record or one NDJSON batch per request, or the contents of `body-file`.
+///
+/// The option `keys` sets the number of distinct keys, which replace each record's "id". The option `headers` has one
+/// header per line. In it, `{key}` is replaced by a key, and `{unique}` by a value that no other request has.
 enum AppendHTTP1 {
   static func run(_ options: Options) -> Report {
-    if case let path = options.text("body-file", ""), !path.isEmpty { return send(path, options) }
-    let batch = options.integer("batch", 1)
-    let record = Payload.record(bytes: options.integer("record-bytes", 1024))
+    let file = options.text("body-file", "")
+    let batch = file.isEmpty ? options.integer("batch", 1) : 1
+    let record =
+      file.isEmpty ? Payload.record(bytes: options.integer("record-bytes", 1024)) : contents(file)
     let body = batch == 1 ? record : (0..<batch).flatMap { _ in record + [10] }
+
+    let keyPlaceholder = String(repeating: "#", count: 8)
+    let uniquePlaceholder = String(repeating: "~", count: RequestTemplate.uniqueDigits)
+    let headers = options.text("headers", "").split(separator: "\n").map { "\($0)\r\n" }.joined()
+      .replacing("{key}", with: keyPlaceholder).replacing("{unique}", with: uniquePlaceholder)
     var template = HTTP1.request(
       "POST", path: options.text("path"),
-      contentType: batch == 1 ? "application/json" : "application/x-ndjson", body: body)
-    let firstKeyAt = template.bytes.count - body.count + Payload.keyDigitsAt
-    template.keysAt = (0..<batch).map { firstKeyAt + $0 * (record.count + 1) }
+      contentType: batch == 1 ? "application/json" : "application/x-ndjson", body: body,
+      extra: headers)
+    let head = template.bytes.dropLast(body.count)
+    template.uniqueAt = head.firstRange(of: uniquePlaceholder.utf8)?.lowerBound
+    template.keysAt = head.ranges(of: keyPlaceholder.utf8).map(\.lowerBound)
+    if file.isEmpty {
+      let firstKeyAt = head.count + Payload.keyDigitsAt
+      template.keysAt += (0..<batch).map { firstKeyAt + $0 * (record.count + 1) }
+    }
     var loop = ClosedLoop<HTTP1>(options, template: template)
     return loop.run(options, recordsPerRequest: batch)
   }
 
-  private static func send(_ path: String, _ options: Options) -> Report {
+  private static func contents(_ path: String) -> [UInt8] {
     guard let file = fopen(path, "rb") else { fail("cannot open \(path)") }
-    var body: [UInt8] = []
-    while case let byte = fgetc(file), byte != EOF { body.append(UInt8(byte)) }
-    fclose(file)
-    let placeholder = "########"
-    let headers = options.text("headers", "").split(separator: "\n").map { "\($0)\r\n" }.joined()
-    var template = HTTP1.request(
-      "POST", path: options.text("path"), contentType: "application/json", body: body,
-      extra: headers.replacing("{key}", with: placeholder))
-    template.keysAt = template.bytes.dropLast(body.count).ranges(of: placeholder.utf8)
-      .map(\.lowerBound)
-    var loop = ClosedLoop<HTTP1>(options, template: template)
-    return loop.run(options, recordsPerRequest: 1)
+    defer { fclose(file) }
+    var bytes: [UInt8] = []
+    while case let byte = fgetc(file), byte != EOF { bytes.append(UInt8(byte)) }
+    return bytes
   }
 }

@@ -13,6 +13,7 @@ enum Main {
       "jetstream-append": JetStreamAppend.run,
       "jetstream-pull": JetStreamPull.run,
       "pull-http1": PullHTTP1.run,
+      "read-pages": ReadPages.run,
       "short-streams": ShortStreams.run,
       "sse-fanout": Fanout.run,
       "webhook-latency": WebhookLatency.run,

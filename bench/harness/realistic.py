@@ -1,0 +1,136 @@
+"""Workloads that resemble production traffic: tokens, record keys, idempotency keys and default JSON pages."""
+import contextlib
+import functools
+from dataclasses import dataclass
+from typing import Any
+
+from harness import loads, settings
+from harness.interleave import Contender, interleave
+from harness.report import Report, median, number
+from harness.servers import Millrace
+
+SHARDS = 8
+KEYS = 10_000
+RECORDS_PATH = "/v1/streams/s00000/records"
+PAGE_RECORD_BYTES = 240
+PAGE_RECORDS = 500_000
+
+
+@dataclass(frozen=True)
+class Headers:
+    """The optional headers of an append."""
+
+    token: bool = False
+    record_key: bool = False
+    idempotency_key: bool = False
+
+
+ALL_HEADERS = Headers(token=True, record_key=True, idempotency_key=True)
+
+
+def create_token(server: Any) -> str:
+    """Turns authentication on, and returns the secret of a token that can only append."""
+    admin = server.call("PUT", "/v1/tokens/admin", {"scopes": ["admin"]})["secret"]
+    secret: str = server.call("PUT", "/v1/tokens/producer", {"scopes": ["streams:append:s*"]}, token=admin)["secret"]
+    return secret
+
+
+def prepare_appends(server: Any, headers: Headers) -> str:
+    """Creates the stream, and returns the header lines for the load generator."""
+    server.make_streams(1, SHARDS)
+    lines = []
+    if headers.token:
+        lines.append(f"Authorization: Bearer {create_token(server)}")
+    if headers.record_key:
+        lines.append("Record-Key: customer-{key}")
+    if headers.idempotency_key:
+        lines.append("Idempotency-Key: {unique}")
+    return "\n".join(lines)
+
+
+def append(server: Any, headers: Headers, connections: int) -> dict[str, Any]:
+    lines = prepare_appends(server, headers)
+    result: dict[str, Any] = loads.append(server, streams=1, connections=connections, keys=KEYS, headers=lines)
+    return result
+
+
+def appends() -> Report:
+    report = Report(f"Durable appends of 1 KiB to {SHARDS} shards with a token, a record key and an idempotency key")
+    variants = {
+        64: {"plain": Headers(), "token": Headers(token=True), "Record-Key": Headers(record_key=True),
+             "Idempotency-Key": Headers(idempotency_key=True), "all three": ALL_HEADERS},
+        256: {"plain": Headers(), "all three": ALL_HEADERS}}
+    interleave(report, [
+        (f"{name}, {connections}", Millrace, functools.partial(append, headers=headers, connections=connections))
+        for connections, named in variants.items() for name, headers in named.items()])
+    report.lines += [
+        f"The number in each label is the number of connections. Each record has one of {KEYS:,} keys, and each "
+        "idempotency key is new.", ""]
+    for connections, named in variants.items():
+        report.rates([f"{name}, {connections}" for name in named], f"plain, {connections}")
+        for name in list(named)[1:]:
+            ratio = report.ratio(f"{name}, {connections}", f"plain, {connections}", "answers_per_second")
+            report.check(f"{name}, {connections} connections, × plain", ratio, least=0.85)
+    return report
+
+
+def send_batches(server: Any, keyed: bool) -> dict[str, Any]:
+    """Both variants send the same bodies, so only the server's work differs."""
+    result: dict[str, Any] = loads.load(
+        "append-http1", port=server.port, pids=server.pids(), connections=16, batch=100, record_bytes=256, keys=KEYS,
+        path=RECORDS_PATH + ("?key_pointer=/id" if keyed else ""), seconds=settings.SECONDS)
+    return result
+
+
+def append_batches(server: Any, keyed: bool) -> dict[str, Any]:
+    server.make_streams(1, SHARDS)
+    return send_batches(server, keyed)
+
+
+def keyed_batches() -> Report:
+    report = Report(f"NDJSON batches of 100 records of 256 B to {SHARDS} shards, with and without keys")
+    contenders: list[Contender] = [
+        ("without keys", Millrace, functools.partial(append_batches, keyed=False)),
+        ("key_pointer", Millrace, functools.partial(append_batches, keyed=True))]
+    interleave(report, contenders)
+    report.rates(["without keys", "key_pointer"], "without keys", records=True)
+    report.check("× batches without keys", report.ratio("key_pointer", "without keys", "records_per_second"), least=0.8)
+    return report
+
+
+def fill_for_pages(server: Any, records: int = PAGE_RECORDS) -> None:
+    server.make_streams(1, SHARDS)
+    loads.fill(server, records, PAGE_RECORD_BYTES, KEYS)
+
+
+def read_pages(server: Any, records: int = PAGE_RECORDS, passes: int = 1) -> dict[str, Any]:
+    result: dict[str, Any] = loads.load(
+        "read-pages", port=server.port, pids=server.pids(), path=RECORDS_PATH, records=records, passes=passes)
+    return result
+
+
+def pages() -> Report:
+    report = Report(f"Default JSON pages of {PAGE_RECORD_BYTES} B records from {SHARDS} shards, one connection")
+    with contextlib.ExitStack() as stack:
+        servers = {"millrace": stack.enter_context(Millrace())}
+        if settings.BEFORE:
+            servers["BEFORE"] = stack.enter_context(Millrace(binary=settings.BEFORE, port=settings.BEFORE_PORT))
+        for label, server in servers.items():
+            fill_for_pages(server)
+            report.keep(label, [])
+        for _ in range(settings.RUNS):
+            for label, server in servers.items():
+                report.data[label].append(read_pages(server, passes=3))
+    report.lines += [f"Each run reads {PAGE_RECORDS:,} records with keys three times, from the page cache.", ""]
+    report.table(["", "records/s", "min–max", "records/CPU-second", "MB/s"], [
+        [label, number(median(runs, "records_per_second")),
+         "–".join(number(extreme(run["records_per_second"] for run in runs)) for extreme in (min, max)),
+         number(median(runs, "records_per_server_second")), number(median(runs, "megabytes_per_second"))]
+        for label, runs in report.data.items()])
+    if settings.BEFORE:
+        report.check("× BEFORE (the target is for commit 2cacb39)",
+                     report.ratio("millrace", "BEFORE", "records_per_second"), least=2)
+    return report
+
+
+ALL = {"realistic-append": appends, "keyed-batch": keyed_batches, "pages": pages}
