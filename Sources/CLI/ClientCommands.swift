@@ -20,7 +20,7 @@ public enum ClientCommands {
   }
 
   public static var operation: [any ParsableCommand.Type] {
-    [StatusCommand.self, ProblemsCommand.self, BackupCommand.self]
+    [StatusCommand.self, ProblemsCommand.self, BackupCommand.self, BenchCommand.self]
   }
 
   /// The token commands that always use HTTP. The first one, `list`, is the default.

@@ -53,6 +53,7 @@ CONTRACT = {
         "test_the_end_is_said_and_whoever_comes_back_gets_204", "test_a_deleted_stream_ends",
         "test_only_one_key_with_checkpoints"],
     "sse_parsers": [],
+    "cli_bench": ["test_all_phases_read_what_they_appended_and_delete_the_stream"],
     "durable_streams": [
         "test_random_requests_match_the_model", "test_a_long_poll_ends_with_data_or_the_close",
         "test_events_keep_spaces_and_end_at_the_close", "test_a_deleted_source_is_gone_until_its_last_fork_is_deleted"],

@@ -31,13 +31,18 @@ enum SizeArgument {
     "kib": 1 << 10, "mib": 1 << 20, "gib": 1 << 30, "tib": 1 << 40,
   ]
 
-  /// The API field for a size such as `10GB` or `1.5GiB`. Invalid text is passed on, so that the server reports it.
-  static func json(_ text: String) -> JSONValue {
+  /// The number of bytes in a size such as `500`, `10GB` or `1.5GiB`.
+  static func parse(_ text: String) -> Int? {
+    if let bytes = Int(text) { return bytes }
     let digits = text.prefix { $0.isNumber || $0 == "." }
     let unit = text.dropFirst(digits.count).drop { $0 == " " }.lowercased()
-    guard let number = Double(digits), let scale = units[unit],
-      let bytes = Int(exactly: (number * Double(scale)).rounded())
-    else { return .string(text) }
+    guard let number = Double(digits), let scale = units[unit] else { return nil }
+    return Int(exactly: (number * Double(scale)).rounded())
+  }
+
+  /// The API field for a size flag. Plain numbers and invalid text are passed on, so that the server checks them.
+  static func json(_ text: String) -> JSONValue {
+    guard Int(text) == nil, let bytes = parse(text) else { return .string(text) }
     return .string(String(bytes))
   }
 }

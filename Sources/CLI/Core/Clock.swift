@@ -4,9 +4,14 @@ import Wire
 
 enum Clock {
   /// Monotonic time, for deadlines.
-  static var now: Duration {
+  static var now: Duration { read(CLOCK_MONOTONIC) }
+
+  /// The CPU time that the calling thread has used.
+  static var threadCPUTime: Duration { read(CLOCK_THREAD_CPUTIME_ID) }
+
+  private static func read(_ clock: clockid_t) -> Duration {
     var time = timespec()
-    clock_gettime(CLOCK_MONOTONIC, &time)
+    clock_gettime(clock, &time)
     return .seconds(Int64(time.tv_sec)) + .nanoseconds(Int64(time.tv_nsec))
   }
 

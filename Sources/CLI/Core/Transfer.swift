@@ -194,6 +194,9 @@ final class Transfer {
 
   // MARK: - Result
 
+  /// Whether a successful response has started to arrive.
+  var isReceiving: Bool { response.isSuccess }
+
   /// Interprets `result`. Call this before the handle is reused.
   func outcome(_ result: CURLcode) -> Client.Outcome {
     // A server may send an error and close the connection before it has read the complete request.
