@@ -180,7 +180,7 @@ public final class Gateway: Sendable {
       earlyMetrics.count(route: nil, status: error.status)
       let origin = origin()
       AuditedCall.begin(head, origin, headInfo.route, of: self)?
-        .end(.none, error.status, code: error.code.rawValue)
+        .end(.none, error.status, code: error.errorCode.rawValue)
       var response = error.answer(requestID: origin.requestID)
       response.headers = browserRules.withCORS(response.headers, for: head)
       return response

@@ -132,7 +132,8 @@ public final class GatewayLoop {
       let proceed = pause(request, route)
       engine.learnAll(on: executor, then: proceed)
     } catch {
-      guard engine.isOneOfSeveral, let kind = error.code.missing, let name = try? request.name()
+      guard engine.isOneOfSeveral, let kind = error.errorCode.missing,
+        let name = try? request.name()
       else { throw error }
       guard request.hasRefreshedCatalog else {
         // Another node may have created the resource a moment ago.

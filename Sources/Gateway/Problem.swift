@@ -15,7 +15,7 @@ public struct Problem: Error, Sendable {
     static func long(_ value: UInt64) -> Fact { .text(String(value)) }
   }
 
-  public var code: ProblemCode
+  var errorCode: ErrorCode
   public var detail: String
   public var applied: Applied
   /// The extension members of the document, in order, such as `tail` or `pointer`.
@@ -27,11 +27,11 @@ public struct Problem: Error, Sendable {
   /// Additional response headers, such as `Allow`.
   public var headers: [(name: String, value: String)] = []
 
-  public init(
-    _ code: ProblemCode, _ detail: String, applied: Applied = .no,
+  init(
+    _ code: ErrorCode, _ detail: String, applied: Applied = .no,
     facts: [(name: String, value: Fact)] = []
   ) {
-    self.code = code
+    errorCode = code
     self.detail = detail
     self.applied = applied
     self.facts = facts
@@ -43,8 +43,10 @@ public struct Problem: Error, Sendable {
   static let stopping = Problem(
     .stopping, "The server is shutting down. The request was not applied; retry it.")
 
-  public var status: Int { code.row.status }
-  public var retryable: Bool { code.row.retryable && !isFinal }
+  /// The `code` member of the document, such as "stream_not_found".
+  public var codeName: String { errorCode.rawValue }
+  public var status: Int { errorCode.row.status }
+  public var retryable: Bool { errorCode.row.retryable && !isFinal }
   /// The value of the `Retry-After` header, or nil to omit it.
   public var retryAfterSeconds: Int? {
     if let retryAfter { return Int(clamping: max(1, (retryAfter.milliseconds + 999) / 1000)) }
@@ -55,7 +57,7 @@ public struct Problem: Error, Sendable {
     }
   }
 
-  public var type: String { "urn:millrace:problem:\(code.rawValue)" }
+  public var type: String { "urn:millrace:problem:\(errorCode.rawValue)" }
 
   public var responseHeaders: Headers {
     var fields: [(name: String, value: String)] = [
@@ -68,8 +70,8 @@ public struct Problem: Error, Sendable {
   /// Writes the problem document as one line of JSON.
   public func write(into buffer: inout ByteBuffer, requestID: String) {
     buffer.writeString("{\"type\":\"\(type)\",\"title\":")
-    JSONText.writeEscapedString(code.row.title, into: &buffer)
-    buffer.writeString(",\"status\":\(status),\"code\":\"\(code.rawValue)\",\"detail\":")
+    JSONText.writeEscapedString(errorCode.row.title, into: &buffer)
+    buffer.writeString(",\"status\":\(status),\"code\":\"\(errorCode.rawValue)\",\"detail\":")
     JSONText.writeEscapedString(detail, into: &buffer)
     buffer.writeString(",\"retryable\":\(retryable),\"applied\":\"\(applied.rawValue)\"")
     buffer.writeString(",\"request_id\":")
@@ -310,7 +312,7 @@ extension Problem {
 }
 
 extension Engine.CatalogKind {
-  var notFound: ProblemCode {
+  var notFound: ErrorCode {
     switch self {
     case .stream: .streamNotFound
     case .subscription: .subscriptionNotFound
@@ -335,7 +337,7 @@ extension Problem {
     self.init(error, noun: kind.rawValue, notFound: kind.notFound)
   }
 
-  init(_ error: CatalogError, noun: String, notFound: ProblemCode) {
+  init(_ error: CatalogError, noun: String, notFound: ErrorCode) {
     switch error {
     case .notFound:
       self.init(notFound, "The \(noun) does not exist.")

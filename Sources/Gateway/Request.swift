@@ -71,7 +71,7 @@ final class Request {
         + "\(DurationText.format(maxWait.timeout)).",
       applied: isSafe ? .no : .maybe)
     // Do not delay the response for the audit write, because the deadline has passed.
-    audited?.end(access, problem.status, code: problem.code.rawValue)
+    audited?.end(access, problem.status, code: problem.errorCode.rawValue)
     fail(problem)
   }
 
@@ -274,7 +274,8 @@ final class Request {
 
   /// Sends a problem document. In a cluster, a "not found" problem may first cause a catalog refresh and a retry.
   func fail(_ problem: Problem) {
-    if problem.applied == .no, let kind = problem.code.missing, mayRetryAfterRefresh, let route {
+    if problem.applied == .no, let kind = problem.errorCode.missing, mayRetryAfterRefresh, let route
+    {
       mayRetryAfterRefresh = false
       return loop.refreshCatalog(kind, for: self, route)
     }

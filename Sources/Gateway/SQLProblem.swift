@@ -4,7 +4,7 @@ import Wire
 extension Problem {
   /// - Parameter text: The text of the error's clause, from which the detail quotes an excerpt.
   init(_ error: SQLError, text: String?) {
-    let code: ProblemCode =
+    let code: ErrorCode =
       switch error.kind {
       case .invalid: .invalidSQL
       case .unknownStream: .sqlUnknownStream

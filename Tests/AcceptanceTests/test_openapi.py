@@ -97,8 +97,8 @@ def test_openapi_parameters_of_reads_are_those_of_the_code():
 
 
 def test_openapi_problems_are_the_table_of_the_code():
-    source = (ROOT / "Sources/Gateway/ProblemCode.swift").read_text(encoding="utf-8")
-    body = re.search(r"enum ProblemCode.*?\n}", source, re.S).group(0)
+    source = (ROOT / "Sources/Gateway/ErrorCode.swift").read_text(encoding="utf-8")
+    body = re.search(r"enum ErrorCode.*?\n}", source, re.S).group(0)
     names = {case: name or case for case, name in re.findall(r'case (\w+)(?: = "(\w+)")?', body)}
     rows = re.findall(r'case \.(\w+):\s*Row\(\s*(\d+),\s*"([^"]+)"(, retryable: true)?\s*\)', source)
     table = {

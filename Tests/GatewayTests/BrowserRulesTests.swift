@@ -20,12 +20,12 @@ private func rules(_ origins: [String] = [], loopbackOnly: Bool = true) -> Brows
 }
 
 extension BrowserRules {
-  fileprivate func rejection(_ head: RequestHead) -> ProblemCode? {
+  fileprivate func rejection(_ head: RequestHead) -> ErrorCode? {
     do throws(Problem) {
       try admit(head)
       return nil
     } catch {
-      return error.code
+      return error.errorCode
     }
   }
 }

@@ -8,7 +8,7 @@ import Wire
 
 struct ProblemTests {
   @Test func `codes are snake case, titles are sentences, statuses are errors`() {
-    for code in ProblemCode.allCases {
+    for code in ErrorCode.allCases {
       #expect(code.rawValue.allSatisfy { $0.isLowercase || $0 == "_" }, "\(code)")
       #expect(code.row.title.first?.isUppercase == true, "\(code)")
       #expect(!code.row.title.hasSuffix("."), "\(code)")
@@ -39,7 +39,7 @@ struct ProblemTests {
   }
 
   @Test func `backpressure errors include Retry-After`() {
-    for code in [ProblemCode.overloaded, .idempotencyFull, .producersFull, .stopping, .diskFull] {
+    for code in [ErrorCode.overloaded, .idempotencyFull, .producersFull, .stopping, .diskFull] {
       #expect(Problem(code, "").responseHeaders["retry-after"] != nil, "\(code)")
       #expect(code.row.retryable, "\(code)")
     }
@@ -50,7 +50,7 @@ struct ProblemTests {
     func facts(_ error: AppendError) -> String {
       Problem(error).facts.map { "\($0.name)=\($0.value)" }.joined()
     }
-    #expect(Problem(AppendError.tailMoved(tail: Offset(1046))).code == .tailMoved)
+    #expect(Problem(AppendError.tailMoved(tail: Offset(1046))).errorCode == .tailMoved)
     #expect(facts(.tailMoved(tail: Offset(1046))) == "tail=text(\"1046\")")
     #expect(facts(.sequenceGap(expected: 7)) == "expected_seq=text(\"7\")")
     #expect(facts(.sequenceTooOld(oldest: 3)) == "oldest_seq=text(\"3\")")

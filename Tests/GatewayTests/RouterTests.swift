@@ -123,13 +123,13 @@ struct QueryTests {
 
   @Test func `an unknown parameter is rejected by name`() {
     let problem = problem("a=1&color=red")
-    #expect(problem?.code == .unknownField)
+    #expect(problem?.errorCode == .unknownField)
     #expect(problem?.facts.first?.value == .text("color"))
   }
 
   @Test(arguments: ["a=1&a=2", "a=1&%61=2", "a=%", "a=%4", "a=%zz", "a=%ff", "a=%c0%80"])
   func `repeated and malformed parameters are rejected`(raw: String) {
-    #expect(problem(raw)?.code == .badParameter)
+    #expect(problem(raw)?.errorCode == .badParameter)
   }
 
   @Test(arguments: ["", "0", "1001", "-1", "+1", "01", "1.0", "1e2", " 1", "99999999999999999999"])

@@ -435,7 +435,7 @@ extension Problem {
   }
 
   fileprivate var isGuess: Bool {
-    code == .unauthenticated && headers.first?.value.hasPrefix(Self.guessed) == true
+    errorCode == .unauthenticated && headers.first?.value.hasPrefix(Self.guessed) == true
   }
 }
 

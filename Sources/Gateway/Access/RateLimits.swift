@@ -61,7 +61,7 @@ extension Request {
   /// Responds with `problem`. A browser's EventSource never reconnects after a status other than 200, so it receives a
   /// limit error as an event with a retry delay. A client that sends `Authorization` cannot be an EventSource.
   func refuse(_ problem: Problem) {
-    guard problem.code == .rateLimited || problem.code == .quotaFull,
+    guard problem.errorCode == .rateLimited || problem.errorCode == .quotaFull,
       head.headers["authorization"] == nil, head.headers["accept"] == ReadFormat.eventStream
     else { return fail(problem) }
     start(200, ReadFormat.events.liveHeaders)

@@ -54,7 +54,7 @@ struct ShardResults {
     for (shard, problem) in failed {
       items[shard] = [
         "shard": .int(shard), "applied": .string(problem.applied.rawValue),
-        "code": .string(problem.code.rawValue),
+        "code": .string(problem.errorCode.rawValue),
       ]
     }
     return .array(items.sorted { $0.key < $1.key }.map(\.value))

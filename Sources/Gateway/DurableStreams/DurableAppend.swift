@@ -113,7 +113,7 @@ enum DurableAppend {
   {
     var problem = problem
     for case (let name, .text(let value)) in problem.facts {
-      switch (problem.code, name) {
+      switch (problem.errorCode, name) {
       case (.streamClosed, "tail"):
         problem.headers.append((DurableHeader.closed, "true"))
         if let tail = UInt64(value) {

@@ -102,7 +102,7 @@ extension Problem {
   }
 
   /// The protocol uses status 410 or 409 for a deleted stream that has forks, depending on the operation.
-  init(_ code: ProblemCode, deletedSource name: String) {
+  init(_ code: ErrorCode, deletedSource name: String) {
     self.init(
       code,
       "The stream \"\(name)\" was deleted, and its path is reserved until its last fork is "

@@ -181,7 +181,7 @@ struct DurableRead {
   }
 
   private func fail(_ problem: Problem) {
-    switch problem.code {
+    switch problem.errorCode {
     case .trimmed: request.fail(trimmed)
     case .beyondTail:
       let tail = stream.durableOffset(stream.shards[0].tail)

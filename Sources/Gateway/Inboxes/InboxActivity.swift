@@ -33,7 +33,7 @@ struct InboxRejection: Error, Sendable {
   init(_ problem: Problem) {
     var problem = problem
     reason =
-      switch problem.code {
+      switch problem.errorCode {
       case .rateLimited: .rateLimited
       case .quotaFull: .quotaFull
       case .idempotencyFull: .deduplicationFull

@@ -104,7 +104,7 @@ private final class MultiReadStart {
       case .success(let plan) where !isResuming:
         cursor[stream.incarnation] = MultiCursor.Entry(stream, in: selection, at: plan.range.start)
       case .success: break
-      case .failure(let problem) where problem.code.missing == .stream:
+      case .failure(let problem) where problem.errorCode.missing == .stream:
         // The stream was deleted in the meantime. The reader reports that if the client knows the stream.
         break
       case .failure(let problem): if !stream.shards[0].isRemoved { failure = problem }

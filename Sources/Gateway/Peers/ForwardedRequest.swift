@@ -264,7 +264,7 @@ private final class ForwardAttempt: PeerTransfer {
   /// Whether the peer did not apply the request, because it is not the owner in its own view or is stopping.
   var isRetryableRejection: Bool {
     guard status == 503, let problem = try? JSONValue.parse(response),
-      let code = problem["code"]?.asString.flatMap(ProblemCode.init)
+      let code = problem["code"]?.asString.flatMap(ErrorCode.init)
     else { return false }
     return (code == .ownerMoved || code == .stopping)
       && problem["applied"]?.asString == Applied.no.rawValue

@@ -163,7 +163,7 @@ final class TemporaryQuery {
         consumer?.caughtUp()
         if !isPreview { source?.wait { [self] in takeStep() } }
       case .failed(let failure):
-        let code: ProblemCode =
+        let code: ErrorCode =
           if case .unavailable = failure { .ownerUnavailable } else { .sqlFailed }
         fail(Problem(code, failure.message))
       }

@@ -31,7 +31,7 @@ private func rejection(_ body: String, entriesMax: Int = 10_000) -> String {
     if case .text(let text)? = error.facts.first(where: { $0.name == "pointer" })?.value {
       pointer = " " + text
     }
-    return error.code.rawValue + pointer
+    return error.errorCode.rawValue + pointer
   }
 }
 

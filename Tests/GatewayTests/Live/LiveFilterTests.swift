@@ -83,7 +83,7 @@ private final class ScriptedEvaluator: FilterEvaluator, @unchecked Sendable {
     }
     fixture.executor.run()
     let problem = #expect(throws: Problem.self) { try evaluator.use("3", in: registry) }
-    #expect(problem?.code == .sqlBusy)
+    #expect(problem?.errorCode == .sqlBusy)
     readers[1].goAway()
     _ = try evaluator.use("3", in: registry)
   }

@@ -34,7 +34,7 @@ import Wire
   ])
   func `an Accept header without a supported format returns 406`(accept: String) {
     let problem = #expect(throws: Problem.self) { try format(accept) }
-    #expect(problem?.code == .notAcceptable)
+    #expect(problem?.errorCode == .notAcceptable)
   }
 
   @Test func `the live parameter overrides Accept`() throws {
@@ -60,11 +60,11 @@ import Wire
       Query(text, known: ReadQuery.parameters), headers, waitMax: .seconds(60))
   }
 
-  private func code(_ text: String, accept: String? = nil) -> ProblemCode? {
+  private func code(_ text: String, accept: String? = nil) -> ErrorCode? {
     do {
       _ = try query(text, accept: accept)
       return nil
-    } catch { return (error as? Problem)?.code }
+    } catch { return (error as? Problem)?.errorCode }
   }
 
   @Test func `from accepts keywords, times, offsets and negative counts`() throws {
@@ -150,12 +150,12 @@ import Wire
   }
 
   private func code(_ text: String, shards: Int, shardIndex: Int? = nil, accept: String? = nil)
-    -> ProblemCode?
+    -> ErrorCode?
   {
     do {
       _ = try target(text, shards: shards, shardIndex: shardIndex, accept: accept)
       return nil
-    } catch { return (error as? Problem)?.code }
+    } catch { return (error as? Problem)?.errorCode }
   }
 
   @Test func `a stream with too many shards can be read only one shard at a time`() {
@@ -187,11 +187,11 @@ import Wire
   @Test func `a cursor belongs to its stream and its shards`() throws {
     let target = try target("", shards: 2)
     let shard = try self.target("", shards: 2, shardIndex: 1)
-    func code(_ target: ReadTarget, _ cursor: Cursor) -> ProblemCode? {
+    func code(_ target: ReadTarget, _ cursor: Cursor) -> ErrorCode? {
       do {
         _ = try target.offsets(of: cursor)
         return nil
-      } catch { return error.code }
+      } catch { return error.errorCode }
     }
     let all = Cursor(incarnation: 7, place: .allShards([Offset(1), Offset(2)]))
     let one = Cursor(incarnation: 7, place: .shard(1, Offset(2)))

@@ -168,13 +168,13 @@ struct AppendBody {
     _ value: UnsafeRawBufferPointer, into partitioner: inout RecordPartitioner
   ) throws(Problem) {
     if let keyPointer, headers.recordHeaders.isEmpty {
-      return try addKeyed(value, keyPointer, location: "", facts: [], into: &partitioner)
+      return try addKeyed(value, keyPointer, at: .onlyRecord, into: &partitioner)
     }
     if headers.key == nil, headers.recordHeaders.isEmpty { return try partitioner.addPlain(value) }
     var parts = RecordParts(limits)
     try parts.set(headers)
     if let keyPointer {
-      try Self.withKey(of: value, keyPointer, location: "", facts: []) { key throws(Problem) in
+      try Self.withKey(of: value, keyPointer, at: .onlyRecord) { key throws(Problem) in
         parts.setKey(key)
       }
     }
@@ -259,33 +259,45 @@ struct AppendBody {
     _ value: UnsafeRawBufferPointer, into partitioner: inout RecordPartitioner
   ) throws(Problem) {
     guard let keyPointer else { return try partitioner.addPlain(value) }
-    let index = partitioner.count
-    try addKeyed(
-      value, keyPointer, location: "Record \(index): ", facts: [("record", .number(index))],
-      into: &partitioner)
+    try addKeyed(value, keyPointer, at: .record(partitioner.count), into: &partitioner)
   }
 
   // MARK: Key extraction
 
+  /// Identifies a record in the error about its key. The text is built only if there is an error.
+  enum Location {
+    case onlyRecord
+    /// The index of a record in a batch.
+    case record(Int)
+    /// The line number in an upload, starting at 1.
+    case line(Int)
+
+    fileprivate func keyNotFound(_ reason: String) -> Problem {
+      switch self {
+      case .onlyRecord: Problem(.keyNotFound, reason)
+      case .record(let index):
+        Problem(.keyNotFound, "Record \(index): \(reason)", facts: [("record", .number(index))])
+      case .line(let number): Problem(.keyNotFound, "Line \(number): \(reason)")
+      }
+    }
+  }
+
   private func addKeyed(
-    _ value: UnsafeRawBufferPointer, _ pointer: JSONPointer, location: String,
-    facts: [(name: String, value: Problem.Fact)], into partitioner: inout RecordPartitioner
+    _ value: UnsafeRawBufferPointer, _ pointer: JSONPointer, at location: Location,
+    into partitioner: inout RecordPartitioner
   ) throws(Problem) {
-    try Self.withKey(of: value, pointer, location: location, facts: facts) { key throws(Problem) in
+    try Self.withKey(of: value, pointer, at: location) { key throws(Problem) in
       try partitioner.add(value, key: key)
     }
   }
 
   /// Calls `body` with the key at `pointer`: the content of a string, or the literal text of a number or boolean.
   static func withKey(
-    of value: UnsafeRawBufferPointer, _ pointer: JSONPointer, location: String,
-    facts: [(name: String, value: Problem.Fact)],
+    of value: UnsafeRawBufferPointer, _ pointer: JSONPointer, at location: Location,
     _ body: (UnsafeRawBufferPointer) throws(Problem) -> Void
   ) throws(Problem) {
     guard let range = JSONScanner.locate(pointer, in: value) else {
-      throw Problem(
-        .keyNotFound, "\(location)The record has no value at \(pointer) (key_pointer).",
-        facts: facts)
+      throw location.keyNotFound("The record has no value at \(pointer) (key_pointer).")
     }
     let found = UnsafeRawBufferPointer(rebasing: value[range])
     switch found[0] {
@@ -296,10 +308,8 @@ struct AppendBody {
         try body(UnsafeRawBufferPointer(key))
       }
     case UInt8(ascii: "{"), UInt8(ascii: "["), UInt8(ascii: "n"):
-      throw Problem(
-        .keyNotFound,
-        "\(location)The value at \(pointer) (key_pointer) must be a string, a number or a boolean.",
-        facts: facts)
+      throw location.keyNotFound(
+        "The value at \(pointer) (key_pointer) must be a string, a number or a boolean.")
     default: try body(found)
     }
   }

@@ -14,7 +14,7 @@ enum AppendHandlers {
     do throws(Problem) {
       stream = try request.stream()
     } catch {
-      guard error.code == .streamNotFound, let creation = try CreateOnAppend(request) else {
+      guard error.errorCode == .streamNotFound, let creation = try CreateOnAppend(request) else {
         throw error
       }
       return try append(request, after: creation)

@@ -386,7 +386,7 @@ final class StreamingUpload {
   private func respond(_ problem: Problem) {
     close()
     // If the body differs from the earlier attempt and nothing new was stored, there is no progress to report.
-    guard appended > repeated || problem.code != .idempotencyMismatch else {
+    guard appended > repeated || problem.errorCode != .idempotencyMismatch else {
       return request.fail(problem)
     }
     var problem = problem
@@ -408,8 +408,8 @@ final class StreamingUpload {
   }
 
   private func hint(_ problem: Problem) -> String {
-    let lineErrors: [ProblemCode] = [.badJSON, .keyNotFound, .recordTooLarge]
-    let isLineInvalid = lineErrors.contains(problem.code)
+    let lineErrors: [ErrorCode] = [.badJSON, .keyNotFound, .recordTooLarge]
+    let isLineInvalid = lineErrors.contains(problem.errorCode)
     if options.key != nil {
       return (isLineInvalid ? "Fix the invalid line, then resend" : "Resend")
         + " the entire body with the same Idempotency-Key. The server skips the stored lines."

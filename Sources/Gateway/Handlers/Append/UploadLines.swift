@@ -173,7 +173,7 @@ struct UploadLines: Sendable {
     let begin = line
     let consumed =
       readVerbatim(bytes, into: &partitioner) ?? readEach(bytes, into: &partitioner, &batch)
-    if batch.problem?.code == .idempotencyMismatch {
+    if batch.problem?.errorCode == .idempotencyMismatch {
       // Discard the batch, because it is unknown which of its lines are already stored.
       line = begin
       return 0
@@ -318,7 +318,7 @@ struct UploadLines: Sendable {
       return options.parts.isEmpty
         ? try partitioner.addPlain(value) : try partitioner.add(value, options.parts)
     }
-    try AppendBody.withKey(of: value, pointer, location: "Line \(line + 1): ", facts: []) {
+    try AppendBody.withKey(of: value, pointer, at: .line(line + 1)) {
       key throws(Problem) in
       if options.parts.isEmpty { return try partitioner.add(value, key: key) }
       var parts = options.parts

@@ -59,7 +59,7 @@ extension QuerySettings {
     do throws(Fault) {
       try self.init(body, kind: kind)
     } catch {
-      let code: ProblemCode =
+      let code: ErrorCode =
         switch error.kind {
         case .missing: .missingField
         case .unknown: .unknownField

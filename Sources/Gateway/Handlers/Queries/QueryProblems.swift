@@ -3,7 +3,7 @@ import Engine
 import Wire
 
 extension ContinuousQuery.Kind {
-  fileprivate var notFound: ProblemCode { self == .view ? .viewNotFound : .queryNotFound }
+  fileprivate var notFound: ErrorCode { self == .view ? .viewNotFound : .queryNotFound }
 }
 
 extension Request {
