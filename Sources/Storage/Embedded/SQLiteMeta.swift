@@ -20,6 +20,8 @@ public final class SQLiteMeta: MetaStore {
   /// The changes for the next transaction. Confined to the store's executor.
   private final class Queue {
     var requests: [Request] = []
+    /// Nil before the first use, and after `close`, because SQLite does not close a database that has statements.
+    var table: SQLiteEntryTable?
     var isClosed = false
     var isLogPreallocated = false
   }
@@ -103,8 +105,9 @@ public final class SQLiteMeta: MetaStore {
         var record: MetaRecord?
         try transaction(usesReserve: true) { () throws(MetaError) in
           // A commit whose sync failed could still take effect after a crash. This write overwrites it in SQLite's log.
-          _ = try nextRevision()
-          record = try find(bucket, key)
+          let table = try entryTable()
+          try table.setLastRevision(Revision(table.lastRevision().rawValue + 1))
+          record = try table.find(bucket, key)
         }
         result = .success(record)
       } catch {
@@ -138,6 +141,7 @@ public final class SQLiteMeta: MetaStore {
     executor.execute { [self] in
       commitQueued()
       queue.value.isClosed = true
+      queue.value.table = nil
       database.close()
       reply()
     }
@@ -163,7 +167,11 @@ public final class SQLiteMeta: MetaStore {
       let usesReserve = requests.contains { $0.condition != .absent }
       try transaction(usesReserve: usesReserve) { () throws(MetaError) in
         results = []
-        for request in requests { results.append(try apply(request)) }
+        let table = try entryTable()
+        let before = try table.lastRevision()
+        var last = before
+        for request in requests { results.append(try apply(request, to: table, last: &last)) }
+        if last != before { try table.setLastRevision(last) }
       }
     } catch {
       results = requests.map { _ in .failure(error) }
@@ -172,8 +180,10 @@ public final class SQLiteMeta: MetaStore {
   }
 
   /// A failed condition is returned as a result. Any other error is thrown and aborts the whole transaction.
-  private func apply(_ request: Request) throws(MetaError) -> Result<Revision, MetaError> {
-    let current = try revision(request.bucket, request.key)
+  private func apply(_ request: Request, to table: SQLiteEntryTable, last: inout Revision)
+    throws(MetaError) -> Result<Revision, MetaError>
+  {
+    let current = try table.find(request.bucket, request.key)?.revision
     let holds =
       switch request.condition {
       case .absent: current == nil
@@ -183,43 +193,19 @@ public final class SQLiteMeta: MetaStore {
     guard holds else { return .failure(.conflict(current)) }
     switch request.change {
     case .put(let value):
-      let revision = try nextRevision()
-      let put = try database.prepare("INSERT OR REPLACE INTO entries VALUES (?, ?, ?, ?)")
-      try put.bind(
-        .text(request.bucket), .text(request.key), .bytes(value), .unsigned(revision.rawValue))
-      try put.run()
-      return .success(revision)
+      last = Revision(last.rawValue + 1)
+      try table.put(request.bucket, request.key, value, at: last)
+      return .success(last)
     case .delete:
-      let delete = try database.prepare("DELETE FROM entries WHERE bucket = ? AND key = ?")
-      try delete.bind(.text(request.bucket), .text(request.key))
-      try delete.run()
+      try table.delete(request.bucket, request.key)
       return .success(current ?? Revision(0))
     }
   }
 
-  private func find(_ bucket: String, _ key: String) throws(MetaError) -> MetaRecord? {
-    let row = try database.prepare(
-      "SELECT value, revision FROM entries WHERE bucket = ? AND key = ?")
-    try row.bind(.text(bucket), .text(key))
-    guard try row.step() else { return nil }
-    defer { row.reset() }
-    return MetaRecord(key: key, value: row.bytes(0), revision: Revision(row.unsigned(1)))
-  }
-
-  private func revision(_ bucket: String, _ key: String) throws(MetaError) -> Revision? {
-    let row = try database.prepare("SELECT revision FROM entries WHERE bucket = ? AND key = ?")
-    try row.bind(.text(bucket), .text(key))
-    guard try row.step() else { return nil }
-    defer { row.reset() }
-    return Revision(row.unsigned(0))
-  }
-
-  /// All keys share one counter, so a key that is deleted and recreated never repeats a revision.
-  private func nextRevision() throws(MetaError) -> Revision {
-    let row = try database.prepare("UPDATE counter SET revision = revision + 1 RETURNING revision")
-    guard try row.step() else { throw .failed("the revision counter is missing") }
-    let revision = Revision(row.unsigned(0))
-    try row.run()
-    return revision
+  private func entryTable() throws(MetaError) -> SQLiteEntryTable {
+    if let table = queue.value.table { return table }
+    let table = try SQLiteEntryTable(database)
+    queue.value.table = table
+    return table
   }
 }
