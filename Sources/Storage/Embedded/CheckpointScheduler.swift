@@ -1,7 +1,13 @@
 // Decides when a lane runs a checkpoint, plans it and applies its outcome. `Checkpointer` does the disk I/O.
+import Synchronization
 import Wire
 
 /// Runs at most one checkpoint at a time, and retries a failed one after `StoreOptions.retryDelay`.
+///
+/// Creating and deleting a shard's files costs more than everything else in the life of a short stream. While many
+/// shards are removed before their first checkpoint, a checkpoint is therefore *postponed*: it is planned as usual, but
+/// runs `StoreOptions.checkpointDelay` later and skips the shards that are gone by then. Meanwhile it counts as
+/// running.
 ///
 /// Invariants: `attempt` exists while a checkpoint is running or its outcome is unrecorded, and at no other time.
 /// Every shard in `dirty` has `isDirty` set and appears once. Every shard in `removed` has `isRemoved` set.
@@ -14,6 +20,7 @@ final class CheckpointScheduler {
     var removedSegments: [[SegmentCheckpoint]]
     /// The end of the log at the time of planning.
     var logEnd: WALAddress
+    var obsolete: CheckpointPlan.Obsolete
     /// The segments are written, but recording them failed. That must be retried before the next checkpoint.
     var unrecorded: CheckpointOutcome?
   }
@@ -30,6 +37,9 @@ final class CheckpointScheduler {
   private var attempt: Attempt?
   /// A checkpoint was requested while another was running or a backup had paused them.
   private var isRequested = false
+  /// The requested checkpoint must not be postponed.
+  private var isUrgent = false
+  private var postponed: (job: @Sendable () -> Void, timer: ScheduledJob)?
   private var timer: ScheduledJob?
   private var failures: CheckpointFailureTracker
   private(set) var isRunning = false
@@ -71,30 +81,44 @@ final class CheckpointScheduler {
 
   func markRemoved(_ shard: ShardLog) {
     removed.append(shard)
+    // Later frames in the log must continue from the shard's row, and a backup's catalog may still have the shard.
+    if !shard.isDirty, shard.queued == 0, !lane.backup.isTakingSnapshot {
+      _ = attempt?.obsolete.shards.withLock { $0.insert(shard.id) }
+    }
     schedule()
   }
 
   /// Requests a checkpoint after the usual delay, or after the shorter retry delay if the disk is full or failing.
   func schedule() {
     guard timer == nil, !isRunning, !lane.isClosed else { return }
-    let isUrgent = isFailing || lane.space.isFull
-    let delay = isUrgent ? lane.options.retryDelay : lane.options.checkpointDelay
+    let delay =
+      isFailing || lane.space.isFull ? lane.options.retryDelay : lane.options.checkpointDelay
     timer = lane.executor.schedule(after: delay) { [lane = lane.confined] in
       lane.value.checkpoints.timer = nil
-      lane.value.checkpoints.request()
+      lane.value.checkpoints.request(mayPostpone: true)
     }
   }
 
   func cancelTimer() { timer?.cancel() }
 
   /// Starts a checkpoint now or after the running one. After a failure, it waits for the scheduled retry instead.
-  func request() {
+  func request(mayPostpone: Bool = false) {
     guard !lane.isClosed else { return }
+    if !mayPostpone {
+      if postponed == nil { isUrgent = true } else { runPostponed() }
+    }
     if isRunning {
       isRequested = true
     } else if !isFailing || timer == nil {
       start()
     }
+  }
+
+  /// Hands a postponed checkpoint to the checkpoint executor now, if there is one.
+  func runPostponed() {
+    guard let (job, timer) = postponed.take() else { return }
+    timer.cancel()
+    runInBackground(job)
   }
 
   /// Starts the checkpoint that was requested while a backup had paused them, if any.
@@ -121,6 +145,8 @@ final class CheckpointScheduler {
     }
     timer?.cancel()
     timer = nil
+    let mayPostpone = !isUrgent && !isFailing && !lane.space.isFull && !lane.isClosing
+    isUrgent = false
     let (checkpointer, time) = (lane.context.checkpointer, lane.context.time)
     let work: @Sendable () throws(CheckpointFailure) -> CheckpointOutcome
     if let unrecorded = attempt?.unrecorded {
@@ -136,12 +162,29 @@ final class CheckpointScheduler {
       return
     }
     isRunning = true
-    runInBackground { [lane = lane.confined] in
+    let job: @Sendable () -> Void = { [lane = lane.confined] in
       let start = time.monotonic
       let result = Result(catching: work)
       let elapsed = time.monotonic - start
       lane.executor.execute { lane.value.checkpoints.completed(result, elapsed) }
     }
+    if mayPostpone, hasManyShortLivedShards { postpone(job) } else { runInBackground(job) }
+  }
+
+  /// Whether the planned checkpoint writes many shards, and many others were removed before they had a segment.
+  private var hasManyShortLivedShards: Bool {
+    guard let attempt, attempt.shards.count > Self.fewShards else { return false }
+    return attempt.removedShards.count(where: \.segments.isEmpty) > Self.fewShards
+  }
+
+  private func postpone(_ job: @escaping @Sendable () -> Void) {
+    // The next checkpoint is planned as soon as this one ends, so that the log holds no more than two delays of frames.
+    isRequested = true
+    let confined = lane.confined
+    let timer = lane.executor.schedule(after: lane.options.checkpointDelay) {
+      confined.value.checkpoints.runPostponed()
+    }
+    postponed = (job, timer)
   }
 
   /// Runs `job` on the checkpoint executor, at low CPU priority unless that could let the log fill up. Under load,
@@ -174,7 +217,7 @@ final class CheckpointScheduler {
     }
     attempt = Attempt(
       shards: shards, removedShards: removing, removedSegments: plan.shards.map(\.removed),
-      logEnd: log.end)
+      logEnd: log.end, obsolete: plan.obsolete)
     return plan
   }
 
@@ -265,6 +308,7 @@ final class CheckpointScheduler {
     guard Invariants.isEnabled else { return }
     lane.log.checkInvariants()
     precondition((attempt != nil) == (isRunning || attempt?.unrecorded != nil), "a plan was lost")
+    precondition(postponed == nil || isRunning, "a postponed checkpoint must count as running")
     precondition(dirty.allSatisfy(\.isDirty) && removed.allSatisfy(\.isRemoved), "a flag is wrong")
     precondition(Set(dirty.map(ObjectIdentifier.init)).count == dirty.count, "listed twice")
   }

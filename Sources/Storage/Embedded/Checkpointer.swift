@@ -1,5 +1,6 @@
 // Copies a lane's committed frames into segment files, so that its log files can be reused. Blocks.
 import NIOCore
+import Synchronization
 import Wire
 
 /// The work of one checkpoint, taken from the lane's state at one point in time.
@@ -14,7 +15,15 @@ struct CheckpointPlan: Sendable {
     var removed: [SegmentCheckpoint]
     var segmentBytesMax: Int
     var segmentMillisecondsMax: Int64
+    /// The checkpoint writes neither the shard's frames nor its row.
+    var isSkipped = false
   }
+
+  /// The shards of the plan that have been removed since, and that have no frames after `logSequence`. Thread-safe.
+  final class Obsolete: Sendable {
+    let shards = Mutex<Set<ShardID>>([])
+  }
+
   var shards: [Shard] = []
   var removedShards: [ShardID] = []
   /// Set while a backup needs the segments that the checkpoint deletes.
@@ -22,6 +31,16 @@ struct CheckpointPlan: Sendable {
   var logSequence: UInt64
   var log: WALReader
   var now: Timestamp
+  let obsolete = Obsolete()
+
+  /// Leaves out the obsolete shards, as if they had been removed before planning.
+  fileprivate mutating func skipObsoleteShards() {
+    let ids = obsolete.shards.withLock { $0 }
+    for index in shards.indices
+    where ids.contains(shards[index].row.shard) && shards[index].removed.isEmpty {
+      (shards[index].entries, shards[index].trimmed, shards[index].isSkipped) = ([], [], true)
+    }
+  }
 }
 
 struct CheckpointOutcome: Sendable {
@@ -57,9 +76,10 @@ package final class Checkpointer: Sendable {
   }
 
   func run(_ plan: CheckpointPlan) throws(CheckpointFailure) -> CheckpointOutcome {
+    var plan = plan
     var outcome: CheckpointOutcome
     do {
-      outcome = try writeSegments(plan)
+      outcome = try writeSegments(&plan)
     } catch {
       throw .files(error)
     }
@@ -67,7 +87,7 @@ package final class Checkpointer: Sendable {
     outcome.change.keysSince = plan.now.earlier(by: options.keysKept)
     outcome.change.producersSince = plan.now.earlier(by: options.producersKept)
     outcome.change.removedShards = plan.removedShards
-    for shard in plan.shards {
+    for shard in plan.shards where !shard.isSkipped {
       outcome.change.shards.append(shard.row)
       outcome.change.removedSegments += shard.removed.map { ($0.shard, $0.baseOffset) }
     }
@@ -103,7 +123,7 @@ package final class Checkpointer: Sendable {
     }
   }
 
-  private func writeSegments(_ plan: CheckpointPlan) throws(LogError) -> CheckpointOutcome {
+  private func writeSegments(_ plan: inout CheckpointPlan) throws(LogError) -> CheckpointOutcome {
     var outcome = CheckpointOutcome(
       change: CheckpointChange(), written: [], stamped: [], freeBytes: .max)
     let touched = plan.shards.count { !$0.entries.isEmpty || !$0.removed.isEmpty }
@@ -127,6 +147,8 @@ package final class Checkpointer: Sendable {
         try disk.remove(directory)
         unsynced.add(SegmentFiles.group(shard))
       }
+      // Deleting thousands of directories can take longer than a short stream lives.
+      plan.skipObsoleteShards()
       try writeFrames(plan, &outcome, &unsynced)
       if syncsAll {
         try barrier!.syncAll()

@@ -115,6 +115,8 @@ final class Lane {
     shard.isRemoved = true
     shard.client = nil
     shard.rejection = nil
+    // The shard stays in memory until a checkpoint has recorded its removal.
+    shard.recent = []
     for segment in shard.segments + shard.trimmedSegments { context.segmentReader.forget(segment) }
     checkpoints.markRemoved(shard)
     space.checkpointIfLow()
@@ -173,6 +175,7 @@ final class Lane {
   func close(_ reply: @escaping @Sendable () -> Void) {
     precondition(!isClosing, "a store is closed once")
     backup.detach()
+    checkpoints.runPostponed()
     phase = .closing(reply: reply, hasTriedCheckpoint: false)
     committer.queueFlush()
   }

@@ -62,6 +62,9 @@ final class LaneBackup {
 
   init(_ lane: Lane) { self.lane = lane }
 
+  /// Whether a backup may have read the catalog, and has yet to read the checkpoint store.
+  var isTakingSnapshot: Bool { pausesCommits || pausesCheckpoints }
+
   /// Requests a checkpoint, and replies when the running one has succeeded or failed.
   func checkpoint(then reply: @escaping @Sendable (()) -> Void) {
     lane.checkpoints.request()

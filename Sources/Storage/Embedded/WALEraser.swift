@@ -78,7 +78,7 @@ final class WALEraser {
     // While checkpoints fail, a sealed file is not freed, and its remaining room is needed for trims.
     guard !lane.checkpoints.isFailing, !lane.isClosing else { return }
     if let active = lane.log.active, lane.log.files[active].needsErasure { lane.log.sealActive() }
-    lane.checkpoints.request()
+    lane.checkpoints.request(mayPostpone: true)
   }
 
   private func erase(_ index: Int) {
