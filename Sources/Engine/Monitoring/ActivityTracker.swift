@@ -41,7 +41,8 @@ package struct RecentAppends: Sendable, Equatable {
 /// A shard adds itself to a list on its first change after a sample, and a sample visits only that list and the shards
 /// that had appends in the last `RecentAppends.intervalsMax` intervals.
 ///
-/// Invariant: `storedBytes` is the sum of `countedBytes` over all shards.
+/// Invariants: `storedBytes` is the sum of `countedBytes` over all shards. A deleted shard has no history after the
+/// next sample, so the tracker's memory does not grow with the rate at which streams are deleted.
 final class ActivityTracker: Sendable {
   private struct Recent {
     var records: [Int] = []
@@ -117,7 +118,8 @@ final class ActivityTracker: Sendable {
         sample.records += records
         sample.bytes += bytes
         state.storedBytes += Self.recount(shard, as: ownedBytes(shard))
-        guard records > 0 else { continue }
+        if shard.isRemoved { state.recent[shard.id] = nil }
+        guard records > 0, !shard.isRemoved else { continue }
         var recent = state.recent.removeValue(forKey: shard.id) ?? Recent(records: [0])
         recent.records[recent.records.count - 1] = records
         recent.lastBytes = bytes
