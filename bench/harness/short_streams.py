@@ -14,6 +14,8 @@ from harness.servers import Millrace, Server
 
 STREAMS = int(os.environ.get("SHORT_STREAMS", "1000000"))
 CLUSTER_STREAMS = int(os.environ.get("CLUSTER_STREAMS", "4000"))
+# Below the default of --streams-max, because the server may create all of them before the first one expires.
+CREATED_STREAMS = 50_000
 STEPS = 20
 MB = 1e6
 
@@ -35,6 +37,13 @@ def live_streams(server: Millrace) -> int:
     return next(int(float(line.split()[1])) for line in lines if line.startswith("millrace_streams "))
 
 
+def cost_row(label: str, results: list[dict[str, Any]]) -> list[str]:
+    streams, seconds, server, load = (
+        sum(result[key] for result in results)
+        for key in ("streams", "seconds", "server_cpu_seconds", "load_cpu_seconds"))
+    return [label, number(streams / seconds), number(1e6 * server / streams), number(1e6 * load / streams)]
+
+
 def lifecycle() -> Report:
     report = Report(f"{STREAMS:,} short streams on one server: create, follow, 20 appends, close, expire")
     per_step = max(1, STREAMS // STEPS)
@@ -53,10 +62,16 @@ def lifecycle() -> Report:
         while live_streams(server) and time.monotonic() < deadline:
             time.sleep(0.5)
         remaining = live_streams(server)
+        creation = loads.load(
+            "short-streams", cores=settings.BOTH_CORES, port=server.port, pids=server.pids(), first=STREAMS,
+            streams=min(STREAMS, CREATED_STREAMS), appends=0, warmup=0)
+    report.keep("creation", creation)
     report.keep("steps", steps)
     report.table(["streams so far", "streams/s", "not yet expired", "memory (MB)", "disk (MB)", "load generator CPU"], [
         [number(step["total"]), number(step["streams_per_second"]), number(step["live"]), number(step["memory"] / MB),
          number(step["disk"] / MB), f"{100 * step['load_cpu_seconds'] / step['seconds']:.0f} %"] for step in steps])
+    report.table(["workload", "streams/s", "server CPU per stream (µs)", "load generator CPU per stream (µs)"], [
+        cost_row("create, follow, 20 appends, close, expire", steps), cost_row("create only", [creation])])
     report.check("streams per second", STREAMS / sum(step["seconds"] for step in steps), least=2000)
     half = (len(steps) + 1) // 2
     for resource in ("memory", "disk"):

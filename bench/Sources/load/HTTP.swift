@@ -8,13 +8,22 @@ enum HTTP1: ResponseFraming {
     _ method: String, path: String, contentType: String, body: [UInt8], extra: String = ""
   ) -> RequestTemplate {
     let marked = path.replacing("{stream}", with: "00000")
-    let head =
-      "\(method) \(marked) HTTP/1.1\r\nHost: 127.0.0.1\r\n\(extra)"
-      + "Content-Type: \(contentType)\r\nContent-Length: \(body.count)\r\n\r\n"
     let digitsAt = path.firstRange(of: "{stream}").map {
       method.utf8.count + 1 + path.utf8.distance(from: path.startIndex, to: $0.lowerBound)
     }
-    return RequestTemplate(bytes: Array(head.utf8) + body, digitsAt: digitsAt)
+    return RequestTemplate(
+      bytes: bytes(method, path: marked, contentType: contentType, body: body, extra: extra),
+      digitsAt: digitsAt)
+  }
+
+  /// Builds a request without searching for placeholders, which is too slow to do during a measurement.
+  static func bytes(
+    _ method: String, path: String, contentType: String, body: [UInt8], extra: String
+  ) -> [UInt8] {
+    let head =
+      "\(method) \(path) HTTP/1.1\r\nHost: 127.0.0.1\r\n\(extra)"
+      + "Content-Type: \(contentType)\r\nContent-Length: \(body.count)\r\n\r\n"
+    return Array(head.utf8) + body
   }
 
   struct Head {

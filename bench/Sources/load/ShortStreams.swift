@@ -3,12 +3,13 @@ import CLinux
 import Glibc
 
 /// Each session has a writing and a following connection, and works on one stream at a time. It starts the next stream
-/// when the follower has received every record and the end event.
+/// when the follower has received every record and the end event. With `appends` 0, it only creates streams.
 enum ShortStreams {
   private final class Session {
     let writer: HTTPClient
     let follower: HTTPClient
     var path = ""
+    var appendRequest: [UInt8] = []
     /// The responses that the writer has received for this stream: one for the creation, and one per append.
     var responses = 0
     var hasFollowerEnded = false
@@ -35,25 +36,27 @@ enum ShortStreams {
     var (started, finished) = (0, 0)
 
     func request(_ method: String, _ path: String, _ body: [UInt8], extra: String = "") -> [UInt8] {
-      HTTP1.request(method, path: path, contentType: "application/json", body: body, extra: extra)
-        .bytes
+      HTTP1.bytes(method, path: path, contentType: "application/json", body: body, extra: extra)
     }
 
     func begin(_ session: Session) {
       guard started < count else { return }
       session.path = "/v1/streams/short-\(first + started)"
-      (session.responses, session.hasFollowerEnded) = (0, false)
+      (session.responses, session.hasFollowerEnded) = (0, appends == 0)
       started += 1
       session.writer.send(request("PUT", session.path, settings))
     }
 
     func continueWriting(_ session: Session) {
       session.responses += 1
-      let records = session.path + "/records"
-      if session.responses == 1 { session.follower.send(request("GET", records + "?live=sse", [])) }
       guard session.responses <= appends else { return }
-      let extra = session.responses == appends ? "Stream-Closed: true\r\n" : ""
-      session.writer.send(request("POST", records, record, extra: extra))
+      if session.responses == 1 {
+        session.follower.send(request("GET", session.path + "/records?live=sse", []))
+        session.appendRequest = request("POST", session.path + "/records", record)
+      }
+      guard session.responses == appends else { return session.writer.send(session.appendRequest) }
+      session.writer.send(
+        request("POST", session.path + "/records", record, extra: "Stream-Closed: true\r\n"))
     }
 
     var window = Window(options)
