@@ -189,6 +189,18 @@ public final class Gateway: Sendable {
 
   private static let smallBodyBytes = 64 << 10
 
+  /// Keeps the stream of an authorized append from expiring while the request's body arrives. The handler cannot do
+  /// that, because it runs only when the body is complete.
+  package func holdStream(awaitingBodyOf head: RequestHead) -> StreamHold? {
+    let headInfo = headInfo(of: head)
+    guard let route = headInfo.route, route.resource == .stream, route.needs == .appendToStreams,
+      let stream = headInfo.name.flatMap(engine.stream(named:)),
+      stream.spec.lifecycle.idleTTL != nil, let access = try? authenticateEarly(head, at: route),
+      access.scopes.allow(.appendToStreams, on: stream.name)
+    else { return nil }
+    return StreamHold(stream)
+  }
+
   /// Whether the request's handler consumes the body while it is still arriving.
   public func takesOpenBody(_ head: RequestHead) -> Bool {
     let headInfo = headInfo(of: head)

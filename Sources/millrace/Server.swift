@@ -120,6 +120,7 @@ final class Server: Sendable {
       transport.limits.connectionsMax = descriptors.connections
       transport.limits.rejectedConnectionsMax = descriptors.rejectedConnections
       transport.admit = { gateway.admit($0, contentLength: $1, origin: $2) }
+      transport.awaitsBody = { gateway.holdStream(awaitingBodyOf: $0) }
       transport.isBulk = { gateway.isBulk($0) }
       transport.takesOpenBody = { gateway.takesOpenBody($0) }
       return try await HTTPServer.start(transport, on: group) { loop in

@@ -7,6 +7,7 @@ import pytest
 
 from consumers import subscribe, until
 from lifecycle import CLOSE, code, exists, in_seconds, values
+from peer import DATA, END_STREAM, HEADERS, HTTP2Peer, Peer, frame
 from server import EventReader
 from test_clock_steps import YEAR, library, stepped  # noqa: F401
 from tokens import bearer
@@ -53,6 +54,49 @@ def test_a_use_restarts_the_idle_ttl_and_head_does_not(server, name, use):
             last_use = sent
     until(lambda: server.request("HEAD", f"/v1/streams/{name}/records").status == 404)
     assert time.monotonic() - last_use >= 1
+
+
+def test_an_append_keeps_an_idle_stream_while_its_body_arrives(fresh):
+    def head(name, token):
+        return (f"POST /v1/streams/{name}/records HTTP/1.1\r\nHost: localhost\r\nContent-Length: 2\r\n"
+                f"Content-Type: application/json\r\nAuthorization: {token['Authorization']}\r\n\r\n1").encode()
+
+    def has(name):
+        return server.request("GET", f"/v1/streams/{name}", headers=root).status == 200
+
+    server = fresh().start()
+    root = bearer(server.request("PUT", "/v1/tokens/root", {"scopes": ["admin"]}).json["secret"])
+    reader = bearer(server.request("PUT", "/v1/tokens/reader", {"scopes": ["streams:read:*"]}, root).json["secret"])
+    with Peer(server.port) as http1, HTTP2Peer(server.port) as http2, Peer(server.port) as forbidden:
+        def create(name):
+            assert server.request("PUT", f"/v1/streams/{name}", {"idle_ttl": "1s"}, root).status == 201
+
+        create("http1")
+        http1.send(head("http1", root))
+        create("http2")
+        http2.request(1, "/v1/streams/http2/records", "POST", end=False, more=[
+            ("content-type", "application/json"), ("authorization", root["Authorization"])])
+        create("forbidden")
+        forbidden.send(head("forbidden", reader))
+        until(lambda: not has("forbidden"))
+        http1.send(b"2")
+        assert http1.answer().status == 200
+        http2.send(frame(DATA, END_STREAM, 1, b"12"))
+        assert http2.until(HEADERS, 1)
+        assert b'"appended":1' in http2.until(DATA, 1)[3]
+        until(lambda: not has("http1") and not has("http2"))
+
+
+@pytest.mark.parametrize(("header", "value", "field"), [
+    ("Stream-TTL", "60", "idle_ttl"), ("Stream-Expires-At", "2099-01-01T00:00:00Z", "expires_at")])
+def test_the_native_api_rejects_the_expiry_headers_of_the_protocol(server, name, header, value, field):
+    path, headers = f"/v1/streams/{name}", {header: value}
+    responses = [server.request("PUT", path, None, headers), server.append(name, 1, headers, query="?create=true")]
+    assert not exists(server, name)
+    server.create(name)
+    for response in [*responses, server.request("PATCH", path, {}, headers)]:
+        assert code(response) == (400, "bad_header")
+        assert field in response.json["detail"]
 
 
 def test_expiry_settings_are_validated_compared_and_removable(server, name):

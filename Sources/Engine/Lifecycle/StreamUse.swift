@@ -36,6 +36,18 @@ extension Stream {
   }
 }
 
+/// Keeps a stream from expiring by idleness until this object is released.
+package final class StreamHold: Sendable {
+  private let stream: Stream
+
+  package init(_ stream: Stream) {
+    self.stream = stream
+    stream.beginUse()
+  }
+
+  deinit { stream.endUse() }
+}
+
 /// Decides when an idle stream may be deleted. All times are monotonic.
 ///
 /// Uses are kept in memory, so a restart or the loss of a node forgets some. The catalog's `used_at` bounds them: a use

@@ -18,6 +18,8 @@ final class HTTP1Exchange: SessionExchange {
   /// Whether the response was sent before the body arrived. The body is then discarded.
   var hasRespondedEarly = false
   var openBody: OpenBody?
+  /// The result of the hook `awaitsBody`.
+  var bodyHold: AnyObject?
   /// Whether the client is waiting for `100 Continue` before it sends the body.
   var owesContinue = false
   /// Whether the connection closes after this response.

@@ -23,6 +23,7 @@ final class HTTP1Session: HTTPSession {
   /// The exchange whose body is arriving. It is always the last one.
   private var receiving: HTTP1Exchange?
   private var bodyExpected = 0
+  private var hasReportedPendingBody = false
   /// Whether `process` is running, or has yielded to other connections and will resume.
   private var isProcessing = false
   /// Whether the session has permanently stopped reading requests.
@@ -87,6 +88,7 @@ final class HTTP1Session: HTTPSession {
         inbound.moveReaderIndex(forwardBy: position)
         shrinkInbound()
         if hasInputEnded { return finishInput() }
+        reportPendingBody()
         armForPartial()
         updateReading()
         return
@@ -152,6 +154,7 @@ final class HTTP1Session: HTTPSession {
     loop.counters.requestsHTTP1 += 1
     enqueue(exchange)
     receiving = exchange
+    hasReportedPendingBody = false
     bodyBytesSeen = 0
     bodyBytesChecked = 0
     phaseStart = loop.tick
@@ -181,6 +184,14 @@ final class HTTP1Session: HTTPSession {
     } else if head.expectsContinue, inbound.readableBytes == 0 {
       output(of: exchange) { $0.writeStaticString(HTTP1Encoder.continueLine) }
     }
+  }
+
+  private func reportPendingBody() {
+    guard !hasReportedPendingBody, let exchange = receiving, exchange.phase == .receiving else {
+      return
+    }
+    hasReportedPendingBody = true
+    exchange.bodyHold = loop.hooks.awaitsBody(exchange.request)
   }
 
   private func makeOpenBody() -> OpenBody {
@@ -254,6 +265,7 @@ final class HTTP1Session: HTTPSession {
   func release(_ exchange: HTTP1Exchange) {
     loop.counters.heldBodyBytes -= exchange.heldBodyBytes
     exchange.heldBodyBytes = 0
+    exchange.bodyHold = nil
     exchange.body = ByteBuffer()
   }
 

@@ -23,6 +23,8 @@ final class HTTP2Exchange: SessionExchange {
   /// Whether the response was sent before the body arrived. The body is then discarded.
   var hasRespondedEarly = false
   var openBody: OpenBody?
+  /// The result of the hook `awaitsBody`.
+  var bodyHold: AnyObject?
   /// Whether the handler is reading the body while it arrives.
   var isOpen: Bool { openBody != nil && phase == .handling }
   /// Bytes that were received and not yet returned to the stream's flow-control window.

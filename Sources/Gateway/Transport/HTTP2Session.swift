@@ -16,6 +16,8 @@ final class HTTP2Session: HTTP2Endpoint, HTTPSession {
   private var current: HTTP2Exchange?
   /// The head being received. One reader is enough, because HTTP/2 allows no other frames within a head.
   private var incoming: HTTP2HeadReader
+  /// The requests whose head arrived in the current read, and whose handler waits for the body.
+  private var newRequestsWithBody: [HTTP2Exchange] = []
   private var isMidHead = false
   private var isTrailer = false
   private var trailerBytes = 0
@@ -88,6 +90,7 @@ final class HTTP2Session: HTTP2Endpoint, HTTPSession {
         session, bytes.baseAddress?.assumingMemoryBound(to: UInt8.self), bytes.count)
     }
     isReceiving = false
+    reportPendingBodies()
     if isOver { return }
     if taken < 0 {
       // After BAD_CLIENT_MAGIC, FLOODED or an allocation failure, no further input can be parsed.
@@ -103,6 +106,14 @@ final class HTTP2Session: HTTP2Endpoint, HTTPSession {
     if isMidHead { connection.wake(at: headStart + loop.ticks(loop.limits.headTime)) }
     updateReading()
     connection.markDirty()
+  }
+
+  private func reportPendingBodies() {
+    for exchange in newRequestsWithBody
+    where exchange.phase == .receiving && exchange.session != nil {
+      exchange.bodyHold = loop.hooks.awaitsBody(exchange.request)
+    }
+    newRequestsWithBody.removeAll(keepingCapacity: true)
   }
 
   private func updateReading() {
@@ -207,6 +218,7 @@ final class HTTP2Session: HTTP2Endpoint, HTTPSession {
     } else if endsStream {
       requestComplete(exchange)
     } else {
+      if !isNode { newRequestsWithBody.append(exchange) }
       if head.expectsContinue { submitContinue(exchange) }
       connection.wake(at: loop.tick + loop.ticks(loop.limits.bodyStallTime))
     }
@@ -603,6 +615,7 @@ extension HTTP2Session {
     heldBytes -= freedBytes
     loop.counters.heldBodyBytes -= freedBytes
     exchange.heldBodyBytes = 0
+    exchange.bodyHold = nil
     if exchange.body.capacity > 0 {
       loop.keep(exchange.body)
       exchange.body = ByteBuffer()

@@ -31,6 +31,9 @@ public final class HTTPServer: Sendable {
     /// Decides whether the handler gets the exchange as soon as the head is complete, and reads the body while it
     /// arrives.
     public var takesOpenBody: @Sendable (RequestHead) -> Bool = { _ in false }
+    /// Called once for an admitted request whose body is incomplete after the read that brought its head. The result is
+    /// retained until the body is freed.
+    package var awaitsBody: @Sendable (RequestHead) -> AnyObject? = { _ in nil }
     /// Builds the response for a request that the transport rejects.
     public var render: @Sendable (TransportProblem, _ requestID: String) -> BufferedResponse = {
       Problem($0).answer(requestID: $1)
@@ -79,8 +82,8 @@ public final class HTTPServer: Sendable {
     let certificates = try configuration.tls.map { try TLSCertificates($0) }
     let hooks = TransportHooks(
       admit: configuration.admit, isBulk: configuration.isBulk,
-      takesOpenBody: configuration.takesOpenBody, render: configuration.render,
-      accessLog: configuration.accessLog)
+      takesOpenBody: configuration.takesOpenBody, awaitsBody: configuration.awaitsBody,
+      render: configuration.render, accessLog: configuration.accessLog)
     let eventLoops = Array(group.makeIterator())
     let totals = TransportTotals(loops: eventLoops.count)
     let limits = fittedToOpenFiles(configuration.limits, configuration.logger)

@@ -22,6 +22,7 @@ struct TransportHooks: Sendable {
   var admit: @Sendable (RequestHead, Int?, () -> RequestOrigin) -> BufferedResponse?
   var isBulk: @Sendable (RequestHead) -> Bool
   var takesOpenBody: @Sendable (RequestHead) -> Bool = { _ in false }
+  var awaitsBody: @Sendable (RequestHead) -> AnyObject? = { _ in nil }
   var render: @Sendable (TransportProblem, String) -> BufferedResponse
   var accessLog: (@Sendable (AccessRecord) -> Void)?
 }

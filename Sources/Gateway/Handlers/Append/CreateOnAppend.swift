@@ -22,6 +22,7 @@ struct CreateOnAppend {
     let query = try request.query(Self.known)
     guard try query.flag("create") ?? hasScope else { return nil }
     try request.require([.createStreams, .manageStreams], on: name)
+    try LifecycleDocument.rejectProtocolHeaders(of: request, use: "query parameter")
     fields.lifecycle = try LifecycleDocument.fields(in: query, now: request.loop.gateway.clock.now)
   }
 

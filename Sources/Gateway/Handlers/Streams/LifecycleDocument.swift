@@ -42,6 +42,18 @@ enum LifecycleDocument {
     return fields
   }
 
+  /// Rejects the expiry headers of the Durable Streams protocol. Ignoring them would leave a stream that never expires.
+  /// - Parameter place: What the request can use instead, such as "field".
+  static func rejectProtocolHeaders(of request: Request, use place: String) throws(Problem) {
+    let replacements = [(DurableHeader.ttl, "idle_ttl"), (DurableHeader.expiresAt, "expires_at")]
+    for (header, name) in replacements where request.head.sharedHeaders[header] != nil {
+      throw Problem(
+        .badHeader,
+        "The header \(header) applies only to the Durable Streams protocol at /v1/stream/. Use the "
+          + "\(place) \(name) instead.", facts: [("header", .text(header))])
+    }
+  }
+
   /// Returns the reason if the value is invalid. Must be called in the order of `names`.
   private static func set(
     _ name: String, to text: String?, in fields: inout LifecycleFields, now: Timestamp

@@ -10,6 +10,7 @@ enum StreamHandlers {
     _ = try request.query([])
     let name = try request.name()
     if ResourceName.isSystemStream(name) { throw Problem.readOnly(systemStream: name) }
+    try LifecycleDocument.rejectProtocolHeaders(of: request, use: "field")
     let createOnly = try request.createsOnly()
     let (limits, now) = (request.limits, request.loop.gateway.clock.now)
     try request.withDocument(bytesMax: limits.documentBytesMax) { body throws(Problem) in
@@ -86,6 +87,7 @@ enum StreamHandlers {
   static func change(_ request: Request) throws(Problem) {
     _ = try request.query([])
     let stream = try request.stream()
+    try LifecycleDocument.rejectProtocolHeaders(of: request, use: "field")
     let (limits, now) = (request.limits, request.loop.gateway.clock.now)
     try request.withDocument(
       types: Request.patchTypes, bytesMax: limits.documentBytesMax
