@@ -65,7 +65,7 @@ def lifecycle() -> Report:
         creation = loads.load(
             "short-streams", cores=settings.BOTH_CORES, port=server.port, pids=server.pids(), first=STREAMS,
             streams=min(STREAMS, CREATED_STREAMS), appends=0, warmup=0)
-    report.keep("creation", creation)
+    report.keep("creation", [creation])
     report.keep("steps", steps)
     report.table(["streams so far", "streams/s", "not yet expired", "memory (MB)", "disk (MB)", "load generator CPU"], [
         [number(step["total"]), number(step["streams_per_second"]), number(step["live"]), number(step["memory"] / MB),
