@@ -90,6 +90,8 @@ final class Transfer {
     // Proxy variables do not apply to a server on this machine.
     if server.isLocal || !server.usesProxy { set(CURLOPT_PROXY, "") }
     set(CURLOPT_USERAGENT, "millrace-cli")
+    // An empty list offers every coding that libcurl can decode.
+    set(CURLOPT_ACCEPT_ENCODING, "")
     set(CURLOPT_TCP_NODELAY, 1)
     set(CURLOPT_TCP_KEEPALIVE, 1)
     set(CURLOPT_CONNECTTIMEOUT_MS, Self.connectTimeout)

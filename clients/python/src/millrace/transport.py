@@ -102,7 +102,7 @@ class Transport:
                 raise ValueError(f"the header {name!r} must not contain a line break")
         self.timeout, self.retry_for, self.loads = timeout, retry_for, loads
         self._token, self._ssl, self._proxy = token, ssl_context, proxy
-        self._headers = {"Accept-Encoding": "identity", "User-Agent": "millrace-python/1.0.0", **(headers or {})}
+        self._headers = {"Accept-Encoding": "gzip", "User-Agent": "millrace-python/1.0.0", **(headers or {})}
         self._connections_max = connections_max
         self._session: aiohttp.ClientSession | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
