@@ -39,6 +39,7 @@ let package = Package(
     // Compiled against the headers of libnats-dev. The library itself is loaded at run time, and only for a cluster.
     .target(name: "CNats", publicHeadersPath: "."),
     .systemLibrary(name: "CZlib", pkgConfig: "zlib", providers: [.apt(["zlib1g-dev"])]),
+    .systemLibrary(name: "CZstd", pkgConfig: "libzstd", providers: [.apt(["libzstd-dev"])]),
     .systemLibrary(name: "CPlatform"),
     .target(name: "CDocuments"),
     .target(
@@ -98,6 +99,7 @@ let package = Package(
       name: "Gateway",
       dependencies: [
         "Wire", "Engine", "IO", "CNghttp2", "COpenSSL", "CDocuments", "CCurl", "CPlatform",
+        "CZlib", "CZstd",
         .product(name: "DequeModule", package: "swift-collections"),
         .product(name: "NIOCore", package: "swift-nio"),
         .product(name: "NIOPosix", package: "swift-nio"),

@@ -42,6 +42,11 @@ info:
     the response has not started by then, the server returns 504 `deadline_exceeded`. In that error, `applied` is
     `maybe` unless the request was read-only. A long poll returns before the deadline with the data that is available.
 
+    **Compression.** Reads of records and view rows, pulls and SQL statements honour `Accept-Encoding` with `gzip` and
+    `zstd`, and their responses have `Vary: Accept-Encoding`. The `ETag` of a response that may be compressed is weak.
+    The server does not compress live responses, errors or complete bodies under 1 KiB. It also responds without
+    compression when it is overloaded, when no supported coding is acceptable, and by default to clients on loopback.
+
     **Browsers.** Except for SQL statements, the server never accepts form content types
     (`application/x-www-form-urlencoded` and `multipart/form-data`). It rejects cross-origin requests unless the `Origin` is listed in `--cors-origins`. While
     authentication is off, it also rejects requests whose `Host` is not a loopback name or address.
@@ -638,7 +643,7 @@ paths:
           description: A page of records, or a streaming response.
           headers:
             ETag:
-              description: Present if the page ends before the tail.
+              description: Present if the page ends before the tail. It is weak if the page may be compressed.
               schema: { type: string }
             Millrace-Cursor:
               description: For NDJSON responses, the cursor from which to continue reading.
@@ -936,7 +941,7 @@ paths:
           description: A page of records, or a streaming response.
           headers:
             ETag:
-              description: Present if the page ends before the tail.
+              description: Present if the page ends before the tail. It is weak if the page may be compressed.
               schema: { type: string }
             Millrace-Cursor:
               description: For NDJSON and octet-stream responses, the cursor from which to continue reading.

@@ -35,7 +35,8 @@ MODULES = {
 # The folders that may import a C library.
 C_MODULES = {
     "CJansson": ["Sources/Wire/"],
-    "CZlib": ["Sources/Wire/"],
+    "CZlib": ["Sources/Wire/", "Sources/Gateway/Compression/"],
+    "CZstd": ["Sources/Gateway/Compression/"],
     "COpenSSL": ["Sources/Wire/", "Sources/Gateway/Transport/"],
     # Checksums; the calls that glibc hides.
     "CPlatform": [

@@ -24,6 +24,7 @@ public final class Gateway: Sendable {
   let tickets = UnusedTickets()
   let inboxCounts = Mutex(InboxCounts())
   let audit: AuditTrail
+  let compressionPool: CompressionPool
   private let server = Mutex<HTTPServer?>(nil)
   private let webhooks = Mutex<Webhooks?>(nil)
   private let connectors = Mutex<Connectors?>(nil)
@@ -59,6 +60,7 @@ public final class Gateway: Sendable {
     audit = AuditTrail(
       engine, isAlwaysOn: configuration.alwaysAudits || configuration.alwaysAsksWhoCalls,
       clock: clock, logger: logger)
+    compressionPool = CompressionPool(threadCount: configuration.compressionThreads)
     earlyMetrics = metrics.makeLoop()
   }
 

@@ -52,6 +52,10 @@ public struct GatewayConfiguration: Sendable, Equatable {
   public var egressPolicy = EgressPolicy()
   /// The number of unsent bytes above which a live reader falls back to reading from the log.
   public var unsentBytesMax = 256 << 10
+  /// Which clients get compressed responses.
+  package var compression = CompressionMode.auto
+  /// The number of threads that compress responses.
+  package var compressionThreads = 1
   private var sql = SQLServices()
   public init() {}
 

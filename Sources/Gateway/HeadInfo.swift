@@ -22,6 +22,10 @@ final class HeadInfo: Sendable {
   let maxWait: ClientDeadline?
   /// Whether the request is a POST of JSON without any query or header that affects an append.
   let isSimpleJSONAppend: Bool
+  /// Whether the route's responses may be compressed.
+  let isCompressible: Bool
+  /// Nil unless the route is compressible and the client asks for a supported coding.
+  let compressionOffer: CompressionOffer?
 
   init(_ head: RequestHead, _ router: Router, _ browserRules: BrowserRules) {
     let (method, path, headers) = (head.method, head.path, head.sharedHeaders)
@@ -44,6 +48,8 @@ final class HeadInfo: Sendable {
     maxWait = ClientDeadline(headers, isForwarded: false)
     isSimpleJSONAppend =
       method == "POST" && head.query == nil && AppendHeaders.specifyOnlyJSON(headers)
+    isCompressible = route?.traits.contains(.isCompressible) == true
+    compressionOffer = isCompressible ? CompressionOffer(headers) : nil
   }
 
   private static func unescapedName(in path: String, at range: Range<Int>) -> String? {

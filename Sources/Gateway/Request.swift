@@ -23,6 +23,8 @@ final class Request {
   /// The client's timeout, if it sent one.
   let maxWait: ClientDeadline?
   private let timed: TimedExchange?
+  /// Set if the response may be compressed. Only the node that faces the client compresses.
+  let compressing: CompressingExchange?
   /// The pending audit entry, if the request is audited.
   let audited: AuditedCall?
   /// The authenticated client and its permissions.
@@ -44,8 +46,18 @@ final class Request {
     isForwarded = exchange.caller?.node != nil
     arrivalTime = loop.gateway.clock.monotonic
     maxWait = isForwarded ? ClientDeadline(head.sharedHeaders, isForwarded: true) : headInfo.maxWait
-    timed = maxWait.map { _ in TimedExchange(exchange) }
-    self.exchange = timed ?? exchange
+    var inner = exchange
+    if !isForwarded, let offer = headInfo.compressionOffer,
+      let coding = loop.configuration.compression.coding(for: offer, from: exchange.remoteAddress)
+    {
+      let wrapper = CompressingExchange(
+        exchange, coding, loop.gateway.compressionPool, on: loop.executor)
+      (compressing, inner) = (wrapper, wrapper)
+    } else {
+      compressing = nil
+    }
+    timed = maxWait == nil ? nil : TimedExchange(inner)
+    self.exchange = timed ?? inner
     audited =
       isForwarded
       ? nil : AuditedCall.begin(head, RequestOrigin(exchange), headInfo.route, of: loop.gateway)
@@ -219,6 +231,7 @@ final class Request {
 
   /// Sends a complete response immediately and releases the reserved quota.
   /// - Returns: False if the client will not receive it. The caller must then release anything leased for the response.
+  ///   A compressed response is sent later, and reports its loss through `compressing`.
   func trySend(_ status: Int, _ headers: Headers, _ body: ByteBuffer?) -> Bool {
     count(status)
     quotaHold = nil
@@ -289,6 +302,9 @@ final class Request {
     if isForwarded { return headers }
     var headers = loop.gateway.browserRules.withCORS(headers, for: head)
     if headInfo.isDurableStreams { loop.gateway.browserRules.isolate(&headers, for: head) }
+    if headInfo.isCompressible, loop.gateway.configuration.compression != .off {
+      headers.varyByEncoding()
+    }
     if !quotas.isEmpty {
       RateLimitFields.add(for: quotas, at: loop.gateway.clock.monotonic, to: &headers.fields)
     }

@@ -55,6 +55,9 @@ final class Route: Sendable {
     /// The route belongs to the Durable Streams protocol. Its parameter is the whole rest of the path, and its
     /// responses can have any content type.
     static let isDurableStreams = Traits(rawValue: 1 << 24)
+    /// Responses are compressed for clients that ask for it. Never set this on a route that returns credentials,
+    /// because the compressed size can reveal them (BREACH).
+    static let isCompressible = Traits(rawValue: 1 << 12)
   }
 
   /// The route as used by a server whose `/metrics` requires no authentication.

@@ -40,20 +40,23 @@ enum Routes {
 
   static let records: [Route] = [
     Route(
-      "GET", "/v1/streams/{stream}/records:browse", "browseStream", BrowseHandler.browse, .isBulk,
+      "GET", "/v1/streams/{stream}/records:browse", "browseStream", BrowseHandler.browse,
+      [.isBulk, .isCompressible],
       on: .stream, needs: .readStreams),
     Route(
-      "GET", "/v1/records", "readStreams", MultiReadHandler.read, [.isBulk, .servesWhileStopping],
+      "GET", "/v1/records", "readStreams", MultiReadHandler.read,
+      [.isBulk, .isCompressible, .servesWhileStopping],
       on: .checkedByHandler, needs: .readStreams),
     Route(
-      "GET", "/v1/streams/{stream}/keys/{key}", "getLastRecord", LastRecordHandler.get, .isBulk,
+      "GET", "/v1/streams/{stream}/keys/{key}", "getLastRecord", LastRecordHandler.get,
+      [.isBulk, .isCompressible],
       on: .stream, needs: .readStreams),
     Route(
       "GET", "/v1/streams/{stream}/records", "readStream", ReadHandlers.readStream,
-      [.isBulk, .servesWhileStopping], on: .stream, needs: .readStreams),
+      [.isBulk, .isCompressible, .servesWhileStopping], on: .stream, needs: .readStreams),
     Route(
       "GET", "/v1/streams/{stream}/shards/{shard}/records", "readShard", ReadHandlers.readShard,
-      [.isBulk, .servesWhileStopping], on: .stream, needs: .readStreams),
+      [.isBulk, .isCompressible, .servesWhileStopping], on: .stream, needs: .readStreams),
     Route(
       "POST", "/v1/streams/{stream}/records", "appendToStream", AppendHandlers.appendToStream,
       .acceptsOpenBody, on: .stream, needs: .appendToStreams),
@@ -67,7 +70,8 @@ enum Routes {
       "PUT", "/v1/streams/{stream}/shards/{shard}/records", "uploadToShard",
       AppendHandlers.appendToShard, .acceptsOpenBody, on: .stream, needs: .appendToStreams),
     Route(
-      "POST", "/v1/sql", "runSQL", StatementExecution.run, [.isBulk, .acceptsForm],
+      "POST", "/v1/sql", "runSQL", StatementExecution.run,
+      [.isBulk, .isCompressible, .acceptsForm],
       on: .checkedByHandler, needs: .runSQL),
   ]
 
@@ -124,10 +128,12 @@ enum Routes {
       on: .view, needs: .manageQueries),
     Route(
       "GET", "/v1/views/{view}/rows", "listRows", RowHandlers.list,
-      [.isBulk, .servesWhileStopping, .servesOnAnyNode], on: .view, needs: .readStreams),
+      [.isBulk, .isCompressible, .servesWhileStopping, .servesOnAnyNode], on: .view,
+      needs: .readStreams),
     Route(
       "GET", "/v1/views/{view}/rows/{key}", "getRow", RowHandlers.get,
-      [.isBulk, .servesWhileStopping, .servesOnAnyNode], on: .view, needs: .readStreams),
+      [.isBulk, .isCompressible, .servesWhileStopping, .servesOnAnyNode], on: .view,
+      needs: .readStreams),
   ]
 
   static let durableStreams: [Route] = [
@@ -139,7 +145,8 @@ enum Routes {
       .isDurableStreams, on: .stream, needs: .appendToStreams),
     Route(
       "GET", "/v1/stream/{stream}", "readDurableStream", DurableRead.handle,
-      [.isDurableStreams, .isBulk, .servesWhileStopping], on: .stream, needs: .readStreams),
+      [.isDurableStreams, .isBulk, .isCompressible, .servesWhileStopping], on: .stream,
+      needs: .readStreams),
     Route(
       "HEAD", "/v1/stream/{stream}", "describeDurableStream", DurableMetadata.describe,
       .isDurableStreams, on: .stream, needs: .anyOfStreams),
@@ -216,7 +223,8 @@ enum Routes {
   /// Routes that consume from a subscription, or inspect and control its delivery.
   static let consumption: [Route] = [
     Route(
-      "POST", "/v1/subscriptions/{subscription}:pull", "pull", PullHandlers.pull, .isBulk,
+      "POST", "/v1/subscriptions/{subscription}:pull", "pull", PullHandlers.pull,
+      [.isBulk, .isCompressible],
       staysOpen: PullHandlers.waits, on: .subscription, needs: .consumeSubscriptions),
     Route(
       "POST", "/v1/subscriptions/{subscription}:ack", "settle", AckHandlers.ack,

@@ -359,6 +359,9 @@ extension Configuration {
     gateway.limits.headerBytesMax = headerBytesMax
     gateway.allowedOrigins = corsOrigins
     gateway.heartbeatInterval = heartbeat
+    gateway.compression = compression
+    // Compression may use half of the cores, which leaves the rest to the event loops.
+    gateway.compressionThreads = max(1, Cores.allowed / 2)
     // With `--insecure`, any Host header is accepted, and access control is left to the network.
     gateway.loopbackHostsOnly = !insecure
     gateway.alwaysAsksWhoCalls = needsTokens || signed.isOn

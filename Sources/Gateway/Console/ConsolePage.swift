@@ -48,19 +48,10 @@ enum ConsolePage {
     let known = request.head.headers.all("if-none-match").joined(separator: ",")
     if EntityTags(known).matchesWeakly(file.opaqueTag) { return request.respond(304, headers, nil) }
     headers.fields.append(("content-type", file.contentType))
-    guard acceptsGzip(request.head.headers.all("accept-encoding").joined(separator: ",")) else {
+    guard AcceptEncoding(request.head.headers).allows(.gzip) else {
       return request.respond(200, headers, file.plain)
     }
     headers.fields.append(("content-encoding", "gzip"))
     request.respond(200, headers, file.compressed)
-  }
-
-  /// Whether an `Accept-Encoding` header lists gzip with a weight above zero (RFC 9110 §12.5.3).
-  private static func acceptsGzip(_ header: String) -> Bool {
-    header.lowercased().split(separator: ",").contains { coding in
-      let parts = coding.split(separator: ";").map { $0.trimmed() }
-      return parts.first == "gzip"
-        && !parts.contains { $0.hasPrefix("q=") && Double($0.dropFirst(2)) == 0 }
-    }
   }
 }

@@ -115,6 +115,7 @@ final class ResultWriter {
     guard held.readableBytes > 0 else { return }
     if !isStarted {
       isStarted = true
+      request.compressing?.compressesStream = format != .events
       request.start(200, headers)
     }
     let chunk = BodyChunk(bytesHint: held.readableBytes) { $0.writeImmutableBuffer(held) }

@@ -23,6 +23,12 @@ extension Exchange {
   public var openBody: OpenBody? { nil }
   public var hasHungUp: Bool { false }
 
+  func removeCallbacks() {
+    onClose = nil
+    onInputEnd = nil
+    onDrain = nil
+  }
+
   /// Calls `onClose` asynchronously, for a handler that sets it after the client has disconnected.
   func closeLater() {
     eventLoop.assumeIsolated().execute { [self] in

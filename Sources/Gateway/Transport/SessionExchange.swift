@@ -89,12 +89,6 @@ extension SessionExchange {
     respond(response.status, response.headers, response.body)
   }
 
-  func removeCallbacks() {
-    onClose = nil
-    onInputEnd = nil
-    onDrain = nil
-  }
-
   /// Writes an access log entry if the log is enabled.
   func logResponse(on loop: LoopState) {
     guard let log = loop.hooks.accessLog else { return }

@@ -201,6 +201,15 @@ struct Configuration: Sendable, Equatable {
       \.connectorKey))
   var connectorKey: String? = nil
   @Declared(
+    .choice(
+      "compression",
+      """
+      Compress records and SQL results for clients that accept gzip or zstd. With auto, clients \
+      that connect directly over loopback get uncompressed responses.
+      """,
+      \.compression))
+  var compression: CompressionMode = .auto
+  @Declared(
     .duration(
       "heartbeat",
       "Send a heartbeat on a live read (SSE or NDJSON) that has been idle for this long.",
@@ -296,21 +305,6 @@ struct ListenAddress: Sendable, Equatable, CustomStringConvertible {
   /// Resolves the host name. This call blocks.
   func resolved() throws -> SocketAddress {
     try SocketAddress.makeAddressResolvingHost(host, port: port)
-  }
-}
-
-extension SocketAddress {
-  /// Whether the address is in 127.0.0.0/8, is ::1, or is an IPv4-mapped loopback address.
-  var isLoopback: Bool {
-    switch self {
-    case .v4(let address):
-      return address.address.sin_addr.s_addr.bigEndian >> 24 == 127
-    case .v6(let address):
-      let bytes = withUnsafeBytes(of: address.address.sin6_addr) { Array($0) }
-      let isMapped = bytes[..<10].allSatisfy { $0 == 0 } && bytes[10] == 255 && bytes[11] == 255
-      return bytes == Array(repeating: 0, count: 15) + [1] || isMapped && bytes[12] == 127
-    case .unixDomainSocket: return true
-    }
   }
 }
 

@@ -48,7 +48,7 @@ enum OperationHandlers {
     var buffer = ByteBufferAllocator().buffer(capacity: 16 << 10)
     gateway.metrics.write(
       transport + gateway.engine.metrics + gateway.audit.samples
-        + (gateway.attachedWebhooks?.metrics ?? [])
+        + (gateway.attachedWebhooks?.metrics ?? []) + gateway.compressionPool.samples
         + gateway.inboxCounts.withLock { $0 }.samples
         + (gateway.attachedConnectors?.metrics ?? [])
         + (gateway.signedTokens?.metrics ?? [])

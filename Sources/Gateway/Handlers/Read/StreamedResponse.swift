@@ -40,6 +40,7 @@ final class StreamedResponse: HistoryConsumer {
   }
 
   func start() {
+    request.compressing?.compressesStream = true
     if request.isHead { return request.respondHead(200, headers) }
     tails.streamedResponseCount += 1
     plan.target.stream.beginUse()

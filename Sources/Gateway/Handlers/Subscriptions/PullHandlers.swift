@@ -109,7 +109,9 @@ final class PullResponse: SlotListMember {
         release(pulled)
       } else {
         close()
-        if !respond(pulled.delivery, pulled.backlog, pulled.state, isFinished: pulled.isFinished) {
+        if respond(pulled.delivery, pulled.backlog, pulled.state, isFinished: pulled.isFinished) {
+          request.compressing?.whenLost { [self] in release(pulled) }
+        } else {
           release(pulled)
         }
       }
