@@ -166,6 +166,7 @@ static inline int millrace_close_from(posix_spawn_file_actions_t *actions, int f
 }
 
 extern void *memrchr(const void *bytes, int byte, size_t count);
+extern void *memmem(const void *bytes, size_t count, const void *wanted, size_t wanted_count);
 static inline const void *millrace_last_byte(const void *bytes, int byte, size_t count) {
   return memrchr(bytes, byte, count);
 }

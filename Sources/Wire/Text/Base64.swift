@@ -12,21 +12,17 @@ public enum Base64 {
   public static func encode(
     _ bytes: UnsafeRawBufferPointer, _ alphabet: Alphabet = .standard, into buffer: inout ByteBuffer
   ) {
-    let characters = alphabet == .standard ? standardCharacters : urlCharacters
-    let capacity = (bytes.count + 2) / 3 * 4
-    buffer.writeWithUnsafeMutableBytes(minimumWritableBytes: capacity) { target in
-      characters.utf8Start.withMemoryRebound(to: UInt8.self, capacity: 64) { characters in
-        encode(bytes, characters, isPadded: alphabet == .standard, to: target)
-      }
+    buffer.writeWithUnsafeMutableBytes(minimumWritableBytes: paddedLength(of: bytes)) {
+      encode(bytes, alphabet, to: $0)
     }
   }
 
   public static func encode(
     _ bytes: UnsafeRawBufferPointer, _ alphabet: Alphabet = .standard
   ) -> String {
-    var buffer = ByteBuffer()
-    encode(bytes, alphabet, into: &buffer)
-    return String(buffer: buffer)
+    String(unsafeUninitializedCapacity: paddedLength(of: bytes)) {
+      encode(bytes, alphabet, to: UnsafeMutableRawBufferPointer($0))
+    }
   }
 
   /// Decodes only the exact text that `encode` produces. Returns nil for characters of the other alphabet, incorrect
@@ -98,10 +94,14 @@ public enum Base64 {
   private static let urlCharacters: StaticString =
     "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
 
+  private static func paddedLength(of bytes: UnsafeRawBufferPointer) -> Int {
+    (bytes.count + 2) / 3 * 4
+  }
+
   private static func encode(
-    _ bytes: UnsafeRawBufferPointer, _ characters: UnsafePointer<UInt8>, isPadded: Bool,
-    to target: UnsafeMutableRawBufferPointer
+    _ bytes: UnsafeRawBufferPointer, _ alphabet: Alphabet, to target: UnsafeMutableRawBufferPointer
   ) -> Int {
+    let characters = (alphabet == .standard ? standardCharacters : urlCharacters).utf8Start
     var written = 0
     func put(_ group: UInt32, _ count: Int) {
       for index in 0..<count {
@@ -121,7 +121,7 @@ public enum Base64 {
     put(
       UInt32(bytes[position]) << 16 | (remaining == 2 ? UInt32(bytes[position + 1]) << 8 : 0),
       remaining + 1)
-    if isPadded {
+    if alphabet == .standard {
       for _ in remaining..<3 {
         target[written] = UInt8(ascii: "=")
         written += 1

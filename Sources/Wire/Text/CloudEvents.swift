@@ -1,4 +1,5 @@
 // Converts records to CloudEvents, and recognizes records that already are events (JSON Event Format 1.0).
+import CPlatform
 import NIOCore
 
 /// The CloudEvents attributes that identify a stream.
@@ -137,19 +138,8 @@ public enum EventText {
 extension UnsafeRawBufferPointer {
   /// Whether the buffer contains `text`.
   fileprivate func contains(_ text: StaticString) -> Bool {
-    let length = text.utf8CodeUnitCount
-    guard count >= length else { return false }
-    let needle = UnsafeBufferPointer(start: text.utf8Start, count: length)
-    var position = 0
-    while position <= count - length {
-      guard let found = self[position...].firstIndex(of: needle[0]), found <= count - length
-      else { return false }
-      if UnsafeRawBufferPointer(rebasing: self[found..<(found + length)]).elementsEqual(needle) {
-        return true
-      }
-      position = found + 1
-    }
-    return false
+    guard let baseAddress else { return false }
+    return memmem(baseAddress, count, text.utf8Start, text.utf8CodeUnitCount) != nil
   }
 }
 

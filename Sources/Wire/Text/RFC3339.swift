@@ -9,42 +9,46 @@ public enum RFC3339 {
 
   /// Writes exactly `byteCount` bytes, in UTC. A time outside the years 0000 to 9999 is clamped to that range.
   public static func write(_ timestamp: Timestamp, into buffer: inout ByteBuffer) {
+    buffer.writeWithUnsafeMutableBytes(minimumWritableBytes: byteCount) { write(timestamp, to: $0) }
+  }
+
+  public static func text(_ timestamp: Timestamp) -> String {
+    String(unsafeUninitializedCapacity: byteCount) {
+      write(timestamp, to: UnsafeMutableRawBufferPointer($0))
+    }
+  }
+
+  /// Returns the number of bytes written.
+  private static func write(_ timestamp: Timestamp, to target: UnsafeMutableRawBufferPointer) -> Int
+  {
     let milliseconds = min(max(timestamp.milliseconds, range.lowerBound), range.upperBound)
     let days = milliseconds.flooredQuotient(86_400_000)
     var remaining = milliseconds - days * 86_400_000
     let date = CivilDate(days: days)
-    buffer.writeWithUnsafeMutableBytes(minimumWritableBytes: byteCount) { target in
-      func put(_ number: Int64, _ position: Int, _ digits: Int) {
-        var remaining = number
-        for digit in stride(from: position + digits - 1, through: position, by: -1) {
-          target[digit] = UInt8(truncatingIfNeeded: remaining % 10) + UInt8(ascii: "0")
-          remaining /= 10
-        }
+    func put(_ number: Int64, _ position: Int, _ digits: Int) {
+      var remaining = number
+      for digit in stride(from: position + digits - 1, through: position, by: -1) {
+        target[digit] = UInt8(truncatingIfNeeded: remaining % 10) + UInt8(ascii: "0")
+        remaining /= 10
       }
-      put(date.year, 0, 4)
-      target[4] = UInt8(ascii: "-")
-      put(date.month, 5, 2)
-      target[7] = UInt8(ascii: "-")
-      put(date.day, 8, 2)
-      target[10] = UInt8(ascii: "T")
-      put(remaining / 3_600_000, 11, 2)
-      remaining %= 3_600_000
-      target[13] = UInt8(ascii: ":")
-      put(remaining / 60_000, 14, 2)
-      remaining %= 60_000
-      target[16] = UInt8(ascii: ":")
-      put(remaining / 1000, 17, 2)
-      target[19] = UInt8(ascii: ".")
-      put(remaining % 1000, 20, 3)
-      target[23] = UInt8(ascii: "Z")
-      return byteCount
     }
-  }
-
-  public static func text(_ timestamp: Timestamp) -> String {
-    var buffer = ByteBuffer()
-    write(timestamp, into: &buffer)
-    return String(buffer: buffer)
+    put(date.year, 0, 4)
+    target[4] = UInt8(ascii: "-")
+    put(date.month, 5, 2)
+    target[7] = UInt8(ascii: "-")
+    put(date.day, 8, 2)
+    target[10] = UInt8(ascii: "T")
+    put(remaining / 3_600_000, 11, 2)
+    remaining %= 3_600_000
+    target[13] = UInt8(ascii: ":")
+    put(remaining / 60_000, 14, 2)
+    remaining %= 60_000
+    target[16] = UInt8(ascii: ":")
+    put(remaining / 1000, 17, 2)
+    target[19] = UInt8(ascii: ".")
+    put(remaining % 1000, 20, 3)
+    target[23] = UInt8(ascii: "Z")
+    return byteCount
   }
 
   /// Parses any RFC 3339 timestamp, or returns nil. Fractions of a millisecond are dropped, and a leap second counts as
