@@ -98,27 +98,36 @@ public struct OutboundHeaders: Sendable {
   private(set) var lines = ByteBuffer()
   private(set) var count = 0
   private(set) var hasContentType = false
+  /// The initial capacity, which holds the headers of a typical delivery.
+  private static let typicalBytes = 1024
 
   public init() {}
 
   /// Adds `name: value`. CR, LF and NUL become spaces, which prevents header injection.
   public mutating func add(_ name: String, _ value: String) {
-    if name.utf8.count == 12, name.lowercased() == "content-type" { hasContentType = true }
-    let start = lines.writerIndex
-    lines.writeString(name)
-    if value.isEmpty {
-      lines.writeInteger(UInt8(ascii: ";"))  // This is libcurl's syntax for an empty value.
-    } else {
-      lines.writeStaticString(": ")
-      lines.writeString(value)
+    if name.utf8.count == 12, name == "content-type" || name.lowercased() == "content-type" {
+      hasContentType = true
     }
-    let end = lines.writerIndex
-    lines.withUnsafeMutableReadableBytes { bytes in
-      for index in start..<end where bytes[index] == 13 || bytes[index] == 10 || bytes[index] == 0 {
-        bytes[index] = 32
+    let lineBytesMax = name.utf8.count + value.utf8.count + 3
+    lines.writeWithUnsafeMutableBytes(
+      minimumWritableBytes: count == 0 ? max(lineBytesMax, Self.typicalBytes) : lineBytesMax
+    ) { line in
+      var end = 0
+      func write(_ text: String) {
+        var text = text
+        text.withUTF8 { bytes in
+          for byte in bytes {
+            line[end] = byte == 13 || byte == 10 || byte == 0 ? 32 : byte
+            end += 1
+          }
+        }
       }
+      write(name)
+      write(value.isEmpty ? ";" : ": ")  // A semicolon is libcurl's syntax for an empty value.
+      write(value)
+      line[end] = 0
+      return end + 1
     }
-    lines.writeInteger(UInt8(0))
     count += 1
   }
 
