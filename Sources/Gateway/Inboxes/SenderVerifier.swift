@@ -98,7 +98,7 @@ final class SenderVerifier: Sendable {
       let key: [UInt8]? =
         switch encoding {
         case .text: Array(secret.utf8)
-        case .hex: hexBytes(secret.utf8)
+        case .hex: hexBytes(secret[...])
         case .base64: Base64.decodeAnyVariant(secret)
         }
       guard let key, !key.isEmpty else {
@@ -137,7 +137,7 @@ final class SenderVerifier: Sendable {
       return Proof(
         preamble: (time ?? "") + ".",
         candidates: items.filter { $0.starts(with: "v1=".utf8) }
-          .compactMap { Self.hexBytes($0.dropFirst(3)) })
+          .compactMap { Self.hexBytes(Substring($0.dropFirst(3))) })
     default:
       let isSvix =
         headers["webhook-signature"] == nil
@@ -166,7 +166,7 @@ final class SenderVerifier: Sendable {
     let encoded = text.dropFirst(hmac.prefix.utf8.count)
     guard text.starts(with: hmac.prefix.utf8),
       let signature = hmac.encoding == .hex
-        ? Self.hexBytes(encoded) : Base64.decodeAnyVariant(String(Substring(encoded)))
+        ? Self.hexBytes(Substring(encoded)) : Base64.decodeAnyVariant(String(Substring(encoded)))
     else {
       let start = hmac.prefix.isEmpty ? "" : "\(hmac.prefix) followed by "
       throw InboxRejection(
@@ -240,17 +240,25 @@ final class SenderVerifier: Sendable {
       of: Array(preamble.utf8) + body.readableBytesView, key: key.bytes, digest: algorithm.rawValue)
   }
 
-  private static func hexBytes(_ digits: some Collection<UInt8>) -> [UInt8]? {
-    var bytes: [UInt8] = []
-    bytes.reserveCapacity(32)
-    var high: UInt8?
-    for digit in digits {
-      let letter = (digit | 32) &- UInt8(ascii: "a")
-      guard digit &- 48 < 10 || letter < 6 else { return nil }
-      let value = letter < 6 ? letter + 10 : digit - 48
-      if let first = high.take() { bytes.append(first << 4 | value) } else { high = value }
+  private static func hexBytes(_ text: Substring) -> [UInt8]? {
+    var text = text
+    return text.withUTF8 { digits in
+      guard digits.count.isMultiple(of: 2), digits.allSatisfy({ hexValue($0) < 16 }) else {
+        return nil
+      }
+      return [UInt8](unsafeUninitializedCapacity: digits.count / 2) { bytes, count in
+        count = digits.count / 2
+        for index in 0..<count {
+          bytes[index] = hexValue(digits[2 * index]) << 4 | hexValue(digits[2 * index + 1])
+        }
+      }
     }
-    return high == nil ? bytes : nil
+  }
+
+  /// Returns 16 for a character that is not a hexadecimal digit.
+  private static func hexValue(_ character: UInt8) -> UInt8 {
+    let (digit, letter) = (character &- UInt8(ascii: "0"), (character | 32) &- UInt8(ascii: "a"))
+    return digit < 10 ? digit : letter < 6 ? letter + 10 : 16
   }
 }
 
