@@ -333,7 +333,7 @@ final class PageReader: HistoryConsumer {
       cursor: cursor, isUpToDate: isUpToDate, isClosed: isClosed,
       entityTag: isBelowTail ? entityTag(warnings) : nil,
       reportHeaders: reportHeaders)
-    tails.pageCache.keepBody(result.body)
+    if isUnfiltered { tails.pageCache.keepBody(result.body) }
     completion(request, .success(result))
   }
 
