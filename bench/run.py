@@ -7,17 +7,27 @@
     bench/run.sh short-streams|protocol-append|cluster-short-streams
     bench/run.sh connectors|membership|sql|nexmark|views
     bench/run.sh cluster|cluster-reads|cluster-faults|cluster-shards
-    BEFORE=/old/millrace bench/run.sh change|attempt-history
+    BEFORE=/old/millrace bench/run.sh attempt-history
+    BEFORE=/old/millrace bench/run.sh change [ROW…]   Fails if a row is more than 10 % behind BEFORE
+    bench/run.sh headline                             Runs the benchmarks that the docs quote
+    bench/run.sh publish                              Regenerates the docs' tables and chart from the saved results
 
 Environment variables:
     BENCH_RUNS     Number of runs (default: 5)
     BENCH_SECONDS  Duration of each run in seconds (default: 5)
     BENCH_PORT     First of the ten ports to use (default: 21700)
     BENCH_DIR      Directory for server data (default: a temporary directory)
+    BENCH_RESULTS  Directory for results (default: bench/results)
     MILLRACE       Binary to measure instead of the current build
+    BENCH_COMMIT   Commit to record in the results. Results for MILLRACE cannot be published without it.
+    BEFORE         Binary to compare with in change, pages and attempt-history
+    BEFORE_COMMIT  Commit of that binary, to record in the results
     FILL_GB        Gigabytes to store for the restart and sql benchmarks (default: 10)
     SHORT_STREAMS  Number of streams in the short-streams benchmark (default: 1000000)
     CLUSTER_STREAMS  Number of streams up to which cluster-short-streams goes (default: 4000)
+    CLUSTER_SHARDS   Numbers of shards in the cluster benchmark (default: 1,8,64)
+    CLUSTER_BATCHES  Its batch sizes in KiB (default: 64,1024)
+    FANOUT_READERS   Numbers of readers in the fanout benchmark (default: 200,2000)
     SQL_PARTS      Parts of the sql benchmark to run (default: scan,latency,fanout,memory)
     SQL_RECORDS    Number of records that its scan and latency parts query (default: 2000000)
     SQL_READERS    Number of readers in its fanout part (default: 2000)
@@ -31,15 +41,18 @@ Environment variables:
 import sys
 
 import membership
+import publish
 from harness import (
     changes,
     cluster,
     connectors,
+    headline,
     inboxes,
     machine,
     nexmark,
     outages,
     realistic,
+    settings,
     short_streams,
     sql,
     views,
@@ -52,9 +65,12 @@ ALL = (workloads.ALL | realistic.ALL | inboxes.ALL | connectors.ALL | cluster.AL
 
 def main() -> int:
     names = sys.argv[1:]
-    if names == ["change"]:
-        print(machine.describe(), changes.measure().markdown("change"), sep="\n")
-        return 0
+    if names[:1] == ["change"]:
+        return changes.compare(names[1:])
+    if names == ["headline"]:
+        return headline.run()
+    if names == ["publish"]:
+        return publish.publish(settings.RESULTS, settings.BENCH.parent, list(ALL))
     if names == ["all"]:
         names = list(ALL)
     if not names or any(name not in ALL for name in names):

@@ -8,8 +8,8 @@ from harness.nodes import Nodes
 from harness.report import Report, median, micros, number
 from harness.settings import BOTH_CORES
 
-SHARDS = (1, 8, 64)
-BATCHES = (64, 1024)
+SHARDS = settings.integers("CLUSTER_SHARDS", "1,8,64")
+BATCHES = settings.integers("CLUSTER_BATCHES", "64,1024")
 """KiB, and records of 1 KiB."""
 WHO = ("the owner", "another node")
 

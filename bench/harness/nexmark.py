@@ -100,7 +100,7 @@ def run_millrace(server: SQLServer, name: str, query: Query, expected: Rows) -> 
     rows = Rows(", ".join(map(str, row["value"].values())) for row in results(server, name, query.is_view))
     check(f"{name} on Millrace", rows, expected)
     server.call("DELETE", path)
-    return run | {"rows": rows.total()}
+    return run | {"rows": rows.total(), "events": EVENTS}
 
 
 def measure_millrace(report: Report, queries: dict[str, Query], data: pathlib.Path) -> None:

@@ -74,11 +74,11 @@ def appends() -> Report:
     return report
 
 
-def send_batches(server: Any, keyed: bool) -> dict[str, Any]:
+def send_batches(server: Any, keyed: bool, **options: Any) -> dict[str, Any]:
     """Both variants send the same bodies, so only the server's work differs."""
     result: dict[str, Any] = loads.load(
         "append-http1", port=server.port, pids=server.pids(), connections=16, batch=100, record_bytes=256, keys=KEYS,
-        path=RECORDS_PATH + ("?key_pointer=/id" if keyed else ""), seconds=settings.SECONDS)
+        path=RECORDS_PATH + ("?key_pointer=/id" if keyed else ""), seconds=settings.SECONDS, **options)
     return result
 
 
@@ -128,6 +128,7 @@ def pages() -> Report:
          number(median(runs, "records_per_server_second")), number(median(runs, "megabytes_per_second"))]
         for label, runs in report.data.items()])
     if settings.BEFORE:
+        report.uses_before = True
         report.check("× BEFORE (the target is for commit 2cacb39)",
                      report.ratio("millrace", "BEFORE", "records_per_second"), least=2)
     return report

@@ -4,7 +4,7 @@ import pathlib
 import statistics
 from dataclasses import dataclass, field
 
-from harness import machine, settings
+from harness import machine, provenance, settings
 
 
 def median(runs: list[dict], key: str) -> float:
@@ -21,6 +21,13 @@ def micros(value: float) -> str:
     return f"{value / 1000:.2f} ms" if value >= 1000 else f"{value:.0f} µs"
 
 
+def verdict_table(verdicts: list[tuple[str, str, str, bool]]) -> list[str]:
+    rows = [
+        f"| {what} | {value} | {target} | {'reached' if reached else '**missed**'} |"
+        for what, value, target, reached in verdicts]
+    return ["| target | measured | limit | result |", "| --- | --- | --- | --- |", *rows] if rows else []
+
+
 @dataclass
 class Report:
     title: str
@@ -28,6 +35,7 @@ class Report:
     lines: list[str] = field(default_factory=list)
     data: dict[str, list[dict]] = field(default_factory=dict)
     verdicts: list[tuple[str, str, str, bool]] = field(default_factory=list)
+    uses_before: bool = False
 
     def keep(self, label: str, runs: list[dict]) -> None:
         self.data[label] = runs
@@ -78,20 +86,19 @@ class Report:
     def missed(self) -> int:
         return sum(not reached for *_, reached in self.verdicts)
 
+    def setup(self) -> provenance.Provenance:
+        return provenance.describe("\n".join([self.title, *self.data, *self.lines]), self.uses_before)
+
     def markdown(self, name: str) -> str:
-        lines = [f"\n## {self.title}", "", f"`bench/run.sh {name}`", "", *self.lines]
-        if self.verdicts:
-            lines += ["| target | measured | limit | result |", "| --- | --- | --- | --- |"]
-            lines += [
-                f"| {what} | {value} | {target} | {'reached' if reached else '**missed**'} |"
-                for what, value, target, reached in self.verdicts]
-        return "\n".join(lines)
+        peers = ", ".join(f"{peer} {version}" for peer, version in self.setup()["peers"].items())
+        command = f"`bench/run.sh {name}`" + (f", with {peers}" if peers else "")
+        return "\n".join([f"\n## {self.title}", "", command, "", *self.lines, *verdict_table(self.verdicts)])
 
     def save(self, name: str) -> None:
-        self.write(settings.BENCH / "results" / f"{name}.json")
+        self.write(settings.RESULTS / f"{name}.json")
 
     def write(self, path: pathlib.Path) -> None:
-        path.parent.mkdir(exist_ok=True)
+        path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(json.dumps({
-            "title": self.title, "machine": self.machine, "runs": self.data,
-            "verdicts": self.verdicts}, indent=1))
+            "title": self.title, "machine": self.machine, "setup": self.setup(), "runs": self.data,
+            "tables": self.lines, "verdicts": self.verdicts}, indent=1))

@@ -13,6 +13,14 @@ import time
 from harness import settings
 
 
+class NotFound(RuntimeError):
+    """The server responded with 404."""
+
+    def __init__(self, request: str, content: bytes):
+        super().__init__(f"{request}: 404 {content!r}")
+        self.request = request
+
+
 class Server:
     """A process with a port and a directory; `with Server() as server:` starts and stops it."""
 
@@ -173,6 +181,8 @@ def call(connection: http.client.HTTPConnection, method: str, path: str,
     connection.request(method, path, text, headers)
     answer = connection.getresponse()
     content = answer.read()
+    if answer.status == 404:
+        raise NotFound(f"{method} {path}", content)
     if answer.status // 100 != 2:
         raise RuntimeError(f"{method} {path}: {answer.status} {content!r}")
     return json.loads(content) if content else {}
@@ -215,9 +225,9 @@ class Endpoint(Nginx):
     label = "nginx as an endpoint"
     template = "webhook.conf"
 
-    def __init__(self):
+    def __init__(self, port: int = settings.PORT + 7):
         super().__init__()
-        self.port, self.cores = settings.PORT + 7, settings.LOAD_CORE
+        self.port, self.cores = port, settings.LOAD_CORE
 
     def requests(self) -> int:
         """How many it has answered, those that ask for it not counted."""

@@ -4,6 +4,7 @@ import pathlib
 import tempfile
 
 BENCH = pathlib.Path(__file__).resolve().parent.parent
+RESULTS = pathlib.Path(os.environ.get("BENCH_RESULTS", BENCH / "results"))
 RUNS = int(os.environ.get("BENCH_RUNS", "5"))
 SECONDS = float(os.environ.get("BENCH_SECONDS", "5"))
 PORT = int(os.environ.get("BENCH_PORT", "21700"))
@@ -18,3 +19,8 @@ CURRENT_REDIS = BENCH / ".venv/redis/bin/redis-server"
 REDIS = str(CURRENT_REDIS) if CURRENT_REDIS.exists() else "redis-server"
 SERVER_CORE, LOAD_CORE = "0", "1"
 BOTH_CORES = f"{SERVER_CORE},{LOAD_CORE}"
+
+
+def integers(name: str, default: str) -> list[int]:
+    """Returns the comma-separated numbers in an environment variable."""
+    return [int(part) for part in os.environ.get(name, default).split(",")]

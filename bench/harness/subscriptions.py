@@ -1,5 +1,4 @@
 """The benchmarks of subscriptions and webhooks, beside JetStream's pull consumers and a bare nginx."""
-import os
 import signal
 import statistics
 import time
@@ -13,6 +12,7 @@ BATCH = 100
 KEYS = 10_000
 # What no contender gets through in a run's time; one that does has its window cut there.
 RECORDS = int(400_000 * (settings.SECONDS + 1))
+WEBHOOK_RECORDS = int(60_000 * (settings.SECONDS + 3))
 SIZES = (1024, 100)
 ORDERINGS = ("key", "shard", "none")
 SUBSCRIPTION = "/v1/subscriptions/bench"
@@ -121,9 +121,9 @@ def consume_sse() -> Report:
 class Webhooks(Millrace):
     """The server, and with it an endpoint on the load's core."""
 
-    def __init__(self):
-        super().__init__(options=("--webhook-allow", "127.0.0.0/8"))
-        self.endpoint = Endpoint()
+    def __init__(self, endpoint_port: int = settings.PORT + 7, **arguments):
+        super().__init__(options=("--webhook-allow", "127.0.0.0/8"), **arguments)
+        self.endpoint = Endpoint(endpoint_port)
 
     def start(self) -> None:
         self.endpoint.start()
@@ -141,26 +141,32 @@ def hook(port: int, **delivery) -> dict:
 
 def deliver(ordering: str):
     def measure(server: Webhooks) -> dict:
-        """Deliveries a second out of a backlog, by the endpoint's own count."""
-        records = int(40_000 * (settings.SECONDS + 3))
-        prepare(server, records, 1024, 4, KEYS, ordering=ordering, max_in_flight=1000,
-                delivery=hook(server.endpoint.port))
-        time.sleep(2)  # Concurrency begins at 1.
-        before = server.endpoint.requests()
-        cpu, endpoint_cpu = server.cpu_seconds(), server.endpoint.cpu_seconds()
-        started = time.monotonic()
-        time.sleep(settings.SECONDS)
-        count = server.endpoint.requests() - before
-        seconds = time.monotonic() - started
-        cpu = server.cpu_seconds() - cpu
-        if before + count >= records:
-            raise RuntimeError(f"{records} records were too few")
-        status = server.call("GET", SUBSCRIPTION)["status"]
-        return {
-            "answers_per_second": count / seconds, "seconds": seconds, "server_cpu_seconds": cpu,
-            "endpoint_cpu_seconds": server.endpoint.cpu_seconds() - endpoint_cpu,
-            "answers_per_server_second": count / cpu, "status": status}
+        server.make_streams(1, 4)
+        loads.fill(server, WEBHOOK_RECORDS, 1024, KEYS)
+        return deliver_backlog(server, ordering, WEBHOOK_RECORDS)
     return measure
+
+
+def deliver_backlog(server: Webhooks, ordering: str, records: int) -> dict:
+    """Subscribes to a stream with `records`, and measures deliveries by the endpoint's own count."""
+    server.call("PUT", SUBSCRIPTION, {
+        "stream": "s00000", "start": "earliest", "ordering": ordering, "max_in_flight": 1000,
+        "delivery": hook(server.endpoint.port)})
+    time.sleep(2)  # Concurrency begins at 1.
+    before = server.endpoint.requests()
+    cpu, endpoint_cpu = server.cpu_seconds(), server.endpoint.cpu_seconds()
+    started = time.monotonic()
+    time.sleep(settings.SECONDS)
+    count = server.endpoint.requests() - before
+    seconds = time.monotonic() - started
+    cpu = server.cpu_seconds() - cpu
+    if before + count >= records:
+        raise RuntimeError(f"{records} records were too few")
+    status = server.call("GET", SUBSCRIPTION)["status"]
+    return {
+        "answers_per_second": count / seconds, "seconds": seconds, "server_cpu_seconds": cpu,
+        "endpoint_cpu_seconds": server.endpoint.cpu_seconds() - endpoint_cpu,
+        "answers_per_server_second": count / cpu, "status": status}
 
 
 def delay(rate: int):
@@ -206,7 +212,7 @@ def webhooks() -> Report:
     sync = report.data["write + fdatasync"]
     report.lines += [
         f"A plain write and fdatasync takes {micros(median(sync, 'latency_p50_us'))} (p50), "
-        f"{micros(median(sync, 'latency_p99_us'))} (p99).", ""]
+        f"{micros(median(sync, 'latency_p99_us'))} (p99). The next table shows the latency from append to receipt.", ""]
     report.table(
         ["", "p50", "p99", "max", "append p99", "connections", "server CPU"],
         [[label, *(micros(median(report.data[label], f"latency_{q}_us"))
@@ -223,19 +229,15 @@ def webhooks() -> Report:
 
 def attempt_history() -> Report:
     """Compares delivery with a release that keeps attempts only in memory, because the history has no switch."""
-    before = os.environ.get("BEFORE")
     report = Report("Cost of the durable attempt history for webhooks of 1 KiB records")
-    if not before:
+    if not settings.BEFORE:
         report.lines.append("Skipped: set BEFORE to a build without the durable history, such as commit 2cacb39.")
         return report
 
-    def without_history() -> Webhooks:
-        server = Webhooks()
-        server.binary = before
-        return server
-
+    report.uses_before = True
     contenders: list[Contender] = [
-        ("in memory", without_history, deliver("key")), ("durable", Webhooks, deliver("key"))]
+        ("in memory", lambda: Webhooks(binary=settings.BEFORE), deliver("key")),
+        ("durable", Webhooks, deliver("key"))]
     interleave(report, contenders)
     report.rates(["in memory", "durable"], "in memory")
     rates = [median(report.data[label], "answers_per_second") for label, _, _ in contenders]

@@ -192,7 +192,7 @@ def streams() -> Report:
     return report
 
 
-FANOUTS = [(200, 1), (200, 16), (2000, 1), (2000, 16)]
+FANOUTS = [(readers, burst) for readers in settings.integers("FANOUT_READERS", "200,2000") for burst in (1, 16)]
 
 
 def fanout() -> Report:
@@ -245,6 +245,7 @@ def half_load(report: Report) -> None:
         if burst == 1:  # In bursts nchan is left behind at this rate.
             contenders.append((f"nchan at that rate, {name}", Nchan, measure))
     interleave(report, contenders)
+    report.lines += ["The next table shows the latency from append to receipt at half of Millrace's maximum rate.", ""]
     report.table(
         ["", "p50", "p99", "max", "server CPU"],
         [[label, *(micros(median(report.data[label], f"latency_{q}_us"))
@@ -307,6 +308,7 @@ def catchup() -> Report:
                     accept=accept, records=records, value_bytes=value_bytes))
     for form, runs in results.items():
         report.keep(form, runs)
+    report.lines += [f"Each run reads {records:,} records.", ""]
     report.table(
         ["", "MB/s", "MB/CPU-second", "bytes per record"],
         [[form, number(median(runs, "megabytes_per_second")),

@@ -6,7 +6,7 @@
 A slice is one group of scenarios. The default slices are 5, 30, faults, 100 and partition. The slices 50 and sealed
 (30 members with encryption) run only if you name them. Each slice tests one cluster of each system in turn and takes
 at most four minutes (five for 100). Its results replace that slice's earlier results in
-bench/results/membership.json, and the table shows all results in that file.
+bench/results/membership.json, and the table shows all results in that file. Results of another commit are discarded.
 
 --quick runs 5, 30 and faults without packet loss, in four minutes in total.
 """
@@ -46,7 +46,7 @@ def main() -> int:
 def measure(chosen: argparse.Namespace, slices: dict[str, plan.Slice]) -> None:
     namespace.enter()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # the clusters end what they started
-    found = table.load(chosen.results) if chosen.slices and chosen.results.exists() else {}
+    found = table.load(chosen.results) if chosen.slices and table.is_current(chosen.results) else {}
     for name, part in slices.items():
         results = plan.run(name, part, chosen.peers.split(","), chosen.seed)
         found[name] = found.get(name, {}) | results

@@ -3,16 +3,21 @@ import json
 import pathlib
 import statistics
 
-from harness import machine, settings
+from harness import machine, provenance, settings
 from harness.report import Report
 
 OURS, PEER = "millrace", "serf"
-RESULTS = settings.BENCH / "results/membership.json"
+RESULTS = settings.RESULTS / "membership.json"
 
 
 def load(path: pathlib.Path) -> dict[str, dict]:
     """What a report has saved: slice → peer → samples."""
     return {name: runs[0] for name, runs in json.loads(path.read_text())["runs"].items()}
+
+
+def is_current(path: pathlib.Path) -> bool:
+    """Returns whether the file has results of the commit that is being measured."""
+    return path.exists() and json.loads(path.read_text()).get("setup", {}).get("commit") == provenance.commit()
 
 
 def second(value: float) -> str:
@@ -76,6 +81,7 @@ def report(found: dict[str, dict]) -> Report:
         if OURS in both:
             check(made, head, both[OURS])
     made.table(["", PEER, OURS, f"{PEER} ÷ {OURS}"], rows)
+    made.lines += ["N is the number of members.", ""]
     for name, both in found.items():
         made.keep(name, [both])
     return made

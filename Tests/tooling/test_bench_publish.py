@@ -1,0 +1,72 @@
+"""`bench/run.sh publish` regenerates the docs from one commit's results, and rejects anything else."""
+
+import json
+import pathlib
+import subprocess
+import sys
+import xml.etree.ElementTree
+
+import pytest
+
+BENCH = pathlib.Path(__file__).resolve().parents[2] / "bench"
+PUBLISH = "import pathlib, sys, publish; root = pathlib.Path(sys.argv[1]); exit(publish.publish(root / 'r', root, []))"
+SETUP = {"commit": "0123abcd", "before_commit": "", "hardware": "Machine: test.", "runs": 3, "seconds": 2,
+         "environment": {"BENCH_RUNS": "3"}, "peers": {"nats-server": "2.15.1"}}
+BATCH_RATES = {"millrace, 1 loop": 800_000, "millrace, 2 loops": 1_000_000, "JetStream R1 default": 500_000,
+               "JetStream R1 always": 20_000}
+
+
+@pytest.fixture
+def root(tmp_path):
+    for directory in ("r", "bench", "docs/pictures"):
+        (tmp_path / directory).mkdir(parents=True)
+    (tmp_path / "docs/performance.md").write_text((BENCH.parent / "docs/performance.md").read_text())
+    save(tmp_path, "batch", {label: [{"records_per_second": rate}] for label, rate in BATCH_RATES.items()})
+    return tmp_path
+
+
+def save(root, name, runs, **setup):
+    (root / f"r/{name}.json").write_text(json.dumps({
+        "title": f"Title of {name}", "setup": SETUP | setup, "runs": runs, "tables": [f"Table of {name}", ""],
+        "verdicts": [["ratio", "0.5", "≥ 1", False]]}))
+
+
+def publish(root):
+    return subprocess.run([sys.executable, "-c", PUBLISH, root], cwd=BENCH, capture_output=True, text=True)
+
+
+def test_a_subset_and_an_unknown_benchmark_are_published(root):
+    save(root, "other", {})
+    original = (root / "docs/performance.md").read_text()
+    done = publish(root)
+    assert done.returncode == 0, done.stderr
+    assert "append was not run" in done.stderr
+
+    page = (root / "docs/performance.md").read_text()
+    assert "| 1,000,000 records/s | JetStream, synced: 20,000 records/s; default: 500,000 records/s |" in page
+    assert "`0123abcd`" in page and "| `append` |" not in page
+    assert page.partition("<!-- end")[2] == original.partition("<!-- end")[2]
+    figures = (root / "bench/figures.md").read_text()
+    assert "`BENCH_RUNS=3 bench/run.sh other`" in figures and "Table of batch" in figures and "**missed**" in figures
+    bars = xml.etree.ElementTree.parse(root / "docs/pictures/performance.svg").findall("{*}rect")[1:]
+    widths = [float(bar.get("width")) for bar in bars]
+    assert [width / widths[0] for width in widths] == pytest.approx([1, 0.02, 0.5], abs=0.001)
+
+
+@pytest.mark.parametrize("setup, message", [
+    ({"commit": "4567cdef"}, "4567cdef: other"),
+    ({"hardware": "Machine: another."}, "mix machines"),
+    ({"peers": {"nats-server": "2.10.0"}}, "mix versions of nats-server"),
+])
+def test_mixed_results_are_rejected_and_nothing_is_written(root, setup, message):
+    save(root, "other", {}, **setup)
+    done = publish(root)
+    assert done.returncode == 1 and message in done.stderr
+    assert not (root / "bench/figures.md").exists()
+
+
+@pytest.mark.parametrize("commit", ["unknown", "0123abcd-modified"])
+def test_results_without_a_definite_commit_are_rejected(root, commit):
+    save(root, "batch", {}, commit=commit)
+    done = publish(root)
+    assert done.returncode == 1 and "BENCH_COMMIT" in done.stderr

@@ -1,0 +1,43 @@
+"""The set of benchmarks behind docs/performance.md and the README, sized to finish in about a quarter of an hour."""
+import os
+import subprocess
+import sys
+import time
+
+from harness import settings
+
+DEFAULTS = {"BENCH_RUNS": "3", "BENCH_SECONDS": "2"}
+BENCHMARKS: dict[str, tuple[int, dict[str, str]]] = {
+    "append": (145, {}),
+    "realistic-append": (70, {}),
+    "latency": (50, {}),
+    "catchup": (20, {}),
+    "pages": (25, {}),
+    "keyed-batch": (25, {}),
+    "batch": (80, {}),
+    "webhooks": (85, {}),
+    "fanout": (100, {"FANOUT_READERS": "2000"}),
+    "cluster": (190, {"CLUSTER_SHARDS": "1,8", "CLUSTER_BATCHES": "64"}),
+    "http2": (80, {}),
+    "sql": (55, {"SQL_PARTS": "scan,latency"}),
+    "idle": (20, {"BENCH_RUNS": "1"}),
+    "restart": (30, {"FILL_GB": "5"}),
+}
+"""By name: the estimated seconds on an idle machine with `DEFAULTS`, and the settings that shorten the benchmark."""
+
+
+def run() -> int:
+    """Runs each benchmark in its own process, because settings are read on import. A failure does not end the set."""
+    failed = []
+    for position, (name, (estimate, shortened)) in enumerate(BENCHMARKS.items(), 1):
+        print(f"{position}/{len(BENCHMARKS)}: {name}, about {estimate} s", file=sys.stderr, flush=True)
+        (settings.RESULTS / f"{name}.json").unlink(missing_ok=True)
+        started = time.monotonic()
+        environment = DEFAULTS | dict(os.environ) | shortened
+        if subprocess.run([sys.executable, settings.BENCH / "run.py", name], env=environment).returncode != 0:
+            failed.append(name)
+            assignments = " ".join(f"{key}={environment[key]}" for key in DEFAULTS | shortened)
+            print(f"{name} failed. To repeat it, run: {assignments} bench/run.sh {name}", flush=True)
+        print(f"{name} took {time.monotonic() - started:.0f} s", file=sys.stderr, flush=True)
+    print(f"\nFailed: {', '.join(failed)}." if failed else "\nTo update the docs, run: bench/run.sh publish")
+    return 1 if failed else 0
