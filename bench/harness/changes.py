@@ -147,12 +147,13 @@ def prepared(workload: Workload) -> Iterator[tuple[Load, Load]]:
         return subscriptions.Webhooks(endpoint_port, **arguments) if workload.needs_endpoint else Millrace(**arguments)
 
     with (server(settings.PORT + 8, binary=settings.BEFORE, port=settings.BEFORE_PORT) as old,
-          server(settings.PORT + 7) as new):
-        try:
-            before = workload.prepare(old)
-        except NotFound as error:
-            raise Unsupported(error.request) from error
-        yield before, workload.prepare(new)
+          server(settings.PORT + 7) as new,
+          ThreadPoolExecutor() as pool):
+        # If one server were filled later than the other, more of its checkpoints would fall into the measurement.
+        before, after = pool.submit(workload.prepare, old), pool.submit(workload.prepare, new)
+        if isinstance(error := before.exception(), NotFound):
+            raise Unsupported(error.request)
+        yield before.result(), after.result()
 
 
 def run_simultaneously(workload: Workload) -> list[tuple[float, float]]:
