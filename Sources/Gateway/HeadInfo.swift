@@ -1,8 +1,8 @@
 // Caches the values that depend only on a request's line and headers.
 import Wire
 
-/// Requests with the same request line and headers share one instance. A request with a client certificate gets its
-/// own. Must not depend on mutable state, such as tokens, streams or the cluster.
+/// Requests with the same `HeaderCacheKey` share one instance. A request with a client certificate gets its own. Must
+/// not depend on the values that the key omits, or on mutable state, such as tokens, streams or the cluster.
 final class HeadInfo: Sendable {
   let match: RouteMatch
   /// The index of the matched route in the router, or nil.

@@ -244,48 +244,51 @@ public struct HTTP1Parser: Sendable {
   mutating func next(
     in bytes: UnsafeRawBufferPointer, at position: inout Int, known: HeaderCache<HTTP1Head>
   ) -> HTTP1Event {
-    guard case .requestLine = state, scanned == 0,
-      let (text, end) = completeHead(bytes, from: position)
+    let key = known.key
+    guard case .requestLine = state, scanned == 0, let end = build(key, bytes, from: position)
     else { return next(in: bytes, at: &position) }
-    switch known.find(text) {
+    switch known.find() {
     case .new: return next(in: bytes, at: &position)
     case .repeated:
       let event = next(in: bytes, at: &position)
-      if case .head(let head) = event, position == end, head.framing == .length(text.bodyBytes) {
-        known.keep(head, of: text)
+      if case .head(let head) = event, position == end, head.framing == .length(key.bodyBytes) {
+        known.keep(head)
       }
       return event
     case .known(var head):
       position = end
-      head.request = head.request.with(bodyBytes: text.bodyBytes)
-      head.framing = .length(text.bodyBytes)
+      head.framing = .length(key.bodyBytes)
       do throws(TransportProblem) { try beginBody(of: head) } catch { return fail(error) }
       return .head(head)
     }
   }
 
-  /// Finds the end of what looks like a complete POST, PUT or PATCH head with a `content-length`. Validates nothing.
-  private func completeHead(
-    _ bytes: UnsafeRawBufferPointer, from start: Int
-  ) -> (text: HeaderCacheKey, end: Int)? {
-    guard start < bytes.count, bytes[start] == UInt8(ascii: "P"), let base = bytes.baseAddress
-    else { return nil }
-    let limit = min(bytes.count, start + min(HeaderCacheKey.bytesMax, limits.headBytesMax))
-    var digits: Range<Int>?
-    var line = start
-    while let found = memchr(base + line, 10, limit - line) {
+  /// Builds the key of what looks like a complete POST, PUT or PATCH head with a `content-length`, and returns its end.
+  /// Validates only what it removes from the key.
+  private func build(
+    _ key: HeaderCacheKey, _ bytes: UnsafeRawBufferPointer, from start: Int
+  ) -> Int? {
+    guard start < bytes.count, bytes[start] == UInt8(ascii: "P") else { return nil }
+    let head = UnsafeRawBufferPointer(
+      rebasing: bytes[start...].prefix(min(HeaderCacheKey.bytesMax, limits.headBytesMax)))
+    let base = head.baseAddress!
+    key.begin(head)
+    var line = 0
+    while let found = memchr(base + line, 10, head.count - line) {
       let end = UnsafeRawPointer(found) - base + 1
       if end - line <= 2 {
-        guard let digits else { return nil }
-        return HeaderCacheKey(
-          bytes[start..<digits.lowerBound], bytes[digits], bytes[digits.upperBound..<end]
-        ).map { ($0, end) }
+        key.finish(at: end)
+        return key.bodyBytes > 0 ? start + end : nil
       }
-      // The shortest match is "content-length: ", one digit and CRLF.
-      if end - line >= 19, bytes[line + 14] == UInt8(ascii: ":"), bytes[line + 15] == 32,
-        FieldText.matches(.init(rebasing: bytes[line..<(line + 14)]), "content-length")
+      let text = UnsafeRawBufferPointer(rebasing: head[line..<(end - 2)])
+      if text.count > 16, text[14] == UInt8(ascii: ":"), text[15] == 32,
+        FieldText.matches(.init(rebasing: text[..<14]), "content-length")
       {
-        digits = (line + 16)..<(end - 2)
+        guard key.removeLength(at: (line + 16)..<(end - 2)) else { return nil }
+      } else if line > 0, HeaderCacheKey.isPerRequest(text) {
+        guard let colon = text.firstIndex(of: UInt8(ascii: ":")), colon + 2 < text.count,
+          text[colon + 1] == 32, key.removeValue(at: (line + colon + 2)..<(end - 2))
+        else { return nil }
       }
       line = end
     }

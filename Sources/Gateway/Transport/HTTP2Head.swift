@@ -16,8 +16,8 @@ struct HTTP2HeadReader: ~Copyable {
   private var count = 0
   /// The size of the fields according to RFC 9113 §6.5.2, which exceeds their size in `buffered`.
   private var fieldBytes = 0
-  /// The location of the `content-length` value in `buffered`.
-  private var digits: Range<Int>?
+  /// The locations in `buffered` of the values that are not part of the cache key.
+  private var variables: [(range: Range<Int>, isLength: Bool)] = []
   /// Whether fields are parsed into `builder` as they arrive, instead of being buffered.
   private var isParsing = false
   private var builder = HTTP2HeadBuilder()
@@ -27,18 +27,23 @@ struct HTTP2HeadReader: ~Copyable {
 
   deinit { buffered.deallocate() }
 
-  mutating func begin() { (count, fieldBytes, digits, isParsing) = (0, 0, nil, false) }
+  mutating func begin() {
+    (count, fieldBytes, isParsing) = (0, 0, false)
+    variables.removeAll(keepingCapacity: true)
+  }
 
   mutating func add(_ name: UnsafeRawBufferPointer, _ value: UnsafeRawBufferPointer) {
     fieldBytes += name.count + value.count + 32
-    let isLength = FieldText.isWord(name, "content-length")
-    guard fieldBytes <= buffered.count, !isParsing, !isLength || digits == nil else {
+    guard fieldBytes <= buffered.count, !isParsing else {
       parseBuffered()
       return builder.add(name, value, limits: limits)
     }
     buffer(name)
     buffer(value)
-    if isLength { digits = (count - value.count)..<count }
+    let isLength = FieldText.isWord(name, "content-length")
+    if isLength || HeaderCacheKey.isPerRequest(name) {
+      variables.append(((count - value.count)..<count, isLength))
+    }
   }
 
   mutating func reject(_ problem: TransportProblem) {
@@ -47,30 +52,33 @@ struct HTTP2HeadReader: ~Copyable {
   }
 
   mutating func finish(isTLS: Bool, known: HeaderCache<HTTP2Head>) -> HTTP2Head {
-    guard !isParsing, fieldBytes <= limits.headBytesMax, let text else {
+    let key = known.key
+    guard !isParsing, fieldBytes <= limits.headBytesMax, build(key) else {
       return read(isTLS: isTLS)
     }
-    switch known.find(text) {
+    switch known.find() {
     case .new: return read(isTLS: isTLS)
     case .repeated:
       let head = read(isTLS: isTLS)
-      if head.problem == nil, head.contentLength ?? 0 == text.bodyBytes {
-        known.keep(head, of: text)
-      }
+      if head.problem == nil, head.contentLength ?? 0 == key.bodyBytes { known.keep(head) }
       return head
     case .known(var head):
-      if text.bodyBytes == 0 { return head }
-      head.request = head.request.with(bodyBytes: text.bodyBytes)
-      head.contentLength = text.bodyBytes
+      if key.bodyBytes > 0 { head.contentLength = key.bodyBytes }
       return head
     }
   }
 
-  private var text: HeaderCacheKey? {
-    let bytes = UnsafeRawBufferPointer(buffered)[..<count]
-    guard let digits else { return HeaderCacheKey(bytes) }
-    return HeaderCacheKey(
-      bytes[..<(digits.lowerBound - 2)], bytes[digits], bytes[digits.upperBound...])
+  /// Returns false if the head cannot be cached.
+  private func build(_ key: HeaderCacheKey) -> Bool {
+    key.begin(UnsafeRawBufferPointer(rebasing: buffered[..<count]))
+    for (range, isLength) in variables {
+      let isRemoved =
+        isLength
+        ? key.removeLength(at: range, prefixBytes: 2) : key.removeValue(at: range, prefixBytes: 2)
+      guard isRemoved else { return false }
+    }
+    key.finish(at: count)
+    return true
   }
 
   @inline(__always)

@@ -1,62 +1,39 @@
-// Caches parsed request heads. A producer sends the same head with every record, except for the body length. A lookup
-// costs a tenth of parsing, and also finds the values that were derived from the head.
+// Caches parsed request heads. A producer sends the same head with every record, except for the body length and a few
+// values such as the record key. A lookup costs far less than parsing, and also finds what was derived from the head.
 import Glibc
 import Wire
 
-/// The cache key: the raw bytes of an HTTP/1 or HTTP/2 request head, without the digits of the body length.
-struct HeaderCacheKey {
-  /// Longer heads are not cached. The limit leaves enough space for a JWT.
-  static let bytesMax = 2 << 10
-
-  let before: UnsafeRawBufferPointer
-  let after: UnsafeRawBufferPointer
-  /// The `content-length`, or 0 if there is none.
-  let bodyBytes: Int
-
-  /// Creates the key for a head without a `content-length`.
-  init(_ whole: Slice<UnsafeRawBufferPointer>) {
-    before = UnsafeRawBufferPointer(rebasing: whole)
-    after = UnsafeRawBufferPointer(rebasing: whole.suffix(0))
-    bodyBytes = 0
-  }
-
-  /// Fails unless `digits` is a positive number of at most nine digits, without leading zeros.
-  init?(
-    _ before: Slice<UnsafeRawBufferPointer>, _ digits: Slice<UnsafeRawBufferPointer>,
-    _ after: Slice<UnsafeRawBufferPointer>
-  ) {
-    guard (1...9).contains(digits.count), digits.first != UInt8(ascii: "0") else { return nil }
-    var number = 0
-    for digit in digits {
-      guard digit &- 48 < 10 else { return nil }
-      number = number &* 10 &+ Int(digit &- 48)
-    }
-    self.before = UnsafeRawBufferPointer(rebasing: before)
-    self.after = UnsafeRawBufferPointer(rebasing: after)
-    bodyBytes = number
-  }
+/// An HTTP/1 or HTTP/2 head.
+protocol ParsedHead {
+  var request: RequestHead { get set }
 }
+
+extension HTTP1Head: ParsedHead {}
+extension HTTP2Head: ParsedHead {}
 
 /// Confined to one event loop. The cache holds only valid heads, and only what follows from their bytes. Authorization
 /// is still checked for every request.
-final class HeaderCache<Head> {
+final class HeaderCache<Head: ParsedHead> {
   private final class Entry {
     let text: [UInt8]
-    let cut: Int
     let head: Head
+    /// The indexes of the headers whose values are not part of the key.
+    let perRequestFields: [Int]
 
-    init(_ text: HeaderCacheKey, _ head: Head) {
-      self.text = Array(text.before) + text.after
-      cut = text.before.count
+    init(_ key: HeaderCacheKey, _ head: Head) {
+      text = Array(key.text)
       self.head = head
+      let fields = head.request.sharedHeaders.fields
+      perRequestFields = fields.indices.filter { index in
+        var name = fields[index].name
+        return name.withUTF8 { HeaderCacheKey.isPerRequest(UnsafeRawBufferPointer($0)) }
+      }
     }
 
-    func matches(_ other: HeaderCacheKey) -> Bool {
-      cut == other.before.count && text.count - cut == other.after.count
-        && text.withUnsafeBytes { own in
-          memcmp(own.baseAddress!, other.before.baseAddress!, cut) == 0
-            && memcmp(own.baseAddress! + cut, other.after.baseAddress!, own.count - cut) == 0
-        }
+    /// Comparing the number of values rejects a request that contains the key's marker itself.
+    func matches(_ key: HeaderCacheKey) -> Bool {
+      text.count == key.text.count && perRequestFields.count == key.values.count
+        && memcmp(text, key.text.baseAddress!, text.count) == 0
     }
   }
 
@@ -67,6 +44,8 @@ final class HeaderCache<Head> {
     var missed: UInt64 = 0
   }
 
+  /// The key that `find` and `keep` use.
+  let key = HeaderCacheKey()
   private var slots = [Slot](repeating: Slot(), count: 512)
   /// A secret seed prevents a client from targeting a slot, and so from timing comparisons with another client's token.
   private let seed = SecretBytes.generate(count: 8).withUnsafeBytes {
@@ -74,31 +53,36 @@ final class HeaderCache<Head> {
   }
 
   enum Lookup {
+    /// The head's `request` has the values of the request that was looked up.
     case known(Head)
     case new
-    /// The head missed twice in a row and is worth caching. Heads that occur once usually hold a key or sequence
-    /// number.
+    /// The head missed twice in a row and is worth caching.
     case repeated
   }
 
-  func find(_ text: HeaderCacheKey) -> Lookup {
-    let (hash, index) = slot(of: text)
-    if slots[index].hash == hash, let known = slots[index].known, known.matches(text) {
+  func find() -> Lookup {
+    let (hash, index) = slot
+    if slots[index].hash == hash, let known = slots[index].known, known.matches(key) {
       slots[index].missed = 0
-      return .known(known.head)
+      var head = known.head
+      if !key.values.isEmpty {
+        head.request = head.request.replacing(known.perRequestFields, with: key.values)
+      }
+      head.request = head.request.with(bodyBytes: key.bodyBytes)
+      return .known(head)
     }
     if slots[index].missed == hash { return .repeated }
     slots[index].missed = hash
     return .new
   }
 
-  func keep(_ head: Head, of text: HeaderCacheKey) {
-    let (hash, index) = slot(of: text)
-    slots[index] = Slot(known: Entry(text, head), hash: hash)
+  func keep(_ head: Head) {
+    let (hash, index) = slot
+    slots[index] = Slot(known: Entry(key, head), hash: hash)
   }
 
-  private func slot(of text: HeaderCacheKey) -> (hash: UInt64, index: Int) {
-    let hash = KeyHash.xxh64(text.after, seed: KeyHash.xxh64(text.before, seed: seed))
+  private var slot: (hash: UInt64, index: Int) {
+    let hash = KeyHash.xxh64(key.text, seed: seed)
     return (hash, Int(truncatingIfNeeded: hash) & (slots.count - 1))
   }
 }

@@ -33,9 +33,10 @@ public struct RequestHead: Sendable {
     let isHEAD: Bool
     let requestID: String?
     // `AtomicLazyReference` would be slower, because it looks up its type metadata on each call.
-    let reading = Mutex<HeadInfo?>(nil)
+    let reading: Mutex<HeadInfo?>
 
-    init(_ parts: consuming Parts) {
+    init(_ parts: consuming Parts, info: HeadInfo? = nil) {
+      reading = Mutex(info)
       isHEAD = parts.method == "HEAD"
       requestID = parts.headers[RequestID.name].flatMap { RequestID.isValid($0) ? $0 : nil }
       self.parts = parts
@@ -57,6 +58,18 @@ public struct RequestHead: Sendable {
   func with(bodyBytes: Int) -> RequestHead {
     var head = self
     head.bodyBytes = bodyBytes
+    return head
+  }
+
+  /// Returns the head of a request that differs from this one in the values of the headers at `indexes`. It shares the
+  /// `HeadInfo`, which must not depend on those values.
+  func replacing(_ indexes: [Int], with values: [UnsafeRawBufferPointer]) -> RequestHead {
+    var parts = box.parts
+    for (index, value) in zip(indexes, values) {
+      parts.headers.fields[index].value = String(decoding: value, as: UTF8.self)
+    }
+    var head = self
+    head.box = Box(parts, info: box.reading.withLock { $0 })
     return head
   }
 

@@ -22,14 +22,25 @@ private typealias Field = (name: String, value: String)
       ("connection", "close"), ("authorization", "Bearer a"), ("authorization", "Bearer b"),
       ("transfer-encoding", "chunked"), ("content-length", "7"), ("x-content-length", "7"),
       ("x-note", "content-length: 9"), ("x-name", "Zoë"),
+      ("record-key", Self.changing), ("idempotency-key", Self.changing),
+      ("request-id", Self.changing), ("x-trace", Self.changing), ("accept", Self.changing),
       // This is close to the size limit, so the number of digits in the length decides whether the head fits.
       ("x-fill", String(repeating: "f", count: random.element(of: [330, 500]) + random.below(30))),
     ]
-    let fields: [Field?] = (0..<random.below(3)).map { _ in random.element(of: some) }
+    let fields: [Field?] = (0..<random.below(5)).map { _ in random.element(of: some) }
     return (
       random.element(of: ["/a", "/upload", "/a?k=1"]),
       (fields + [("host", "h"), nil]).shuffled(using: &random)
     )
+  }
+
+  /// Stands for a value that `varied` replaces in each request.
+  private static let changing = "*"
+
+  private func varied(_ field: Field, _ random: inout Random) -> Field {
+    guard field.value == Self.changing else { return field }
+    let unusual = ["", " a", "a\t", "é", "a: b", "a\u{7f}", String(repeating: "k", count: 300)]
+    return (field.name, random.oneIn(6) ? random.element(of: unusual) : "k\(random.below(1000))")
   }
 
   private func length(_ random: inout Random) -> String {
@@ -41,7 +52,9 @@ private typealias Field = (name: String, value: String)
 
   private func corrupt(_ bytes: inout [UInt8], _ random: inout Random) {
     guard !bytes.isEmpty else { return }
-    bytes[random.below(bytes.count)] = random.element(of: [0, 9, 10, 13, 32, 48, 58, 80, 99, 200])
+    bytes[random.below(bytes.count)] = random.element(of: [
+      0, 9, 10, 13, 32, 48, 58, 80, 99, 200, 255,
+    ])
   }
 
   @Test(arguments: seeds()) func `cached and uncached HTTP 1 heads parse identically`(seed: UInt64)
@@ -54,7 +67,8 @@ private typealias Field = (name: String, value: String)
       for _ in 0...random.below(3) {
         let ((path, fields), length) = (random.element(of: templates), length(&random))
         let lines = fields.map {
-          $0.map { "\($0.name): \($0.value)" } ?? "Content-Length: \(length)"
+          $0.map { varied($0, &random) }.map { "\($0.name): \($0.value)" }
+            ?? "Content-Length: \(length)"
         }
         var head = Array(
           (["POST \(path) HTTP/1.1"] + lines + ["", ""]).joined(separator: "\r\n").utf8)
@@ -77,7 +91,8 @@ private typealias Field = (name: String, value: String)
     let templates = (0..<6).map { _ in template(&random) }
     for _ in 0..<600 {
       let ((path, own), length) = (random.element(of: templates), length(&random))
-      var fields = (Self.pseudoFields(path) + own.map { $0 ?? ("content-length", length) })
+      let regular = own.map { varied($0 ?? ("content-length", length), &random) }
+      var fields = (Self.pseudoFields(path) + regular)
         .map { (name: $0.name, value: Array($0.value.utf8)) }
       if random.oneIn(4) { fields.removeAll { $0.name == "content-length" } }
       if random.oneIn(10) { corrupt(&fields[random.below(fields.count)].value, &random) }
@@ -120,6 +135,26 @@ private typealias Field = (name: String, value: String)
         #expect(request.headers["content-length"] == length)
       }
     }
+  }
+
+  @Test func `a cached head has the keys of its own request`() throws {
+    let known = HeaderCache<HTTP1Head>()
+    func request(key: [UInt8], length: Int) -> RequestHead? {
+      var (parser, position) = (HTTP1Parser(limits: Self.limits, isTLS: false), 0)
+      let head =
+        Array("POST /a HTTP/1.1\r\nHost: h\r\nRecord-Key: ".utf8) + key
+        + Array("\r\nRequest-Id: r\(length)\r\nContent-Length: \(length)\r\n\r\n".utf8)
+      let event = head.withUnsafeBytes { parser.next(in: $0, at: &position, known: known) }
+      return if case .head(let head) = event { head.request } else { nil }
+    }
+    for (length, shared) in [(1, "1"), (2, "2"), (3, "2")] {
+      let head = try #require(request(key: Array("k\(length)".utf8), length: length))
+      #expect(head.sharedHeaders["content-length"] == shared)
+      #expect(head.sharedHeaders["record-key"] == "k\(length)")
+      #expect(head.requestID == "r\(length)")
+    }
+    let marker = try #require(request(key: [255, 255], length: 4))
+    #expect(marker.sharedHeaders["record-key"] == FieldText.undecodable)
   }
 
   private static func pseudoFields(_ path: String) -> [Field] {
