@@ -39,11 +39,13 @@ import Wire
 
   /// Parses a body with the general path.
   private func read(
-    _ body: String, _ type: String, keyPointer: String? = nil, isSplit: Bool = false,
+    _ body: String, _ type: String, key: String? = nil, keyPointer: String? = nil,
+    isSplit: Bool = false,
     extras: FrameExtras = .none, limits: RequestLimits = RequestLimits(), to stream: Stream
   ) -> Outcome {
     Outcome { () throws(Problem) in
-      let headers = try AppendHeaders(Headers([("content-type", type)]))
+      var headers = try AppendHeaders(Headers([("content-type", type)]))
+      headers.key = key
       let reader = AppendBody(
         format: try AppendFormat(headers, ByteBuffer(string: body)), headers: headers,
         keyPointer: keyPointer.flatMap { JSONPointer($0) }, isSplit: isSplit, limits: limits)
@@ -70,6 +72,7 @@ import Wire
     let stream = stream(shards: 1)
     var limits = RequestLimits()
     limits.recordBytesMax = 400
+    let pool = FramePool()
     var rejected = 0
     for _ in 0..<60 {
       let value = random.oneIn(4) ? "[\(random.value()),\r\n \(random.value())]" : random.value()
@@ -81,16 +84,31 @@ import Wire
       default: break
       }
       let extras = random.extras()
+      let key = random.element(of: [nil, nil, "", "k", "Zoë", String(repeating: "k", count: 200)])
       let short = Outcome { () throws(Problem) in
-        let draft = try AppendTarget.singleValueDraft(ByteBuffer(string: body), extras, limits)
+        let draft = try AppendTarget.singleValueDraft(
+          ByteBuffer(string: body), key: key, extras, limits, pool: pool)
         return [(stream.shards[0], draft)]
       }
-      let general = read(body, "application/json", extras: extras, limits: limits, to: stream)
+      let general = read(
+        body, "application/json", key: key, extras: extras, limits: limits, to: stream)
       #expect(short == general, "\(body)")
       try short.check()
       if short.isRejected { rejected += 1 }
     }
     #expect(rejected < 60)
+  }
+
+  /// A retry after an upgrade must match the digest that the earlier release stored.
+  @Test func `the digest of a request never changes`() throws {
+    let headers = try AppendHeaders(
+      Headers([
+        ("record-header-a", ""), ("record-key", "Zoë"), ("idempotency-key", "i"),
+        ("content-type", "application/json"),
+      ]))
+    let extras = try headers.extras(
+      for: ByteBuffer(string: #"{"a":1}"#), keyPointer: nil, shard: 3, RequestLimits())
+    #expect(extras.digest == BodyDigest(high: 0xed1582cc887da015, low: 0xaa1798461022ed41))
   }
 
   @Test(arguments: seeds()) func `NDJSON gives the same records regardless of its layout`(

@@ -13,7 +13,7 @@ struct IdempotencyTable {
   }
 
   /// The position of each key in `order`, counted from the first entry that was ever added.
-  private var indexes: [String: Int] = [:]
+  private var indexes: [HashedKey: Int] = [:]
   /// Entries in order of insertion, which is also their order of expiry.
   private var order: Deque<Entry> = []
   /// The number of entries that were removed from the front of `order`.
@@ -37,7 +37,7 @@ struct IdempotencyTable {
     _ key: String, _ digest: BodyDigest, durable: Offset, now: Timestamp
   ) throws(AppendError) -> Decision {
     expire(now: now)
-    if let known = indexes[key].map({ order[$0 - dropped] }) {
+    if let known = indexes[HashedKey(key)].map({ order[$0 - dropped] }) {
       guard known.digest == digest else { throw .idempotencyMismatch }
       guard known.offsets.upperBound <= durable else { throw .idempotencyInProgress }
       return .duplicate(known.offsets)
@@ -50,7 +50,7 @@ struct IdempotencyTable {
     _ key: String, _ digest: BodyDigest, at offsets: Range<Offset>, timestamp: Timestamp
   ) {
     limitTimestamps(to: timestamp)
-    indexes[key] = dropped + order.count
+    indexes[HashedKey(key)] = dropped + order.count
     order.append(Entry(key: key, digest: digest, offsets: offsets, timestamp: timestamp))
   }
 
@@ -58,7 +58,7 @@ struct IdempotencyTable {
   mutating func forget(from offset: Offset) {
     while let last = order.last, last.offsets.upperBound > offset {
       order.removeLast()
-      indexes[last.key] = nil
+      indexes[HashedKey(last.key)] = nil
     }
   }
 
@@ -73,14 +73,16 @@ struct IdempotencyTable {
     let horizon = now.milliseconds - kept.milliseconds
     while let oldest = order.first, oldest.timestamp.milliseconds < horizon {
       // The log can contain a key twice if it was reused after it expired.
-      if isCurrent(0) { indexes[oldest.key] = nil }
+      if isCurrent(0) { indexes[HashedKey(oldest.key)] = nil }
       order.removeFirst()
       dropped += 1
     }
   }
 
   /// Whether the entry at `index` is the latest one for its key.
-  private func isCurrent(_ index: Int) -> Bool { indexes[order[index].key] == dropped + index }
+  private func isCurrent(_ index: Int) -> Bool {
+    indexes[HashedKey(order[index].key)] == dropped + index
+  }
 
   var count: Int { indexes.count }
   /// The offset after the latest batch.

@@ -18,9 +18,9 @@ struct KeyRegistry {
     var isUsed: Bool
   }
 
-  private var entries: [String: Entry] = [:]
+  private var entries: [HashedKey: Entry] = [:]
   /// Keys in order of expiry. A renewed key appears again, and its earlier element is ignored.
-  private var order: Deque<(key: String, timestamp: Timestamp)> = []
+  private var order: Deque<(key: HashedKey, timestamp: Timestamp)> = []
   private let keysMax: Int
   private let kept: Duration
 
@@ -30,7 +30,8 @@ struct KeyRegistry {
   }
 
   /// Adds a key that a shard reported.
-  mutating func remember(_ key: String, _ digest: BodyDigest, timestamp: Timestamp) {
+  mutating func remember(_ text: String, _ digest: BodyDigest, timestamp: Timestamp) {
+    let key = HashedKey(text)
     if let known = entries[key], known.timestamp >= timestamp { return }
     entries[key] = Entry(
       digest: digest, timestamp: timestamp, claimedAt: timestamp, isUsed: true)
@@ -43,7 +44,7 @@ struct KeyRegistry {
     // Ties are broken by key, because expiry can stop between them and must be deterministic.
     order = Deque(
       entries.map { (key: $0.key, timestamp: $0.value.timestamp) }.sorted {
-        ($0.timestamp, $0.key) < ($1.timestamp, $1.key)
+        ($0.timestamp, $0.key.text) < ($1.timestamp, $1.key.text)
       })
   }
 
@@ -51,9 +52,10 @@ struct KeyRegistry {
   /// - Throws: `.idempotencyMismatch`, `.idempotencyFull`, or `.idempotencyInProgress` while another request holds the
   ///   key.
   mutating func claim(
-    _ key: String, _ digest: BodyDigest, by claimant: KeyClaimant, now: Timestamp
+    _ text: String, _ digest: BodyDigest, by claimant: KeyClaimant, now: Timestamp
   ) throws(AppendError) {
     expire(now: now)
+    let key = HashedKey(text)
     guard var entry = entries[key] else {
       guard entries.count < keysMax else { throw .idempotencyFull }
       entries[key] = Entry(
@@ -81,14 +83,15 @@ struct KeyRegistry {
 
   /// Ends a claim. The key is released if no request can have appended records with it.
   mutating func settle(
-    _ key: String, _ digest: BodyDigest, _ outcome: KeyOutcome, by claimant: KeyClaimant,
+    _ text: String, _ digest: BodyDigest, _ outcome: KeyOutcome, by claimant: KeyClaimant,
     now: Timestamp
   ) {
     limitTimestamps(to: now)
+    let key = HashedKey(text)
     guard var entry = entries[key], entry.claimant == claimant else {
       // A previous owner granted the claim, and this one has not seen its records.
       if outcome == .appended, entries[key] == nil {
-        remember(key, digest, timestamp: now)
+        remember(text, digest, timestamp: now)
         order.append((key, now))
       }
       return

@@ -59,12 +59,13 @@ struct AppendTarget: Sendable {
     return batch(of: partitioner.finish(), extras, expectedTail)
   }
 
-  /// Builds a batch from one JSON value without a key or headers. This is faster than using a partitioner.
+  /// Builds a batch from one JSON value without headers. This is faster than using a partitioner.
   func batch(
-    json body: ByteBuffer, extras: FrameExtras, expectedTail: Offset?
+    json body: ByteBuffer, key: String? = nil, extras: FrameExtras, expectedTail: Offset?,
+    pool: FramePool? = nil
   ) throws(Problem) -> AppendBatch {
-    let draft = try Self.singleValueDraft(body, extras, limits)
-    return batch(of: [(defaultShard(key: nil, extras), draft)], extras, expectedTail)
+    let draft = try Self.singleValueDraft(body, key: key, extras, limits, pool: pool)
+    return batch(of: [(defaultShard(key: key, extras), draft)], extras, expectedTail)
   }
 
   /// Builds a batch without records that closes the stream. A producer requires a single shard.
@@ -109,26 +110,37 @@ struct AppendTarget: Sendable {
 
   /// Validates one JSON value and builds its frame.
   static func singleValueDraft(
-    _ body: ByteBuffer, _ extras: FrameExtras, _ limits: RequestLimits, pool: FramePool? = nil
+    _ body: ByteBuffer, key: String? = nil, _ extras: FrameExtras, _ limits: RequestLimits,
+    pool: FramePool? = nil
   ) throws(Problem) -> FrameDraft {
     try body.withUnsafeReadableBytes { bytes throws(Problem) in
       let extent: JSONExtent
       do throws(JSONFault) { extent = try JSONScanner.extent(bytes) } catch {
         throw Problem(parseError: error, hint: JSONBody.hint(error, bytes))
       }
-      guard extent.range.count <= limits.recordBytesMax else {
-        throw Problem(
-          recordOver: limits, bytes: extent.range.count, facts: [("record", .number(0))])
+      let recordBytes = extent.range.count + (key?.utf8.count ?? 0)
+      guard recordBytes <= limits.recordBytesMax else {
+        throw Problem(recordOver: limits, bytes: recordBytes, facts: [("record", .number(0))])
       }
       let value = UnsafeRawBufferPointer(rebasing: bytes[extent.range])
-      if extras.digest == nil, !extent.hasLineBreaks { return FrameDraft(plain: value, pool: pool) }
-      var builder = FrameBuilder(extras: extras, valuesBytesHint: value.count)
-      if extent.hasLineBreaks {
-        JSONScanner.flattened(value).withUnsafeReadableBytes { builder.appendPlain($0) }
-      } else {
-        builder.appendPlain(value)
+      guard extent.hasLineBreaks else { return draft(value, key: key, extras, pool) }
+      return JSONScanner.flattened(value).withUnsafeReadableBytes {
+        draft($0, key: key, extras, pool)
       }
-      return builder.finish()
+    }
+  }
+
+  @inline(__always)
+  private static func draft(
+    _ value: UnsafeRawBufferPointer, key: String?, _ extras: FrameExtras, _ pool: FramePool?
+  ) -> FrameDraft {
+    guard var key else {
+      return extras.digest == nil
+        ? FrameDraft(plain: value, pool: pool)
+        : FrameDraft(value: value, key: nil, extras: extras, pool: pool)
+    }
+    return key.withUTF8 {
+      FrameDraft(value: value, key: UnsafeRawBufferPointer($0), extras: extras, pool: pool)
     }
   }
 }

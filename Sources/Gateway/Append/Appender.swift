@@ -63,8 +63,8 @@ struct Appender {
   /// - Throws: `quota_full`, in which case `completion` is not called.
   func append(_ batch: AppendBatch, then completion: @escaping Completion) throws(Problem) {
     var batch = batch
-    var pending = PendingAppend(
-      request: request.confined, stream: stream,
+    let pending = PendingAppend(
+      request: request, stream: stream,
       completion: batch.closesStream ? closingOtherShards(then: completion) : completion)
     // A stream that is full can still be closed.
     if batch.drafts[0].draft.count == 0 { return pending.claimKey(for: batch) }
@@ -121,30 +121,40 @@ struct Appender {
   }
 }
 
-/// Takes a batch through its asynchronous steps: `claimKey`, `order`, `send` and `settle`. The batch is an argument and
-/// not a property, so that the last callback does not retain the frames.
-private struct PendingAppend: Sendable {
-  let request: Confined<Request>
-  let stream: Stream
-  let completion: Appender.Completion
+/// Takes a batch through its asynchronous steps: `claimKey`, `order`, `send` and `finish`. The coordinators learn the
+/// result before the client does, and so before a retry. The batch is an argument and not a property, so that the last
+/// callback does not retain the frames. Confined to the request's event loop.
+private final class PendingAppend {
+  private let request: Request
+  private let stream: Stream
+  private let completion: Appender.Completion
   /// The quota error, if the batch is sent only to find out whether it is a duplicate.
   var quotaProblem: Problem?
-  var claim: KeyClaim?
-  var orderedProducer: ProducerStamp?
+  private var claim: KeyClaim?
+  private var orderedProducer: ProducerStamp?
+
+  init(request: Request, stream: Stream, completion: @escaping Appender.Completion) {
+    self.request = request
+    self.stream = stream
+    self.completion = completion
+  }
+
+  private var confined: Confined<PendingAppend> { Confined(self, to: request.executor) }
 
   func claimKey(for batch: AppendBatch) {
     guard let (key, digest) = batch.keyToClaim else { return order(batch) }
-    request.value.engine.claim(
+    request.engine.claim(
       key, digest, in: stream, until: batch.condition.deadline, on: request.executor
-    ) { result in
+    ) { [confined] result in
+      let pending = confined.value
       switch result {
       case .failure(let error):
-        let coordinator = stream.home(ofKey: key)
-        complete(request.value, .failure(error), of: coordinator, quotaProblem: nil, completion)
+        let coordinator = pending.stream.home(ofKey: key)
+        complete(
+          pending.request, .failure(error), of: coordinator, quotaProblem: nil, pending.completion)
       case .success(let claim):
-        var claimed = self
-        claimed.claim = claim
-        claimed.order(batch)
+        pending.claim = claim
+        pending.order(batch)
       }
     }
   }
@@ -152,43 +162,35 @@ private struct PendingAppend: Sendable {
   /// Finds out which earlier request of the producer each shard must store before this one.
   private func order(_ batch: AppendBatch) {
     guard let producer = batch.producerToOrder else { return send(batch, orders: nil) }
-    let engine = request.value.engine
-    engine.takeTurn(
+    request.engine.takeTurn(
       producer, for: batch.drafts.map(\.shard.index), of: stream, until: batch.condition.deadline,
       on: request.executor
-    ) { result in
+    ) { [confined] result in
+      let pending = confined.value
       switch result {
       case .failure(let error):
-        if let claim { engine.settle(claim, .nothing) }
-        completion(request.value, .failure(Problem(error)))
+        if let claim = pending.claim { pending.request.engine.settle(claim, .nothing) }
+        pending.completion(pending.request, .failure(Problem(error)))
       case .success(let orders):
-        var ordered = self
-        ordered.orderedProducer = producer
-        ordered.send(batch, orders: orders)
+        pending.orderedProducer = producer
+        pending.send(batch, orders: orders)
       }
     }
   }
 
   private func send(_ batch: AppendBatch, orders: [ProducerOrder?]?) {
-    let engine = request.value.engine
+    let (engine, confined) = (request.engine, confined)
     var condition = batch.condition
     guard batch.drafts.count > 1 else {
       if let orders { condition.order = orders[0] }
       let shard = batch.drafts[0].shard
       return engine.append(batch.drafts[0].draft, to: shard, if: condition, on: request.executor) {
-        if claim != nil || orderedProducer != nil { settle([shard], [$0]) }
-        complete(request.value, $0, of: shard, quotaProblem: quotaProblem, completion)
+        confined.value.finish(shard, $0)
       }
     }
     let shards = batch.drafts.map(\.shard)
-    let all = JoinAll<Result<Appended, AppendError>>(shards.count) { results in
-      settle(shards, results)
-      let request = request.value
-      let combined = ShardResults(
-        shards, results, quotaProblem: quotaProblem, now: request.loop.gateway.clock.now)
-      if let problem = combined.problem { return completion(request, .failure(problem)) }
-      request.countAppend()
-      completion(request, .success(.shards(combined.appended)))
+    let all = JoinAll<Result<Appended, AppendError>>(shards.count) {
+      confined.value.finish(shards, $0)
     }
     for (index, (shard, draft)) in batch.drafts.enumerated() {
       if let orders { condition.order = orders[index] }
@@ -196,10 +198,24 @@ private struct PendingAppend: Sendable {
     }
   }
 
-  /// Reports the results to the coordinators of the key and the producer, before the client can send a retry.
-  private func settle(_ shards: [Shard], _ results: [Result<Appended, AppendError>]) {
-    let engine = request.value.engine
-    if let claim { engine.settle(claim, KeyOutcome(of: results)) }
+  private func finish(_ shard: Shard, _ result: Result<Appended, AppendError>) {
+    if let claim { request.engine.settle(claim, KeyOutcome(of: CollectionOfOne(result))) }
+    if case .failure = result { reportRejections([shard], [result]) }
+    complete(request, result, of: shard, quotaProblem: quotaProblem, completion)
+  }
+
+  private func finish(_ shards: [Shard], _ results: [Result<Appended, AppendError>]) {
+    if let claim { request.engine.settle(claim, KeyOutcome(of: results)) }
+    reportRejections(shards, results)
+    let combined = ShardResults(
+      shards, results, quotaProblem: quotaProblem, now: request.loop.gateway.clock.now)
+    if let problem = combined.problem { return completion(request, .failure(problem)) }
+    request.countAppend()
+    completion(request, .success(.shards(combined.appended)))
+  }
+
+  /// Tells the producer's coordinator which shards rejected the request permanently.
+  private func reportRejections(_ shards: [Shard], _ results: [Result<Appended, AppendError>]) {
     guard let orderedProducer else { return }
     let rejecting = zip(shards, results).compactMap { shard, result -> Int? in
       guard case .failure(let error) = result,
@@ -207,7 +223,7 @@ private struct PendingAppend: Sendable {
       else { return nil }
       return shard.index
     }
-    if !rejecting.isEmpty { engine.refused(orderedProducer, by: rejecting, of: stream) }
+    if !rejecting.isEmpty { request.engine.refused(orderedProducer, by: rejecting, of: stream) }
   }
 }
 
@@ -235,7 +251,7 @@ extension AppendError {
 }
 
 extension KeyOutcome {
-  fileprivate init(of results: [Result<Appended, AppendError>]) {
+  fileprivate init(of results: some Sequence<Result<Appended, AppendError>>) {
     var outcome = KeyOutcome.nothing
     for result in results {
       switch result {

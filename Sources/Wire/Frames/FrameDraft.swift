@@ -57,6 +57,34 @@ public struct FrameDraft: Sendable {
     pool?.lend(bytes)
   }
 
+  /// Like `init(plain:pool:)`, for a value with a key or extras.
+  package init(
+    value: UnsafeRawBufferPointer, key: UnsafeRawBufferPointer?, extras: FrameExtras,
+    pool: FramePool?
+  ) {
+    // The digest, the producer's numbers and all length prefixes need less than 64 bytes.
+    let texts = (extras.idempotencyKey?.utf8.count ?? 0) + (extras.producer?.id.utf8.count ?? 0)
+    let capacity = FrameLayout.headerBytes + 64 + texts + value.count + (key?.count ?? 0)
+    var buffer = pool?.take(capacity) ?? ByteBufferAllocator().buffer(capacity: capacity)
+    buffer.writeRepeatingByte(0, count: FrameLayout.headerBytes)
+    var flags = extras.write(into: &buffer)
+    let valuesStart = buffer.writerIndex
+    buffer.writeBytes(value)
+    buffer.writeInteger(UInt8(ascii: "\n"))
+    if let key {
+      var attributes = RecordAttributes()
+      attributes.key = key
+      MetaEntry.write(valueBytes: value.count, attributes, into: &buffer)
+    } else {
+      flags.insert(.plain)
+      Varint.write(UInt64(value.count), into: &buffer)
+    }
+    self.init(
+      taking: &buffer, kind: .records, flags: flags, count: 1, valuesStart: valuesStart,
+      valuesBytes: value.count + 1)
+    pool?.lend(bytes)
+  }
+
   /// Copies the records of a validated frame, and replaces its producer and annex. The digest is kept, or is zero if
   /// the frame has none. Traps if the frame has an idempotency key, because a key belongs to one request.
   public init(copying frame: ByteBuffer, producer: ProducerStamp, annex: ByteBuffer?) {

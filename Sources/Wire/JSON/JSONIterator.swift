@@ -188,8 +188,11 @@ struct JSONIterator {
 
   /// Whether the quoted and escaped `name` equals `token`.
   static func name(_ name: UnsafeRawBufferPointer, equals token: String) -> Bool {
+    // An escape sequence is longer than the text that it stands for.
+    if name.count - 2 < token.utf8.count { return false }
     if let plain = JSONScanner.plainContent(of: name) {
-      return plain.elementsEqual(token.utf8)
+      var token = token
+      return token.withUTF8 { plain.count == $0.count && plain.elementsEqual($0) }
     }
     return JSONScanner.unescaped(name).elementsEqual(token.utf8)
   }

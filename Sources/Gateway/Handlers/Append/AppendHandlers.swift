@@ -65,7 +65,8 @@ enum AppendHandlers {
     }
     let input = try Input(request, appender)
     guard request.exchange.hasLongBody else {
-      return try submit(Result { () throws(Problem) in try parse(input) }, input, to: appender)
+      let parsed = Result { () throws(Problem) in try parse(input, pool: request.loop.frames) }
+      return try submit(parsed, input, to: appender)
     }
     request.offload { () throws(Problem) in
       try parse(input)
@@ -137,14 +138,15 @@ enum AppendHandlers {
 
   // MARK: Parsing
 
-  private static func parse(_ input: Input) throws(Problem) -> Parsed {
+  /// - Parameter pool: The event loop's pool, if this is called on that loop.
+  private static func parse(_ input: Input, pool: FramePool? = nil) throws(Problem) -> Parsed {
     let stream = input.target.stream
     let closes = try input.headers.closesStream()
     let sequence = try input.headers.streamSequenceBytes(
       isSingleShard: input.target.shard != nil || stream.shards.count == 1)
     // A body of another type is reported as such, not by the errors that parsing it would give.
     if !stream.acceptsJSON { try stream.checkContentType(input.headers.contentType) }
-    var parsed = try parseRecords(input)
+    var parsed = try parseRecords(input, pool)
     try stream.checkContentType(
       input.headers.contentType,
       isJSON: parsed.batch.drafts.allSatisfy { !$0.draft.flags.contains(.opaque) })
@@ -152,7 +154,7 @@ enum AppendHandlers {
     return parsed
   }
 
-  private static func parseRecords(_ input: Input) throws(Problem) -> Parsed {
+  private static func parseRecords(_ input: Input, _ pool: FramePool?) throws(Problem) -> Parsed {
     let query = try input.query.map { raw throws(Problem) in
       try Query(
         raw,
@@ -182,8 +184,10 @@ enum AppendHandlers {
     if format.isSingle, !isSplit { headers.propagateTrace(limits) }
     if format == .json, !isSplit {
       headers.recordJSONType(limits)
-      if keyPointer == nil, headers.key == nil, headers.recordHeaders.isEmpty {
-        return (try target.batch(json: body, extras: extras, expectedTail: expectedTail), nil)
+      if keyPointer == nil, headers.recordHeaders.isEmpty {
+        let batch = try target.batch(
+          json: body, key: headers.key, extras: extras, expectedTail: expectedTail, pool: pool)
+        return (batch, nil)
       }
     }
     let parser = AppendBody(

@@ -32,7 +32,9 @@ struct AppendHeaders {
     init?(_ name: String) {
       // Compare lengths first. String comparisons alone took a third of the parsing time.
       switch name.utf8.count {
-      case 4 where name == "host", 14 where name == "content-length": return nil
+      case 4 where name == "host", 13 where name == "authorization",
+        14 where name == "content-length":
+        return nil
       case 8 where name == "if-match": self = .ifMatch
       case 10 where name == "record-key": self = .key
       case 10 where name == "stream-seq": self = .streamSequence
@@ -169,13 +171,24 @@ struct AppendHeaders {
   /// different request with the same sequence number or key. It is stored, so its input must never change.
   private func digest(of body: ByteBuffer, keyPointer: JSONPointer?, shard: Int?) -> BodyDigest {
     let digest = Digest.bodyDigest(of: body)
-    var parts = ByteBuffer()
-    parts.writeInteger(digest.high)
-    parts.writeInteger(digest.low)
+    var parts = ByteBufferAllocator().buffer(capacity: 256)
+    parts.writeMultipleIntegers(digest.high, digest.low)
+    // Each text is written as "LENGTH TEXT ". The lengths keep the encoding unambiguous.
     func add(_ name: String, _ value: String?) {
       guard let value else { return }
-      // Length prefixes keep the encoding unambiguous.
-      parts.writeString("\(name.utf8.count) \(name) \(value.utf8.count) \(value) ")
+      let bytesMax = name.utf8.count + value.utf8.count + 2 * 22
+      parts.writeWithUnsafeMutableBytes(minimumWritableBytes: bytesMax) { memory in
+        var writer = RawWriter(memory)
+        func write(_ text: String) {
+          writer.write(decimal: text.utf8.count)
+          writer.write(" ")
+          writer.write(text: text)
+          writer.write(" ")
+        }
+        write(name)
+        write(value)
+        return writer.count
+      }
     }
     add("content-type", contentType)
     add("key_pointer", keyPointer?.description)
@@ -194,11 +207,11 @@ struct AppendHeaders {
   }
 
   func producer(_ limits: RequestLimits) throws(Problem) -> ProducerStamp? {
+    if producerID == nil, producerEpoch == nil, producerSequence == nil { return nil }
     let all = [
       ("producer-id", producerID), ("producer-epoch", producerEpoch),
       ("producer-seq", producerSequence),
     ]
-    guard all.contains(where: { $0.1 != nil }) else { return nil }
     for (name, value) in all where value == nil {
       throw Self.invalid(
         name, "This header is missing. Send Producer-Id, Producer-Epoch and Producer-Seq together.")
