@@ -12,6 +12,9 @@ let house: [SwiftSetting] = [
 let hot: [SwiftSetting] =
   house + [.unsafeFlags(["-cross-module-optimization"], .when(configuration: .release))]
 
+/// For modules without a hot path. They compile faster when they are optimized for size.
+let cold: [SwiftSetting] = house + [.unsafeFlags(["-Osize"], .when(configuration: .release))]
+
 let package = Package(
   name: "millrace",
   products: [
@@ -94,7 +97,7 @@ let package = Package(
         .product(name: "NIOPosix", package: "swift-nio"),
         .product(name: "Logging", package: "swift-log"),
       ],
-      swiftSettings: house),
+      swiftSettings: cold),
     .target(
       name: "Gateway",
       dependencies: [
@@ -113,7 +116,7 @@ let package = Package(
         .product(name: "ArgumentParser", package: "swift-argument-parser"),
         .product(name: "NIOCore", package: "swift-nio"),
       ],
-      swiftSettings: house),
+      swiftSettings: cold),
     .executableTarget(
       name: "millrace",
       dependencies: [
@@ -123,7 +126,7 @@ let package = Package(
         .product(name: "NIOCore", package: "swift-nio"),
         .product(name: "NIOPosix", package: "swift-nio"),
       ],
-      swiftSettings: house),
+      swiftSettings: cold),
     // Helpers that several test modules share: seed counts, random JSON and records, and free ports.
     .target(
       name: "Samples", dependencies: ["Wire", .product(name: "NIOCore", package: "swift-nio")],
