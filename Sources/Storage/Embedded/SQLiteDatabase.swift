@@ -133,7 +133,9 @@ final class SQLiteStatement {
 
   deinit { sqlite3_finalize(handle) }
 
-  func bind(_ values: SQLiteValue...) throws(MetaError) {
+  func bind(_ values: SQLiteValue...) throws(MetaError) { try bind(all: values) }
+
+  func bind(all values: [SQLiteValue]) throws(MetaError) {
     for (index, value) in values.enumerated() {
       let parameter = Int32(index + 1)
       let code =
