@@ -4,6 +4,9 @@ import Glibc
 
 /// Each session has a writing and a following connection, and works on one stream at a time. It starts the next stream
 /// when the follower has received every record and the end event. With `appends` 0, it only creates streams.
+///
+/// The server sends each event as it is committed, but the follower reads its socket only after the last append. That
+/// saves a third of the generator's system calls, whose CPU time the server would otherwise lack.
 enum ShortStreams {
   private final class Session {
     let writer: HTTPClient
@@ -30,7 +33,6 @@ enum ShortStreams {
     let sessions = (0..<options.integer("sessions", 128)).map { index in
       let session = Session(port: ports[index % ports.count])
       poller.add(session.writer.descriptor, index: 2 * index)
-      poller.add(session.follower.descriptor, index: 2 * index + 1)
       return session
     }
     var (started, finished) = (0, 0)
@@ -74,11 +76,15 @@ enum ShortStreams {
         }
         if isWriter {
           continueWriting(session)
+          if session.responses > appends, !session.hasFollowerEnded {
+            poller.add(session.follower.descriptor, index: index + 1)
+          }
         } else {
           guard occurrences(of: "event: record\n", in: body) == appends,
             occurrences(of: "\"reason\":\"closed\"", in: body) == 1
           else { fail("\(session.path): incomplete: \(String(decoding: body, as: UTF8.self))") }
           session.hasFollowerEnded = true
+          poller.remove(session.follower.descriptor)
         }
         guard session.hasFollowerEnded, session.responses > appends else { return }
         finished += 1

@@ -90,6 +90,7 @@ final class Poller {
   func change(_ target: CInt, index: Int, writing: Bool) {
     control(EPOLL_CTL_MOD, target, index, writing)
   }
+  func remove(_ target: CInt) { control(EPOLL_CTL_DEL, target, 0, false) }
 
   private func control(_ operation: CInt, _ target: CInt, _ index: Int, _ writing: Bool) {
     var event = epoll_event()
