@@ -187,6 +187,7 @@ struct Window {
 
   /// Adds the elapsed time and the CPU times to `report`, and returns the elapsed time and the server's CPU time.
   func close(into report: inout Report) -> (seconds: Double, serverSeconds: Double) {
+    guard isOpen else { fail("the run ended while it waited in its warm-up; raise --seconds") }
     let seconds = Double(now() - openedAt) / 1e9
     let server = ProcessUsage.cpuSeconds(processes) - serverBefore
     report.add("seconds", seconds)
