@@ -2,7 +2,7 @@
 """Runs benchmarks by name and prints Markdown tables. The raw results are saved in bench/results/NAME.json.
 
     bench/run.sh append|http2|batch|latency|streams|fanout|idle|catchup|restart|all
-    bench/run.sh realistic-append|keyed-batch|pages
+    bench/run.sh realistic-append|keyed-batch|pages|compression
     bench/run.sh pull|consume-sse|webhooks|ingest|subscriptions|inflight
     bench/run.sh short-streams|protocol-append|cluster-short-streams
     bench/run.sh connectors|membership|sql|nexmark|views
@@ -45,6 +45,7 @@ import publish
 from harness import (
     changes,
     cluster,
+    compression,
     connectors,
     headline,
     inboxes,
@@ -59,8 +60,8 @@ from harness import (
     workloads,
 )
 
-ALL = (workloads.ALL | realistic.ALL | inboxes.ALL | connectors.ALL | cluster.ALL | outages.ALL | sql.ALL
-       | nexmark.ALL | views.ALL | short_streams.ALL | {"membership": membership.measure})
+ALL = (workloads.ALL | realistic.ALL | compression.ALL | inboxes.ALL | connectors.ALL | cluster.ALL | outages.ALL
+       | sql.ALL | nexmark.ALL | views.ALL | short_streams.ALL | {"membership": membership.measure})
 
 
 def main() -> int:

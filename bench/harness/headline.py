@@ -13,6 +13,7 @@ BENCHMARKS: dict[str, tuple[int, dict[str, str]]] = {
     "latency": (50, {}),
     "catchup": (20, {}),
     "pages": (25, {}),
+    "compression": (20, {}),
     "keyed-batch": (25, {}),
     "batch": (80, {}),
     "webhooks": (85, {}),
