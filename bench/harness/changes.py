@@ -47,10 +47,10 @@ class Workload:
     needs_endpoint: bool = False
 
 
-def appends(streams: int = 10, **options: Any) -> Prepare:
+def appends(streams: int = 10, warmup: float = WARMUP_SECONDS, **options: Any) -> Prepare:
     def prepare(server: Any) -> Load:
         server.make_streams(streams)
-        return functools.partial(loads.append, server, streams=streams, warmup=WARMUP_SECONDS, **options)
+        return functools.partial(loads.append, server, streams=streams, warmup=warmup, **options)
     return prepare
 
 
@@ -116,7 +116,7 @@ WORKLOADS = {
     "append-64": Workload("1 KiB, 64 connections", appends(connections=64)),
     "append-256": Workload("1 KiB, 256 connections", appends(connections=256)),
     # An event loop caches the parsed headers of fewer requests than this.
-    "append-streams": Workload("1 KiB, 2,000 streams", appends(streams=2000, connections=256)),
+    "append-streams": Workload("1 KiB, 2,000 streams", appends(streams=2000, warmup=1, connections=256)),
     "append-http2": Workload("1 KiB, HTTP/2, 8 × 32", http2_appends),
     "append-keys": Workload(
         "1 KiB, 8 shards, record and idempotency keys",

@@ -50,6 +50,11 @@ def appends(run: Run) -> Panel:
         "JetStream, not synced (default)": "JetStream R1 default, 256"})
 
 
+def realistic_appends(run: Run) -> Panel:
+    return panel(run, "Appends of 1 KiB from 256 clients to 8 shards", "appends/s", "realistic-append", RESPONSES, {
+        "Millrace, plain requests": "plain, 256", "Millrace, with token and keys": "all three, 256"})
+
+
 def batches(run: Run) -> Panel:
     return panel(run, "Records of 256 B, batched or pipelined, two cores", "records/s", "batch", RECORDS, {
         "Millrace, synced": "millrace", "JetStream, synced": "JetStream R1 always",
@@ -104,9 +109,9 @@ def draw(chart: Panel, top: int) -> tuple[list[str], int]:
 
 
 def svg(run: Run) -> str:
-    panels = list(run.available("chart panel", [appends, batches, fanout, cluster]))
+    panels = list(run.available("chart panel", [appends, realistic_appends, batches, fanout, cluster]))
     if not panels:
-        raise Unpublishable("The chart needs the results of append, batch, fanout or cluster. Run one of them.")
+        raise Unpublishable("The results have nothing to chart. Run `bench/run.sh append` first.")
     elements, top = [], MARGIN
     for one in panels:
         drawn, top = draw(one, top)

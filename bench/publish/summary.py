@@ -24,8 +24,8 @@ def rounded(value: float) -> str:
     """Keeps two significant digits, or three from 100,000, because runs differ by more than that."""
     if value == 0:
         return "0"
-    decimals = (2 if value >= 100_000 else 1) - math.floor(math.log10(abs(value)))
-    return f"{round(value, decimals):,.{max(0, decimals)}f}"
+    short = float(f"{value:.3g}" if value >= 100_000 else f"{value:.2g}")
+    return f"{short:,.{max(0, 1 - math.floor(math.log10(abs(short))))}f}"
 
 
 def rate(benchmark: Benchmark, label: str, key: str = RESPONSES) -> str:
