@@ -37,6 +37,11 @@ struct AppendSchedule {
   /// The length of the finished phase, including the pause or interval after its last request.
   var length: Duration { reachedByteLimit ? (interval ?? .zero) * sent : end - start }
 
+  /// Whether a phase with a fixed rate needed noticeably more time than its requests were scheduled for.
+  func isOverrun(by elapsed: Duration) -> Bool {
+    interval != nil && elapsed > length + max(length / 20, .milliseconds(100))
+  }
+
   mutating func next(now: Duration) -> Step {
     let dueAt = interval.map { start + $0 * sent } ?? now
     let sendAt = max(now, dueAt, pausedUntil)

@@ -29,6 +29,10 @@ struct PhaseResult {
       warnings.append(
         "the rate was not reached, and \(Readable.count(unsent, "request")) could not be sent in "
           + "time; reduce --rate or raise --concurrency")
+    } else if schedule?.isOverrun(by: tally.elapsed) == true {
+      warnings.append(
+        "the rate was not reached, so the latencies include queueing; reduce --rate or raise "
+          + "--concurrency")
     }
     if schedule?.reachedByteLimit == true {
       warnings.append("the phase ended early at the byte limit; raise --max-bytes for a longer run")

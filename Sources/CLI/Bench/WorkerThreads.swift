@@ -19,7 +19,11 @@ final class WorkerThreads: Sendable {
   private let state = Mutex(State())
   private let stopFlag = Atomic(false)
 
-  init(_ server: Server) { self.server = server }
+  init(_ server: Server) {
+    self.server = server
+    // libcurl ignores SIGPIPE during each call and then restores the handler, possibly while another thread is writing.
+    signal(SIGPIPE, SIG_IGN)
+  }
 
   var isStopping: Bool { stopFlag.load(ordering: .relaxed) }
   /// The share of a core that the busiest of the finished threads used.
