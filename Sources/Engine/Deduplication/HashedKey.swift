@@ -1,7 +1,7 @@
 // An idempotency key with its hash, as the key of a large dictionary.
 
-/// A dictionary of strings reads each string that it probes, and all of them when it grows. With a million keys, most of
-/// those reads miss the CPU's caches. Comparing stored hashes first avoids them.
+/// A dictionary of strings reads each string that it probes, and all of them when it grows. With a million keys, most
+/// of those reads miss the CPU's caches. Comparing stored hashes first avoids them.
 struct HashedKey: Hashable {
   let text: String
   /// Seeded per process, so that clients cannot choose keys that collide.
