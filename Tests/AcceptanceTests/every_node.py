@@ -82,6 +82,7 @@ CONTRACT = {
         "test_who_waits_for_a_key_is_answered_once_a_trim_lets_go_of_it",
         "test_a_wait_through_a_resume_ends_with_what_was_held_back",
         "test_seek_goes_back_and_ahead_and_what_was_given_before_is_stale"],
+    "compression": ["test_a_pull_is_compressed_once"],
     "messages_sse": [
         "test_messages_come_as_events_and_are_settled_beside", "test_a_connection_has_its_share_and_no_more",
         "test_closing_gives_its_messages_back_at_once", "test_consumers_of_both_kinds_share",

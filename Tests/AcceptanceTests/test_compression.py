@@ -23,6 +23,7 @@ from server import PATIENCE, Server, drawn_seed
 RECORDS = "/v1/streams/orders/shards/0/records"
 NDJSON, VALUES = "application/x-ndjson", "application/octet-stream;framing=newline"
 GZIP = {"Accept-Encoding": "gzip"}
+PROXIED = {**GZIP, "Via": "1.1 proxy"}
 ORIGIN = "https://app.example.org"
 ORDER_COUNT = 6000
 
@@ -90,7 +91,7 @@ def test_by_default_a_loopback_peer_gets_compression_only_if_it_is_a_proxy(serve
     server.append(stream, "x" * 5000)
     path = f"/v1/streams/{stream}/records"
     direct = server.get(path, headers=GZIP)
-    proxied = server.get(path, headers={**GZIP, "X-Forwarded-For": "192.0.2.1"})
+    proxied = server.get(path, headers=PROXIED)
     assert "content-encoding" not in direct.headers
     assert gzip.decompress(proxied.body) == direct.body
 
@@ -99,7 +100,7 @@ def test_compression_can_be_turned_off(fresh: Callable[..., Server]) -> None:
     server = fresh("--compression", "off").start()
     server.create("orders")
     server.append("orders", "x" * 5000)
-    response = server.get(RECORDS, headers={**GZIP, "Via": "1.1 proxy"})
+    response = server.get(RECORDS, headers=PROXIED)
     assert (response.headers.get("content-encoding"), response.headers["vary"]) == (None, "Accept")
 
 
@@ -155,11 +156,14 @@ def test_a_read_that_fails_midway_is_incomplete_in_both_layers(compressing: Serv
     assert not decoder.eof
 
 
-def test_a_pull_is_compressed(compressing: Server, name: str) -> None:
-    subscribe(compressing, name, "orders", start="earliest")
-    response = compressing.request("POST", f"/v1/subscriptions/{name}:pull", {"wait": "20s"}, GZIP)
-    records = [message["record"] for message in json.loads(gzip.decompress(response.body))["messages"]]
-    assert records and records == compressing.read("orders", limit=len(records)).json["records"]
+def test_a_pull_is_compressed_once(server: Server, stream: str, name: str) -> None:
+    """In a cluster, most of these pulls are forwarded to the subscription's owner."""
+    values = [f"{n} " * 1000 for n in range(8)]
+    server.append_lines(stream, values)
+    subscribe(server, name, stream, start="earliest")
+    for value in values:
+        response = server.request("POST", f"/v1/subscriptions/{name}:pull", {"max_messages": 1, "wait": "20s"}, PROXIED)
+        assert json.loads(gzip.decompress(response.body))["messages"][0]["record"]["value"] == value
 
 
 def test_a_disconnect_during_compression_releases_the_leases(compressing: Server, name: str) -> None:

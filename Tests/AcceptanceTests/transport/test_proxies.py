@@ -2,6 +2,8 @@
 
 import base64
 import contextlib
+import gzip
+import http.client
 import json
 import random
 import subprocess
@@ -82,6 +84,18 @@ def test_lines_piped_to_curl_reach_a_live_reader_while_the_pipe_is_open(upstream
             assert line, f"line {number} did not arrive while the pipe was open"
             assert json.loads(line)["value"] == {"number": number}
         assert json.loads(uploader.communicate()[0])["appended"] == 3
+
+
+@pytest.mark.parametrize("proxy", PROXIES)
+def test_a_page_is_compressed_and_can_be_revalidated(upstream, endpoint):
+    upstream.create("pages")
+    upstream.append_lines("pages", ["x" * 5000] * 2)
+    path, headers = "/v1/streams/pages/records?from=0&limit=1", {"Accept-Encoding": "gzip"}
+    with contextlib.closing(http.client.HTTPConnection("127.0.0.1", endpoint.port, timeout=HANG_SECONDS)) as connection:
+        page = upstream.get(path, headers=headers, connection=connection)
+        assert gzip.decompress(page.body) == upstream.get(path).body
+        headers["If-None-Match"] = page.headers["etag"]
+        assert upstream.get(path, headers=headers, connection=connection).status == 304
 
 
 @contextlib.contextmanager
