@@ -8,6 +8,7 @@ import random
 import socket
 import struct
 import subprocess
+import time
 import zlib
 from collections.abc import Callable, Iterator
 
@@ -170,14 +171,18 @@ def test_a_disconnect_during_compression_releases_the_leases(compressing: Server
     """The disconnect can come after the response was sent, so the test tries several times."""
 
     def is_released(subscription: str) -> bool:
-        path, body = f"/v1/subscriptions/{subscription}", {"max_messages": 400, "max_bytes": "8000000", "wait": "20s"}
-        subscribe(compressing, subscription, "noise", start="earliest", ack_wait="10m", max_in_flight=400)
+        path = f"/v1/subscriptions/{subscription}"
+        subscribe(compressing, subscription, "noise", start="earliest", ack_deadline="10m")
         with contextlib.closing(compressing.connection()) as connection:
-            connection.request("POST", f"{path}:pull", json.dumps(body), {**GZIP, "Content-Type": "application/json"})
-            until(lambda: compressing.get(f"{path}/in_flight").json["items"])
+            connection.request("POST", f"{path}:pull", '{"wait":"20s"}', {**GZIP, "Content-Type": "application/json"})
+            # Poll without a pause, because compressing the response takes only about 20 ms.
+            deadline = time.monotonic() + PATIENCE
+            while not compressing.get(f"{path}/in_flight").json["items"]:
+                assert time.monotonic() < deadline, "the pull leased no messages"
             connection.sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
-        messages = compressing.request("POST", f"{path}:pull", {"wait": "2s"}).json["messages"]
-        return any(message["record"]["offset"] == "0" for message in messages)
+        with contextlib.suppress(AssertionError):
+            return bool(until(lambda: not compressing.get(f"{path}/in_flight").json["items"], seconds=2))
+        return False
 
     assert any(is_released(f"{name}-{attempt}") for attempt in range(10))
 
