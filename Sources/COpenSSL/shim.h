@@ -30,6 +30,11 @@ static inline uint64_t millrace_SSL_OP_CIPHER_SERVER_PREFERENCE(void) {
   return SSL_OP_CIPHER_SERVER_PREFERENCE;
 }
 
+static inline int millrace_hmac_sha256_init(EVP_MAC_CTX *context, const void *key, size_t key_bytes) {
+  OSSL_PARAM parameters[] = {
+      OSSL_PARAM_construct_utf8_string(OSSL_MAC_PARAM_DIGEST, "SHA256", 0), OSSL_PARAM_construct_end()};
+  return EVP_MAC_init(context, key, key_bytes, parameters);
+}
 static inline int millrace_hkdf_sha256(EVP_KDF_CTX *context, const void *secret, size_t secret_bytes, const void *salt,
                                        size_t salt_bytes, const void *info, size_t info_bytes, void *target,
                                        size_t target_bytes) {

@@ -1,32 +1,22 @@
 // Message authentication codes, using OpenSSL.
 import COpenSSL
 
-/// An immutable key for HMAC-SHA256 (RFC 2104). It keeps the hash states that follow the two padded keys, as §4
-/// suggests. Copying those takes a quarter of the time that OpenSSL needs to copy a prepared `EVP_MAC_CTX`.
+/// An immutable key for HMAC-SHA256 (RFC 2104). Each computation copies a prepared `EVP_MAC_CTX`, which costs a third
+/// as much as initializing a new one.
 public final class HMACKey: @unchecked Sendable {
   public static let codeBytes = 32
-  private static let blockBytes = 64
-  private let inner: OpaquePointer
-  private let outer: OpaquePointer
+  private let keyed: OpaquePointer
 
   public init(_ key: [UInt8]) {
-    let key = key.count > Self.blockBytes ? key.withUnsafeBytes { Digest.sha256($0) } : key
-    inner = Self.state(after: key, pad: 0x36)
-    outer = Self.state(after: key, pad: 0x5c)
+    guard let algorithm = EVP_MAC_fetch(nil, "HMAC", nil), let keyed = EVP_MAC_CTX_new(algorithm)
+    else { preconditionFailure("OpenSSL has no HMAC") }
+    EVP_MAC_free(algorithm)  // The context holds its own reference.
+    self.keyed = keyed
+    let result = millrace_hmac_sha256_init(keyed, key, key.count)
+    precondition(result == 1, "HMAC-SHA256 rejected the key")
   }
 
-  deinit {
-    EVP_MD_CTX_free(inner)
-    EVP_MD_CTX_free(outer)
-  }
-
-  private static func state(after key: [UInt8], pad: UInt8) -> OpaquePointer {
-    let block = key.map { $0 ^ pad } + repeatElement(pad, count: blockBytes - key.count)
-    guard let state = EVP_MD_CTX_new(), EVP_DigestInit_ex(state, EVP_sha256(), nil) == 1,
-      EVP_DigestUpdate(state, block, blockBytes) == 1
-    else { preconditionFailure("SHA-256 failed") }
-    return state
-  }
+  deinit { EVP_MAC_CTX_free(keyed) }
 
   /// Compares two authentication codes in constant time.
   public static func areEqual(_ left: [UInt8], _ right: [UInt8]) -> Bool {
@@ -46,18 +36,14 @@ public final class HMACKey: @unchecked Sendable {
 
   /// Returns the authentication code of `head` followed by `rest`.
   public func code(_ head: UnsafeRawBufferPointer, _ rest: UnsafeRawBufferPointer) -> [UInt8] {
-    guard let state = EVP_MD_CTX_new() else { preconditionFailure("no memory for HMAC") }
-    defer { EVP_MD_CTX_free(state) }
-    return [UInt8](unsafeUninitializedCapacity: Self.codeBytes) { code, count in
-      guard EVP_MD_CTX_copy_ex(state, inner) == 1,
-        EVP_DigestUpdate(state, head.baseAddress, head.count) == 1,
-        EVP_DigestUpdate(state, rest.baseAddress, rest.count) == 1,
-        EVP_DigestFinal_ex(state, code.baseAddress, nil) == 1,
-        EVP_MD_CTX_copy_ex(state, outer) == 1,
-        EVP_DigestUpdate(state, code.baseAddress, Self.codeBytes) == 1,
-        EVP_DigestFinal_ex(state, code.baseAddress, nil) == 1
-      else { preconditionFailure("HMAC failed") }
-      count = Self.codeBytes
+    guard let context = EVP_MAC_CTX_dup(keyed) else { preconditionFailure("no memory for HMAC") }
+    defer { EVP_MAC_CTX_free(context) }
+    for part in [head, rest] where !part.isEmpty {
+      precondition(EVP_MAC_update(context, part.baseAddress, part.count) == 1, "HMAC failed")
+    }
+    return [UInt8](unsafeUninitializedCapacity: Self.codeBytes) { target, count in
+      let result = EVP_MAC_final(context, target.baseAddress, &count, target.count)
+      precondition(result == 1 && count == Self.codeBytes, "HMAC failed")
     }
   }
 }
