@@ -117,10 +117,7 @@ enum CatchUp {
     // A length-prefixed response has no newlines to count, so its records are counted by size.
     let valueBytes = options.integer("value-bytes", 0)
     let reader = BodyReader(port: options.integer("port"))
-    let processes = options.processes()
-    let serverBefore = ProcessUsage.cpuSeconds(processes)
-    let ownBefore = ProcessUsage.ownSeconds()
-    let startedAt = now()
+    let window = Window.opened(options)
 
     var bytes = 0
     var lines = 0
@@ -141,12 +138,8 @@ enum CatchUp {
       separator = path.contains("?") ? "&cursor=" : "?cursor="
     }
 
-    let seconds = Double(now() - startedAt) / 1e9
-    let server = ProcessUsage.cpuSeconds(processes) - serverBefore
     var report = Report()
-    report.add("seconds", seconds)
-    report.add("server_cpu_seconds", server)
-    report.add("load_cpu_seconds", ProcessUsage.ownSeconds() - ownBefore)
+    let (seconds, server) = window.close(into: &report)
     report.add("bytes", bytes)
     report.add("records", valueBytes > 0 ? bytes / valueBytes : lines)
     report.add("requests", requests)

@@ -10,10 +10,7 @@ enum ReadPages {
     let records = options.integer("records")
     let passes = options.integer("passes", 1)
     let reader = BodyReader(port: options.integer("port"))
-    let processes = options.processes()
-    let serverBefore = ProcessUsage.cpuSeconds(processes)
-    let ownBefore = ProcessUsage.ownSeconds()
-    let startedAt = now()
+    let window = Window.opened(options)
 
     let separator = path.contains("?") ? "&" : "?"
     var page: [UInt8] = []
@@ -44,12 +41,8 @@ enum ReadPages {
       guard received == records else { fail("read \(received) records instead of \(records)") }
     }
 
-    let seconds = Double(now() - startedAt) / 1e9
-    let server = ProcessUsage.cpuSeconds(processes) - serverBefore
     var report = Report()
-    report.add("seconds", seconds)
-    report.add("server_cpu_seconds", server)
-    report.add("load_cpu_seconds", ProcessUsage.ownSeconds() - ownBefore)
+    let (seconds, server) = window.close(into: &report)
     report.add("bytes", bytes)
     report.add("records", records * passes)
     report.add("requests", requests)

@@ -174,15 +174,26 @@ struct Window {
     endsAt = warmedAt + options.seconds("seconds", 5)
   }
 
+  /// Starts a measurement without a warm-up, for a load that ends when its work is done.
+  static func opened(_ options: Options) -> Window {
+    var window = Window(options)
+    window.open(at: now())
+    return window
+  }
+
   /// Starts the measurement once the warm-up is over. Returns true only for the call that starts it.
   @inline(__always)
   mutating func opens(at time: UInt64) -> Bool {
     guard !isOpen, time >= warmedAt else { return false }
+    open(at: time)
+    return true
+  }
+
+  private mutating func open(at time: UInt64) {
     isOpen = true
     openedAt = time
     serverBefore = ProcessUsage.cpuSeconds(processes)
     ownBefore = ProcessUsage.ownSeconds()
-    return true
   }
 
   /// Adds the elapsed time and the CPU times to `report`, and returns the elapsed time and the server's CPU time.
