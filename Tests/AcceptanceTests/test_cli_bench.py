@@ -125,7 +125,23 @@ def test_the_scopes_of_a_token_select_the_prefix(fresh: Fresh, tmp_path: pathlib
     assert report["stream"].startswith("acme.test.bench-")
     assert report["phases"]["read"]["records"] == 10
     assert "--prefix" in cli.run("bench", "--prefix", "other.", code=4).error
+    # Without the check before the append phase, this run would last for an hour.
+    writer = server.request("PUT", "/v1/tokens/writer", {"scopes": scopes[:3]}, root)
+    done = Cli(tmp_path, server, MILLRACE_TOKEN=writer.json["secret"]).run(
+        "bench", "--prefix", "acme.test.", "--duration", "1h", "--rate", 1, code=4)
+    assert "streams:read" in done.error and not done.output
     assert not streams(server, "acme.", root)
+
+
+@pytest.mark.parametrize("phases", ["append,read", "live"])
+def test_a_server_that_dies_ends_the_run(fresh: Fresh, tmp_path: pathlib.Path, phases: str) -> None:
+    server = fresh().start()
+    arguments = ("bench", "--phases", phases, "--duration", "1h", "--rate", 50)
+    with contextlib.closing(Cli(tmp_path, server).terminal(*arguments)) as terminal:
+        terminal.read(until=": 0 %")
+        server.kill()
+        terminal.read(until=f"--url {server.url}")
+        assert terminal.end() == 2
 
 
 def test_failed_requests_and_missing_records_fail_the_run(server: Server, tmp_path: pathlib.Path, name: str) -> None:

@@ -19,7 +19,7 @@ struct BenchCommand: ClientCommand {
       token needs the scopes streams:manage, streams:append and streams:read for that name.
 
       The command exits with 1 if a request failed with anything other than 429, or if it did not \
-      read as many records as it appended.
+      read as many records as it appended. If it cannot connect, it stops at once and exits with 2.
 
       \(ExitCodes.help)
       """)
@@ -56,10 +56,16 @@ struct BenchCommand: ClientCommand {
     var report = BenchReport(server: client.server.url, stream: stream.name, workload: workload)
     do throws(CommandError) {
       try stream.create(for: workload)
+      if workload.phases.contains(where: { $0 != .append }) { try stream.checkReadAccess() }
       let runner = PhaseRunner(client: client, stream: stream, workload: workload, line: progress)
       try runner.run { report.phases.append($0) }
     } catch {
       report.abortedBy = error
+      if error.problem?.status == 403 {
+        report.abortedBy?.hint =
+          "The token needs streams:manage, streams:append and streams:read for a prefix, such as "
+          + "streams:manage:bench-*. To choose the prefix, use --prefix."
+      }
     }
     // The deletion precedes all output, because a write to a closed terminal or pipe ends the process.
     report.deletionError = stream.delete()

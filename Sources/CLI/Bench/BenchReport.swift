@@ -26,7 +26,7 @@ struct BenchReport {
     // The command exits with only one error, and the others must not be lost.
     if abortedBy != nil { warnings += failures }
     if let deletionError, abortedBy != nil || !failures.isEmpty {
-      warnings.append(deletionError.description.replacing("\n", with: " "))
+      warnings.append(deletionError.description)
     }
     return warnings
   }

@@ -40,9 +40,9 @@ struct Tally {
 }
 
 extension RequestFailure {
-  /// Whether a benchmark must stop, because the request cannot succeed or the server is short of space.
+  /// Whether a benchmark must stop, because the request cannot succeed, or the server is down or short of space.
   var endsBenchmark: Bool {
-    !isTransient || fault.problem?.status == 507 || fault.problem?.code == "quota_full"
+    !isTransient || isUnsent || fault.problem?.status == 507 || fault.problem?.code == "quota_full"
   }
 
   /// How long a benchmark waits before its next request.

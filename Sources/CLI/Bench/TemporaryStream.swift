@@ -64,15 +64,14 @@ final class TemporaryStream {
     do throws(CommandError) {
       _ = try client.send(Request("PUT", Request.path("streams", name), json: .object(settings)))
     } catch {
-      var error = error
       if let problem = error.problem, problem.status < 500 { mayExist = false }
-      if error.problem?.status == 403 {
-        error.hint =
-          "The token needs streams:manage, streams:append and streams:read for a prefix, such as "
-          + "streams:manage:bench-*. To choose the prefix, use --prefix."
-      }
       throw error
     }
+  }
+
+  /// Reads the empty stream, so that a missing scope is reported before the append phase has loaded the server.
+  func checkReadAccess() throws(CommandError) {
+    _ = try client.send(Request("GET", Request.path("streams", name, "shards", "0", "records")))
   }
 
   /// Expiry enables the gated feature `lifecycle`, which prevents a rollback and is permanent in a cluster. A benchmark
@@ -88,12 +87,13 @@ final class TemporaryStream {
     guard mayExist else { return nil }
     client.isShuttingDown = true
     do throws(CommandError) {
-      _ = try client.send(Request("DELETE", Request.path("streams", name)))
+      _ = try client.send(
+        Request("DELETE", Request.path("streams", name)), retryPolicy: RetryPolicy(.seconds(3)))
     } catch {
       guard error.problem?.code != "stream_not_found" else { return nil }
       return CommandError(
         "could not delete the temporary stream: \(error.reason)",
-        hint: "Run `millrace streams delete \(name)`.", code: error.code)
+        hint: "Run `millrace streams delete \(name) --url \(client.server.url)`.", code: error.code)
     }
     return nil
   }

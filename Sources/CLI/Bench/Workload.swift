@@ -50,12 +50,14 @@ struct WorkloadOptions: ParsableArguments {
   var maxBytes = "500MB"
   @Option(help: ArgumentHelp("Maximum number of append requests in flight.", valueName: "N"))
   var concurrency = 32
-  @Option(help: ArgumentHelp("Size of each record's JSON value.", valueName: "SIZE"))
+  @Option(
+    help: ArgumentHelp("Size of each record's JSON value, at least 64 bytes.", valueName: "SIZE"))
   var recordSize = "1kB"
   @Option(help: ArgumentHelp("Number of records in each append request.", valueName: "N"))
   var batch = 1
   @Option(
-    help: ArgumentHelp("Number of shards (partitions), which are read in parallel.", valueName: "N")
+    help: ArgumentHelp(
+      "Number of shards (partitions), at most 64. They are read in parallel.", valueName: "N")
   )
   var shards = 4
   @Option(
