@@ -80,7 +80,7 @@ def test_curl_decodes_the_uncompressed_response(compressing: Server, version: st
 
 @pytest.mark.parametrize("header, coding", [
     ("gzip, deflate, br, zstd", "zstd"), ("GZIP", "gzip"), ("zstd;q=0.5, gzip", "gzip"), ("*", "gzip"),
-    ("gzip;q=0, *", "zstd"), ("gzip ; q=0.001, identity;q=0", "gzip"), ("gzip, identity", "gzip"),
+    ("gzip;q=0, *", "zstd"), ("gzip ; q=0.001, identity;q=0", "gzip"), ("gzip, identity", "gzip"), ("x-gzip", "gzip"),
     ("gzip;q=0.5, identity", None), ("gzip;q=0.0", None), ("*;q=0", None), ("br", None), ("", None), (",;,;q=", None)])
 def test_negotiation(compressing: Server, header: str, coding: str | None) -> None:
     response = compressing.get(f"{RECORDS}?limit=20", headers={"Accept-Encoding": header})

@@ -30,7 +30,10 @@ struct AcceptEncoding {
     return allows(best) ? best : nil
   }
 
-  private func entry(_ name: String) -> MediaRange? { entries.first { $0.type == name } }
+  /// `x-gzip` is an alias of `gzip` (RFC 9110 §8.4.1.3).
+  private func entry(_ name: String) -> MediaRange? {
+    entries.first { $0.type == name || $0.type == "x-gzip" && name == "gzip" }
+  }
 
   private func quality(of name: String) -> Double { (entry(name) ?? entry("*"))?.quality ?? 0 }
 }
