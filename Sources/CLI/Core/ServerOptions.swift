@@ -17,6 +17,8 @@ struct Server: Sendable {
   var key: String?
   /// Whether proxy variables apply, unless the server is local.
   var usesProxy = true
+  /// Whether requests ask for compressed responses.
+  var asksForCompression = true
 
   /// The host name or address, without the port or IPv6 brackets.
   var host: String {

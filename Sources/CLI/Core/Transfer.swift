@@ -91,7 +91,7 @@ final class Transfer {
     if server.isLocal || !server.usesProxy { set(CURLOPT_PROXY, "") }
     set(CURLOPT_USERAGENT, "millrace-cli")
     // An empty list offers every coding that libcurl can decode.
-    set(CURLOPT_ACCEPT_ENCODING, "")
+    if server.asksForCompression { set(CURLOPT_ACCEPT_ENCODING, "") }
     set(CURLOPT_TCP_NODELAY, 1)
     set(CURLOPT_TCP_KEEPALIVE, 1)
     set(CURLOPT_CONNECTTIMEOUT_MS, Self.connectTimeout)

@@ -145,7 +145,8 @@ struct ForwardCommand: ClientCommand {
         "--to: \(text) is not a valid HTTP or HTTPS URL",
         hint: "Use a URL such as http://localhost:3000/hook", code: ExitCodes.usage)
     }
-    return Server(url: url)
+    // The endpoint must get the same headers as from the server's webhooks.
+    return Server(url: url, asksForCompression: false)
   }
 
   private static func secret(_ text: String) throws(CommandError) -> SigningSecret {
