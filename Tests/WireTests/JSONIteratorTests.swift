@@ -60,6 +60,14 @@ private func located(_ pointer: String, in text: String) throws -> String? {
     #expect(try located("/x", in: text) == #""]}\"{[""#)
   }
 
+  @Test(arguments: [
+    #"{"id":1,"a":{"id":2},"id":3}"#, #"{"id":1,"\u0069d":3}"#, #"{"\u0069d":1,"id":3}"#,
+    #"{"id":1,"id":2,"a":"b","id":3}"#, #"{"id":3,"a":{"id":2},"b":"id"}"#, #"{"id":3,"idle":2}"#,
+  ])
+  func `the last member with a name wins in every spelling`(text: String) throws {
+    #expect(try located("/id", in: text) == "3")
+  }
+
   @Test func `members and elements are visited in order, including duplicates`() {
     var members: [(String, String)] = []
     let object = #" { "a" : 1 , "\u00e9\n":[ ] ,"a":{"b":2},"":"x,y" } "#

@@ -21,10 +21,11 @@ extension JSONScanner {
       switch value[range.lowerBound] {
       case UInt8(ascii: "{"):
         JSONIterator(value, from: range.lowerBound).forEachMember { name, member in
-          if JSONIterator.name(UnsafeRawBufferPointer(rebasing: value[name]), equals: token) {
-            found = member
-          }
-          return true
+          guard JSONIterator.name(UnsafeRawBufferPointer(rebasing: value[name]), equals: token)
+          else { return true }
+          defer { found = member }
+          // Searching only after the first match keeps the time linear.
+          return found != nil || mayRepeat(name, in: value)
         }
       case UInt8(ascii: "["):
         guard var remaining = JSONPointer.index(token) else { return nil }
@@ -40,6 +41,15 @@ extension JSONScanner {
       range = found
     }
     return range
+  }
+
+  /// Whether the quoted name at `name` could occur again in `value`, in any spelling. Searching the bytes is several
+  /// times faster than iterating over the remaining members.
+  private static func mayRepeat(_ name: Range<Int>, in value: UnsafeRawBufferPointer) -> Bool {
+    guard let start = value.baseAddress.map({ $0 + name.lowerBound }) else { return false }
+    let count = value.count - name.lowerBound
+    return millrace_last_byte(start, CInt(UInt8(ascii: "\\")), count) != nil
+      || memmem(start + name.count, count - name.count, start, name.count) != nil
   }
 
   /// Calls `body` with the name and the value's byte range of each member, including duplicates, until `body` returns
