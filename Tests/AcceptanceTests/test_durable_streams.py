@@ -124,6 +124,28 @@ def test_large_text_is_cut_between_characters_and_pages_are_cacheable(server, na
     assert fork.read()[0].decode() == "€" * 800_000 + "!"
 
 
+def test_a_long_poll_is_cacheable_only_if_its_offset_identifies_the_incarnation(server, name):
+    stream = Durable(server, name)
+    start = stream.create()
+    stream.append(b"a")
+    assert stream.get(start, "&live=long-poll").headers["cache-control"].startswith("public, max-age=60")
+    for beginning in ("-1", "0000000000000000_0000000000000000"):
+        assert stream.get(beginning, "&live=long-poll").headers["cache-control"] == "no-cache"
+
+
+def test_the_python_client_follows_a_stream_until_it_is_closed(server, name):
+    stream = Durable(server, name, JSON)
+    stream.create([1, 2], CLOSE)
+    with durable_streams.stream(server.url + stream.path, offset="-1", live="sse") as response:
+        assert list(response.iter_json()) == [1, 2]
+
+
+def test_a_native_close_without_records_names_the_close_route(server, name):
+    Durable(server, name, JSON).create()
+    response = server.request("POST", f"/v1/streams/{name}/records", None, CLOSE)
+    assert code(response) == (400, "empty_body") and ":close" in response.json["detail"]
+
+
 def test_the_etag_changes_when_the_stream_is_closed(server, name):
     stream = Durable(server, name)
     stream.create(b"a")

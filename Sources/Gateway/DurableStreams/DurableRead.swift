@@ -132,7 +132,8 @@ struct DurableRead {
     if query.start == .tail { return "no-store" }
     // A shared cache must not serve the page to a client that is not authorized to read it.
     let isPrivate = request.access.holder != nil || request.head.headers["authorization"] != nil
-    guard live != nil || (page.plan.range.isFixed && !page.isUpToDate) else {
+    // Only an explicit offset identifies the incarnation, so `-1` could be answered with a deleted stream's data.
+    guard page.plan.range.isFixed, live != nil || !page.isUpToDate else {
       return isPrivate ? "private, no-cache" : "no-cache"
     }
     return "\(isPrivate ? "private" : "public"), max-age=60, stale-while-revalidate=300"
