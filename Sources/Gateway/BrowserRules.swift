@@ -74,7 +74,8 @@ struct BrowserRules: Sendable {
       .unsupportedMediaType,
       "Form content types are not accepted; curl -d sends one by default. Use curl --json for "
         + "JSON, or --data-binary with Content-Type: application/x-ndjson for one JSON value per "
-        + "line.",
+        + "line. For other data, send its own Content-Type, such as text/plain, which must match "
+        + "the stream's if it has one. For a request without a body, use curl -X POST without -d.",
       facts: [("content_type", .text(contentType)), ("hint", .text("curl --json"))])
   }
 

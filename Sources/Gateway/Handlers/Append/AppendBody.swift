@@ -150,6 +150,10 @@ struct AppendBody {
 
   static let empty = Problem(
     .emptyBody, "The body contains no records. An append requires at least one.")
+  static let emptyClose = Problem(
+    .emptyBody,
+    "The body contains no records. To close the stream without appending, send "
+      + "POST /v1/streams/{stream}:close.")
 
   // MARK: One JSON value
 

@@ -171,7 +171,9 @@ enum AppendHandlers {
       input.body, encoding: headers.contentEncoding, bytesMax: limits.bodyBytesMax)
     let format = try AppendFormat(headers, body)
     if format.isText { try body.skipByteOrderMark() }
-    guard body.readableBytes > 0 || format == .binaryEvent else { throw AppendBody.empty }
+    guard body.readableBytes > 0 || format == .binaryEvent else {
+      throw try headers.closesStream() ? AppendBody.emptyClose : AppendBody.empty
+    }
     let isSplit = try isSplit(query, format)
     if !format.isSingle || isSplit {
       try headers.rejectSingleRecordHeaders(isSplit ? "an array with split=true" : format.name)
