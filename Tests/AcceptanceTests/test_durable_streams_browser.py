@@ -43,6 +43,9 @@ def test_the_chat_page_of_the_guide_survives_a_reload_and_a_crash(fresh, page, s
     chat.append(b"\n world", CLOSE)
     page.wait("document.getElementById('state').textContent === 'Done'")
     shows("Hello, wide\n world")
+    chat.request("DELETE")
+    page.open(f"{site}/chat.html")
+    page.wait("document.getElementById('state').textContent.startsWith('Disconnected')")
 
 
 @pytest.mark.parametrize("content_type, document", [
