@@ -521,6 +521,9 @@ class Soak:
 
     def clean(self) -> None:
         """Deletes everything but what stays."""
+        for collection in ("queries", "views", "inboxes"):
+            for one in self.server.get(f"/v1/{collection}?page_size=1000").json["items"]:
+                self.server.request("DELETE", f"/v1/{collection}/{one['name']}")
         for kind, kept in reversed(KEPT.items()):
             for one in self.server.get(f"/v1/{kind}s?page_size=1000").json["items"]:
                 if one["name"] not in kept:
