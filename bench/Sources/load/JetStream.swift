@@ -117,6 +117,8 @@ enum JetStreamAppend {
           + "\(configuration)\r\n")
     }
     awaitResponses(count, saying: "\"did_create\":true", on: connection)
+    // The other servers report "no responders" until they have learned the subjects of the new streams.
+    if replicas > 1 { usleep(500_000) }
   }
 
   private static func removeStreams(_ count: Int, on connection: NATSConnection) {
