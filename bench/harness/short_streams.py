@@ -113,7 +113,8 @@ def cluster_capacity() -> Report:
                     "short-streams", cores=settings.BOTH_CORES, port=nodes.ports, pids=nodes.pids, first=first,
                     streams=per_step, sessions=16, idle_ttl="1d", warmup=0)
             except RuntimeError as error:
-                failure = f"A request failed after {first:,} streams: {error}"
+                # The command line is omitted, because it names local paths.
+                failure = f"A request failed after {first:,} streams: `{str(error).partition(': load: ')[2]}`"
                 break
             before = sum(cpu_seconds(daemon) for daemon in nodes.all)
             time.sleep(settings.SECONDS)
