@@ -49,13 +49,8 @@ def rows(server: Server, view: str, page_size: int = 1000) -> dict[str, Any]:
     """Returns the rows by key, once the view includes all records."""
     found: dict[str, Any] = {}
     query = "fresh=true"
-    deadline = time.monotonic() + PATIENCE
     while True:
         response = server.get(f"/v1/views/{view}/rows?page_size={page_size}&{query}")
-        # A server is ready slightly before its views have started.
-        if response.status == 503 and response.json["code"] == "owner_unavailable" and time.monotonic() < deadline:
-            time.sleep(0.02)
-            continue
         assert response.status == 200, response
         for item in response.json["items"]:
             assert item["key"] not in found

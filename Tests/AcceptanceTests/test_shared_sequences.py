@@ -15,26 +15,21 @@ def sender(server, name, shards):
         f"{name}-{stream}", number, {"Record-Key": "k", **stamp(number, id=name)})
 
 
-def status_after_search(send, stream, number):
-    """Retries a request whose wait of one second ended before the search of the other streams did, as happens on a busy
-    machine. Five attempts end well before the 20 seconds after which the server accepts any gap."""
-    for _ in range(5):
-        response = send(stream, number)
-        if response.json.get("code") != "sequence_gap":
-            break
-    return response.status
-
-
-def check_shared_counter(server, name, shards):
+def check_shared_counter(server, name, shards, attempts=1):
+    """`attempts` must stay well below 20, because each waits a second and the server accepts any gap after 20."""
     send = sender(server, name, shards)
     for number, stream in enumerate("ababbacab"):
-        assert status_after_search(send, stream, number) == 200, number
+        for _ in range(attempts):
+            response = send(stream, number)
+            if response.json.get("code") != "sequence_gap":
+                break
+        assert response.status == 200, number
     assert send("a", 7).json["duplicate"]
     # Request 9 for stream "a" is overtaken by requests 10 and 11.
     assert send("c", 10).json["code"] == "sequence_gap"
     early = send("a", 11)
     assert (early.json["code"], early.json["expected_seq"]) == ("sequence_gap", "9")
-    assert [status_after_search(send, *request) for request in [("a", 9), ("c", 10), ("a", 11)]] == [200] * 3
+    assert [send("a", 9).status, send("c", 10).status, send("a", 11).status] == [200] * 3
     assert [record["value"] for record in server.read_all(f"{name}-a")] == [0, 2, 5, 7, 9, 11]
 
 
@@ -51,7 +46,7 @@ def test_one_counter_continues_after_a_crash(fresh, shards):
         if number == 5:
             server.kill()
             server.start()
-        assert status_after_search(send, "ab"[number % 2], number) == 200, number
+        assert send("ab"[number % 2], number).status == 200, number
 
 
 def test_separate_counters_do_not_fill_each_others_gaps(server, name):
@@ -68,4 +63,4 @@ def test_one_counter_continues_after_one_of_its_streams_is_deleted(server, name,
     send = sender(server, name, shards)
     assert [send("a", 10).status, send("b", 11).status] == [200, 200]
     assert server.request("DELETE", f"/v1/streams/{name}-b").status == 204
-    assert [status_after_search(send, *request) for request in [("a", 12), ("c", 13), ("a", 14)]] == [200] * 3
+    assert [send("a", 12).status, send("c", 13).status, send("a", 14).status] == [200] * 3

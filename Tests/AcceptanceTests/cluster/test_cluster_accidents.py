@@ -19,7 +19,8 @@ def start_nodes(cluster):
 
 def test_one_counter_serves_several_streams(cluster):
     for shards in 1, 3:
-        check_shared_counter(Node(cluster[f"n{shards}"]), f"shared-{shards}", shards)
+        # On a busy machine, searching the other nodes can outlast a request's wait. The retry uses the result.
+        check_shared_counter(Node(cluster[f"n{shards}"]), f"shared-{shards}", shards, attempts=3)
 
 
 def test_nodes_that_ran_with_a_wrong_clock(make, monkeypatch, tmp_path):  # noqa: F811
