@@ -210,7 +210,7 @@ final class QueryPlacement: Sendable {
           return reply(
             .failure(
               view.journal.isRemoved
-                ? .notFound : .unavailable("The view is moving to another node.")))
+                ? .notFound : .unavailable("The view is starting or moving to another node.")))
         }
         runner.read(RowReads.Read(request: request, tails: tails, reply: reply))
       }
