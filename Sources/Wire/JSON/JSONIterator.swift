@@ -43,8 +43,8 @@ extension JSONScanner {
     return range
   }
 
-  /// Whether the quoted name at `name` could occur again in `value`, in any spelling. Searching the bytes is several
-  /// times faster than iterating over the remaining members.
+  /// Whether the quoted name at `name` could occur again in `value`, in any spelling. Searching the bytes is faster
+  /// than iterating over the remaining members.
   private static func mayRepeat(_ name: Range<Int>, in value: UnsafeRawBufferPointer) -> Bool {
     guard let start = value.baseAddress.map({ $0 + name.lowerBound }) else { return false }
     let count = value.count - name.lowerBound
