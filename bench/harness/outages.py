@@ -143,7 +143,7 @@ def make_places(nodes: Nodes) -> tuple[dict[str, str], list[str]]:
         path = f"/v1/streams/s{stream:05}"
         nodes.ask("PUT", path, {"shards": 1})
         nodes.ask("POST", f"{path}/records", {"first": True})
-        while not (new := set(nodes.logs()) - known):
+        while not (new := {log for log in nodes.logs() if "_shard_" in log} - known):
             time.sleep(0.05)
         (logs[path],) = new
         known |= new
