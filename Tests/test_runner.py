@@ -64,6 +64,13 @@ def test_what_fails_twice_fails_the_run_and_shows_why(folder, capsys):
     assert code == 1 and "0 passed, 1 failed" in said and "the sum is wrong" in said and "Flaky" not in said
 
 
+def test_the_report_ends_with_the_name_seed_and_error_of_a_failure(folder, capsys):
+    ended(folder, "def test_bad():\n    print('SEED=17')\n    assert 6 * 7 == 43, 'the sum is wrong'\n")
+    name, error, *_ = capsys.readouterr().out.splitlines()[-5:]
+    assert name.endswith("test_it.py::test_bad (SEED=17)")
+    assert error == "  AssertionError: the sum is wrong"
+
+
 @pytest.mark.parametrize("source", ["import nothing_of_this_name\n", "import os\ndef test_end(): os._exit(0)\n"])
 def test_a_run_that_breaks_off_has_not_passed(folder, source):
     assert ended(folder, source)[0] == 1

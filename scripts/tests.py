@@ -427,6 +427,8 @@ def report(plan: Sequence[Stage], seconds: float, times: int = 1) -> int:
     if times > 1 and (counts := collections.Counter(test.name for stage in failed for test in stage.failures)):
         print(f"\n== Failures per test in {times} rounds")
         print("\n".join(f"{count:4}  {name[:NAME_MAX]}" for name, count in counts.most_common()))
+    elif times == 1:
+        report_failures(failed)
     outcomes = collections.Counter(test.outcome for test in tests)
     print(f"\n{outcomes['passed'] + outcomes['unsteady']} passed, {outcomes['failed']} failed, "
           f"{outcomes['skipped']} skipped")
@@ -434,6 +436,21 @@ def report(plan: Sequence[Stage], seconds: float, times: int = 1) -> int:
         print("Every selected test was skipped. Set MILLRACE_LONG=1 to run the tests of `make test-long`.")
     print(f"FAILED: {', '.join(stage.name for stage in failed)}" if failed else "All passed", f"in {clock(seconds)}.")
     return 1 if failed else 0
+
+
+def report_failures(failed: Sequence[Stage]) -> None:
+    """Repeats each failure's name, seed and first error line, because CI services may keep only the end of a log."""
+    failures = [test for stage in failed for test in stage.failures]
+    if failures:
+        print(f"\n== Failed tests (full output is above and in {os.path.relpath(RESULTS, ROOT)})")
+    for test in failures[:SECOND_CHANCES]:
+        seed = re.search(r"^SEED=\d+$", test.output, re.MULTILINE)
+        # Pytest starts the lines of an error with "E".
+        error = re.search(r"^E +(.*)", test.output, re.MULTILINE)
+        reason = error[1] if error else test.output.strip().partition("\n")[0]
+        print(f"{test.name[:NAME_MAX]}{f' ({seed[0]})' if seed else ''}\n  {reason[:NAME_MAX]}")
+    if len(failures) > SECOND_CHANCES:
+        print(f"and {len(failures) - SECOND_CHANCES} more")
 
 
 def report_skipped(tests: Sequence[Test]) -> None:
