@@ -8,6 +8,7 @@ import io
 import json
 import pathlib
 import random
+import re
 import signal
 import subprocess
 import time
@@ -98,6 +99,7 @@ def test_ordinary_files_produce_no_warning(cli, server, stream, name, content, f
     ("a.tsv", table('"A', "b", 'c 5"', separator="\t"), [], "quote", column('"A', "b", 'c 5"')),
     ("a.tsv", table('"Best" tea', '"open', separator="\t"), [], "quote", column('"Best" tea', '"open')),
     ("a.csv", table('"A', "b", 'c 5"'), [], "look like separate rows", None),
+    ("a.csv", 'id;a;b;c\n0;1;"x;\ny;;";2\n', [], "separate rows", [{"id": 0, "a": 1, "b": "x;\ny;;", "c": 2}]),
     ("a.csv", "1,tea,12.5\n2,cup,3\n", [], "--header", None),
     ("a.csv", "1,tea,12.5\n", [], "--header", None),
     ("a.csv", "2026-01-05,tea\n2026-01-06,cup\n", [], "--header", None),
@@ -304,34 +306,42 @@ def random_column(rng, count):
     return [None if 0 < row < count - 1 and rng.random() < 0.1 else generate(row) for row in range(count)]
 
 
+def is_ambiguous(row, separator, width):
+    """Returns whether the text of one row could also be several rows, each with the width of the header."""
+    lines = [line for line in row.split("\n") if line]
+    return len(lines) > 1 and all(line.count(separator) == width - 1 for line in lines)
+
+
 def random_export(rng, records):
-    """Returns a file name, flags, the file's text, and the values of its records."""
+    """Returns a file name, flags, the file's text, the values of its records, and whether a row is ambiguous."""
     kind, newline = rng.choice(["csv", "csv", "tsv", "json", "jsonl", "log"]), rng.choice(["\n", "\r\n", "\r"])
     if kind == "json":
-        return "a.json", [], json.dumps(records, indent=1, ensure_ascii=False).replace("\n", newline), records
+        return "a.json", [], json.dumps(records, indent=1, ensure_ascii=False).replace("\n", newline), records, False
     if kind in ("jsonl", "log"):
         lines = [json.dumps(record, ensure_ascii=False) for record in records]
         text = newline.join(lines) + newline
-        return ("a.log", ["--lines"], text, lines) if kind == "log" else ("a.jsonl", [], text, records)
+        return ("a.log", ["--lines"], text, lines, False) if kind == "log" else ("a.jsonl", [], text, records, False)
     separator, padding = "\t" if kind == "tsv" else rng.choice(",;|\t"), [""] * rng.choice([0, 0, 2])
     rows = [list(records[0]), *(list(record.values()) for record in records), *[[""] * len(records[0])] * len(padding)]
     text = rng.choice(["", "", newline, f"sep={separator}{newline}", f"#TYPE Selected.Row{newline}"])
     quoting = rng.choice([csv.QUOTE_MINIMAL, csv.QUOTE_ALL])
+    has_ambiguous_row = False
     for row in rows:
         line = io.StringIO()
         csv.writer(line, delimiter=separator, quoting=quoting).writerow(row + padding)
         text += line.getvalue().removesuffix("\r\n") + newline
-    return f"a.{kind}", [], text.removesuffix(rng.choice(["", newline])), records
+        has_ambiguous_row |= is_ambiguous(line.getvalue(), separator, len(row + padding))
+    return f"a.{kind}", [], text.removesuffix(rng.choice(["", newline])), records, has_ambiguous_row
 
 
-def test_random_exports_are_read_exactly_and_without_warnings(cli, server, name):
+def test_random_exports_are_read_exactly_and_warn_only_if_ambiguous(cli, server, name):
     seed = drawn_seed()
     for number in range(400 if LONG else 30):
         rng = random.Random(f"{seed}-{number}")
         count = rng.choice([1, 2, 5, 60, 300])
         columns = {f"näme {index}": random_column(rng, count) for index in range(rng.randrange(1, 6))}
         records = [{"id": row, **{key: cells[row] for key, cells in columns.items()}} for row in range(count)]
-        file, flags, text, expected = random_export(rng, records)
+        file, flags, text, expected, has_ambiguous_row = random_export(rng, records)
         content = (text + rng.choice(["", "", "\x1a"])).encode(rng.choice(["utf-8", "utf-8-sig", "utf-16"]))
         content = gzip.compress(content) if rng.random() < 0.2 else content
         stream = f"{name}-{number}"
@@ -339,7 +349,9 @@ def test_random_exports_are_read_exactly_and_without_warnings(cli, server, name)
             done = cli.run("append", stream, "--create", "--format", file[2:], given=content)
         else:
             done = append_file(cli, stream, file, content, "--create", *flags)
-        assert (done.error, values(server, stream)) == ("", expected), (seed, number, text[:300])
+        assert values(server, stream) == expected, (seed, number, text[:300])
+        allowed = r"(warning: .* lines that look like separate rows; .*\n)?" if has_ambiguous_row else ""
+        assert re.fullmatch(allowed, done.error), (seed, number, done.error, text[:300])
 
 
 @pytest.mark.parametrize("name, content, flags, cause", [
