@@ -32,7 +32,7 @@ struct WebhookSetup: Sendable {
     self.expiry = expiry
     let start = Timestamp(milliseconds: .min)
     signer = WebhookSigner(secrets: webhook.keys(at: start))
-    laterSigner = WebhookSigner(secrets: webhook.keys(at: expiry ?? start))
+    laterSigner = expiry.map { WebhookSigner(secrets: webhook.keys(at: $0)) } ?? signer
   }
 
   /// Builds the signed request for one attempt of `message`.

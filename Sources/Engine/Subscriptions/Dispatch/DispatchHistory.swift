@@ -1,5 +1,5 @@
 // A subscription's history of records that were never acknowledged: dead letters, dropped records and gaps.
-import NIOCore
+import DequeModule
 import Wire
 
 struct DispatchHistory: Sendable, Equatable {
@@ -25,7 +25,7 @@ struct DispatchHistory: Sendable, Equatable {
   static let failedRangesMax = 100_000
 
   /// The most recent dead letters and dropped records, oldest first.
-  var deadLetters: CircularBuffer<DeadLetter> = []
+  var deadLetters: Deque<DeadLetter> = []
   /// The total number of dead letters since the subscription was created.
   var deadLetterCount = 0
   /// The total number of dropped records.
