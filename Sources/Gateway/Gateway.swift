@@ -35,6 +35,7 @@ public final class Gateway: Sendable {
   private let peers = Mutex<PeerServices?>(nil)
   private let loops = Mutex<[Confined<GatewayLoop>]>([])
   private let isDraining = Atomic<Bool>(false)
+  private let isStarting = Atomic<Bool>(false)
   private let isLeaving = Atomic<Bool>(false)
   /// Counts the responses that `admit` sends, which belong to no `GatewayLoop`.
   private let earlyMetrics: LoopMetrics
@@ -117,6 +118,13 @@ public final class Gateway: Sendable {
     audit.start(on: executor)
     loops.withLock { $0.append(Confined(loop, to: executor)) }
     return { exchange in loop.handle(exchange) }
+  }
+
+  /// While true, `/readyz` fails. A server listens before it starts its webhooks, connectors and queries.
+  package func setStarting(_ value: Bool) { isStarting.store(value, ordering: .releasing) }
+  /// The reason that `/readyz` reports while the server is starting, or nil.
+  var startupReason: String? {
+    isStarting.load(ordering: .acquiring) ? "the server is starting" : nil
   }
 
   /// Makes `/readyz` fail, so that load balancers stop sending traffic. All other requests are still served.

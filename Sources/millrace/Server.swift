@@ -101,11 +101,13 @@ final class Server: Sendable {
     gateway.attach(queries)
     cluster?.attach(to: gateway, engine)
     gateway.startMonitoring(on: lanes[0])
+    gateway.setStarting(true)
     http = try await Self.listen(configuration, for: gateway, descriptors, on: group, lanes)
     gateway.attach(http)
     webhooks.start(on: lanes[0])
     connectors.start()
     queries.start()
+    gateway.setStarting(false)
     try await cluster?.join(engine, port: http.port, superseded: superseded)
   }
 

@@ -273,6 +273,18 @@ struct StreamHandlerTests {
     }
   }
 
+  @Test func `a server that is still starting is live but not ready`() async throws {
+    try await TestGateway.with { gateway in
+      gateway.gateway.setStarting(true)
+      #expect(try await gateway.send("GET", "/livez").status == 200)
+      let starting = try await gateway.send("GET", "/readyz")
+      #expect(starting.status == 503)
+      #expect(starting.code == "not_ready")
+      gateway.gateway.setStarting(false)
+      #expect(try await gateway.send("GET", "/readyz").status == 200)
+    }
+  }
+
   @Test func `the operational routes respond`() async throws {
     try await TestGateway.with { gateway in
       #expect(try await gateway.send("GET", "/livez").text == #"{"status":"ok"}"#)

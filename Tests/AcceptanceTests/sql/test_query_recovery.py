@@ -151,8 +151,6 @@ def test_a_reset_removes_each_row_once_and_survives_a_crash(started):
     assert server.request("POST", "/v1/views/totals:reset").status == 200
     server.kill()
     server.start()
-    # A server is ready slightly before its views have started.
-    wait_for(server, "/v1/views/totals/rows", lambda page: True)
     expected = {"g6": {"g": "g6", "n": 1, "total": 48}, "g0": {"g": "g0", "n": 1, "total": 49}}
     assert rows(server, "totals") == folded(server, "totals") == expected
 

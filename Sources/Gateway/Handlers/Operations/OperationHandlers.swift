@@ -15,7 +15,8 @@ enum OperationHandlers {
   /// Succeeds if the server can accept appends. The response includes warnings about conditions that could change that.
   static func readyz(_ request: Request) throws(Problem) {
     _ = try request.query([])
-    if let reason = request.loop.gateway.shutdownReason ?? request.engine.unready {
+    let gateway = request.loop.gateway
+    if let reason = gateway.shutdownReason ?? request.engine.unready ?? gateway.startupReason {
       let warnings = request.engine.warnings.map { "; warning: \($0)" }
       throw Problem(.notReady, reason + warnings.joined())
     }
