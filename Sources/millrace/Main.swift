@@ -86,7 +86,7 @@ struct Millrace: ParsableCommand {
 }
 
 enum Version {
-  static let number = "0.2.0"
+  static let number = "0.3.0"
   static let text = "millrace \(number)"
 }
 
