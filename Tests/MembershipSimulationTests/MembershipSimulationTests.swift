@@ -6,7 +6,7 @@ import enum Simulator.TrapReport
 import Testing
 
 @Suite struct `The membership simulator` {
-  @Test(arguments: seeds(6, from: 1))
+  @Test(arguments: seeds(40, from: 1))
   func `finds no violation`(seed: UInt64) {
     TrapReport.install()
     let outcome = MemberSimulation(seed: seed, trace: Trace()).run()

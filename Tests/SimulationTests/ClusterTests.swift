@@ -5,7 +5,7 @@ import Simulator
 import Testing
 
 @Suite struct `A simulated cluster` {
-  @Test(arguments: seeds(6, from: 1))
+  @Test(arguments: seeds(40, from: 1))
   func `violates no invariant`(seed: UInt64) {
     TrapReport.install()
     let outcome = ClusterSimulation(seed: seed, trace: Trace())

@@ -1,13 +1,12 @@
 // Tests that a simulated single server keeps its invariants under crashes and faults, and that runs are deterministic.
 //
-// These tests run a few seeds with the assertions of a debug build. `make simulations` runs many more seeds and the
-// planted bugs.
+// These tests run ten seeds, and forty in the long suite. `make simulations` runs many more seeds and the planted bugs.
 import Samples
 import Simulator
 import Testing
 
 @Suite struct `The simulator` {
-  @Test(arguments: seeds(6, from: 1))
+  @Test(arguments: seeds(40, from: 1))
   func `finds no invariant violation`(seed: UInt64) {
     TrapReport.install()
     let outcome = Simulation(seed: seed, trace: Trace()).run(steps: Simulation.stepsInTests)
