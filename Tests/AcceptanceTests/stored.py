@@ -157,4 +157,5 @@ class Stored:
 
 def archives(*, of_clusters: bool) -> list[str]:
     names = sorted(path.name.removesuffix(".tar.xz") for path in STORES.glob("*.tar.xz"))
-    return [name for name in names if ("cluster" in name) == of_clusters]
+    # The e756a676 archives have different contents, which test_stored_features.py checks.
+    return [name for name in names if ("cluster" in name) == of_clusters and not name.startswith("e756a676")]
