@@ -1,16 +1,20 @@
 """For pytest runs of scripts/tests.py (`-p pool`): what stays together on a worker, and what became of each test.
 
-`--results FILE` takes a line of JSON for each test: its name, as pytest takes it again, its seconds, its outcome, and
-its failure output or the reason why it was skipped.
+`--results FILE` takes a line of JSON for each test: its name, as pytest takes it again, its seconds, its outcome,
+its failure output or the reason why it was skipped, and whether it failed only because it ran out of time.
 """
 
 from __future__ import annotations
 
 import json
 import pathlib
+import sys
 from typing import TextIO
 
 import pytest
+
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[1] / "scripts"))
+pytest_plugins = ["timeouts_plugin"]
 
 LONGEST = ("test_contract", "/cluster/", "test_full_disk", "test_connector", "test_allocations", "test_checkpoints",
            "test_crash", "test_scenarios", "test_round_trip", "test_many_streams", "test_browser")
@@ -62,6 +66,7 @@ class Results:
         self.seconds: dict[str, float] = {}
         self.failures: dict[str, list[str]] = {}
         self.skipped: dict[str, str] = {}
+        self.timed_out: dict[str, bool] = {}
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         name = without_groups(report.nodeid)
@@ -69,6 +74,7 @@ class Results:
         if report.failed:
             said = [report.longreprtext, *(f"{title}\n{text}" for title, text in report.sections)]
             self.failures.setdefault(name, []).append("\n".join(said))
+            self.timed_out[name] = self.timed_out.get(name, True) and getattr(report, "timed_out", False)
         elif report.skipped:
             self.skipped[name] = skip_reason(report)
         # A worker that died in the middle of a test reports it with no phase's name, and nothing after it.
@@ -87,7 +93,8 @@ class Results:
         failures = self.failures.pop(name, [])
         outcome = "failed" if failures else "skipped" if name in self.skipped else "passed"
         line = {"name": name, "seconds": round(self.seconds.pop(name, 0), 3), "outcome": outcome,
-                "output": "\n".join(failures) or self.skipped.get(name, "")}
+                "output": "\n".join(failures) or self.skipped.get(name, ""),
+                "timed_out": self.timed_out.pop(name, False)}
         self.file.write(json.dumps(line) + "\n")
         self.file.flush()
 

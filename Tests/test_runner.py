@@ -1,4 +1,4 @@
-"""What runs the tests is tested: chance is told apart from faults, and a name or a change finds its tests."""
+"""What runs the tests is tested: timeouts are told apart from faults, and a name or a change finds its tests."""
 
 import json
 import pathlib
@@ -29,11 +29,11 @@ def folder(monkeypatch: pytest.MonkeyPatch) -> Iterator[pathlib.Path]:
         yield pathlib.Path(made)
 
 
-def ended(folder: pathlib.Path, source: str) -> tuple[int, tests.Stage]:
+def ended(folder: pathlib.Path, source: str, *options: str) -> tuple[int, tests.Stage]:
     """The exit code of a run with one file of tests, and its stage."""
     file = folder / "test_it.py"
     file.write_text(f"import pathlib\nfolder = pathlib.Path({str(folder)!r})\n{source}")
-    stage = tests.Stage("it", [*tests.PYTEST, str(file)])
+    stage = tests.Stage("it", [*tests.PYTEST, *options, str(file)])
     tests.run([stage])
     return tests.report([stage], 1), stage
 
@@ -43,25 +43,75 @@ def test_a_failed_test_is_found_again_by_its_name(name: str) -> None:
     assert pool.without_groups(name) == pool.without_groups(f"{name}@erlang_a") == name
 
 
-def test_what_passes_when_it_runs_again_is_named_and_does_not_fail_the_run(folder, capsys):
-    code, stage = ended(folder, """
-import pytest
+FAILS_ONCE = """
+import os, signal, socket, subprocess, sys, pytest
+from timeouts import TimedOut
+def is_first(name="ran"):
+    return not (folder / name).exists() and not (folder / name).touch()
+def server(script):
+    (folder / "millrace").exists() or (folder / "millrace").symlink_to("/bin/sh")
+    return subprocess.Popen([folder / "millrace", "-c", f"ulimit -c 0; {script}", "serve"])
+"""
+
+
+def test_a_test_that_ran_out_of_time_is_retried_and_named(folder, capsys):
+    code, stage = ended(folder, FAILS_ONCE + """
 @pytest.mark.parametrize("text", ["[" * 200_000])
-def test_by_chance(text):
-    is_second, _ = (folder / "ran").exists(), (folder / "ran").touch()
-    assert is_second, "not yet"
+def test_helper(text):
+    if is_first("helper"): raise TimedOut("not yet")
+def test_socket():
+    near, far = socket.socketpair()
+    near.settimeout(0.001)
+    if is_first("socket"): near.recv(1)
+def test_process():
+    if is_first("process"): subprocess.run(["sleep", "60"], timeout=0.001)
+def test_after_a_deliberate_kill():
+    killed = server("exec sleep 60")
+    killed.kill()
+    killed.wait()
+    if is_first("kill"): raise TimedOut()
 def test_good(): pass
+""", "-n", "1")
+    said = capsys.readouterr().out
+    assert code == 0 and "5 passed, 0 failed, 0 skipped" in said
+    retried = said.partition("== Retried tests")[2]
+    assert "test_it.py::test_helper" in retried and "test_it.py::test_socket" in retried and "test_good" not in retried
+    assert "not yet" in stage.log.read_text() and "4 passed" in (folder / "it-again.log").read_text()
+
+
+def test_no_other_failure_is_retried(folder):
+    code, stage = ended(folder, FAILS_ONCE + """
+def test_wrong_value(): assert 6 * 7 == 43, "TimedOut: timed out, TimeoutError"
+def test_reset(): raise ConnectionResetError()
+def test_timeout_while_cleaning_up():
+    try: assert False
+    finally: raise TimedOut()
+@pytest.fixture
+def leaking():
+    yield
+    assert False, "a descriptor leaked"
+def test_timeout_and_leak(leaking): raise TimedOut()
+def test_unnoticed_crash(): server("kill -ILL $$").wait()
+@pytest.mark.parametrize("script", ["kill -SEGV $$", "kill -KILL $$", "exit 1"])
+def test_timeout_after_a_crash(script):
+    server(script).wait()
+    raise TimedOut()
+def test_only_a_timeout(): raise TimedOut()
+@pytest.fixture(scope="module")
+def shared(): return server("sleep 0.1; exit 1")
+def test_loses_the_shared_server(shared): shared.wait()
+def test_timeout_without_the_shared_server(shared): raise TimedOut()
 """)
-    said = capsys.readouterr().out
-    assert code == 0 and "2 passed, 0 failed, 0 skipped" in said
-    assert "Flaky" in said and "test_it.py::test_by_chance" in said
-    assert "not yet" in stage.log.read_text() and "1 passed" in (folder / "it-again.log").read_text()
+    assert code == 1 and not (folder / "it-again.log").exists()
+    assert [test.name.partition("::")[2] for test in stage.tests if test.outcome == "passed" or test.timed_out] == [
+        "test_only_a_timeout", "test_loses_the_shared_server"]
+    assert len(stage.failures) == 10 and "crashed with SIGILL" in stage.failures[4].output
 
 
-def test_what_fails_twice_fails_the_run_and_shows_why(folder, capsys):
-    code, _ = ended(folder, "def test_bad(): assert 6 * 7 == 43, 'the sum is wrong'\n")
+def test_a_second_timeout_fails_the_run_and_shows_why(folder, capsys):
+    code, _ = ended(folder, FAILS_ONCE + "def test_hangs(): raise TimedOut('first' if is_first() else 'second wait')\n")
     said = capsys.readouterr().out
-    assert code == 1 and "0 passed, 1 failed" in said and "the sum is wrong" in said and "Flaky" not in said
+    assert code == 1 and "0 passed, 1 failed" in said and "TimedOut: second wait" in said and "Retried" not in said
 
 
 def test_the_report_ends_with_the_name_seed_and_error_of_a_failure(folder, capsys):
@@ -77,11 +127,10 @@ def test_a_run_that_breaks_off_has_not_passed(folder, source):
 
 
 @pytest.mark.parametrize("end", ["os._exit(1)", "raise KeyboardInterrupt"])
-def test_a_run_that_breaks_off_after_a_failure_gets_no_second_chance(folder: pathlib.Path, end: str) -> None:
-    (folder / "luck").touch()
+def test_a_run_that_breaks_off_after_a_timeout_is_not_retried(folder: pathlib.Path, end: str) -> None:
     code, _ = ended(folder, f"""
 import os
-def test_by_chance(): assert not (folder / "luck").exists() or (folder / "luck").unlink()
+def test_slow(): raise TimeoutError()
 def test_end(): {end}
 """)
     assert code == 1 and not (folder / "it-again.log").exists()
@@ -94,7 +143,7 @@ def test_a_run_that_cannot_begin_is_not_judged_by_the_one_before(folder: pathlib
     assert code == 1 and stage.tests == []
 
 
-def test_a_second_chance_has_the_seed_of_the_first(folder: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_retry_has_the_seed_of_the_first_run(folder: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("SEED", raising=False)
     monkeypatch.delenv("MILLRACE_SEED", raising=False)
     code, _ = ended(folder, """
@@ -103,7 +152,7 @@ sys.path.append("Tests/AcceptanceTests")
 from server import drawn_seed
 def test_bad():
     (folder / f"seed-{drawn_seed()}").touch()
-    assert len(list(folder.glob("seed-*"))) > 1
+    if len(list(folder.glob("seed-*"))) == 1: raise TimeoutError()
 """)
     assert code == 1 and "1 failed" in (folder / "it-again.log").read_text()
 
@@ -193,6 +242,11 @@ def test_deployment_tests_run_after_a_change_and_in_the_long_suite_only(file):
     assert not any("Tests/deploy" in stage.command for stage in tests.stages())
 
 
+def test_the_long_suite_checks_invariants_except_where_it_measures():
+    checked = {stage.name for stage in tests.long_stages() if stage.environment.get("MILLRACE_CHECK_INVARIANTS") == "1"}
+    assert checked == {"tests", "transport", "cluster", "postgres-18", "faults", "contract"}
+
+
 def test_the_tests_in_swift_are_read_from_their_own_report(folder):
     stage = tests.Stage("swift", tests.SWIFT_TEST)
 
@@ -211,7 +265,6 @@ def test_the_tests_in_swift_are_read_from_their_own_report(folder):
     assert found["WireTests.Suite/`one\u2028line`()"].seconds == 2
     assert "6 is not 7" in found["WireTests.Suite/`fails`()"].output
     assert "in the middle" in found["WireTests.Suite/`traps`()"].output and not stage.is_whole
-    assert stage.again().command[-4:] == [
-        "--filter", "WireTests\\.Suite/`fails`", "--filter", "WireTests\\.Suite/`traps`"]
+    assert not any(test.timed_out for test in stage.tests)
     stage.results.write_text(json.dumps({"kind": "event", "payload": {"kind": "runEnded"}}) + "\n")
     assert list(stage.read()) == [] and stage.is_whole

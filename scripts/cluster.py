@@ -20,6 +20,7 @@ import tempfile
 import time
 
 from ports import held_port
+from timeouts import TimedOut
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 CONFIGURATION = ROOT / "deploy/nats/nats-server.conf"
@@ -30,6 +31,10 @@ PORT = 8420
 
 class Fault(Exception):
     """What went wrong, and what to do."""
+
+
+class NotReady(Fault, TimedOut):
+    """A process is still running, but did not become ready in time."""
 
 
 def nats_server():
@@ -280,7 +285,7 @@ class Cluster:
                     raise Fault(f"{one.name} exited with code {one.process.returncode}:\n{one.last_words()}")
             if waiting and time.monotonic() > deadline:
                 one = waiting[0]
-                raise Fault(f"{one.name} was not ready within {seconds} seconds:\n{one.last_words()}")
+                raise NotReady(f"{one.name} was not ready within {seconds} seconds:\n{one.last_words()}")
             time.sleep(0.1)
 
     def stop(self):

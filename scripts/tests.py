@@ -8,7 +8,7 @@ Usage: scripts/tests.py [STAGE…]           all stages, or those named
        scripts/tests.py --times N          any of the first three so often, on a busy machine (`make test-often`)
 
 Stages run side by side as far as they do not need each other; what each prints goes to a file in .build/test-results.
-A test that fails runs once more, by itself, when all is over: if it passes then, the run does too, and names it.
+A Python test that ran out of time is retried once at the end, and the report names it. Any other failure fails the run.
 """
 
 from __future__ import annotations
@@ -64,8 +64,9 @@ WHOLE_MODULES = [
     for word in ("-Xswiftc", flag)
 ]
 SWIFT = ["--scratch-path", ".build/tests", *WHOLE_MODULES]
-SECOND_CHANCES = 20
-"""More failures than that are no chance: nothing runs again."""
+RETRIES_MAX = 20
+"""More timeouts than this are not explained by a busy machine, so no test is retried."""
+FAILURES_LISTED_MAX = 20
 GRACE = 30
 """Seconds that a stage has to clear up when the run is broken off."""
 NAME_MAX = 200
@@ -81,6 +82,8 @@ class Test:
     outcome: str
     output: str = ""
     """The failure output, or the reason why the test was skipped."""
+    timed_out: bool = False
+    """Whether the test failed only because it ran out of time. See timeouts.py."""
 
 
 @dataclass
@@ -131,7 +134,7 @@ class Stage:
         # What ends before it says anything must not be judged by an earlier run.
         self.results.unlink(missing_ok=True)
         if self.is_pytest:
-            # Kept for the second chance: with another seed a fault would pass for chance.
+            # A retry uses the same seed, because another seed could hide a hang.
             self.environment.setdefault("MILLRACE_SEED", str(random.randrange(1 << 32)))
             command += ["--results", str(self.results)]
         elif self.is_swift:
@@ -200,20 +203,18 @@ class Stage:
             found[name].outcome, found[name].output = "failed", "The test process exited in the middle of this test.\n"
         yield from found.values()
 
+    @property
+    def only_timed_out(self) -> bool:
+        """Whether the stage ran all its tests, and failed only because some of them ran out of time."""
+        return self.code == 1 and self.is_whole and bool(self.failures) and all(
+            test.timed_out for test in self.failures)
+
     def again(self) -> Stage:
-        """Its failed tests, by themselves."""
-        names = [test.name for test in self.failures]
-        if self.is_pytest:
-            # In a file: a name may be longer than a word of a command.
-            asked = self.results.with_suffix(".again")
-            asked.write_text("\n".join(names), encoding="utf-8")
-            command = [*PYTEST, f"@{asked}"]
-        else:
-            # A test's parameters are no part of what is matched, and its name is a pattern.
-            command = [*SWIFT_TEST]
-            for name in names:
-                command += ["--filter", re.escape(name.partition("(")[0])]
-        return Stage(f"{self.name}-again", command, environment=self.environment)
+        """Returns a stage that runs the failed Python tests one at a time."""
+        # The names go in a file because one can exceed the length limit of a command-line argument.
+        names = self.results.with_suffix(".again")
+        names.write_text("\n".join(test.name for test in self.failures), encoding="utf-8")
+        return Stage(f"{self.name}-again", [*PYTEST, f"@{names}"], environment=self.environment)
 
 
 POOL = ["-n", "6", "--dist", "loadgroup", "--no-loadscope-reorder"]
@@ -264,37 +265,45 @@ def deploy_stage() -> Stage:
 def long_stages() -> list[Stage]:
     """One after the other, for some measure seconds, or what a whole machine can do."""
     everything = {"MILLRACE_LONG": "1"}
+    # The checks take time in proportion to a server's state, so stages that measure speed or memory run without them.
+    checked = {**everything, "MILLRACE_CHECK_INVARIANTS": "1"}
     acceptance = pathlib.Path("Tests/AcceptanceTests")
     measuring = [str(acceptance / f"test_{name}.py") for name in ("many_streams", "restart")]
     measuring += sorted(str(path.relative_to(ROOT)) for path in (ROOT / acceptance).glob("test_member*.py"))
+    # These also measure speed or memory, but do not need an idle machine.
+    budgets = [str(acceptance / f"test_{name}.py") for name in ("allocations", "soak", "subscriptions")]
     million_rows = str(acceptance / "cluster/test_postgres_million_rows.py")
     postgres_18 = ROOT / ".connectors/postgres-18"
     transport = str(acceptance / "transport")
+    elsewhere = [*measuring, *budgets, transport, million_rows]
     first = [stage for stage in stages() if not stage.is_pytest and not stage.is_swift]
     plan = [
         Stage("connectors", ["scripts/connectors.sh", "whole"], needs=["tools"]),
         Stage("simulations", ["make", "--no-print-directory", "simulations"], needs=["release"]),
         Stage("swift", SWIFT_TEST, needs=["debug", "tools"], environment=everything),
         Stage("measured", [*PYTEST, *measuring], needs=["release", "tools"], environment=everything),
-        Stage("tests", [*PYTEST, *POOL, *(f"--ignore={file}" for file in [*measuring, transport, million_rows]),
-                        *PLACES],
-              needs=["release", "connectors"], environment=everything),
+        Stage("budgets", [*PYTEST, *POOL, *budgets], needs=["release", "tools"], environment=everything),
+        Stage("tests", [*PYTEST, *POOL, *(f"--ignore={file}" for file in elsewhere), *PLACES],
+              needs=["release", "connectors"], environment=checked),
         Stage("proxies", ["scripts/deps.sh", "proxies"], needs=["tools"]),
         Stage("transport", [*PYTEST, *POOL, transport], needs=["release", "proxies"],
-              environment={**everything, "SEEDS": os.environ.get("SEEDS", "5")}),
+              environment={**checked, "SEEDS": os.environ.get("SEEDS", "5")}),
         Stage("cluster", [*PYTEST, *POOL, str(acceptance)], needs=["release", "tools"],
-              environment={**everything, "MILLRACE_TESTS_ON": "cluster"}),
+              environment={**checked, "MILLRACE_TESTS_ON": "cluster"}),
         Stage("install-postgres-18", ["micromamba", "create", "--yes", "--quiet", "--prefix", str(postgres_18),
                                       "--override-channels", "--channel", "conda-forge", "postgresql=18"]),
         Stage("postgres-18", [*PYTEST, "connectors/tests", str(acceptance / "test_connector_postgres_random.py")],
               needs=["release", "tools", "install-postgres-18"],
-              environment={**everything, "POSTGRES_BIN": str(postgres_18 / "bin")}),
+              environment={**checked, "POSTGRES_BIN": str(postgres_18 / "bin")}),
         Stage("postgres-cluster", [*PYTEST, million_rows], needs=["release", "tools"], environment=everything),
         Stage("compat", [".venv/bin/python", "scripts/compat/compare.py"], needs=["release", "tools"]),
-        Stage("faults", [*PYTEST, "Tests/faults"], needs=["release", "tools"], environment=everything),
+        Stage("compat-2cacb39", [".venv/bin/python", "scripts/compat/compare.py", "--baseline", "2cacb39"],
+              needs=["release", "tools"]),
+        Stage("faults", [*PYTEST, "Tests/faults"], needs=["release", "tools"], environment=checked),
         Stage("packages", [*PYTEST, "Tests/packages"], needs=["release", "tools"], environment=everything),
         deploy_stage(),
-        Stage("contract", [".venv/bin/python", "scripts/contract.py", "--seconds", "600"], needs=["release", "tools"]),
+        Stage("contract", [".venv/bin/python", "scripts/contract.py", "--seconds", "600"], needs=["release", "tools"],
+              environment=checked),
     ]
     for before, stage in zip([first[-1], *plan], plan):
         stage.after = [before.name]
@@ -379,29 +388,28 @@ def break_off() -> None:
             time.sleep(0.05)
 
 
-def second_chance(plan: Sequence[Stage]) -> list[Test]:
-    """Runs what failed again, one after the other; gives the tests that passed now."""
-    unsteady = []
-    if sum(len(stage.failures) for stage in plan) > SECOND_CHANCES:
+def retry_timeouts(plan: Sequence[Stage]) -> list[Test]:
+    """Retries the tests of the stages whose only failures are timeouts, and returns those that then passed."""
+    timed_out = [stage for stage in plan if stage.only_timed_out]
+    if sum(len(stage.failures) for stage in timed_out) > RETRIES_MAX:
         return []
-    for stage in plan:
-        # What broke off, or could not begin, is no matter of chance.
-        if stage.code == 1 and stage.is_whole and stage.failures and (
-                stage.is_swift or all("::" in test.name for test in stage.failures)):
-            again = stage.again()
-            run([again])
-            passed = {test.name for test in again.tests if test.outcome == "passed"}
-            mended = [test for test in stage.failures if test.name in passed]
-            for test in mended:
-                test.outcome = "unsteady"
-            unsteady += mended
-            stage.code = 0 if again.code == 0 and not stage.failures else stage.code
-    return unsteady
+    for stage in timed_out:
+        again = stage.again()
+        run([again])
+        results = {test.name: test for test in again.tests}
+        for test in stage.failures:
+            if (result := results.get(test.name)) and result.outcome == "passed":
+                test.outcome = "retried"
+            elif result:
+                test.output += f"\nThe retry did not pass either:\n{result.output}"
+        if again.code == 0 and not stage.failures:
+            stage.code = 0
+    return [test for stage in timed_out for test in stage.tests if test.outcome == "retried"]
 
 
 def report(plan: Sequence[Stage], seconds: float, times: int = 1) -> int:
     """Says what took how long and what failed; gives the exit code."""
-    unsteady = second_chance(plan) if times == 1 else []
+    retried = retry_timeouts(plan) if times == 1 else []
     tests = sorted((test for stage in plan for test in stage.tests), key=lambda test: -test.seconds)
     lines = [f"{test.seconds:8.1f} s  {test.stage:9} {test.name[:NAME_MAX]}" for test in tests]
     (RESULTS / "times.txt").write_text("\n".join(lines) + "\n", encoding="utf-8")
@@ -420,9 +428,9 @@ def report(plan: Sequence[Stage], seconds: float, times: int = 1) -> int:
         spent = f"{clock(stage.seconds):>12} {clock(stage.processor_seconds):>10}"
         print(f"{spent}  {stage.name:11} {size}{'' if stage.code == 0 else '  FAILED'}")
     report_skipped(tests)
-    if unsteady:
-        print("\n== Flaky tests: these failed, then passed when retried alone. They still need to be fixed.")
-        for test in unsteady:
+    if retried:
+        print("\n== Retried tests: these ran out of time, then passed alone. They still need to be fixed.")
+        for test in retried:
             print(f"{test.name}\n  {test.stage}.log and {test.stage}-again.log in {os.path.relpath(RESULTS, ROOT)}")
     if times > 1 and (counts := collections.Counter(test.name for stage in failed for test in stage.failures)):
         print(f"\n== Failures per test in {times} rounds")
@@ -430,7 +438,7 @@ def report(plan: Sequence[Stage], seconds: float, times: int = 1) -> int:
     elif times == 1:
         report_failures(failed)
     outcomes = collections.Counter(test.outcome for test in tests)
-    print(f"\n{outcomes['passed'] + outcomes['unsteady']} passed, {outcomes['failed']} failed, "
+    print(f"\n{outcomes['passed'] + outcomes['retried']} passed, {outcomes['failed']} failed, "
           f"{outcomes['skipped']} skipped")
     if tests and outcomes["skipped"] == len(tests):
         print("Every selected test was skipped. Set MILLRACE_LONG=1 to run the tests of `make test-long`.")
@@ -443,14 +451,14 @@ def report_failures(failed: Sequence[Stage]) -> None:
     failures = [test for stage in failed for test in stage.failures]
     if failures:
         print(f"\n== Failed tests (full output is above and in {os.path.relpath(RESULTS, ROOT)})")
-    for test in failures[:SECOND_CHANCES]:
+    for test in failures[:FAILURES_LISTED_MAX]:
         seed = re.search(r"^SEED=\d+$", test.output, re.MULTILINE)
         # Pytest starts the lines of an error with "E".
         error = re.search(r"^E +(.*)", test.output, re.MULTILINE)
         reason = error[1] if error else test.output.strip().partition("\n")[0]
         print(f"{test.name[:NAME_MAX]}{f' ({seed[0]})' if seed else ''}\n  {reason[:NAME_MAX]}")
-    if len(failures) > SECOND_CHANCES:
-        print(f"and {len(failures) - SECOND_CHANCES} more")
+    if len(failures) > FAILURES_LISTED_MAX:
+        print(f"and {len(failures) - FAILURES_LISTED_MAX} more")
 
 
 def report_skipped(tests: Sequence[Test]) -> None:

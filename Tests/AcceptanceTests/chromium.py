@@ -9,6 +9,8 @@ import subprocess
 import tempfile
 import time
 
+from server import TimedOut
+
 BINARY = shutil.which("chromium") or shutil.which("chromium-browser") or "chromium"
 # --no-sandbox: as root, and in most containers, Chromium does not start with its own.
 FLAGS = [
@@ -119,7 +121,8 @@ class Page:
         assert not failure, f"{url}: {failure}"
         deadline = time.monotonic() + 30
         while self._loads == loads:
-            assert time.monotonic() < deadline, f"{url} did not load"
+            if time.monotonic() > deadline:
+                raise TimedOut(f"{url} did not load")
             self.browser.call("Browser.getVersion")  # takes in what was said meanwhile
             time.sleep(0.01)
 
@@ -141,7 +144,8 @@ class Page:
             except RuntimeError as error:
                 if not any(words in str(error) for words in LEFT):
                     raise
-            assert time.monotonic() < deadline, f"not within {seconds} s: {script}"
+            if time.monotonic() > deadline:
+                raise TimedOut(f"not within {seconds} s: {script}")
             time.sleep(0.03)
 
     def look(self, width, height, scheme="light", is_phone=False):

@@ -9,7 +9,7 @@ import subprocess
 import time
 from collections.abc import Mapping
 
-from server import BINARY, PATIENCE, Server
+from server import BINARY, INVARIANT_CHECKS, PATIENCE, Server, TimedOut
 
 CLIENT = pathlib.Path(os.environ.get("MILLRACE_CLIENT", BINARY))
 """Another release's commands can be tried against this server."""
@@ -21,6 +21,7 @@ class Cli:
     def __init__(self, home: pathlib.Path, server: Server | None = None, **variables: str) -> None:
         self.home = home
         kept = {name: value for name, value in os.environ.items() if not name.startswith(("MILLRACE", "XDG", "LC_"))}
+        kept |= INVARIANT_CHECKS
         self.environment: dict[str, str] = {
             **kept, "HOME": str(home), "XDG_CONFIG_HOME": str(home / "config"), "XDG_STATE_HOME": str(home / "state"),
             "TERM": "xterm", **variables}
@@ -75,7 +76,8 @@ class Terminal:
         """What came up to `until`, or to the end."""
         deadline = time.monotonic() + PATIENCE
         while until is None or until not in self.text:
-            assert time.monotonic() < deadline, self.text[-3000:]
+            if time.monotonic() > deadline:
+                raise TimedOut(self.text[-3000:])
             if not select.select([self.screen], [], [], 1)[0]:
                 continue
             try:

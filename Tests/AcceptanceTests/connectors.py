@@ -12,7 +12,7 @@ import time
 
 import pytest
 
-from server import PATIENCE, ROOT, Server
+from server import PATIENCE, ROOT, Server, TimedOut
 from vocabulary import write_vocabulary
 
 VENVS = [pathlib.Path(path) for path in (os.environ.get("CONNECTOR_VENVS"), ROOT / ".connectors") if path]
@@ -126,7 +126,8 @@ class ConnectorServer(Server):
             condition = lambda document: document["state"] == wanted  # noqa: E731
         deadline = time.monotonic() + seconds
         while not condition(document := self.connector(name)):
-            assert time.monotonic() < deadline, (document, self.log_lines(name)[-20:])
+            if time.monotonic() > deadline:
+                raise TimedOut((document, self.log_lines(name)[-20:]))
             time.sleep(0.02)
         return document
 
@@ -181,7 +182,8 @@ def wait(condition, seconds=PATIENCE, what="it did not happen"):
     """The first true value that `condition` gives."""
     deadline = time.monotonic() + seconds
     while not (value := condition()):
-        assert time.monotonic() < deadline, what() if callable(what) else what
+        if time.monotonic() > deadline:
+            raise TimedOut(what() if callable(what) else what)
         time.sleep(0.02)
     return value
 

@@ -7,7 +7,7 @@ import random
 import threading
 import time
 
-from server import PATIENCE, EventReader
+from server import PATIENCE, EventReader, TimedOut
 
 
 class Audit:
@@ -246,6 +246,7 @@ def until(condition, seconds=PATIENCE):
     """Waits until `condition()` holds; gives what it gave."""
     deadline = time.monotonic() + seconds
     while not (found := condition()):
-        assert time.monotonic() < deadline, f"it did not come to hold in {seconds} s"
+        if time.monotonic() > deadline:
+            raise TimedOut(f"it did not come to hold in {seconds} s")
         time.sleep(0.02)
     return found

@@ -19,7 +19,7 @@ import threading
 import time
 
 from networks import Loopback
-from server import BINARY, LONG, Answer
+from server import BINARY, LONG, Answer, TimedOut
 
 # With MILLRACE_LONG=1 the whole is run: more members, longer troubles, and seconds that are bounds, so that nothing may
 # run beside it. Else it is judged by what is told and in which order, beside any other work; what waits then waits
@@ -319,7 +319,7 @@ class Crowd:
             while not condition():
                 left = deadline - time.monotonic()
                 if left <= 0:
-                    raise AssertionError(f"not within {seconds:.1f} s: {what}\n{self}")
+                    raise TimedOut(f"not within {seconds:.1f} s: {what}\n{self}")
                 LISTENER.changed.wait(left)
             return time.monotonic()
 

@@ -4,7 +4,7 @@ import time
 
 import jsonschema
 
-from server import PATIENCE
+from server import PATIENCE, TimedOut
 from test_openapi import CONTRACT
 
 
@@ -30,7 +30,8 @@ def wait_for_kinds(fetch, expected):
     """Waits until the listing that `fetch` returns has exactly the `expected` problems, and returns them by kind."""
     deadline = time.monotonic() + PATIENCE
     while kinds(listing := fetch()) != expected:
-        assert time.monotonic() < deadline, listing
+        if time.monotonic() > deadline:
+            raise TimedOut(listing)
         time.sleep(0.1)
     return {item["kind"]: item for item in listing["items"]}
 

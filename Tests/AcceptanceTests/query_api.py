@@ -6,7 +6,7 @@ import urllib.parse
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
-from server import PATIENCE, EventReader, Server
+from server import PATIENCE, EventReader, Server, TimedOut
 
 
 def create(server: Server, collection: str, name: str, sql: str, **fields: object) -> Any:
@@ -27,7 +27,8 @@ def wait_for(server: Server, path: str, condition: Callable[[Any], object]) -> A
     """Returns the document at `path` once it satisfies `condition`."""
     deadline = time.monotonic() + PATIENCE
     while (response := server.get(path)).status != 200 or not condition(response.json):
-        assert time.monotonic() < deadline, response
+        if time.monotonic() > deadline:
+            raise TimedOut(response)
         time.sleep(0.02)
     return response.json
 
@@ -36,7 +37,8 @@ def wait_for_records(server: Server, stream: str, count: int) -> list[Any]:
     """Returns all records of `stream` once it has at least `count`."""
     deadline = time.monotonic() + PATIENCE
     while len(records := server.read_all(stream)) < count:
-        assert time.monotonic() < deadline, f"{stream} has {len(records)} of {count} records"
+        if time.monotonic() > deadline:
+            raise TimedOut(f"{stream} has {len(records)} of {count} records")
         time.sleep(0.02)
     return list(records)
 

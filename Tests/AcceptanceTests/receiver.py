@@ -10,7 +10,7 @@ import time
 
 from standardwebhooks.webhooks import Webhook
 
-from server import PATIENCE, free_port
+from server import PATIENCE, TimedOut, free_port
 
 SECRET = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"
 
@@ -174,7 +174,9 @@ class Receiver:
         with self.changed:
             while not condition(self):
                 left = deadline - time.monotonic()
-                assert left > 0, f"waited {timeout} s for {what or 'it'}; {len(self.posts)} posts: {self.posts[-8:]}"
+                if left <= 0:
+                    raise TimedOut(
+                        f"waited {timeout} s for {what or 'it'}; {len(self.posts)} posts: {self.posts[-8:]}")
                 self.changed.wait(min(left, 0.1))
 
     def wait_posts(self, count, timeout=PATIENCE):
@@ -260,13 +262,15 @@ class Hook:
             records = self.server.read_all(self.dead)
             if len(records) >= count:
                 return records
-            assert time.monotonic() < deadline, f"{len(records)} dead letters of {count}; {self.attempts()}"
+            if time.monotonic() > deadline:
+                raise TimedOut(f"{len(records)} dead letters of {count}; {self.attempts()}")
             time.sleep(0.02)
 
     def wait_state(self, state, timeout=PATIENCE):
         deadline = time.monotonic() + timeout
         while (shown := self.show())["state"] != state:
-            assert time.monotonic() < deadline, shown
+            if time.monotonic() > deadline:
+                raise TimedOut(shown)
             time.sleep(0.02)
         return shown
 

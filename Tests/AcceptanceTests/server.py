@@ -17,16 +17,19 @@ import urllib.parse
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 sys.path.append(str(ROOT / "scripts"))
 from ports import held_port, holder_of  # noqa: E402
+from timeouts import TimedOut  # noqa: E402
 
 BINARY = pathlib.Path(os.environ.get("MILLRACE_BINARY", ROOT / ".build/release/millrace"))
 LONG = os.environ.get("MILLRACE_LONG") == "1"
 """Whether tests that have a short form run whole: `make test-long`."""
+INVARIANT_CHECKS = {name: value for name, value in os.environ.items() if name == "MILLRACE_CHECK_INVARIANTS"}
+"""The long suite's switch for invariant checks. Add it to the environment of a process that does not inherit ours."""
 PATIENCE = 120
 """Seconds that a server may take for anything, on a machine with much else to do."""
 
 
 def drawn_seed() -> int:
-    """Another in every run, unless SEED says which. A test's second chance has that of its first, as MILLRACE_SEED."""
+    """Another in every run, unless SEED says which. A retry gets the same one, as MILLRACE_SEED."""
     seed = int(os.environ.get("SEED") or os.environ.get("MILLRACE_SEED") or random.SystemRandom().randrange(1 << 32))
     print(f"SEED={seed}")
     return seed
@@ -93,7 +96,7 @@ class Server:
                 pass
             if time.monotonic() > deadline:
                 self.kill()
-                raise RuntimeError(f"not ready after {wait} s:\n{self.log_text()}")
+                raise TimedOut(f"not ready after {wait} s:\n{self.log_text()}")
             time.sleep(0.01)
 
     def kill(self):

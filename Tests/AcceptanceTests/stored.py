@@ -9,7 +9,7 @@ import time
 
 from consumers import pull, settle
 from offline import require_loopback_only
-from server import BINARY, PATIENCE, Server
+from server import BINARY, PATIENCE, Server, TimedOut
 from token_server import TokenServer
 
 STORES = pathlib.Path(__file__).with_name("stores")
@@ -102,7 +102,8 @@ class Stored:
             for record in records} - self.acknowledged
         deadline, count = time.monotonic() + PATIENCE, 500
         while rest:
-            assert time.monotonic() < deadline, f"{len(rest)} did not come, such as {min(rest)}"
+            if time.monotonic() > deadline:
+                raise TimedOut(f"{len(rest)} did not come, such as {min(rest)}")
             messages = pull(server, "work", max_messages=count, wait="1s")["messages"]
             places = [(one["record"]["shard"], one["record"]["offset"]) for one in messages]
             assert rest.issuperset(places), set(places) - rest

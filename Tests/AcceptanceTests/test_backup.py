@@ -13,6 +13,7 @@ import threading
 import pytest
 
 from consumers import ack, pull, subscribe, until
+from peer import wait_until
 from server import BINARY, LONG, PATIENCE, Server
 from test_damage import data, tool
 
@@ -273,7 +274,7 @@ def test_what_is_deleted_meanwhile_is_in_it(full, fresh, tmp_path):
     until(lambda: len({path.name.split("-")[0] for path in kept.glob("*/*.seg")}) >= 4)
     reader.save(tmp_path / "backup.tar")
     reader.close()
-    until(lambda: not kept.exists())
+    assert wait_until(lambda: not kept.exists())
     copy = restored(fresh, tmp_path / "backup.tar").start()
     assert {stream: contents(copy, stream) for stream in before} == before
     assert full.read("trimmed").json["records"][0]["value"] == "after"
@@ -286,7 +287,7 @@ def test_one_at_a_time_and_who_goes_away_frees_all(full, tmp_path):
     assert int(second.headers["retry-after"]) > 0
     assert full.request("HEAD", PATH).status == 200
     reader.close()
-    until(lambda: not (data(full) / "backup").exists())
+    assert wait_until(lambda: not (data(full) / "backup").exists())
     until(lambda: full.get("/v1/streams").status == 200)
     take(full, tmp_path / "backup.tar")
 

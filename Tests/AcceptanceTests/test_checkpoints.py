@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from server import LONG, Server
+from server import LONG, Server, TimedOut
 from test_damage import flip
 from test_metrics import families, value
 
@@ -29,7 +29,8 @@ def wait_for(condition: Callable[[], object]) -> None:
     """Long enough for any machine: the first checkpoint comes ten seconds after the first append."""
     deadline = time.monotonic() + 120
     while not condition():
-        assert time.monotonic() < deadline
+        if time.monotonic() > deadline:
+            raise TimedOut("the condition was not met in time")
         time.sleep(0.1)
 
 

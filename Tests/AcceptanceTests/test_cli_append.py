@@ -13,7 +13,7 @@ import time
 import pytest
 
 from cli import Cli
-from server import LONG, PATIENCE, Server
+from server import LONG, PATIENCE, Server, TimedOut
 
 pytestmark = pytest.mark.single
 
@@ -181,7 +181,8 @@ def test_a_pipe_that_trickles_is_appended_as_it_comes(cli, server, stream):
         process.stdin.write(f'{{"n":{number}}}\n'.encode())
         process.stdin.flush()
         while len(values(server, stream)) <= number:
-            assert time.monotonic() < deadline
+            if time.monotonic() > deadline:
+                raise TimedOut("the condition was not met in time")
     # What has come is not lost by Ctrl-C.
     process.stdin.write(b'{"n":3}\n')
     process.stdin.flush()

@@ -16,7 +16,7 @@ import time
 import pytest
 
 from cli import Cli
-from server import LONG, PATIENCE, Server, drawn_seed
+from server import LONG, PATIENCE, Server, TimedOut, drawn_seed
 
 pytestmark = pytest.mark.single
 
@@ -161,7 +161,8 @@ def test_a_slow_pipe_is_typed_from_its_first_rows_and_a_later_conflict_is_report
     process.stdin.flush()
     deadline = time.monotonic() + PATIENCE
     while not values(server, stream):
-        assert time.monotonic() < deadline
+        if time.monotonic() > deadline:
+            raise TimedOut("the condition was not met in time")
         time.sleep(0.05)
     _, error = process.communicate(b"1,007\n2,008\n", timeout=PATIENCE)
     assert error.count(b"\n") == 1

@@ -12,7 +12,7 @@ from collections.abc import Callable
 import pytest
 
 from cli import Cli
-from server import PATIENCE, Server, drawn_seed
+from server import PATIENCE, Server, TimedOut, drawn_seed
 
 
 @pytest.fixture
@@ -23,7 +23,8 @@ def cli(server: Server, tmp_path: pathlib.Path) -> Cli:
 def until(condition: Callable[[], object], what: str = "it") -> None:
     deadline = time.monotonic() + PATIENCE
     while not condition():
-        assert time.monotonic() < deadline, f"waited for {what}"
+        if time.monotonic() > deadline:
+            raise TimedOut(f"waited for {what}")
         time.sleep(0.01)
 
 

@@ -8,7 +8,6 @@ import random
 import socket
 import struct
 import subprocess
-import time
 import zlib
 from collections.abc import Callable, Iterator
 
@@ -19,7 +18,9 @@ import pytest
 
 from cli import Cli
 from consumers import subscribe, until
+from peer import wait_until
 from server import PATIENCE, Server, drawn_seed
+from shims import compiled
 
 RECORDS = "/v1/streams/orders/shards/0/records"
 NDJSON, VALUES = "application/x-ndjson", "application/octet-stream;framing=newline"
@@ -167,24 +168,24 @@ def test_a_pull_is_compressed_once(server: Server, stream: str, name: str) -> No
         assert json.loads(gzip.decompress(response.body))["messages"][0]["record"]["value"] == value
 
 
-def test_a_disconnect_during_compression_releases_the_leases(compressing: Server, name: str) -> None:
-    """The disconnect can come after the response was sent, so the test tries several times."""
-
-    def is_released(subscription: str) -> bool:
-        path = f"/v1/subscriptions/{subscription}"
-        subscribe(compressing, subscription, "noise", start="earliest", ack_deadline="10m")
-        with contextlib.closing(compressing.connection()) as connection:
-            connection.request("POST", f"{path}:pull", '{"wait":"20s"}', {**GZIP, "Content-Type": "application/json"})
-            # Poll without a pause, because compressing the response takes only about 20 ms.
-            deadline = time.monotonic() + PATIENCE
-            while not compressing.get(f"{path}/in_flight").json["items"]:
-                assert time.monotonic() < deadline, "the pull leased no messages"
-            connection.sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
-        with contextlib.suppress(AssertionError):
-            return bool(until(lambda: not compressing.get(f"{path}/in_flight").json["items"], seconds=2))
-        return False
-
-    assert any(is_released(f"{name}-{attempt}") for attempt in range(10))
+def test_a_disconnect_during_compression_releases_the_leases(
+        fresh: Callable[..., Server], tmp_path: pathlib.Path) -> None:
+    held = tmp_path / "held"
+    environment = {"LD_PRELOAD": str(compiled("held_deflate", tmp_path)), "HELD_DEFLATE_FILE": str(held)}
+    server = fresh("--compression", "always", environment=environment).start()
+    server.create("orders")
+    assert server.append_lines("orders", ["paid " * 1000] * 100).status == 200
+    subscribe(server, "work", "orders", start="earliest", ack_deadline="10m")
+    path = "/v1/subscriptions/work"
+    with contextlib.closing(server.connection()) as connection:
+        connection.request("POST", f"{path}:pull", '{"wait":"20s"}', {**GZIP, "Content-Type": "application/json"})
+        until(held.exists)
+        assert server.get(f"{path}/in_flight").json["items"]
+        connection.sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+    # The only connection left is the one that requests the metrics.
+    until(lambda: b"\nmillrace_connections 1\n" in server.get("/metrics").body)
+    held.unlink()
+    assert wait_until(lambda: not server.get(f"{path}/in_flight").json["items"]), "the leases were not released"
 
 
 def test_stalled_readers_hold_a_limited_number_of_compressors(compressing: Server) -> None:
@@ -192,7 +193,7 @@ def test_stalled_readers_hold_a_limited_number_of_compressors(compressing: Serve
     client = h2.connection.H2Connection()
     client.initiate_connection()
     client.update_settings({h2.settings.SettingCodes.INITIAL_WINDOW_SIZE: 0})
-    until(lambda: metric(compressing, "streams") == 0)
+    assert wait_until(lambda: metric(compressing, "streams") == 0)
     with socket.create_connection(("127.0.0.1", compressing.port), timeout=PATIENCE) as peer:
         while metric(compressing, "streams") < 128:
             stream_id = client.get_next_available_stream_id()
@@ -211,7 +212,7 @@ def test_stalled_readers_hold_a_limited_number_of_compressors(compressing: Serve
         fallback = compressing.get(path, headers={**GZIP, "Accept": VALUES})
         assert (fallback.headers.get("content-encoding"), fallback.body.count(b"\n")) == (None, 400)
         assert metric(compressing, "skipped_total") == skipped + 1
-    until(lambda: metric(compressing, "streams") == 0)
+    assert wait_until(lambda: metric(compressing, "streams") == 0)
 
 
 def test_the_command_line_client_uses_compression(compressing: Server, tmp_path: pathlib.Path) -> None:

@@ -10,6 +10,7 @@ import tempfile
 import pytest
 
 from connectors import ConnectorServer, wait
+from peer import wait_until
 
 pytestmark = pytest.mark.long
 
@@ -92,5 +93,5 @@ def test_an_image_is_a_connector_as_a_command_is(runtime, tmp_path):
         wait(lambda: server.connector("stays")["state"] == "running" and running())
         server.act("stays", "pause")
         server.wait_for("stays", "paused")
-        wait(lambda: not running(), what="the container goes on")
+        assert wait_until(lambda: not running()), "the container goes on"
         assert server.alive, server.log_text()

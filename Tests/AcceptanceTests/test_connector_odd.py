@@ -10,6 +10,7 @@ import pytest
 
 from connectors import ConnectorServer, is_running, strictly, wait
 from odd_connector import LOST, SPECIAL, record
+from peer import wait_until
 from server import LONG
 
 MEGABYTES = 1 << 20
@@ -33,7 +34,7 @@ def source(server, request):
     name = request.node.name.removeprefix("test_").replace("[", ".").replace("]", "")
     yield name
     server.disconnect(name)
-    wait(lambda: not server.descendants(), what="a process is left")
+    assert wait_until(lambda: not server.descendants()), "a process is left"
 
 
 def test_records_are_found_among_rubbish(server, source):
@@ -113,7 +114,7 @@ def test_a_source_that_never_speaks_can_be_paused(server, source):
     asked = time.monotonic()
     server.act(source, "pause")
     server.wait_for(source, "paused")
-    wait(lambda: not is_running(pid))
+    assert wait_until(lambda: not is_running(pid))
     # It is killed ten seconds after it was asked to end.
     assert time.monotonic() - asked > 9
 

@@ -10,6 +10,7 @@ import stat
 import pytest
 
 from connectors import ConnectorServer, wait
+from peer import wait_until
 from server import LONG
 
 CYCLES = 50 if LONG else 15
@@ -81,8 +82,8 @@ def test_the_program_gets_its_secrets_by_files_of_its_own(server):
     assert token.encode() not in environment and b"KEY_OF_THE_SERVER" not in environment
     # Even if the server cannot clean up.
     server.kill()
-    wait(lambda: not config.exists() and not config.parent.exists(), what=f"{config} is left")
-    wait(lambda: not os.path.exists(f"/proc/{pid}"), what="the connector outlives the server")
+    assert wait_until(lambda: not config.exists() and not config.parent.exists()), f"{config} is left"
+    assert wait_until(lambda: not os.path.exists(f"/proc/{pid}")), "the connector outlives the server"
     server.start()
 
 
@@ -117,15 +118,16 @@ def test_connectors_come_and_go_and_leave_nothing(server):
 
     configs = set()
     cycle(0, "running")
-    wait(lambda: not server.descendants())
+    assert wait_until(lambda: not server.descendants())
     descriptors = len(os.listdir(f"/proc/{server.process.pid}/fd"))
     before = files(server)
     for number in range(CYCLES):
         cycle(number, chance.choice(["at once", "running", "done"]))
-    wait(lambda: not server.descendants(), what="a process is left")
+    assert wait_until(lambda: not server.descendants()), "a process is left"
     assert len(configs) > CYCLES // 10 and not [path for path in configs if path.exists() or path.parent.exists()]
-    wait(lambda: len(os.listdir(f"/proc/{server.process.pid}/fd")) <= descriptors + 4, what="descriptors are left")
+    assert wait_until(lambda: len(os.listdir(f"/proc/{server.process.pid}/fd")) <= descriptors + 4), (
+        "descriptors are left")
     # The records are in files of their own from the next checkpoint on, up to ten seconds later, or when it stops.
     assert server.request("DELETE", "/v1/streams/s").status == 204
-    wait(lambda: not left(), what=lambda: f"files are left: {left()}")
+    assert wait_until(lambda: not left()), f"files are left: {left()}"
     assert server.stop() == 0 and not left()

@@ -10,7 +10,7 @@ import durable_streams
 import pytest
 
 from durable import BINARY, CLOSE, JSON, NEXT, TEXT, Durable, Model, decode_events, producer
-from server import PATIENCE
+from server import PATIENCE, TimedOut
 from tokens import Tokens, bearer
 
 
@@ -252,7 +252,8 @@ def test_a_fork_inherits_the_ttl_and_head_does_not_restart_it(server, name):
     short.create(None, {"Stream-Forked-From": source.path, "Stream-TTL": "1"})
     deadline = time.monotonic() + PATIENCE
     while short.request("HEAD").status != 404:
-        assert time.monotonic() < deadline
+        if time.monotonic() > deadline:
+            raise TimedOut("the condition was not met in time")
         time.sleep(0.05)
 
 

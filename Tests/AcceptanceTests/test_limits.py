@@ -11,7 +11,7 @@ import time
 
 import pytest
 
-from server import PATIENCE, Server
+from server import PATIENCE, Server, TimedOut
 from test_admission import exchange
 from tokens import bearer, call
 
@@ -60,7 +60,8 @@ def eventually(attempt, patience=PATIENCE):
     """What `attempt` gives once that is something; places are given back a moment after a client has gone."""
     end = time.monotonic() + patience
     while not (found := attempt()):
-        assert time.monotonic() < end
+        if time.monotonic() > end:
+            raise TimedOut("the condition was not met in time")
         time.sleep(0.02)
     return found
 

@@ -8,7 +8,7 @@ import pathlib
 import threading
 import time
 
-from server import LONG
+from server import LONG, TimedOut
 
 STREAMS = 10_000 if LONG else 700
 MEMORY_MAX = 400 if LONG else 100
@@ -73,7 +73,8 @@ def test_very_many_streams(fresh):
     # A checkpoint lays a segment for each.
     deadline = time.monotonic() + 60
     while b'millrace_store_checkpoints_total{lane="1"} 0' in server.get("/metrics").body:
-        assert time.monotonic() < deadline
+        if time.monotonic() > deadline:
+            raise TimedOut("the condition was not met in time")
         most_files = max(most_files, open_files(server))
         time.sleep(0.02)
     in_parallel(server, read)

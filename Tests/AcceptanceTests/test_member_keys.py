@@ -9,7 +9,7 @@ import pytest
 from consumers import until
 from members import PATIENCE, crowd_of
 from networks import anywhere
-from server import BINARY, LONG
+from server import BINARY, LONG, TimedOut
 
 
 LABEL = "orchard"
@@ -125,7 +125,8 @@ def test_keys_are_changed_without_a_gap(new_key, tmp_path):
                 seen = [[one["keys"] for one in member.members().values()] for member in crowd]
                 if all(one == wanted for each in seen for one in each):
                     return
-                assert time.monotonic() < deadline, seen
+                if time.monotonic() > deadline:
+                    raise TimedOut(seen)
                 crowd.hold(0.2)
 
         def refuses(*words):

@@ -14,7 +14,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from members import LISTENER, PATIENCE, crowd_of
 from networks import anywhere, isolated
 from peer import wait_until
-from server import BINARY, free_port
+from server import BINARY, TimedOut, free_port
 
 
 
@@ -189,7 +189,8 @@ def test_a_reader_that_stalls_does_not_stall_the_membership():
         # It has heard of the last of them as well.
         deadline = time.monotonic() + 2 * PATIENCE
         while member.members()[other.id]["generation"] != crowd[0].members()[other.id]["generation"]:
-            assert time.monotonic() < deadline
+            if time.monotonic() > deadline:
+                raise TimedOut("the condition was not met in time")
             crowd.hold(0.1)
 
 

@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from consumers import ack, pull, settle, status, subscribe, take, until
+from peer import wait_until
 from receiver import nobody
 from server import EventReader
 from test_browser import CLOSED
@@ -127,7 +128,7 @@ def test_a_message_that_kills_its_listener_takes_no_others_along(server, stream)
                 ack(server, stream, [event[1]])
                 done.append(event[1]["record"]["value"])
         reader.close()
-        until(lambda: status(server, stream)["in_flight"] == 0)
+        assert wait_until(lambda: status(server, stream)["in_flight"] == 0)
     assert seen["counts"]["dropped"] == "1"
     rest = take(server, stream, 7 - len(done))
     assert sorted(done + values(rest)) == [0, 1, 2, 4, 5, 6, 7]
@@ -192,7 +193,7 @@ def test_a_slow_socket_is_given_no_more_and_stops_nobody(fresh):
     server.append(sub, "last")
     receive(slow, b'"last"')
     slow.close()
-    until(lambda: status(server, sub)["in_flight"] == 0)
+    assert wait_until(lambda: status(server, sub)["in_flight"] == 0)
 
 
 def test_a_stop_is_a_problem_and_its_messages_are_there_after_it(fresh):

@@ -6,7 +6,7 @@ import time
 from prometheus_client.parser import text_string_to_metric_families
 
 from consumers import ack, pull, settle, subscribe, until
-from server import EventReader
+from server import EventReader, TimedOut
 
 
 def families(server):
@@ -93,7 +93,8 @@ def test_live_readers_are_counted_while_they_are_there(server, stream):
         one.close()
     deadline = time.monotonic() + 10
     while readers() != before:
-        assert time.monotonic() < deadline
+        if time.monotonic() > deadline:
+            raise TimedOut("the condition was not met in time")
         time.sleep(0.02)
 
 

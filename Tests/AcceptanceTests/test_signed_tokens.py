@@ -12,7 +12,7 @@ import time
 
 import pytest
 
-from server import BINARY, LONG, PATIENCE, EventReader, Server, drawn_seed
+from server import BINARY, LONG, PATIENCE, EventReader, Server, TimedOut, drawn_seed
 from signers import AUDIENCE, Provider, Signer, claims, encode, pem
 from test_tls import authority, leaf
 from tokens import bearer, call
@@ -298,7 +298,8 @@ def test_tokens_as_providers_send_them(provided, name):
 def wait_for(condition, what):
     deadline = time.monotonic() + PATIENCE
     while not condition():
-        assert time.monotonic() < deadline, what
+        if time.monotonic() > deadline:
+            raise TimedOut(what)
         time.sleep(0.02)
 
 

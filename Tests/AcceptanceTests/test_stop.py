@@ -12,7 +12,7 @@ import time
 
 import pytest
 
-from server import EventReader
+from server import EventReader, TimedOut
 
 PROTOCOLS = {
     "http/1.1": ["--http1.1"], "http/2": ["--http2-prior-knowledge"],
@@ -102,7 +102,8 @@ def test_lines_and_long_polls_end_whole(fresh):
 def wait_until(condition, wait=60):
     deadline = time.monotonic() + wait
     while not condition():
-        assert time.monotonic() < deadline
+        if time.monotonic() > deadline:
+            raise TimedOut("the condition was not met in time")
         time.sleep(0.01)
 
 

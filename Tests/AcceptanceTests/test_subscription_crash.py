@@ -11,7 +11,7 @@ import threading
 import time
 from collections import Counter, defaultdict
 
-from server import Server
+from server import Server, TimedOut
 from test_crash import KILLS, SHARDS, StreamProducer, check, identity, kill_under
 
 MAX_DELIVERIES = 100
@@ -205,7 +205,8 @@ def await_empty(consumers):
     while not all(consumer.is_empty for consumer in consumers):
         for consumer in consumers:
             assert consumer.failure is None, consumer.failure
-        assert time.monotonic() < deadline, "something is never settled"
+        if time.monotonic() > deadline:
+            raise TimedOut("something is never settled")
         time.sleep(0.05)
 
 

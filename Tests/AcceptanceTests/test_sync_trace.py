@@ -10,7 +10,7 @@ import time
 import pytest
 
 import synctrace
-from server import LONG, PATIENCE, Server
+from server import LONG, PATIENCE, Server, TimedOut
 
 # Of each of four writers.
 APPENDS = 100 if LONG else 30
@@ -89,7 +89,8 @@ def await_checkpoint(server):
     """On a slow machine one falls into the short run, too."""
     give_up = time.monotonic() + PATIENCE
     while re.search(rb"^millrace_store_checkpoints_total\S* 0$", server.get("/metrics").body, re.MULTILINE):
-        assert time.monotonic() < give_up, "no checkpoint was made"
+        if time.monotonic() > give_up:
+            raise TimedOut("no checkpoint was made")
         time.sleep(0.5)
 
 

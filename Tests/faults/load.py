@@ -13,7 +13,7 @@ from checker import silences, violations
 from clients import Keeper, Looker, Requests, Tailer, Worker, Writer, read_log
 from cluster import Fault
 from history import History
-from server import LONG
+from server import LONG, TimedOut
 
 SEED = int(os.environ.get("SEED", "42"))
 PATIENCE = 60
@@ -114,7 +114,7 @@ class Load:
                 if condition():
                     return
             if time.monotonic() > deadline:
-                raise AssertionError(f"not within {seconds} s: {what}\n{self.state()}")
+                raise TimedOut(f"not within {seconds} s: {what}\n{self.state()}")
             time.sleep(0.05)
 
     def state(self):

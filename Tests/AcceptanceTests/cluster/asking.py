@@ -6,7 +6,7 @@ import json
 import subprocess
 import time
 
-from server import BINARY, PATIENCE
+from server import BINARY, PATIENCE, TimedOut
 
 
 def until(condition, what, seconds=PATIENCE):
@@ -15,7 +15,8 @@ def until(condition, what, seconds=PATIENCE):
         with contextlib.suppress(OSError, http.client.HTTPException):
             if condition():
                 return
-        assert time.monotonic() < deadline, f"{what}: not within {seconds} s"
+        if time.monotonic() > deadline:
+            raise TimedOut(f"{what}: not within {seconds} s")
         time.sleep(0.1)
 
 

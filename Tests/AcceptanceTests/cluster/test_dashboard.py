@@ -13,7 +13,7 @@ from typing import Any
 import promql_parser as promql
 from prometheus_client.parser import text_string_to_metric_families
 
-from server import PATIENCE, ROOT
+from server import PATIENCE, ROOT, TimedOut
 
 DASHBOARD = json.loads((ROOT / "deploy/grafana/millrace.json").read_text(encoding="utf-8"))
 PANELS = [panel for panel in DASHBOARD["panels"] if panel["type"] != "row"]
@@ -88,7 +88,8 @@ def test_queries_ask_for_what_servers_tell(hook_server: Any, hook: Callable[...,
     # A loop that never stood still has no line. It does if the process is paused while it works.
     deadline = time.monotonic() + PATIENCE
     while b"millrace_loop_stalls_total" not in hook_server.get("/metrics").body:
-        assert time.monotonic() < deadline
+        if time.monotonic() > deadline:
+            raise TimedOut("the condition was not met in time")
         connection = hook_server.connection()
         connection.request(
             "POST", f"/v1/streams/{webhook.name}/records", json.dumps([0] * 20_000),

@@ -12,7 +12,7 @@ import time
 import pytest
 
 from connectors import ConnectorServer
-from server import BINARY, LONG, Server
+from server import BINARY, LONG, Server, TimedOut
 
 BULK = 64 if LONG else 24
 """Requests of 1 MiB, so that there is something to kill."""
@@ -138,7 +138,8 @@ def kill_at(server, cluster, share):
         running.send_signal(signal.SIGCONT)
         time.sleep(0.01)
         assert running.poll() is None, running.stderr.read()
-        assert time.monotonic() < deadline, cluster.logs()
+        if time.monotonic() > deadline:
+            raise TimedOut(cluster.logs())
         running.send_signal(signal.SIGSTOP)
     running.kill()
     running.wait()
@@ -231,7 +232,8 @@ def test_what_was_acknowledged_stays_so_and_what_was_in_flight_comes_again(befor
     seen = set()
     deadline = time.monotonic() + 60
     while seen != wanted:
-        assert time.monotonic() < deadline, (len(seen), len(wanted))
+        if time.monotonic() > deadline:
+            raise TimedOut((len(seen), len(wanted)))
         answer = node.request("POST", "/v1/subscriptions/billing:pull", {"max_messages": 100, "wait": "1s"})
         assert answer.status == 200, answer
         seen |= places(answer.json["messages"])

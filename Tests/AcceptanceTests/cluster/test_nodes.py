@@ -7,7 +7,7 @@ import time
 import pytest
 
 from asking import get, is_whole, millrace, nodes, until
-from server import BINARY, LONG
+from server import BINARY, LONG, TimedOut
 
 
 def test_what_one_node_was_told_every_other_shows_at_once(cluster):
@@ -105,8 +105,6 @@ def test_every_read_shows_what_was_acknowledged_before_it_whoever_stood_still(cl
 
 def test_a_client_that_says_how_long_it_waits_has_an_answer_by_then(cluster):
     """Though the node that serves what it asks for stands still."""
-    assert cluster["n1"].call("PUT", "/v1/streams/quiet")[0] == 201
-    assert cluster["n1"].call("PUT", "/v1/subscriptions/hasty", {"stream": "quiet"})[0] == 201
     for _ in range(5):
         owner = cluster.owner("s3")
         other = next(node for node in cluster.nodes if node is not owner)
@@ -126,17 +124,21 @@ def test_a_client_that_says_how_long_it_waits_has_an_answer_by_then(cluster):
     assert 0.5 < took < 20, took
     until(lambda: is_whole(cluster), "it is back")
 
-    def is_told_of_nothing(node):
+
+def test_a_pull_through_any_node_ends_empty_before_the_deadline_of_its_client(cluster):
+    assert cluster["n1"].call("PUT", "/v1/streams/quiet")[0] == 201
+    assert cluster["n1"].call("PUT", "/v1/subscriptions/hasty", {"stream": "quiet"})[0] == 201
+    path = "/v1/subscriptions/hasty:pull"
+    for node in cluster.nodes:
+        # This loads the subscription and connects to its owner, which would otherwise count towards the deadline.
+        until(lambda: node.call("POST", path, {})[0] == 200, "the subscription is served")
         started = time.monotonic()
-        status, body = node.call("POST", "/v1/subscriptions/hasty:pull", {"wait": "30s"}, {"Prefer": "wait=1"})
+        status, body = node.call("POST", path, {"wait": "30s"}, {"Prefer": "wait=1"})
         assert 0.5 < time.monotonic() - started < 20, "not when the pull itself would end"
         answer = json.loads(body)
-        assert status == 200 and answer["messages"] == [] or answer["code"] == "deadline_exceeded", body
-        return status == 200
-
-    # The owner's answer has a tenth of a second for its way, which is not always enough on a busy machine.
-    for node in cluster.nodes:
-        assert any(is_told_of_nothing(node) for _ in range(10)), node.name
+        if status == 504 and answer["code"] == "deadline_exceeded":
+            raise TimedOut(f"the owner's response did not reach the client of {node.name} in the last 100 ms")
+        assert status == 200 and answer["messages"] == [], body
 
 
 @pytest.mark.long
@@ -148,7 +150,8 @@ def test_a_node_with_much_more_to_do_than_the_others_gives_some_of_it_away(clust
     body, kind = bytes(256 << 10), {"Content-Type": "application/octet-stream"}
     ends = time.monotonic() + 90
     while [shard["owner"] for shard in cluster.shards("busy")] == homes:
-        assert time.monotonic() < ends, "no shard moved"
+        if time.monotonic() > ends:
+            raise TimedOut("no shard moved")
         for shard in busy:
             status, answer = cluster["n1"].call("POST", f"/v1/streams/busy/shards/{shard}/records", body, kind)
             assert status == 200, answer

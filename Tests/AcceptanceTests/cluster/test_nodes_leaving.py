@@ -4,6 +4,7 @@ import http.client
 import subprocess
 
 from asking import PATIENCE, is_served, is_whole, millrace, nodes, until, view
+from server import INVARIANT_CHECKS
 
 
 def test_a_node_drains_whoever_is_asked(cluster):
@@ -60,7 +61,7 @@ def test_of_two_processes_with_one_name_the_older_ends(cluster, tmp_path):
     command[command.index("--listen") + 1] = f"127.0.0.1:{port}"
     command[command.index("--gossip") + 1] = f"127.0.0.1:{gossip}"
     newer = subprocess.Popen(
-        command, env={"PATH": "/usr/bin:/bin", **older.environment()}, stdout=subprocess.DEVNULL,
+        command, env={"PATH": "/usr/bin:/bin", **INVARIANT_CHECKS, **older.environment()}, stdout=subprocess.DEVNULL,
         stderr=subprocess.DEVNULL)
     try:
         assert older.process.wait(PATIENCE) == 3

@@ -23,7 +23,7 @@ import pytest
 from asking import get, nodes, until, view
 from connectors import program
 from receiver import SECRET, Receiver
-from server import BINARY, LONG, ROOT
+from server import BINARY, LONG, ROOT, TimedOut
 
 sys.path += [str(ROOT / "scripts"), str(ROOT / "Tests/faults")]
 
@@ -143,7 +143,8 @@ class Keeper(Careful):
                 status, document = self.call(method, path, json.dumps(body) if body else None, headers)
                 if status < 400 or status == 404:
                     return document
-            assert time.monotonic() < ends, f"{method} {path} has no answer"
+            if time.monotonic() > ends:
+                raise TimedOut(f"{method} {path} has no answer")
             self.is_repeated = True
             time.sleep(0.1)
 

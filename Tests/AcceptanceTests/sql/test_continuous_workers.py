@@ -4,6 +4,7 @@ import os
 import signal
 
 from consumers import until
+from peer import wait_until
 from query_api import append, create, rows, wait_for, wait_for_records
 from test_worker_limits import ENDLESS, HAYSTACK, STUCK, kills, workers
 
@@ -38,7 +39,7 @@ def test_views_share_a_bounded_number_of_workers_and_survive_their_death(fresh):
     for view in views:
         wait_for(server, f"/v1/views/{view}/rows", lambda page: page["items"][0]["value"] == {"total": 3})
         assert server.request("DELETE", f"/v1/views/{view}").status == 204
-    until(lambda: not list((server.directory / "data/sql-state").iterdir()))
+    assert wait_until(lambda: not list((server.directory / "data/sql-state").iterdir()))
 
 
 def test_a_slow_query_is_moved_away_from_the_view_that_it_delays(fresh):

@@ -8,7 +8,7 @@ import pytest
 
 from cli import Cli
 from query_api import append, create, rows, wait_for, wait_for_records
-from server import PATIENCE
+from server import PATIENCE, TimedOut
 
 HOT = 'SELECT iso(:start) AS minute, page, count(*) AS n FROM "{}" GROUP BY page ORDER BY n DESC LIMIT 1'
 CLICKS = [{"ts": ts, "page": page} for ts, page in [(0, "a"), (1, "b"), (2, "b"), (60_000, "c")]]
@@ -119,7 +119,8 @@ def test_live_statements_are_limited_and_release_their_slot(fresh):
         assert server.request("POST", "/v1/sql?live=sse", body).json["code"] == "sql_busy"
     deadline = time.monotonic() + PATIENCE
     while 'millrace_live_readers{form="sql"} 0' not in server.get("/metrics").body.decode():
-        assert time.monotonic() < deadline
+        if time.monotonic() > deadline:
+            raise TimedOut("the condition was not met in time")
         time.sleep(0.02)
     with live(server, body) as line:
         assert line() == {"ready": {}}

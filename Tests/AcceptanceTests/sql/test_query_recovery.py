@@ -17,6 +17,7 @@ import pytest
 from cli import Cli
 from consumers import until
 from every_node import Cluster, scratch
+from peer import wait_until
 from query_api import append, create, rows, wait_for, wait_for_records
 from server import BINARY, LONG, PATIENCE, Server, drawn_seed
 
@@ -173,7 +174,7 @@ def test_a_view_outlives_its_input_and_follows_a_new_one_after_a_reset(started):
     assert list(rows(server, "totals")) == ["g2"]
     assert state_files(server)
     assert server.request("DELETE", "/v1/views/totals").status == 204
-    until(lambda: not state_files(server))
+    assert wait_until(lambda: not state_files(server))
 
 
 def test_cycles_and_writes_to_a_view_are_rejected(started):

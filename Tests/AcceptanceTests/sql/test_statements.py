@@ -10,7 +10,7 @@ import time
 
 import pytest
 
-from server import PATIENCE, drawn_seed
+from server import PATIENCE, TimedOut, drawn_seed
 from tokens import bearer
 
 ENDLESS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM n"
@@ -201,7 +201,8 @@ def test_a_statement_stops_when_its_client_disconnects(fresh, format_):
     def wait_for(status):
         deadline = time.monotonic() + PATIENCE
         while run(server, "SELECT 1").status != status:
-            assert time.monotonic() < deadline
+            if time.monotonic() > deadline:
+                raise TimedOut("the condition was not met in time")
             time.sleep(0.02)
 
     connection = server.connection()

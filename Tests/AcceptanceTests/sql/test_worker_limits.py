@@ -16,6 +16,7 @@ import tarfile
 import pytest
 
 from consumers import until
+from peer import wait_until
 from server import BINARY, PATIENCE, EventReader
 
 ENDLESS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) "
@@ -309,10 +310,10 @@ def test_workers_start_on_demand_and_exit_when_idle(start):
     descriptors = len(os.listdir(f"/proc/{server.process.pid}/fd"))
     for _ in range(2):
         assert rows(server, "SELECT max(n) FROM numbers") == [[9]] and matches(server, "n = 2") == [2]
-        until(lambda: metric(server, "millrace_sql_workers") == 0)
+        assert wait_until(lambda: metric(server, "millrace_sql_workers") == 0)
     assert workers(server, "statements") + workers(server, "filters") == [] and kills(server) == 0
     until(lambda: temporary_directories(server) == [])
-    until(lambda: len(os.listdir(f"/proc/{server.process.pid}/fd")) <= descriptors)
+    assert wait_until(lambda: len(os.listdir(f"/proc/{server.process.pid}/fd")) <= descriptors)
 
 
 def test_workers_die_with_the_server_and_leave_no_files(start):
@@ -327,7 +328,7 @@ def test_workers_die_with_the_server_and_leave_no_files(start):
         with tarfile.open(fileobj=io.BytesIO(server.get("/v1/backup").body)) as backup:
             assert not [name for name in backup.getnames() if "sql-temp" in name]
         server.kill()
-    until(lambda: not any(map(is_running, pids)))
+    assert wait_until(lambda: not any(map(is_running, pids)))
     verified = subprocess.run([BINARY, "verify", server.directory / "data"], capture_output=True, text=True)
     assert verified.returncode == 0 and "sql-temp" not in verified.stdout, verified
     server.start()
