@@ -106,8 +106,9 @@ upgrade-test: deps-test build ## Upgrade a loaded cluster from an older commit a
 	MILLRACE_LONG=1 MILLRACE_BEFORE=$(OLDER)/$(MILLRACE) .venv/bin/python -m pytest -q -rP --durations=0 \
 	  Tests/AcceptanceTests/cluster/test_upgrade.py Tests/AcceptanceTests/sql/test_feature_gate.py
 
-compat-test: deps-test $(if $(BINARY),,build) ## Compare behaviour and the Swift API with commit 2cacb39 (TEST=test_read, BINARY=)
-	.venv/bin/python scripts/compat/compare.py $(if $(BINARY),--binary "$(BINARY)" --only tests) $(TEST)
+compat-test: deps-test $(if $(BINARY),,build) ## Compare behaviour and the Swift API with the last release (TEST=test_read, BINARY=, BASELINE=2cacb39)
+	.venv/bin/python scripts/compat/compare.py $(if $(BASELINE),--baseline $(BASELINE)) \
+	  $(if $(BINARY),--binary "$(BINARY)" --only tests) $(TEST)
 
 transport-matrix: deps-test build ## Run the same requests over every kind of connection (SEED=42, SEEDS=1; LONG=1 adds proxies and slow readers)
 	$(if $(LONG),@scripts/deps.sh proxies)

@@ -5,6 +5,7 @@ import shutil
 import pytest
 
 import baseline_tests
+import compare as compat
 import expected_differences
 import swift_api
 from verdicts import judge_api, judge_tests
@@ -45,21 +46,22 @@ def compare(tmp_path, monkeypatch):
     shutil.copy(baseline_tests.ROOT / "Tests/pool.py", directory.parent)
     (directory / "helper.py").write_text(HELPER)
 
-    def run(listed, source=TESTS):
+    def run(listed, source=TESTS, workers=0):
         (directory / "test_old.py").write_text(source)
         (tmp_path / "list.txt").write_text(listed)
         entries = expected_differences.parse(listed)
         for entry in entries:
             if entry.kind == "replace":
                 expected_differences.apply_replacement(entry, directory)
-        runner = baseline_tests.Runner(directory, tmp_path / "unused", tmp_path / "list.txt", seed=1, workers=1)
-        return judge_tests(runner.run(["test_old.py"], tmp_path / "results"), entries)
+        runner = baseline_tests.Runner(directory, tmp_path / "unused", tmp_path / "list.txt", seed=1, workers=workers)
+        observations = runner.run(["test_old.py"], tmp_path / "results")
+        return judge_tests(compat.retry_timeouts(runner, observations, entries, tmp_path / "retry"), entries)
 
     return run
 
 
 def test_one_run_reports_every_difference_as_a_valid_entry(compare):
-    unlisted = compare("").unlisted
+    unlisted = compare("", workers=1).unlisted
     report = "\n".join(difference.as_entry() for difference in unlisted)
     assert "assert 500 == 400" in report
     assert [entry.target for entry in expected_differences.parse(report.replace("REASON", "message-text"))] == [
@@ -86,7 +88,7 @@ def test_an_entry_waives_nothing_else_and_unused_entries_are_reported(compare):
 @pytest.mark.parametrize("source", ["import missing\n", "import os\ndef test_exit(): os._exit(0)\n", ""])
 def test_an_incomplete_run_has_no_verdict(compare, source):
     with pytest.raises(baseline_tests.CannotRun):
-        compare("", source)
+        compare("", source, workers=int("_exit" in source))
 
 
 @pytest.mark.parametrize("listed", [
@@ -97,8 +99,35 @@ def test_an_invalid_entry_is_rejected(compare, listed):
         compare(listed)
 
 
-def test_the_checked_in_list_is_valid():
-    expected_differences.parse((baseline_tests.ROOT / "Tests/compat/expected-differences.txt").read_text())
+@pytest.mark.parametrize("baseline", baseline_tests.BASELINES)
+def test_the_checked_in_lists_are_valid(baseline):
+    expected_differences.parse((baseline_tests.ROOT / f"Tests/compat/expected-differences-{baseline}.txt").read_text())
+
+
+def test_only_a_test_that_ran_out_of_time_is_retried(compare, capsys):
+    verdict = compare("", """
+import pathlib, subprocess, time
+def is_first(name):
+    return not pathlib.Path(name).exists() and not pathlib.Path(name).touch()
+def wait(name):
+    deadline = time.monotonic() + (-1 if is_first(name) else 60)
+    assert time.monotonic() < deadline, "too slow"
+def test_deadline(): wait("deadline")
+def test_socket():
+    if is_first("socket"): raise TimeoutError()
+def test_wrong_value(): assert not is_first("value")
+def test_wrong_value_then_timeout():
+    assert not is_first("both")
+    wait("then")
+def test_reset():
+    if is_first("reset"): raise ConnectionResetError()
+def test_timeout_after_a_crash():
+    if is_first("crash"): subprocess.run(["sh", "-c", "exit 1", "millrace", "serve"])
+    wait("crashed")
+""")
+    assert {test.partition("::")[2] for found in verdict.unlisted for test in found.tests} == {
+        "test_wrong_value", "test_wrong_value_then_timeout", "test_reset", "test_timeout_after_a_crash"}
+    assert capsys.readouterr().out.splitlines()[2:] == ["test_old.py::test_deadline", "test_old.py::test_socket"]
 
 
 def test_only_api_changes_that_can_break_a_caller_are_differences():
@@ -132,3 +161,24 @@ def test_a_renamed_type_is_compatible_only_with_an_alias_and_all_its_members():
     assert targets(aliased | {"M.Records: case b"}) == ["+ M.Rest: case b"]
     for alias in (set(), {"N: typealias Rest = Records"}, {"M: typealias Rest = Other"}):
         assert targets(renamed | alias) == [f"- {line}" for line in sorted(old - unrelated)]
+
+
+def test_a_declaration_may_move_to_a_module_that_is_reexported():
+    old = {"M: enum Kind", "M.Kind: case a", "M.Kind: conforms to M.Named", "M: protocol Named"}
+    moved = {"Deep: enum Kind", "Deep.Kind: case a", "M.Kind: conforms to Near.Named", "Near: protocol Named"}
+    near, deep = "M: @_exported import Near", "Near: @_exported import Deep"
+
+    def targets(old, new):
+        return [found.target for found in swift_api.differences(old, new)]
+
+    assert targets(old, moved | {near, deep}) == []
+    assert targets(old, moved | {near}) == ["- M.Kind: case a", "- M: enum Kind"]
+    assert targets(old, moved | {near, deep, "Deep.Kind: case b"}) == ["+ M.Kind: case b"]
+    assert targets({near, "Near: protocol Named"}, {"Near: protocol Named"}) == ["- M: protocol Named"]
+
+
+def test_reexports_are_read_from_the_sources(tmp_path):
+    (tmp_path / "M/Folder").mkdir(parents=True)
+    (tmp_path / "Near").mkdir()
+    (tmp_path / "M/Folder/A.swift").write_text("@_exported import Near\n@_exported import Glibc\nimport M\n")
+    assert swift_api.reexport_lines(tmp_path) == {"M: @_exported import Near"}

@@ -24,7 +24,8 @@ import _pytest.assertion.rewrite
 import pytest
 
 import expected_differences
-from soft_assertions import CHECK, SoftAssertions
+from soft_assertions import CHECK, TIMED_OUT, SoftAssertions
+from timeouts import TimedOut
 from verdicts import Failure, Observation
 
 TEST_SECONDS_MAX = 900
@@ -78,11 +79,14 @@ class Recorder:
             with (self.output / f"{os.getpid()}.jsonl").open("a", encoding="utf-8") as file:
                 file.write(json.dumps(dataclasses.asdict(self.current)) + "\n")
 
-    @pytest.hookimpl(wrapper=True)
+    # As the outermost wrapper, this sees what timeouts_plugin.py adds to the report.
+    @pytest.hookimpl(wrapper=True, tryfirst=True)
     def pytest_runtest_makereport(self) -> Generator[None, pytest.TestReport, pytest.TestReport]:
         report = yield
-        if report.failed and not self.current.error:
-            self.current.error = report.longreprtext[-DETAIL_CHARACTERS_MAX:]
+        if report.failed:
+            only_timed_out = self.current.timed_out or not self.current.error
+            self.current.timed_out = only_timed_out and getattr(report, "timed_out", False)
+            self.current.error = self.current.error or report.longreprtext[-DETAIL_CHARACTERS_MAX:]
         elif report.skipped:
             reason = report.longrepr[2] if isinstance(report.longrepr, tuple) else "expected failure"
             self.current.skip_reason = reason.removeprefix("Skipped: ")
@@ -133,6 +137,7 @@ def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
     recorder = Recorder(tests, {entry.target for entry in entries if entry.kind == "assert"}, options.observations)
     early_config.pluginmanager.register(recorder)
     setattr(builtins, CHECK, functools.partial(Check, recorder))
+    setattr(builtins, TIMED_OUT, TimedOut)
 
     # pytest has no public hook for this. Running before its own rewriting keeps the compared values in the messages.
     rewrite_asserts = _pytest.assertion.rewrite.rewrite_asserts

@@ -14,7 +14,8 @@ from dataclasses import dataclass
 
 from verdicts import Observation
 
-BASELINE = "2cacb39"
+BASELINES = ("e756a676", "2cacb39")
+"""The released commits that can be compared with, newest first."""
 HERE = pathlib.Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 EXCLUDED_FILES = (
@@ -31,11 +32,11 @@ class CannotRun(Exception):
     """The comparison could not be made, so there is no result."""
 
 
-def extract(tree: pathlib.Path) -> pathlib.Path:
+def extract(baseline: str, tree: pathlib.Path) -> pathlib.Path:
     """Writes the baseline commit, without its Swift sources, to `tree` and returns the directory of its tests."""
-    archive = subprocess.run(["git", "archive", BASELINE], cwd=ROOT, capture_output=True)
+    archive = subprocess.run(["git", "archive", baseline], cwd=ROOT, capture_output=True)
     if archive.returncode != 0:
-        raise CannotRun(f"Cannot read commit {BASELINE}: {archive.stderr.decode().strip()}\n"
+        raise CannotRun(f"Cannot read commit {baseline}: {archive.stderr.decode().strip()}\n"
                         "If this is a shallow clone, run `git fetch --unshallow`.")
     tree.mkdir()
     subprocess.run(["tar", "-x", "-C", tree, "--exclude=*.swift"], input=archive.stdout, check=True)
@@ -87,7 +88,8 @@ class Runner:
             f"--rootdir={self.tests.parents[1]}", "-o", "tmp_path_retention_policy=none",
             # With this policy pytest does not lock its default directory, so a concurrent pytest run would delete it.
             f"--basetemp={self.tests.parents[2] / 'tmp'}",
-            "-p", "no:cacheprovider", "-p", "xdist", "-p", "pool", "-p", "baseline_plugin",
+            "-p", "no:cacheprovider", "-p", "xdist", "-p", "pool", "-p", "timeouts_plugin",
+            "-p", "baseline_plugin",
             "-n", str(self.workers), "--dist", "loadgroup", "--no-loadscope-reorder",
             f"--expected-differences={self.expected_differences}", f"--observations={output}", f"@{arguments}"]
         log = output / "pytest.log"
@@ -117,8 +119,9 @@ class Runner:
     def _environment(self) -> dict[str, str]:
         tree = self.tests.parents[1]
         inherited = {name: value for name, value in os.environ.items() if not name.startswith(("MILLRACE_", "PYTEST_"))}
-        # The baseline's client and connectors take precedence over the current ones in the virtual environment.
-        path = [HERE, tree / "Tests", tree / "clients/python/src", tree / "connectors/src"]
+        # The baseline's client, connectors and scripts take precedence over the current ones.
+        path = [
+            HERE, tree / "Tests", tree / "clients/python/src", tree / "connectors/src", tree / "scripts", HERE.parent]
         return {
             **inherited, "MILLRACE_BINARY": str(self.binary), "MILLRACE_SEED": str(self.seed),
             "PYTHONPATH": os.pathsep.join(map(str, path)), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}

@@ -1,4 +1,4 @@
-"""Parses Tests/compat/expected-differences.txt, whose header describes the format."""
+"""Parses the lists of expected differences in Tests/compat. The header of the newest list describes the format."""
 
 from __future__ import annotations
 

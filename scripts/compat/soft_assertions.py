@@ -8,14 +8,19 @@
         assert b, message
 
 Splitting at `and` lets the list waive a comparison of message text and still check the status code on the same line.
+
+`assert time.monotonic() < deadline` is how the helpers of earlier releases end a wait. It raises `TimedOut` instead.
 """
 
 from __future__ import annotations
 
 import ast
+import re
 
 CHECK = "__compat_check__"
 """The name of the context manager. Its arguments are the location, the condition and `in_loop`."""
+TIMED_OUT = "__compat_timed_out__"
+"""The name of the exception for a missed deadline."""
 
 
 class SoftAssertions(ast.NodeTransformer):
@@ -46,6 +51,9 @@ class SoftAssertions(ast.NodeTransformer):
 
     def visit_Assert(self, node: ast.Assert) -> list[ast.stmt]:
         test = node.test
+        if re.fullmatch(r"time\.monotonic\(\) < \w+", ast.unparse(test)):
+            error = ast.Call(ast.Name(TIMED_OUT, ast.Load()), [node.msg] if node.msg else [], [])
+            return [ast.fix_missing_locations(ast.copy_location(ast.If(test, [ast.Pass()], [ast.Raise(error)]), node))]
         conditions = test.values if isinstance(test, ast.BoolOp) and isinstance(test.op, ast.And) else [test]
         statements: list[ast.stmt] = []
         for number, condition in enumerate(conditions, 1):

@@ -2,6 +2,9 @@
 
 The declarations come from symbol graphs of modules that are already built, so nothing is compiled. Run this file with
 a directory of Swift modules to print their declarations in the format of the list.
+
+A declaration belongs to the API of every module that provides it, directly or through `@_exported import`, so it may
+move to a module that its old module re-exports.
 """
 
 from __future__ import annotations
@@ -13,53 +16,93 @@ import re
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
-from baseline_tests import BASELINE, ROOT, CannotRun
+from baseline_tests import ROOT, CannotRun
 from verdicts import Difference
 
-BASELINE_LIST = ROOT / f"Tests/compat/swift-api-{BASELINE}.txt"
-MODULES = ("Wire", "Membership", "Storage", "Engine", "Gateway")
-"""The library products of the baseline commit, and Storage, which Engine re-exports."""
+MODULES = ("Wire", "Membership", "Storage", "Engine", "IO", "Gateway")
+"""The library products, and the modules whose types appear in their API."""
+REEXPORT = "@_exported import "
 IMPLICIT_CONFORMANCES = ("Swift.SendableMetatype", "Swift.Copyable", "Swift.Escapable")
 REQUIRED = "[required] "
 """Marks a protocol requirement that has no default implementation."""
 
 
 def declarations(modules: pathlib.Path) -> set[str]:
-    """Returns one `Module.Scope: declaration` line for each public declaration and protocol conformance."""
-    build_plan = ROOT / ".build/release.yaml"
-    if not build_plan.exists() or not modules.is_dir():
-        raise CannotRun(f"The Swift API comparison needs {build_plan} and {modules}. Run `make build`.")
-    module_maps = sorted(set(re.findall(r'"(-fmodule-map-file=[^"]+)"', build_plan.read_text(encoding="utf-8"))))
+    """Returns one `Module.Scope: declaration` line for each public declaration, protocol conformance and re-export.
+
+    `modules` is `.build/release/Modules` of a checkout, whose build plan and sources are also read.
+    """
+    build = next((parent for parent in modules.resolve().parents if (parent / "release.yaml").exists()), None)
+    if not build or not modules.is_dir():
+        raise CannotRun(f"The Swift API comparison needs {modules} and its build plan, release.yaml. Run `make build`.")
+    build_plan = (build / "release.yaml").read_text(encoding="utf-8")
+    module_maps = sorted(set(re.findall(r'"(-fmodule-map-file=[^"]+)"', build_plan)))
     target = json.loads(_output("swiftc", "-print-target-info"))["target"]["triple"]
-    lines: set[str] = set()
-    for module in MODULES:
-        with tempfile.TemporaryDirectory(prefix="millrace-api-") as graphs:
+    reexports = reexport_lines(build.parent / "Sources")
+    names = {name for module in MODULES for name in _reexported(module, reexports)}
+    graphs = []
+    for module in sorted(names):
+        with tempfile.TemporaryDirectory(prefix="millrace-api-") as output:
             _output(
                 "swift", "symbolgraph-extract", "-module-name", module, "-target", target, "-I", str(modules),
-                "-minimum-access-level", "public", "-skip-synthesized-members", "-output-dir", graphs,
+                "-minimum-access-level", "public", "-skip-synthesized-members", "-output-dir", output,
                 *(word for flag in module_maps for word in ("-Xcc", flag)))
-            for file in pathlib.Path(graphs).glob("*.json"):
-                lines.update(graph_lines(module, json.loads(file.read_bytes())))
-    return lines
+            graphs += [(module, json.loads(file.read_bytes())) for file in pathlib.Path(output).glob("*.json")]
+    return {*graph_lines(graphs), *(line for line in reexports if _module(line) in names)}
 
 
-def graph_lines(module: str, graph: dict[str, Any]) -> Iterator[str]:
-    relationships = graph["relationships"]
+def reexport_lines(sources: pathlib.Path) -> set[str]:
+    """Returns a `Module: @_exported import Other` line for each module in `sources` that another one re-exports."""
+    pattern = re.compile(r"^@_exported\s+(?:public\s+)?import\s+(\w+)\s*(?://.*)?$", re.MULTILINE)
+    return {
+        f"{file.relative_to(sources).parts[0]}: {REEXPORT}{name}" for file in sources.glob("*/**/*.swift")
+        for name in pattern.findall(file.read_text(encoding="utf-8")) if (sources / name).is_dir()}
+
+
+def graph_lines(graphs: Sequence[tuple[str, dict[str, Any]]]) -> Iterator[str]:
+    """Takes the graphs of all modules together, because a module can extend the types and protocols of another."""
+    relationships = [one for _, graph in graphs for one in graph["relationships"]]
     required = {one["source"] for one in relationships if one["kind"] == "requirementOf"}
     required -= {one["target"] for one in relationships if one["kind"] == "defaultImplementationOf"}
-    paths = {symbol["identifier"]["precise"]: symbol["pathComponents"] for symbol in graph["symbols"]}
-    for symbol in graph["symbols"]:
-        scope = ".".join([module, *symbol["pathComponents"][:-1]])
-        marker = REQUIRED if symbol["identifier"]["precise"] in required else ""
-        yield f"{scope}: {marker}{_signature(symbol['declarationFragments'])}"
-    for one in relationships:
-        if one["kind"] in ("conformsTo", "inheritsFrom") and one["source"] in paths:
-            parent = ".".join([module, *paths[one["target"]]]) if one["target"] in paths else one["targetFallback"]
-            if parent not in IMPLICIT_CONFORMANCES:
-                yield f"{'.'.join([module, *paths[one['source']]])}: conforms to {parent}"
+    paths = {
+        symbol["identifier"]["precise"]: (module, symbol["pathComponents"])
+        for module, graph in graphs for symbol in graph["symbols"]}
+    for module, graph in graphs:
+        for symbol in graph["symbols"]:
+            scope = ".".join([module, *symbol["pathComponents"][:-1]])
+            marker = REQUIRED if symbol["identifier"]["precise"] in required else ""
+            yield f"{scope}: {marker}{_signature(symbol['declarationFragments'])}"
+        for one in graph["relationships"]:
+            if one["kind"] in ("conformsTo", "inheritsFrom") and one["source"] in paths:
+                known = paths.get(one["target"])
+                parent = ".".join([known[0], *known[1]]) if known else one["targetFallback"]
+                if parent not in IMPLICIT_CONFORMANCES:
+                    yield f"{'.'.join([module, *paths[one['source']][1]])}: conforms to {parent}"
+
+
+def provided(lines: set[str], modules: Iterable[str]) -> set[str]:
+    """Returns the declarations that importing each of `modules` provides, each under the imported module's name."""
+    found = set()
+    for module in modules:
+        visible = _reexported(module, lines)
+        found |= {
+            re.sub(r": conforms to \w+\.", ": conforms to ", module + line.removeprefix(_module(line)))
+            for line in lines if _module(line) in visible and REEXPORT not in line}
+    return found
+
+
+def _reexported(module: str, lines: set[str]) -> set[str]:
+    """Returns `module` and the modules that it re-exports, directly or indirectly."""
+    prefix = f"{module}: {REEXPORT}"
+    direct = [line.removeprefix(prefix) for line in lines if line.startswith(prefix)]
+    return {module}.union(*(_reexported(name, lines) for name in direct))
+
+
+def _module(line: str) -> str:
+    return line.partition(":")[0].partition(".")[0]
 
 
 def _signature(fragments: list[dict[str, str]]) -> str:
@@ -86,7 +129,9 @@ def differences(old: set[str], new: set[str]) -> list[Difference]:
     These are removed or changed declarations, and cases or requirements that were added to an existing enum or
     protocol. Other additions are compatible, and so is renaming a type if its old name remains as an alias.
     """
-    new = with_old_names(old, new)
+    modules = {_module(line) for line in old}
+    old = provided(old, modules)
+    new = with_old_names(old, provided(new, modules))
     added = collections.defaultdict(list)
     for line in sorted(new - old):
         added[_name(line)].append(line)
@@ -111,13 +156,12 @@ def _name(line: str) -> str:
     return f"{scope}: {name[0] if name else declaration}"
 
 
-def compare(modules: pathlib.Path) -> list[Difference]:
-    old = {line for line in BASELINE_LIST.read_text(encoding="utf-8").splitlines() if not line.startswith("#")}
-    new = declarations(modules)
-    comparable = with_old_names(old, new)
-    print(f"Swift API: {len(old)} declarations in commit {BASELINE}; {len(old - comparable)} removed or changed, "
-          f"{len(comparable - old)} added.")
-    return differences(old, new)
+def compare(baseline: str, modules: pathlib.Path) -> list[Difference]:
+    listed = (ROOT / f"Tests/compat/swift-api-{baseline}.txt").read_text(encoding="utf-8")
+    old = {line for line in listed.splitlines() if not line.startswith("#")}
+    found = differences(old, declarations(modules))
+    print(f"Swift API: {len(old)} declarations in commit {baseline}; {len(found)} incompatible changes.")
+    return found
 
 
 def _output(*command: str) -> str:

@@ -33,6 +33,8 @@ class Observation:
     error: str = ""
     """The traceback, if an exception ended the test."""
     skip_reason: str = ""
+    timed_out: bool = False
+    """Whether every exception that ended the test was a timeout. See scripts/timeouts.py."""
 
     @classmethod
     def from_json(cls, line: str) -> Observation:
@@ -88,6 +90,11 @@ def judge_tests(observations: Sequence[Observation], entries: Iterable[Entry]) -
         sorted(unlisted.values(), key=lambda difference: (difference.kind, _natural_order(difference.target))),
         [entry for key, entry in listed.items() if key in reached and key not in occurred],
         [entry for key, entry in listed.items() if key not in reached])
+
+
+def may_retry(observation: Observation, entries: Sequence[Entry]) -> bool:
+    """Returns whether a timeout is the only unlisted difference of the test."""
+    return observation.timed_out and [found.kind for found in judge_tests([observation], entries).unlisted] == ["test"]
 
 
 def judge_api(differences: Sequence[Difference], entries: Iterable[Entry]) -> Verdict:
