@@ -110,7 +110,8 @@ class Writer(threading.Thread):
 
 def operations_of(tags):
     """The names of the operations with one of these tags, or with none of them; of all without tags."""
-    paths = yaml.safe_load((ROOT / "openapi.yaml").read_text(encoding="utf-8"))["paths"]
+    text = (ROOT / "openapi.yaml").read_text(encoding="utf-8")
+    paths = yaml.load(text, getattr(yaml, "CSafeLoader", yaml.SafeLoader))["paths"]
     found = {
         operation["operationId"]: set(operation["tags"])
         for path in paths.values() for operation in path.values() if "operationId" in operation}
@@ -133,6 +134,12 @@ def check(server, extent):
             cwd=directory,
             env={**os.environ, "PYTHONPATH": str(ROOT / "Tests"), "SCHEMATHESIS_HOOKS": "contract_hooks"},
         ).returncode
+
+
+def response_counts(server):
+    """Returns the operation, status and count of each kind of response so far."""
+    metrics = server.call("GET", "/metrics")[1].decode()
+    return re.findall(r'millrace_http_requests_total\{operation="(\w+)",status="(\d+)"\} (\d+)', metrics)
 
 
 def main():
@@ -163,6 +170,8 @@ def main():
     server = Guarded(arguments.binary, folder)
     try:
         server.wait_until_ready()
+        # /readyz responds with 503 while the server starts.
+        at_start = response_counts(server)
         writer = Writer(server)
         writer.round()
         writer.start()
@@ -170,9 +179,9 @@ def main():
             faults.append("schemathesis found what stands above")
         writer.is_over.set()
         writer.join(30)
-        metrics = server.call("GET", "/metrics")[1].decode()
-        answers = re.findall(r'millrace_http_requests_total\{operation="(\w+)",status="(\d+)"\} (\d+)', metrics)
-        if failed := [f"{operation} {status}" for operation, status, _ in answers if status[0] == "5"]:
+        answers = response_counts(server)
+        if failed := [f"{operation} {status}" for operation, status, count in answers
+                      if status[0] == "5" and (operation, status, count) not in at_start]:
             faults.append(f"answers of a server in trouble: {failed}")
         operations = {operation for operation, _, _ in answers}
         if never := named - operations:

@@ -11,7 +11,8 @@ import time
 
 from server import TimedOut
 
-BINARY = shutil.which("chromium") or shutil.which("chromium-browser") or "chromium"
+# The headless shell omits the user interface, which costs more CPU time than the pages under test.
+BINARY = shutil.which("chromium-headless-shell") or shutil.which("chromium") or "chromium"
 # --no-sandbox: as root, and in most containers, Chromium does not start with its own.
 FLAGS = [
     "--headless=new", "--remote-debugging-pipe", "--no-sandbox", "--disable-gpu",

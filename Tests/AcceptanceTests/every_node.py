@@ -153,10 +153,13 @@ class EveryNode(Server):
         return answer
 
     def wait_until_gone(self, path, wait=20):
-        """The other nodes hear of it some milliseconds later; what the test asks next may go to one of them."""
+        """The other nodes hear of it some milliseconds later; what the test asks next may go to one of them.
+
+        A deleted stream that still has forks responds with 410.
+        """
         deadline = time.monotonic() + wait
         for node in self.cluster.nodes:
-            while node.call("GET", path)[0] != 404 and time.monotonic() < deadline:
+            while node.call("GET", path)[0] not in (404, 410) and time.monotonic() < deadline:
                 time.sleep(0.01)
 
     @property
