@@ -51,6 +51,8 @@ ENVIRONMENT = {
     "PYTHONDONTWRITEBYTECODE": "",
     # Those that the tests' packages bring cost each process a second, and none is used.
     "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
+    # Idle Erlang schedulers spin by default.
+    "ERL_FLAGS": "+sbwt none +sbwtdcpu none +sbwtdio none",
     "SWT_EXPERIMENTAL_MAXIMUM_PARALLELIZATION_WIDTH": str(WIDTH),
 }
 # Whole modules, since a fresh clone builds all of them, once, and each read once: SwiftPM waits for all of a module
@@ -243,10 +245,12 @@ def stages() -> list[Stage]:
         Stage("tidy", ["python3", "Tests/tidy.py"], is_patient=True),
         Stage("tools", ["scripts/deps.sh", "test"]),
         Stage("lint", [".venv/bin/python", "scripts/lint.py"], needs=["tools"], is_patient=True),
+        # This caches the tests' bytecode during the build. Otherwise each worker of the pool would compile all of it.
+        Stage("collect", [*PYTEST[:3], "--collect-only", *PYTEST[3:], *PLACES], needs=["tools"]),
         Stage("release", ["make", "--no-print-directory", "build"]),
         # Most tests in Python wait most of the time. So there are more of them than processors, and the other build and
         # the tests in Swift, which compute, go on beside them.
-        Stage("tests", [*PYTEST, *POOL, *PLACES], needs=built),
+        Stage("tests", [*PYTEST, *POOL, *PLACES], needs=built, after=["collect"]),
         Stage("cluster", [*PYTEST, "Tests/AcceptanceTests"], needs=built, environment={"MILLRACE_TESTS_ON": "cluster"}),
         # Its processes live in networks of their own, and so does whoever tests them.
         Stage("faults", [*PYTEST, "Tests/faults"], needs=built),

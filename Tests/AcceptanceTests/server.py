@@ -85,7 +85,7 @@ class Server:
             self.process = subprocess.Popen(
                 [*wrap, *self.command()], stdout=log, stderr=log, stdin=subprocess.DEVNULL,
                 env={**os.environ, **self.environment})
-        deadline = time.monotonic() + wait
+        deadline, pause = time.monotonic() + wait, 0.02
         while True:
             if self.process.poll() is not None:
                 raise RuntimeError(f"it ended with {self.process.returncode}:\n{self.log_text()}")
@@ -97,7 +97,9 @@ class Server:
             if time.monotonic() > deadline:
                 self.kill()
                 raise TimedOut(f"not ready after {wait} s:\n{self.log_text()}")
-            time.sleep(0.01)
+            # Frequent requests would take CPU time from a server that starts slowly on a busy machine.
+            time.sleep(pause)
+            pause = min(pause * 1.25, 0.1)
 
     def kill(self):
         """kill -9, and wait until it is gone."""

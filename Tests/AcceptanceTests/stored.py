@@ -7,6 +7,8 @@ import subprocess
 import tarfile
 import time
 
+import pytest
+
 from consumers import pull, settle
 from offline import require_loopback_only
 from server import BINARY, PATIENCE, Server, TimedOut
@@ -154,6 +156,11 @@ class Stored:
         lines = [line for line in server.log.read_text().splitlines() if MENDED in line]
         assert bool(lines) == self.is_faulty, lines
         assert not lines or any("gone" in line for line in lines), lines
+
+
+def sampled(names: list[str], *short: str) -> list:
+    """Returns `names` as test parameters, of which only those in `short` run outside the long suite."""
+    return [pytest.param(name, marks=[] if name in short else [pytest.mark.long]) for name in names]
 
 
 def archives(*, of_clusters: bool) -> list[str]:

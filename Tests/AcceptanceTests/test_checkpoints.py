@@ -38,7 +38,7 @@ def failing(server: Server) -> float:
     return value(families(server), "millrace_store_checkpoints_failing", lane="0")
 
 
-@pytest.mark.parametrize("seed", range(30 if LONG else 3))
+@pytest.mark.parametrize("seed", range(30 if LONG else 1))
 def test_frames_that_lie_mixed_in_the_log_come_into_their_own_segments(fresh, seed: int) -> None:
     """With fewer and more shards than are written side by side, and frames around the sizes that are read at once."""
     chance = random.Random(seed)

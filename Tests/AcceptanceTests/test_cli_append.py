@@ -306,7 +306,7 @@ def append_through_breaks(chance: random.Random, cli: Cli, server: Server, argum
     raise AssertionError("the last run was left alone")
 
 
-@pytest.mark.parametrize("seed", range(12 if LONG else 3))
+@pytest.mark.parametrize("seed", range(12 if LONG else 1))
 def test_each_record_once_though_both_sides_are_killed(fresh, tmp_path, seed):
     chance = random.Random(os.environ.get("SEED", f"append-{seed}"))
     server = fresh().start()

@@ -6,10 +6,11 @@ import pytest
 
 from connectors import ConnectorServer, PostgreSQL
 from postgres_workload import Workload, write_types
-from server import LONG, drawn_seed
+from server import drawn_seed
 
 
-@pytest.mark.parametrize("offset", range(3 if LONG else 1))
+@pytest.mark.long
+@pytest.mark.parametrize("offset", range(3))
 def test_tables_are_equal_or_the_connector_names_the_cause(tmp_path, offset):
     server = ConnectorServer(tmp_path / "server", kinds=())
     write_types(server.directory / "types")
@@ -19,5 +20,5 @@ def test_tables_are_equal_or_the_connector_names_the_cause(tmp_path, offset):
         server.start()
 
     with contextlib.closing(PostgreSQL()) as postgres, server, contextlib.closing(Workload(
-            server, crash_server, postgres, drawn_seed() + offset, bulk_rows=20_000 if LONG else 0)) as workload:
-        workload.run(rounds=20 if LONG else 2)
+            server, crash_server, postgres, drawn_seed() + offset, bulk_rows=20_000)) as workload:
+        workload.run(rounds=20)

@@ -7,6 +7,7 @@ import shutil
 import pytest
 
 from consumers import until
+from server import LONG
 from test_full_disk import EXT4, TMPFS, append, server_on, small_disk, whole  # noqa: F401
 
 pytestmark = pytest.mark.parametrize("small_disk", [TMPFS, whole(EXT4)], indirect=True)
@@ -63,13 +64,14 @@ def test_tokens_can_be_revoked_while_the_disk_is_filled_again_and_again(server, 
         return {"Authorization": f"Bearer {answer.json['secret']}"}
 
     admin = create("admin")
-    tokens = {f"t{number}": create(f"t{number}", admin) for number in range(40)}
+    tokens = {f"t{number}": create(f"t{number}", admin) for number in range(40 if LONG else 8)}
     for name, headers in tokens.items():
         fill(small_disk)
         assert server.request("DELETE", f"/v1/tokens/{name}", headers=admin).status == 204
         assert server.get("/v1/streams", headers=headers).status == 401
 
 
+@pytest.mark.long
 def test_repeated_restarts_keep_records_that_cannot_be_checkpointed(server, small_disk):  # noqa: F811
     server.create("s")
     for number in range(12):

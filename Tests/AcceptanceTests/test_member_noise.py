@@ -122,7 +122,7 @@ def flood(network, member, datagrams):
                 time.sleep(0.001)
 
 
-@pytest.mark.parametrize("in_clear", [False, True], ids=["sealed", "clear"])
+@pytest.mark.parametrize("in_clear", [False, pytest.param(True, marks=pytest.mark.long)], ids=["sealed", "clear"])
 def test_very_many_bad_datagrams_change_nothing(tmp_path, in_clear):
     network = isolated()
     arguments = ["--label", "orchard"]

@@ -2,7 +2,7 @@
 
 import pytest
 
-from stored import archives
+from stored import archives, sampled
 from test_damage import data, flip, tool
 
 ARCHIVES = archives(of_clusters=False)
@@ -27,7 +27,7 @@ def test_everything_is_there_and_goes_on(archive, stored):
     is_whole(server)
 
 
-@pytest.mark.parametrize("archive", ARCHIVES)
+@pytest.mark.parametrize("archive", sampled(ARCHIVES, "2cacb39-whole", "d647a56-two-lines"))
 def test_other_numbers_of_event_loops_serve_the_same(archive, stored):
     """Which lays all records anew; two wrote them."""
     store = stored(archive)

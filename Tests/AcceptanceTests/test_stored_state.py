@@ -16,7 +16,7 @@ from tokens import bearer
 NDJSON = {"Content-Type": "application/x-ndjson"}
 
 
-@pytest.fixture(params=["2cacb39-whole", "2cacb39-backup"])
+@pytest.fixture(params=["2cacb39-whole", pytest.param("2cacb39-backup", marks=pytest.mark.long)])
 def store(request, stored):
     return stored(request.param)
 

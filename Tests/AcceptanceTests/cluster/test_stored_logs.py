@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from server import BINARY, ROOT, free_port
-from stored import archives
+from stored import archives, sampled
 
 # One server of NATS by itself, as it was when the logs were written.
 CONFIGURATION = """
@@ -55,7 +55,7 @@ def test_a_clusters_log_is_there_and_goes_on(archive, stored, nats):
     store.check_mended(server)
 
 
-@pytest.mark.parametrize("archive", archives(of_clusters=False))
+@pytest.mark.parametrize("archive", sampled(archives(of_clusters=False), "2cacb39-whole", "d647a56-two-lines"))
 def test_a_data_directory_moves_into_a_cluster(archive, stored, nats, tmp_path):
     store, place = stored(archive), nats("moved")
     moved = subprocess.run(

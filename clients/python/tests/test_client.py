@@ -381,10 +381,3 @@ def test_it_installs_from_the_repository_and_is_typed(tmp_path: pathlib.Path) ->
         [sys.executable, "-c", "import sys, millrace; print(millrace.__file__)"],
         env={**os.environ, "PYTHONPATH": str(tmp_path / "there")}, capture_output=True, text=True, check=True).stdout
     assert said.startswith(str(tmp_path))
-
-
-@pytest.mark.parametrize("check", [["mypy"], ["ruff", "check"]], ids=lambda check: check[0])
-def test_types_and_style(check: list[str]) -> None:
-    done = subprocess.run(
-        [sys.executable, "-m", *check], cwd=pathlib.Path(__file__).resolve().parents[1], capture_output=True, text=True)
-    assert done.returncode == 0, done.stdout + done.stderr
