@@ -163,44 +163,6 @@ public final class Engine: Sendable {
     catalog.streams.entries(prefix: prefix, after: after, limit: limit)
   }
 
-  public enum EnsureOutcome: Sendable {
-    case created(Stream)
-    case exists(Stream)
-  }
-
-  /// Creates the stream, or checks that the existing one matches the fields that are set.
-  /// - Parameter createOnly: Whether an existing stream fails with `.alreadyExists` instead of being compared.
-  public func ensureStream(
-    _ name: String, _ fields: StreamFields, createOnly: Bool, on executor: any Executor,
-    reply: @escaping @Sendable (Result<EnsureOutcome, CatalogError>) -> Void
-  ) {
-    ensureStream(name, fields, content: [], createOnly: createOnly, on: executor, reply: reply)
-  }
-
-  /// Applies `fields` as a merge patch. Fails if `ifRevision` is set and is not the current revision.
-  public func changeStream(
-    _ name: String, _ fields: StreamFields, ifRevision: Revision?, on executor: any Executor,
-    reply: @escaping @Sendable (Result<Stream, CatalogError>) -> Void
-  ) {
-    catalog.changeStream(name, fields, ifRevision: ifRevision, on: executor) { [self] result in
-      propagate(result, of: CatalogNotification(.stream, name), on: executor, reply: reply)
-    }
-  }
-
-  /// Deletes the stream and ends its followers. The disk space is freed asynchronously.
-  /// - Parameter force: Whether to delete a stream that is in use instead of failing with `.inUse`. Its subscriptions
-  ///   never deliver again, even if the name is reused.
-  public func deleteStream(
-    _ name: String, ifRevision: Revision?, force: Bool, on executor: any Executor,
-    reply: @escaping @Sendable (Result<Void, CatalogError>) -> Void
-  ) {
-    catalog.deleteStream(name, ifRevision: ifRevision, force: force, on: executor) {
-      [self] result in
-      if force, case .success = result { endSubscriptions(of: name) }
-      propagate(result, of: CatalogNotification(.stream, name), on: executor, reply: reply)
-    }
-  }
-
   // MARK: Records
 
   /// Appends `draft` to `shard`, and replies on `executor` once it is durable or has failed.

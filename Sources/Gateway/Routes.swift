@@ -8,34 +8,32 @@ enum Routes {
 
   static let streams: [Route] = [
     Route(
-      "GET", "/v1/streams", "listStreams", StreamHandlers.list, .refreshesCatalog,
-      on: .checkedByHandler,
-      needs: .anyOfStreams),
+      "GET", "/v1/streams", "listStreams", async: StreamHandlers.list, .refreshesCatalog,
+      on: .checkedByHandler, needs: .anyOfStreams),
     Route(
-      "PUT", "/v1/streams/{stream}", "ensureStream", StreamHandlers.ensure, .refreshesCatalog,
-      on: .stream, needs: .manageStreams),
+      "PUT", "/v1/streams/{stream}", "ensureStream", async: StreamHandlers.ensure,
+      .refreshesCatalog, on: .stream, needs: .manageStreams),
     Route(
-      "GET", "/v1/streams/{stream}", "getStream", StreamHandlers.get, .refreshesCatalog,
+      "GET", "/v1/streams/{stream}", "getStream", async: StreamHandlers.get, .refreshesCatalog,
       on: .stream, needs: .anyOfStreams),
     Route(
-      "PATCH", "/v1/streams/{stream}", "changeStream", StreamHandlers.change, .refreshesCatalog,
-      on: .stream, needs: .manageStreams),
+      "PATCH", "/v1/streams/{stream}", "changeStream", async: StreamHandlers.change,
+      .refreshesCatalog, on: .stream, needs: .manageStreams),
     Route(
-      "DELETE", "/v1/streams/{stream}", "deleteStream", StreamHandlers.delete, .refreshesCatalog,
-      on: .stream, needs: .manageStreams),
+      "DELETE", "/v1/streams/{stream}", "deleteStream", async: StreamHandlers.delete,
+      .refreshesCatalog, on: .stream, needs: .manageStreams),
     Route(
-      "POST", "/v1/streams/{stream}:trim", "trimStream", TrimHandlers.trimStream, .hasDryRun,
+      "POST", "/v1/streams/{stream}:trim", "trimStream", async: TrimHandlers.trimStream, .hasDryRun,
       on: .stream, needs: .manageStreams),
     Route(
       "POST", "/v1/streams/{stream}:close", "closeStream", CloseHandler.close, on: .stream,
       needs: .appendToStreams),
     Route(
-      "GET", "/v1/streams/{stream}/shards", "listShards", StreamHandlers.shards,
-      on: .stream, needs: .anyOfStreams),
+      "GET", "/v1/streams/{stream}/shards", "listShards", async: StreamHandlers.shards, on: .stream,
+      needs: .anyOfStreams),
     Route(
-      "POST", "/v1/streams/{stream}/shards/{shard}:trim", "trimShard", TrimHandlers.trimShard,
-      .hasDryRun,
-      on: .stream, needs: .manageStreams),
+      "POST", "/v1/streams/{stream}/shards/{shard}:trim", "trimShard",
+      async: TrimHandlers.trimShard, .hasDryRun, on: .stream, needs: .manageStreams),
   ]
 
   static let records: [Route] = [
@@ -77,55 +75,50 @@ enum Routes {
 
   static let queries: [Route] = [
     Route(
-      "GET", "/v1/queries", "listQueries", QueryHandlers(.query).list, .refreshesCatalog,
+      "GET", "/v1/queries", "listQueries", async: QueryHandlers(.query).list, .refreshesCatalog,
       on: .checkedByHandler, needs: .manageQueries),
     Route(
-      "PUT", "/v1/queries/{query}", "ensureQuery", QueryHandlers(.query).ensure, .refreshesCatalog,
+      "PUT", "/v1/queries/{query}", "ensureQuery", async: QueryHandlers(.query).ensure,
+      .refreshesCatalog, on: .query, needs: .manageQueries),
+    Route(
+      "GET", "/v1/queries/{query}", "getQuery", async: QueryHandlers(.query).get, .refreshesCatalog,
       on: .query, needs: .manageQueries),
     Route(
-      "GET", "/v1/queries/{query}", "getQuery", QueryHandlers(.query).get, .refreshesCatalog,
-      on: .query, needs: .manageQueries),
+      "DELETE", "/v1/queries/{query}", "deleteQuery", async: QueryHandlers(.query).delete,
+      .refreshesCatalog, on: .query, needs: .manageQueries),
     Route(
-      "DELETE", "/v1/queries/{query}", "deleteQuery", QueryHandlers(.query).delete,
-      .refreshesCatalog,
-      on: .query, needs: .manageQueries),
+      "POST", "/v1/queries/{query}:pause", "pauseQuery", async: QueryHandlers(.query).pause,
+      .refreshesCatalog, on: .query, needs: .manageQueries),
     Route(
-      "POST", "/v1/queries/{query}:pause", "pauseQuery", QueryHandlers(.query).pause,
-      .refreshesCatalog,
-      on: .query, needs: .manageQueries),
+      "POST", "/v1/queries/{query}:resume", "resumeQuery", async: QueryHandlers(.query).resume,
+      .refreshesCatalog, on: .query, needs: .manageQueries),
     Route(
-      "POST", "/v1/queries/{query}:resume", "resumeQuery", QueryHandlers(.query).resume,
-      .refreshesCatalog,
-      on: .query, needs: .manageQueries),
-    Route(
-      "POST", "/v1/queries/{query}:reset", "resetQuery", QueryHandlers(.query).reset,
-      .refreshesCatalog,
-      on: .query, needs: .manageQueries),
+      "POST", "/v1/queries/{query}:reset", "resetQuery", async: QueryHandlers(.query).reset,
+      .refreshesCatalog, on: .query, needs: .manageQueries),
   ]
 
   static let views: [Route] = [
     Route(
-      "GET", "/v1/views", "listViews", QueryHandlers(.view).list, .refreshesCatalog,
+      "GET", "/v1/views", "listViews", async: QueryHandlers(.view).list, .refreshesCatalog,
       on: .checkedByHandler, needs: .anyOfViews),
     Route(
-      "PUT", "/v1/views/{view}", "ensureView", QueryHandlers(.view).ensure, .refreshesCatalog,
-      on: .view, needs: .manageQueries),
+      "PUT", "/v1/views/{view}", "ensureView", async: QueryHandlers(.view).ensure,
+      .refreshesCatalog, on: .view, needs: .manageQueries),
     Route(
-      "GET", "/v1/views/{view}", "getView", QueryHandlers(.view).get, .refreshesCatalog,
+      "GET", "/v1/views/{view}", "getView", async: QueryHandlers(.view).get, .refreshesCatalog,
       on: .view, needs: .anyOfViews),
     Route(
-      "DELETE", "/v1/views/{view}", "deleteView", QueryHandlers(.view).delete, .refreshesCatalog,
-      on: .view, needs: .manageQueries),
+      "DELETE", "/v1/views/{view}", "deleteView", async: QueryHandlers(.view).delete,
+      .refreshesCatalog, on: .view, needs: .manageQueries),
     Route(
-      "POST", "/v1/views/{view}:pause", "pauseView", QueryHandlers(.view).pause, .refreshesCatalog,
-      on: .view, needs: .manageQueries),
+      "POST", "/v1/views/{view}:pause", "pauseView", async: QueryHandlers(.view).pause,
+      .refreshesCatalog, on: .view, needs: .manageQueries),
     Route(
-      "POST", "/v1/views/{view}:resume", "resumeView", QueryHandlers(.view).resume,
-      .refreshesCatalog,
-      on: .view, needs: .manageQueries),
+      "POST", "/v1/views/{view}:resume", "resumeView", async: QueryHandlers(.view).resume,
+      .refreshesCatalog, on: .view, needs: .manageQueries),
     Route(
-      "POST", "/v1/views/{view}:reset", "resetView", QueryHandlers(.view).reset, .refreshesCatalog,
-      on: .view, needs: .manageQueries),
+      "POST", "/v1/views/{view}:reset", "resetView", async: QueryHandlers(.view).reset,
+      .refreshesCatalog, on: .view, needs: .manageQueries),
     Route(
       "GET", "/v1/views/{view}/rows", "listRows", RowHandlers.list,
       [.isBulk, .isCompressible, .servesWhileStopping, .servesOnAnyNode], on: .view,
@@ -151,44 +144,47 @@ enum Routes {
       "HEAD", "/v1/stream/{stream}", "describeDurableStream", DurableMetadata.describe,
       .isDurableStreams, on: .stream, needs: .anyOfStreams),
     Route(
-      "DELETE", "/v1/stream/{stream}", "deleteDurableStream", DurableMetadata.delete,
+      "DELETE", "/v1/stream/{stream}", "deleteDurableStream", async: StreamHandlers.deleteDurable,
       [.isDurableStreams, .refreshesCatalog], on: .stream, needs: .manageStreams),
   ]
 
   static let subscriptions: [Route] = [
     Route(
-      "GET", "/v1/subscriptions", "listSubscriptions", SubscriptionHandlers.list, .refreshesCatalog,
-      on: .checkedByHandler, needs: .anyOfSubscriptions),
+      "GET", "/v1/subscriptions", "listSubscriptions", async: SubscriptionHandlers.list,
+      .refreshesCatalog, on: .checkedByHandler, needs: .anyOfSubscriptions),
     Route(
-      "PUT", "/v1/subscriptions/{subscription}", "ensureSubscription", SubscriptionHandlers.ensure,
-      on: .subscription, needs: .manageSubscriptions),
+      "PUT", "/v1/subscriptions/{subscription}", "ensureSubscription",
+      async: SubscriptionHandlers.ensure, on: .subscription, needs: .manageSubscriptions),
     Route(
-      "GET", "/v1/subscriptions/{subscription}", "getSubscription", SubscriptionStateHandlers.get,
-      .refreshesCatalog, on: .subscription, needs: .anyOfSubscriptions),
+      "GET", "/v1/subscriptions/{subscription}", "getSubscription",
+      async: SubscriptionStateHandlers.get, .refreshesCatalog, on: .subscription,
+      needs: .anyOfSubscriptions),
     Route(
       "PATCH", "/v1/subscriptions/{subscription}", "changeSubscription",
-      SubscriptionHandlers.change, .usesStreams, on: .subscription, needs: .manageSubscriptions),
+      async: SubscriptionHandlers.change, .usesStreams, on: .subscription,
+      needs: .manageSubscriptions),
     Route(
       "DELETE", "/v1/subscriptions/{subscription}", "deleteSubscription",
-      SubscriptionHandlers.delete, on: .subscription, needs: .manageSubscriptions),
+      async: SubscriptionHandlers.delete, on: .subscription, needs: .manageSubscriptions),
     Route(
       "POST", "/v1/subscriptions/{subscription}/secrets:rotate", "rotateSecret",
-      SecretHandlers.rotate, on: .subscription, needs: .manageSubscriptions),
+      async: SecretHandlers.rotate, on: .subscription, needs: .manageSubscriptions),
   ]
 
   static let webhooks: [Route] = [
     Route(
-      "POST", "/v1/subscriptions/{subscription}:test", "testWebhook", WebhookHandlers.test,
+      "POST", "/v1/subscriptions/{subscription}:test", "testWebhook", async: WebhookHandlers.test,
       on: .subscription, needs: .manageSubscriptions),
     Route(
-      "GET", "/v1/subscriptions/{subscription}/attempts", "listAttempts", WebhookHandlers.attempts,
-      on: .subscription, needs: .manageSubscriptions),
+      "GET", "/v1/subscriptions/{subscription}/attempts", "listAttempts",
+      async: WebhookHandlers.attempts, on: .subscription, needs: .manageSubscriptions),
     Route(
       "GET", "/v1/subscriptions/{subscription}/attempts/{attempt}/request", "getAttemptRequest",
-      WebhookHandlers.attemptRequest, .usesStreams, on: .subscription, needs: .manageSubscriptions),
+      async: WebhookHandlers.attemptRequest, .usesStreams, on: .subscription,
+      needs: .manageSubscriptions),
     Route(
       "POST", "/v1/subscriptions/{subscription}/attempts/{attempt}:resend", "resendAttempt",
-      WebhookHandlers.resend, .usesStreams, on: .subscription, needs: .manageSubscriptions),
+      async: WebhookHandlers.resend, .usesStreams, on: .subscription, needs: .manageSubscriptions),
   ]
 
   /// The rights on an inbox are those on its stream, which the handlers check.
@@ -197,23 +193,25 @@ enum Routes {
       "GET", "/v1/inboxes", "listInboxes", InboxHandlers.list, .refreshesCatalog,
       on: .checkedByHandler, needs: .anyOfStreams),
     Route(
-      "PUT", "/v1/inboxes/{inbox}", "ensureInbox", InboxHandlers.ensure,
+      "PUT", "/v1/inboxes/{inbox}", "ensureInbox", async: InboxHandlers.ensure,
       [.refreshesCatalog, .isAudited], on: .checkedByHandler, needs: .appendToStreams),
     Route(
       "GET", "/v1/inboxes/{inbox}", "getInbox", InboxHandlers.get, .refreshesCatalog,
       on: .checkedByHandler, needs: .anyOfStreams),
     Route(
-      "PATCH", "/v1/inboxes/{inbox}", "changeInbox", InboxHandlers.change,
+      "PATCH", "/v1/inboxes/{inbox}", "changeInbox", async: InboxHandlers.change,
       [.refreshesCatalog, .isAudited], on: .checkedByHandler, needs: .appendToStreams),
     Route(
-      "DELETE", "/v1/inboxes/{inbox}", "deleteInbox", InboxHandlers.delete, .refreshesCatalog,
-      on: .checkedByHandler, needs: .deleteInboxes),
+      "DELETE", "/v1/inboxes/{inbox}", "deleteInbox", async: InboxHandlers.delete,
+      .refreshesCatalog, on: .checkedByHandler, needs: .deleteInboxes),
     Route(
-      "POST", "/v1/inboxes/{inbox}/secrets:rotate", "rotateInboxSecret", InboxHandlers.rotate,
-      [.refreshesCatalog, .isAudited], on: .checkedByHandler, needs: .appendToStreams),
+      "POST", "/v1/inboxes/{inbox}/secrets:rotate", "rotateInboxSecret",
+      async: InboxHandlers.rotate, [.refreshesCatalog, .isAudited], on: .checkedByHandler,
+      needs: .appendToStreams),
     Route(
-      "GET", "/v1/inboxes/{inbox}/rejections", "listInboxRejections", InboxHandlers.rejections,
-      .refreshesCatalog, on: .checkedByHandler, needs: .anyOfStreams),
+      "GET", "/v1/inboxes/{inbox}/rejections", "listInboxRejections",
+      async: InboxHandlers.rejections, .refreshesCatalog, on: .checkedByHandler,
+      needs: .anyOfStreams),
     Route(
       "POST", "/hooks/{inbox}", "receiveWebhook", InboxReceiver.receive, .verifiesSender,
       needs: nil),
@@ -235,29 +233,28 @@ enum Routes {
       on: .subscription, needs: .consumeSubscriptions),
     Route(
       "GET", "/v1/subscriptions/{subscription}/consumers", "listConsumers",
-      DeliveryListHandlers.consumers, on: .subscription, needs: .anyOfSubscriptions),
+      async: DeliveryListHandlers.consumers, on: .subscription, needs: .anyOfSubscriptions),
     Route(
       "GET", "/v1/subscriptions/{subscription}/in_flight", "listInFlight",
-      DeliveryListHandlers.inFlight, on: .subscription, needs: .anyOfSubscriptions),
+      async: DeliveryListHandlers.inFlight, on: .subscription, needs: .anyOfSubscriptions),
     Route(
       "GET", "/v1/subscriptions/{subscription}/dead_letters", "listDeadLetters",
-      DeliveryListHandlers.deadLetters, on: .subscription, needs: .anyOfSubscriptions),
+      async: DeliveryListHandlers.deadLetters, on: .subscription, needs: .anyOfSubscriptions),
     Route(
       "POST", "/v1/subscriptions/{subscription}/dead_letters:replay", "replayDeadLetters",
-      SeekHandlers.replayDeadLetters, .usesStreams, on: .subscription,
+      async: SeekHandlers.replayDeadLetters, .usesStreams, on: .subscription,
       needs: .manageSubscriptions),
     Route(
-      "POST", "/v1/subscriptions/{subscription}:pause", "pause", SubscriptionStateHandlers.pause,
-      on: .subscription, needs: .manageSubscriptions),
+      "POST", "/v1/subscriptions/{subscription}:pause", "pause",
+      async: SubscriptionStateHandlers.pause, on: .subscription, needs: .manageSubscriptions),
     Route(
-      "POST", "/v1/subscriptions/{subscription}:resume", "resume", SubscriptionStateHandlers.resume,
-      on: .subscription, needs: .manageSubscriptions),
+      "POST", "/v1/subscriptions/{subscription}:resume", "resume",
+      async: SubscriptionStateHandlers.resume, on: .subscription, needs: .manageSubscriptions),
     Route(
-      "POST", "/v1/subscriptions/{subscription}:seek", "seek", SeekHandlers.seek,
-      [.usesStreams, .hasDryRun],
-      on: .subscription, needs: .manageSubscriptions),
+      "POST", "/v1/subscriptions/{subscription}:seek", "seek", async: SeekHandlers.seek,
+      [.usesStreams, .hasDryRun], on: .subscription, needs: .manageSubscriptions),
     Route(
-      "POST", "/v1/subscriptions/{subscription}:replay", "replay", SeekHandlers.replay,
+      "POST", "/v1/subscriptions/{subscription}:replay", "replay", async: SeekHandlers.replay,
       .usesStreams, on: .subscription, needs: .manageSubscriptions),
   ]
 
@@ -266,46 +263,46 @@ enum Routes {
       "GET", "/v1/connector_types", "listConnectorTypes", ConnectorTypeHandlers.list,
       needs: .connectors),
     Route(
-      "GET", "/v1/connector_types/{type}", "getConnectorType", ConnectorTypeHandlers.get,
+      "GET", "/v1/connector_types/{type}", "getConnectorType", async: ConnectorTypeHandlers.get,
       needs: .connectors),
     Route(
       "POST", "/v1/connector_types/{type}:check", "checkConfiguration",
-      ConnectorTypeHandlers.check, needs: .connectors),
+      async: ConnectorTypeHandlers.check, needs: .connectors),
     Route(
       "POST", "/v1/connector_types/{type}:discover", "discoverStreams",
-      ConnectorTypeHandlers.discover, needs: .connectors),
+      async: ConnectorTypeHandlers.discover, needs: .connectors),
   ]
 
   static let connectors: [Route] = [
     Route(
-      "GET", "/v1/connectors", "listConnectors", ConnectorHandlers.list, .refreshesCatalog,
+      "GET", "/v1/connectors", "listConnectors", async: ConnectorHandlers.list, .refreshesCatalog,
       needs: .connectors),
     Route(
-      "PUT", "/v1/connectors/{connector}", "ensureConnector", ConnectorHandlers.ensure,
+      "PUT", "/v1/connectors/{connector}", "ensureConnector", async: ConnectorHandlers.ensure,
       on: .connector, needs: .connectors),
     Route(
-      "GET", "/v1/connectors/{connector}", "getConnector", ConnectorHandlers.get, .refreshesCatalog,
-      on: .connector, needs: .connectors),
+      "GET", "/v1/connectors/{connector}", "getConnector", async: ConnectorHandlers.get,
+      .refreshesCatalog, on: .connector, needs: .connectors),
     Route(
-      "PATCH", "/v1/connectors/{connector}", "changeConnector", ConnectorHandlers.change,
+      "PATCH", "/v1/connectors/{connector}", "changeConnector", async: ConnectorHandlers.change,
       .usesStreams, on: .connector, needs: .connectors),
     Route(
-      "DELETE", "/v1/connectors/{connector}", "deleteConnector", ConnectorHandlers.delete,
+      "DELETE", "/v1/connectors/{connector}", "deleteConnector", async: ConnectorHandlers.delete,
       .usesStreams, on: .connector, needs: .connectors),
     Route(
-      "POST", "/v1/connectors/{connector}:pause", "pauseConnector", ConnectorHandlers.pause,
+      "POST", "/v1/connectors/{connector}:pause", "pauseConnector", async: ConnectorHandlers.pause,
       .usesStreams, on: .connector, needs: .connectors),
     Route(
-      "POST", "/v1/connectors/{connector}:resume", "resumeConnector", ConnectorHandlers.resume,
+      "POST", "/v1/connectors/{connector}:resume", "resumeConnector",
+      async: ConnectorHandlers.resume, .usesStreams, on: .connector, needs: .connectors),
+    Route(
+      "POST", "/v1/connectors/{connector}:restart", "restartConnector",
+      async: ConnectorHandlers.restart, .usesStreams, on: .connector, needs: .connectors),
+    Route(
+      "POST", "/v1/connectors/{connector}:reset", "resetConnector", async: ConnectorHandlers.reset,
       .usesStreams, on: .connector, needs: .connectors),
     Route(
-      "POST", "/v1/connectors/{connector}:restart", "restartConnector", ConnectorHandlers.restart,
-      .usesStreams, on: .connector, needs: .connectors),
-    Route(
-      "POST", "/v1/connectors/{connector}:reset", "resetConnector", ConnectorHandlers.reset,
-      .usesStreams, on: .connector, needs: .connectors),
-    Route(
-      "GET", "/v1/connectors/{connector}/state", "getCheckpoint", ConnectorHandlers.state,
+      "GET", "/v1/connectors/{connector}/state", "getCheckpoint", async: ConnectorHandlers.state,
       on: .connector, needs: .connectors),
     Route(
       "GET", "/v1/connectors/{connector}/logs", "readLogs", ReadHandlers.readLogs,
@@ -321,13 +318,13 @@ enum Routes {
       "GET", "/v1/cluster/nodes", "listNodes", ClusterHandlers.nodes, .servesWhileStopping,
       needs: .cluster),
     Route(
-      "GET", "/v1/cluster/nodes/{node}/shards", "listNodeShards", ClusterHandlers.shards,
+      "GET", "/v1/cluster/nodes/{node}/shards", "listNodeShards", async: ClusterHandlers.shards,
       .refreshesCatalog, needs: .cluster),
     Route(
-      "POST", "/v1/cluster/nodes/{node}:drain", "drainNode", ClusterHandlers.drain,
+      "POST", "/v1/cluster/nodes/{node}:drain", "drainNode", async: ClusterHandlers.drain,
       needs: .cluster),
     Route(
-      "POST", "/v1/cluster/nodes/{node}:resume", "resumeNode", ClusterHandlers.resume,
+      "POST", "/v1/cluster/nodes/{node}:resume", "resumeNode", async: ClusterHandlers.resume,
       needs: .cluster),
     Route(
       "GET", "/v1/cluster/events", "followCluster", ClusterHandlers.events, .servesWhileStopping,
@@ -337,18 +334,18 @@ enum Routes {
   static let tokens: [Route] = [
     Route("GET", "/v1/tokens", "listTokens", TokenHandlers.list, .refreshesCatalog, needs: .admin),
     Route(
-      "PUT", "/v1/tokens/{token}", "ensureToken", TokenHandlers.ensure, .refreshesCatalog,
+      "PUT", "/v1/tokens/{token}", "ensureToken", async: TokenHandlers.ensure, .refreshesCatalog,
       needs: .admin),
     Route(
       "GET", "/v1/tokens/{token}", "getToken", TokenHandlers.get, .refreshesCatalog, needs: .admin),
     Route(
-      "PATCH", "/v1/tokens/{token}", "changeToken", TokenHandlers.change, .refreshesCatalog,
+      "PATCH", "/v1/tokens/{token}", "changeToken", async: TokenHandlers.change, .refreshesCatalog,
       needs: .admin),
     Route(
-      "DELETE", "/v1/tokens/{token}", "deleteToken", TokenHandlers.delete, .refreshesCatalog,
+      "DELETE", "/v1/tokens/{token}", "deleteToken", async: TokenHandlers.delete, .refreshesCatalog,
       needs: .admin),
     Route(
-      "POST", "/v1/tokens/{token}/secrets:rotate", "rotateToken", TokenHandlers.rotate,
+      "POST", "/v1/tokens/{token}/secrets:rotate", "rotateToken", async: TokenHandlers.rotate,
       .refreshesCatalog, needs: .admin),
   ]
 
@@ -366,16 +363,17 @@ enum Routes {
     Route(
       "GET", "/v1/whoami", "whoami", MonitoringHandlers.whoami, on: .checkedByHandler, needs: .any),
     Route(
-      "GET", "/v1/problems", "listProblems", MonitoringHandlers.problems, on: .checkedByHandler,
-      needs: .any),
-    Route("GET", "/v1/history", "getHistory", MonitoringHandlers.history, needs: .monitoring),
+      "GET", "/v1/problems", "listProblems", async: MonitoringHandlers.problems,
+      on: .checkedByHandler, needs: .any),
+    Route(
+      "GET", "/v1/history", "getHistory", async: MonitoringHandlers.history, needs: .monitoring),
   ]
 
   static let operation: [Route] = [
     Route("GET", "/livez", "livez", OperationHandlers.livez, .servesWhileStopping, needs: nil),
     Route("GET", "/readyz", "readyz", OperationHandlers.readyz, needs: nil),
     Route(
-      "GET", "/metrics", "metrics", OperationHandlers.metrics, .servesWhileStopping,
+      "GET", "/metrics", "metrics", async: OperationHandlers.metrics, .servesWhileStopping,
       needs: .metrics),
     Route(
       "GET", "/v1/backup", "takeBackup", BackupHandler.take, [.isBulk, .isAudited], needs: .admin),

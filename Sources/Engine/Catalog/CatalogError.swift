@@ -55,6 +55,9 @@ public enum CatalogError: Error, Sendable, Equatable {
 }
 
 extension CatalogError {
+  /// The field of the `.invalid` error for a name that a stream has and a view needs, or the reverse.
+  package static let nameField = "(name)"
+
   init(_ error: MetaError) {
     switch error {
     case .conflict: self = .failed("the catalog was modified concurrently", applied: .no)

@@ -1,7 +1,7 @@
-// Caches all catalog entries of one kind by name, and writes their changes to the metadata store.
+// Caches all catalog entries of one kind by name, and reloads those that have changed in the metadata store.
 //
-// Any thread may look up an entry, which holds a lock for tens of nanoseconds. Changes of one name run one at a time.
-// Each is written by compare-and-set and becomes visible once it is durable.
+// Any thread may look up an entry, which holds a lock for tens of nanoseconds. Operations on one name run one at a
+// time. `Resources/DirectoryWrites.swift` writes the changes.
 import Storage
 import Synchronization
 import Wire
@@ -32,7 +32,17 @@ protocol DirectoryEntry: AnyObject, Sendable {
   var document: Document { get }
 }
 
-final class Directory<Entry: DirectoryEntry>: Sendable {
+/// The operations of a directory that do not depend on its kind of entry.
+protocol AnyDirectory: Sendable {
+  /// Starts applying the changes that other nodes make.
+  func follow(on executor: any Executor)
+  func refresh(
+    _ name: String, on executor: any Executor, then: @escaping @Sendable (MetaError?) -> Void)
+  func reloadStale(on executor: any Executor, then: @escaping @Sendable (MetaError?) -> Void)
+  func stop()
+}
+
+final class Directory<Entry: DirectoryEntry>: AnyDirectory {
   typealias Document = Entry.Document
   typealias Reply<Value> = @Sendable (Result<Value, CatalogError>) -> Void
   /// Builds an entry from its document. `before` is the previous revision, whose runtime state is carried over.
@@ -42,14 +52,16 @@ final class Directory<Entry: DirectoryEntry>: Sendable {
   /// Loads the entries that other nodes' documents may refer to, and calls `then` with an error if that failed.
   typealias Preparation =
     @Sendable (_ on: any Executor, _ then: @escaping @Sendable (MetaError?) -> Void) -> Void
-  private typealias Retry = @Sendable () -> Void
 
+  /// Invariants: `names` holds the keys of `entries`, and every name in `distrusted` is in `stale`.
   private struct State {
     var entries: [String: Entry] = [:]
     var names = NameList()
     /// The names whose cached entry may differ from the store. The value identifies the latest invalidation, so that a
     /// reload does not clear one that happened after it began.
     var stale: [String: UInt64] = [:]
+    /// The names whose change another node may already have confirmed to its client, although it is not loaded here.
+    var distrusted: Set<String> = []
     private var invalidationCount: UInt64 = 0
 
     mutating func invalidate(_ name: String) {
@@ -60,9 +72,9 @@ final class Directory<Entry: DirectoryEntry>: Sendable {
 
   private let state: Mutex<State>
   private let queue = PerNameQueue()
-  private let meta: any MetaStore
-  private let gate: FeatureGate
-  private let make: Maker
+  let meta: any MetaStore
+  let gate: FeatureGate
+  let make: Maker
   private let changed: Watcher
   private let prepare: Preparation
   /// Whether other nodes also change these entries.
@@ -107,237 +119,7 @@ final class Directory<Entry: DirectoryEntry>: Sendable {
   /// Rejects new changes. Those that are already queued still run.
   func stop() { queue.stop() }
 
-  // MARK: Changing
-
-  enum Ensured: Sendable {
-    case created(Entry)
-    case exists(Entry)
-  }
-
-  /// Creates the entry that `draft` replies with, or checks that the existing one matches.
-  /// - Parameters:
-  ///   - createOnly: Whether an existing entry fails with `.alreadyExists` instead of being compared.
-  ///   - differences: Returns the names of the requested fields that differ from the existing entry.
-  func ensure(
-    _ name: String, createOnly: Bool, on executor: any Executor,
-    differences: @escaping @Sendable (Entry) throws(CatalogError) -> [String],
-    draft: @escaping @Sendable (_ reply: @escaping Reply<Document>) -> Void,
-    reply: @escaping Reply<Ensured>
-  ) {
-    modify(name, on: executor, reply: reply) { [self] finish in
-      ensure(
-        name, createOnly: createOnly, attempts: Self.attemptsMax, on: executor,
-        differences: differences, draft: draft, finish: finish)
-    }
-  }
-
-  /// One attempt. The caller has exclusive access to `name`.
-  private func ensure(
-    _ name: String, createOnly: Bool, attempts: Int, on executor: any Executor,
-    differences: @escaping @Sendable (Entry) throws(CatalogError) -> [String],
-    draft: @escaping @Sendable (_ reply: @escaping Reply<Document>) -> Void,
-    finish: @escaping Reply<Ensured>
-  ) {
-    if let entry = entry(named: name) {
-      if createOnly { return finish(.failure(.alreadyExists)) }
-      let different: [String]
-      do throws(CatalogError) {
-        different = try differences(entry)
-      } catch {
-        return finish(.failure(error))
-      }
-      return finish(
-        different.isEmpty
-          ? .success(.exists(entry)) : .failure(.existsDifferently(fields: different)))
-    }
-    let retry = Self.retry(attempts) { [self] remaining in
-      ensure(
-        name, createOnly: createOnly, attempts: remaining, on: executor, differences: differences,
-        draft: draft, finish: finish)
-    }
-    draft { [self] drafted in
-      switch drafted {
-      case .failure(let error): finish(.failure(error))
-      case .success(let document):
-        precondition(document.name == name, "a drafted document must have the requested name")
-        write(adding: document.features, on: executor, retry: retry) {
-          finish($0.map { .created($0) })
-        } body: { [self] retry, reply in
-          create(document, on: executor, retry: retry, reply: reply)
-        }
-      }
-    }
-  }
-
-  /// How often a change is attempted when it conflicts with concurrent writers.
-  private static var attemptsMax: Int { 10 }
-
-  /// Returns a closure that runs the next attempt, or nil if this attempt is the last.
-  private static func retry(
-    _ attempts: Int, _ attempt: @escaping @Sendable (_ attempts: Int) -> Void
-  ) -> Retry? {
-    guard attempts > 1 else { return nil }
-    return { attempt(attempts - 1) }
-  }
-
-  /// Runs the write in `body` after enabling `features`. A retry starts only after the gate has seen this attempt end.
-  private func write(
-    adding features: Set<Feature>, on executor: any Executor, retry: Retry?,
-    reply: @escaping Reply<Entry>,
-    body: @escaping @Sendable (Retry?, @escaping Reply<Entry>) -> Void
-  ) {
-    // A nil entry means that the attempt must be repeated.
-    let finish: Reply<Entry?> = { result in
-      switch result {
-      case .success(let entry?): reply(.success(entry))
-      case .success(nil): retry?()
-      case .failure(let error): reply(.failure(error))
-      }
-    }
-    gate.enable(features, on: executor, reply: finish) { written in
-      let conflicted: Retry = { written(.success(nil)) }
-      body(retry == nil ? nil : conflicted) { written($0.map { $0 }) }
-    }
-  }
-
-  private func create(
-    _ document: Document, on executor: any Executor, retry: Retry?, reply: @escaping Reply<Entry>
-  ) {
-    let name = document.name
-    meta.put(Document.bucket, name, document.encoded, if: .absent, on: executor) { [self] result in
-      guard case .success(let revision) = result else {
-        return recoverFromFailedWrite(name, result, on: executor, retry: retry, reply: reply) {
-          now in
-          now?.incarnation == document.incarnation ? now : nil
-        }
-      }
-      let entry = make(document, revision, nil)
-      replace(nil, with: entry)
-      reply(.success(entry))
-    }
-  }
-
-  /// Replaces the entry with the document that `edit` replies with. An unchanged document is not written.
-  func change(
-    _ name: String, ifRevision: Revision?, on executor: any Executor,
-    edit: @escaping @Sendable (Entry, _ reply: @escaping Reply<Document>) -> Void,
-    reply: @escaping Reply<Entry>
-  ) {
-    modify(name, on: executor, reply: reply) { [self] finish in
-      change(
-        name, ifRevision: ifRevision, attempts: Self.attemptsMax, on: executor, edit: edit,
-        finish: finish)
-    }
-  }
-
-  /// One attempt. The caller has exclusive access to `name`.
-  private func change(
-    _ name: String, ifRevision: Revision?, attempts: Int, on executor: any Executor,
-    edit: @escaping @Sendable (Entry, _ reply: @escaping Reply<Document>) -> Void,
-    finish: @escaping Reply<Entry>
-  ) {
-    let entry: Entry
-    do throws(CatalogError) {
-      entry = try find(name, ifRevision: ifRevision)
-    } catch {
-      return finish(.failure(error))
-    }
-    let retry = Self.retry(attempts) { [self] remaining in
-      change(
-        name, ifRevision: ifRevision, attempts: remaining, on: executor, edit: edit, finish: finish)
-    }
-    edit(entry) { [self] edited in
-      switch edited {
-      case .failure(let error): finish(.failure(error))
-      case .success(let document) where document == entry.document: finish(.success(entry))
-      case .success(let document):
-        precondition(
-          document.name == name && document.incarnation == entry.incarnation,
-          "a change must keep the name and incarnation of \(name)")
-        let added = document.features.subtracting(entry.document.features)
-        write(adding: added, on: executor, retry: retry, reply: finish) { [self] retry, reply in
-          change(entry, to: document, on: executor, retry: retry, reply: reply)
-        }
-      }
-    }
-  }
-
-  private func change(
-    _ entry: Entry, to document: Document, on executor: any Executor, retry: Retry?,
-    reply: @escaping Reply<Entry>
-  ) {
-    meta.put(
-      Document.bucket, entry.name, document.encoded, if: .at(entry.revision), on: executor
-    ) { [self] result in
-      guard case .success(let revision) = result else {
-        return recoverFromFailedWrite(entry.name, result, on: executor, retry: retry, reply: reply)
-        { now in
-          now?.document == document ? now : nil
-        }
-      }
-      let changed = make(document, revision, entry)
-      replace(entry, with: changed)
-      reply(.success(changed))
-    }
-  }
-
-  private func find(_ name: String, ifRevision: Revision?) throws(CatalogError) -> Entry {
-    guard let entry = entry(named: name) else { throw .notFound }
-    if let ifRevision, ifRevision != entry.revision { throw .revisionMismatch(entry.version) }
-    return entry
-  }
-
-  /// - Parameter allow: Throws to prevent the deletion.
-  func delete(
-    _ name: String, ifRevision: Revision?, on executor: any Executor,
-    allow: @escaping @Sendable (Entry) throws(CatalogError) -> Void, reply: @escaping Reply<Void>
-  ) {
-    modify(name, on: executor, reply: reply) { [self] finish in
-      delete(
-        name, ifRevision: ifRevision, attempts: Self.attemptsMax, on: executor, allow: allow,
-        finish: finish)
-    }
-  }
-
-  /// One attempt. The caller has exclusive access to `name`.
-  private func delete(
-    _ name: String, ifRevision: Revision?, attempts: Int, on executor: any Executor,
-    allow: @escaping @Sendable (Entry) throws(CatalogError) -> Void, finish: @escaping Reply<Void>
-  ) {
-    let entry: Entry
-    do throws(CatalogError) {
-      entry = try find(name, ifRevision: ifRevision)
-      try allow(entry)
-    } catch {
-      return finish(.failure(error))
-    }
-    let retry = Self.retry(attempts) { [self] remaining in
-      delete(
-        name, ifRevision: ifRevision, attempts: remaining, on: executor, allow: allow,
-        finish: finish)
-    }
-    meta.delete(Document.bucket, name, if: .at(entry.revision), on: executor) { [self] result in
-      guard case .success = result else {
-        return recoverFromFailedWrite(name, result, on: executor, retry: retry, reply: finish) {
-          now in
-          now?.incarnation == entry.incarnation ? nil : ()
-        }
-      }
-      replace(entry, with: nil)
-      finish(.success(()))
-    }
-  }
-
-  /// Runs `body` with exclusive access to `name`, and updates the feature markers before it replies.
-  private func modify<Value: Sendable>(
-    _ name: String, on executor: any Executor, reply: @escaping Reply<Value>,
-    _ body: @escaping @Sendable (_ finish: @escaping Reply<Value>) -> Void
-  ) {
-    let finish: Reply<Value> = { [gate] outcome in
-      gate.updateMarkers(on: executor) { reply(outcome) }
-    }
-    withExclusiveAccess(of: name, on: executor, reply: finish, body)
-  }
+  // MARK: Updating the cache
 
   /// Runs `body` after all earlier operations on `name`. Later ones wait until `body` calls `finish`.
   func withExclusiveAccess<Value>(
@@ -363,9 +145,14 @@ final class Directory<Entry: DirectoryEntry>: Sendable {
     state.withLock { $0.stale[name] != nil || isShared && $0.entries[name] == nil }
   }
 
-  private func replace(_ before: Entry?, with now: Entry?) {
+  /// Marks the cached entry as possibly different from the store.
+  func invalidate(_ name: String) { state.withLock { $0.invalidate(name) } }
+
+  /// Makes a durable change visible. The caller has exclusive access to the name.
+  func replace(_ before: Entry?, with now: Entry?) {
     guard let name = before?.name ?? now?.name else { return }
     state.withLock { state in
+      assert(state.entries[name] === before, "\(name) was changed without exclusive access")
       state.entries[name] = now
       if before == nil { state.names.insert(name) }
       if now == nil { state.names.remove(name) }
@@ -378,29 +165,8 @@ final class Directory<Entry: DirectoryEntry>: Sendable {
 // MARK: Reloading from the metadata store
 
 extension Directory {
-  /// Handles a failed write. After a conflict or an unknown outcome, it reloads the entry, which updates the cached
-  /// revision and shows whether the write was applied.
-  /// - Parameters:
-  ///   - retry: Repeats the change after a conflict, based on the reloaded entry.
-  ///   - done: Returns the operation's result if the reloaded entry shows that the write was applied.
-  private func recoverFromFailedWrite<Value, Change>(
-    _ name: String, _ failed: Result<Change, MetaError>, on executor: any Executor, retry: Retry?,
-    reply: @escaping Reply<Value>, done: @escaping @Sendable (Entry?) -> Value?
-  ) {
-    guard case .failure(let error) = failed else {
-      preconditionFailure("only a failed write needs recovery")
-    }
-    guard error.invalidatesCache else { return reply(.failure(CatalogError(error))) }
-    state.withLock { $0.invalidate(name) }
-    reload(name, on: executor) { [self] reloaded in
-      guard case .success = reloaded else { return reply(.failure(CatalogError(error))) }
-      guard case .undecided(let reason) = error else {
-        if let retry { return retry() }
-        return reply(.failure(CatalogError(error)))
-      }
-      if let value = done(entry(named: name)) { return reply(.success(value)) }
-      reply(.failure(.failed(reason, applied: .no)))
-    }
+  func follow(on executor: any Executor) {
+    meta.watch(Document.bucket) { [self] in handleChange($0, on: executor) }
   }
 
   /// Handles a watch notification by reloading the entry, unless the change is already cached.
@@ -448,7 +214,13 @@ extension Directory {
 
   /// Reloads `name` after the operations that are queued for it. Calls `then`, with an error if the reload failed.
   func refresh(
-    _ name: String, if isDue: @escaping @Sendable () -> Bool = { true }, on executor: any Executor,
+    _ name: String, on executor: any Executor, then: @escaping @Sendable (MetaError?) -> Void
+  ) {
+    refresh(name, if: { true }, on: executor, then: then)
+  }
+
+  private func refresh(
+    _ name: String, if isDue: @escaping @Sendable () -> Bool, on executor: any Executor,
     then: @escaping @Sendable (MetaError?) -> Void
   ) {
     let isQueued = queue.enqueue(name) { [self] done in
@@ -457,7 +229,7 @@ extension Directory {
         return then(nil)
       }
       reload(name, on: executor) { [self] reloaded in
-        if case .failure = reloaded { state.withLock { $0.invalidate(name) } }
+        if case .failure = reloaded { invalidate(name) }
         done()
         then(reloaded.failure)
       }
@@ -465,8 +237,30 @@ extension Directory {
     if !isQueued { executor.execute { then(nil) } }
   }
 
+  /// Like `refresh`, but distrusts the entry if the reload fails or exceeds `timeout`, until a later reload succeeds.
+  func refreshOrDistrust(
+    _ name: String, within timeout: Duration, on executor: any Executor,
+    then: @escaping @Sendable (MetaError?) -> Void
+  ) {
+    let distrust: @Sendable () -> Void = { [self] in
+      state.withLock { state in
+        state.invalidate(name)
+        state.distrusted.insert(name)
+      }
+      reloadStale(name, on: executor)
+    }
+    let timer = executor.schedule(after: timeout, distrust)
+    refresh(name, on: executor) { error in
+      timer.cancel()
+      if error != nil { distrust() }
+      then(error)
+    }
+  }
+
+  func isDistrusted(_ name: String) -> Bool { state.withLock { $0.distrusted.contains(name) } }
+
   /// Reads `name` from the store and updates the cache. The caller has exclusive access to `name`.
-  private func reload(
+  func reload(
     _ name: String, on executor: any Executor,
     then: @escaping @Sendable (Result<Void, MetaError>) -> Void
   ) {
@@ -481,7 +275,11 @@ extension Directory {
           return then(.failure(error))
         }
         // An entry that was invalidated during the read stays stale.
-        state.withLock { if $0.stale[name] == invalidation { $0.stale[name] = nil } }
+        state.withLock { state in
+          guard state.stale[name] == invalidation else { return }
+          state.stale[name] = nil
+          state.distrusted.remove(name)
+        }
         then(.success(()))
       }
     }

@@ -1,4 +1,4 @@
-// Inboxes, which receive webhooks into a stream: their catalog entries and the rules for changing them.
+// Inboxes, which receive webhooks into a stream: their catalog entries and stored documents.
 import Storage
 import Synchronization
 import Wire
@@ -152,13 +152,7 @@ struct StoredInbox: DirectoryDocument {
   }
 }
 
-// MARK: - Changes
-
-/// These functions reply on `executor`. In a cluster, the caller then has the other nodes call `learnInbox`.
 extension Engine {
-  package typealias InboxReply<Value> = @Sendable (Result<Value, CatalogError>) -> Void
-  private static let inboxesMax = 10_000
-
   package func inbox(named name: String) -> Inbox? { catalog.inboxes.entry(named: name) }
 
   /// Returns all inboxes that start with `prefix` and sort after `after`, in order of name.
@@ -166,68 +160,9 @@ extension Engine {
     catalog.inboxes.entries(prefix: prefix, after: after, limit: .max)
   }
 
-  /// Creates the inbox, or succeeds if it exists and `differences` returns no field names.
-  package func ensureInbox(
-    _ name: String, _ spec: InboxSpec, createOnly: Bool,
-    differences: @escaping @Sendable (Inbox) -> [String], on executor: any Executor,
-    reply: @escaping InboxReply<(inbox: Inbox, isCreated: Bool)>
-  ) {
-    catalog.inboxes.ensure(
-      name, createOnly: createOnly, on: executor, differences: { differences($0) },
-      draft: { [catalog] reply in
-        guard catalog.inboxes.count < Self.inboxesMax else {
-          let limit = "The limit of \(Self.inboxesMax) inboxes is reached. Delete an inbox first."
-          return reply(.failure(.limit(limit)))
-        }
-        guard catalog.streams.entry(named: spec.stream) != nil else {
-          return reply(.failure(.noStream(spec.stream, field: "stream")))
-        }
-        reply(.success(StoredInbox(name: name, spec: spec, createdAt: catalog.time.now)))
-      },
-      reply: { result in
-        executor.execute {
-          switch result {
-          case .success(.created(let inbox)): reply(.success((inbox, true)))
-          case .success(.exists(let inbox)): reply(.success((inbox, false)))
-          case .failure(let error): reply(.failure(error))
-          }
-        }
-      })
-  }
-
-  /// Applies `rule` to this incarnation of the inbox. Fails with `.notFound` if the name has been reused.
-  package func changeInbox(
-    _ inbox: Inbox, ifRevision: Revision?, on executor: any Executor,
-    by rule: @escaping @Sendable (inout InboxSpec) throws(CatalogError) -> Void,
-    reply: @escaping InboxReply<Inbox>
-  ) {
-    catalog.inboxes.change(
-      inbox.name, ifRevision: ifRevision, on: executor,
-      edit: { current, reply in
-        guard current.incarnation == inbox.incarnation else { return reply(.failure(.notFound)) }
-        var document = current.document
-        do throws(CatalogError) { try rule(&document.spec) } catch { return reply(.failure(error)) }
-        reply(.success(document))
-      },
-      reply: { result in executor.execute { reply(result) } })
-  }
-
-  package func deleteInbox(
-    _ inbox: Inbox, ifRevision: Revision?, on executor: any Executor,
-    reply: @escaping InboxReply<Void>
-  ) {
-    catalog.inboxes.delete(
-      inbox.name, ifRevision: ifRevision, on: executor,
-      allow: { current throws(CatalogError) in
-        guard current.incarnation == inbox.incarnation else { throw .notFound }
-      },
-      reply: { result in executor.execute { reply(result) } })
-  }
-
-  /// Reloads an inbox that another node has changed. Calls `then` on any thread.
-  package func learnInbox(
-    named name: String, on executor: any Executor, then: @escaping @Sendable () -> Void
-  ) {
-    catalog.inboxes.refresh(name, on: executor) { _ in then() }
+  /// Whether another node may have revoked a secret of `inbox` without this node knowing. That is the case after a
+  /// failed reload, and while a cluster node is cut off from the store, whose watch reports the changes.
+  package func mayBeOutdated(_ inbox: Inbox) -> Bool {
+    catalog.inboxes.isDistrusted(inbox.name) || catalog.inboxes.isShared && isStoreAway
   }
 }

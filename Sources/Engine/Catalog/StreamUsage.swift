@@ -1,80 +1,105 @@
-// Tracks which subscriptions, connectors, queries and views use each stream or are about to.
+// Declares which streams each kind of resource reads and writes, and tracks the users of each stream.
 import Storage
 import Synchronization
 import Wire
 
-/// The streams that a pending change of a subscription or connector will use. Until `release`, they can be deleted only
-/// by force.
-final class StreamClaims: Sendable {
-  private let kind: StreamUserKind
-  private let name: String
-  private let catalog: Catalog
-  private let taken = Mutex<[String]>([])
+/// The raw values appear in messages to clients and to other nodes.
+package enum ResourceKind: String, Sendable {
+  case stream, subscription, connector, query, view, inbox, token
 
-  init(of kind: StreamUserKind, _ name: String, in catalog: Catalog) {
-    self.kind = kind
-    self.name = name
-    self.catalog = catalog
+  /// The kinds whose streams can be deleted only by force.
+  static let protectingStreams: [ResourceKind] = [.subscription, .connector, .query, .view]
+
+  package init(_ kind: ContinuousQuery.Kind) { self = kind == .query ? .query : .view }
+}
+
+/// A stream that a resource reads or writes.
+package struct StreamReference: Sendable, Equatable {
+  package enum Access: Sendable { case read, write }
+
+  package let access: Access
+  package let name: String
+  /// Nil if the resource uses whichever stream has the name, or has not been bound to a stream yet.
+  let incarnation: UInt64?
+  /// The request field that names the stream, for errors.
+  let field: String
+
+  init(_ access: Access, _ name: String, incarnation: UInt64? = nil, field: String) {
+    (self.access, self.name, self.incarnation, self.field) = (access, name, incarnation, field)
   }
 
-  /// Claims the stream after any change of it that is in progress, because that change may delete it.
-  /// - Parameter field: The request field that names the stream, for the error.
-  func claim(
-    _ stream: String, field: String, on executor: any Executor,
-    reply: @escaping Catalog.Reply<Stream>
-  ) {
-    catalog.streams.withExclusiveAccess(of: stream, on: executor, reply: reply) { [self] finish in
-      guard let found = catalog.streams.entry(named: stream) else {
-        return finish(.failure(.noStream(stream, field: field)))
-      }
-      catalog.ledger.claim(stream, for: kind, name)
-      taken.withLock { $0.append(stream) }
-      finish(.success(found))
-    }
+  init(_ access: Access, _ use: ConnectorSpec.Use, field: String) {
+    self.init(access, use.name, incarnation: use.incarnation, field: field)
   }
 
-  /// Like `claim`, but rejects the stream of a view.
-  func claimForAppending(
-    _ stream: String, field: String, on executor: any Executor,
-    reply: @escaping Catalog.Reply<Stream>
-  ) {
-    claim(stream, field: field, on: executor) { claimed in
-      reply(
-        claimed.flatMap {
-          $0.view == nil ? .success($0) : .failure(.appendsToView(stream, field: field))
-        })
-    }
-  }
-
-  func release() {
-    let streams = taken.withLock { taken in
-      defer { taken = [] }
-      return taken
-    }
-    for stream in streams { catalog.ledger.release(stream, for: kind, name) }
+  func refers(to stream: Stream) -> Bool {
+    name == stream.name && (incarnation == nil || incarnation == stream.incarnation)
   }
 }
 
-// MARK: - Usage
-
-/// The kinds of resources that refer to streams.
-enum StreamUserKind {
-  case subscription, connector, query, view
-
-  init(_ kind: ContinuousQuery.Kind) { self = kind == .query ? .query : .view }
-}
-
-protocol StreamUser {
-  static var kind: StreamUserKind { get }
+/// A resource that reads or writes streams.
+protocol StreamUser: Sendable {
+  var resourceKind: ResourceKind { get }
   var name: String { get }
-  /// The names of the streams that this resource reads, appends to or sends dead letters to.
-  var streamsUsed: [String] { get }
+  var streamReferences: [StreamReference] { get }
 }
 
+extension SubscriptionSpec {
+  /// The source, followed by the dead-letter stream if there is one.
+  var streamReferences: [StreamReference] {
+    [StreamReference(.read, stream, incarnation: streamIncarnation, field: "stream")]
+      + (deadLetter.map { [StreamReference(.write, $0, field: "dead_letter.stream")] } ?? [])
+  }
+}
+
+extension Subscription: StreamUser {
+  var resourceKind: ResourceKind { .subscription }
+  var streamReferences: [StreamReference] { spec.streamReferences }
+}
+
+extension StreamReference.Access {
+  /// A sink reads its streams, and a source writes them.
+  init(ofConnectorWith settings: JSONValue) { self = settings["sink"] == nil ? .write : .read }
+}
+
+extension Connector: StreamUser {
+  var resourceKind: ResourceKind { .connector }
+  package var streamReferences: [StreamReference] {
+    let access = StreamReference.Access(ofConnectorWith: spec.settings)
+    return spec.streams.map { StreamReference(access, $0, field: "streams") }
+  }
+}
+
+extension ContinuousQuery: StreamUser {
+  var resourceKind: ResourceKind { ResourceKind(kind) }
+  /// A view's own stream is not listed, because it is part of the view.
+  package var streamReferences: [StreamReference] {
+    spec.inputs.map { StreamReference(.read, $0.stream, field: "sql") }
+      + [(spec.into, "into"), (spec.deadLetter, "dead_letter.stream")].compactMap { use, field in
+        use.map { StreamReference(.write, $0, field: field) }
+      }
+  }
+}
+
+extension Inbox: StreamUser {
+  var resourceKind: ResourceKind { .inbox }
+  var streamReferences: [StreamReference] {
+    [StreamReference(.write, spec.stream, field: "stream")]
+  }
+}
+
+extension Stream {
+  /// A reference to this incarnation.
+  package var use: ConnectorSpec.Use { ConnectorSpec.Use(name: name, incarnation: incarnation) }
+}
+
+/// Indexes the catalog by stream. Thread-safe.
+///
+/// Invariant: no list in `users` or `claims` is empty.
 final class CatalogLedger: Sendable {
   private struct Use: Hashable {
     var stream: String
-    var kind: StreamUserKind
+    var kind: ResourceKind
   }
   private struct State {
     var shardCount = 0
@@ -87,7 +112,7 @@ final class CatalogLedger: Sendable {
   private let changes = Atomic<Int>(0)
   let forks = ForkIndex()
 
-  /// The number of changes to streams, subscriptions and connectors.
+  /// The number of changes to streams and to the resources that use them.
   var version: Int { changes.load(ordering: .acquiring) }
 
   /// The number of shards in all streams, excluding those of subscriptions and connectors.
@@ -100,20 +125,22 @@ final class CatalogLedger: Sendable {
   }
 
   func replace<User: StreamUser>(_ before: User?, with now: User?) {
-    guard let name = before?.name ?? now?.name else { return }
-    replace(before?.streamsUsed ?? [], with: now?.streamsUsed ?? [], of: User.kind, name)
-  }
-
-  func replace(query before: ContinuousQuery?, with now: ContinuousQuery?) {
-    guard let query = now ?? before else { return }
-    let (gone, used) = (before?.spec.uses ?? [], now?.spec.uses ?? [])
-    replace(
-      Set(gone.map(\.name)).sorted(), with: Set(used.map(\.name)).sorted(),
-      of: StreamUserKind(query.kind), query.name)
-    guard query.kind == .view else { return }
+    guard let user = now ?? before else { return }
+    let (kind, name) = (user.resourceKind, user.name)
+    let gone = Set(before?.streamReferences.map(\.name) ?? [])
+    let used = Set(now?.streamReferences.map(\.name) ?? [])
+    changes.wrappingAdd(1, ordering: .releasing)
     state.withLock { state in
-      if before == nil { state.views.insert(query.name) }
-      if now == nil { state.views.remove(query.name) }
+      for stream in gone.subtracting(used) {
+        let use = Use(stream: stream, kind: kind)
+        state.users[use]?.remove(name)
+        if state.users[use]?.isEmpty == true { state.users[use] = nil }
+      }
+      for stream in used.subtracting(gone) {
+        state.users[Use(stream: stream, kind: kind), default: NameList()].insert(name)
+      }
+      if kind == .view, before == nil { state.views.insert(name) }
+      if kind == .view, now == nil { state.views.remove(name) }
     }
   }
 
@@ -122,26 +149,9 @@ final class CatalogLedger: Sendable {
     state.withLock { Array($0.views.page(prefix: prefix, after: after, limit: limit)) }
   }
 
-  private func replace(
-    _ gone: [String], with used: [String], of kind: StreamUserKind, _ name: String
-  ) {
-    changes.wrappingAdd(1, ordering: .releasing)
-    guard gone != used else { return }
-    state.withLock { state in
-      for stream in gone {
-        let use = Use(stream: stream, kind: kind)
-        state.users[use]?.remove(name)
-        if state.users[use]?.isEmpty == true { state.users[use] = nil }
-      }
-      for stream in used {
-        state.users[Use(stream: stream, kind: kind), default: NameList()].insert(name)
-      }
-    }
-  }
-
   /// Returns the names of up to `limit` resources of `kind` that use `stream`, in order.
   func users(
-    of stream: String, _ kind: StreamUserKind, prefix: String, after: String?, limit: Int
+    of stream: String, _ kind: ResourceKind, prefix: String, after: String?, limit: Int
   ) -> [String] {
     state.withLock { state in
       let users = state.users[Use(stream: stream, kind: kind)]
@@ -149,11 +159,11 @@ final class CatalogLedger: Sendable {
     }
   }
 
-  func claim(_ stream: String, for kind: StreamUserKind, _ name: String) {
+  func claim(_ stream: String, for kind: ResourceKind, _ name: String) {
     state.withLock { $0.claims[Use(stream: stream, kind: kind), default: []].append(name) }
   }
 
-  func release(_ stream: String, for kind: StreamUserKind, _ name: String) {
+  func release(_ stream: String, for kind: ResourceKind, _ name: String) {
     let use = Use(stream: stream, kind: kind)
     state.withLock { state in
       guard var claims = state.claims[use], let index = claims.firstIndex(of: name)
@@ -164,17 +174,7 @@ final class CatalogLedger: Sendable {
   }
 
   /// Returns the names of the resources of `kind` that have claimed `stream`.
-  func claims(on stream: String, _ kind: StreamUserKind) -> [String] {
+  func claims(on stream: String, _ kind: ResourceKind) -> [String] {
     state.withLock { $0.claims[Use(stream: stream, kind: kind)] ?? [] }
   }
-}
-
-extension Subscription: StreamUser {
-  static var kind: StreamUserKind { .subscription }
-  var streamsUsed: [String] { [spec.stream] + (spec.deadLetter.map { [$0] } ?? []) }
-}
-
-extension Connector: StreamUser {
-  static var kind: StreamUserKind { .connector }
-  var streamsUsed: [String] { spec.streams.map(\.name) }
 }

@@ -248,6 +248,34 @@ extension StoredToken {
   }
 }
 
+extension Engine {
+  /// Whether any token exists, including the operator's.
+  public var hasTokens: Bool { !catalog.tokenIndex.isEmpty }
+
+  public func token(named name: String) -> Token? { catalog.tokens.entry(named: name) }
+
+  /// Returns the catalog token and the operator token with this name, either of which may have issued a ticket.
+  public func tokens(behind name: String) -> [Token] {
+    let known = [token(named: name), catalog.tokenIndex.operatorToken]
+    return known.compactMap { $0 }.filter { $0.name == name }
+  }
+
+  /// Returns the token and the secret that have this SHA-256 hash.
+  public func token(ofHash hash: [UInt8]) -> (token: Token, key: TokenKey)? {
+    catalog.tokenIndex.find(hash)
+  }
+
+  /// Returns up to `limit` tokens that start with `prefix` and sort after `after`, in order of name.
+  public func tokens(prefix: String, after: String?, limit: Int) -> [Token] {
+    catalog.tokens.entries(prefix: prefix, after: after, limit: limit)
+  }
+
+  /// Replaces the secrets from the operator's token file. They grant the scope `admin` and appear in no token listing.
+  public func setOperatorTokens(_ hashes: [[UInt8]], from file: String) {
+    catalog.tokenIndex.setOperatorToken(hashes, from: file, at: services.time.now)
+  }
+}
+
 // MARK: - Seeds
 
 /// A new token that is created without the HTTP API, by a process that can write to the server's storage.

@@ -39,7 +39,7 @@ private struct PeerRequestHandler: Sendable {
     if let notification = TrimNotification(message) {
       return learn(notification, on: executor) { reply(PeerResponse.done { _ in }) }
     }
-    if let response = ExpirySweeper(engine).response(to: message) {
+    if let response = ExpiryCheck(engine).response(to: message) {
       return executor.execute { reply(response) }
     }
     if ShardSurvey(engine: engine).answers(message, on: executor, reply: reply) { return }

@@ -23,19 +23,6 @@ public struct ConnectorSpec: Sendable, Equatable {
   }
 }
 
-/// The requested configuration of a connector, before its stream names are resolved.
-public struct ConnectorDraft: Sendable {
-  /// Each stream's name, with the request field to report in errors, such as `streams.0.stream`.
-  public var streams: [(field: String, name: String)]
-  public var settings: JSONValue
-  /// The spec before any stream name is resolved.
-  var unbound: ConnectorSpec { ConnectorSpec(streams: [], settings: settings) }
-  public init(streams: [(field: String, name: String)], settings: JSONValue) {
-    self.streams = streams
-    self.settings = settings
-  }
-}
-
 /// One revision of a connector. A change creates a new object that shares the journal and the log.
 public final class Connector: Sendable {
   public let name: String
@@ -83,60 +70,6 @@ extension Engine {
   /// Returns the stream that `use` refers to, or nil if it was deleted, even if the name has been reused.
   public func stream(of use: ConnectorSpec.Use) -> Stream? {
     catalog.stream(named: use.name, incarnation: use.incarnation)
-  }
-
-  // MARK: Changing
-
-  public enum ConnectorOutcome: Sendable {
-    case created(Connector)
-    case exists(Connector)
-  }
-
-  /// Creates the connector that `draft` describes, or checks that the existing one matches.
-  /// - Parameters:
-  ///   - createOnly: Whether an existing connector fails with `.alreadyExists` instead of being compared.
-  ///   - differences: Returns the names of the requested fields that differ from the existing connector.
-  public func ensureConnector(
-    _ name: String, createOnly: Bool,
-    differences: @escaping @Sendable (Connector) throws(CatalogError) -> [String],
-    draft: @escaping @Sendable () throws(CatalogError) -> ConnectorDraft,
-    on executor: any Executor,
-    reply: @escaping @Sendable (Result<ConnectorOutcome, CatalogError>) -> Void
-  ) {
-    catalog.ensureConnector(
-      name, createOnly: createOnly, differences: differences, draft: draft, on: executor
-    ) { [self] result in
-      propagate(
-        result, of: CatalogNotification(.connector, name), created: ConnectorOutcome.created,
-        exists: ConnectorOutcome.exists, on: executor, reply: reply)
-    }
-  }
-
-  /// Replaces the connector's settings and streams with the result of `edit`. A stream that it already uses keeps its
-  /// incarnation, even if it has been deleted. Newly named streams must exist.
-  /// - Parameter incarnation: If set, a connector with another incarnation fails with `.notFound`.
-  public func changeConnector(
-    _ name: String, incarnation: UInt64?, ifRevision: Revision?,
-    edit: @escaping @Sendable (Connector) throws(CatalogError) -> ConnectorDraft,
-    on executor: any Executor,
-    reply: @escaping @Sendable (Result<Connector, CatalogError>) -> Void
-  ) {
-    catalog.changeConnector(
-      name, incarnation: incarnation, ifRevision: ifRevision, edit: edit, on: executor
-    ) { [self] result in
-      propagate(result, of: CatalogNotification(.connector, name), on: executor, reply: reply)
-    }
-  }
-
-  /// Deletes the connector with its checkpoints and log, but not the streams that it uses.
-  public func deleteConnector(
-    _ name: String, ifRevision: Revision?, on executor: any Executor,
-    reply: @escaping @Sendable (Result<Void, CatalogError>) -> Void
-  ) {
-    catalog.connectors.delete(name, ifRevision: ifRevision, on: executor, allow: { _ in }) {
-      [self] result in
-      propagate(result, of: CatalogNotification(.connector, name), on: executor, reply: reply)
-    }
   }
 
   /// Calls `watcher`, on any thread, after each creation, change or deletion of a connector, in order per name.

@@ -3,48 +3,6 @@ import Storage
 import Synchronization
 import Wire
 
-extension Engine {
-  /// Like the public `ensureStream`. A stream that this call creates has one shard, which contains exactly `content`.
-  /// An existing stream is only compared with `fields`.
-  /// - Parameter content: Only the last frame may close the stream.
-  package func ensureStream(
-    _ name: String, _ fields: StreamFields, content: [FrameDraft], createOnly: Bool,
-    on executor: any Executor,
-    reply: @escaping @Sendable (Result<EnsureOutcome, CatalogError>) -> Void
-  ) {
-    if let expired = stream(named: name), hasExpired(expired) {
-      return ExpirySweeper(self).delete(expired, on: executor) { [self] error in
-        if let error { return reply(.failure(error)) }
-        ensureStream(
-          name, fields, content: content, createOnly: createOnly, on: executor, reply: reply)
-      }
-    }
-    let initial = content.isEmpty ? nil : InitialContent(content, engine: self, on: executor)
-    catalog.ensureStream(name, fields, content: initial, createOnly: createOnly, on: executor) {
-      [self] result in
-      initial?.finish(result)
-      if case .success(.created) = result {
-        services.meters.streamsCreated.wrappingAdd(1, ordering: .relaxed)
-      }
-      propagate(
-        result, of: CatalogNotification(.stream, name), created: EnsureOutcome.created,
-        exists: EnsureOutcome.exists, on: executor, reply: reply)
-    }
-  }
-}
-
-/// The offsets of shards that have records but no handle yet. Thread-safe.
-final class PrefilledShards: Sendable {
-  private let summaries = Mutex<[ShardID: ShardSummary]>([:])
-
-  func add(_ summary: ShardSummary, of shard: ShardID) {
-    summaries.withLock { $0[shard] = summary }
-  }
-  func take(_ shard: ShardID) -> ShardSummary? {
-    summaries.withLock { $0.removeValue(forKey: shard) }
-  }
-}
-
 /// The content of one request to create a stream. Each attempt after a conflict in the catalog fills a new shard.
 final class InitialContent: Sendable {
   private let drafts: [FrameDraft]
@@ -94,7 +52,7 @@ final class InitialContent: Sendable {
   }
 
   /// Deletes the logs that no entry names. A single server also deletes them at startup, which covers a crash.
-  func finish(_ result: Result<Directory<Stream>.Ensured, CatalogError>) {
+  func finish(_ result: Result<Ensured<Stream>, CatalogError>) {
     let services = engine.services
     var unused = filled.withLock { $0 }
     switch result {

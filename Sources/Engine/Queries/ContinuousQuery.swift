@@ -1,4 +1,4 @@
-// The catalog entry of a continuous query or a view, and the Engine's operations on it.
+// The catalog entry of a continuous query or a view, and the Engine's lookups of it.
 import Storage
 import Wire
 
@@ -18,27 +18,6 @@ package struct QuerySpec: Sendable, Equatable {
   package var isPaused = false
   /// The number of resets.
   package var generation: UInt64 = 0
-
-  var outputs: [ConnectorSpec.Use] { [into, deadLetter].compactMap { $0 } }
-  var uses: [ConnectorSpec.Use] { inputs.map(\.stream) + outputs }
-}
-
-/// The requested configuration of a query or view, before its stream names are resolved.
-package struct QueryDraft: Sendable {
-  package var settings: JSONValue
-  package var inputs: [(stream: String, start: SubscriptionStart)]
-  package var into: String?
-  package var deadLetter: String?
-
-  package init(
-    settings: JSONValue, inputs: [(stream: String, start: SubscriptionStart)], into: String?,
-    deadLetter: String?
-  ) {
-    self.settings = settings
-    self.inputs = inputs
-    self.into = into
-    self.deadLetter = deadLetter
-  }
 }
 
 /// One revision of a query or view. A change creates a new object that shares the journal.
@@ -81,30 +60,32 @@ package final class ContinuousQuery: Sendable {
 }
 
 extension Engine {
-  package typealias QueryReply<Value> = @Sendable (Result<Value, CatalogError>) -> Void
-
-  package enum QueryOutcome: Sendable {
-    case created(ContinuousQuery)
-    case exists(ContinuousQuery)
-  }
-
   /// Returns the current query or view with this name. It is cheap, and any thread may call it.
   package func query(_ kind: ContinuousQuery.Kind, named name: String) -> ContinuousQuery? {
-    catalog.query(kind, named: name)
+    kind == .query ? catalog.queries.entry(named: name) : stream(named: name)?.view
   }
 
   /// Returns up to `limit` queries or views that start with `prefix` and sort after `after`, in order of name.
   package func queries(
     _ kind: ContinuousQuery.Kind, prefix: String, after: String?, limit: Int
   ) -> [ContinuousQuery] {
-    catalog.queries(kind, prefix: prefix, after: after, limit: limit)
+    guard kind == .view else {
+      return catalog.queries.entries(prefix: prefix, after: after, limit: limit)
+    }
+    return catalog.ledger.views(prefix: prefix, after: after, limit: limit)
+      .compactMap { query(.view, named: $0) }
   }
 
   /// All queries, followed by all views.
-  package var allQueries: [ContinuousQuery] { catalog.allQueries }
+  package var allQueries: [ContinuousQuery] {
+    ContinuousQuery.Kind.allCases.flatMap { queries($0, prefix: "", after: nil, limit: .max) }
+  }
 
   /// The queries and views that read or append to this incarnation of the stream, other than the stream's own view.
-  package func queries(using stream: Stream) -> [ContinuousQuery] { catalog.queries(using: stream) }
+  package func queries(using stream: Stream) -> [ContinuousQuery] {
+    (catalog.users(of: stream, .query) + catalog.users(of: stream, .view))
+      .compactMap { $0 as? ContinuousQuery }
+  }
 
   /// Returns the stream that receives the results: a query's `into`, or a view's own stream. Nil if it was deleted.
   package func output(of query: ContinuousQuery) -> Stream? {
@@ -112,15 +93,6 @@ extension Engine {
     return stream(named: query.name).flatMap {
       $0.view?.incarnation == query.incarnation ? $0 : nil
     }
-  }
-
-  /// Reloads a query or view from the store, like `learn(_:named:on:then:)`.
-  package func learnQuery(
-    _ kind: ContinuousQuery.Kind, named name: String, on executor: any Executor,
-    then: @escaping @Sendable (CatalogError?) -> Void
-  ) {
-    guard kind == .query else { return learn(.stream, named: name, on: executor, then: then) }
-    catalog.queries.refresh(name, on: executor) { then($0.map(CatalogError.unreadable)) }
   }
 
   /// Calls `watcher`, on any thread, after each creation, change or deletion of a query or view, in order per name.
@@ -137,83 +109,6 @@ extension Engine {
     reply: @escaping @Sendable (RunGrant) -> Void
   ) {
     runEpochs.grant(query.journal, to: query.kind.rawValue, of: self, on: executor, reply: reply)
-  }
-
-  // MARK: Changing
-
-  /// Creates the query or view, or checks that the existing one matches. Missing output streams are created.
-  /// - Parameter differences: Returns the names of the requested fields that differ from the existing entry.
-  package func ensureQuery(
-    _ kind: ContinuousQuery.Kind, _ name: String, _ draft: QueryDraft, createOnly: Bool,
-    differences: @escaping @Sendable (ContinuousQuery) -> [String], on executor: any Executor,
-    reply: @escaping QueryReply<QueryOutcome>
-  ) {
-    let binder = QueryBinder(kind, name, draft, engine: self, on: executor)
-    let finish: QueryReply<Directory<ContinuousQuery>.Ensured> = { [self] result in
-      binder.release()
-      propagate(
-        result, of: CatalogNotification(kind, name), created: QueryOutcome.created,
-        exists: QueryOutcome.exists, on: executor, reply: reply)
-    }
-    binder.bindIfNew { [catalog] bound in
-      catalog.proceed(with: bound, or: finish) { spec in
-        catalog.ensureQuery(
-          kind, name, spec, createOnly: createOnly, differences: differences, on: executor,
-          reply: finish)
-      }
-    }
-  }
-
-  /// Pauses or resumes this incarnation. Setting the current state again has no effect.
-  package func setPaused(
-    _ isPaused: Bool, of query: ContinuousQuery, ifRevision: Revision?, on executor: any Executor,
-    reply: @escaping QueryReply<ContinuousQuery>
-  ) {
-    catalog.change(query, ifRevision: ifRevision, on: executor) { spec in
-      spec.isPaused = isPaused
-    } reply: { [self] result in
-      propagate(result, of: CatalogNotification(query.kind, query.name), on: executor, reply: reply)
-    }
-  }
-
-  /// Starts a new generation, which is bound to the streams that now have the names in `draft`.
-  package func reset(
-    _ query: ContinuousQuery, to draft: QueryDraft, ifRevision: Revision?,
-    on executor: any Executor, reply: @escaping QueryReply<ContinuousQuery>
-  ) {
-    let binder = QueryBinder(query.kind, query.name, draft, engine: self, on: executor)
-    let finish: QueryReply<ContinuousQuery> = { [self] result in
-      binder.release()
-      propagate(result, of: CatalogNotification(query.kind, query.name), on: executor, reply: reply)
-    }
-    binder.rebind { [catalog] bound in
-      catalog.proceed(with: bound, or: finish) { bound in
-        catalog.change(query, ifRevision: ifRevision, on: executor) { spec in
-          (spec.inputs, spec.into, spec.deadLetter) = (bound.inputs, bound.into, bound.deadLetter)
-          spec.generation += 1
-        } reply: {
-          finish($0)
-        }
-      }
-    }
-  }
-
-  /// Deletes the query or view with its journal. A view's stream is deleted with it, but a query's streams are not.
-  /// - Parameter force: Whether to delete a view whose stream is in use instead of failing with `.inUse`.
-  package func deleteQuery(
-    _ kind: ContinuousQuery.Kind, _ name: String, ifRevision: Revision?, force: Bool,
-    on executor: any Executor, reply: @escaping QueryReply<Void>
-  ) {
-    let finish: QueryReply<Void> = { [self] result in
-      if kind == .view, force, case .success = result { endSubscriptions(of: name) }
-      propagate(result, of: CatalogNotification(kind, name), on: executor, reply: reply)
-    }
-    guard kind == .query else {
-      return catalog.deleteStream(
-        name, ifRevision: ifRevision, force: force, isView: true, on: executor, reply: finish)
-    }
-    catalog.queries.delete(
-      name, ifRevision: ifRevision, on: executor, allow: { _ in }, reply: finish)
   }
 }
 

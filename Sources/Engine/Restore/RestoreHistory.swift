@@ -104,37 +104,33 @@ extension Engine {
     reply: @escaping @Sendable (CatalogError?) -> Void
   ) {
     catalog.shardIDs.allocate(afterSkipping: 1 << 24 + Int(random), on: executor) {
-      [catalog] result in
+      [self] result in
       guard case .success(let ids) = result else { return reply(result.failure) }
-      RestoreRecorder(catalog: catalog, id: ids[0].rawValue, executor: executor, reply: reply).run()
+      RestoreRecorder(engine: self, id: ids[0].rawValue, executor: executor, reply: reply).run()
     }
   }
 }
 
 /// Adds one restore to the history of every stream.
 private struct RestoreRecorder: Sendable {
-  let catalog: Catalog
+  let engine: Engine
   let id: UInt64
   let executor: any Executor
   let reply: @Sendable (CatalogError?) -> Void
 
   /// Updates the streams a page at a time. The changes of a page share one sync.
   func run(after: String? = nil) {
-    let page = catalog.streams.entries(prefix: "", after: after, limit: 1000)
+    let page = engine.streams(prefix: "", after: after, limit: 1000)
     guard let last = page.last else { return reply(nil) }
     let all = JoinAll<CatalogError?>(page.count) { errors in
       if let error = errors.compactMap({ $0 }).first { return reply(error) }
       run(after: last.name)
     }
     for (index, stream) in page.enumerated() {
-      catalog.streams.change(
-        stream.name, ifRevision: nil, on: executor,
-        edit: { stream, reply in
-          var document = stream.document
-          document.restores.record(id: id, tails: stream.shards.map(\.tail))
-          reply(.success(document))
-        },
-        reply: { all.finish(index, $0.failure) })
+      ResourceChange(.stream, stream.name, engine, on: executor).edit(
+        in: engine.catalog.streams, ifRevision: nil, reply: { all.finish(index, $0.failure) },
+        by: { stream, document in document.restores.record(id: id, tails: stream.shards.map(\.tail))
+        })
     }
   }
 }

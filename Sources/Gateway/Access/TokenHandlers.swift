@@ -6,27 +6,22 @@ import Wire
 enum TokenHandlers {
   // MARK: One token
 
-  static func ensure(_ request: Request) throws(Problem) {
+  nonisolated(nonsending) static func ensure(_ request: Request) async throws(Problem) {
     _ = try request.query([])
     let name = try request.name()
     let createOnly = try request.createsOnly()
-    try request.withDocument(bytesMax: request.limits.documentBytesMax) { body throws(Problem) in
+    let fields = try await request.document(bytesMax: request.limits.documentBytesMax) {
+      body throws(Problem) in
       try TokenDocument.fields(of: body, isPatch: false)
-    } then: { request, fields in
-      let secret = TokenSecret.generate()
-      let confined = request.confined
+    }
+    let secret = TokenSecret.generate()
+    let outcome = try await request.change(.token) {
       request.engine.ensureToken(
-        name, fields, createOnly: createOnly, hash: secret.hash, on: request.executor
-      ) {
-        switch $0 {
-        case .success(.created(let token)):
-          show(
-            token, status: 201, headers: [("location", "/v1/tokens/\(name)")], secret: secret,
-            confined.value)
-        case .success(.exists(let token)): show(token, confined.value)
-        case .failure(let error): confined.value.fail(Problem(error, of: .token))
-        }
-      }
+        name, fields, createOnly: createOnly, hash: secret.hash, on: request.executor, reply: $0)
+    }
+    switch outcome {
+    case .created(let token): show(token, isCreated: true, secret: secret, request)
+    case .exists(let token): show(token, request)
     }
   }
 
@@ -37,46 +32,33 @@ enum TokenHandlers {
 
   /// - Parameter secret: a new secret, which is shown only in this response.
   private static func show(
-    _ token: Token, status: Int = 200, headers: [(name: String, value: String)] = [],
-    secret: TokenSecret? = nil, _ request: Request
+    _ token: Token, isCreated: Bool = false, secret: TokenSecret? = nil, _ request: Request
   ) {
-    let tag = EntityTags.tag(of: token.version)
-    request.respondJSON(status, headers: headers + [("etag", tag), ("cache-control", "no-store")]) {
-      TokenDocument.value(token, secret: secret).write(into: &$0)
-    }
+    let document = TokenDocument.value(token, secret: secret)
+    request.show(document, of: .token, token.name, token.version, isCreated: isCreated)
   }
 
-  static func change(_ request: Request) throws(Problem) {
+  nonisolated(nonsending) static func change(_ request: Request) async throws(Problem) {
     _ = try request.query([])
     let token = try request.token()
-    try request.withDocument(
+    let fields = try await request.document(
       types: Request.patchTypes, bytesMax: request.limits.documentBytesMax
     ) { body throws(Problem) in
       try TokenDocument.fields(of: body, isPatch: true)
-    } then: { request, fields throws(Problem) in
-      let revision = try request.expectedRevision(of: token.version, .token)
+    }
+    let revision = try request.expectedRevision(of: token.version, .token)
+    let changed = try await request.change(.token) {
       request.engine.changeToken(
-        token.name, fields, ifRevision: revision, on: request.executor, reply: showing(request))
+        token.name, fields, ifRevision: revision, on: request.executor, reply: $0)
     }
-  }
-
-  private static func showing(
-    _ request: Request, secret: TokenSecret? = nil
-  ) -> @Sendable (Result<Token, CatalogError>) -> Void {
-    let confined = request.confined
-    return {
-      switch $0 {
-      case .success(let token): show(token, secret: secret, confined.value)
-      case .failure(let error): confined.value.fail(Problem(error, of: .token))
-      }
-    }
+    show(changed, request)
   }
 
   private static let expireAfter = Duration.zero...Duration.seconds(365 * 86_400)
 
   /// `POST /v1/tokens/{token}/secrets:rotate {"expire_after":"24h"}` adds a new secret. The old one stays valid for
   /// `expire_after`.
-  static func rotate(_ request: Request) throws(Problem) {
+  nonisolated(nonsending) static func rotate(_ request: Request) async throws(Problem) {
     _ = try request.query([])
     let token = try request.token()
     var expireAfter = Duration.seconds(86_400)
@@ -86,23 +68,20 @@ enum TokenHandlers {
     }
     let revision = try request.expectedRevision(of: token.version, .token)
     let secret = TokenSecret.generate()
-    request.engine.rotateToken(
-      token.name, hash: secret.hash, expireAfter: expireAfter, ifRevision: revision,
-      on: request.executor, reply: showing(request, secret: secret))
+    let rotated = try await request.change(.token) {
+      request.engine.rotateToken(
+        token.name, hash: secret.hash, expireAfter: expireAfter, ifRevision: revision,
+        on: request.executor, reply: $0)
+    }
+    show(rotated, secret: secret, request)
   }
 
-  static func delete(_ request: Request) throws(Problem) {
+  nonisolated(nonsending) static func delete(_ request: Request) async throws(Problem) {
     let force = try request.query(["force"]).flag("force") ?? false
     let token = try request.token()
-    let revision = try request.expectedRevision(of: token.version, .token)
-    let confined = request.confined
-    request.engine.deleteToken(
-      token.name, ifRevision: revision, force: force, on: request.executor
-    ) {
-      switch $0 {
-      case .success: confined.value.respond(204, Headers(), nil)
-      case .failure(let error): confined.value.fail(Problem(error, of: .token))
-      }
+    try await request.delete(.token, token.version) {
+      request.engine.deleteToken(
+        token.name, ifRevision: $0, force: force, on: request.executor, reply: $1)
     }
   }
 
@@ -110,16 +89,11 @@ enum TokenHandlers {
 
   static func list(_ request: Request) throws(Problem) {
     let query = try request.query(["page_size", "page_token", "prefix"])
-    let page = try Page(query)
-    guard page.after.map(ResourceName.isValid) ?? true else { throw Page.invalidToken }
+    let page = try Page(ofNames: query)
     let tokens = request.engine.tokens(
       prefix: query["prefix"] ?? "", after: page.after, limit: page.size + 1)
-    let shown = tokens.prefix(page.size)
-    request.respondJSON(headers: [("cache-control", "no-store")], bytesHint: 384 * shown.count) {
-      page.write(
-        shown, next: tokens.count > page.size ? shown.last?.name : nil, into: &$0
-      ) { token, buffer in TokenDocument.value(token).write(into: &buffer) }
-    }
+    let (shown, next) = page.cut(tokens) { $0.name }
+    request.respond(page, shown, next: next) { TokenDocument.value($0) }
   }
 }
 
@@ -137,7 +111,7 @@ extension Request {
 // MARK: - JSON representation
 
 enum TokenDocument {
-  static func value(_ token: Token, secret: TokenSecret? = nil) -> JSONValue {
+  static func value(_ token: Token, secret: TokenSecret? = nil) -> JSONObject {
     func time(_ time: Timestamp?) -> JSONValue { time.map { .string(RFC3339.text($0)) } ?? .null }
     let labels = token.spec.labels.sorted { $0.key < $1.key }
       .map { ($0.key, JSONValue.string($0.value)) }
@@ -153,7 +127,7 @@ enum TokenDocument {
     ]
     if let limits = LimitsDocument.value(token.spec.limits) { document["limits"] = limits }
     if let secret { document["secret"] = .string(secret.text) }
-    return .object(document)
+    return document
   }
 
   /// Parses the body of a PUT or PATCH. In a PATCH, a null label is removed.

@@ -1,4 +1,4 @@
-// Handles HEAD and DELETE in the Durable Streams protocol.
+// Handles HEAD in the Durable Streams protocol.
 import Engine
 import Wire
 
@@ -7,11 +7,6 @@ enum DurableMetadata {
   static func describe(_ request: Request) throws(Problem) {
     let stream = try request.durableStream()
     request.refresh(stream) { $0.respondHead(200, headers(of: stream)) }
-  }
-
-  static func delete(_ request: Request) throws(Problem) {
-    let force = try request.query(ignoringAllBut: ["force"]).flag("force") ?? false
-    try StreamHandlers.delete(try request.durableStream(), force: force, request)
   }
 
   /// The stream's settings and its tail, which the caller must have refreshed.

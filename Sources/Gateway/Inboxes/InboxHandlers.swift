@@ -8,7 +8,7 @@ enum InboxHandlers {
   /// A different key or delivery ID would defeat the deduplication of events that are still being retried.
   private static let fixedFields = ["scheme", "key_pointer", "delivery_id"]
 
-  static func ensure(_ request: Request) throws(Problem) {
+  nonisolated(nonsending) static func ensure(_ request: Request) async throws(Problem) {
     _ = try request.query([])
     let name = try request.name()
     let createOnly = try request.createsOnly()
@@ -44,13 +44,16 @@ enum InboxHandlers {
       stream: stream, settings: document,
       secrets: [InboxSecret(secret, createdAt: request.loop.gateway.clock.now)],
       createdBy: request.access.holder)
-    request.engine.ensureInbox(
-      name, spec, createOnly: createOnly,
-      differences: differences, on: request.executor,
-      reply: propagating(request, name) { request, outcome in
-        guard outcome.isCreated else { return show(outcome.inbox, request) }
-        show(outcome.inbox, request, isCreated: true, secret: given == nil ? secret : nil)
-      })
+    let outcome = try await request.change(.inbox) {
+      request.engine.ensureInbox(
+        name, spec, createOnly: createOnly, differences: differences, on: request.executor,
+        reply: $0)
+    }
+    switch outcome {
+    case .created(let inbox):
+      show(inbox, request, isCreated: true, secret: given == nil ? secret : nil)
+    case .exists(let inbox): show(inbox, request)
+    }
   }
 
   static func get(_ request: Request) throws(Problem) {
@@ -62,18 +65,15 @@ enum InboxHandlers {
 
   static func list(_ request: Request) throws(Problem) {
     let query = try request.query(["page_size", "page_token", "prefix", "stream"])
-    let (page, stream) = (try Page(query), query["stream"])
-    guard page.after.map(ResourceName.isValid) ?? true else { throw Page.invalidToken }
+    let (page, stream) = (try Page(ofNames: query), query["stream"])
     let visible = request.engine.inboxes(prefix: query["prefix"] ?? "", after: page.after).filter {
       (stream == nil || $0.spec.stream == stream) && request.may(.anyOfStreams, $0.spec.stream)
     }
-    let shown = visible.prefix(page.size)
-    request.respond(page, shown, next: visible.count > page.size ? shown.last?.name : nil) {
-      document($0, request)
-    }
+    let (shown, next) = page.cut(visible) { $0.name }
+    request.respond(page, shown, next: next) { document($0, request) }
   }
 
-  static func change(_ request: Request) throws(Problem) {
+  nonisolated(nonsending) static func change(_ request: Request) async throws(Problem) {
     _ = try request.query([])
     let inbox = try request.inbox()
     try request.requireControl(of: inbox)
@@ -97,18 +97,28 @@ enum InboxHandlers {
       return changed
     }
     _ = try patched(inbox.spec)
-    request.engine.changeInbox(
-      inbox, ifRevision: try request.expectedRevision(of: inbox), on: request.executor,
-      by: { spec throws(CatalogError) in
-        guard let changed = try? patched(spec) else { throw modifiedConcurrently }
-        spec = changed
-      }, reply: propagating(request, inbox.name) { show($1, $0) })
+    let changed = try await edit(inbox, request) { spec throws(CatalogError) in
+      guard let changed = try? patched(spec) else { throw modifiedConcurrently }
+      spec = changed
+    }
+    show(changed, request)
+  }
+
+  nonisolated(nonsending) private static func edit(
+    _ inbox: Inbox, _ request: Request,
+    by rule: @escaping @Sendable (inout InboxSpec) throws(CatalogError) -> Void
+  ) async throws(Problem) -> Inbox {
+    let revision = try request.expectedRevision(of: inbox.version, .inbox)
+    return try await request.change(.inbox) {
+      request.engine.changeInbox(
+        inbox, ifRevision: revision, on: request.executor, reply: $0, by: rule)
+    }
   }
 
   private static let modifiedConcurrently = CatalogError.failed(
     "the inbox was modified concurrently", applied: .no)
 
-  static func rotate(_ request: Request) throws(Problem) {
+  nonisolated(nonsending) static func rotate(_ request: Request) async throws(Problem) {
     _ = try request.query([])
     let inbox = try request.inbox()
     try request.requireControl(of: inbox)
@@ -118,67 +128,43 @@ enum InboxHandlers {
     let secret = if let given { given } else { try SenderVerifier.generateSecret(for: settings) }
     _ = try SenderVerifier.key(of: secret, settings)
     let now = request.loop.gateway.clock.now
-    request.engine.changeInbox(
-      inbox, ifRevision: try request.expectedRevision(of: inbox), on: request.executor,
-      by: { spec throws(CatalogError) in
-        try spec.rotate(to: secret, overlap: overlap, at: now)
-        guard (try? SenderVerifier(spec)) != nil else { throw modifiedConcurrently }
-      },
-      reply: propagating(request, inbox.name) { show($1, $0, secret: given == nil ? secret : nil) })
+    let rotated = try await edit(inbox, request) { spec throws(CatalogError) in
+      try spec.rotate(to: secret, overlap: overlap, at: now)
+      guard (try? SenderVerifier(spec)) != nil else { throw modifiedConcurrently }
+    }
+    show(rotated, request, secret: given == nil ? secret : nil)
   }
 
-  static func delete(_ request: Request) throws(Problem) {
+  nonisolated(nonsending) static func delete(_ request: Request) async throws(Problem) {
     _ = try request.query([])
     let inbox = try request.inbox()
     try request.require(.deleteInboxes, onStreamOf: inbox)
     if !request.may(.manageStreams, inbox.spec.stream) { try request.requireControl(of: inbox) }
-    request.engine.deleteInbox(
-      inbox, ifRevision: try request.expectedRevision(of: inbox), on: request.executor,
-      reply: propagating(request, inbox.name) { request, _ in request.respond(204, Headers(), nil) }
-    )
+    try await request.delete(.inbox, inbox.version) {
+      request.engine.deleteInbox(inbox, ifRevision: $0, on: request.executor, reply: $1)
+    }
   }
 
   /// Responds with the counts and the latest rejections of all nodes, newest first.
-  static func rejections(_ request: Request) throws(Problem) {
+  nonisolated(nonsending) static func rejections(_ request: Request) async throws(Problem) {
     _ = try request.query([])
     let inbox = try request.inbox()
     try request.require(.anyOfStreams, onStreamOf: inbox)
-    let confined = request.confined
-    request.loop.gateway.ask(.inboxActivity(inbox.name), on: request.executor) { answers, missing in
-      let (request, reports) = (confined.value, answers.map(\.answer))
-      func sum(_ count: (JSONValue) -> JSONValue?) -> JSONValue {
-        .integer(reports.reduce(0) { $0 + (count($1)?.asInteger ?? 0) })
-      }
-      let rejected = InboxRejection.Reason.allCases.map { reason in
-        (reason.rawValue, sum { $0["rejected"]?[reason.rawValue] })
-      }
-      let items = reports.flatMap { $0["items"]?.asArray ?? [] }
-        .sorted { ($0["time"]?.asString ?? "") > ($1["time"]?.asString ?? "") }
-      request.respond([
-        "accepted": sum { $0["accepted"] }, "duplicates": sum { $0["duplicates"] },
-        "rejected": .object(JSONObject(rejected.filter { $0.1 != .integer(0) })),
-        "items": .array(items), "missing_nodes": request.missingNodes(missing),
-      ])
+    let (answers, missing) = await request.askNodes(.inboxActivity(inbox.name))
+    let reports = answers.map(\.answer)
+    func sum(_ count: (JSONValue) -> JSONValue?) -> JSONValue {
+      .integer(reports.reduce(0) { $0 + (count($1)?.asInteger ?? 0) })
     }
-  }
-
-  /// Returns a callback that calls `respond` once the other nodes have loaded the change. A client that has the
-  /// response can then use the inbox on any node, and a revoked secret works on none.
-  private static func propagating<Value: Sendable>(
-    _ request: Request, _ name: String, _ respond: @escaping @Sendable (Request, Value) -> Void
-  ) -> Engine.InboxReply<Value> {
-    let confined = request.confined
-    return { result in
-      let request = confined.value
-      switch result {
-      case .failure(let error): request.fail(Problem(inbox: error))
-      case .success(let value):
-        guard request.engine.isOneOfSeveral else { return respond(request, value) }
-        request.loop.gateway.ask(.reloadInbox(name), on: request.executor) { _, _ in
-          respond(confined.value, value)
-        }
-      }
+    let rejected = InboxRejection.Reason.allCases.map { reason in
+      (reason.rawValue, sum { $0["rejected"]?[reason.rawValue] })
     }
+    let items = reports.flatMap { $0["items"]?.asArray ?? [] }
+      .sorted { ($0["time"]?.asString ?? "") > ($1["time"]?.asString ?? "") }
+    request.respond([
+      "accepted": sum { $0["accepted"] }, "duplicates": sum { $0["duplicates"] },
+      "rejected": .object(JSONObject(rejected.filter { $0.1 != .integer(0) })),
+      "items": .array(items), "missing_nodes": request.missingNodes(missing),
+    ])
   }
 
   /// - Parameter secret: A generated secret, which only this response shows.
@@ -192,9 +178,7 @@ enum InboxHandlers {
         document["path"] = .string("/hooks/\(inbox.name)?secret=\(secret)")
       }
     }
-    var headers = Request.noStore + [("etag", EntityTags.tag(of: inbox.version))]
-    if isCreated { headers.append(("location", "/v1/inboxes/\(inbox.name)")) }
-    request.respond(document, status: isCreated ? 201 : 200, headers: headers)
+    request.show(document, of: .inbox, inbox.name, inbox.version, isCreated: isCreated)
   }
 
   private static func document(_ inbox: Inbox, _ request: Request) -> JSONObject {
@@ -220,13 +204,6 @@ extension Rights {
 }
 
 extension Request {
-  /// The inbox that the first path parameter names.
-  func inbox() throws(Problem) -> Inbox {
-    let name = try name()
-    guard let inbox = engine.inbox(named: name) else { throw Problem(missingInbox: name) }
-    return inbox
-  }
-
   /// - Throws: `forbidden`, which names the inbox's stream only to a client that may see the inbox.
   fileprivate func require(_ rights: Rights, onStreamOf inbox: Inbox) throws(Problem) {
     let stream = inbox.spec.stream
@@ -239,20 +216,5 @@ extension Request {
   fileprivate func requireControl(of inbox: Inbox) throws(Problem) {
     try require(.appendToStreams, onStreamOf: inbox)
     if access.holder != inbox.spec.createdBy { try require(.manageStreams, onStreamOf: inbox) }
-  }
-
-  fileprivate func expectedRevision(of inbox: Inbox) throws(Problem) -> Revision? {
-    try expectedRevision(of: inbox.version) { Problem(inbox: $0) }
-  }
-}
-
-extension Problem {
-  init(inbox error: CatalogError) { self.init(error, noun: "inbox", notFound: .inboxNotFound) }
-
-  init(missingInbox name: String) {
-    self.init(
-      .inboxNotFound,
-      "The inbox \"\(name)\" does not exist; create it with PUT /v1/inboxes/\(name).",
-      facts: [("inbox", .text(name))])
   }
 }

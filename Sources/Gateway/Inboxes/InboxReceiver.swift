@@ -17,7 +17,7 @@ struct InboxReceiver {
   static func receive(_ request: Request) throws(Problem) {
     // Requests without credentials must not cause reads of the cluster's catalog.
     request.mayRetryAfterRefresh = false
-    let inbox = try request.inbox()
+    let inbox = try request.inboxForSender()
     let receiver = InboxReceiver(
       request: request, inbox: inbox, verifier: try inbox.verifier(), activity: inbox.localActivity)
     do throws(InboxRejection) { try receiver.verify() } catch { receiver.reject(error) }
@@ -27,7 +27,7 @@ struct InboxReceiver {
   /// are not signed, so only a secret in the URL is checked.
   static func probe(_ request: Request) throws(Problem) {
     request.mayRetryAfterRefresh = false
-    let inbox = try request.inbox()
+    let inbox = try request.inboxForSender()
     let (verifier, now) = (try inbox.verifier(), request.loop.gateway.clock.now)
     do throws(InboxRejection) {
       if verifier.settings.scheme == .url {
@@ -184,5 +184,35 @@ struct InboxReceiver {
   ) {
     activity.record(rejection, from: RequestOrigin(request.exchange), of: request.loop.gateway)
     request.fail(rejection.problem)
+  }
+}
+
+extension Request {
+  /// The inbox that the first path parameter names.
+  func inbox() throws(Problem) -> Inbox {
+    let name = try name()
+    guard let inbox = engine.inbox(named: name) else { throw Problem(missingInbox: name) }
+    return inbox
+  }
+
+  /// Like `inbox()`, but fails while this node might accept a secret that another node has revoked.
+  fileprivate func inboxForSender() throws(Problem) -> Inbox {
+    let inbox = try inbox()
+    guard !engine.mayBeOutdated(inbox) else {
+      let reason = "this node cannot load the inbox's current secrets from the cluster store"
+      throw Problem(inbox: .failed(reason, applied: .no))
+    }
+    return inbox
+  }
+}
+
+extension Problem {
+  init(inbox error: CatalogError) { self.init(error, noun: "inbox", notFound: .inboxNotFound) }
+
+  init(missingInbox name: String) {
+    self.init(
+      .inboxNotFound,
+      "The inbox \"\(name)\" does not exist; create it with PUT /v1/inboxes/\(name).",
+      facts: [("inbox", .text(name))])
   }
 }

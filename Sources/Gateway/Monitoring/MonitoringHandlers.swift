@@ -4,37 +4,33 @@ import Wire
 
 enum MonitoringHandlers {
   /// `GET /v1/problems`.
-  static func problems(_ request: Request) throws(Problem) {
+  nonisolated(nonsending) static func problems(_ request: Request) async throws(Problem) {
     _ = try request.query([])
-    let (gateway, scopes, confined) = (
-      request.loop.gateway, request.access.scopes, request.confined
-    )
-    gateway.ask(.problems(scopes), on: request.executor) { answers, missing in
-      var missing = missing
-      var items = gateway.monitor.problems.ofServer(gateway)
-        .filter { $0.isShared && $0.isVisible(to: scopes) }.map(\.document)
-      var total = items.count
-      for (node, answer) in answers {
-        items += answer["items"]?.asArray ?? []
-        total += Int(answer["total"]?.asInteger ?? 0)
-        if answer["partial"] == true { missing[node] = .notReady }
-      }
-      // "critical" sorts before "warning", and RFC 3339 times in UTC sort chronologically.
-      let keyed = items.map { item in
-        let parts = [item["severity"], item["since"], item["resource"]?["name"], item["kind"]]
-        return (key: parts.map { $0?.asString ?? "" }.joined(separator: " "), item: item)
-      }
-      let listed = keyed.sorted { $0.key < $1.key }.prefix(NodeProblems.listedMax).map(\.item)
-      let request = confined.value
-      request.respond([
-        "items": .array(listed), "total": .int(total),
-        "missing_nodes": request.missingNodes(missing),
-      ])
+    let (gateway, scopes) = (request.loop.gateway, request.access.scopes)
+    let (answers, unanswered) = await request.askNodes(.problems(scopes))
+    var missing = unanswered
+    var items = gateway.monitor.problems.ofServer(gateway)
+      .filter { $0.isShared && $0.isVisible(to: scopes) }.map(\.document)
+    var total = items.count
+    for (node, answer) in answers {
+      items += answer["items"]?.asArray ?? []
+      total += Int(answer["total"]?.asInteger ?? 0)
+      if answer["partial"] == true { missing[node] = .notReady }
     }
+    // "critical" sorts before "warning", and RFC 3339 times in UTC sort chronologically.
+    let keyed = items.map { item in
+      let parts = [item["severity"], item["since"], item["resource"]?["name"], item["kind"]]
+      return (key: parts.map { $0?.asString ?? "" }.joined(separator: " "), item: item)
+    }
+    let listed = keyed.sorted { $0.key < $1.key }.prefix(NodeProblems.listedMax).map(\.item)
+    request.respond([
+      "items": .array(listed), "total": .int(total),
+      "missing_nodes": request.missingNodes(missing),
+    ])
   }
 
   /// `GET /v1/history?window=15m`.
-  static func history(_ request: Request) throws(Problem) {
+  nonisolated(nonsending) static func history(_ request: Request) async throws(Problem) {
     let windowMax = NodeHistory.interval * NodeHistory.pointsMax
     let window = try request.query(["window"]).duration("window", max: windowMax) ?? windowMax
     guard window >= NodeHistory.interval else {
@@ -42,20 +38,18 @@ enum MonitoringHandlers {
         "window", "The value must be at least \(DurationText.format(NodeHistory.interval)).")
     }
     let count = Int(window / NodeHistory.interval)
-    let (gateway, confined) = (request.loop.gateway, request.confined)
+    let gateway = request.loop.gateway
     let now = gateway.clock.now
-    gateway.ask(.history(points: count + 1), on: request.executor) { answers, missing in
-      var merged = MergedHistory()
-      for (_, answer) in answers { merged.add(answer, now: now) }
-      let gone = gateway.cluster.report.nodes.filter { $0.status == .dead || $0.status == .left }
-      let points = merged.points(
-        count: count, lostUntil: missing.isEmpty ? gone.map(\.since).max() : now)
-      let request = confined.value
-      request.respond([
-        "interval": .duration(NodeHistory.interval), "points": .array(points.map(document)),
-        "missing_nodes": request.missingNodes(missing, period: window),
-      ])
-    }
+    let (answers, missing) = await request.askNodes(.history(points: count + 1))
+    var merged = MergedHistory()
+    for (_, answer) in answers { merged.add(answer, now: now) }
+    let gone = gateway.cluster.report.nodes.filter { $0.status == .dead || $0.status == .left }
+    let points = merged.points(
+      count: count, lostUntil: missing.isEmpty ? gone.map(\.since).max() : now)
+    request.respond([
+      "interval": .duration(NodeHistory.interval), "points": .array(points.map(document)),
+      "missing_nodes": request.missingNodes(missing, period: window),
+    ])
   }
 
   private static func document(_ time: Timestamp, _ point: HistoryPoint) -> JSONValue {

@@ -10,8 +10,6 @@ enum NodeQuestion: Sendable {
   case problems(Scopes)
   /// Asks for the counts and latest rejections of an inbox.
   case inboxActivity(String)
-  /// Asks the node to load a change of an inbox.
-  case reloadInbox(String)
   /// Asks for the statistics of those of the subscriptions that the node owns.
   case subscriptions([(name: String, incarnation: UInt64)])
   /// Asks for the status of those of the queries and views, by incarnation, that the node runs.
@@ -27,7 +25,6 @@ enum NodeQuestion: Sendable {
       switch self {
       case .history(let points): ["history": .int(points)]
       case .inboxActivity(let name): ["inbox_activity": .string(name)]
-      case .reloadInbox(let name): ["reload_inbox": .string(name)]
       case .problems(let scopes): ["problems": .string(scopes.text)]
       case .subscriptions(let all):
         ["subscriptions": .array(all.map { [.string($0.name), "\($0.incarnation)"] })]
@@ -49,8 +46,6 @@ enum NodeQuestion: Sendable {
       self = .problems(scopes)
     } else if let name = document["inbox_activity"]?.asString {
       self = .inboxActivity(name)
-    } else if let name = document["reload_inbox"]?.asString {
-      self = .reloadInbox(name)
     } else if let all = document["subscriptions"]?.asArray {
       self = .subscriptions(
         all.map { ($0[0]?.asString ?? "", $0[1]?.asString.flatMap { UInt64($0) } ?? 0) })
@@ -73,8 +68,6 @@ enum NodeQuestion: Sendable {
       gateway.monitor.problems.answer(for: scopes, gateway, on: executor, reply: reply)
     case .inboxActivity(let name):
       reply(gateway.engine.inbox(named: name)?.localActivity.report ?? [:])
-    case .reloadInbox(let name):
-      gateway.engine.learnInbox(named: name, on: executor) { reply([:]) }
     case .queries(let wanted): reply(QueryDocument.localStatuses(of: wanted, gateway))
     case .subscriptions(let wanted):
       let subscriptions = wanted.compactMap { name, incarnation in
@@ -93,21 +86,19 @@ enum NodeQuestion: Sendable {
   }
 }
 
-extension Gateway {
-  /// Replies on `executor` with the responses of all nodes. The first response is this node's.
-  func ask(
-    _ question: NodeQuestion, on executor: any Executor,
-    reply:
-      @escaping @Sendable (_ answers: [(node: NodeID, answer: JSONValue)], MissingNodes) -> Void
-  ) {
-    let node = cluster.report.node
-    let all = JoinAll<([(node: NodeID, answer: JSONValue)], MissingNodes)>(2) { parts in
-      executor.execute { reply(parts[0].0 + parts[1].0, parts[1].1) }
+extension Request {
+  typealias NodeAnswers = (answers: [(node: NodeID, answer: JSONValue)], missing: MissingNodes)
+
+  /// Returns the responses of all nodes. The first response is this node's.
+  nonisolated(nonsending) func askNodes(_ question: NodeQuestion) async -> NodeAnswers {
+    let node = loop.gateway.cluster.report.node
+    return await wait { reply in
+      let all = JoinAll<NodeAnswers>(2) { reply(($0[0].answers + $0[1].answers, $0[1].missing)) }
+      engine.pollOtherNodes(
+        question.message, within: NodeQuestion.timeout, on: executor,
+        decode: { try? JSONValue.parse($0) }, reply: { all.finish(1, ($0.answers, $0.missing)) })
+      question.answer(loop.gateway, on: executor) { all.finish(0, ([(node, $0)], [:])) }
     }
-    engine.pollOtherNodes(
-      question.message, within: NodeQuestion.timeout, on: executor,
-      decode: { try? JSONValue.parse($0) }, reply: { all.finish(1, ($0.answers, $0.missing)) })
-    question.answer(self, on: executor) { all.finish(0, ([(node, $0)], [:])) }
   }
 }
 

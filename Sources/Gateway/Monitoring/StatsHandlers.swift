@@ -13,23 +13,24 @@ enum StatsHandlers {
     try query.flag("stats") == true || ["search", "sort", "order"].contains { query[$0] != nil }
   }
 
-  static func searchStreams(_ request: Request, _ query: Query, _ page: Page) throws(Problem) {
+  nonisolated(nonsending) static func searchStreams(
+    _ request: Request, _ query: Query, _ page: Page
+  ) async throws(Problem) {
     let search = try search(query, page, request.access.scopes)
-    let confined = request.confined
-    search.run(in: request.engine, on: request.executor) { found in
-      let request = confined.value
-      var members: JSONObject = ["total": .int(found.total)]
-      if search.includesStats { members["missing_nodes"] = request.missingNodes(found.missing) }
-      let next: String? =
-        switch search.order {
-        case .name: found.rows.last?.stream.name
-        case .column(let column, let skipped): tokenPrefix(column) + "\(skipped + found.rows.count)"
-        }
-      request.respond(page, found.rows, next: found.hasMore ? next : nil, members: members) { row in
-        var document = StreamDocument.value(row.stream)
-        if let stats = row.stats { document["stats"] = Self.document(stats) }
-        return document
+    let found = await request.wait {
+      search.run(in: request.engine, on: request.executor, reply: $0)
+    }
+    var members: JSONObject = ["total": .int(found.total)]
+    if search.includesStats { members["missing_nodes"] = request.missingNodes(found.missing) }
+    let next: String? =
+      switch search.order {
+      case .name: found.rows.last?.stream.name
+      case .column(let column, let skipped): tokenPrefix(column) + "\(skipped + found.rows.count)"
       }
+    request.respond(page, found.rows, next: found.hasMore ? next : nil, members: members) { row in
+      var document = StreamDocument.value(row.stream)
+      if let stats = row.stats { document["stats"] = Self.document(stats) }
+      return document
     }
   }
 
@@ -72,14 +73,13 @@ enum StatsHandlers {
   private static func tokenPrefix(_ column: StreamColumn) -> String { column.rawValue + ":" }
 
   /// Responds with one stream and its statistics. Never responds with 304, because the ETag does not cover them.
-  static func show(_ stream: Stream, _ request: Request) {
-    let confined = request.confined
-    request.engine.stats(of: [stream], on: request.executor) { stats, _ in
-      var document = StreamDocument.value(stream)
-      document["stats"] = Self.document(stats[0])
-      confined.value.respond(
-        document, headers: [("etag", StreamDocument.entityTag(of: stream))] + Request.noStore)
+  nonisolated(nonsending) static func show(_ stream: Stream, _ request: Request) async {
+    let stats: StreamStats = await request.wait { reply in
+      request.engine.stats(of: [stream], on: request.executor) { stats, _ in reply(stats[0]) }
     }
+    var document = StreamDocument.value(stream)
+    document["stats"] = Self.document(stats)
+    request.show(document, of: .stream, stream.name, stream.version)
   }
 
   private static func document(_ stats: StreamStats) -> JSONValue {
@@ -96,29 +96,27 @@ enum StatsHandlers {
   // MARK: Subscriptions
 
   /// Responds with one page of subscriptions and their statistics.
-  static func list(
+  nonisolated(nonsending) static func list(
     _ subscriptions: [Subscription], _ page: Page, next: String?, _ request: Request
-  ) {
-    let (engine, confined) = (request.engine, request.confined)
+  ) async {
+    let engine = request.engine
     // Every use of a subscription to a system stream requires a scope that names that stream.
     let allowed = subscriptions.filter {
       !ResourceName.isSystemStream($0.spec.stream) || request.may(.readStreams, $0.spec.stream)
     }
     let question = NodeQuestion.subscriptions(allowed.map { ($0.name, $0.incarnation) })
-    request.loop.gateway.ask(question, on: request.executor) { answers, missing in
-      var stats: [String: JSONValue] = [:]
-      for pair in answers.flatMap({ $0.answer.asArray ?? [] }) {
-        if let name = pair[0]?.asString, let value = pair[1] { stats[name] = value }
-      }
-      let request = confined.value
-      request.respond(
-        page, subscriptions, next: next, members: ["missing_nodes": request.missingNodes(missing)]
-      ) { subscription in
-        var document = SubscriptionDocument.value(
-          subscription, isReplaced: engine.source(of: subscription) == nil)
-        document["stats"] = .some(stats[subscription.name] ?? .null)
-        return document
-      }
+    let (answers, missing) = await request.askNodes(question)
+    var stats: [String: JSONValue] = [:]
+    for pair in answers.flatMap({ $0.answer.asArray ?? [] }) {
+      if let name = pair[0]?.asString, let value = pair[1] { stats[name] = value }
+    }
+    request.respond(
+      page, subscriptions, next: next, members: ["missing_nodes": request.missingNodes(missing)]
+    ) { subscription in
+      var document = SubscriptionDocument.value(
+        subscription, isReplaced: engine.source(of: subscription) == nil)
+      document["stats"] = .some(stats[subscription.name] ?? .null)
+      return document
     }
   }
 }

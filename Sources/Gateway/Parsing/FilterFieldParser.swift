@@ -24,20 +24,13 @@ extension FilterFields {
 }
 
 extension Request {
-  /// Calls `body` once a worker has accepted the expressions in `fields`, and otherwise fails the request.
-  func afterChecking(
-    _ fields: FilterFields, _ body: @escaping (Request) throws(Problem) -> Void
-  ) throws(Problem) {
+  /// Returns once a worker has accepted the expressions in `fields`.
+  nonisolated(nonsending) func check(_ fields: FilterFields) async throws(Problem) {
     var requested: FilterSpec?
     fields.patch(&requested)
-    guard let spec = requested else { return try body(self) }
-    let state = Confined((request: self, body: body), to: executor)
-    try filters().check(spec) { error in
-      state.executor.execute {
-        let (request, body) = state.value
-        if let error { return request.fail(Problem(error, in: spec)) }
-        do throws(Problem) { try body(request) } catch { request.fail(error) }
-      }
-    }
+    guard let spec = requested else { return }
+    let filters = try filters()
+    let error = await wait { filters.check(spec, reply: $0) }
+    if let error { throw Problem(error, in: spec) }
   }
 }

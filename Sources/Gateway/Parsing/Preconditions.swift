@@ -21,26 +21,6 @@ extension Request {
     }
     return true
   }
-
-  /// Returns the revision that `If-Match` requires, or nil if any revision is acceptable.
-  /// - Throws: `revision_mismatch` if `version` does not match.
-  func expectedRevision(
-    of version: EntryVersion, _ kind: Engine.CatalogKind
-  ) throws(Problem) -> Revision? {
-    try expectedRevision(of: version) { Problem($0, of: kind) }
-  }
-
-  func expectedRevision(
-    of version: EntryVersion, describe: (CatalogError) -> Problem
-  ) throws(Problem) -> Revision? {
-    guard let condition = try header("if-match") else { return nil }
-    let tags = EntityTags(condition)
-    if tags.isAny { return nil }
-    guard tags.matchesStrongly(EntityTags.tag(of: version)) else {
-      throw describe(.revisionMismatch(version))
-    }
-    return version.revision
-  }
 }
 
 /// The entity tags in a precondition header (RFC 9110 §8.8.3).

@@ -58,18 +58,6 @@ extension Request {
     try RequestJSON(of: self, bytesMax: 64 << 10).value()
   }
 
-  /// Parses a resource document with `read` and passes the result to `proceed`. Large bodies are parsed off the event
-  /// loop.
-  func withDocument<Value: Sendable>(
-    types: [String] = ["application/json"], bytesMax: Int = .max,
-    _ read: @escaping @Sendable (JSONValue?) throws(Problem) -> Value,
-    then proceed: @escaping (Request, Value) throws(Problem) -> Void
-  ) throws(Problem) {
-    let body = try RequestJSON(of: self, types: types, bytesMax: bytesMax)
-    try withBody(
-      longFrom: 16 << 10, { () throws(Problem) in try read(try body.value()) }, then: proceed)
-  }
-
   /// Checks that the body is empty or an empty object.
   /// - Throws: `unknown_field`.
   func requireNoFields() throws(Problem) {

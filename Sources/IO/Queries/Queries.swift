@@ -8,10 +8,10 @@ import Wire
 
 /// Thread-safe. Every method replies on the executor that it is given.
 package final class Queries: Sendable {
-  private let services: QueryServices
-  private let placement: QueryPlacement
+  let services: QueryServices
+  let placement: QueryPlacement
 
-  private var engine: Engine { services.engine }
+  var engine: Engine { services.engine }
   package var runner: any ContinuousRunner { services.runner }
 
   /// - Parameter warn: Writes a warning to the server's log, on any thread.
@@ -40,7 +40,7 @@ package final class Queries: Sendable {
     await withCheckedContinuation { continuation in placement.drain { continuation.resume() } }
   }
 
-  // MARK: Creating and changing
+  // MARK: Validating
 
   /// Checks that the statement can be maintained. The caller must authorize `ContinuousPlan.inputs`.
   package func validate(
@@ -50,65 +50,8 @@ package final class Queries: Sendable {
     runner.validate(settings.definition) { result in executor.execute { reply(result) } }
   }
 
-  /// Creates the query or view, or checks that the existing one has the same settings.
-  package func ensure(
-    _ kind: ContinuousQuery.Kind, _ name: String, _ settings: QuerySettings, _ plan: ContinuousPlan,
-    createOnly: Bool, on executor: any Executor,
-    reply: @escaping Engine.QueryReply<Engine.QueryOutcome>
-  ) {
-    if let error = misusedView(in: plan) { return executor.execute { reply(.failure(error)) } }
-    engine.ensureQuery(
-      kind, name, draft(settings, plan), createOnly: createOnly,
-      differences: { settings.differences(from: $0.spec.settings) }, on: executor, reply: reply)
-  }
-
-  /// Starts over from `start` with an empty state, and with the streams that now have the names in the statement.
-  package func reset(
-    _ query: ContinuousQuery, ifRevision: Revision?, on executor: any Executor,
-    reply: @escaping Engine.QueryReply<ContinuousQuery>
-  ) {
-    guard let settings = try? QuerySettings(query.spec.settings, kind: query.kind) else {
-      return executor.execute {
-        reply(.failure(.failed("the settings cannot be read", applied: .no)))
-      }
-    }
-    validate(settings, on: executor) { [self] result in
-      switch result {
-      case .failure(let error): reply(.failure(.failed(error.message, applied: .no)))
-      case .success(let plan):
-        if let error = misusedView(in: plan) { return reply(.failure(error)) }
-        engine.reset(
-          query, to: draft(settings, plan), ifRevision: ifRevision, on: executor, reply: reply)
-      }
-    }
-  }
-
-  /// Continues a paused or failed query. Call it on the node that runs the query, because only that knows the failure.
-  /// - Parameter skip: Whether to skip the window, gap or oversized record at which the query failed.
-  package func resume(
-    _ query: ContinuousQuery, skip: Bool, ifRevision: Revision? = nil, on executor: any Executor,
-    reply: @escaping Engine.QueryReply<ContinuousQuery>
-  ) {
-    engine.setPaused(false, of: query, ifRevision: ifRevision, on: executor) { [placement] result in
-      guard case .success = result else { return reply(result) }
-      placement.withRunner(of: query) { runner in
-        runner?.resume(skipping: skip)
-        executor.execute { reply(result) }
-      }
-    }
-  }
-
-  private func draft(_ settings: QuerySettings, _ plan: ContinuousPlan) -> QueryDraft {
-    let now = services.clock.now
-    return QueryDraft(
-      settings: settings.document,
-      inputs: plan.inputs.map { ($0.stream, settings.start(of: $0, now: now)) },
-      into: settings.into,
-      deadLetter: settings.deadLetter)
-  }
-
   /// A view's stream repeats a row whenever it changes, so aggregating or windowing it would count rows many times.
-  private func misusedView(in plan: ContinuousPlan) -> CatalogError? {
+  func misusedView(in plan: ContinuousPlan) -> CatalogError? {
     let sources = plan.inputs.filter { $0.role != .latest }.map(\.stream)
     guard let name = sources.first(where: { engine.stream(named: $0)?.view != nil }) else {
       return nil
@@ -203,8 +146,10 @@ package final class Queries: Sendable {
       }
     }
     let all = JoinAll(streams.count, then: found)
-    for (index, input) in draft(settings, plan).inputs.enumerated() {
-      engine.findOffsets(of: input.start, in: streams[index], on: executor) {
+    let now = services.clock.now
+    for (index, input) in plan.inputs.enumerated() {
+      engine.findOffsets(of: settings.start(of: input, now: now), in: streams[index], on: executor)
+      {
         all.finish(index, $0)
       }
     }

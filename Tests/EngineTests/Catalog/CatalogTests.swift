@@ -7,25 +7,31 @@ import Wire
 
 private let key = SigningSecret("whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw")!
 
-/// A catalog on an in-memory log store and metadata store.
+/// An Engine on an in-memory log store and metadata store.
 private final class CatalogFixture {
   let fixture: StoreFixture
   let meta = MemoryMeta()
   let executor: TestExecutor
-  let catalog: Catalog
+  let engine: Engine
   let changes = Box<[String]>()
 
+  var catalog: Catalog { engine.catalog }
+
   init(_ limits: CatalogLimits = CatalogLimits()) throws {
-    fixture = try StoreFixture.opened(lanes: 2)
-    executor = fixture.scheduler.executor("caller")
+    var settings = EngineSettings()
+    settings.catalogLimits = limits
+    let opened = try EngineFixture(lanes: 2, meta: meta, settings: settings)
+    (fixture, executor, engine) = (opened.fixture, opened.client, opened.engine)
     changes.set([])
-    catalog = Catalog(
-      try CatalogContents.load(meta), meta: meta, maker: ShardFactory(log: fixture.store),
-      index: nil, time: fixture.scheduler.time, limits: limits, streamRemoved: { _ in },
-      subscriptionChanged: { [changes] before, now in
-        let word = before == nil ? "created" : now == nil ? "deleted" : "changed"
-        changes.set((changes.value ?? []) + ["\(word) \((now ?? before)!.name)"])
-      }, connectorChanged: { _, _ in })
+    engine.watchSubscriptions { [changes] change in
+      let line =
+        switch change {
+        case .created(let subscription): "created \(subscription.name)"
+        case .changed(let subscription): "changed \(subscription.name)"
+        case .deleted(let subscription): "deleted \(subscription.name)"
+        }
+      changes.set((changes.value ?? []) + [line])
+    }
   }
 
   /// Starts a call and runs all ready jobs. The box receives the result when the call completes.
@@ -43,7 +49,7 @@ private final class CatalogFixture {
     var fields = StreamFields()
     fields.shardCount = .set(shards)
     let answer = begin {
-      catalog.ensureStream(name, fields, createOnly: true, on: executor, reply: $0)
+      engine.ensureStream(name, fields, createOnly: true, on: executor, reply: $0)
     }
     guard case .created(let stream) = try #require(answer.value).get() else {
       throw CatalogError.alreadyExists
@@ -53,26 +59,24 @@ private final class CatalogFixture {
 
   func beginSubscription(
     _ name: String, _ stream: String, _ change: (inout SubscriptionFields) -> Void = { _ in }
-  ) -> Box<Result<Directory<Subscription>.Ensured, CatalogError>> {
+  ) -> Box<Result<Engine.SubscriptionOutcome, CatalogError>> {
     var fields = SubscriptionFields()
     fields.stream = .set(stream)
     change(&fields)
     return begin {
-      catalog.ensureSubscription(
-        name, fields, createOnly: false, freshSecret: key,
-        resolveStart: { stream, _, reply in reply(.success(stream.shards.map(\.earliest))) },
-        on: executor, reply: $0)
+      engine.ensureSubscription(
+        name, fields, createOnly: false, freshSecret: key, on: executor, reply: $0)
     }
   }
 
   func beginDeletion(of stream: String, force: Bool = false) -> Box<Result<Void, CatalogError>> {
     begin {
-      catalog.deleteStream(stream, ifRevision: nil, force: force, on: executor, reply: $0)
+      engine.deleteStream(stream, ifRevision: nil, force: force, on: executor, reply: $0)
     }
   }
 }
 
-extension Box where Value == Result<Directory<Subscription>.Ensured, CatalogError> {
+extension Box where Value == Result<Engine.SubscriptionOutcome, CatalogError> {
   /// A short description of the result, for comparisons.
   fileprivate var word: String {
     switch value {
@@ -239,6 +243,52 @@ struct CatalogTests {
     }
     let contents = try CatalogContents.load(fixture.meta)
     #expect(given.allSatisfy { $0 < contents.shardsBelow })
+  }
+
+  @Test func `an inbox is distrusted from a failed reload until its new secret is loaded`() throws {
+    let fixture = try CatalogFixture()
+    let (engine, executor, scheduler) = (
+      fixture.engine, fixture.executor, fixture.fixture.scheduler
+    )
+    _ = try fixture.makeStream("orders")
+    let spec = InboxSpec(
+      stream: "orders", settings: [:], secrets: [InboxSecret("old", createdAt: scheduler.time.now)],
+      createdBy: nil)
+    _ = fixture.begin {
+      engine.ensureInbox(
+        "shop", spec, createOnly: true, differences: { _ in [] }, on: executor, reply: $0)
+    }
+    let inbox = try #require(engine.inbox(named: "shop"))
+    #expect(!engine.mayBeOutdated(inbox))
+    #expect(
+      fixture.catalog.users(of: try #require(engine.stream(named: "orders")), .inbox).count == 1)
+
+    // Another node revokes the secret, and notifies this node with the message that version 0.2.0 also sends.
+    var rotated = inbox.document
+    try rotated.spec.rotate(to: "new", overlap: .zero, at: scheduler.time.now)
+    scheduler.on(executor) {
+      fixture.meta.put(StoredInbox.bucket, "shop", rotated.encoded, if: .always, on: executor) {
+        _ in
+      }
+    }
+    let message = CatalogNotification(.inbox, "shop").message
+    #expect(Array(message.readableBytesView) == [105] + #"{"reload_inbox":"shop"}"#.utf8)
+    fixture.meta.setUnreadable(true)
+    let isOutdatedAtResponse = Box<Bool>()
+    scheduler.on(executor) {
+      engine.answer(message, on: executor) { _ in
+        isOutdatedAtResponse.set(engine.mayBeOutdated(inbox))
+      }
+    }
+    #expect(isOutdatedAtResponse.value == true)
+
+    fixture.meta.setUnreadable(false)
+    scheduler.advance(by: .seconds(2))
+    let loaded = try #require(engine.inbox(named: "shop"))
+    #expect(loaded.spec.secrets.map(\.text) == ["new"])
+    #expect(!engine.mayBeOutdated(loaded))
+    #expect(
+      fixture.beginDeletion(of: "orders").word == "done", "an inbox does not protect its stream")
   }
 
   @Test func `the subscription limit is enforced`() throws {

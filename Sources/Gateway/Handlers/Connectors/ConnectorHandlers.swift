@@ -7,168 +7,124 @@ import Wire
 enum ConnectorHandlers {
   // MARK: One connector
 
-  static func ensure(_ request: Request) throws(Problem) {
+  nonisolated(nonsending) static func ensure(_ request: Request) async throws(Problem) {
     _ = try request.query([])
     let name = try request.name()
     let createOnly = try request.createsOnly()
-    try request.withDocument(ConnectorParser.fields) { request, fields throws(Problem) in
-      try request.requireStreams(of: fields)
-      try request.afterChecking(fields.filter) { request throws(Problem) in
-        try request.connectors().ensure(
-          name, fields, createOnly: createOnly, at: request.runLocation, reply: responder(request))
-      }
+    let fields = try await request.document(ConnectorParser.fields)
+    try request.requireStreams(of: fields)
+    try await request.check(fields.filter)
+    try await respond(to: request) {
+      $0.ensure(name, fields, createOnly: createOnly, at: request.runLocation, reply: $1)
     }
   }
 
-  static func get(_ request: Request) throws(Problem) {
+  nonisolated(nonsending) static func get(_ request: Request) async throws(Problem) {
     _ = try request.query([])
     let connector = try request.connector()
-    try request.connectors().show(connector, at: request.runLocation, reply: responder(request))
+    try await respond(to: request) { $0.show(connector, at: request.runLocation, reply: $1) }
   }
 
-  static func change(_ request: Request) throws(Problem) {
+  nonisolated(nonsending) static func change(_ request: Request) async throws(Problem) {
     _ = try request.query([])
     let connector = try request.connector()
-    try request.withDocument(
-      types: Request.patchTypes, ConnectorParser.fields
-    ) { request, fields throws(Problem) in
-      try request.requireStreams(of: fields)
-      let revision = try request.expectedRevision(of: connector.version, .connector)
-      try request.afterChecking(fields.filter) { request throws(Problem) in
-        try request.connectors().change(
-          connector, fields, ifRevision: revision, at: request.runLocation,
-          reply: responder(request))
-      }
-    }
-  }
-
-  static func delete(_ request: Request) throws(Problem) {
-    _ = try request.query([])
-    let connector = try request.connector()
+    let fields = try await request.document(types: Request.patchTypes, ConnectorParser.fields)
+    try request.requireStreams(of: fields)
     let revision = try request.expectedRevision(of: connector.version, .connector)
-    let confined = request.confined
-    request.engine.deleteConnector(connector.name, ifRevision: revision, on: request.executor) {
-      switch $0 {
-      case .success: confined.value.respond(204, Headers(), nil)
-      case .failure(let error): confined.value.fail(Problem(error, of: .connector))
-      }
+    try await request.check(fields.filter)
+    try await respond(to: request) {
+      $0.change(connector, fields, ifRevision: revision, at: request.runLocation, reply: $1)
     }
   }
 
-  static func pause(_ request: Request) throws(Problem) { try command(.pause, request) }
-  static func resume(_ request: Request) throws(Problem) { try command(.resume, request) }
-  static func restart(_ request: Request) throws(Problem) { try command(.restart, request) }
-  static func reset(_ request: Request) throws(Problem) { try command(.reset, request) }
+  nonisolated(nonsending) static func delete(_ request: Request) async throws(Problem) {
+    _ = try request.query([])
+    let connector = try request.connector()
+    try await request.delete(.connector, connector.version) {
+      request.engine.deleteConnector(
+        connector.name, ifRevision: $0, on: request.executor, reply: $1)
+    }
+  }
 
-  private static func command(
+  nonisolated(nonsending) static func pause(_ request: Request) async throws(Problem) {
+    try await command(.pause, request)
+  }
+  nonisolated(nonsending) static func resume(_ request: Request) async throws(Problem) {
+    try await command(.resume, request)
+  }
+  nonisolated(nonsending) static func restart(_ request: Request) async throws(Problem) {
+    try await command(.restart, request)
+  }
+  nonisolated(nonsending) static func reset(_ request: Request) async throws(Problem) {
+    try await command(.reset, request)
+  }
+
+  nonisolated(nonsending) private static func command(
     _ command: Connectors.Command, _ request: Request
-  ) throws(Problem) {
+  ) async throws(Problem) {
     _ = try request.query([])
     let connector = try request.connector()
     try request.requireNoFields()
-    try request.connectors().command(
-      command, connector, at: request.runLocation, reply: responder(request))
-  }
-
-  /// Returns a callback that responds with the connector's settings and status.
-  private static func responder(_ request: Request) -> Connectors.Reply<Connectors.Shown> {
-    let confined = request.confined
-    return { result in
-      let request = confined.value
-      let shown: Connectors.Shown
-      switch result {
-      case .failure(let error): return request.fail(Problem(error))
-      case .success(let success): shown = success
-      }
-      withView(of: shown.connector, request) { request, view in
-        let name = shown.connector.name
-        let tag = EntityTags.tag(of: shown.connector.version)
-        var headers = [("etag", tag), ("cache-control", "no-store")]
-        if shown.isNew { headers.append(("location", "/v1/connectors/\(name)")) }
-        request.respond(
-          request.document(shown, view), status: shown.isNew ? 201 : 200, headers: headers)
-      }
+    try await respond(to: request) {
+      $0.command(command, connector, at: request.runLocation, reply: $1)
     }
   }
 
-  private static func withView(
-    of connector: Connector, _ request: Request,
-    _ body: @escaping @Sendable (Request, ConnectorView?) -> Void
-  ) {
-    let confined = request.confined
-    guard let connectors = request.loop.gateway.attachedConnectors else {
-      return body(request, nil)
+  /// Responds with the settings and status of the connector that `operation` replies with.
+  nonisolated(nonsending) private static func respond(
+    to request: Request,
+    _ operation: (Connectors, @escaping Connectors.Reply<Connectors.Shown>) -> Void
+  ) async throws(Problem) {
+    let connectors = try request.connectors()
+    let shown = try await request.call { operation(connectors, $0) }
+    let document = await document(of: shown, connectors, request)
+    request.show(
+      document, of: .connector, shown.connector.name, shown.connector.version,
+      isCreated: shown.isNew)
+  }
+
+  nonisolated(nonsending) private static func document(
+    of shown: Connectors.Shown, _ connectors: Connectors, _ request: Request
+  ) async -> JSONObject {
+    let view: ConnectorView? = await request.wait { reply in
+      connectors.view(of: shown.connector) { reply($0) }
     }
-    connectors.view(of: connector) { view in
-      confined.executor.run { body(confined.value, view) }
-    }
+    return ConnectorDocument.value(
+      shown, view, node: request.loop.configuration.nodeName, now: request.loop.gateway.clock.now)
   }
 
   /// `GET /v1/connectors/{connector}/state`: returns the checkpoint from which the connector resumes.
-  static func state(_ request: Request) throws(Problem) {
+  nonisolated(nonsending) static func state(_ request: Request) async throws(Problem) {
     _ = try request.query([])
-    let connector = try request.connector()
-    let confined = request.confined
-    try request.connectors().checkpoint(of: connector, on: request.executor) { result in
-      let request = confined.value
-      switch result {
-      case .failure(let error): request.fail(Problem(error))
-      case .success(let checkpoint):
-        // The checkpoint is copied verbatim, because `JSONValue` cannot represent every number.
-        request.respondJSON(headers: Request.noStore) { buffer in
-          buffer.writeStaticString("{\"checkpoint\":")
-          buffer.writeImmutableBuffer(checkpoint ?? ByteBuffer(string: "null"))
-          buffer.writeStaticString("}")
-        }
-      }
+    let (connector, connectors) = (try request.connector(), try request.connectors())
+    let checkpoint = try await request.call {
+      connectors.checkpoint(of: connector, on: request.executor, reply: $0)
+    }
+    // The checkpoint is copied verbatim, because `JSONValue` cannot represent every number.
+    request.respondJSON(headers: Request.noStore) { buffer in
+      buffer.writeStaticString("{\"checkpoint\":")
+      buffer.writeImmutableBuffer(checkpoint ?? ByteBuffer(string: "null"))
+      buffer.writeStaticString("}")
     }
   }
 
   // MARK: Listing
 
-  static func list(_ request: Request) throws(Problem) {
+  nonisolated(nonsending) static func list(_ request: Request) async throws(Problem) {
     let query = try request.query(["page_size", "page_token", "prefix"])
-    let page = try Page(query)
-    guard page.after.map(ResourceName.isValid) ?? true else { throw Page.invalidToken }
+    let page = try Page(ofNames: query)
     let found = request.engine.connectors(
       prefix: query["prefix"] ?? "", after: page.after, limit: page.size + 1)
-    let listing = Listing(
-      Array(found.prefix(page.size)), page,
-      next: found.count > page.size ? found[page.size - 1].name : nil)
-    listing.proceed(request, try request.connectors())
-  }
-
-  /// Collects the documents of a page one at a time, because each connector runs on its own executor.
-  private final class Listing {
-    private let connectors: [Connector]
-    private let page: Page
-    private let next: String?
-    private var documents: [JSONObject] = []
-
-    init(_ connectors: [Connector], _ page: Page, next: String?) {
-      self.connectors = connectors
-      self.page = page
-      self.next = next
-    }
-
-    func proceed(_ request: Request, _ source: Connectors) {
-      guard documents.count < connectors.count else {
-        return request.respond(page, documents, next: next) { $0 }
+    let (listed, next) = page.cut(found) { $0.name }
+    let connectors = try request.connectors()
+    var documents: [JSONObject] = []
+    for connector in listed {
+      let shown = try await request.call {
+        connectors.show(connector, at: request.runLocation, reply: $0)
       }
-      let connector = connectors[documents.count]
-      let listing = Confined(self, to: request.executor)
-      let confined = request.confined
-      source.show(connector, at: request.runLocation) { result in
-        guard case .success(let shown) = result else {
-          if case .failure(let error) = result { confined.value.fail(Problem(error)) }
-          return
-        }
-        withView(of: connector, confined.value) { request, view in
-          listing.value.documents.append(request.document(shown, view))
-          listing.value.proceed(request, source)
-        }
-      }
+      documents.append(await document(of: shown, connectors, request))
     }
+    request.respond(page, documents, next: next) { $0 }
   }
 }
 
@@ -180,11 +136,6 @@ extension Request {
       for stream in streams { try require(.appendToStreams, on: stream.stream) }
     }
     if case .set(let stream) = fields.stream { try require(.readStreams, on: stream) }
-  }
-
-  fileprivate func document(_ shown: Connectors.Shown, _ view: ConnectorView?) -> JSONObject {
-    ConnectorDocument.value(
-      shown, view, node: loop.configuration.nodeName, now: loop.gateway.clock.now)
   }
 }
 
@@ -214,23 +165,6 @@ extension Problem {
 }
 
 extension Request {
-  /// Returns the connector named by the first path parameter.
-  func connector() throws(Problem) -> Connector {
-    let name = try name()
-    guard let connector = engine.connector(named: name) else {
-      throw Problem(missing: .connector, name)
-    }
-    if route?.traits.contains(.usesStreams) == true { try requireStreams(of: connector) }
-    return connector
-  }
-
-  /// - Throws: `forbidden` unless the client may write the streams of a source, or read those of a sink.
-  func requireStreams(of connector: Connector) throws(Problem) {
-    for use in connector.spec.streams {
-      try require(connector.isSource ? .appendToStreams : .readStreams, on: use.name)
-    }
-  }
-
   /// Returns the connector runtime.
   func connectors() throws(Problem) -> Connectors {
     guard let connectors = loop.gateway.attachedConnectors else { throw Problem.stopping }

@@ -1,7 +1,6 @@
 // Handles the cluster routes: status, nodes, draining and events.
 import Engine
 import NIOCore
-import NIOPosix
 import Wire
 
 enum ClusterHandlers {
@@ -40,21 +39,20 @@ enum ClusterHandlers {
     let report = request.loop.gateway.cluster.report
     let ownership = request.loop.gateway.monitor.shardOwnership(request.engine, here: report.node)
     let found = report.nodes.filter { node in page.after.map { node.id.text > $0 } ?? true }
-    let listed = found.prefix(page.size)
-    let next = found.count > page.size ? listed.last?.id.text : nil
+    let (listed, next) = page.cut(found) { $0.id.text }
     request.respond(page, listed, next: next) { document(of: $0, ownership) }
   }
 
   /// `GET /v1/cluster/nodes/{node}/shards`.
-  static func shards(_ request: Request) throws(Problem) {
+  nonisolated(nonsending) static func shards(_ request: Request) async throws(Problem) {
     let page = try Page(try request.query(["page_size", "page_token"]))
     guard page.after.map(ResourceName.isStream) ?? true else { throw Page.invalidToken }
     let (node, report) = (NodeID(try request.name()), request.loop.gateway.cluster.report)
     guard report[node] != nil else { throw Problem(.unknown, node) }
     let home: Engine.Home = node == report.node ? .here : .node(node)
-    let (engine, scopes, confined) = (request.engine, request.access.scopes, request.confined)
+    let (engine, scopes) = (request.engine, request.access.scopes)
     // A node that owns few shards requires a scan of all streams.
-    NIOThreadPool.singleton.submit { _ in
+    let found = try await request.compute { () throws(Problem) in
       var found: [(stream: String, shards: [Int])] = []
       var after = page.after
       repeat {
@@ -66,14 +64,11 @@ enum ClusterHandlers {
         }
         after = streams.last?.name
       } while after != nil && found.count <= page.size
-      confined.executor.execute { [found] in
-        let listed = found.prefix(page.size)
-        confined.value.respond(
-          page, listed, next: found.count > page.size ? listed.last?.stream : nil
-        ) {
-          ["stream": .string($0.stream), "shards": .array($0.shards.map(JSONValue.int))]
-        }
-      }
+      return found
+    }
+    let (listed, next) = page.cut(found) { $0.stream }
+    request.respond(page, listed, next: next) {
+      ["stream": .string($0.stream), "shards": .array($0.shards.map(JSONValue.int))]
     }
   }
 
@@ -102,28 +97,33 @@ enum ClusterHandlers {
   // MARK: Draining
 
   /// `POST /v1/cluster/nodes/{node}:drain`.
-  static func drain(_ request: Request) throws(Problem) { try setDraining(true, request) }
+  nonisolated(nonsending) static func drain(_ request: Request) async throws(Problem) {
+    try await setDraining(true, request)
+  }
 
   /// `POST /v1/cluster/nodes/{node}:resume`.
-  static func resume(_ request: Request) throws(Problem) { try setDraining(false, request) }
+  nonisolated(nonsending) static func resume(_ request: Request) async throws(Problem) {
+    try await setDraining(false, request)
+  }
 
-  private static func setDraining(_ isDraining: Bool, _ request: Request) throws(Problem) {
+  nonisolated(nonsending) private static func setDraining(_ isDraining: Bool, _ request: Request)
+    async throws(Problem)
+  {
     _ = try request.query([])
     let node = NodeID(try request.name())
     let cluster = request.loop.gateway.cluster
-    let confined = request.confined
-    cluster.setDraining(isDraining, of: node, on: request.executor) { result in
-      let request = confined.value
-      if case .failure(let error) = result { return request.fail(Problem(error, node)) }
-      let report = cluster.report
-      guard var listed = report[node] else { return request.fail(Problem(.unknown, node)) }
-      // Report the new state now, although gossip from the other node confirms it only later.
-      listed.isDraining = isDraining
-      if listed.status == .alive || listed.status == .leaving {
-        listed.status = isDraining ? .leaving : .alive
-      }
-      request.respond(document(of: listed, ShardOwnership(request.engine, here: report.node)))
+    let result = await request.wait {
+      cluster.setDraining(isDraining, of: node, on: request.executor, reply: $0)
     }
+    if case .failure(let error) = result { throw Problem(error, node) }
+    let report = cluster.report
+    guard var listed = report[node] else { throw Problem(.unknown, node) }
+    // Report the new state now, although gossip from the other node confirms it only later.
+    listed.isDraining = isDraining
+    if listed.status == .alive || listed.status == .leaving {
+      listed.status = isDraining ? .leaving : .alive
+    }
+    request.respond(document(of: listed, ShardOwnership(request.engine, here: report.node)))
   }
 
   // MARK: Events

@@ -29,19 +29,12 @@ enum OperationHandlers {
     request.respond(document)
   }
 
-  static func metrics(_ request: Request) throws(Problem) {
+  nonisolated(nonsending) static func metrics(_ request: Request) async throws(Problem) {
     _ = try request.query([])
-    let confined = request.confined
     let gateway = request.loop.gateway
-    gateway.metricsPage.get(of: gateway) { text in
-      confined.executor.run {
-        confined.value.respond(
-          200,
-          Headers([
-            ("content-type", PrometheusText.contentType), ("cache-control", "no-store"),
-          ]), text)
-      }
-    }
+    let text = await request.wait { gateway.metricsPage.get(of: gateway, $0) }
+    request.respond(
+      200, Headers([("content-type", PrometheusText.contentType)] + Request.noStore), text)
   }
 
   /// Renders all metrics. Do not call this on an event loop, because it visits every subscription.

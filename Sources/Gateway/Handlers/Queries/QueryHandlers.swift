@@ -6,82 +6,71 @@ import Wire
 
 struct QueryHandlers {
   private let kind: ContinuousQuery.Kind
+  private var resource: ResourceKind { ResourceKind(kind) }
 
   init(_ kind: ContinuousQuery.Kind) { self.kind = kind }
 
-  func ensure(_ request: Request) throws(Problem) {
+  nonisolated(nonsending) func ensure(_ request: Request) async throws(Problem) {
     _ = try request.query([])
     let (name, createOnly, queries) = (
       try request.name(), try request.createsOnly(), try request.queries()
     )
-    try request.withDocument(bytesMax: StatementRequest.bodyBytesMax) { body throws(Problem) in
-      try QuerySettings(parsing: body ?? [:], kind: kind)
-    } then: { request, settings throws(Problem) in
-      for output in [kind == .view ? name : settings.into, settings.deadLetter] {
-        if let output { try request.require(.appendToStreams, on: output) }
-      }
-      request.plan(settings, with: queries) { planned in
-        switch planned {
-        case .failure(let problem): request.fail(problem)
-        case .success(let plan):
-          let confined = request.confined
-          queries.ensure(kind, name, settings, plan, createOnly: createOnly, on: request.executor) {
-            switch $0 {
-            case .success(.created(let query)): respond(confined.value, query, isNew: true)
-            case .success(.exists(let query)): respond(confined.value, query)
-            case .failure(let error): confined.value.fail(Problem(error, of: kind))
-            }
-          }
-        }
-      }
+    let settings = try await request.document(bytesMax: StatementRequest.bodyBytesMax) {
+      body throws(Problem) in try QuerySettings(parsing: body ?? [:], kind: kind)
+    }
+    for output in [kind == .view ? name : settings.into, settings.deadLetter] {
+      if let output { try request.require(.appendToStreams, on: output) }
+    }
+    let plan = try await request.call { request.plan(settings, with: queries, then: $0) }
+    let outcome = try await request.change(resource) {
+      queries.ensure(
+        kind, name, settings, plan, createOnly: createOnly, on: request.executor, reply: $0)
+    }
+    switch outcome {
+    case .created(let query): try await show(query, isCreated: true, request)
+    case .exists(let query): try await show(query, request)
     }
   }
 
-  func get(_ request: Request) throws(Problem) {
+  nonisolated(nonsending) func get(_ request: Request) async throws(Problem) {
     _ = try request.query([])
-    respond(request, try find(request))
+    try await show(try find(request), request)
   }
 
-  func delete(_ request: Request) throws(Problem) {
+  nonisolated(nonsending) func delete(_ request: Request) async throws(Problem) {
     let force = try request.query(kind == .view ? ["force"] : []).flag("force") ?? false
     let query = try find(request)
-    let (stream, confined) = (request.engine.output(of: query), request.confined)
-    request.engine.deleteQuery(
-      kind, query.name, ifRevision: try revision(of: query, request), force: force,
-      on: request.executor
-    ) { result in
-      let request = confined.value
-      guard case .failure(let error) = result else { return request.respond(204, Headers(), nil) }
-      guard case .inUse = error, let stream else { return request.fail(Problem(error, of: kind)) }
-      request.fail(Problem(error, deleting: stream, for: request))
+    try await request.delete(resource, query.version, with: request.engine.output(of: query)) {
+      request.engine.deleteQuery(
+        kind, query.name, ifRevision: $0, force: force, on: request.executor, reply: $1)
     }
   }
 
   // MARK: Control
 
-  func pause(_ request: Request) throws(Problem) {
+  nonisolated(nonsending) func pause(_ request: Request) async throws(Problem) {
     _ = try request.query([])
     let query = try find(request)
     try request.requireNoFields()
-    request.engine.setPaused(
-      true, of: query, ifRevision: try revision(of: query, request), on: request.executor,
-      reply: responder(request))
+    try await change(query, request) {
+      request.engine.setPaused(true, of: query, ifRevision: $0, on: request.executor, reply: $1)
+    }
   }
 
-  func resume(_ request: Request) throws(Problem) {
+  nonisolated(nonsending) func resume(_ request: Request) async throws(Problem) {
     let skip = try request.query(["skip"]).flag("skip") ?? false
-    let query = try findToRun(request)
-    try request.queries().resume(
-      query, skip: skip, ifRevision: try revision(of: query, request), on: request.executor,
-      reply: responder(request))
+    let (query, queries) = (try findToRun(request), try request.queries())
+    try await change(query, request) {
+      queries.resume(query, skip: skip, ifRevision: $0, on: request.executor, reply: $1)
+    }
   }
 
-  func reset(_ request: Request) throws(Problem) {
+  nonisolated(nonsending) func reset(_ request: Request) async throws(Problem) {
     _ = try request.query([])
-    let query = try findToRun(request)
-    try request.queries().reset(
-      query, ifRevision: try revision(of: query, request), on: request.executor,
-      reply: responder(request))
+    let (query, queries) = (try findToRun(request), try request.queries())
+    try await change(query, request) {
+      queries.reset(query, ifRevision: $0, on: request.executor, reply: $1)
+    }
   }
 
   private func find(_ request: Request) throws(Problem) -> ContinuousQuery {
@@ -104,68 +93,45 @@ struct QueryHandlers {
     return query
   }
 
-  private func revision(of query: ContinuousQuery, _ request: Request) throws(Problem) -> Revision?
-  {
-    try request.expectedRevision(of: query.version) {
-      Problem($0, noun: kind.rawValue, notFound: .notFound)
-    }
+  /// Checks `If-Match`, passes the required revision to `operation`, and responds with the changed query.
+  nonisolated(nonsending) private func change(
+    _ query: ContinuousQuery, _ request: Request,
+    _ operation: (Revision?, @escaping CatalogReply<ContinuousQuery>) -> Void
+  ) async throws(Problem) {
+    let revision = try request.expectedRevision(of: query.version, resource)
+    let changed = try await request.change(resource) { operation(revision, $0) }
+    try await show(changed, request)
   }
 
-  private func responder(_ request: Request) -> Engine.QueryReply<ContinuousQuery> {
-    let confined = request.confined
-    return { result in
-      switch result {
-      case .success(let query): respond(confined.value, query)
-      case .failure(let error): confined.value.fail(Problem(error, of: kind))
-      }
-    }
-  }
-
-  private func respond(_ request: Request, _ query: ContinuousQuery, isNew: Bool = false) {
-    guard let queries = request.loop.gateway.attachedQueries else {
-      return request.fail(.sqlDisabled)
-    }
-    let confined = request.confined
-    queries.status(of: query, on: request.executor) { status in
-      let request = confined.value
-      var headers = [("etag", EntityTags.tag(of: query.version))] + Request.noStore
-      if isNew { headers.append(("location", "/v1/\(kind.collection)/\(query.name)")) }
-      // Without a status, the query is new and belongs to another node, or is moving.
-      let fields = QueryDocument.fields(
-        of: status ?? QueryStatus(), node: request.ownerName(of: query))
-      request.respond(
-        QueryDocument.value(query, status: fields, for: request), status: isNew ? 201 : 200,
-        headers: headers)
-    }
+  nonisolated(nonsending) private func show(
+    _ query: ContinuousQuery, isCreated: Bool = false, _ request: Request
+  ) async throws(Problem) {
+    let queries = try request.queries()
+    let status = await request.wait { queries.status(of: query, on: request.executor, reply: $0) }
+    // Without a status, the query is new and belongs to another node, or is moving.
+    let fields = QueryDocument.fields(
+      of: status ?? QueryStatus(), node: request.ownerName(of: query))
+    request.show(
+      QueryDocument.value(query, status: fields, for: request), of: resource, query.name,
+      query.version, isCreated: isCreated)
   }
 
   // MARK: Listing
 
-  func list(_ request: Request) throws(Problem) {
+  nonisolated(nonsending) func list(_ request: Request) async throws(Problem) {
     let parameters = try request.query(["page_size", "page_token", "prefix"])
-    let page = try Page(parameters)
-    guard page.after.map(ResourceName.isValid) ?? true else { throw Page.invalidToken }
+    let page = try Page(ofNames: parameters)
     let found = request.access.scopes.visible(
       kind == .view ? .anyOfViews : .manageQueries, prefix: parameters["prefix"] ?? "",
       after: page.after, limit: page.size + 1, name: \.name
     ) { request.engine.queries(kind, prefix: $0, after: $1, limit: $2) }
-    let (listed, confined) = (Array(found.prefix(page.size)), request.confined)
-    let next = found.count > page.size ? listed.last?.name : nil
-    request.loop.gateway.ask(.queries(Set(listed.map(\.incarnation))), on: request.executor) {
-      answers, _ in
-      let request = confined.value
-      request.respond(page, listed, next: next) { query in
-        let status = answers.lazy.compactMap { $0.answer[String(query.incarnation)]?.asObject }
-          .first
-        return QueryDocument.value(query, status: status ?? ["state": "unknown"], for: request)
-      }
+    let (listed, next) = page.cut(found) { $0.name }
+    let answers = await request.askNodes(.queries(Set(listed.map(\.incarnation)))).answers
+    request.respond(page, listed, next: next) { query in
+      let status = answers.lazy.compactMap { $0.answer[String(query.incarnation)]?.asObject }.first
+      return QueryDocument.value(query, status: status ?? ["state": "unknown"], for: request)
     }
   }
-}
-
-extension ContinuousQuery.Kind {
-  /// The plural in API paths and commands.
-  var collection: String { self == .view ? "views" : "queries" }
 }
 
 extension Rights {
@@ -174,38 +140,6 @@ extension Rights {
 }
 
 extension Request {
-  /// - Throws: `sql_unavailable` if the server has no SQL workers.
-  func queries() throws(Problem) -> Queries {
-    guard let queries = loop.gateway.attachedQueries else { throw .sqlDisabled }
-    return queries
-  }
-
-  /// Validates the statement, and checks that its inputs exist and that the client may read them.
-  func plan(
-    _ settings: QuerySettings, with queries: Queries,
-    then: @escaping (Result<ContinuousPlan, Problem>) -> Void
-  ) {
-    let source = StatementSource(self)
-    func open(_ inputs: ArraySlice<ContinuousPlan.Input>, of plan: ContinuousPlan) {
-      guard let input = inputs.first else { return then(.success(plan)) }
-      source.open(input.stream) { failure in
-        switch failure {
-        case nil: open(inputs.dropFirst(), of: plan)
-        case .statement(let error): then(.failure(Problem(error, text: nil)))
-        case .request(let problem): then(.failure(problem))
-        }
-      }
-    }
-    let confined = Confined((open: open, then: then), to: executor)
-    queries.validate(settings, on: executor) { result in
-      switch result {
-      case .success(let plan): confined.value.open(plan.inputs[...], plan)
-      case .failure(let error):
-        confined.value.then(.failure(Problem(error, text: settings.definition.sql)))
-      }
-    }
-  }
-
   fileprivate func ownerName(of query: ContinuousQuery) -> String? {
     switch engine.home(of: query.journal) {
     case .here: loop.configuration.nodeName

@@ -3,6 +3,8 @@ import Engine
 import Wire
 
 extension ContinuousQuery.Kind {
+  /// The plural in API paths and commands.
+  var collection: String { self == .view ? "views" : "queries" }
   fileprivate var notFound: ErrorCode { self == .view ? .viewNotFound : .queryNotFound }
 }
 

@@ -6,29 +6,27 @@ import Wire
 enum StreamHandlers {
   // MARK: One stream
 
-  static func ensure(_ request: Request) throws(Problem) {
+  nonisolated(nonsending) static func ensure(_ request: Request) async throws(Problem) {
     _ = try request.query([])
     let name = try request.name()
     if ResourceName.isSystemStream(name) { throw Problem.readOnly(systemStream: name) }
     try LifecycleDocument.rejectProtocolHeaders(of: request, use: "field")
     let createOnly = try request.createsOnly()
     let (limits, now) = (request.limits, request.loop.gateway.clock.now)
-    try request.withDocument(bytesMax: limits.documentBytesMax) { body throws(Problem) in
+    let fields = try await request.document(bytesMax: limits.documentBytesMax) {
+      body throws(Problem) in
       let fields = try StreamDocument.fields(of: body, isPatch: false, now: now)
       if case .set(let labels) = fields.labels { try checkCount(labels.count, limits) }
       return fields
-    } then: { request, fields throws(Problem) in
-      try request.holdStream(name)
-      let confined = request.confined
-      request.engine.ensureStream(name, fields, createOnly: createOnly, on: request.executor) {
-        let request = confined.value
-        switch $0 {
-        case .success(.created(let stream)):
-          show(stream, status: 201, headers: [("location", "/v1/streams/\(name)")], request)
-        case .success(.exists(let stream)): show(stream, request)
-        case .failure(let error): request.fail(Problem(error, of: .stream))
-        }
-      }
+    }
+    try request.holdStream(name)
+    let outcome = try await request.change(.stream) {
+      request.engine.ensureStream(
+        name, fields, createOnly: createOnly, on: request.executor, reply: $0)
+    }
+    switch outcome {
+    case .created(let stream): show(stream, isCreated: true, request)
+    case .exists(let stream): show(stream, request)
     }
   }
 
@@ -38,32 +36,11 @@ enum StreamHandlers {
     }
   }
 
-  static func get(_ request: Request) throws(Problem) {
+  nonisolated(nonsending) static func get(_ request: Request) async throws(Problem) {
     let includesStats = try request.query(["stats"]).flag("stats") ?? false
     let stream = try request.stream()
-    let confined = request.confined
-    learnIfClosed(stream, request) {
-      includesStats
-        ? StatsHandlers.show(stream, confined.value) : revalidate(stream, confined.value)
-    }
-  }
-
-  /// In a cluster, only the owners of the shards know whether they are closed. The settings remain available while an
-  /// owner is not.
-  private static func learnIfClosed(
-    _ stream: Stream, _ request: Request, then: @escaping @Sendable () -> Void
-  ) {
-    let (engine, executor) = (request.engine, request.executor)
-    guard engine.isOneOfSeveral, engine.mayHaveClosedStreams,
-      let unknown = stream.shards.first(where: { $0.finalTail == nil })
-    else { return then() }
-    engine.refresh([unknown], within: .seconds(2), on: executor) { _ in
-      guard unknown.finalTail != nil, !stream.isClosed else { return then() }
-      engine.refresh(stream.shards, within: .seconds(2), on: executor) { _ in then() }
-    }
-  }
-
-  private static func revalidate(_ stream: Stream, _ request: Request) {
+    await refreshIfClosed(stream, request)
+    if includesStats { return await StatsHandlers.show(stream, request) }
     let tag = StreamDocument.entityTag(of: stream)
     // Closing does not change the ETag, which identifies the settings.
     if !stream.isClosed, let known = request.head.headers["if-none-match"],
@@ -74,22 +51,31 @@ enum StreamHandlers {
     show(stream, request)
   }
 
-  private static func show(
-    _ stream: Stream, status: Int = 200, headers: [(name: String, value: String)] = [],
-    _ request: Request
-  ) {
-    let tag = StreamDocument.entityTag(of: stream)
-    request.respond(
-      StreamDocument.value(stream), status: status,
-      headers: headers + [("etag", tag)] + Request.noCache)
+  /// In a cluster, only the owners of the shards know whether they are closed. The settings remain available while an
+  /// owner is not.
+  nonisolated(nonsending) private static func refreshIfClosed(_ stream: Stream, _ request: Request)
+    async
+  {
+    guard request.engine.isOneOfSeveral, request.engine.mayHaveClosedStreams,
+      let unknown = stream.shards.first(where: { $0.finalTail == nil })
+    else { return }
+    try? await request.refreshShards([unknown], within: .seconds(2))
+    guard unknown.finalTail != nil, !stream.isClosed else { return }
+    try? await request.refreshShards(stream.shards, within: .seconds(2))
   }
 
-  static func change(_ request: Request) throws(Problem) {
+  private static func show(_ stream: Stream, isCreated: Bool = false, _ request: Request) {
+    request.show(
+      StreamDocument.value(stream), of: .stream, stream.name, stream.version, isCreated: isCreated,
+      caching: Request.noCache)
+  }
+
+  nonisolated(nonsending) static func change(_ request: Request) async throws(Problem) {
     _ = try request.query([])
     let stream = try request.stream()
     try LifecycleDocument.rejectProtocolHeaders(of: request, use: "field")
     let (limits, now) = (request.limits, request.loop.gateway.clock.now)
-    try request.withDocument(
+    let fields = try await request.document(
       types: Request.patchTypes, bytesMax: limits.documentBytesMax
     ) { body throws(Problem) in
       let fields = try StreamDocument.fields(of: body, isPatch: true, now: now)
@@ -103,46 +89,44 @@ enum StreamHandlers {
         try checkCount(merged + changes.values.count { $0 != nil }, limits)
       }
       return fields
-    } then: { request, fields throws(Problem) in
-      let revision = try request.expectedRevision(of: stream.version, .stream)
-      let confined = request.confined
-      request.engine.changeStream(stream.name, fields, ifRevision: revision, on: request.executor) {
-        switch $0 {
-        case .success(let stream): show(stream, confined.value)
-        case .failure(let error): confined.value.fail(Problem(error, of: .stream))
-        }
-      }
     }
-  }
-
-  static func delete(_ request: Request) throws(Problem) {
-    let force = try request.query(["force"]).flag("force") ?? false
-    try delete(try request.stream(), force: force, request)
-  }
-
-  static func delete(_ stream: Stream, force: Bool, _ request: Request) throws(Problem) {
     let revision = try request.expectedRevision(of: stream.version, .stream)
-    let confined = request.confined
-    request.engine.deleteStream(
-      stream.name, ifRevision: revision, force: force, on: request.executor
-    ) {
-      let request = confined.value
-      switch $0 {
-      case .success: request.respond(204, Headers(), nil)
-      case .failure(let error): request.fail(Problem(error, deleting: stream, for: request))
-      }
+    let changed = try await request.change(.stream) {
+      request.engine.changeStream(
+        stream.name, fields, ifRevision: revision, on: request.executor, reply: $0)
+    }
+    show(changed, request)
+  }
+
+  nonisolated(nonsending) static func delete(_ request: Request) async throws(Problem) {
+    let force = try request.query(["force"]).flag("force") ?? false
+    try await delete(try request.stream(), force: force, request)
+  }
+
+  /// `DELETE /v1/stream/{stream}`, in the Durable Streams protocol.
+  nonisolated(nonsending) static func deleteDurable(_ request: Request) async throws(Problem) {
+    let force = try request.query(ignoringAllBut: ["force"]).flag("force") ?? false
+    try await delete(try request.durableStream(), force: force, request)
+  }
+
+  nonisolated(nonsending) private static func delete(
+    _ stream: Stream, force: Bool, _ request: Request
+  ) async throws(Problem) {
+    try await request.delete(.stream, stream.version, with: stream) {
+      request.engine.deleteStream(
+        stream.name, ifRevision: $0, force: force, on: request.executor, reply: $1)
     }
   }
 
   // MARK: Lists
 
-  static func list(_ request: Request) throws(Problem) {
+  nonisolated(nonsending) static func list(_ request: Request) async throws(Problem) {
     let query = try request.query([
       "page_size", "page_token", "prefix", "search", "stats", "sort", "order",
     ])
     let page = try Page(query)
     if try StatsHandlers.isSearch(query) {
-      return try StatsHandlers.searchStreams(request, query, page)
+      return try await StatsHandlers.searchStreams(request, query, page)
     }
     let after = page.after
     guard after.map(ResourceName.isStream) ?? true else { throw Page.invalidToken }
@@ -150,13 +134,12 @@ enum StreamHandlers {
     let streams = request.access.scopes.visible(
       .anyOfStreams, prefix: prefix, after: after, limit: page.size + 1, name: \.name,
       page: request.engine.streams)
-    let shown = streams.prefix(page.size)
-    let next = streams.count > page.size ? shown.last?.name : nil
+    let (shown, next) = page.cut(streams) { $0.name }
     request.respond(
       page, shown, next: next, headers: Request.noCache, document: StreamDocument.value)
   }
 
-  static func shards(_ request: Request) throws(Problem) {
+  nonisolated(nonsending) static func shards(_ request: Request) async throws(Problem) {
     let query = try request.query(["page_size", "page_token"])
     let page = try Page(query)
     let stream = try request.stream()
@@ -168,14 +151,11 @@ enum StreamHandlers {
     let shown = stream.shards[first...].prefix(page.size)
     let engine = request.engine
     let nodeName = request.loop.configuration.nodeName
-    let confined = request.confined
-    engine.refresh(Array(shown), within: .seconds(5), on: request.executor) { error in
-      // Fail instead of returning stale offsets that would look current.
-      if let error { return confined.value.fail(Problem(error)) }
-      let next = shown.endIndex < stream.shards.count ? String(shown.endIndex - 1) : nil
-      confined.value.respond(page, shown, next: next, headers: Request.noCache) {
-        document(of: $0, owner: engine.home(of: $0).name(nodeName), engine.epoch(of: $0))
-      }
+    // Fail instead of returning stale offsets that would look current.
+    try await request.refreshShards(Array(shown), within: .seconds(5))
+    let next = shown.endIndex < stream.shards.count ? String(shown.endIndex - 1) : nil
+    request.respond(page, shown, next: next, headers: Request.noCache) {
+      document(of: $0, owner: engine.home(of: $0).name(nodeName), engine.epoch(of: $0))
     }
   }
 
@@ -196,5 +176,15 @@ enum StreamHandlers {
   private static func hexadecimal(_ value: UInt64) -> JSONValue {
     let digits = String(value, radix: 16)
     return .string(String(repeating: "0", count: 16 - digits.utf8.count) + digits)
+  }
+}
+
+extension Request {
+  /// Brings the offsets of `shards` up to date with their owners.
+  nonisolated(nonsending) func refreshShards(_ shards: [Shard], within maxWait: Duration? = nil)
+    async throws(Problem)
+  {
+    let error = await wait { engine.refresh(shards, within: maxWait, on: executor, then: $0) }
+    if let error { throw Problem(error) }
   }
 }

@@ -12,25 +12,17 @@ enum TrimHandlers {
   }
 
   /// `POST /v1/streams/{stream}:trim {"before":"@2026-01-01T00:00:00Z"}`.
-  static func trimStream(_ request: Request) throws(Problem) {
+  nonisolated(nonsending) static func trimStream(_ request: Request) async throws(Problem) {
     let isDryRun = try request.query(["dry_run"]).flag("dry_run") ?? false
     let stream = try request.stream()
     let position = try position(request, allowsOffset: false)
-    let confined = request.confined
-    let all = JoinAll<Result<JSONObject, Problem>>(stream.shards.count) {
-      respond(confined.value, $0, isDryRun: isDryRun)
-    }
-    request.engine.refresh(stream.shards, on: request.executor) { error in
-      if let error { return confined.value.fail(Problem(error)) }
+    try await request.refreshShards(stream.shards)
+    let results: [Result<JSONObject, Problem>] = await request.wait { reply in
+      let all = JoinAll(stream.shards.count, then: reply)
       for shard in stream.shards {
-        trim(shard, position, isDryRun: isDryRun, confined.value) { all.finish(shard.index, $0) }
+        trim(shard, position, isDryRun: isDryRun, request) { all.finish(shard.index, $0) }
       }
     }
-  }
-
-  private static func respond(
-    _ request: Request, _ results: [Result<JSONObject, Problem>], isDryRun: Bool
-  ) {
     var done: [JSONValue] = []
     var problem: Problem?
     for result in results {
@@ -47,34 +39,27 @@ enum TrimHandlers {
             + problem.detail,
           applied: .maybe)
       }
-      return request.fail(problem)
+      throw problem
     }
     request.respond(["items": .array(done)], headers: Request.noCache)
   }
 
   /// `POST /v1/streams/{stream}/shards/{shard}:trim {"before":"500"}`.
-  static func trimShard(_ request: Request) throws(Problem) {
+  nonisolated(nonsending) static func trimShard(_ request: Request) async throws(Problem) {
     let isDryRun = try request.query(["dry_run"]).flag("dry_run") ?? false
     let stream = try request.stream()
     let shard = try request.shard(of: stream)
     let position = try position(request, allowsOffset: true)
-    let confined = request.confined
-    request.engine.refresh([shard], on: request.executor) { error in
-      let request = confined.value
-      if let error { return request.fail(Problem(error)) }
-      if case .offset(let offset) = position, offset > shard.tail {
-        return request.fail(
-          Problem(
-            .beyondTail, "The offset is beyond the tail of the shard, which is \(shard.tail).",
-            facts: [("tail", .text(shard.tail.description))]))
-      }
-      trim(shard, position, isDryRun: isDryRun, request) {
-        switch $0 {
-        case .success(let document): confined.value.respond(document, headers: Request.noCache)
-        case .failure(let problem): confined.value.fail(problem)
-        }
-      }
+    try await request.refreshShards([shard])
+    if case .offset(let offset) = position, offset > shard.tail {
+      throw Problem(
+        .beyondTail, "The offset is beyond the tail of the shard, which is \(shard.tail).",
+        facts: [("tail", .text(shard.tail.description))])
     }
+    let document = try await request.call {
+      trim(shard, position, isDryRun: isDryRun, request, reply: $0)
+    }
+    request.respond(document, headers: Request.noCache)
   }
 
   private static func position(_ request: Request, allowsOffset: Bool) throws(Problem) -> Position {

@@ -5,28 +5,36 @@ import Wire
 
 enum DeliveryListHandlers {
   /// `GET /v1/subscriptions/{subscription}/consumers`.
-  static func consumers(_ request: Request) throws(Problem) {
+  nonisolated(nonsending) static func consumers(_ request: Request) async throws(Problem) {
     let (subscription, page) = try parts(request)
-    let reply = replier(request, page) { SubscriptionStatusDocument.consumer($0) }
-    request.engine.consumers(
-      of: subscription, after: page.after, limit: page.size, on: request.executor, reply: reply)
+    let list = try await request.call {
+      request.engine.consumers(
+        of: subscription, after: page.after, limit: page.size, on: request.executor, reply: $0)
+    }
+    request.respond(page, list.items, next: list.next) { SubscriptionStatusDocument.consumer($0) }
   }
 
   /// `GET /v1/subscriptions/{subscription}/in_flight`.
-  static func inFlight(_ request: Request) throws(Problem) {
+  nonisolated(nonsending) static func inFlight(_ request: Request) async throws(Problem) {
     let (subscription, page) = try parts(request, tokenParts: 2)
     let salt = subscription.incarnation
-    let reply = replier(request, page) { SubscriptionStatusDocument.message($0, salt: salt) }
-    request.engine.inFlight(
-      of: subscription, after: page.after, limit: page.size, on: request.executor, reply: reply)
+    let list = try await request.call {
+      request.engine.inFlight(
+        of: subscription, after: page.after, limit: page.size, on: request.executor, reply: $0)
+    }
+    request.respond(page, list.items, next: list.next) {
+      SubscriptionStatusDocument.message($0, salt: salt)
+    }
   }
 
   /// `GET /v1/subscriptions/{subscription}/dead_letters`.
-  static func deadLetters(_ request: Request) throws(Problem) {
+  nonisolated(nonsending) static func deadLetters(_ request: Request) async throws(Problem) {
     let (subscription, page) = try parts(request)
-    let reply = replier(request, page) { SubscriptionStatusDocument.deadLetter($0) }
-    request.engine.deadLetters(
-      of: subscription, after: page.after, limit: page.size, on: request.executor, reply: reply)
+    let list = try await request.call {
+      request.engine.deadLetters(
+        of: subscription, after: page.after, limit: page.size, on: request.executor, reply: $0)
+    }
+    request.respond(page, list.items, next: list.next) { SubscriptionStatusDocument.deadLetter($0) }
   }
 
   /// - Parameter tokenParts: The number of colon-separated integers in the list's page tokens.
@@ -41,20 +49,5 @@ enum DeliveryListHandlers {
       }
     }
     return (try request.subscription(), page)
-  }
-
-  private static func replier<Item: Sendable>(
-    _ request: Request, _ page: Page,
-    _ document: @escaping @Sendable (Item) -> JSONObject
-  ) -> @Sendable (Result<ListPage<Item, String>, SubscriptionError>) -> Void {
-    let confined = request.confined
-    return { result in
-      let request = confined.value
-      switch result {
-      case .success(let list):
-        request.respond(page, list.items, next: list.next, document: document)
-      case .failure(let error): request.fail(Problem(error))
-      }
-    }
   }
 }

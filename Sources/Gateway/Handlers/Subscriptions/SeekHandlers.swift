@@ -5,54 +5,42 @@ import Wire
 
 enum SeekHandlers {
   /// `POST /v1/subscriptions/{subscription}:seek {"to":"earliest"|"tail"|"@TIME"|{"0":"120"}}`.
-  static func seek(_ request: Request) throws(Problem) {
+  nonisolated(nonsending) static func seek(_ request: Request) async throws(Problem) {
     let isDryRun = try request.query(["dry_run"]).flag("dry_run") ?? false
     let subscription = try request.subscription()
     guard let body = try request.jsonBody(),
       let target = try target("to", try JSONFields(body, known: ["to"]))
     else { throw missing("/to") }
-    if isDryRun { return preview(subscription, target, request) }
-    let confined = request.confined
-    request.engine.seek(subscription, to: target, on: request.executor) { result in
-      let request = confined.value
-      switch result {
-      case .success(let offsets): respond(request, offsets)
-      case .failure(let error): request.fail(Problem(error))
-      }
+    if isDryRun { return try await preview(subscription, target, request) }
+    let offsets = try await request.call {
+      request.engine.seek(subscription, to: target, on: request.executor, reply: $0)
     }
-  }
-
-  private static func respond(_ request: Request, _ offsets: [Offset]) {
     let items = offsets.enumerated().map { shard, offset -> JSONValue in
       ["shard": .int(shard), "offset": "\(offset)"]
     }
     request.respond(["items": .array(items)], headers: Request.noCache)
   }
 
-  private static func preview(
+  nonisolated(nonsending) private static func preview(
     _ subscription: Subscription, _ target: SeekTarget, _ request: Request
-  ) {
-    let confined = request.confined
-    request.engine.previewSeek(subscription, to: target, on: request.executor) { result in
-      switch result {
-      case .failure(let error): confined.value.fail(Problem(error))
-      case .success(let previews):
-        let items = previews.enumerated().map { shard, preview -> JSONValue in
-          [
-            "shard": .int(shard), "offset": "\(preview.offset)", "skipped": "\(preview.skipped)",
-            "redelivered": "\(preview.redelivered)", "backlog": "\(preview.backlog)",
-            "exact": .bool(preview.isExact),
-          ]
-        }
-        confined.value.respond(["items": .array(items)])
-      }
+  ) async throws(Problem) {
+    let previews = try await request.call {
+      request.engine.previewSeek(subscription, to: target, on: request.executor, reply: $0)
     }
+    let items = previews.enumerated().map { shard, preview -> JSONValue in
+      [
+        "shard": .int(shard), "offset": "\(preview.offset)", "skipped": "\(preview.skipped)",
+        "redelivered": "\(preview.redelivered)", "backlog": "\(preview.backlog)",
+        "exact": .bool(preview.isExact),
+      ]
+    }
+    request.respond(["items": .array(items)])
   }
 
   // MARK: Replay
 
   /// `POST /v1/subscriptions/{subscription}:replay {"from":…,"to":…,"only":"failed|all"}`.
-  static func replay(_ request: Request) throws(Problem) {
+  nonisolated(nonsending) static func replay(_ request: Request) async throws(Problem) {
     _ = try request.query([])
     let subscription = try request.subscription()
     guard let body = try request.jsonBody() else { throw missing("/from") }
@@ -66,11 +54,11 @@ enum SeekHandlers {
       only = known
     }
     let to = try target("to", fields) ?? .tail
-    begin(ReplayRequest(from: from, to: to, only: only), of: subscription, request)
+    try await begin(ReplayRequest(from: from, to: to, only: only), of: subscription, request)
   }
 
   /// `POST /v1/subscriptions/{subscription}/dead_letters:replay`: replays all dead letters, or those in a range.
-  static func replayDeadLetters(_ request: Request) throws(Problem) {
+  nonisolated(nonsending) static func replayDeadLetters(_ request: Request) async throws(Problem) {
     _ = try request.query([])
     let subscription = try request.subscription()
     var replay = ReplayRequest(from: .earliest, to: .tail, only: .failed)
@@ -79,23 +67,18 @@ enum SeekHandlers {
       replay.from = try target("from", fields) ?? replay.from
       replay.to = try target("to", fields) ?? replay.to
     }
-    begin(replay, of: subscription, request)
+    try await begin(replay, of: subscription, request)
   }
 
-  private static func begin(
+  nonisolated(nonsending) private static func begin(
     _ replay: ReplayRequest, of subscription: Subscription, _ request: Request
-  ) {
-    let confined = request.confined
-    request.engine.replay(subscription, replay, on: request.executor) { result in
-      let request = confined.value
-      switch result {
-      case .success(let replays):
-        request.respond(
-          ["items": .array(replays.map(SubscriptionStatusDocument.replay))], status: 202,
-          headers: [("location", "/v1/subscriptions/\(subscription.name)")] + Request.noCache)
-      case .failure(let error): request.fail(Problem(error))
-      }
+  ) async throws(Problem) {
+    let replays = try await request.call {
+      request.engine.replay(subscription, replay, on: request.executor, reply: $0)
     }
+    request.respond(
+      ["items": .array(replays.map(SubscriptionStatusDocument.replay))], status: 202,
+      headers: [("location", "/v1/subscriptions/\(subscription.name)")] + Request.noCache)
   }
 
   // MARK: Positions

@@ -4,8 +4,11 @@ import NIOCore
 import Wire
 
 enum WebhookHandlers {
+  /// Passes a result from the executor of the webhook's runner back to the handler.
+  private typealias Reply<Value> = Request.Reply<Result<Value, Problem>>
+
   /// `GET /v1/subscriptions/{subscription}/attempts?status=failed`: lists attempts, newest first.
-  static func attempts(_ request: Request) throws(Problem) {
+  nonisolated(nonsending) static func attempts(_ request: Request) async throws(Problem) {
     let query = try request.query(AttemptQuery.parameters + ["page_size", "page_token"])
     let page = try Page(query)
     let subscription = try webhook(request)
@@ -14,118 +17,105 @@ enum WebhookHandlers {
       guard let serial = AttemptDocument.serial(in: after) else { throw Page.invalidToken }
       wanted.serials = 0..<serial
     }
-    let (confined, engine) = (request.confined, request.engine)
-    request.loop.gateway.withRunner(of: subscription) { [wanted] runner in
-      AttemptSearch(wanted, limit: page.size + 1, of: subscription, engine) {
-        switch $0 {
-        case .success(let found): confined.executor.run { respond(confined.value, page, found) }
-        case .failure(let problem): fail(confined, problem)
-        }
-      }.start(runner?.log)
+    let engine = request.engine
+    let found = try await request.call { (reply: @escaping Reply<[WebhookAttempt]>) in
+      request.loop.gateway.withRunner(of: subscription) { [wanted] runner in
+        AttemptSearch(wanted, limit: page.size + 1, of: subscription, engine) { reply($0) }
+          .start(runner?.log)
+      }
     }
-  }
-
-  private static func respond(_ request: Request, _ page: Page, _ found: [WebhookAttempt]) {
-    let shown = found.prefix(page.size)
-    let next = found.count > page.size ? shown.last : nil
+    let (shown, next) = page.cut(found, key: AttemptDocument.id(of:))
     request.respondJSON(headers: Request.noStore, bytesHint: 512 * shown.count + 64) { buffer in
-      page.write(shown, next: next.map(AttemptDocument.id(of:)), into: &buffer) {
+      page.write(shown, next: next, into: &buffer) {
         AttemptDocument.value($0).write(into: &$1)
       }
     }
   }
 
   /// `POST /v1/subscriptions/{subscription}:test`: sends a test event immediately and responds with the result.
-  static func test(_ request: Request) throws(Problem) {
+  nonisolated(nonsending) static func test(_ request: Request) async throws(Problem) {
     _ = try request.query([])
     let subscription = try webhook(request)
     try request.requireNoFields()
     // The runner would notice a deleted stream only when it next requests records.
     guard request.engine.source(of: subscription) != nil else { throw streamDeleted(subscription) }
-    let confined = request.confined
     let engine = request.engine
-    request.loop.gateway.withRunner(of: subscription) { runner in
-      guard let runner else { return fail(confined, streamDeleted(subscription)) }
-      postTest(.test, runner, engine, confined)
+    let attempt = try await request.call { (reply: @escaping Reply<WebhookAttempt>) in
+      request.loop.gateway.withRunner(of: subscription) { runner in
+        guard let runner else { return reply(.failure(streamDeleted(subscription))) }
+        postTest(.test, runner, engine, reply)
+      }
     }
+    respond(with: attempt, request)
   }
 
   private static func postTest(
     _ cause: WebhookAttempt.Cause, _ runner: WebhookRunner, _ engine: Engine,
-    _ confined: Confined<Request>
+    _ reply: @escaping Reply<WebhookAttempt>
   ) {
-    withTestData(runner, engine, at: runner.now, confined) { data in
-      guard let message = runner.testMessage(data: data) else {
-        return fail(confined, streamDeleted(runner.subscription))
-      }
-      runner.postUnsettled(cause, message) { respond($0, confined) }
-    }
-  }
-
-  /// Calls `body` on the runner's executor with the data of a test event, or fails the request.
-  private static func withTestData(
-    _ runner: WebhookRunner, _ engine: Engine, at time: Timestamp, _ confined: Confined<Request>,
-    _ body: @escaping (String) -> Void
-  ) {
-    TestEvent.data(for: runner.subscription, engine, at: time) {
-      switch $0 {
-      case .success(let data): body(data)
-      case .failure(let problem): fail(confined, problem)
+    TestEvent.data(for: runner.subscription, engine, at: runner.now) { result in
+      switch result.map({ runner.testMessage(data: $0) }) {
+      case .success(let message?): runner.postUnsettled(cause, message) { reply(.success($0)) }
+      case .success(nil): reply(.failure(streamDeleted(runner.subscription)))
+      case .failure(let problem): reply(.failure(problem))
       }
     }
   }
 
   /// `POST /v1/subscriptions/{subscription}/attempts/{attempt}:resend`: sends the same message again immediately.
-  static func resend(_ request: Request) throws(Problem) {
+  nonisolated(nonsending) static func resend(_ request: Request) async throws(Problem) {
     _ = try request.query([])
     let subscription = try webhook(request)
     try request.requireNoFields()
-    let confined = request.confined
     let engine = request.engine
-    try withAttempt(of: subscription, request) { runner, _, pieces in
+    let attempt: WebhookAttempt = try await withAttempt(of: subscription, request) {
+      runner, _, pieces, reply in
       // An attempt without records is a test event.
-      if pieces.isEmpty { return postTest(.resend, runner, engine, confined) }
+      if pieces.isEmpty { return postTest(.resend, runner, engine, reply) }
       guard let message = runner.messages?.message(pieces)
-      else { return fail(confined, streamDeleted(subscription)) }
-      runner.postUnsettled(.resend, message) { respond($0, confined) }
+      else { return reply(.failure(streamDeleted(subscription))) }
+      runner.postUnsettled(.resend, message) { reply(.success($0)) }
     }
+    respond(with: attempt, request)
   }
 
   /// `GET /v1/subscriptions/{subscription}/attempts/{attempt}/request`: builds the request again from its records,
   /// because keeping a copy of every request would slow down delivery.
-  static func attemptRequest(_ request: Request) throws(Problem) {
+  nonisolated(nonsending) static func attemptRequest(_ request: Request) async throws(Problem) {
     _ = try request.query([])
     let subscription = try webhook(request)
-    let confined = request.confined
     let engine = request.engine
-    try withAttempt(of: subscription, request) { runner, attempt, pieces in
+    let document: JSONObject = try await withAttempt(of: subscription, request) {
+      runner, attempt, pieces, reply in
       guard let messages = runner.messages, let webhook = runner.subscription.spec.webhook else {
-        return fail(confined, streamDeleted(subscription))
+        return reply(.failure(streamDeleted(subscription)))
       }
-      func show(_ message: WebhookMessage) {
+      func describe(_ message: WebhookMessage) -> JSONObject {
         var message = message
         if webhook.credentials.auth != nil {
           message.headers.add("authorization", SubscriptionDocument.redacted)
         }
-        let document = AttemptDocument.request(message, to: webhook.shownURL, at: attempt.startedAt)
-        confined.executor.run { confined.value.respond(document) }
+        return AttemptDocument.request(message, to: webhook.shownURL, at: attempt.startedAt)
       }
       guard !pieces.isEmpty else {
-        return withTestData(runner, engine, at: attempt.startedAt, confined) {
-          show(messages.test(of: attempt, data: $0))
+        return TestEvent.data(for: runner.subscription, engine, at: attempt.startedAt) { result in
+          reply(result.map { describe(messages.test(of: attempt, data: $0)) })
         }
       }
       var pieces = pieces
       pieces[0].picks[0].delivery = UInt32(clamping: attempt.delivery)
-      show(messages.message(pieces))
+      reply(.success(describe(messages.message(pieces))))
     }
+    request.respond(document)
   }
 
-  /// Calls `body` on the runner's executor with the requested attempt and its records, or fails the request.
-  private static func withAttempt(
+  /// Calls `body` on the runner's executor with the requested attempt and its records, and returns its result.
+  nonisolated(nonsending) private static func withAttempt<Value: Sendable>(
     of subscription: Subscription, _ request: Request,
-    _ body: @escaping @Sendable (WebhookRunner, WebhookAttempt, [Delivery.Piece]) -> Void
-  ) throws(Problem) {
+    _ body:
+      @escaping @Sendable (WebhookRunner, WebhookAttempt, [Delivery.Piece], @escaping Reply<Value>)
+      -> Void
+  ) async throws(Problem) -> Value {
     guard let stream = request.engine.source(of: subscription) else {
       throw streamDeleted(subscription)
     }
@@ -137,9 +127,10 @@ enum WebhookHandlers {
         + "16 MiB.",
       facts: [("attempt", .text(id))])
     guard let serial else { throw missing }
-    let confined = request.confined
     let engine = request.engine
-    @Sendable func loadRecords(of attempt: WebhookAttempt, _ runner: WebhookRunner) {
+    @Sendable func loadRecords(
+      of attempt: WebhookAttempt, _ runner: WebhookRunner, _ reply: @escaping Reply<Value>
+    ) {
       AttemptRecordLoader(
         attempt.records, engine, stream, filter: runner.subscription.spec.filter,
         on: subscription.journal.executor
@@ -147,54 +138,35 @@ enum WebhookHandlers {
         switch $0 {
         case .success(let pieces) where pieces.isEmpty && !attempt.records.isEmpty:
           let detail = "No record of attempt \(id) passes the subscription's current filter."
-          fail(confined, Problem(.attemptNotFound, detail, facts: [("attempt", .text(id))]))
-        case .success(let pieces): body(runner, attempt, pieces)
-        case .failure(let problem): fail(confined, problem)
+          reply(.failure(Problem(.attemptNotFound, detail, facts: [("attempt", .text(id))])))
+        case .success(let pieces): body(runner, attempt, pieces, reply)
+        case .failure(let problem): reply(.failure(problem))
         }
       }.next()
     }
-    request.loop.gateway.withRunner(of: subscription) { runner in
-      guard let runner else { return fail(confined, missing) }
-      AttemptSearch(
-        AttemptQuery(serials: serial..<(serial + 1)), limit: 1, of: subscription, engine
-      ) {
-        switch $0 {
-        case .success(let found):
-          guard let attempt = found.first, AttemptDocument.id(of: attempt) == id else {
-            return fail(confined, missing)
+    return try await request.call { (reply: @escaping Reply<Value>) in
+      request.loop.gateway.withRunner(of: subscription) { runner in
+        guard let runner else { return reply(.failure(missing)) }
+        AttemptSearch(
+          AttemptQuery(serials: serial..<(serial + 1)), limit: 1, of: subscription, engine
+        ) {
+          switch $0 {
+          case .success(let found):
+            guard let attempt = found.first, AttemptDocument.id(of: attempt) == id else {
+              return reply(.failure(missing))
+            }
+            loadRecords(of: attempt, runner, reply)
+          case .failure(let problem): reply(.failure(problem))
           }
-          loadRecords(of: attempt, runner)
-        case .failure(let problem): fail(confined, problem)
-        }
-      }.start(runner.log)
-    }
-  }
-
-  /// Calls `then` on the request's event loop with the webhook's status, or with nil if the subscription has no running
-  /// webhook.
-  static func withStatus(
-    of subscription: Subscription, _ request: Request,
-    then: @escaping @Sendable (Request, WebhookStatus?) -> Void
-  ) {
-    guard subscription.spec.webhook != nil else { return then(request, nil) }
-    let confined = request.confined
-    request.loop.gateway.withRunner(of: subscription) { runner in
-      let status = runner?.status
-      confined.executor.run { then(confined.value, status) }
-    }
-  }
-
-  private static func respond(_ attempt: WebhookAttempt, _ confined: Confined<Request>) {
-    confined.executor.run {
-      let request = confined.value
-      request.respondJSON(headers: Request.noStore, bytesHint: 1024) {
-        AttemptDocument.value(attempt).write(into: &$0)
+        }.start(runner.log)
       }
     }
   }
 
-  private static func fail(_ confined: Confined<Request>, _ problem: Problem) {
-    confined.executor.run { confined.value.fail(problem) }
+  private static func respond(with attempt: WebhookAttempt, _ request: Request) {
+    request.respondJSON(headers: Request.noStore, bytesHint: 1024) {
+      AttemptDocument.value(attempt).write(into: &$0)
+    }
   }
 
   private static func streamDeleted(_ subscription: Subscription) -> Problem {

@@ -1,0 +1,121 @@
+// Writes the changes of a directory's entries to the metadata store.
+//
+// Changes of one name run one at a time. Each is written by compare-and-set and becomes visible once it is durable.
+import Storage
+import Wire
+
+extension Directory {
+  enum Decision: Sendable {
+    case keep
+    case put(Document)
+    case delete
+  }
+
+  /// The entry after a change, and whether the store was written.
+  typealias Outcome = (entry: Entry?, isWritten: Bool)
+  /// Receives the current entry, and either throws or replies once. It runs again after a conflict with another node.
+  typealias Decider = @Sendable (Entry?, @escaping Reply<Decision>) throws(CatalogError) -> Void
+
+  /// How often a change is attempted when it conflicts with concurrent writers.
+  private static var attemptsMax: Int { 10 }
+
+  /// Runs `decide` with exclusive access to `name`, applies its decision, and updates the feature markers.
+  func modify(
+    _ name: String, on executor: any Executor, decide: @escaping Decider,
+    reply: @escaping Reply<Outcome>
+  ) {
+    let finish: Reply<Outcome> = { [gate] outcome in
+      gate.updateMarkers(on: executor) { reply(outcome) }
+    }
+    withExclusiveAccess(of: name, on: executor, reply: finish) { [self] finish in
+      attempt(name, remaining: Self.attemptsMax, on: executor, decide: decide, finish: finish)
+    }
+  }
+
+  private func attempt(
+    _ name: String, remaining: Int, on executor: any Executor, decide: @escaping Decider,
+    finish: @escaping Reply<Outcome>
+  ) {
+    assert(remaining > 0, "the last attempt reports a conflict instead of retrying")
+    let before = entry(named: name)
+    // A retry starts only after the gate has seen this attempt end.
+    let finishOrRetry: Reply<Outcome?> = onSuccess(else: finish) { [self] outcome in
+      if let outcome { return finish(.success(outcome)) }
+      attempt(name, remaining: remaining - 1, on: executor, decide: decide, finish: finish)
+    }
+    let apply: Reply<Decision> = onSuccess(else: finish) { [self] decision in
+      let document: Document?
+      switch decision {
+      case .keep: return finish(.success((before, false)))
+      case .put(let changed): document = changed
+      case .delete: document = nil
+      }
+      let added = document?.features.subtracting(before?.document.features ?? []) ?? []
+      gate.enable(added, on: executor, reply: finishOrRetry) { [self] reply in
+        write(name, from: before, to: document, mayRetry: remaining > 1, on: executor, reply: reply)
+      }
+    }
+    do throws(CatalogError) { try decide(before, apply) } catch { finish(.failure(error)) }
+  }
+
+  /// Stores `document`, or deletes the entry if it is nil. Replies with nil if the attempt must be repeated.
+  private func write(
+    _ name: String, from before: Entry?, to document: Document?, mayRetry: Bool,
+    on executor: any Executor, reply: @escaping Reply<Outcome?>
+  ) {
+    let complete: @Sendable (Result<Entry?, MetaError>) -> Void = { [self] result in
+      switch result {
+      case .success(let now):
+        replace(before, with: now)
+        reply(.success((now, true)))
+      case .failure(let error):
+        recover(name, from: error, mayRetry: mayRetry, on: executor, reply: reply) { now in
+          guard let document else { return now?.incarnation != before?.incarnation }
+          return before == nil
+            ? now?.incarnation == document.incarnation : now?.document == document
+        }
+      }
+    }
+    guard let document else {
+      guard let before else { preconditionFailure("\(name) cannot be deleted before it exists") }
+      return meta.delete(Document.bucket, name, if: .at(before.revision), on: executor) {
+        complete($0.map { _ in nil })
+      }
+    }
+    precondition(
+      document.name == name && (before == nil || before?.incarnation == document.incarnation),
+      "a change must keep the name and incarnation of \(name)")
+    meta.put(
+      Document.bucket, name, document.encoded, if: before.map { .at($0.revision) } ?? .absent,
+      on: executor
+    ) { [make] in complete($0.map { make(document, $0, before) }) }
+  }
+
+  /// Handles a failed write. After a conflict or an unknown outcome, it reloads the entry, which updates the cached
+  /// revision and shows whether the write was applied.
+  private func recover(
+    _ name: String, from error: MetaError, mayRetry: Bool, on executor: any Executor,
+    reply: @escaping Reply<Outcome?>, isApplied: @escaping @Sendable (Entry?) -> Bool
+  ) {
+    guard error.invalidatesCache else { return reply(.failure(CatalogError(error))) }
+    invalidate(name)
+    reload(name, on: executor) { [self] reloaded in
+      guard case .success = reloaded else { return reply(.failure(CatalogError(error))) }
+      guard case .undecided(let reason) = error else {
+        return reply(mayRetry ? .success(nil) : .failure(CatalogError(error)))
+      }
+      let now = entry(named: name)
+      reply(isApplied(now) ? .success((now, true)) : .failure(.failed(reason, applied: .no)))
+    }
+  }
+}
+
+/// Returns a callback that passes a value to `next`, and passes a failure or an error that `next` throws to `reply`.
+func onSuccess<Value, Final>(
+  else reply: @escaping CatalogReply<Final>,
+  _ next: @escaping @Sendable (Value) throws(CatalogError) -> Void
+) -> CatalogReply<Value> {
+  { result in
+    do throws(CatalogError) { try next(result.get()) } catch { reply(.failure(error)) }
+  }
+}

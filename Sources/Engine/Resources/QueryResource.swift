@@ -1,0 +1,139 @@
+// Creates, changes and deletes queries, which have their own entries, and views, which are part of their streams'.
+import Storage
+import Wire
+
+/// The requested configuration of a query or view, before its stream names are resolved.
+package struct QueryDraft: Sendable {
+  package var settings: JSONValue
+  package var inputs: [(stream: String, start: SubscriptionStart)]
+  package var into: String?
+  package var deadLetter: String?
+
+  package init(
+    settings: JSONValue, inputs: [(stream: String, start: SubscriptionStart)], into: String?,
+    deadLetter: String?
+  ) {
+    self.settings = settings
+    self.inputs = inputs
+    self.into = into
+    self.deadLetter = deadLetter
+  }
+}
+
+extension Engine {
+  /// Creates the query or view, or checks that the existing one matches. Missing output streams are created.
+  /// - Parameter differences: Returns the names of the requested fields that differ from the existing entry.
+  package func ensureQuery(
+    _ kind: ContinuousQuery.Kind, _ name: String, _ draft: QueryDraft, createOnly: Bool,
+    differences: @escaping @Sendable (ContinuousQuery) -> [String], on executor: any Executor,
+    reply: @escaping CatalogReply<Ensured<ContinuousQuery>>
+  ) {
+    let change = ResourceChange(ResourceKind(kind), name, self, on: executor)
+    QueryBinder(draft, for: change).bindIfNew(
+      reply: change.prepare(reply: reply) { spec in
+        change.ensureQuery(spec, createOnly: createOnly, differences: differences, reply: reply)
+      })
+  }
+
+  /// Pauses or resumes this incarnation. Setting the current state again has no effect.
+  package func setPaused(
+    _ isPaused: Bool, of query: ContinuousQuery, ifRevision: Revision?, on executor: any Executor,
+    reply: @escaping CatalogReply<ContinuousQuery>
+  ) {
+    ResourceChange(query.resourceKind, query.name, self, on: executor)
+      .editQuery(query, ifRevision: ifRevision, reply: reply) { $0.isPaused = isPaused }
+  }
+
+  /// Starts a new generation, which is bound to the streams that now have the names in `draft`.
+  package func reset(
+    _ query: ContinuousQuery, to draft: QueryDraft, ifRevision: Revision?,
+    on executor: any Executor, reply: @escaping CatalogReply<ContinuousQuery>
+  ) {
+    let change = ResourceChange(query.resourceKind, query.name, self, on: executor)
+    QueryBinder(draft, for: change).rebind(
+      reply: change.prepare(reply: reply) { bound in
+        change.editQuery(query, ifRevision: ifRevision, reply: reply) { spec in
+          (spec.inputs, spec.into, spec.deadLetter) = (bound.inputs, bound.into, bound.deadLetter)
+          spec.generation += 1
+        }
+      })
+  }
+
+  /// Deletes the query or view with its journal. A view's stream is deleted with it, but a query's streams are not.
+  /// - Parameter force: Whether to delete a view whose stream is in use instead of failing with `.inUse`.
+  package func deleteQuery(
+    _ kind: ContinuousQuery.Kind, _ name: String, ifRevision: Revision?, force: Bool,
+    on executor: any Executor, reply: @escaping CatalogReply<Void>
+  ) {
+    let change = ResourceChange(ResourceKind(kind), name, self, on: executor)
+    switch kind {
+    case .query: change.delete(from: catalog.queries, ifRevision: ifRevision, reply: reply)
+    case .view: change.deleteStream(ifRevision: ifRevision, force: force, reply: reply)
+    }
+  }
+}
+
+extension ResourceChange {
+  /// - Parameter spec: Nil if the caller found the name in use.
+  fileprivate func ensureQuery(
+    _ spec: QuerySpec?, createOnly: Bool,
+    differences: @escaping @Sendable (ContinuousQuery) -> [String],
+    reply: @escaping Reply<Ensured<ContinuousQuery>>
+  ) {
+    let draftQuery: @Sendable (@escaping Reply<StoredQuery>) -> Void = { [self] reply in
+      guard let spec else {
+        return reply(.failure(.failed("the name was deleted concurrently", applied: .no)))
+      }
+      allocateShards(1, reply: reply) { [name] ids, now in
+        StoredQuery(name: name, spec: spec, createdAt: now, journal: ids[0])
+      }
+    }
+    guard kind == .view else {
+      return ensure(
+        in: catalog.queries, createOnly: createOnly, reply: reply, differences: { differences($0) },
+        draft: { draftQuery($0) })
+    }
+    // An entry without a view fails in `differences`, so a successful result has one.
+    ensure(
+      in: catalog.streams, createOnly: false,
+      reply: { reply($0.map { $0.convert({ .created($0.view!) }, { .exists($0.view!) }) }) },
+      differences: { [name] stream throws(CatalogError) in
+        guard let view = stream.view else {
+          throw .invalid(
+            field: CatalogError.nameField,
+            reason: "The stream \"\(name)\" already exists, and a view needs its name for the "
+              + "stream of its changes. Choose another name.")
+        }
+        if createOnly { throw .alreadyExists }
+        return differences(view)
+      },
+      draft: { [self] reply throws(CatalogError) in
+        let addView: Reply<StoredStream> = onSuccess(else: reply) { stream in
+          draftQuery { view in
+            var document = stream
+            document.view = try? view.get()
+            reply(view.map { _ in document })
+          }
+        }
+        try draftStream(StreamSpec(), reply: addView)
+      })
+  }
+
+  /// Applies `rule` to this incarnation. Fails with `.notFound` if the name has been reused.
+  fileprivate func editQuery(
+    _ query: ContinuousQuery, ifRevision: Revision?, reply: @escaping Reply<ContinuousQuery>,
+    by rule: @escaping @Sendable (inout QuerySpec) -> Void
+  ) {
+    guard kind == .view else {
+      return edit(
+        in: catalog.queries, incarnation: query.incarnation, ifRevision: ifRevision, reply: reply
+      ) { _, document in rule(&document.spec) }
+    }
+    edit(in: catalog.streams, ifRevision: ifRevision, reply: { reply($0.map { $0.view! }) }) {
+      _, document throws(CatalogError) in
+      guard var view = document.view, view.incarnation == query.incarnation else { throw .notFound }
+      rule(&view.spec)
+      document.view = view
+    }
+  }
+}

@@ -1,0 +1,114 @@
+// Finds the subscription, connector or query runtime that a request uses. Handlers with a hot path call these too.
+import Engine
+import IO
+import Wire
+
+extension Request {
+  /// Returns the subscription named by the first path parameter.
+  func subscription() throws(Problem) -> Subscription {
+    let name = try name()
+    guard let subscription = engine.subscription(named: name) else {
+      throw Problem(missing: .subscription, name)
+    }
+    // Every use of a subscription to a system stream requires a scope that names that stream.
+    let stream = subscription.spec.stream
+    if ResourceName.isSystemStream(stream) || route?.traits.contains(.usesStreams) == true {
+      try require(.readStreams, on: stream)
+    }
+    return subscription
+  }
+
+  /// Returns the connector named by the first path parameter.
+  func connector() throws(Problem) -> Connector {
+    let name = try name()
+    guard let connector = engine.connector(named: name) else {
+      throw Problem(missing: .connector, name)
+    }
+    if route?.traits.contains(.usesStreams) == true { try requireStreams(of: connector) }
+    return connector
+  }
+
+  /// - Throws: `forbidden` unless the client may write the streams of a source, or read those of a sink.
+  func requireStreams(of connector: Connector) throws(Problem) {
+    for stream in connector.streamReferences {
+      try require(stream.access == .write ? .appendToStreams : .readStreams, on: stream.name)
+    }
+  }
+
+  /// - Throws: `sql_unavailable` if the server has no SQL workers.
+  func queries() throws(Problem) -> Queries {
+    guard let queries = loop.gateway.attachedQueries else { throw .sqlDisabled }
+    return queries
+  }
+
+  /// Validates the statement, and checks that its inputs exist and that the client may read them.
+  func plan(
+    _ settings: QuerySettings, with queries: Queries,
+    then: @escaping (Result<ContinuousPlan, Problem>) -> Void
+  ) {
+    let source = StatementSource(self)
+    func open(_ inputs: ArraySlice<ContinuousPlan.Input>, of plan: ContinuousPlan) {
+      guard let input = inputs.first else { return then(.success(plan)) }
+      source.open(input.stream) { failure in
+        switch failure {
+        case nil: open(inputs.dropFirst(), of: plan)
+        case .statement(let error): then(.failure(Problem(error, text: nil)))
+        case .request(let problem): then(.failure(problem))
+        }
+      }
+    }
+    let confined = Confined((open: open, then: then), to: executor)
+    queries.validate(settings, on: executor) { result in
+      switch result {
+      case .success(let plan): confined.value.open(plan.inputs[...], plan)
+      case .failure(let error):
+        confined.value.then(.failure(Problem(error, text: settings.definition.sql)))
+      }
+    }
+  }
+}
+
+extension Problem {
+  init(_ error: SubscriptionError) {
+    switch error {
+    case .notFound:
+      self.init(.subscriptionNotFound, "The subscription was deleted.")
+    case .streamReplaced:
+      self.init(
+        .streamReplaced,
+        "The subscription's stream was deleted. A new stream with the same name is a different "
+          + "stream, so delete and recreate the subscription."
+      )
+    case .stopping:
+      self.init(.stopping, "The server is shutting down. The request was not applied.")
+    case .busy(let reason):
+      self.init(.overloaded, reason)
+    case .tooManyConsumers(let max):
+      self.init(
+        .tooManyConsumers, "The subscription has reached its limit of \(max) concurrent consumers.",
+        facts: Self.limit("consumers_max", max))
+    case .wrongDelivery:
+      self.init(
+        .wrongDelivery,
+        "This request requires a subscription with the delivery type pull."
+      )
+    case .fenced:
+      self.init(
+        .ownerMoved, "The subscription has moved to another node. The request was not applied.")
+    case .diskFull:
+      self.init(.diskFull, "No space is left in the data directory. The request was not applied.")
+    case .storage(let reason, let applied):
+      self.init(.storageFailed, reason, applied: applied)
+    case .badPlace(let shard, let tail):
+      guard let tail else {
+        self.init(
+          .shardNotFound, "The stream has no shard \(shard).",
+          facts: [("shard", .text(String(shard)))])
+        return
+      }
+      self.init(
+        .beyondTail, "The offset is beyond the tail of shard \(shard), which is \(tail).",
+        facts: [("shard", .text(String(shard))), ("tail", .long(tail.rawValue))])
+    }
+  }
+}
