@@ -27,18 +27,20 @@ public struct ClusterClient {
 
   public func cluster() throws -> JSONValue {
     try reporting { () throws(CommandError) in
-      try client.json(Request("GET", Request.path("cluster")))
+      try client.json(ClientRequest("GET", ClientRequest.path("cluster")))
     }
   }
 
   public func nodes() throws -> [JSONValue] {
-    try reporting { () throws(CommandError) in try client.list(Request.path("cluster", "nodes")) }
+    try reporting { () throws(CommandError) in
+      try client.list(ClientRequest.path("cluster", "nodes"))
+    }
   }
 
   public func send(_ action: String, to node: String) throws {
-    let path = Request.path("cluster", "nodes", "\(node):\(action)")
+    let path = ClientRequest.path("cluster", "nodes", "\(node):\(action)")
     _ = try reporting { () throws(CommandError) in
-      try client.json(Request("POST", path, isIdempotent: true))
+      try client.json(ClientRequest("POST", path, isIdempotent: true))
     }
   }
 

@@ -10,8 +10,8 @@ package enum MemberClient {
   /// Returns the `/members` document of the member at `address` (HOST:PORT), or nil if the response is not JSON. The
   /// request uses no credentials and no proxy, and is not retried.
   package static func members(at address: String) throws(Failure) -> JSONValue? {
-    let client = Client(Server(url: "http://\(address)", usesProxy: false))
-    var request = Request("GET", "/members")
+    let client = Client(ServerEndpoint(url: "http://\(address)", usesProxy: false))
+    var request = ClientRequest("GET", "/members")
     request.timeout = .seconds(5)
     var outcome: Client.Outcome?
     client.begin(request) { outcome = $0 }

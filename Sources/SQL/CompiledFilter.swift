@@ -166,7 +166,7 @@ private final class FilterStage {
 }
 
 /// Supplies one run of rows, and remembers where the cursor stopped.
-private final class BatchSource: RecordSource, RowSupply {
+private final class BatchSource: TableSource, RowSupply {
   /// The index of the row at which the latest pass was closed.
   private(set) var position = 0
   let acceptsConstraints = false

@@ -13,14 +13,14 @@ final class CompiledStatement {
   private lazy var dashedNames = text.outline.dashedNames
 
   var text: SQLText { schema.text }
-  var columns: RecordColumns { schema.columns }
+  var columns: TableColumns { schema.columns }
   var usesHeaders: Bool { plans.contains(where: \.usesHeaders) }
   private var plans: some Sequence<ScanPlan> { tables.lazy.flatMap(\.plans) }
 
   /// - Parameter openStream: Authorizes each stream that the text names.
   init(
-    _ text: SQLText, on connection: SQLConnection, source: any RecordSource,
-    parameterKinds: [String: Token.Kind] = [:], openStream: (String) throws(SQLError) -> Void
+    _ text: SQLText, on connection: SQLConnection, source: any TableSource,
+    parameterKinds: [String: SQLToken.Kind] = [:], openStream: (String) throws(SQLError) -> Void
   ) throws(SQLError) {
     var text = text
     try text.checkTableFunctions()
@@ -138,7 +138,7 @@ final class CompiledStatement {
   }
 
   private func addTable(
-    internalName: String, source: any RecordSource, openStream: (String) throws(SQLError) -> Void
+    internalName: String, source: any TableSource, openStream: (String) throws(SQLError) -> Void
   ) throws(SQLError) {
     let name = SQLText.restoringNames(in: internalName)
     let named = text.tokens.indices.filter { text.tokens[$0].text == name }

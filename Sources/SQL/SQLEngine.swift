@@ -61,6 +61,6 @@ package enum SQLEngine {
   package static func run(
     _ statement: SQLStatement, host: any StatementHost, timeLimit: Duration
   ) throws(SQLError) -> FieldObservations {
-    try StatementExecution(statement, host: host, timeLimit: timeLimit).run()
+    try StatementRun(statement, host: host, timeLimit: timeLimit).run()
   }
 }

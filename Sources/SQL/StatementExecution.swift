@@ -3,7 +3,7 @@ import Glibc
 import NIOCore
 import Wire
 
-final class StatementExecution {
+final class StatementRun {
   static let textBytesMax = 256 << 10
   static let severalStarsNote =
     "A subquery selects * from several streams. Outside it, a field's name refers to the first "
@@ -90,7 +90,7 @@ final class StatementExecution {
 
   /// Writes the formats whose columns must be known before the first row.
   private func writeTable(of statement: CompiledStatement, encoder: RowEncoder) throws(SQLError) {
-    var layout = TableLayout(encoder.columns)
+    var layout = ResultLayout(encoder.columns)
     let isCSV = request.format == .csv
     var row = ByteBuffer()
     func write(_ row: RawBytes) throws(SQLError) {
@@ -122,7 +122,7 @@ final class StatementExecution {
 
   /// Runs the statement to find the members of `*`. Returns its rows, each after its length, unless they are too large.
   private func discoverColumns(
-    of statement: CompiledStatement, _ encoder: RowEncoder, _ layout: inout TableLayout
+    of statement: CompiledStatement, _ encoder: RowEncoder, _ layout: inout ResultLayout
   ) throws(SQLError) -> ByteBuffer? {
     var held: ByteBuffer? = ByteBuffer()
     var row = ByteBuffer()

@@ -28,8 +28,8 @@ struct StatementParameters {
   }
 
   /// Returns `.string` or `.number` for the named parameters of those types.
-  func kinds(in tokens: [Token]) -> [String: Token.Kind] {
-    var kinds: [String: Token.Kind] = [:]
+  func kinds(in tokens: [SQLToken]) -> [String: SQLToken.Kind] {
+    var kinds: [String: SQLToken.Kind] = [:]
     for token in tokens where token.kind == .parameter {
       guard let first = named[Self.withoutPrefix(token.text)]?.first else { continue }
       if first <= UInt8(ascii: "9") { kinds[token.text] = first == 0x22 ? .string : .number }

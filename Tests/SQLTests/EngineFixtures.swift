@@ -43,7 +43,7 @@ final class MemoryHost: StatementHost {
     (scans, opened, names, output) = ([], [], [], "")
     let statement = SQLStatement(
       text: text, parameters: parameters.map { Array($0.utf8) }, format: format, rowsMax: rowsMax)
-    let execution = try StatementExecution(statement, host: self, timeLimit: timeLimit)
+    let execution = try StatementRun(statement, host: self, timeLimit: timeLimit)
     execution.heldBytesMax = heldBytesMax
     warnings = try execution.run().warnings
     return output.split(separator: "\n").joined(separator: " ")

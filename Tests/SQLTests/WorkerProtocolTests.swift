@@ -56,7 +56,7 @@ private func job(_ key: Int, range: Range<Offset>? = nil, projects: Bool = false
   func `an unknown kind or an excessive length is rejected`(header: [UInt8]) throws {
     try withSockets { sender, receiver in
       #expect(write(sender.descriptor, header, header.count) == header.count)
-      #expect(throws: SocketFailure.malformed) { try receiver.receive() }
+      #expect(throws: MessageFailure.malformed) { try receiver.receive() }
     }
   }
 
@@ -75,7 +75,8 @@ private func job(_ key: Int, range: Range<Offset>? = nil, projects: Bool = false
         corrupt.setInteger(byte, at: index)
         do {
           let decoded: FilterResult = try corrupt.take()
-          _ = FilterRunner.isValid(decoded, for: job(0, range: .zero..<Offset(9), projects: true))
+          _ = FilterSupervisor.isValid(
+            decoded, for: job(0, range: .zero..<Offset(9), projects: true))
           _ = try corrupt.take(TableScan.self)
         } catch {
           rejected += 1
@@ -95,7 +96,8 @@ private func job(_ key: Int, range: Range<Offset>? = nil, projects: Bool = false
         .init(offset: Offset($0), value: value.map { ByteBuffer(string: $0) })
       }
       result.failures = failures.map { .init(offset: Offset($0), message: "") }
-      return FilterRunner.isValid(result, for: job(0, range: Offset(5)..<Offset(9), projects: true))
+      return FilterSupervisor.isValid(
+        result, for: job(0, range: Offset(5)..<Offset(9), projects: true))
     }
     #expect(isValid(end: 9, [5, 7], failures: [6, 8]))
     #expect(!isValid(end: 5, []) && !isValid(end: 10, []))

@@ -153,7 +153,7 @@ struct AppendCommand: ClientCommand {
     let options = InputOptions(
       format: inputFormat, encoding: encoding.flatMap(TextEncoding.init(name:)), isBinary: binary,
       table: table.options)
-    let encoder = RecordEncoder(
+    let encoder = BatchEncoder(
       keyField: key.map(Self.pointer), key: recordKey, headers: recordHeaders,
       binaryType: binary ? contentType ?? "application/octet-stream" : nil)
     // Only named regular files can be read again.
@@ -164,7 +164,7 @@ struct AppendCommand: ClientCommand {
     if paths == ["-"], isatty(STDIN_FILENO) == 1 {
       Messages.notice("reading records from the terminal; press Ctrl-D to finish")
     }
-    let source = RecordSource(inputs, options, encoder, warnings)
+    let source = InputSource(inputs, options, encoder, warnings)
     if dryRun { return try DryRun(source: source).run() }
 
     let client = Client(try serverOptions.server())
@@ -180,8 +180,8 @@ struct AppendCommand: ClientCommand {
       resumed = try resume(state, check, source, sizes: knownSizes, warnings)
     }
     let settings = AppendJob.Settings(
-      path: shard.map { Request.path("streams", stream, "shards", String($0), "records") }
-        ?? Request.path("streams", stream, "records"),
+      path: shard.map { ClientRequest.path("streams", stream, "shards", String($0), "records") }
+        ?? ClientRequest.path("streams", stream, "records"),
       query: found == nil ? [("create", "true")] + expiry.query : [],
       incarnation: incarnation, retryFor: DurationArgument.parse(retryFor) ?? .zero,
       fingerprint: fingerprint, totalBytes: sizes.contains(nil) ? nil : knownSizes.reduce(0, +))
@@ -229,15 +229,15 @@ struct AppendCommand: ClientCommand {
   /// Returns the stream's incarnation, after creating the stream if `--create` allows it. Returns nil if the first
   /// append must create it, because the scope `streams:create` allows no other way.
   private func findStream(_ client: Client) throws(CommandError) -> String? {
-    let path = Request.path("streams", stream)
+    let path = ClientRequest.path("streams", stream)
     do throws(CommandError) {
-      return try client.json(Request("GET", path))["incarnation"]?.asString ?? ""
+      return try client.json(ClientRequest("GET", path))["incarnation"]?.asString ?? ""
     } catch {
       guard create, error.problem?.code == "stream_not_found" else { throw error }
       var fields = JSONObject()
       expiry.add(to: &fields)
       do throws(CommandError) {
-        let request = Request("PUT", path, json: .object(fields))
+        let request = ClientRequest("PUT", path, json: .object(fields))
         return try client.json(request)["incarnation"]?.asString ?? ""
       } catch {
         guard error.problem?.code == "forbidden" else { throw error }
@@ -292,7 +292,7 @@ struct AppendCommand: ClientCommand {
 
   /// Verifies the inputs and moves `source` to the position at which the interrupted run stopped.
   private func resume(
-    _ saved: ResumeFile.State, _ check: ResumeCheck, _ source: RecordSource, sizes: [Int],
+    _ saved: ResumeFile.State, _ check: ResumeCheck, _ source: InputSource, sizes: [Int],
     _ warnings: Warnings
   ) throws(CommandError) -> ResumeFile.State {
     let state = try check.verify(saved)

@@ -26,14 +26,14 @@ final class AppendJob {
   var appended: Int { uploader.confirmedRecords }
 
   private let client: Client
-  private let source: RecordSource
+  private let source: InputSource
   private let settings: Settings
   private let resumeFile: ResumeFile?
   private let uploader: BatchUploader
   private let progress: ProgressLine
   private var batch: Batch
   /// The ends of the interrupted run's in-flight batches that have not been resent yet.
-  private var endsToResend: [InputPosition]
+  private var endsToResend: [FilePosition]
   /// Batches with a lower sequence number may have been appended by the interrupted run.
   private let firstNewSequence: Int
   /// The records before an invalid one are appended before this error is reported.
@@ -41,7 +41,7 @@ final class AppendJob {
 
   /// - Parameter resumed: The verified state of an interrupted run. `source` must be at its start position.
   init(
-    _ client: Client, _ source: RecordSource, _ encoder: RecordEncoder, _ settings: Settings,
+    _ client: Client, _ source: InputSource, _ encoder: BatchEncoder, _ settings: Settings,
     resumeFile: ResumeFile?, resumed: ResumeFile.State?, _ warnings: Warnings
   ) {
     self.client = client
@@ -146,7 +146,7 @@ final class AppendJob {
     batch = Batch(after: batch.end)
   }
 
-  private func saveProgress(_ start: InputPosition, sequence: Int? = nil, ends: [InputPosition]) {
+  private func saveProgress(_ start: FilePosition, sequence: Int? = nil, ends: [FilePosition]) {
     resumeFile?.save(
       ResumeFile.State(
         incarnation: settings.incarnation, options: settings.fingerprint,

@@ -6,18 +6,18 @@ import Wire
 final class Batch {
   fileprivate enum State { case sent, retrying(at: Duration), confirmed }
 
-  let start: InputPosition
-  var end: InputPosition
+  let start: FilePosition
+  var end: FilePosition
   var body = ByteBuffer()
   var count = 0
   var largestRecordBytes = 0
-  /// `RecordSource.bytesRead` after the last record.
+  /// `InputSource.bytesRead` after the last record.
   var bytesRead = 0
   var firstRecordAt: Duration?
   fileprivate(set) var sequence = 0
   fileprivate var state = State.sent
 
-  init(after start: InputPosition) {
+  init(after start: FilePosition) {
     self.start = start
     end = start
   }
@@ -42,7 +42,7 @@ final class BatchUploader {
   private let client: Client
   private let path: String
   private let query: [(name: String, value: String)]
-  private let encoder: RecordEncoder
+  private let encoder: BatchEncoder
   private var retryPolicy: RetryPolicy
   private var retryAt = Duration.zero
   private var firstRejected: Batch?
@@ -51,7 +51,7 @@ final class BatchUploader {
   private var accepted = (bytes: 0, count: 0, recordBytes: 0)
 
   init(
-    _ client: Client, path: String, query: [(name: String, value: String)], encoder: RecordEncoder,
+    _ client: Client, path: String, query: [(name: String, value: String)], encoder: BatchEncoder,
     producer: String, sequence: Int,
     retryFor: Duration
   ) {
@@ -124,7 +124,7 @@ final class BatchUploader {
     client.begin(request) { [unowned self] in complete(batch, request, $0) }
   }
 
-  private func complete(_ batch: Batch, _ request: Request, _ outcome: Client.Outcome) {
+  private func complete(_ batch: Batch, _ request: ClientRequest, _ outcome: Client.Outcome) {
     if case .success(let response) = outcome, response.isSuccess { return confirm(batch) }
     let error = RequestFailure(outcome, client.server)
     let code = error.fault.problem?.code

@@ -5,7 +5,7 @@ import NIOCore
 struct DryRun {
   private static let shownRecordsMax = 5
 
-  let source: RecordSource
+  let source: InputSource
 
   /// Reads all inputs to their end, so that it reports the same warnings and input errors as an append.
   func run() throws(CommandError) {

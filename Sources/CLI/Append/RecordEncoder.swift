@@ -4,7 +4,7 @@ import Wire
 
 /// Plain JSON values are sent as NDJSON, which the server parses fastest. Records with a literal key, headers or a
 /// binary value are sent as a list of records.
-struct RecordEncoder {
+struct BatchEncoder {
   /// The field of each value that holds its key.
   let keyField: JSONPointer?
   /// The members that precede each value in a list of records, such as `"key":"a","value":`. Nil for NDJSON.
@@ -55,8 +55,8 @@ struct RecordEncoder {
   }
 
   /// Builds the request that appends `records`, which `finishRecord` completed.
-  func request(path: String, records: ByteBuffer) -> Request {
-    var request = Request("POST", path, isIdempotent: true)
+  func request(path: String, records: ByteBuffer) -> ClientRequest {
+    var request = ClientRequest("POST", path, isIdempotent: true)
     guard sharedMembers != nil else {
       if let keyField { request.query = [("key_pointer", keyField.description)] }
       request.headers = [("content-type", "application/x-ndjson")]

@@ -31,7 +31,7 @@ struct ResumeCheck {
       }
       guard index < last.input else { break }
       try advance(text, to: .max)
-      let end = InputPosition(input: index, offset: text.offset, checksum: text.checksum)
+      let end = FilePosition(input: index, offset: text.offset, checksum: text.checksum)
       guard state.isVersion1 ? !isModified(text) : file.matchesEnd(end) else {
         throw Self.changed(text.name)
       }

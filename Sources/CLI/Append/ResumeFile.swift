@@ -16,9 +16,9 @@ final class ResumeFile {
     /// The sequence number of the batch that begins at `start`.
     var sequence: Int
     /// All records before this position are appended.
-    var start: InputPosition
+    var start: FilePosition
     /// The ends of the batches that may be appended. The server deduplicates them only if they are resent unchanged.
-    var batchEnds: [InputPosition]
+    var batchEnds: [FilePosition]
     /// Version 1 has no lines for completed inputs, and its checksums cover only the last 256 bytes.
     var isVersion1 = false
   }
@@ -37,7 +37,8 @@ final class ResumeFile {
 
   /// Returns nil, after a warning, if the file cannot be created.
   /// - Throws: If another process runs the same command.
-  init?(server: Server, stream: String, files: [String], _ warnings: Warnings) throws(CommandError)
+  init?(server: ServerEndpoint, stream: String, files: [String], _ warnings: Warnings)
+    throws(CommandError)
   {
     let names = files.map { file in
       guard let resolved = realpath(file, nil) else { return file }
@@ -84,12 +85,12 @@ final class ResumeFile {
   }
 
   /// Records the content of a completed input. Call it before saving a state that is past that input.
-  func saveEnd(_ end: InputPosition) {
+  func saveEnd(_ end: FilePosition) {
     write(Self.line(for: end), at: Self.offset(ofLine: end.input), count: Self.lineBytes)
   }
 
   /// Whether the input had the same content when `saveEnd` was called for it.
-  func matchesEnd(_ end: InputPosition) -> Bool {
+  func matchesEnd(_ end: FilePosition) -> Bool {
     read(at: Self.offset(ofLine: end.input), count: Self.lineBytes) == Self.line(for: end)
   }
 
@@ -103,7 +104,7 @@ final class ResumeFile {
 
   private static func offset(ofLine index: Int) -> Int { pageBytes + index * lineBytes }
 
-  private static func line(for end: InputPosition) -> JSONValue {
+  private static func line(for end: FilePosition) -> JSONValue {
     [.integer(Int64(end.offset)), .integer(Int64(end.checksum))]
   }
 
@@ -128,8 +129,8 @@ extension ResumeFile.State {
       let incarnation = document["incarnation"]?.asString,
       let options = document["options"]?.asString, let producer = document["producer"]?.asString,
       let sequence = document["sequence"]?.asInteger,
-      var start = document["start"].flatMap(InputPosition.init),
-      let ends = document["ends"]?.asArray?.map(InputPosition.init), !ends.contains(nil)
+      var start = document["start"].flatMap(FilePosition.init),
+      let ends = document["ends"]?.asArray?.map(FilePosition.init), !ends.contains(nil)
     else { return nil }
     start.columnTypes = (document["types"]?.asString ?? "").compactMap(ColumnType.init)
     self.init(
@@ -138,7 +139,7 @@ extension ResumeFile.State {
   }
 }
 
-extension InputPosition {
+extension FilePosition {
   fileprivate var json: JSONValue {
     .array([input, offset, line, Int(checksum), records].map { .integer(Int64($0)) })
   }

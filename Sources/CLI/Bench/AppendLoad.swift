@@ -6,7 +6,7 @@ import Wire
 final class AppendLoad: Sendable {
   struct State {
     var schedule: AppendSchedule
-    var tally = Tally()
+    var tally = BenchTally()
     /// The records of failed requests that the server may have stored.
     var uncertainRecords = 0
     var runningThreads: Int
@@ -83,7 +83,7 @@ final class AppendLoad: Sendable {
   }
 
   /// Records the outcome of a request, and returns its failure if it has one.
-  private func count(_ outcome: Client.Outcome, dueAt: Duration, _ server: Server)
+  private func count(_ outcome: Client.Outcome, dueAt: Duration, _ server: ServerEndpoint)
     -> RequestFailure?
   {
     let now = Clock.now

@@ -21,7 +21,7 @@ struct BenchRecords {
 
   init(_ workload: Workload, stream: TemporaryStream) {
     self.workload = workload
-    path = Request.path("streams", stream.name, "records")
+    path = ClientRequest.path("streams", stream.name, "records")
     query = stream.appendQuery + (workload.keys > 0 ? [("key_pointer", "/key")] : [])
     let letters = Array("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789".utf8)
     let fillerBytes = workload.recordBytes - Self.head.utf8.count - Self.tail.utf8.count
@@ -35,7 +35,7 @@ struct BenchRecords {
   }
 
   /// - Parameter number: The request's position in its phase, which selects the keys.
-  func request(number: Int, sentAt time: Duration) -> Request {
+  func request(number: Int, sentAt time: Duration) -> ClientRequest {
     var body = template
     let microseconds = Int(time.nanoseconds / 1000)
     body.withUnsafeMutableReadableBytes { bytes in
@@ -55,7 +55,7 @@ struct BenchRecords {
         }
       }
     }
-    var request = Request("POST", path, query: query)
+    var request = ClientRequest("POST", path, query: query)
     request.headers = [
       ("content-type", workload.batch > 1 ? "application/x-ndjson" : "application/json")
     ]

@@ -38,7 +38,7 @@ struct BenchReport {
     warnings.forEach(Messages.warning)
   }
 
-  private func bytesPerSecond(_ tally: Tally) -> Int {
+  private func bytesPerSecond(_ tally: BenchTally) -> Int {
     Int(tally.recordsPerSecond * Double(workload.recordBytes))
   }
 

@@ -5,7 +5,7 @@ struct PhaseResult {
   private static let saturatedUtilization = 0.9
 
   let phase: BenchPhase
-  let tally: Tally
+  let tally: BenchTally
   /// The share of a core that the busiest client thread used.
   let cpuUtilization: Double
   /// Nil if the phase does not append.

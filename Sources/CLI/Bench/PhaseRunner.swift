@@ -118,7 +118,7 @@ struct PhaseRunner {
     }
   }
 
-  private func show(_ phase: BenchPhase, _ tally: Tally, fraction: Double) {
+  private func show(_ phase: BenchPhase, _ tally: BenchTally, fraction: Double) {
     var parts = [
       "\(phase.rawValue): \(Int(min(1, fraction) * 100)) %",
       Readable.count(tally.records, "record"),

@@ -5,7 +5,7 @@ import Wire
 /// Uses one request for each shard. After a failure, which is counted, the shard resumes at its next offset.
 final class ReadLoad: Sendable {
   struct State {
-    var tally = Tally()
+    var tally = BenchTally()
     /// The shards whose response has started.
     var connectedShards: Set<Int> = []
     var finishedShards = 0
@@ -77,8 +77,8 @@ final class ReadLoad: Sendable {
   }
 
   private func begin(_ reader: ShardReader, _ client: Client) {
-    var request = Request(
-      "GET", Request.path("streams", stream, "shards", String(reader.shard), "records"),
+    var request = ClientRequest(
+      "GET", ClientRequest.path("streams", stream, "shards", String(reader.shard), "records"),
       query: [("from", String(reader.offset))] + (isLive ? [("live", "ndjson")] : []))
     // All requests carry the same filler, so compression would inflate the throughput.
     request.headers = [("accept", "application/x-ndjson"), ("accept-encoding", "identity")]
@@ -135,7 +135,8 @@ final class ReadLoad: Sendable {
     return true
   }
 
-  private func complete(_ reader: ShardReader, _ outcome: Client.Outcome, _ server: Server) {
+  private func complete(_ reader: ShardReader, _ outcome: Client.Outcome, _ server: ServerEndpoint)
+  {
     if case .success(let response) = outcome, response.isSuccess {
       reader.status = isLive ? .due(Clock.now + WorkerThreads.pollInterval) : .finished
       return shared.withLock { state in

@@ -1,6 +1,6 @@
 // Counts the records, latencies and failed requests of one side of a benchmark phase.
 
-struct Tally {
+struct BenchTally {
   /// Error codes come from the server, so their number needs a limit.
   private static let errorKindsMax = 32
 
@@ -32,7 +32,7 @@ struct Tally {
     firstError = firstError ?? reason
   }
 
-  mutating func addFailures(of other: Tally) {
+  mutating func addFailures(of other: BenchTally) {
     throttled += other.throttled
     errors.merge(other.errors, uniquingKeysWith: +)
     firstError = firstError ?? other.firstError

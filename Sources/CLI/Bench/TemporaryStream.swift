@@ -16,7 +16,7 @@ final class TemporaryStream {
   init(_ client: Client, prefix: String?) throws(CommandError) {
     self.client = client
     do throws(CommandError) {
-      let caller = try client.json(Request("GET", Request.path("whoami")))
+      let caller = try client.json(ClientRequest("GET", ClientRequest.path("whoami")))
       scopes = caller["scopes"]?.asArray?.compactMap(\.asString) ?? []
     } catch {
       guard let status = error.problem?.status, status == 403 || status == 404 else { throw error }
@@ -62,7 +62,8 @@ final class TemporaryStream {
     defer { client.isShuttingDown = false }
     mayExist = true
     do throws(CommandError) {
-      _ = try client.send(Request("PUT", Request.path("streams", name), json: .object(settings)))
+      _ = try client.send(
+        ClientRequest("PUT", ClientRequest.path("streams", name), json: .object(settings)))
     } catch {
       if let problem = error.problem, problem.status < 500 { mayExist = false }
       throw error
@@ -71,14 +72,15 @@ final class TemporaryStream {
 
   /// Reads the empty stream, so that a missing scope is reported before the append phase has loaded the server.
   func checkReadAccess() throws(CommandError) {
-    _ = try client.send(Request("GET", Request.path("streams", name, "shards", "0", "records")))
+    _ = try client.send(
+      ClientRequest("GET", ClientRequest.path("streams", name, "shards", "0", "records")))
   }
 
   /// Expiry enables the gated feature `lifecycle`, which prevents a rollback and is permanent in a cluster. A benchmark
   /// must not cause that, so it sets an expiry only if it can see that the feature is already in use.
   private func serverUsesLifecycle() throws(CommandError) -> Bool {
     guard scopes.contains("admin") || scopes.contains("cluster:admin") else { return false }
-    let cluster = try client.json(Request("GET", Request.path("cluster")))
+    let cluster = try client.json(ClientRequest("GET", ClientRequest.path("cluster")))
     return cluster["features"]?.asArray?.contains("lifecycle") ?? false
   }
 
@@ -88,7 +90,8 @@ final class TemporaryStream {
     client.isShuttingDown = true
     do throws(CommandError) {
       _ = try client.send(
-        Request("DELETE", Request.path("streams", name)), retryPolicy: RetryPolicy(.seconds(3)))
+        ClientRequest("DELETE", ClientRequest.path("streams", name)),
+        retryPolicy: RetryPolicy(.seconds(3)))
     } catch {
       guard error.problem?.code != "stream_not_found" else { return nil }
       return CommandError(

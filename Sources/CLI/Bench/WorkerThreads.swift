@@ -15,11 +15,11 @@ final class WorkerThreads: Sendable {
     var cpuUtilization = 0.0
   }
 
-  private let server: Server
+  private let server: ServerEndpoint
   private let state = Mutex(State())
   private let stopFlag = Atomic(false)
 
-  init(_ server: Server) {
+  init(_ server: ServerEndpoint) {
     self.server = server
     // libcurl ignores SIGPIPE during each call and then restores the handler, possibly while another thread is writing.
     signal(SIGPIPE, SIG_IGN)

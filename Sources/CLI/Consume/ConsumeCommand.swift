@@ -140,20 +140,20 @@ struct ConsumeCommand: ClientCommand {
     let found = try find(client)
     let stream = found["stream"]?.asString ?? ""
     let monitor = FilterMonitor(client, subscription: subscription, document: found)
-    let ackPath = Request.path("subscriptions", subscription + ":ack")
+    let ackPath = ClientRequest.path("subscriptions", subscription + ":ack")
     var remaining = limit ?? .max
     while remaining > 0 {
-      let pull = PullResponse.request(
+      let pull = PulledBatch.request(
         subscription, count: min(remaining, 100), isShort: untilEmpty || monitor.awaitsFirstPull)
       let response = try client.send(pull, retryPolicy: RetryPolicy(RetryPolicy.forever))
-      guard let pulled = PullResponse(response.body) else {
-        throw Problem(response).fault(client.server)
+      guard let pulled = PulledBatch(response.body) else {
+        throw ServerProblem(response).fault(client.server)
       }
       monitor.pulled()
       let ids = pulled.messages.map { JSONValue.string($0.id) }
       if Terminal.output.isPipeClosed {
         let naks = JSONValue.array(ids.map { ["ack_id": $0, "delay": "0s"] })
-        if !ids.isEmpty { _ = try client.send(Request("POST", ackPath, json: ["nak": naks])) }
+        if !ids.isEmpty { _ = try client.send(ClientRequest("POST", ackPath, json: ["nak": naks])) }
         throw .interrupted(by: SIGPIPE)
       }
       for message in pulled.messages { try printer.add(message.json, of: stream) }
@@ -165,7 +165,7 @@ struct ConsumeCommand: ClientCommand {
       remaining -= ids.count
       // Records that were printed are acknowledged even after Ctrl-C.
       client.isShuttingDown = true
-      let ack = Request("POST", ackPath, json: ["ack": .array(ids)], isIdempotent: true)
+      let ack = ClientRequest("POST", ackPath, json: ["ack": .array(ids)], isIdempotent: true)
       let results = try client.json(ack, retryPolicy: RetryPolicy(.seconds(60)))["results"]?.asArray
       client.isShuttingDown = false
       if let stale = results?.count(where: { $0["status"] == "stale" }), stale > 0 {
@@ -179,10 +179,10 @@ struct ConsumeCommand: ClientCommand {
 
   /// Returns the subscription, after creating it if it is missing and `--stream` was given.
   private func find(_ client: Client) throws(CommandError) -> JSONValue {
-    let path = Request.path("subscriptions", subscription)
+    let path = ClientRequest.path("subscriptions", subscription)
     var found: JSONValue
     do throws(CommandError) {
-      found = try client.json(Request("GET", path))
+      found = try client.json(ClientRequest("GET", path))
     } catch {
       guard error.problem?.code == "subscription_not_found" else { throw error }
       guard let stream else {
@@ -195,7 +195,7 @@ struct ConsumeCommand: ClientCommand {
       var fields = filter.fields
       fields["stream"] = .string(stream)
       found = try filter.explainingErrors { () throws(CommandError) in
-        try client.json(Request("PUT", path, json: .object(fields)))
+        try client.json(ClientRequest("PUT", path, json: .object(fields)))
       }
       Terminal.error.write("millrace: created subscription \(subscription) on stream \(stream)\n")
     }

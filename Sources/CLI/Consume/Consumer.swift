@@ -153,7 +153,7 @@ final class Consumer {
 
   private func pull(_ worker: Worker) {
     pulledCount += 1
-    let request = PullResponse.request(
+    let request = PulledBatch.request(
       settings.subscription, count: 1, isShort: settings.untilEmpty || monitor.awaitsFirstPull)
     worker.state = .requesting(client.begin(request) { worker.state = .responded($0) })
   }
@@ -171,9 +171,9 @@ final class Consumer {
       return
     }
     worker.retryPolicy.reset()
-    guard let pulled = PullResponse(response.body) else {
+    guard let pulled = PulledBatch(response.body) else {
       worker.state = .ended
-      return shutDown(because: Problem(response).fault(client.server))
+      return shutDown(because: ServerProblem(response).fault(client.server))
     }
     monitor.pulled()
     guard let message = pulled.messages.first else {
@@ -185,10 +185,10 @@ final class Consumer {
     begin(message, worker)
   }
 
-  private func begin(_ message: Message, _ worker: Worker) {
+  private func begin(_ message: PulledMessage, _ worker: Worker) {
     let position = Position(shard: message.record.shard, offset: message.record.offset)
     if unconfirmedAcks.contains(position) {
-      return settle(Settlement(.ack, message.id, position), worker)
+      return settle(MessageSettlement(.ack, message.id, position), worker)
     }
     // A restarted server redelivered a record that another worker is processing. That worker takes over the new ack ID.
     if let other = workers.first(where: { $0.run?.position == position }), var run = other.run {
@@ -200,7 +200,7 @@ final class Consumer {
       return
     }
     if isShuttingDown || Terminal.output.isPipeClosed {
-      settle(Settlement(.release, message.id, position), worker)
+      settle(MessageSettlement(.release, message.id, position), worker)
       return shutDown(because: .interrupted(by: SIGPIPE))
     }
     let record = message.record
@@ -220,7 +220,7 @@ final class Consumer {
           child: child, id: message.id, position: position, delivery: message.delivery,
           extendAt: now + deadline / 3, endAt: settings.timeout.map { now + $0 }))
     } catch {
-      settle(Settlement(.release, message.id, position), worker)
+      settle(MessageSettlement(.release, message.id, position), worker)
       shutDown(because: error)
     }
   }
@@ -237,8 +237,8 @@ final class Consumer {
     if run.extendAt <= now {
       let by = max(deadline, Self.extensionMin)
       run.extendAt = now + by / 3
-      let request = Request(
-        "POST", Request.path("subscriptions", settings.subscription + ":ack"),
+      let request = ClientRequest(
+        "POST", ClientRequest.path("subscriptions", settings.subscription + ":ack"),
         json: ["extend": [["ack_id": .string(run.id), "by": .string(DurationText.format(by))]]],
         isIdempotent: true)
       // A failure is ignored, because the next extension is also sent before the deadline.
@@ -252,13 +252,13 @@ final class Consumer {
     let subject = "\(stream) shard \(run.position.shard) offset \(run.position.offset)"
     // The command probably failed because standard output is closed, which is no fault of the record.
     if end != .code(0), Terminal.output.isPipeClosed {
-      settle(Settlement(.release, run.id, run.position), worker)
+      settle(MessageSettlement(.release, run.id, run.position), worker)
       return shutDown(because: .interrupted(by: SIGPIPE))
     }
     // The shell exits with these codes if the command does not exist or is not executable.
     let isMissing = end == .code(127) || end == .code(126)
     if isMissing, !hasStarted {
-      settle(Settlement(.release, run.id, run.position), worker)
+      settle(MessageSettlement(.release, run.id, run.position), worker)
       return shutDown(
         because: CommandError(
           "cannot run the command: \(settings.command)",
@@ -270,12 +270,12 @@ final class Consumer {
     switch end {
     case .code(0):
       if unconfirmedAcks.count < Self.unconfirmedAcksMax { unconfirmedAcks.insert(run.position) }
-      settle(Settlement(.ack, run.id, run.position), worker)
+      settle(MessageSettlement(.ack, run.id, run.position), worker)
     case .code(settings.deadLetterCode):
       Messages.notice(
         "\(subject): the command rejected the record (exit code \(settings.deadLetterCode)); "
           + "dead-lettering it")
-      settle(Settlement(.deadLetter, run.id, run.position), worker)
+      settle(MessageSettlement(.deadLetter, run.id, run.position), worker)
     default:
       let outcome =
         switch end {
@@ -287,13 +287,13 @@ final class Consumer {
         "\(subject): the command \(outcome) on delivery \(run.delivery); returning the record "
           + "for retry"
       )
-      settle(Settlement(.retry, run.id, run.position), worker)
+      settle(MessageSettlement(.retry, run.id, run.position), worker)
     }
   }
 
   // MARK: - Settling
 
-  private func settle(_ settlement: Settlement, _ worker: Worker) {
+  private func settle(_ settlement: MessageSettlement, _ worker: Worker) {
     let id = JSONValue.string(settlement.id)
     let body: JSONValue =
       switch settlement.kind {
@@ -310,15 +310,15 @@ final class Consumer {
           ]
         ]
       }
-    let request = Request(
-      "POST", Request.path("subscriptions", settings.subscription + ":ack"), json: body,
+    let request = ClientRequest(
+      "POST", ClientRequest.path("subscriptions", settings.subscription + ":ack"), json: body,
       isIdempotent: true)
     worker.state = .settling
     _ = client.begin(request) { worker.state = .settled($0, settlement) }
   }
 
   private func handleSettlement(
-    _ settlement: Settlement, _ outcome: Client.Outcome, _ worker: Worker
+    _ settlement: MessageSettlement, _ outcome: Client.Outcome, _ worker: Worker
   ) {
     guard case .success(let response) = outcome, response.isSuccess else {
       let failure = RequestFailure(outcome, client.server)
@@ -355,7 +355,7 @@ final class Consumer {
 
 // MARK: - Workers
 
-private struct Settlement {
+private struct MessageSettlement {
   enum Kind {
     case ack
     /// Redeliver after the subscription's backoff.
@@ -391,8 +391,8 @@ private final class Worker {
     case responded(Client.Outcome)
     case running(Run)
     case settling
-    case settled(Client.Outcome, Settlement)
-    case unsettled(Duration, Settlement)
+    case settled(Client.Outcome, MessageSettlement)
+    case unsettled(Duration, MessageSettlement)
     case ended
   }
 

@@ -22,7 +22,9 @@ final class FilterMonitor {
   /// Whether the next pull should wait only briefly, so that a filter that matches nothing is reported soon.
   var awaitsFirstPull: Bool { hasFilter && nextCheck == nil }
 
-  private var request: Request { Request("GET", Request.path("subscriptions", subscription)) }
+  private var request: ClientRequest {
+    ClientRequest("GET", ClientRequest.path("subscriptions", subscription))
+  }
 
   /// Call after each pull. Starts a check if one is due, and prints its result during a later poll of the client.
   func pulled() {

@@ -2,7 +2,7 @@
 import Glibc
 import Wire
 
-struct Message {
+struct PulledMessage {
   let id: String
   /// The delivery attempt, starting at 1.
   let delivery: Int
@@ -19,8 +19,8 @@ struct Message {
   }
 }
 
-struct PullResponse {
-  let messages: [Message]
+struct PulledBatch {
+  let messages: [PulledMessage]
   /// The number of unsettled records, or nil if the server does not know it.
   let backlog: UInt64?
   /// Whether the stream is closed and all of its records are settled.
@@ -29,16 +29,16 @@ struct PullResponse {
   init?(_ body: [UInt8]) {
     let response = JSONSlice(body[...])
     guard let elements = response["messages"]?.elements else { return nil }
-    messages = elements.compactMap(Message.init)
+    messages = elements.compactMap(PulledMessage.init)
     isClosed = response["closed"]?.source == "true"
     backlog = response["backlog"]?["records"].flatMap { UInt64($0.text) }
   }
 
   /// A long poll for up to `count` messages. A short one lets the caller see an empty backlog soon.
-  static func request(_ subscription: String, count: Int, isShort: Bool) -> Request {
+  static func request(_ subscription: String, count: Int, isShort: Bool) -> ClientRequest {
     let wait = Duration.seconds(isShort ? 1 : 20)
-    var request = Request(
-      "POST", Request.path("subscriptions", subscription + ":pull"),
+    var request = ClientRequest(
+      "POST", ClientRequest.path("subscriptions", subscription + ":pull"),
       json: [
         "max_messages": .integer(Int64(count)), "wait": .string(DurationText.format(wait)),
         "consumer": .string("\(host):\(getpid())"),

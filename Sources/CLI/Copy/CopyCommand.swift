@@ -49,7 +49,7 @@ struct StreamsCopy: ClientCommand {
   func execute() throws(CommandError) {
     let reader = Client(try serverOptions.server())
     let writer = Client(try target.server(source: reader.server))
-    let original = try reader.json(Request("GET", Request.path("streams", source)))
+    let original = try reader.json(ClientRequest("GET", ClientRequest.path("streams", source)))
     let sourceShards = try reader.shards(of: source)
     let file = try CopyStateFile(for: [reader.server.url, source, writer.server.url, destination])
     let copy = try findOrCreate(like: original, writer)
@@ -90,16 +90,16 @@ struct StreamsCopy: ClientCommand {
   private func findOrCreate(like original: JSONValue, _ writer: Client) throws(CommandError)
     -> JSONValue
   {
-    let path = Request.path("streams", destination)
+    let path = ClientRequest.path("streams", destination)
     let existing: JSONValue
     do throws(CommandError) {
-      existing = try writer.json(Request("GET", path))
+      existing = try writer.json(ClientRequest("GET", path))
     } catch {
       guard error.problem?.code == "stream_not_found" else { throw error }
       var settings = JSONObject()
       for field in ["shards", "retention", "labels"] { settings[field] = original[field] }
       if let shards { settings["shards"] = .integer(Int64(shards)) }
-      return try writer.json(Request("PUT", path, json: .object(settings)))
+      return try writer.json(ClientRequest("PUT", path, json: .object(settings)))
     }
     if let shards, let count = existing["shards"]?.asInteger, count != shards {
       throw CommandError(
@@ -157,12 +157,12 @@ struct DestinationOptions: ParsableArguments {
     }
   }
 
-  func server(source: Server) throws(CommandError) -> Server {
+  func server(source: ServerEndpoint) throws(CommandError) -> ServerEndpoint {
     var server = source
     if let toProfile { server = try Profiles.read().server(toProfile) }
     if let toUrl {
-      let url = try Server.checked(url: toUrl, from: "--to-url")
-      if url != source.url { server = Server(url: url) }
+      let url = try ServerEndpoint.checked(url: toUrl, from: "--to-url")
+      if url != source.url { server = ServerEndpoint(url: url) }
     }
     if let toToken { server.token = try ServerOptions.token(toToken, flag: "--to-token") }
     server.caFile = toCacert ?? server.caFile ?? EnvironmentVariables["SSL_CERT_FILE"]

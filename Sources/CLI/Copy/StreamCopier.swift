@@ -27,14 +27,14 @@ struct CopyEndpoint {
     let response: Response
     do throws(CommandError) {
       response = try client.send(
-        Request("GET", path(shard), query: query), retryPolicy: retryPolicy)
+        ClientRequest("GET", path(shard), query: query), retryPolicy: retryPolicy)
     } catch {
       guard error.problem?.code == "trimmed",
         let earliest = error.problem?.document["earliest"]?.asCount, earliest > offsets.lowerBound
       else { throw error }
       return ([], min(earliest, offsets.upperBound))
     }
-    guard let page = Page(response.body), let last = page.records.last,
+    guard let page = FetchedPage(response.body), let last = page.records.last,
       let offset = StoredRecord.position(of: last)?.offset, let end = Int(exactly: offset),
       offsets.contains(end)
     else {
@@ -53,7 +53,7 @@ struct CopyEndpoint {
       body.writeBytes(records[index].json)
     }
     body.writeString("]}")
-    var request = Request("POST", path(shard), isIdempotent: true)
+    var request = ClientRequest("POST", path(shard), isIdempotent: true)
     request.headers = [
       ("content-type", "application/vnd.millrace.records+json"), ("if-match", "\"\(tail)\""),
     ]
@@ -62,7 +62,7 @@ struct CopyEndpoint {
   }
 
   private func path(_ shard: Int) -> String {
-    Request.path("streams", name, "shards", String(shard), "records")
+    ClientRequest.path("streams", name, "shards", String(shard), "records")
   }
 }
 

@@ -7,7 +7,7 @@ import Wire
 final class Client {
   typealias Outcome = Result<Response, TransferError>
 
-  let server: Server
+  let server: ServerEndpoint
   private let multi: UnsafeMutableRawPointer
   private var running: [UnsafeMutableRawPointer: Transfer] = [:]
   private var idle: [Transfer] = []
@@ -19,7 +19,7 @@ final class Client {
   var isShuttingDown = false
   private var lastNoticeAt: Duration?
 
-  init(_ server: Server) {
+  init(_ server: ServerEndpoint) {
     self.server = server
     guard let multi = curl_multi_init() else {
       preconditionFailure("libcurl could not allocate memory")
@@ -44,7 +44,7 @@ final class Client {
   /// - Returns: a handle for `cancel`, which is valid until `then` is called.
   @discardableResult
   func begin(
-    _ request: Request, receive: (([UInt8]) -> Bool)? = nil,
+    _ request: ClientRequest, receive: (([UInt8]) -> Bool)? = nil,
     then: @escaping (Outcome) -> Void
   ) -> Transfer {
     let transfer = idle.popLast() ?? Transfer(server)
@@ -111,7 +111,7 @@ final class Client {
 
   /// Returns the response if it is successful. Transient failures are retried according to the retry policy.
   func send(
-    _ request: Request, retryPolicy: RetryPolicy = RetryPolicy(),
+    _ request: ClientRequest, retryPolicy: RetryPolicy = RetryPolicy(),
     receive: (([UInt8]) -> Bool)? = nil
   ) throws(CommandError) -> Response {
     var retryPolicy = retryPolicy
@@ -144,7 +144,7 @@ final class Client {
   }
 
   /// Sends all requests at once, without retries. Returns nil for each request that failed.
-  func sendConcurrently(_ requests: [Request]) throws(CommandError) -> [Response?] {
+  func sendConcurrently(_ requests: [ClientRequest]) throws(CommandError) -> [Response?] {
     var responses = [Response?](repeating: nil, count: requests.count)
     for (index, request) in requests.enumerated() {
       begin(request) { responses[index] = (try? $0.get()).flatMap { $0.isSuccess ? $0 : nil } }
@@ -155,7 +155,7 @@ final class Client {
   }
 
   /// Like `send`, but parses the response as JSON.
-  func json(_ request: Request, retryPolicy: RetryPolicy = RetryPolicy()) throws(CommandError)
+  func json(_ request: ClientRequest, retryPolicy: RetryPolicy = RetryPolicy()) throws(CommandError)
     -> JSONValue
   {
     let response = try send(request, retryPolicy: retryPolicy)
@@ -177,7 +177,8 @@ final class Client {
     var token: String?
     repeat {
       let pageToken = token.map { [(name: "page_token", value: $0)] } ?? []
-      let page = try json(Request("GET", path, query: query + [("page_size", "1000")] + pageToken))
+      let page = try json(
+        ClientRequest("GET", path, query: query + [("page_size", "1000")] + pageToken))
       items += page["items"]?.asArray ?? []
       token = page["next_page_token"]?.asString
     } while !(token ?? "").isEmpty

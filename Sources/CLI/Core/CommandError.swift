@@ -35,12 +35,13 @@ struct CommandError: Error, CustomStringConvertible {
   var hint: String?
   var code = ExitCodes.failed
   /// The server's error response, if there was one.
-  var problem: Problem?
+  var problem: ServerProblem?
   /// The signal that interrupted the command, if there was one.
   var signal: CInt?
 
   init(
-    _ reason: String, hint: String? = nil, code: Int32 = ExitCodes.failed, problem: Problem? = nil
+    _ reason: String, hint: String? = nil, code: Int32 = ExitCodes.failed,
+    problem: ServerProblem? = nil
   ) {
     self.reason = reason
     self.hint = hint

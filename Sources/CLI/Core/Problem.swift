@@ -2,7 +2,7 @@
 import Wire
 
 /// An error response (RFC 9457).
-struct Problem: Sendable {
+struct ServerProblem: Sendable {
   enum Applied: String, Sendable { case no, maybe, yes }
 
   var status: Int
@@ -31,7 +31,7 @@ struct Problem: Sendable {
     }
   }
 
-  func fault(_ server: Server) -> CommandError {
+  func fault(_ server: ServerEndpoint) -> CommandError {
     let exitCode =
       switch status {
       case 401, 403: ExitCodes.forbidden

@@ -48,9 +48,9 @@ struct Profiles {
   }
 
   /// The profile that is used when no flag or variable selects a server.
-  var defaultServer: Server? { members[Self.defaultName].map(Self.server) }
+  var defaultServer: ServerEndpoint? { members[Self.defaultName].map(Self.server) }
 
-  func server(_ name: String) throws(CommandError) -> Server {
+  func server(_ name: String) throws(CommandError) -> ServerEndpoint {
     if let profile = members[name] { return Self.server(profile) }
     let suggestion = Spelling.nearest(to: name, among: members.names).map {
       "Did you mean \"\($0)\"?"
@@ -61,8 +61,8 @@ struct Profiles {
       code: ExitCodes.configuration)
   }
 
-  private static func server(_ profile: JSONValue) -> Server {
-    var server = Server()
+  private static func server(_ profile: JSONValue) -> ServerEndpoint {
+    var server = ServerEndpoint()
     server.url = profile["url"]?.asString ?? server.url
     server.token = profile["token"]?.asString
     server.caFile = profile["cacert"]?.asString

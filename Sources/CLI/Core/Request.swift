@@ -2,10 +2,10 @@
 import NIOCore
 import Wire
 
-struct Request {
+struct ClientRequest {
   var method = "GET"
   /// Sends the request to this server instead of the client's, without the client's token.
-  var destination: Server?
+  var destination: ServerEndpoint?
   /// The escaped path that follows the server's URL.
   var path: String
   var query: [(name: String, value: String)] = []

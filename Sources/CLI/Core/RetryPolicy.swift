@@ -6,10 +6,10 @@ struct RequestFailure {
   let fault: CommandError
   private let transfer: TransferError?
 
-  init(_ outcome: Client.Outcome, _ server: Server) {
+  init(_ outcome: Client.Outcome, _ server: ServerEndpoint) {
     switch outcome {
     case .success(let response):
-      fault = Problem(response).fault(server)
+      fault = ServerProblem(response).fault(server)
       transfer = nil
     case .failure(let failure):
       transfer = failure
@@ -32,7 +32,7 @@ struct RequestFailure {
   var isTransient: Bool { transfer.map { !$0.isPermanent } ?? (fault.problem?.isRetryable == true) }
 
   /// Whether a retry might succeed and cannot apply `request` twice.
-  func canRetry(for request: Request) -> Bool {
+  func canRetry(for request: ClientRequest) -> Bool {
     isTransient && (request.isIdempotent || isUnsent || fault.problem?.applied == .no)
   }
 

@@ -4,7 +4,7 @@ import Glibc
 import Wire
 
 /// A server's URL and the credentials for it.
-struct Server: Sendable {
+struct ServerEndpoint: Sendable {
   static let defaultURL = "http://localhost:8420"
 
   /// Has no trailing slash.
@@ -94,7 +94,7 @@ public struct ServerOptions: ParsableArguments {
     help: ArgumentHelp(
       """
       Server URL. Defaults to the first of these that is set: the selected profile, MILLRACE_URL, \
-      the profile named "default", \(Server.defaultURL).
+      the profile named "default", \(ServerEndpoint.defaultURL).
       """,
       valueName: "URL"))
   var url: String?
@@ -150,8 +150,8 @@ public struct ServerOptions: ParsableArguments {
   }
 
   /// Resolves the server. A profile's token is sent only to that profile's URL.
-  func server() throws(CommandError) -> Server {
-    var server = Server()
+  func server() throws(CommandError) -> ServerEndpoint {
+    var server = ServerEndpoint()
     let named = profile ?? (url == nil ? EnvironmentVariables["MILLRACE_PROFILE"] : nil)
     let variable = url == nil ? EnvironmentVariables["MILLRACE_URL"] : nil
     if let named {
@@ -160,16 +160,16 @@ public struct ServerOptions: ParsableArguments {
       server = try Profiles.read().defaultServer ?? server
     }
     if let url {
-      let given = try Server.checked(url: url, from: "--url")
+      let given = try ServerEndpoint.checked(url: url, from: "--url")
       if named != nil, given != server.url { server.token = nil }
       server.url = given
     } else if named == nil, let variable {
-      server.url = try Server.checked(url: variable, from: "MILLRACE_URL")
+      server.url = try ServerEndpoint.checked(url: variable, from: "MILLRACE_URL")
     }
     if let token {
       server.token = try Self.token(token)
     } else if named == nil, let token = EnvironmentVariables["MILLRACE_TOKEN"] {
-      server.token = try Server.checked(token: token, from: "MILLRACE_TOKEN")
+      server.token = try ServerEndpoint.checked(token: token, from: "MILLRACE_TOKEN")
     }
     server.caFile = tls.cacert ?? server.caFile ?? EnvironmentVariables["SSL_CERT_FILE"]
     server.certificate = tls.clientCert ?? server.certificate
@@ -187,7 +187,7 @@ public struct ServerOptions: ParsableArguments {
 
   /// Reads a token that is given directly or as `@PATH`.
   static func token(_ text: String, flag: String = "--token") throws(CommandError) -> String {
-    guard text.hasPrefix("@") else { return try Server.checked(token: text, from: flag) }
+    guard text.hasPrefix("@") else { return try ServerEndpoint.checked(token: text, from: flag) }
     let path = String(text.dropFirst())
     let bytes: [UInt8]
     do throws(FileFault) {
@@ -196,7 +196,7 @@ public struct ServerOptions: ParsableArguments {
       throw CommandError(
         "\(flag): cannot read \(path): \(error.displayText)", code: ExitCodes.noInput)
     }
-    return try Server.checked(token: String(decoding: bytes, as: UTF8.self), from: path)
+    return try ServerEndpoint.checked(token: String(decoding: bytes, as: UTF8.self), from: path)
   }
 }
 

@@ -11,9 +11,9 @@ final class Transfer {
   private static let bodyBytesMax = 64 << 20
 
   let easy: UnsafeMutableRawPointer
-  private let defaultServer: Server
+  private let defaultServer: ServerEndpoint
   /// The destination of the current request.
-  private var server: Server
+  private var server: ServerEndpoint
   private var receive: (([UInt8]) -> Bool)?
   private var then: ((Client.Outcome) -> Void)?
   private var headerList: UnsafeMutablePointer<curl_slist>?
@@ -24,7 +24,7 @@ final class Transfer {
   private var isStopped = false
   private let errorText = UnsafeMutablePointer<CChar>.allocate(capacity: Int(CURL_ERROR_SIZE))
 
-  init(_ server: Server) {
+  init(_ server: ServerEndpoint) {
     guard let easy = curl_easy_init() else {
       preconditionFailure("libcurl could not allocate memory")
     }
@@ -57,7 +57,7 @@ final class Transfer {
   // MARK: - Preparing a request
 
   func load(
-    _ request: Request, receive: (([UInt8]) -> Bool)?,
+    _ request: ClientRequest, receive: (([UInt8]) -> Bool)?,
     then: @escaping (Client.Outcome) -> Void
   ) {
     precondition(self.then == nil, "a transfer carries one request at a time")
@@ -70,7 +70,8 @@ final class Transfer {
     configure()
     var url = server.url + request.path
     for (index, (name, value)) in request.query.enumerated() {
-      url += (index == 0 ? "?" : "&") + Request.escaped(name) + "=" + Request.escaped(value)
+      url +=
+        (index == 0 ? "?" : "&") + ClientRequest.escaped(name) + "=" + ClientRequest.escaped(value)
     }
     set(CURLOPT_URL, url)
     set(CURLOPT_TIMEOUT_MS, Int(request.timeout?.milliseconds ?? 0))
@@ -118,7 +119,7 @@ final class Transfer {
     set(CURLOPT_HEADERDATA, pointer: context)
   }
 
-  private func loadHeaders(_ request: Request) {
+  private func loadHeaders(_ request: ClientRequest) {
     curl_slist_free_all(headerList)
     headerList = nil
     // Without this, libcurl waits for 100 Continue before it sends a large body.
@@ -138,7 +139,7 @@ final class Transfer {
     if let headerList { millrace_curl_set_list(easy, CURLOPT_HTTPHEADER, headerList) }
   }
 
-  private func loadBody(_ request: Request) {
+  private func loadBody(_ request: ClientRequest) {
     switch request.body {
     case nil:
       if request.method == "GET" {

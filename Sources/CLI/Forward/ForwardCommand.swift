@@ -97,7 +97,7 @@ struct ForwardCommand: ClientCommand {
       """)
     let source = ReadSource(
       stream, shard: nil, from: begin ?? "tail", retryPolicy: RetryPolicy.forever)
-    let reader = PageReader(
+    let reader = PageFetcher(
       client, [source], .init(follows: true, retryPolicy: RetryPolicy.forever))
     reader.otherWork = { now in
       let next = forwarder.step(now)
@@ -122,7 +122,8 @@ struct ForwardCommand: ClientCommand {
 
   private func find(_ client: Client) throws(CommandError) -> JSONValue {
     do throws(CommandError) {
-      return try client.json(Request("GET", Request.path("subscriptions", subscription)))
+      return try client.json(
+        ClientRequest("GET", ClientRequest.path("subscriptions", subscription)))
     } catch {
       guard error.problem?.code == "subscription_not_found" else { throw error }
       throw CommandError(
@@ -133,7 +134,7 @@ struct ForwardCommand: ClientCommand {
   }
 
   /// Validates the target URL. The scheme defaults to `http`.
-  private static func target(_ text: String) throws(CommandError) -> Server {
+  private static func target(_ text: String) throws(CommandError) -> ServerEndpoint {
     let url = text.contains("://") ? text : "http://" + text
     let lower = url.lowercased()
     let scheme = ["http://", "https://"].first { lower.hasPrefix($0) }
@@ -146,7 +147,7 @@ struct ForwardCommand: ClientCommand {
         hint: "Use a URL such as http://localhost:3000/hook", code: ExitCodes.usage)
     }
     // The endpoint must get the same headers as from the server's webhooks.
-    return Server(url: url, asksForCompression: false)
+    return ServerEndpoint(url: url, asksForCompression: false)
   }
 
   private static func secret(_ text: String) throws(CommandError) -> SigningSecret {

@@ -5,7 +5,7 @@ import Wire
 
 final class Forwarder {
   struct Settings {
-    var target: Server
+    var target: ServerEndpoint
     var secret: SigningSecret
     var subscription: String
     var incarnation: UInt64
@@ -128,7 +128,7 @@ final class Forwarder {
     inFlight += 1
     if let key = delivery.record.key, !key.isEmpty { busyKeys.insert(key) }
     let seconds = Clock.today.milliseconds / 1000
-    var request = Request("POST", "")
+    var request = ClientRequest("POST", "")
     request.destination = settings.target
     request.timeout = settings.timeout
     request.body = delivery.body

@@ -42,7 +42,7 @@ final class ReadSource {
   var name: String { shard.map { "\(stream)/\($0)" } ?? stream }
 }
 
-final class PageReader {
+final class PageFetcher {
   struct Settings {
     var key: String?
     /// The SQL of `--where` and `--select`.
@@ -126,8 +126,10 @@ final class PageReader {
   /// - Parameter pending: the number of records that were received but not yet counted against the limit.
   private func request(_ source: ReadSource, pending: Int = 0) {
     let path =
-      source.shard.map { Request.path("streams", source.stream, "shards", String($0), "records") }
-      ?? Request.path("streams", source.stream, "records")
+      source.shard.map {
+        ClientRequest.path("streams", source.stream, "shards", String($0), "records")
+      }
+      ?? ClientRequest.path("streams", source.stream, "records")
     var query = [source.start]
     if let key = settings.key { query.append(("key", key)) }
     if let condition = settings.condition { query.append(("where", condition)) }
@@ -135,7 +137,7 @@ final class PageReader {
     if let until = settings.until { query.append(("until", until)) }
     query.append(("limit", String(min(remaining - pending, Self.recordsMax))))
     query.append(("max_bytes", String(Self.bytesMax)))
-    var request = Request("GET", path, query: query)
+    var request = ClientRequest("GET", path, query: query)
     if settings.follows, source.isCaughtUp {
       request.query.append(("wait", DurationText.format(Self.wait)))
       request.timeout = Self.wait + .seconds(20)
@@ -157,7 +159,9 @@ final class PageReader {
       return true
     }
     source.retryPolicy.reset()
-    guard let page = Page(response.body) else { throw Problem(response).fault(client.server) }
+    guard let page = FetchedPage(response.body) else {
+      throw ServerProblem(response).fault(client.server)
+    }
     source.start = ("cursor", page.cursor)
     source.isLive = source.isCaughtUp
     if page.isUpToDate { source.isCaughtUp = true }
@@ -261,7 +265,7 @@ final class PageReader {
 }
 
 /// One response to a read request.
-struct Page {
+struct FetchedPage {
   let records: [JSONSlice]
   let cursor: String
   let isUpToDate: Bool

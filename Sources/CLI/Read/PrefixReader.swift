@@ -4,7 +4,7 @@ import Wire
 
 struct PrefixReader {
   let client: Client
-  let filter: RecordFilter
+  let filter: GrepFilter
   let printer: RecordPrinter
 
   /// Short, because a closed output pipe is noticed only between requests.
@@ -15,13 +15,13 @@ struct PrefixReader {
     var start = (name: "from", value: from)
     var remaining = limit ?? .max
     while remaining > 0 {
-      let request = Request(
-        "GET", Request.path("records"),
+      let request = ClientRequest(
+        "GET", ClientRequest.path("records"),
         query: [("prefix", prefix), start, ("wait", DurationText.format(Self.wait))])
       let response = try client.send(request, retryPolicy: RetryPolicy(RetryPolicy.forever))
       let page = JSONSlice(response.body[...])
       guard let events = page["events"]?.elements, let cursor = page["cursor"]?.text else {
-        throw Problem(response).fault(client.server)
+        throw ServerProblem(response).fault(client.server)
       }
       for event in events where remaining > 0 {
         if try handle(event) { remaining -= 1 }

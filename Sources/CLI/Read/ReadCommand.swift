@@ -60,7 +60,7 @@ struct ReadCommand: ClientCommand {
     let source = ReadSource(
       stream, shard: shard, from: from, retryPolicy: settings.retryPolicy, ends: ends)
     var remaining = limit ?? .max
-    try PageReader(client, [source], settings).run(
+    try PageFetcher(client, [source], settings).run(
       { source, record throws(CommandError) in
         guard filter.matches(record) else { return true }
         try printer.add(record, of: source.stream)

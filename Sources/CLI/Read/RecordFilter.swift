@@ -33,14 +33,14 @@ struct FilterOptions: ParsableArguments {
   func validate() throws { try FilterFlags.rejectRepeated(conditions, projections) }
 
   /// The settings for the options that the server applies.
-  var readerSettings: PageReader.Settings {
-    PageReader.Settings(key: key, condition: condition, projection: projection)
+  var readerSettings: PageFetcher.Settings {
+    PageFetcher.Settings(key: key, condition: condition, projection: projection)
   }
 
-  func filter(for output: OutputOptions) throws(CommandError) -> RecordFilter {
+  func filter(for output: OutputOptions) throws(CommandError) -> GrepFilter {
     Messages.ignored(
       ["--ignore-case": ignoreCase && grep.isEmpty], because: "it applies only to --grep")
-    return RecordFilter(
+    return GrepFilter(
       patterns: try grep.map { text throws(CommandError) in
         try TextPattern(text, ignoresCase: ignoreCase)
       }, matchesQuoted: !output.raw)
@@ -48,7 +48,7 @@ struct FilterOptions: ParsableArguments {
 }
 
 /// Applies `--grep`. The server applies `--key`, `--where` and `--select` first.
-struct RecordFilter {
+struct GrepFilter {
   let patterns: [TextPattern]
   /// Whether a JSON string also matches in its quoted form, which is what the output shows without `--raw`.
   let matchesQuoted: Bool

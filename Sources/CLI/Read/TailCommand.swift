@@ -92,9 +92,9 @@ struct TailCommand: ClientCommand {
     var settings = selection.readerSettings
     settings.follows = true
     settings.retryPolicy = RetryPolicy.forever
-    let reader = PageReader(client, sources, settings)
+    let reader = PageFetcher(client, sources, settings)
     var remaining = limit ?? .max
-    var backlog: Backlog? = Backlog(last: from == nil ? last : nil)
+    var backlog: TailBacklog? = TailBacklog(last: from == nil ? last : nil)
     func write(_ record: JSONSlice, _ stream: String) throws(CommandError) {
       try printer.add(record, of: stream)
       remaining -= 1
@@ -120,7 +120,7 @@ struct TailCommand: ClientCommand {
   /// Finds a start position that is followed by `last` matching records. The server counts back without regard to
   /// filters, so this tries ever larger windows before the tail.
   private func findStart(
-    ofLast last: Int, in stream: String, _ filter: RecordFilter, _ client: Client
+    ofLast last: Int, in stream: String, _ filter: GrepFilter, _ client: Client
   ) throws(CommandError) -> String {
     guard last > 0 else { return "tail" }
     let isSelectedByServer = selection.key != nil || selection.condition != nil
@@ -134,7 +134,7 @@ struct TailCommand: ClientCommand {
       settings.printsReports = false
       let source = ReadSource(
         stream, shard: start.shard, from: "-\(window)", retryPolicy: settings.retryPolicy)
-      try PageReader(client, [source], settings).run(
+      try PageFetcher(client, [source], settings).run(
         { _, record in
           if filter.matches(record) { matches += 1 }
           return matches < last
@@ -154,7 +154,7 @@ struct TailCommand: ClientCommand {
 }
 
 /// Collects the existing records of all streams and shards, so that they can be printed in time order.
-private struct Backlog {
+private struct TailBacklog {
   typealias Entry = (time: Int64, stream: String, record: JSONSlice)
 
   private static let recordsMax = 50_000

@@ -98,7 +98,7 @@ struct BackupCommand: ClientCommand {
   private func download(
     _ client: Client, _ receive: @escaping ([UInt8]) -> Bool
   ) throws(CommandError) {
-    var request = Request("GET", Request.path("backup"))
+    var request = ClientRequest("GET", ClientRequest.path("backup"))
     request.timeout = nil
     if allowCorrupt { request.query = [("allow_corrupt", "true")] }
     var bytes = 0
@@ -134,7 +134,7 @@ struct BackupCommand: ClientCommand {
   private func knownCorruption(_ client: Client) -> String? {
     let texts: [String]
     do throws(CommandError) {
-      let status = try client.json(Request("GET", "/readyz"), retryPolicy: RetryPolicy(.zero))
+      let status = try client.json(ClientRequest("GET", "/readyz"), retryPolicy: RetryPolicy(.zero))
       texts = status["warnings"]?.asArray?.compactMap(\.asString) ?? []
     } catch {
       texts = error.problem.map { [$0.detail] } ?? []

@@ -56,7 +56,7 @@ struct ShowCommand<K: ResourceKind>: ClientCommand {
   @OptionGroup var response: ResponseOptions
 
   func execute() throws(CommandError) {
-    try response.show(Request("GET", Request.path(K.collection, name)))
+    try response.show(ClientRequest("GET", ClientRequest.path(K.collection, name)))
   }
 }
 
@@ -79,8 +79,8 @@ struct DeleteCommand<K: ResourceKind>: ClientCommand {
     if !force { try confirmation.confirm("Delete \(K.singular) \"\(name)\" on \(server.url)?") }
     let query = force && K.forceHelp != nil ? [(name: "force", value: "true")] : []
     // A repeated request would report that the resource does not exist.
-    let request = Request(
-      "DELETE", Request.path(K.collection, name), query: query, isIdempotent: false)
+    let request = ClientRequest(
+      "DELETE", ClientRequest.path(K.collection, name), query: query, isIdempotent: false)
     let result = try Client(server).send(request)
     if !response.json {
       Terminal.output.write(Terminal.output.escaped("Deleted \(K.singular) \(name)") + "\n")
@@ -114,8 +114,8 @@ struct ActionCommand<A: ResourceAction>: ClientCommand {
 
   func execute() throws(CommandError) {
     try response.show(
-      Request(
-        "POST", Request.path(A.Resource.collection, "\(name):\(A.name)"),
+      ClientRequest(
+        "POST", ClientRequest.path(A.Resource.collection, "\(name):\(A.name)"),
         isIdempotent: A.isIdempotent))
   }
 }

@@ -68,7 +68,7 @@ struct ConnectorsList: ClientCommand {
 
   func execute() throws(CommandError) {
     try response.list(
-      Request.path("connectors"), query: [("prefix", prefix)],
+      ClientRequest.path("connectors"), query: [("prefix", prefix)],
       [
         Column("NAME", "name"), Column("TYPE", "type"), Column("STATE", "state"),
         Column(">RECORDS", "records"), Column("NEXT RUN", "next_run_at"),
@@ -79,7 +79,7 @@ struct ConnectorsList: ClientCommand {
 }
 
 /// The flags that `create` and `change` share.
-struct ConnectorFields: ParsableArguments {
+struct ConnectorFlags: ParsableArguments {
   @Option(
     help: ArgumentHelp(
       "Connector configuration (see `millrace connectors type`). Use @PATH to read it from a file.",
@@ -134,7 +134,7 @@ struct ConnectorFields: ParsableArguments {
 }
 
 /// Extends the timeout of a request that makes the server start a connector program.
-private func withConnectorTimeout(_ request: Request) -> Request {
+private func withConnectorTimeout(_ request: ClientRequest) -> ClientRequest {
   var request = request
   request.timeout = .seconds(300)
   return request
@@ -151,14 +151,15 @@ struct ConnectorsCreate: ClientCommand {
     help: ArgumentHelp(
       "Connector type, as listed by `millrace connectors types`.", valueName: "NAME")) var type:
     String
-  @OptionGroup var fields: ConnectorFields
+  @OptionGroup var fields: ConnectorFlags
   @OptionGroup var response: ResponseOptions
 
   func execute() throws(CommandError) {
     let body = try fields.body(["type": .string(type)])
     try fields.filter.explainingErrors { () throws(CommandError) in
       try response.show(
-        withConnectorTimeout(Request("PUT", Request.path("connectors", name), json: body)))
+        withConnectorTimeout(
+          ClientRequest("PUT", ClientRequest.path("connectors", name), json: body)))
     }
   }
 }
@@ -169,11 +170,11 @@ struct ConnectorsChange: ClientCommand {
     discussion: "Settings that you omit are not changed.\n\n\(ExitCodes.help)", aliases: ["update"])
 
   @Argument(help: "Connector name.") var name: String
-  @OptionGroup var fields: ConnectorFields
+  @OptionGroup var fields: ConnectorFlags
   @OptionGroup var response: ResponseOptions
 
   func execute() throws(CommandError) {
-    let path = Request.path("connectors", name)
+    let path = ClientRequest.path("connectors", name)
     try fields.filter.explainingErrors { () throws(CommandError) in
       try response.change(path, try fields.body(), timeout: .seconds(300))
     }
@@ -190,7 +191,8 @@ struct ConnectorsState: ClientCommand {
 
   func execute() throws(CommandError) {
     let client = Client(try serverOptions.server())
-    let response = try client.send(Request("GET", Request.path("connectors", name, "state")))
+    let response = try client.send(
+      ClientRequest("GET", ClientRequest.path("connectors", name, "state")))
     Terminal.output.write(json: response.body)
   }
 }
@@ -209,7 +211,7 @@ struct ConnectorsLogs: ClientCommand {
   }
 
   func execute() throws(CommandError) {
-    var request = Request("GET", Request.path("connectors", name, "logs"))
+    var request = ClientRequest("GET", ClientRequest.path("connectors", name, "logs"))
     request.query = [("from", last == 0 ? "tail" : "-\(last)")]
     request.headers = [("accept", "application/x-ndjson")]
     if follow {
@@ -262,7 +264,7 @@ struct ConnectorsTypes: ClientCommand {
 
   func execute() throws(CommandError) {
     try response.list(
-      Request.path("connector_types"), [Column("NAME", "name"), Column("KIND", "kind")],
+      ClientRequest.path("connector_types"), [Column("NAME", "name"), Column("KIND", "kind")],
       none:
         "No connector types are registered. Start the server with --connectors to register them.")
   }
@@ -277,7 +279,8 @@ struct ConnectorsType: ClientCommand {
   @OptionGroup var response: ResponseOptions
 
   func execute() throws(CommandError) {
-    try response.show(withConnectorTimeout(Request("GET", Request.path("connector_types", name))))
+    try response.show(
+      withConnectorTimeout(ClientRequest("GET", ClientRequest.path("connector_types", name))))
   }
 }
 
@@ -296,9 +299,9 @@ struct ConnectorsCheck: ClientCommand {
   func execute() throws(CommandError) {
     let body: JSONValue = ["config": try SettingOptions.object(config, "--config")]
     let client = try response.client()
-    let path = Request.path("connector_types", type + ":check")
+    let path = ClientRequest.path("connector_types", type + ":check")
     let result = try client.send(
-      withConnectorTimeout(Request("POST", path, json: body, isIdempotent: true)))
+      withConnectorTimeout(ClientRequest("POST", path, json: body, isIdempotent: true)))
     let document = try client.parsed(result)
     if response.json { Terminal.output.write(json: result.body) }
     guard document["status"] == "succeeded" else {
@@ -323,10 +326,10 @@ struct ConnectorsDiscover: ClientCommand {
 
   func execute() throws(CommandError) {
     let body: JSONValue = ["config": try SettingOptions.object(config, "--config")]
-    let path = Request.path("connector_types", type + ":discover")
+    let path = ClientRequest.path("connector_types", type + ":discover")
     let client = Client(try serverOptions.server())
     let result = try client.send(
-      withConnectorTimeout(Request("POST", path, json: body, isIdempotent: true)))
+      withConnectorTimeout(ClientRequest("POST", path, json: body, isIdempotent: true)))
     Terminal.output.write(json: result.body)
   }
 }

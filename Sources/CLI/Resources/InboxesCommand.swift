@@ -33,7 +33,7 @@ struct InboxesList: ClientCommand {
 
   func execute() throws(CommandError) {
     try response.list(
-      Request.path("inboxes"), query: [("stream", stream)],
+      ClientRequest.path("inboxes"), query: [("stream", stream)],
       [
         Column("NAME", "name"), Column("STREAM", "stream"), Column("SCHEME", "scheme"),
         Column("PATH", "path"), Column("CREATED BY", "created_by"),
@@ -124,8 +124,8 @@ struct InboxesCreate: ClientCommand {
     if let keyPointer { given["key_pointer"] = .string(keyPointer) }
     // A retry would succeed without showing a generated secret.
     try response.show(
-      Request(
-        "PUT", Request.path("inboxes", name), json: try fields.body(given),
+      ClientRequest(
+        "PUT", ClientRequest.path("inboxes", name), json: try fields.body(given),
         isIdempotent: secret.secretFile != nil))
   }
 }
@@ -140,7 +140,7 @@ struct InboxesChange: ClientCommand {
   @OptionGroup var response: ResponseOptions
 
   func execute() throws(CommandError) {
-    try response.change(Request.path("inboxes", name), try fields.body())
+    try response.change(ClientRequest.path("inboxes", name), try fields.body())
   }
 }
 
@@ -160,7 +160,8 @@ struct InboxesRotate: ClientCommand {
     var fields = try secret.fields()
     if let expireAfter { fields["expire_after"] = DurationArgument.json(expireAfter) }
     try response.show(
-      Request("POST", Request.path("inboxes", name, "secrets:rotate"), json: .object(fields)))
+      ClientRequest(
+        "POST", ClientRequest.path("inboxes", name, "secrets:rotate"), json: .object(fields)))
   }
 }
 
@@ -174,7 +175,8 @@ struct InboxesRejections: ClientCommand {
 
   func execute() throws(CommandError) {
     let client = try response.client()
-    let result = try client.send(Request("GET", Request.path("inboxes", name, "rejections")))
+    let result = try client.send(
+      ClientRequest("GET", ClientRequest.path("inboxes", name, "rejections")))
     if response.json { return Terminal.output.write(json: result.body) }
     let report = try client.parsed(result)
     if report["missing_nodes"]?.asArray?.isEmpty == false {

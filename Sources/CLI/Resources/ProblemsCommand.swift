@@ -27,7 +27,7 @@ struct ProblemsCommand: ClientCommand {
     let items = critical ? all.filter { $0["severity"] == "critical" } : all
     // Critical problems come first, so none is omitted if the list reaches the warnings.
     let total = items.count < all.count ? items.count : Int(document["total"]?.asInteger ?? 0)
-    let missing = MissingNodes.warning(document)
+    let missing = MissingNodesWarning.warning(document)
     if response.json {
       let shown = document.merging(adding: [
         "items": .array(items), "total": .integer(Int64(total)),
@@ -50,7 +50,7 @@ struct ProblemsCommand: ClientCommand {
 
   private func fetch() throws(CommandError) -> JSONValue {
     do throws(CommandError) {
-      return try response.client().json(Request("GET", Request.path("problems")))
+      return try response.client().json(ClientRequest("GET", ClientRequest.path("problems")))
     } catch {
       guard error.problem?.status == 404 else { throw error }
       throw CommandError(
@@ -70,7 +70,7 @@ struct ProblemsCommand: ClientCommand {
   }
 }
 
-enum MissingNodes {
+enum MissingNodesWarning {
   /// Describes the `missing_nodes` of a response, or returns nil if there are none.
   static func warning(_ document: JSONValue) -> String? {
     let nodes = (document["missing_nodes"]?.asArray ?? []).map { entry in

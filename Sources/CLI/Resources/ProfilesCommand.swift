@@ -51,16 +51,16 @@ struct ProfilesSet: ClientCommand {
 
   func execute() throws(CommandError) {
     let url = try self.url.map { text throws(CommandError) in
-      try Server.checked(url: text, from: "--url")
+      try ServerEndpoint.checked(url: text, from: "--url")
     }
     var token = try self.token.map { text throws(CommandError) in try ServerOptions.token(text) }
     if token == nil, let variable = EnvironmentVariables["MILLRACE_TOKEN"] {
-      token = try Server.checked(token: variable, from: "MILLRACE_TOKEN")
+      token = try ServerEndpoint.checked(token: variable, from: "MILLRACE_TOKEN")
     }
     if token == nil, isatty(STDIN_FILENO) == 1,
       let line = Self.readSecret("Token (leave empty for none): ")
     {
-      token = line.isEmpty ? nil : try Server.checked(token: line, from: "the token")
+      token = line.isEmpty ? nil : try ServerEndpoint.checked(token: line, from: "the token")
     }
     let files = [
       ("cacert", tls.cacert), ("client_cert", tls.clientCert), ("client_key", tls.clientKey),

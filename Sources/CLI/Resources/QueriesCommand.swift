@@ -79,7 +79,8 @@ struct ContinuousCreation: ParsableArguments {
     var fields = fields
     fields["sql"] = .string(sql)
     if let deadLetter { fields["dead_letter"] = ["stream": .string(deadLetter)] }
-    let request = Request("PUT", Request.path(K.collection, name), json: try extra.merged(fields))
+    let request = ClientRequest(
+      "PUT", ClientRequest.path(K.collection, name), json: try extra.merged(fields))
     do throws(CommandError) {
       try response.show(request)
     } catch {
@@ -105,7 +106,7 @@ struct ContinuousList<K: ContinuousKind>: ClientCommand {
   func execute() throws(CommandError) {
     let output = K.self == QueryKind.self ? Column("INTO", "into") : Column(">ROWS", "state_rows")
     try response.list(
-      Request.path(K.collection), query: [("prefix", prefix)],
+      ClientRequest.path(K.collection), query: [("prefix", prefix)],
       [
         Column("NAME", "name"), Column("STATE", "state"), Column("INPUTS", "inputs"), output,
         Column(">LAG", "lag"), Column(">REJECTED", "records_rejected"),
@@ -135,8 +136,9 @@ struct ContinuousResume<K: ContinuousKind>: ClientCommand {
 
   func execute() throws(CommandError) {
     try response.show(
-      Request(
-        "POST", Request.path(K.collection, "\(name):resume"), query: skip ? [("skip", "true")] : [],
+      ClientRequest(
+        "POST", ClientRequest.path(K.collection, "\(name):resume"),
+        query: skip ? [("skip", "true")] : [],
         isIdempotent: !skip))
   }
 }
@@ -154,6 +156,6 @@ struct ContinuousReset<K: ContinuousKind>: ClientCommand {
 
   func execute() throws(CommandError) {
     try confirmation.confirm("\(K.resetEffect) Reset \(K.singular) \"\(name)\"?")
-    try response.show(Request("POST", Request.path(K.collection, "\(name):reset")))
+    try response.show(ClientRequest("POST", ClientRequest.path(K.collection, "\(name):reset")))
   }
 }

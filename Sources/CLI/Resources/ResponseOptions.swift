@@ -125,7 +125,7 @@ extension ResponseOptions {
   }
 
   /// Sends a request and prints each field of the response.
-  func show(_ request: Request, none: String = "There are no results.") throws(CommandError) {
+  func show(_ request: ClientRequest, none: String = "There are no results.") throws(CommandError) {
     let client = try client()
     let response = try client.send(request)
     try show(response, client, none: none)
@@ -146,7 +146,7 @@ extension ResponseOptions {
     throws(CommandError)
   {
     if patch == [:] { Messages.warning("no setting was given, so nothing is changed") }
-    var request = Request("PATCH", path, json: patch, isIdempotent: true)
+    var request = ClientRequest("PATCH", path, json: patch, isIdempotent: true)
     request.timeout = timeout
     try show(request)
   }
@@ -154,7 +154,7 @@ extension ResponseOptions {
   /// Makes the server call a webhook, shows the attempt, and fails if the endpoint did.
   func showAttempt(_ path: String) throws(CommandError) {
     let client = try client()
-    let response = try client.send(Request("POST", path))
+    let response = try client.send(ClientRequest("POST", path))
     try show(response, client, none: "")
     let attempt = try client.parsed(response)
     guard attempt["status"] == "failed" else { return }

@@ -20,11 +20,11 @@ struct ShardInfo {
 
 extension Client {
   func shards(of stream: String) throws(CommandError) -> [ShardInfo] {
-    try list(Request.path("streams", stream, "shards")).compactMap(ShardInfo.init)
+    try list(ClientRequest.path("streams", stream, "shards")).compactMap(ShardInfo.init)
   }
 }
 
-struct SubscriptionHealth {
+struct SubscriptionCondition {
   /// The number of unsettled records, if it is known.
   let lag: Int?
   /// Why records are not being delivered, or nil if nothing is wrong.
@@ -65,7 +65,7 @@ struct Statistics {
 
   /// Adds `records` and `bytes` to each stream.
   mutating func addSizes(to streams: [JSONValue]) throws(CommandError) -> [JSONValue] {
-    try fetch(streams, path: { Request.path("streams", $0, "shards") }) {
+    try fetch(streams, path: { ClientRequest.path("streams", $0, "shards") }) {
       [client] stream, page throws(CommandError) in
       var shards = (page["items"]?.asArray ?? []).compactMap(ShardInfo.init)
       guard !shards.isEmpty else { return nil }
@@ -81,9 +81,10 @@ struct Statistics {
 
   /// Adds `lag`, `health` and, if something is wrong, `problem` to each subscription.
   mutating func addHealth(to subscriptions: [JSONValue]) throws(CommandError) -> [JSONValue] {
-    try fetch(subscriptions, path: { Request.path("subscriptions", $0) }) { subscription, details in
+    try fetch(subscriptions, path: { ClientRequest.path("subscriptions", $0) }) {
+      subscription, details in
       guard details["state"] != nil else { return nil }
-      let health = SubscriptionHealth(details)
+      let health = SubscriptionCondition(details)
       return subscription.merging(adding: [
         "lag": health.lag.map { .string(String($0)) } ?? .null, "health": .string(health.summary),
         "problem": .bool(health.problem != nil),
@@ -106,7 +107,9 @@ struct Statistics {
     var items = items
     for start in stride(from: 0, to: items.count, by: Self.concurrency) {
       let indices = start..<min(start + Self.concurrency, items.count)
-      let requests = indices.map { Request("GET", path(items[$0]["name"]?.displayText ?? "")) }
+      let requests = indices.map {
+        ClientRequest("GET", path(items[$0]["name"]?.displayText ?? ""))
+      }
       for (index, response) in zip(indices, try client.sendConcurrently(requests)) {
         do throws(CommandError) {
           // A request that failed is repeated alone, with the usual retries and error handling.

@@ -68,7 +68,7 @@ struct StatusCommand: ClientCommand {
 
   private func readiness(_ client: Client) throws(CommandError) -> (Bool, [String]) {
     do throws(CommandError) {
-      let status = try client.json(Request("GET", "/readyz"), retryPolicy: RetryPolicy(.zero))
+      let status = try client.json(ClientRequest("GET", "/readyz"), retryPolicy: RetryPolicy(.zero))
       return (true, status["warnings"]?.asArray?.map(\.displayText) ?? [])
     } catch {
       guard error.problem?.code == "not_ready" else { throw error }

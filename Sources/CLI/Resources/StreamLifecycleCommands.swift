@@ -48,8 +48,8 @@ struct StreamsClose: ClientCommand {
   @Argument(help: "Stream name.") var name: String
   @OptionGroup var response: ResponseOptions
 
-  static func request(_ name: String) -> Request {
-    Request("POST", Request.path("streams", name + ":close"), isIdempotent: true)
+  static func request(_ name: String) -> ClientRequest {
+    ClientRequest("POST", ClientRequest.path("streams", name + ":close"), isIdempotent: true)
   }
 
   func execute() throws(CommandError) { try response.show(Self.request(name)) }
@@ -74,8 +74,8 @@ struct StreamsLast: ClientCommand {
 
   func execute() throws(CommandError) {
     let printer = try RecordPrinter(output)
-    let request = Request(
-      "GET", Request.path("streams", name, "keys", key),
+    let request = ClientRequest(
+      "GET", ClientRequest.path("streams", name, "keys", key),
       query: shard.map { [("shard", String($0))] } ?? [])
     let body = try Client(try serverOptions.server()).send(request).body
     // The response ends with a line feed.

@@ -19,7 +19,7 @@ struct StreamsCommand: ParsableCommand {
 }
 
 /// The flags that `create` and `change` share.
-struct StreamFields: ParsableArguments {
+struct StreamFlags: ParsableArguments {
   @Option(
     help: ArgumentHelp(
       """
@@ -83,14 +83,14 @@ struct StreamsCreate: ClientCommand {
     help: ArgumentHelp(
       "The only media type that appends may have. Cannot be changed later.", valueName: "TYPE"))
   var contentType: String?
-  @OptionGroup var fields: StreamFields
+  @OptionGroup var fields: StreamFlags
   @OptionGroup var response: ResponseOptions
 
   func execute() throws(CommandError) {
     var more: JSONObject = shards.map { ["shards": .integer(Int64($0))] } ?? [:]
     if let contentType { more["content_type"] = .string(contentType) }
     let body = try fields.body(more, isChange: false)
-    try response.show(Request("PUT", Request.path("streams", name), json: body))
+    try response.show(ClientRequest("PUT", ClientRequest.path("streams", name), json: body))
   }
 }
 
@@ -106,12 +106,12 @@ struct StreamsChange: ClientCommand {
       """, aliases: ["update"])
 
   @Argument(help: "Stream name.") var name: String
-  @OptionGroup var fields: StreamFields
+  @OptionGroup var fields: StreamFlags
   @OptionGroup var response: ResponseOptions
 
   func execute() throws(CommandError) {
     let body = try fields.body(isChange: true)
-    try response.change(Request.path("streams", name), body)
+    try response.change(ClientRequest.path("streams", name), body)
   }
 }
 
@@ -148,10 +148,11 @@ struct StreamsTrim: ClientCommand {
     try confirmation.confirm(
       "Delete \(records) from \(shard.map { "shard \($0) of " } ?? "")stream \"\(name)\"?")
     let path =
-      shard.map { Request.path("streams", name, "shards", "\($0):trim") }
-      ?? Request.path("streams", name + ":trim")
+      shard.map { ClientRequest.path("streams", name, "shards", "\($0):trim") }
+      ?? ClientRequest.path("streams", name + ":trim")
     try response.show(
-      Request("POST", path, json: ["before": .string(position)], isIdempotent: position != "tail"))
+      ClientRequest(
+        "POST", path, json: ["before": .string(position)], isIdempotent: position != "tail"))
   }
 }
 
@@ -166,7 +167,7 @@ struct StreamsShards: ClientCommand {
 
   func execute() throws(CommandError) {
     try response.list(
-      Request.path("streams", name, "shards"),
+      ClientRequest.path("streams", name, "shards"),
       [
         Column(">SHARD", "shard"), Column(">EARLIEST", "earliest"), Column(">TAIL", "tail"),
         Column(">SIZE") { $0["bytes"]?.asCount.map(Readable.bytes) ?? "" },

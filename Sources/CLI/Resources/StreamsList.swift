@@ -56,7 +56,7 @@ struct StreamsList: ClientCommand {
     guard search == nil, !stats, sort == nil, !reverse, limit == nil else { return try listFound() }
     // These requests also work with servers that have no statistics in their lists.
     try response.list(
-      Request.path("streams"), query: [("prefix", prefix)],
+      ClientRequest.path("streams"), query: [("prefix", prefix)],
       Self.columns + [
         Column(">RECORDS", "records"),
         Column(">SIZE") { $0["bytes"]?.asCount.map(Readable.bytes) ?? "" },
@@ -105,12 +105,12 @@ struct StreamsList: ClientCommand {
     ]
     var (items, names, warning): ([JSONValue], Set<String>, String?) = ([], [], nil)
     while true {
-      let page = try client.json(Request("GET", Request.path("streams"), query: query))
+      let page = try client.json(ClientRequest("GET", ClientRequest.path("streams"), query: query))
       // A stream whose statistics change can appear on two pages.
       items += (page["items"]?.asArray ?? []).filter {
         names.insert($0["name"]?.displayText ?? "").inserted
       }
-      warning = warning ?? MissingNodes.warning(page)
+      warning = warning ?? MissingNodesWarning.warning(page)
       let wanted = min(limit ?? .max, Int(page["total"]?.asInteger ?? 0))
       guard let token = page["next_page_token"]?.asString, !token.isEmpty,
         items.count < limit ?? .max

@@ -52,7 +52,7 @@ struct SubscriptionsList: ClientCommand {
 
   func execute() throws(CommandError) {
     try response.list(
-      Request.path("subscriptions"), query: [("prefix", prefix), ("stream", stream)],
+      ClientRequest.path("subscriptions"), query: [("prefix", prefix), ("stream", stream)],
       [
         Column("NAME", "name"), Column("STREAM", "stream"), Column("STATE", "state"),
         Column("ORDERING", "ordering"),
@@ -71,7 +71,7 @@ struct SubscriptionsList: ClientCommand {
 }
 
 /// The flags that `create` and `change` share.
-struct SubscriptionFields: ParsableArguments {
+struct SubscriptionFlags: ParsableArguments {
   @Option(
     help: ArgumentHelp(
       """
@@ -188,7 +188,7 @@ struct SubscriptionsCreate: ClientCommand {
       """,
       valueName: "ORDERING"))
   var ordering: String?
-  @OptionGroup var fields: SubscriptionFields
+  @OptionGroup var fields: SubscriptionFlags
   @OptionGroup var response: ResponseOptions
 
   func execute() throws(CommandError) {
@@ -197,7 +197,7 @@ struct SubscriptionsCreate: ClientCommand {
     if let ordering { more["ordering"] = .string(ordering) }
     let body = try fields.body(more, isChange: false)
     try fields.filter.explainingErrors { () throws(CommandError) in
-      try response.show(Request("PUT", Request.path("subscriptions", name), json: body))
+      try response.show(ClientRequest("PUT", ClientRequest.path("subscriptions", name), json: body))
     }
   }
 }
@@ -214,13 +214,13 @@ struct SubscriptionsChange: ClientCommand {
       """, aliases: ["update"])
 
   @Argument(help: "Subscription name.") var name: String
-  @OptionGroup var fields: SubscriptionFields
+  @OptionGroup var fields: SubscriptionFlags
   @OptionGroup var response: ResponseOptions
 
   func execute() throws(CommandError) {
     let body = try fields.body(isChange: true)
     try fields.filter.explainingErrors { () throws(CommandError) in
-      try response.change(Request.path("subscriptions", name), body)
+      try response.change(ClientRequest.path("subscriptions", name), body)
     }
   }
 }
@@ -271,8 +271,9 @@ struct SubscriptionsSeek: ClientCommand {
 
   func execute() throws(CommandError) {
     try response.show(
-      Request(
-        "POST", Request.path("subscriptions", name + ":seek"), json: ["to": try to.json("--to")]))
+      ClientRequest(
+        "POST", ClientRequest.path("subscriptions", name + ":seek"),
+        json: ["to": try to.json("--to")]))
   }
 }
 
@@ -315,7 +316,8 @@ struct SubscriptionsReplay: ClientCommand {
     ]
     if let to { body["to"] = try to.json("--to") }
     try response.show(
-      Request("POST", Request.path("subscriptions", name + ":replay"), json: .object(body)),
+      ClientRequest(
+        "POST", ClientRequest.path("subscriptions", name + ":replay"), json: .object(body)),
       none: "There are no \(failed ? "dead-lettered " : "")records to redeliver.")
   }
 }
@@ -332,7 +334,7 @@ struct SubscriptionsDeadLetters: ClientCommand {
 
   func execute() throws(CommandError) {
     try response.list(
-      Request.path("subscriptions", name, "dead_letters"),
+      ClientRequest.path("subscriptions", name, "dead_letters"),
       [
         Column(">SHARD", "shard"), Column(">OFFSET", "offset"), Column(">DELIVERIES", "deliveries"),
         Column("TIME", "at"), Column("REASON", "reason"), Column("STORED AT", "place"),
@@ -349,7 +351,7 @@ struct SubscriptionsConsumers: ClientCommand {
 
   func execute() throws(CommandError) {
     try response.list(
-      Request.path("subscriptions", name, "consumers"),
+      ClientRequest.path("subscriptions", name, "consumers"),
       [
         Column("CONSUMER", "consumer"), Column("KIND", "kind"), Column(">IN FLIGHT", "in_flight"),
         Column("WAITING", "waiting"), Column("SINCE", "since"), Column("LAST SEEN", "last_seen"),
@@ -368,7 +370,7 @@ struct SubscriptionsInFlight: ClientCommand {
 
   func execute() throws(CommandError) {
     try response.list(
-      Request.path("subscriptions", name, "in_flight"),
+      ClientRequest.path("subscriptions", name, "in_flight"),
       [
         Column(">SHARD", "shard"), Column(">OFFSET", "offset"), Column(">DELIVERY", "delivery"),
         Column("CONSUMER", "consumer"), Column("DEADLINE", "deadline"),
@@ -415,7 +417,7 @@ struct SubscriptionsAttempts: ClientCommand {
     if let since { query.append(("since", try PositionArgument.time(since, "--since"))) }
     if let until { query.append(("until", try PositionArgument.time(until, "--until"))) }
     try response.list(
-      Request.path("subscriptions", name, "attempts"), query: query,
+      ClientRequest.path("subscriptions", name, "attempts"), query: query,
       [
         Column("ID", "id"), Column("TIME", "started_at"), Column("STATUS", "status"),
         Column(">HTTP", "http_status"), Column(">LATENCY", "latency"),
@@ -433,7 +435,7 @@ struct SubscriptionsTest: ClientCommand {
   @OptionGroup var response: ResponseOptions
 
   func execute() throws(CommandError) {
-    try response.showAttempt(Request.path("subscriptions", name + ":test"))
+    try response.showAttempt(ClientRequest.path("subscriptions", name + ":test"))
   }
 }
 
@@ -448,7 +450,8 @@ struct SubscriptionsResend: ClientCommand {
   @OptionGroup var response: ResponseOptions
 
   func execute() throws(CommandError) {
-    try response.showAttempt(Request.path("subscriptions", name, "attempts", "\(attempt):resend"))
+    try response.showAttempt(
+      ClientRequest.path("subscriptions", name, "attempts", "\(attempt):resend"))
   }
 }
 
@@ -472,6 +475,7 @@ struct SubscriptionsRotateSecret: ClientCommand {
   func execute() throws(CommandError) {
     let body: JSONValue = expireAfter.map { ["expire_after": DurationArgument.json($0)] } ?? [:]
     try response.show(
-      Request("POST", Request.path("subscriptions", name, "secrets:rotate"), json: body))
+      ClientRequest("POST", ClientRequest.path("subscriptions", name, "secrets:rotate"), json: body)
+    )
   }
 }

@@ -11,7 +11,7 @@ struct TokensList: ClientCommand {
 
   func execute() throws(CommandError) {
     try response.list(
-      Request.path("tokens"),
+      ClientRequest.path("tokens"),
       [
         Column("NAME", "id"), Column("SCOPES", "scopes"),
         Column("EXPIRES") { $0["expires_at"]?.asString ?? "never" },
@@ -62,7 +62,7 @@ struct TokensChange: ClientCommand {
     }
     if !label.isEmpty { fields["labels"] = NameValue.object(label, isChange: true) }
     let body = try extra.merged(fields)
-    try response.change(Request.path("tokens", name), body)
+    try response.change(ClientRequest.path("tokens", name), body)
   }
 }
 
@@ -82,7 +82,7 @@ struct TokensRotate: ClientCommand {
     let body: JSONValue = expireAfter.map { ["expire_after": DurationArgument.json($0)] } ?? [:]
     let client = try response.client()
     let result = try client.send(
-      Request("POST", Request.path("tokens", name, "secrets:rotate"), json: body))
+      ClientRequest("POST", ClientRequest.path("tokens", name, "secrets:rotate"), json: body))
     if response.json { return Terminal.output.write(json: result.body) }
     Terminal.output.write((try client.parsed(result)["secret"]?.displayText ?? "") + "\n")
   }
@@ -107,8 +107,8 @@ extension ClientCommands {
       var fields: JSONObject = ["scopes": .array(scopes.map { .string($0) })]
       if let expireAfter { fields["expires_at"] = try TokenExpiry.json(after: expireAfter) }
       // A retry would only report that the token exists, because the secret is returned once.
-      var request = Request(
-        "PUT", Request.path("tokens", name), json: .object(fields), isIdempotent: false)
+      var request = ClientRequest(
+        "PUT", ClientRequest.path("tokens", name), json: .object(fields), isIdempotent: false)
       request.headers.append(("if-none-match", "*"))
       let client = Client(try serverOptions.server())
       let secret = try client.json(request)["secret"]?.displayText ?? ""

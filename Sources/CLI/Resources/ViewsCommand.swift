@@ -70,10 +70,11 @@ struct RowReading: ParsableArguments {
     var hasSnapshot = false
     var retryPolicy = RetryPolicy(RetryPolicy.forever)
     while true {
-      var request = Request("GET", path, query: (lastID == nil ? query : []) + [("live", "sse")])
+      var request = ClientRequest(
+        "GET", path, query: (lastID == nil ? query : []) + [("live", "sse")])
       request.headers = lastID.map { [("last-event-id", $0)] } ?? []
       request.timeout = nil
-      var events = EventLines(lastID: lastID)
+      var events = EventParser(lastID: lastID)
       var isDeleted = false
       var outcome: Client.Outcome?
       var problem: Response?
@@ -89,7 +90,7 @@ struct RowReading: ParsableArguments {
             if hasSnapshot { output += "{\"snapshot\":{}}\n".utf8 }
             hasSnapshot = true
           case "problem":
-            problem = Response(status: Problem(event: data).status, body: Array(data.bytes))
+            problem = Response(status: ServerProblem(event: data).status, body: Array(data.bytes))
           case "end": isDeleted = true
           default: break
           }
@@ -127,14 +128,15 @@ struct ViewsRows: ClientCommand {
   func validate() throws { try format?.validate(follows: reading.follow) }
 
   func execute() throws(CommandError) {
-    let path = Request.path("views", name, "rows")
+    let path = ClientRequest.path("views", name, "rows")
     if reading.follow { return try reading.follow(path) }
     let client = Client(try reading.serverOptions.server())
     var printer = RowPrinter(format ?? (Terminal.output.isTerminal ? .table : .json))
     var query = reading.query
     var hasRows = false
     repeat {
-      let response = try client.send(Request("GET", path, query: query + [("page_size", "1000")]))
+      let response = try client.send(
+        ClientRequest("GET", path, query: query + [("page_size", "1000")]))
       let page = JSONSlice(response.body)
       guard let items = page["items"]?.elements else {
         throw CommandError("the response from \(client.server.url) is not from a Millrace server")
@@ -167,10 +169,11 @@ struct ViewsGet: ClientCommand {
     // A URL cannot have these path segments.
     let segment =
       ["", ".", ".."].contains(key) ? JSONValue.string(key).text() : key
-    let path = Request.path("views", name, "rows") + "/" + Request.escaped(segment)
+    let path = ClientRequest.path("views", name, "rows") + "/" + ClientRequest.escaped(segment)
     if reading.follow { return try reading.follow(path) }
     let client = Client(try reading.serverOptions.server())
-    Terminal.output.write(json: try client.send(Request("GET", path, query: reading.query)).body)
+    Terminal.output.write(
+      json: try client.send(ClientRequest("GET", path, query: reading.query)).body)
   }
 }
 

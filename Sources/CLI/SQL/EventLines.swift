@@ -1,7 +1,7 @@
 // Splits the server's event streams into events.
 
 /// Parses server-sent events as this server writes them: one line for each field, and one `data` line for each event.
-struct EventLines {
+struct EventParser {
   private var line: [UInt8] = []
   private var name = ""
   private var data: JSONSlice?
@@ -36,7 +36,7 @@ struct EventLines {
   }
 }
 
-extension Problem {
+extension ServerProblem {
   /// Parses the data of a `problem` event.
   init(event data: JSONSlice) {
     let status = data["status"].flatMap { Int($0.text) } ?? 500

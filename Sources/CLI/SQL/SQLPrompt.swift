@@ -49,7 +49,7 @@ struct SQLPrompt {
   }
 
   private func listStreams() throws(CommandError) {
-    let names = try statements.client.list(Request.path("streams")).compactMap {
+    let names = try statements.client.list(ClientRequest.path("streams")).compactMap {
       $0["name"]?.asString
     }
     Terminal.output.write(names.map { Terminal.output.escaped($0) + "\n" }.joined())

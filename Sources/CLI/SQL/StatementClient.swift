@@ -23,7 +23,7 @@ struct StatementClient {
   }
 
   func run(_ statement: String) throws(CommandError) {
-    var request = Request("POST", Request.path("sql"), isIdempotent: true)
+    var request = ClientRequest("POST", ClientRequest.path("sql"), isIdempotent: true)
     request.headers = [("content-type", "application/json"), ("accept", "text/event-stream")]
     request.body = ByteBuffer(
       string: "{\"sql\":\(JSONValue.string(statement).text())"
@@ -50,9 +50,9 @@ struct StatementClient {
 private final class ResultEvents {
   let progress = StatusLine()
   private var printer: RowPrinter
-  private var lines = EventLines()
+  private var lines = EventParser()
   private var summary: JSONSlice?
-  private var problem: Problem?
+  private var problem: ServerProblem?
 
   init(_ printer: RowPrinter) { self.printer = printer }
 
@@ -63,7 +63,7 @@ private final class ResultEvents {
 
   /// Prints the remaining rows and the warnings.
   /// - Throws: unless the result was complete.
-  func finish(_ server: Server) throws(CommandError) {
+  func finish(_ server: ServerEndpoint) throws(CommandError) {
     progress.clear()
     if let problem { throw problem.fault(server) }
     guard let summary else {
@@ -97,7 +97,7 @@ private final class ResultEvents {
       let removal = "{\"_key\":\(data["key"]?.source ?? "null"),\"_removed\":true}"
       Terminal.output.write(json: Array(((value.isNull ? removal : value.source) + "\n").utf8))
     case "warning": Messages.warning(data["message"]?.text ?? "")
-    case "problem": problem = Problem(event: data)
+    case "problem": problem = ServerProblem(event: data)
     default: break
     }
   }

@@ -218,7 +218,7 @@ final class AccessControl {
       return proceed()
     }
     guard let clients = gateway.attachedPeers?.clients else { return request.fail(used) }
-    let call = PeerCall(
+    let call = UnaryTransfer(
       PeerPath.ticket, ByteBuffer(bytes: ticket.nonce), deadline: .now() + .seconds(2)
     ) { response in
       guard case .success(let response) = response, response.readableBytes > 0 else {

@@ -29,11 +29,11 @@ extension SignedTokenRules {
     guard hasValidAudience(claims) else {
       throw .refused("The token's audience (aud) does not match the configured audience.")
     }
-    if let reason = TokenKind.unusableKind(of: claims) {
+    if let reason = JWTKind.unusableKind(of: claims) {
       throw .refused("A bearer access token is required, but this is \(reason).")
     }
     if !acceptsIDTokens,
-      let evidence = TokenKind.idTokenEvidence(in: claims, hasAccessTokenType: hasAccessTokenType)
+      let evidence = JWTKind.idTokenEvidence(in: claims, hasAccessTokenType: hasAccessTokenType)
     {
       throw .refused(
         """

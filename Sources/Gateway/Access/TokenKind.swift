@@ -2,7 +2,7 @@
 import Wire
 
 /// No standard claim identifies every kind of token, so the rules follow what each provider issues.
-enum TokenKind {
+enum JWTKind {
   /// Keycloak uses `typ`, Cognito uses `token_use`, and token libraries use the others.
   private static let kindClaims = ["typ", "token_use", "token_type", "type"]
   private static let accessKinds: Set = ["bearer", "access", "access_token"]

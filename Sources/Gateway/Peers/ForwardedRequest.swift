@@ -184,7 +184,7 @@ final class ForwardedRequest: SlotListMember {
     else { return }
     var stream = ByteBuffer()
     stream.writeInteger(attempt.stream)
-    session.send(PeerCall(PeerPath.inputEnd, stream, deadline: attempt.deadline) { _ in })
+    session.send(UnaryTransfer(PeerPath.inputEnd, stream, deadline: attempt.deadline) { _ in })
   }
 
   /// Handles server shutdown: a streamed response ends, and a long poll returns an empty result.

@@ -12,17 +12,17 @@ struct PeerBundle {
   /// The size of one HTTP/2 frame. A longer request could be overtaken by the next one.
   private static let bytesMax = 16 << 10
 
-  private(set) var calls: [PeerCall] = []
+  private(set) var calls: [UnaryTransfer] = []
   private var bytes = 0
 
   /// Bundled calls share the latest of their deadlines, so the deadlines must be close together.
-  func hasRoom(for call: PeerCall) -> Bool {
+  func hasRoom(for call: UnaryTransfer) -> Bool {
     guard bytes + 4 + call.bodyBytes <= Self.bytesMax else { return false }
     guard let first = calls.first?.deadline else { return true }
     return call.deadline >= first - PeerLoop.tick && call.deadline <= first + PeerLoop.tick
   }
 
-  mutating func add(_ call: PeerCall) {
+  mutating func add(_ call: UnaryTransfer) {
     calls.append(call)
     bytes += 4 + call.bodyBytes
   }

@@ -82,7 +82,7 @@ public final class PeerClients: PeerNetwork {
     let loop = loop(of: executor)
     let deadline = NIODeadline.now() + TimeAmount(time)
     loop.executor.run {
-      let call = PeerCall(PeerPath.call, message, deadline: deadline) { result in
+      let call = UnaryTransfer(PeerPath.call, message, deadline: deadline) { result in
         executor.run { reply(result) }
       }
       loop.value.gather(call, for: node)

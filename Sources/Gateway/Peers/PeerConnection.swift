@@ -123,7 +123,7 @@ final class PeerConnection: ChannelInboundHandler {
   private func probeBundleSupport() {
     if session.isRetiring { return }
     session.send(
-      PeerCall(PeerPath.calls, ByteBuffer(), deadline: .distantFuture) { [weak self] result in
+      UnaryTransfer(PeerPath.calls, ByteBuffer(), deadline: .distantFuture) { [weak self] result in
         if case .success = result { self?.supportsBundles = true }
       })
   }
@@ -135,7 +135,7 @@ final class PeerConnection: ChannelInboundHandler {
     // The peer's GOAWAY may have arrived in the same read as its previous response.
     guard !session.isRetiring else { return close("the peer is not accepting new connections") }
     session.send(
-      PeerCall(path, body, deadline: .distantFuture) { [weak self] result in
+      UnaryTransfer(path, body, deadline: .distantFuture) { [weak self] result in
         guard let self, case .handshaking = stage else { return }
         switch result {
         case .success(let response): responded(self, response)

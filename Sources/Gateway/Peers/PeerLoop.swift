@@ -30,7 +30,7 @@ final class PeerLoop {
   }
 
   /// Sends a call to the other node's Engine, possibly in a bundle.
-  func gather(_ call: PeerCall, for node: NodeID) { link(for: call, to: node)?.gather(call) }
+  func gather(_ call: UnaryTransfer, for node: NodeID) { link(for: call, to: node)?.gather(call) }
 
   /// Fails `transfer` and returns nil if the node's address is unknown.
   private func link(for transfer: PeerTransfer, to node: NodeID) -> PeerLink? {

@@ -108,7 +108,7 @@ class PeerTransfer {
 }
 
 /// A call with one request message and one response message.
-final class PeerCall: PeerTransfer {
+final class UnaryTransfer: PeerTransfer {
   private let reply: (Result<ByteBuffer, PeerError>) -> Void
 
   init(

@@ -139,8 +139,8 @@ struct LocalNode: Sendable {
   // MARK: - Streams
 
   /// Returns nil if too many streams are open.
-  mutating func open(_ role: Stream.Role, to endpoint: Endpoint) -> StreamID? {
-    guard role.isLifeline || streams.openedCount < Stream.openedMax else {
+  mutating func open(_ role: SyncStream.Role, to endpoint: Endpoint) -> StreamID? {
+    guard role.isLifeline || streams.openedCount < SyncStream.openedMax else {
       counters.refused[.limit] += 1
       return nil
     }
@@ -151,7 +151,7 @@ struct LocalNode: Sendable {
   }
 
   mutating func accept(_ id: StreamID, from source: Endpoint) {
-    guard streams.acceptedCount < Stream.acceptedMax, !isLeaving else {
+    guard streams.acceptedCount < SyncStream.acceptedMax, !isLeaving else {
       counters.refused[.limit] += 1
       return actions.append(.closeStream(id))
     }
@@ -159,12 +159,13 @@ struct LocalNode: Sendable {
   }
 
   private mutating func insert(
-    _ id: StreamID, _ role: Stream.Role, at peer: Endpoint, isOpener: Bool
+    _ id: StreamID, _ role: SyncStream.Role, at peer: Endpoint, isOpener: Bool
   ) {
     let seal = StreamEnvelope(number: id.rawValue, isOpener: isOpener)
-    let dueAt = now + Stream.timeout
+    let dueAt = now + SyncStream.timeout
     streams.insert(
-      Stream(endpoint: peer, role: role, seal: seal, isConnected: !isOpener, dueAt: dueAt), as: id)
+      SyncStream(endpoint: peer, role: role, seal: seal, isConnected: !isOpener, dueAt: dueAt),
+      as: id)
     timers.add(.stream(id), at: dueAt)
   }
 

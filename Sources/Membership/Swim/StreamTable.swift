@@ -1,7 +1,7 @@
 // The state of the open TCP streams.
 import NIOCore
 
-struct Stream: Sendable {
+struct SyncStream: Sendable {
   enum Role: Hashable, Sendable {
     /// Outgoing, to join through a contact address.
     case contact
@@ -49,7 +49,7 @@ struct Stream: Sendable {
 }
 
 struct StreamTable: Sendable {
-  private var streams: [StreamID: Stream] = [:]
+  private var streams: [StreamID: SyncStream] = [:]
   private(set) var ids: [StreamID] = []
   private var lastOpened: UInt64 = 0
   private(set) var acceptedCount = 0
@@ -57,26 +57,26 @@ struct StreamTable: Sendable {
   var count: Int { ids.count }
   var openedCount: Int { ids.count - acceptedCount }
 
-  subscript(id: StreamID) -> Stream? { streams[id] }
+  subscript(id: StreamID) -> SyncStream? { streams[id] }
 
   mutating func nextOpened() -> StreamID {
     lastOpened += 2
     return StreamID(lastOpened)
   }
 
-  mutating func insert(_ stream: Stream, as id: StreamID) {
+  mutating func insert(_ stream: SyncStream, as id: StreamID) {
     if streams.updateValue(stream, forKey: id) == nil {
       ids.append(id)
       if !id.isOwn { acceptedCount += 1 }
     }
   }
 
-  mutating func update(_ id: StreamID, _ change: (inout Stream) -> Void) {
+  mutating func update(_ id: StreamID, _ change: (inout SyncStream) -> Void) {
     guard streams[id] != nil else { return }
     change(&streams[id]!)
   }
 
-  mutating func remove(_ id: StreamID) -> Stream? {
+  mutating func remove(_ id: StreamID) -> SyncStream? {
     guard let stream = streams.removeValue(forKey: id) else { return nil }
     ids.removeAll { $0 == id }
     if !id.isOwn { acceptedCount -= 1 }
@@ -98,7 +98,7 @@ struct StreamTable: Sendable {
   }
 
   /// Returns the matching IDs in the order in which the streams were opened.
-  func ids(where condition: (Stream) -> Bool) -> [StreamID] {
+  func ids(where condition: (SyncStream) -> Bool) -> [StreamID] {
     ids.filter { condition(streams[$0]!) }
   }
 }

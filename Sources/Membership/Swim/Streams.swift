@@ -78,7 +78,7 @@ extension Swim {
       handle(ack, from: nil)
     case (.held, .bye):
       // The peer closes the stream next. The timeout covers a peer that fails before it does so.
-      let dueAt = node.now + Stream.timeout
+      let dueAt = node.now + SyncStream.timeout
       node.streams.update(id) { ($0.role, $0.dueAt) = (.done, dueAt) }
       node.timers.add(.stream(id), at: dueAt)
     case (.held, .gossip), (.lifeline, .gossip): _ = merge(packet.rumours, from: nil)
@@ -107,7 +107,7 @@ extension Swim {
   }
 
   /// Handles a stream that failed or that the peer closed. The stream is already removed from the table.
-  private mutating func handleEnd(of stream: Stream, _ end: StreamEnd) {
+  private mutating func handleEnd(of stream: SyncStream, _ end: StreamEnd) {
     switch stream.role {
     case .contact: joiner.contactFinished(stream.endpoint, succeeded: false, &node)
     case .sync: node.counters.syncsFailed += 1

@@ -261,7 +261,7 @@ public struct Swim: Sendable {
       node.memberList.count <= MemberList.membersMax
         && node.dissemination.count <= Dissemination.entriesMax
         && probes.count <= ProbeTable.countMax && relays.count <= Relay.countMax
-        && node.streams.acceptedCount <= Stream.acceptedMax, "a table exceeds its limit")
+        && node.streams.acceptedCount <= SyncStream.acceptedMax, "a table exceeds its limit")
   }
 }
 

@@ -17,7 +17,7 @@ package final class ContinuousEngine {
   private let state: StateFile
   private let latestTables: [LatestTable]
   private let evaluator: any ContinuousOperator
-  private let reader: ViewReader
+  private let reader: ViewFileReader
   private let stateBytesMax: Int
   private let recordBytesMax: Int
 
@@ -48,7 +48,7 @@ package final class ContinuousEngine {
       LatestTable(input: $0, of: statement, in: state)
     }
     evaluator = try Self.makeOperator(for: statement, state: state)
-    reader = ViewReader(of: state)
+    reader = ViewFileReader(of: state)
     var plan = ContinuousPlan(
       kind: statement.kind, inputs: statement.inputs,
       columns: RowEncoder(statement.compiled).columns.map(\.name),

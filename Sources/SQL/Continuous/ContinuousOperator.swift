@@ -13,11 +13,11 @@ protocol ContinuousOperator: AnyObject {
 /// Runs the statement once for each source record.
 final class PerRecordOperator: ContinuousOperator {
   private let feed: SourceFeed
-  private let writer: ResultWriter
+  private let writer: QueryOutputWriter
 
   init(_ statement: ContinuousStatement) throws(SQLError) {
     try statement.checkSourceUse(allowsAggregates: false)
-    writer = try ResultWriter(statement)
+    writer = try QueryOutputWriter(statement)
     feed = SourceFeed(for: statement)
   }
 

@@ -4,8 +4,8 @@ import Wire
 
 final class ContinuousStatement {
   /// A table of the statement, whose records an operator supplies.
-  final class Table: RecordSource {
-    var source: (any RecordSource)?
+  final class Table: TableSource {
+    var source: (any TableSource)?
     let hasSingleRow: Bool
     let isSmall: Bool
     var acceptsConstraints: Bool { !hasSingleRow }
@@ -50,7 +50,7 @@ final class ContinuousStatement {
     kind = definition.kind ?? (aggregates && !usesEventTime ? .view : .query)
     if let problem = optionProblem { throw SQLError(.invalid, problem) }
     if text.outline.hasSubqueryWithSeveralStreamStars {
-      connection.notes.insert(StatementExecution.severalStarsNote)
+      connection.notes.insert(StatementRun.severalStarsNote)
     }
   }
 
@@ -69,7 +69,7 @@ final class ContinuousStatement {
   }
 
   private static func checkedText(of definition: ContinuousDefinition) throws(SQLError) -> SQLText {
-    let (size, limit) = (definition.sql.utf8.count, StatementExecution.textBytesMax)
+    let (size, limit) = (definition.sql.utf8.count, StatementRun.textBytesMax)
     guard size <= limit else {
       throw SQLError(.invalid, "The statement has \(size) bytes. The limit is \(limit).")
     }
@@ -144,14 +144,14 @@ final class ContinuousStatement {
 }
 
 /// Creates a table for each stream that compilation finds.
-private final class TableCatalog: RecordSource {
+private final class TableCatalog: TableSource {
   let acceptsConstraints = false
   private(set) var tables: [String: ContinuousStatement.Table] = [:]
   private let definition: ContinuousDefinition
 
   init(_ definition: ContinuousDefinition) { self.definition = definition }
 
-  func source(forTable name: String) -> any RecordSource {
+  func source(forTable name: String) -> any TableSource {
     let table = ContinuousStatement.Table(
       isSource: !definition.joins.contains { $0.table == name }, hasWindow: definition.window != nil
     )

@@ -2,7 +2,7 @@
 import NIOCore
 import Wire
 
-final class ResultWriter {
+final class QueryOutputWriter {
   /// The limit on the output of one run, which cannot be divided between steps.
   static let runBytesMax = 64 << 20
 

@@ -1,7 +1,7 @@
 // Shows a statement the source records of a step, one at a time.
 import Wire
 
-final class SourceFeed: RecordSource, RowSupply {
+final class SourceFeed: TableSource, RowSupply {
   let acceptsConstraints = false
   private let buffer = RowBuffer()
   private let includesHeaders: Bool

@@ -183,17 +183,17 @@ final class RowEncoder {
     var isInStar = false
     for index in first..<sqlite3_column_count(statement) {
       let name = sqlite3_column_name(statement, index).map { String(cString: $0) } ?? ""
-      if name.removing(prefix: RecordColumns.starName) != nil {
+      if name.removing(prefix: TableColumns.starName) != nil {
         isInStar = true
         columns.append(Column(name: "*", isStar: true, index: index))
-      } else if name.removing(prefix: RecordColumns.starEndName) != nil {
+      } else if name.removing(prefix: TableColumns.starEndName) != nil {
         isInStar = false
       } else if !isInStar, name.unicodeScalars.first != SQLText.marker {
         let type = sqlite3_column_decltype(statement, index).map { String(cString: $0) }
         columns.append(
           Column(
             name: SQLText.restoringNames(in: name), isStar: false, index: index,
-            field: type.flatMap(RecordColumns.field)))
+            field: type.flatMap(TableColumns.field)))
       }
     }
     return columns

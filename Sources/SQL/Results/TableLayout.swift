@@ -4,7 +4,7 @@ import Wire
 
 /// The rows are the arrays that `RowEncoder.writeArray` produces. Each `*` gets a column for every member that occurs
 /// in the result, in the order of first occurrence.
-struct TableLayout {
+struct ResultLayout {
   static let membersMax = 2000
 
   private struct Star {

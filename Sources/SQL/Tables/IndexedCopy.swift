@@ -141,13 +141,13 @@ final class IndexedCopy: RowSupply {
   private static func withValue(
     of column: Int, in row: RecordRow, plan: ScanPlan, _ body: (SQLValue) -> Void
   ) {
-    switch RecordColumns.Metadata(rawValue: column) {
+    switch TableColumns.Metadata(rawValue: column) {
     case .key: body(row.key.map(SQLValue.text) ?? .null)
     case .time: body(.integer(row.timeMilliseconds))
     case .shard: body(.integer(Int64(row.shard)))
     case .offset: body(.integer(row.offset))
     default:
-      let slot = plan.slotOfField[column - RecordColumns.firstField]
+      let slot = plan.slotOfField[column - TableColumns.firstField]
       SQLValue.decoding(json: plan.scanner.pointee.slots[slot].value, body)
     }
   }

@@ -6,7 +6,7 @@
 ///
 /// `*` expands to all visible columns. In a result, that whole run is replaced by the members of the first column,
 /// which holds the record. In a subquery, the other columns pass the fields on.
-struct RecordColumns {
+struct TableColumns {
   enum Metadata: Int, CaseIterable {
     case value = 1
     case key, time, shard, offset, headers

@@ -96,7 +96,7 @@ protocol RowSupply: AnyObject {
 }
 
 /// Starts scans of the tables of a statement.
-protocol RecordSource: AnyObject {
+protocol TableSource: AnyObject {
   /// If false, plans have no constraints, and a statement over one table makes a single pass in order.
   var acceptsConstraints: Bool { get }
   /// Whether a scan has at most one row, which makes the table the outermost one of a join.
@@ -104,13 +104,13 @@ protocol RecordSource: AnyObject {
   /// Whether the table is likely much smaller than the others, so that a join should look those up for its rows.
   var isSmall: Bool { get }
   /// Returns the source that serves one table of the statement.
-  func source(forTable name: String) -> any RecordSource
+  func source(forTable name: String) -> any TableSource
   /// - Parameter arguments: The SQLite value for each of the plan's constraints, valid during the call.
   func open(_ plan: ScanPlan, arguments: [OpaquePointer?]) throws(SQLError) -> any RowSupply
 }
 
-extension RecordSource {
+extension TableSource {
   var hasSingleRow: Bool { false }
   var isSmall: Bool { false }
-  func source(forTable name: String) -> any RecordSource { self }
+  func source(forTable name: String) -> any TableSource { self }
 }

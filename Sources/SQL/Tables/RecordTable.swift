@@ -7,11 +7,11 @@ final class RecordTable {
   let internalName: String
   /// The plans that were offered for the latest compilation. A cursor finds its plan by index.
   private(set) var plans: [ScanPlan] = []
-  private var columns = RecordColumns()
-  private let source: any RecordSource
+  private var columns = TableColumns()
+  private let source: any TableSource
   private unowned let connection: SQLConnection
 
-  init(stream: String, internalName: String, source: any RecordSource, connection: SQLConnection) {
+  init(stream: String, internalName: String, source: any TableSource, connection: SQLConnection) {
     self.stream = stream
     self.internalName = internalName
     self.source = source
@@ -19,7 +19,7 @@ final class RecordTable {
   }
 
   /// Makes the table available with these columns, replacing an earlier declaration. No statement may be using it.
-  func declare(_ columns: RecordColumns) throws(SQLError) {
+  func declare(_ columns: TableColumns) throws(SQLError) {
     self.columns = columns
     plans = []
     connection.readableTables.insert(internalName.asciiLowercased)
@@ -147,7 +147,7 @@ private struct RecordCursor {
   mutating func setResult(of context: OpaquePointer?, column: Int) -> Int32 {
     guard let start = rows.baseAddress, index < rows.count, let scanner else { return SQLITE_OK }
     let row = start + index
-    let field = column &- RecordColumns.firstField
+    let field = column &- TableColumns.firstField
     guard field >= 0 else {
       Self.setResult(of: context, metadata: column, of: row.pointee)
       return SQLITE_OK
@@ -176,7 +176,7 @@ private struct RecordCursor {
 
   private static func setResult(of context: OpaquePointer?, metadata column: Int, of row: RecordRow)
   {
-    switch RecordColumns.Metadata(rawValue: column) {
+    switch TableColumns.Metadata(rawValue: column) {
     case nil where row.isJSON: SQLValue.json(row.value).setResult(of: context)
     case nil, .value: row.withValue { $0.setResult(of: context) }
     case .key: row.key.map(SQLValue.text)?.setResult(of: context)

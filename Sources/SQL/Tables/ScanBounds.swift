@@ -30,7 +30,7 @@ struct ScanBounds: Equatable {
         isImpossible = true
         return
       }
-      switch RecordColumns.Metadata(rawValue: constraint.column) {
+      switch TableColumns.Metadata(rawValue: constraint.column) {
       case .shard: Self.narrow(&shards, by: constraint.comparison, argument)
       case .offset: Self.narrow(&offsets, by: constraint.comparison, argument)
       case .time: Self.narrow(&times, by: constraint.comparison, argument)

@@ -18,14 +18,14 @@ final class ScanPlan {
     /// Whether the value is a literal, and so is the same in each pass.
     var isLiteral: Bool
 
-    var isOnField: Bool { column >= RecordColumns.firstField }
+    var isOnField: Bool { column >= TableColumns.firstField }
   }
 
   let stream: String
   let constraints: [Constraint]
   /// The indices of the fields that the statement reads through this plan, in the order of the scanner's slots.
   let fields: [Int]
-  /// The names in the scanner's remaining slots. See `RecordColumns.hiddenNames`.
+  /// The names in the scanner's remaining slots. See `TableColumns.hiddenNames`.
   let hiddenNames: [String]
   /// The scanner's slot for each field of the statement, or -1.
   let slotOfField: UnsafeMutableBufferPointer<Int>
@@ -36,14 +36,14 @@ final class ScanPlan {
 
   /// Chooses the constraints, and reports them and the cost in `info`.
   init(
-    stream: String, columns: RecordColumns, acceptsConstraints: Bool,
+    stream: String, columns: TableColumns, acceptsConstraints: Bool,
     info: UnsafeMutablePointer<sqlite3_index_info>
   ) {
     func isUsed(_ column: Int) -> Bool { info.pointee.colUsed >> min(column, 63) & 1 != 0 }
     self.stream = stream
-    usesWholeValue = isUsed(RecordColumns.star) || isUsed(RecordColumns.Metadata.value.rawValue)
-    usesHeaders = isUsed(RecordColumns.Metadata.headers.rawValue)
-    fields = columns.fields.indices.filter { isUsed(RecordColumns.firstField + $0) }
+    usesWholeValue = isUsed(TableColumns.star) || isUsed(TableColumns.Metadata.value.rawValue)
+    usesHeaders = isUsed(TableColumns.Metadata.headers.rawValue)
+    fields = columns.fields.indices.filter { isUsed(TableColumns.firstField + $0) }
     slotOfField = .allocate(capacity: columns.fields.count)
     slotOfField.initialize(repeating: -1)
     for (slot, field) in fields.enumerated() { slotOfField[field] = slot }
@@ -56,12 +56,12 @@ final class ScanPlan {
     var rows = 1e5
     for index in 0..<Int(info.pointee.nConstraint) where constraints.count < 16 {
       guard acceptsConstraints,
-        info.pointee.aConstraint[index].iColumn < RecordColumns.firstField + columns.fields.count,
+        info.pointee.aConstraint[index].iColumn < TableColumns.firstField + columns.fields.count,
         let constraint = Self.constraint(index, of: info)
       else { continue }
       constraints.append(constraint)
       info.pointee.aConstraintUsage[index].argvIndex = Int32(constraints.count)
-      let isShard = constraint.column == RecordColumns.Metadata.shard.rawValue
+      let isShard = constraint.column == TableColumns.Metadata.shard.rawValue
       rows /= constraint.comparison == .equal && !isShard ? 10_000 : 4
     }
     self.constraints = constraints
@@ -82,8 +82,8 @@ final class ScanPlan {
   ) -> Constraint? {
     let offered = info.pointee.aConstraint[index]
     let column = Int(offered.iColumn)
-    let metadata = RecordColumns.Metadata(rawValue: column)
-    guard offered.usable != 0, column > RecordColumns.star, metadata != .value, metadata != .headers
+    let metadata = TableColumns.Metadata(rawValue: column)
+    guard offered.usable != 0, column > TableColumns.star, metadata != .value, metadata != .headers
     else { return nil }
     var comparison: Constraint.Comparison
     switch Int32(offered.op) {
@@ -118,7 +118,7 @@ extension ScanPlan {
   /// - Parameter arguments: The values of the constraints in one pass.
   func comparesKeyWithNumber(_ arguments: [OpaquePointer?]) -> Bool {
     zip(constraints, arguments).contains { constraint, value in
-      constraint.column == RecordColumns.Metadata.key.rawValue && constraint.comparison == .equal
+      constraint.column == TableColumns.Metadata.key.rawValue && constraint.comparison == .equal
         && [SQLITE_INTEGER, SQLITE_FLOAT].contains(sqlite3_value_type(value))
     }
   }

@@ -6,7 +6,7 @@ struct SchemaDiscovery {
   static let fieldsMax = 500
 
   private(set) var text: SQLText
-  private(set) var columns = RecordColumns()
+  private(set) var columns = TableColumns()
   /// The lowercase names whose spellings have been distinguished.
   private var distinguished: Set<String> = []
 
@@ -18,7 +18,7 @@ struct SchemaDiscovery {
     for index in outline.indices(with: .column) {
       let name = text.tokens[index].text
       // `_Key` is a field, not the metadata column.
-      if RecordColumns.Metadata.named(name.asciiLowercased) != nil {
+      if TableColumns.Metadata.named(name.asciiLowercased) != nil {
         distinguishSpellings(of: name)
       }
     }
@@ -54,7 +54,7 @@ struct SchemaDiscovery {
   private mutating func add(_ name: String, qualifier: String?, at index: Int?) throws(SQLError)
     -> Bool
   {
-    if let metadata = RecordColumns.Metadata.named(name) {
+    if let metadata = TableColumns.Metadata.named(name) {
       return columns.visibleMetadata.insert(metadata).inserted
     }
     guard let known = columns.fields.firstIndex(where: { $0.name == name }) else {
@@ -96,7 +96,7 @@ struct SchemaDiscovery {
       guard let scope = outline.contexts[index].scope, case let query = outline.scopes[scope],
         query.isNested, !query.hasOtherSources, !query.tables.isEmpty,
         query.tables.allSatisfy(outline.isStream), !["true", "false"].contains(token.syntax),
-        RecordColumns.Metadata.named(token.text) == nil,
+        TableColumns.Metadata.named(token.text) == nil,
         !columns.fields.contains(where: { $0.name == token.text }),
         outline.contexts[index].clause == .result || alias(of: token.text, in: scope) == nil
       else { continue }
@@ -178,7 +178,7 @@ struct SchemaDiscovery {
         && text.tokens[$0].text.asciiLowercased == folded
     }
     let spellings = Set(uses.map { text.tokens[$0].text }).sorted()
-    guard spellings.count > 1 || RecordColumns.Metadata.named(folded) != nil else { return }
+    guard spellings.count > 1 || TableColumns.Metadata.named(folded) != nil else { return }
     for index in uses {
       let model = isOrderingByAlias(index) ? orderingAlias(index) ?? index : index
       let spelling = text.tokens[model].text

@@ -3,7 +3,7 @@ import Wire
 
 /// The inner table of a join and the table of a correlated subquery get one pass for each outer row. Their plan is
 /// answered from an `IndexedCopy`, so that the number of scans does not depend on the number of rows.
-final class StreamSource: RecordSource {
+final class StreamSource: TableSource {
   /// Runs before each request for records, which may block.
   var willRead: () throws(SQLError) -> Void = {}
   let acceptsConstraints = true

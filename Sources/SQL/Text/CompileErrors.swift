@@ -23,7 +23,7 @@ extension SQLText {
         "Wrong number of arguments for \(name).", at: index ?? call(of: String(name.dropLast(2))))
     }
     if let name = message.removing(prefix: "ambiguous column name: ") {
-      guard !sqliteMessage.hasSuffix(RecordColumns.starName) else {
+      guard !sqliteMessage.hasSuffix(TableColumns.starName) else {
         return error("A stream that is used twice needs an alias, as in FROM s a, s b.", at: nil)
       }
       let column = columns(named: name).first { index == nil || $0 >= index ?? 0 }

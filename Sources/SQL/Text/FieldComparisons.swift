@@ -23,12 +23,12 @@ struct FieldComparisons {
   static let tighter = StatementOutline.words("+ - * / % || -> ->> & | << >> ~")
 
   /// - Parameter parameterKinds: `.string` or `.number` for the parameters of those types, by name.
-  init(_ outline: StatementOutline, parameterKinds: [String: Token.Kind] = [:]) {
+  init(_ outline: StatementOutline, parameterKinds: [String: SQLToken.Kind] = [:]) {
     let tokens = outline.tokens
-    func literal(at index: Int, step: Int) -> Token.Kind? {
+    func literal(at index: Int, step: Int) -> SQLToken.Kind? {
       var index = step > 0 && outline.syntax(at: index) == "-" ? index + 1 : index
       guard tokens.indices.contains(index) else { return nil }
-      var kind: Token.Kind? = tokens[index].kind
+      var kind: SQLToken.Kind? = tokens[index].kind
       if kind == .parameter { kind = parameterKinds[tokens[index].text] }
       if step > 0, outline.call(at: index, toOneOf: Self.numericTimeFunctions) != nil {
         return .number
@@ -39,12 +39,12 @@ struct FieldComparisons {
       return Self.tighter.contains(outline.syntax(at: index + step)) ? nil : kind
     }
     /// Returns the kinds of the values that an operand is compared with, or nil if it is part of a larger operand.
-    func comparedKinds(of operand: ClosedRange<Int>) -> [Token.Kind?]? {
+    func comparedKinds(of operand: ClosedRange<Int>) -> [SQLToken.Kind?]? {
       let before = outline.syntax(at: operand.lowerBound - 1)
       let next = operand.upperBound + (outline.syntax(at: operand.upperBound + 1) == "not" ? 2 : 1)
       let after = outline.syntax(at: next)
       if Self.tighter.contains(before) || Self.tighter.contains(after) { return nil }
-      var kinds: [Token.Kind?] = []
+      var kinds: [SQLToken.Kind?] = []
       if Self.isComparison(after) { kinds.append(literal(at: next + 1, step: 1)) }
       if after == "in" { kinds.append(literal(at: next + 2, step: 1)) }
       if Self.isComparison(before) { kinds.append(literal(at: operand.lowerBound - 2, step: -1)) }
@@ -93,7 +93,7 @@ struct FieldComparisons {
       guard paths.count < Self.pathsMax, let (operand, path) = Self.lookup(at: index, in: outline),
         let kinds = comparedKinds(of: operand)
       else { continue }
-      for kind in [Token.Kind.string, .number] where kinds.contains(kind) {
+      for kind in [SQLToken.Kind.string, .number] where kinds.contains(kind) {
         paths.append(ComparedPath(path: Array(tokens[path].text.utf8), isWithText: kind == .string))
       }
     }

@@ -19,13 +19,13 @@ struct SQLText {
     self.clause = clause
     bytes = Array(prefix.utf8) + text.utf8 + suffix.utf8
     userRange = prefix.utf8.count..<(bytes.count - suffix.utf8.count)
-    outline = StatementOutline(Token.all(in: bytes))
+    outline = StatementOutline(SQLToken.all(in: bytes))
     for index in outline.indices(with: .table) where tokens[index].kind == .quotedName {
       replacements[index] = tokens[index].text.sqlQuoted
     }
   }
 
-  var tokens: [Token] { outline.tokens }
+  var tokens: [SQLToken] { outline.tokens }
 
   /// The indices of the tokens that the user wrote.
   var userTokens: [Int] {

@@ -47,7 +47,7 @@ struct StatementOutline {
   }
 
   /// An unquoted stream name such as `shop.new-orders` is a single token of the kind `quotedName`.
-  private(set) var tokens: [Token] = []
+  private(set) var tokens: [SQLToken] = []
   /// One entry for each token.
   private(set) var contexts: [Context] = []
   private(set) var scopes: [Scope] = []
@@ -61,7 +61,7 @@ struct StatementOutline {
   private var enclosing: [Context] = []
   private var expectsTable = false
 
-  init(_ source: [Token]) {
+  init(_ source: [SQLToken]) {
     var rest = source[...]
     while var token = rest.popFirst() {
       let startsTable = expectsTable && !["select", "with", "values"].contains(token.syntax)
@@ -193,7 +193,7 @@ struct StatementOutline {
     return contexts[tokens.count - 2].role == .other && Self.operandPrefixes.contains(previous)
   }
 
-  private func isName(_ token: Token, before next: Token?) -> Bool {
+  private func isName(_ token: SQLToken, before next: SQLToken?) -> Bool {
     guard token.isKeyword else { return token.isName }
     if Self.reservedWords.contains(token.syntax) { return false }
     if token.syntax == "with" { return previous != "(" && isAtOperand }
@@ -204,7 +204,7 @@ struct StatementOutline {
   }
 
   /// Whether the token is one of the keywords of a window definition that stand where an operand could.
-  private func isWindowKeyword(_ token: Token, before next: Token?) -> Bool {
+  private func isWindowKeyword(_ token: SQLToken, before next: SQLToken?) -> Bool {
     switch (token.syntax, next?.syntax) {
     case ("partition", "by"), ("current", "row"), ("unbounded", "preceding"),
       ("unbounded", "following"):
@@ -215,7 +215,7 @@ struct StatementOutline {
     }
   }
 
-  private mutating func role(before next: Token?) -> Role {
+  private mutating func role(before next: SQLToken?) -> Role {
     if current.clause == .with, current.isTopLevel {
       if previous != "as" { commonTables.insert(tokens[tokens.count - 1].text.asciiLowercased) }
       return .other
@@ -228,7 +228,7 @@ struct StatementOutline {
     return current.clause == .result && current.isTopLevel ? .alias : .other
   }
 
-  private mutating func advance(over token: Token, startsTable: Bool, before next: Token?) {
+  private mutating func advance(over token: SQLToken, startsTable: Bool, before next: SQLToken?) {
     switch token.syntax {
     case "(":
       enclosing.append(current)
@@ -260,7 +260,7 @@ struct StatementOutline {
     }
   }
 
-  private mutating func addTable(followedBy rest: ArraySlice<Token>) {
+  private mutating func addTable(followedBy rest: ArraySlice<SQLToken>) {
     let index = tokens.count - 1
     let isFunction = rest.first?.syntax == "("
     contexts[index].role = isFunction ? .tableFunction : .table
@@ -276,13 +276,13 @@ struct StatementOutline {
   }
 
   /// Merges the adjacent tokens of an unquoted stream name that has dots, dashes or a leading digit.
-  private static func joinStreamName(_ token: inout Token, _ rest: inout ArraySlice<Token>) {
+  private static func joinStreamName(_ token: inout SQLToken, _ rest: inout ArraySlice<SQLToken>) {
     guard token.kind == .word || token.kind == .number else { return }
     if token.kind == .number { token.kind = .quotedName }
     while let next = rest.first, next.range.lowerBound == token.range.upperBound,
       next.kind == .word || next.kind == .number || [".", "-", "~"].contains(next.syntax)
     {
-      token = Token(
+      token = SQLToken(
         kind: .quotedName, range: token.range.lowerBound..<next.range.upperBound,
         text: token.text + next.text)
       rest.removeFirst()

@@ -1,7 +1,7 @@
 // Splits SQL text into tokens by the same rules as SQLite.
 import CSQLite
 
-struct Token {
+struct SQLToken {
   enum Kind {
     /// A keyword or an unquoted name.
     case word
@@ -25,9 +25,9 @@ struct Token {
   var isKeyword: Bool { kind == .word && text.isSQLKeyword }
 
   /// Returns the tokens of `bytes`, without whitespace and comments.
-  static func all(in bytes: [UInt8]) -> [Token] {
+  static func all(in bytes: [UInt8]) -> [SQLToken] {
     var tokenizer = Tokenizer(bytes: bytes)
-    var tokens: [Token] = []
+    var tokens: [SQLToken] = []
     while let token = tokenizer.next() { tokens.append(token) }
     return tokens
   }
@@ -39,14 +39,14 @@ private struct Tokenizer {
 
   private static let longSymbols = ["->>", "->", "<=", ">=", "<>", "!=", "==", "||", "<<", ">>"]
 
-  mutating func next() -> Token? {
+  mutating func next() -> SQLToken? {
     guard skipSpaceAndComments() else {
       defer { position = bytes.count }
-      return Token(kind: .unterminated, range: position..<bytes.count, text: "/*")
+      return SQLToken(kind: .unterminated, range: position..<bytes.count, text: "/*")
     }
     guard position < bytes.count else { return nil }
     let start = position
-    let kind: Token.Kind
+    let kind: SQLToken.Kind
     switch Unicode.Scalar(bytes[position]) {
     case "'": return quoted(.string, from: start, until: "'")
     case "\"": return quoted(.quotedName, from: start, until: "\"")
@@ -73,7 +73,7 @@ private struct Tokenizer {
     }
     let text = String(decoding: bytes[start..<position], as: UTF8.self)
     let syntax = kind == .word || kind == .symbol ? text.asciiLowercased : ""
-    return Token(kind: kind, range: start..<position, text: text, syntax: syntax)
+    return SQLToken(kind: kind, range: start..<position, text: text, syntax: syntax)
   }
 
   private func peek(_ distance: Int) -> Unicode.Scalar {
@@ -122,15 +122,15 @@ private struct Tokenizer {
   }
 
   private mutating func quoted(
-    _ kind: Token.Kind, from start: Int, until close: Unicode.Scalar
-  ) -> Token {
+    _ kind: SQLToken.Kind, from start: Int, until close: Unicode.Scalar
+  ) -> SQLToken {
     var content: [UInt8] = []
     position += 1
     while position < bytes.count {
       if peek(0) == close {
         position += 1
         guard peek(0) == close, close != "]", kind != .blob else {
-          return Token(
+          return SQLToken(
             kind: kind, range: start..<position, text: String(decoding: content, as: UTF8.self),
             isDoubleQuoted: close == "\"")
         }
@@ -138,7 +138,7 @@ private struct Tokenizer {
       content.append(bytes[position])
       position += 1
     }
-    return Token(kind: .unterminated, range: start..<position, text: String(close))
+    return SQLToken(kind: .unterminated, range: start..<position, text: String(close))
   }
 }
 

@@ -171,7 +171,7 @@ extension ContinuousJob.Call {
   ) {
     self.init(
       session: session, call: call,
-      decode: { body, inputCount throws(SocketFailure) in
+      decode: { body, inputCount throws(MessageFailure) in
         let value: Value = try body.take()
         guard isValid(value, inputCount) else { throw .malformed }
         return { reply(.success(value)) }

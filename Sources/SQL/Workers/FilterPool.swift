@@ -16,11 +16,11 @@ package final class FilterPool: FilterEvaluator {
   private static let batchBytesMax = 4 << 20
 
   private let pool: WorkerPool<FilterQueue>
-  private let runner: FilterRunner
+  private let runner: FilterSupervisor
   private let later: @Sendable (@escaping @Sendable () -> Void) -> Void
 
   package init(_ limits: WorkerLimits, host: WorkerHost) {
-    let runner = FilterRunner(timeout: limits.filterTimeout)
+    let runner = FilterSupervisor(timeout: limits.filterTimeout)
     self.runner = runner
     later = host.later
     let setup = WorkerSetup(

@@ -148,16 +148,16 @@ final class CheckpointScheduler {
     let mayPostpone = !isUrgent && !isFailing && !lane.space.isFull && !lane.isClosing
     isUrgent = false
     let (checkpointer, time) = (lane.context.checkpointer, lane.context.time)
-    let work: @Sendable () throws(CheckpointFailure) -> CheckpointOutcome
+    let work: @Sendable () throws(CheckpointerFailure) -> CheckpointOutcome
     if let unrecorded = attempt?.unrecorded {
       // On a full disk, recording may need the space of shards removed since. A backup still needs their files.
       let deleted = lane.space.isFull && lane.backup.retained == nil ? removed.map(\.id) : []
-      work = { () throws(CheckpointFailure) in
+      work = { () throws(CheckpointerFailure) in
         checkpointer.deleteFiles(of: deleted)
         return try checkpointer.record(unrecorded)
       }
     } else if let plan = makePlan() {
-      work = { () throws(CheckpointFailure) in try checkpointer.run(plan) }
+      work = { () throws(CheckpointerFailure) in try checkpointer.run(plan) }
     } else {
       return
     }
@@ -222,7 +222,7 @@ final class CheckpointScheduler {
   }
 
   private func completed(
-    _ result: Result<CheckpointOutcome, CheckpointFailure>, _ elapsed: Duration
+    _ result: Result<CheckpointOutcome, CheckpointerFailure>, _ elapsed: Duration
   ) {
     guard let attempt else { preconditionFailure("no checkpoint was running") }
     isRunning = false

@@ -54,7 +54,7 @@ struct CheckpointOutcome: Sendable {
   var freeBytes: Int
 }
 
-enum CheckpointFailure: Error {
+enum CheckpointerFailure: Error {
   /// The segments could not be written. The checkpoint has no effect and must be planned again.
   case files(LogError)
   /// The segments are durable but may not be recorded. This outcome must be recorded before any other checkpoint.
@@ -75,7 +75,7 @@ package final class Checkpointer: Sendable {
     self.options = options
   }
 
-  func run(_ plan: CheckpointPlan) throws(CheckpointFailure) -> CheckpointOutcome {
+  func run(_ plan: CheckpointPlan) throws(CheckpointerFailure) -> CheckpointOutcome {
     var plan = plan
     var outcome: CheckpointOutcome
     do {
@@ -96,7 +96,7 @@ package final class Checkpointer: Sendable {
   }
 
   /// Commits the outcome to the checkpoint store. Idempotent, so it can be retried after a failure.
-  func record(_ outcome: CheckpointOutcome) throws(CheckpointFailure) -> CheckpointOutcome {
+  func record(_ outcome: CheckpointOutcome) throws(CheckpointerFailure) -> CheckpointOutcome {
     do {
       try options.emergencyReserve.writeDatabase { () throws(MetaError) in
         try store.commit(outcome.change)

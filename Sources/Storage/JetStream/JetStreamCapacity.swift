@@ -28,7 +28,7 @@ public final class JetStreamCapacity: Sendable {
     var measurement: Measurement?
     var measurementCount = 0
     var measuredAt = Duration.zero
-    var servers: [String: (limit: StorageLimit, at: Duration)] = [:]
+    var servers: [String: (limit: JetStreamLimit, at: Duration)] = [:]
     /// The number of servers that responded last time. A measurement does not wait for more.
     var respondingServers = Int.max
     var account = AccountUsage()
@@ -109,7 +109,7 @@ public final class JetStreamCapacity: Sendable {
     state.withLock { $0.budget.limits.contains { $0.free < $0.reserve / 2 } }
   }
 
-  private static func lowLimit(_ state: State, _ now: Duration) -> StorageLimit? {
+  private static func lowLimit(_ state: State, _ now: Duration) -> JetStreamLimit? {
     guard let limit = state.budget.tightest else { return nil }
     let isRejecting = state.lastRejected.map {
       now - $0.at < memory && !state.budget.fits($0.bytes)
@@ -192,7 +192,7 @@ public final class JetStreamCapacity: Sendable {
         else { return false }
         let (count, now) = (responses.value.add(1, ordering: .relaxed).newValue, now)
         update(number) { state, measurement in
-          if let limit = StorageLimit(server: document), case .server(let name) = limit.scope {
+          if let limit = JetStreamLimit(server: document), case .server(let name) = limit.scope {
             state.servers[name] = (limit, now)
           }
           if count >= state.respondingServers { measurement?.hasServers = true }
@@ -223,7 +223,7 @@ public final class JetStreamCapacity: Sendable {
     for action in actions { action() }
   }
 
-  private func limits(_ state: State, _ now: Duration) -> [StorageLimit] {
+  private func limits(_ state: State, _ now: Duration) -> [JetStreamLimit] {
     let servers = state.servers.sorted { $0.key < $1.key }.map(\.value.limit)
     guard var account = state.account.storage else { return servers }
     // In a NATS cluster the account's usage lags, so add an estimate of the latest writes. The servers' usage is
@@ -264,7 +264,7 @@ public final class JetStreamCapacity: Sendable {
   }
 }
 
-extension StorageLimit {
+extension JetStreamLimit {
   /// Reads one server's response to `JetStreamSync.question`. Returns nil if it names no limit.
   init?(server response: JSONValue) {
     guard let data = response["data"], let limit = data["config"]?["max_storage"]?.asInteger,
@@ -278,7 +278,7 @@ extension StorageLimit {
 
 /// The limits of the NATS account that apply to Millrace's streams.
 struct AccountUsage: Sendable {
-  private(set) var storage: StorageLimit?
+  private(set) var storage: JetStreamLimit?
   /// The number of NATS streams that can still be created, or nil if there is no limit.
   private(set) var streamsLeft: Int?
   private(set) var warnings: [String] = []
@@ -294,7 +294,7 @@ struct AccountUsage: Sendable {
     }
     if let bytes = limit("max_storage") {
       // The usage counts every replica. A tier's limit counts only one.
-      storage = StorageLimit(
+      storage = JetStreamLimit(
         scope: .account, usedBytes: Int(usage["storage"]?.asInteger ?? 0),
         limitBytes: tier == nil ? bytes : min(bytes, Int.max / 8) * replicas, copies: replicas)
     }

@@ -335,7 +335,7 @@ extension JetStreamLogs {
         JetStreamSync.subject, JetStreamSync.options, responsesMax: 64, within: .seconds(1))) ?? []
     for response in responses {
       guard let response = try? JSONValue.parse(response.payload),
-        let limit = StorageLimit(server: response)
+        let limit = JetStreamLimit(server: response)
       else { continue }
       room.servers.append(max(0, limit.headroom))
     }

@@ -1,7 +1,7 @@
 // Decides whether records may be written to NATS without using the space that is reserved for deletion.
 
 /// One limit on the bytes that NATS stores, and its usage at the last measurement.
-struct StorageLimit: Sendable, Equatable {
+struct JetStreamLimit: Sendable, Equatable {
   enum Scope: Sendable, Equatable {
     case server(String)
     case account
@@ -24,7 +24,7 @@ struct StorageLimit: Sendable, Equatable {
   var headroom: Int { free - reserve }
 }
 
-extension StorageLimit: CustomStringConvertible {
+extension JetStreamLimit: CustomStringConvertible {
   var description: String {
     let (subject, setting) =
       switch scope {
@@ -50,7 +50,7 @@ struct StorageBudget: Sendable {
   private static let distantBytes = 8 << 30
 
   /// Empty if NATS reports no limit, in which case everything is admitted.
-  var limits: [StorageLimit] = []
+  var limits: [JetStreamLimit] = []
   /// The number of nodes that write to the same servers.
   var nodeCount = 1
   private var admittedBytes = 0
@@ -59,7 +59,7 @@ struct StorageBudget: Sendable {
   /// Settled bytes that the usage in `limits` includes.
   private var measuredBytes = 0
 
-  var tightest: StorageLimit? { limits.min { $0.headroom < $1.headroom } }
+  var tightest: JetStreamLimit? { limits.min { $0.headroom < $1.headroom } }
 
   private var unmeasuredBytes: Int { admittedBytes - measuredBytes }
 

@@ -142,7 +142,7 @@ import Wire
   @Test func `streams above the limit are closed immediately`() {
     let network = TestNetwork.cluster(of: 2, seed: 92)
     network.open(600, at: 0)
-    #expect(network.swim(0).openStreams <= Stream.acceptedMax + 3)
+    #expect(network.swim(0).openStreams <= SyncStream.acceptedMax + 3)
     #expect(network.swim(0).counters.refused[.limit] > 80)
     network.run(for: .seconds(11))
     #expect(network.swim(0).openStreams <= 4)

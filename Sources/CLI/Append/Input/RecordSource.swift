@@ -28,7 +28,7 @@ struct InputOptions {
 }
 
 /// A position in the inputs: after a record, or at the start of an input.
-struct InputPosition: Equatable {
+struct FilePosition: Equatable {
   /// The index of the input.
   var input = 0
   /// The offset in the input's decoded text.
@@ -42,24 +42,24 @@ struct InputPosition: Equatable {
   var columnTypes: [ColumnType] = []
 }
 
-final class RecordSource {
+final class InputSource {
   enum Event {
     case record
     /// An input was read completely, and ended at this position.
-    case inputEnded(InputPosition)
+    case inputEnded(FilePosition)
     /// A pipe has no complete record now.
     case wouldBlock
     case finished
   }
 
   let inputs: [Input]
-  private(set) var position = InputPosition()
+  private(set) var position = FilePosition()
   /// The open input.
   private(set) var text: InputText?
   private(set) var format: InputFormat?
 
   private let options: InputOptions
-  private let encoder: RecordEncoder
+  private let encoder: BatchEncoder
   private let warnings: Warnings
   private var reader: (any RecordReader)?
   private var bytesOfEarlierInputs = 0
@@ -68,7 +68,7 @@ final class RecordSource {
   /// Whether each column of the previous table held numbers.
   private var previousColumns: [String: Bool] = [:]
 
-  init(_ inputs: [Input], _ options: InputOptions, _ encoder: RecordEncoder, _ warnings: Warnings) {
+  init(_ inputs: [Input], _ options: InputOptions, _ encoder: BatchEncoder, _ warnings: Warnings) {
     self.inputs = inputs
     self.options = options
     self.encoder = encoder
@@ -117,9 +117,9 @@ final class RecordSource {
   /// Advances a new source to `target`, by parsing and discarding the earlier records of that input.
   /// - Returns: False if no record ends at `target`.
   func seek(
-    to target: InputPosition, bytesBefore: Int, typingPerCellThrough lastInput: Int?
+    to target: FilePosition, bytesBefore: Int, typingPerCellThrough lastInput: Int?
   ) throws(CommandError) -> Bool {
-    position = InputPosition(input: target.input, columnTypes: target.columnTypes)
+    position = FilePosition(input: target.input, columnTypes: target.columnTypes)
     bytesOfEarlierInputs = bytesBefore
     lastInputTypedPerCell = lastInput ?? -1
     var discarded = ByteBuffer()
@@ -171,13 +171,13 @@ final class RecordSource {
     previousColumns = current
   }
 
-  private func close(_ text: InputText) -> InputPosition {
+  private func close(_ text: InputText) -> FilePosition {
     reportReplacedBytes()
     text.consume(text.window.count, lines: 0)
-    let end = InputPosition(input: position.input, offset: text.offset, checksum: text.checksum)
+    let end = FilePosition(input: position.input, offset: text.offset, checksum: text.checksum)
     bytesOfEarlierInputs = bytesRead
     (self.text, reader, format) = (nil, nil, nil)
-    position = InputPosition(input: position.input + 1, records: position.records)
+    position = FilePosition(input: position.input + 1, records: position.records)
     return end
   }
 

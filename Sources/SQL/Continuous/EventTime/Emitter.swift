@@ -7,7 +7,7 @@ import Wire
 /// their output is delivered, and so that the failing run gets a whole step's time in the next one.
 struct Emitter {
   private let statement: ContinuousStatement
-  private let writer: ResultWriter
+  private let writer: QueryOutputWriter
   private let state: StateFile
   private let output: StepOutput
   private let skipsFailure: Bool
@@ -17,7 +17,8 @@ struct Emitter {
   private var hasSkipped = false
 
   init(
-    _ statement: ContinuousStatement, writer: ResultWriter, state: StateFile, step: ContinuousStep,
+    _ statement: ContinuousStatement, writer: QueryOutputWriter, state: StateFile,
+    step: ContinuousStep,
     output: StepOutput
   ) {
     self.statement = statement

@@ -39,7 +39,7 @@ final class EventTimeOperator: ContinuousOperator {
 
   private let statement: ContinuousStatement
   private let state: StateFile
-  private let writer: ResultWriter
+  private let writer: QueryOutputWriter
   /// One for each input, except that a `latest` input has none.
   private let tables: [TimedTable?]
   private let grouping: any TimeGrouping
@@ -51,7 +51,7 @@ final class EventTimeOperator: ContinuousOperator {
     try statement.checkEventTime()
     self.statement = statement
     self.state = state
-    writer = try ResultWriter(statement)
+    writer = try QueryOutputWriter(statement)
     var tables: [TimedTable?] = []
     for (index, input) in statement.inputs.enumerated() {
       tables.append(

@@ -6,15 +6,15 @@ import Wire
 /// The owner chooses each record's key, which determines the order of scans. The first scan that compares columns for
 /// equality creates an index on their hash, with a copy of each record so that a lookup searches one tree. SQLite
 /// maintains the index from then on, also during a replay.
-final class RecordStore: RecordSource {
+final class RecordStore: TableSource {
   let acceptsConstraints = true
-  let format: StoredRecord
+  let format: StateRecord
   /// Whether a scan had no equality that an index could answer.
   private(set) var hasScannedAll = false
 
   private let state: StateFile
   private let prefix: [UInt8]
-  private let columns: RecordColumns
+  private let columns: TableColumns
   /// The full keys between which scans see records.
   private var visibleStart = ByteBuffer()
   private var visibleEnd = ByteBuffer()
@@ -26,7 +26,7 @@ final class RecordStore: RecordSource {
   init(input: Int, of statement: CompiledStatement, in state: StateFile) {
     self.state = state
     prefix = [Keyspace.records.rawValue, UInt8(input)]
-    format = StoredRecord(for: statement)
+    format = StateRecord(for: statement)
     columns = statement.columns
     show(from: .empty, to: nil)
   }
@@ -56,7 +56,7 @@ final class RecordStore: RecordSource {
     let last = upperBound(end)
     defer { withExtendedLifetime(last) {} }
     try state.scan(from: expand(start), to: last.rawBytes) { entry throws(SQLError) in
-      try body(entry.key.part(from: 2, to: entry.key.count), StoredRecord.read(entry.value))
+      try body(entry.key.part(from: 2, to: entry.key.count), StateRecord.read(entry.value))
     }
   }
 
@@ -109,8 +109,8 @@ final class RecordStore: RecordSource {
 
   private func literalName(ofColumn column: Int) -> String {
     let name =
-      RecordColumns.Metadata(rawValue: column)?.name
-      ?? columns.fields[column - RecordColumns.firstField].name
+      TableColumns.Metadata(rawValue: column)?.name
+      ?? columns.fields[column - TableColumns.firstField].name
     return "x'\(name.utf8.hexText)'"
   }
 
@@ -143,7 +143,7 @@ final class RecordStore: RecordSource {
 
     func nextRows() throws(SQLError) -> UnsafeBufferPointer<RecordRow> {
       guard try connection.step(statement) else { return UnsafeBufferPointer(start: nil, count: 0) }
-      row.initialize(to: StoredRecord.read(try connection.entry(of: statement).value))
+      row.initialize(to: StateRecord.read(try connection.entry(of: statement).value))
       return UnsafeBufferPointer(start: row, count: 1)
     }
 

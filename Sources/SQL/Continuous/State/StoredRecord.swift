@@ -4,7 +4,7 @@ import Glibc
 import NIOCore
 import Wire
 
-struct StoredRecord {
+struct StateRecord {
   /// Whether the statement names `_headers`.
   let keepsHeaders: Bool
   /// The members that are kept, or nil if the whole value is.
@@ -93,7 +93,7 @@ struct RecordHash {
         guard let stored = arguments.first,
           let value = StateEntry.value(inStored: SQLValue.bytes(of: stored))
         else { return }
-        let row = StoredRecord.read(value)
+        let row = StateRecord.read(value)
         var hash = RecordHash()
         for name in arguments.dropFirst() { hash.add(column: SQLValue.bytes(of: name), of: row) }
         sqlite3_result_int64(context, hash.value)
@@ -101,7 +101,7 @@ struct RecordHash {
   }
 
   private mutating func add(column name: RawBytes, of row: RecordRow) {
-    switch name.first == UInt8(ascii: "_") ? RecordColumns.Metadata.named(name.string) : nil {
+    switch name.first == UInt8(ascii: "_") ? TableColumns.Metadata.named(name.string) : nil {
     case .key: add(row.key.map(SQLValue.text) ?? .null)
     case .time: add(.integer(row.timeMilliseconds))
     case .shard: add(.integer(Int64(row.shard)))

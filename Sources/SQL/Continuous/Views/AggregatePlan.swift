@@ -109,7 +109,7 @@ struct AggregatePlan {
     var slot = Slot(function: .first, inputColumn: inputColumns.count)
     let outermost = term.topLevel
     if term.count == 1, let name = term.first?.column {
-      let metadata = RecordColumns.Metadata.named(name)
+      let metadata = TableColumns.Metadata.named(name)
       slot.type = metadata?.type ?? "BLOB"
       slot.isField = metadata == nil
     } else if outermost.count == 2, term.first?.syntax == "cast" {

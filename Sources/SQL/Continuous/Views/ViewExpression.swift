@@ -96,7 +96,7 @@ struct ViewExpressionReader {
   private var atomCount = 0
   private let view: ViewOutline
   private let tableFunctions: [Int]
-  private let fields: [[UInt8]: RecordColumns.Field]
+  private let fields: [[UInt8]: TableColumns.Field]
 
   private var outline: StatementOutline { view.text.outline }
 
@@ -183,7 +183,7 @@ struct ViewExpressionReader {
   private func owner(of name: String) -> String? {
     let tables = outline.scopes[0].tables
     let folded = name.asciiLowercased
-    if RecordColumns.Metadata.named(folded) != nil { return tables.first?.qualifier }
+    if TableColumns.Metadata.named(folded) != nil { return tables.first?.qualifier }
     if let field = fields[Self.folded(name)],
       let table = tables.first(where: {
         !field.withheldFrom.contains(SQLText.restoringNames(in: view.tokens[$0.token].text))

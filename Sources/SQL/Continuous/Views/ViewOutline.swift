@@ -14,7 +14,7 @@ struct ViewOutline {
   private(set) var groupTerms: [Range<Int>] = []
   private let original: SQLText
 
-  var tokens: [Token] { text.tokens }
+  var tokens: [SQLToken] { text.tokens }
   private var outline: StatementOutline { text.outline }
 
   init(_ statement: ContinuousStatement) throws(SQLError) {

@@ -3,10 +3,10 @@ import CSQLite
 import NIOCore
 import Wire
 
-final class ViewReader {
+final class ViewFileReader {
   private let state: StateFile
-  private var latest: Snapshot?
-  private var pinned: [Int: Snapshot] = [:]
+  private var latest: ViewSnapshot?
+  private var pinned: [Int: ViewSnapshot] = [:]
 
   init(of state: StateFile) { self.state = state }
 
@@ -22,20 +22,20 @@ final class ViewReader {
 
   func release(snapshot: Int) { pinned[snapshot] = nil }
 
-  private func snapshot(numbered number: Int?) throws(SQLError) -> Snapshot {
+  private func snapshot(numbered number: Int?) throws(SQLError) -> ViewSnapshot {
     if let existing = number.map({ pinned[$0] }) ?? latest { return existing }
     guard number == nil || pinned.count < RowsRequest.snapshotsMax else {
       throw SQLError(
         .busy, "The view is being scanned \(pinned.count) times, which is the limit. Retry later.")
     }
-    let snapshot = try Snapshot(path: state.path)
+    let snapshot = try ViewSnapshot(path: state.path)
     if let number { pinned[number] = snapshot } else { latest = snapshot }
     return snapshot
   }
 }
 
 /// A connection whose first read pins the latest commit until `end`.
-private final class Snapshot {
+private final class ViewSnapshot {
   let connection: StateConnection
   private let selectKey, selectRange, selectVersion: OpaquePointer?
 

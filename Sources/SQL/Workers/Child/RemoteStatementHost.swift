@@ -16,7 +16,7 @@ final class RemoteStatementHost: StatementHost {
 
   init(_ worker: SQLWorker) { self.worker = worker }
 
-  func run(_ statement: SQLStatement) throws(SocketFailure) {
+  func run(_ statement: SQLStatement) throws(MessageFailure) {
     // The server enforces the time limit, because only the server knows how long it waited for its client.
     var outcome = Result { () throws(SQLError) in
       try SQLEngine.run(statement, host: self, timeLimit: .seconds(30 * 86_400))
@@ -32,7 +32,7 @@ final class RemoteStatementHost: StatementHost {
 
   func open(stream: String) throws(SQLError) {
     worker.send(WorkerMessage(.open) { $0.put(stream) })
-    let rejection = try communicate { () throws(SocketFailure) in
+    let rejection = try communicate { () throws(MessageFailure) in
       while !requested.isEmpty { try receiveBatch() }
       var response = try worker.receive()
       guard response.kind == .opened else { throw .malformed }
@@ -43,7 +43,7 @@ final class RemoteStatementHost: StatementHost {
 
   func next(_ scan: TableScan) throws(SQLError) -> ScanBatch? {
     if arrived[scan.id] == nil, !requested.contains(scan.id) { request(scan) }
-    try communicate { () throws(SocketFailure) in
+    try communicate { () throws(MessageFailure) in
       while arrived[scan.id] == nil { try receiveBatch() }
     }
     guard case let batch?? = arrived.removeValue(forKey: scan.id) else {
@@ -74,14 +74,14 @@ final class RemoteStatementHost: StatementHost {
     worker.send(WorkerMessage(.next) { $0.put(scan) })
   }
 
-  private func receiveBatch() throws(SocketFailure) {
+  private func receiveBatch() throws(MessageFailure) {
     var response = try worker.receive()
     guard response.kind == .batch, let id = requested.popFirst() else { throw .malformed }
     arrived.updateValue(try response.body.take(ScanBatch?.self), forKey: id)
   }
 
   private func communicate<Value>(
-    _ body: () throws(SocketFailure) -> Value
+    _ body: () throws(MessageFailure) -> Value
   ) throws(SQLError) -> Value {
     do {
       return try body()

@@ -33,12 +33,12 @@ package final class SQLWorker {
     socket.flush()
   }
 
-  func receive() throws(SocketFailure) -> WorkerMessage {
+  func receive() throws(MessageFailure) -> WorkerMessage {
     guard let message = try socket.receive() else { throw .closed }
     return message
   }
 
-  private func serve() throws(SocketFailure) -> Never {
+  private func serve() throws(MessageFailure) -> Never {
     var first = try receive()
     guard first.kind == .setup else { throw .malformed }
     let setup: WorkerSetup = try first.body.take()
@@ -67,7 +67,7 @@ package final class SQLWorker {
   }
 
   /// Sends the response before it reads the next request, so that the server knows which request a stuck worker has.
-  private func filter(_ message: inout WorkerMessage, memoryBytesMax: Int) throws(SocketFailure) {
+  private func filter(_ message: inout WorkerMessage, memoryBytesMax: Int) throws(MessageFailure) {
     let start = Duration(clock: CLOCK_THREAD_CPUTIME_ID) ?? .zero
     let key: ByteBuffer = try message.body.take()
     var encodedSpec = key

@@ -74,7 +74,7 @@ extension ContinuousCall: MessageField {
     }
   }
 
-  init(from body: inout ByteBuffer) throws(SocketFailure) {
+  init(from body: inout ByteBuffer) throws(MessageFailure) {
     switch try body.readCase() as Tag {
     case .validate: self = .validate(try body.take())
     case .open: self = try .open(body.take(), file: body.take(), isTemporary: body.take())
@@ -104,7 +104,7 @@ extension ContinuousDefinition: MessageField {
     body.put(keepMilliseconds)
   }
 
-  init(from body: inout ByteBuffer) throws(SocketFailure) {
+  init(from body: inout ByteBuffer) throws(MessageFailure) {
     try self.init(kind: body.take(Bool?.self).map { $0 ? .view : .query }, sql: body.take())
     parameters = try body.take(ByteBuffer?.self).map { Array(buffer: $0) }
     joins = try body.take()
@@ -128,7 +128,7 @@ extension ContinuousDefinition.Join: MessageField {
     }
   }
 
-  init(from body: inout ByteBuffer) throws(SocketFailure) {
+  init(from body: inout ByteBuffer) throws(MessageFailure) {
     try self.init(table: body.take(), stream: body.take(String.self), kind: .latest)
     if try !body.take(Bool.self) {
       kind = try .interval(beforeMilliseconds: body.take(), afterMilliseconds: body.take())
@@ -150,7 +150,7 @@ extension ContinuousDefinition.Window: MessageField {
     }
   }
 
-  init(from body: inout ByteBuffer) throws(SocketFailure) {
+  init(from body: inout ByteBuffer) throws(MessageFailure) {
     if try body.take(Bool.self) {
       self = try .fixed(sizeMilliseconds: body.take(), everyMilliseconds: body.take())
     } else {
@@ -172,7 +172,7 @@ extension ContinuousDefinition.Time: MessageField {
     }
   }
 
-  init(from body: inout ByteBuffer) throws(SocketFailure) {
+  init(from body: inout ByteBuffer) throws(MessageFailure) {
     if try body.take(Bool.self) {
       self = .all(try body.take())
     } else {
@@ -189,7 +189,7 @@ extension ContinuousPlan.Input: MessageField {
     body.writeInteger(role.rawValue)
   }
 
-  init(from body: inout ByteBuffer) throws(SocketFailure) {
+  init(from body: inout ByteBuffer) throws(MessageFailure) {
     try self.init(table: body.take(), stream: body.take(), role: body.readCase())
   }
 }
@@ -204,7 +204,7 @@ extension ContinuousPlan: MessageField {
     body.put(warnings)
   }
 
-  init(from body: inout ByteBuffer) throws(SocketFailure) {
+  init(from body: inout ByteBuffer) throws(MessageFailure) {
     try self.init(
       kind: body.readCase(), inputs: body.take(), columns: body.take(), isStateless: body.take(),
       usesEventTime: body.take())
@@ -221,7 +221,7 @@ extension StateVersion: MessageField {
     body.put(checkpoint)
   }
 
-  init(from body: inout ByteBuffer) throws(SocketFailure) {
+  init(from body: inout ByteBuffer) throws(MessageFailure) {
     try self.init(step: body.take(), checkpoint: body.take())
   }
 }
@@ -232,7 +232,7 @@ extension StateSize: MessageField {
     body.put(rows)
   }
 
-  init(from body: inout ByteBuffer) throws(SocketFailure) {
+  init(from body: inout ByteBuffer) throws(MessageFailure) {
     try self.init(bytes: body.take(), rows: body.take())
   }
 }
@@ -244,7 +244,7 @@ extension SessionOpening: MessageField {
     body.put(size)
   }
 
-  init(from body: inout ByteBuffer) throws(SocketFailure) {
+  init(from body: inout ByteBuffer) throws(MessageFailure) {
     try self.init(plan: body.take(), version: body.take(), size: body.take())
   }
 }
@@ -264,7 +264,7 @@ extension RowsRequest: MessageField {
     }
   }
 
-  init(from body: inout ByteBuffer) throws(SocketFailure) {
+  init(from body: inout ByteBuffer) throws(MessageFailure) {
     let snapshot = try body.take(Int64?.self).map { Int($0) }
     if try body.take(Bool.self) {
       self.init(.key(try body.take()), snapshot: snapshot)
@@ -284,7 +284,7 @@ extension RowsPage: MessageField {
     body.put(version)
   }
 
-  init(from body: inout ByteBuffer) throws(SocketFailure) {
+  init(from body: inout ByteBuffer) throws(MessageFailure) {
     try self.init(rows: body.take(), hasMore: body.take(), version: body.take())
   }
 }
@@ -309,7 +309,7 @@ extension ContinuousStep: MessageField {
       })
   }
 
-  init(from body: inout ByteBuffer) throws(SocketFailure) {
+  init(from body: inout ByteBuffer) throws(MessageFailure) {
     try self.init(
       batches: [], watermarkMilliseconds: body.take(Int64?.self), nowMilliseconds: body.take())
     skipsFailedWindow = try body.take()
@@ -329,7 +329,7 @@ extension OutputRecord: MessageField {
     body.put(value)
   }
 
-  init(from body: inout ByteBuffer) throws(SocketFailure) {
+  init(from body: inout ByteBuffer) throws(MessageFailure) {
     try self.init(key: body.take(ByteBuffer?.self), value: body.take())
     guard value.isOneLine else { throw .malformed }
   }
@@ -345,7 +345,7 @@ extension RejectedRecord: MessageField {
     body.put(stored)
   }
 
-  init(from body: inout ByteBuffer) throws(SocketFailure) {
+  init(from body: inout ByteBuffer) throws(MessageFailure) {
     try self.init(
       input: body.take(), shard: body.take(), offset: body.take(), reason: body.readCase(),
       message: body.take(), stored: body.take(OutputRecord?.self))
@@ -358,7 +358,7 @@ extension StepResult.BatchProgress: MessageField {
     body.put(highestTimeMilliseconds)
   }
 
-  init(from body: inout ByteBuffer) throws(SocketFailure) {
+  init(from body: inout ByteBuffer) throws(MessageFailure) {
     try self.init(end: body.take(), highestTimeMilliseconds: body.take(Int64?.self))
   }
 }
@@ -369,7 +369,7 @@ extension StepResult.SweepProgress: MessageField {
     if case .continues(let position) = self { body.put(position) }
   }
 
-  init(from body: inout ByteBuffer) throws(SocketFailure) {
+  init(from body: inout ByteBuffer) throws(MessageFailure) {
     self = try body.take(Bool.self) ? .finished : .continues(at: try body.take())
   }
 }
@@ -389,7 +389,7 @@ extension StepResult: MessageField {
     body.put(fields)
   }
 
-  init(from body: inout ByteBuffer) throws(SocketFailure) {
+  init(from body: inout ByteBuffer) throws(MessageFailure) {
     self.init()
     progress = try body.take()
     output = try body.take()

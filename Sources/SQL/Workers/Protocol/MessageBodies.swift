@@ -35,7 +35,7 @@ extension ContinuousLimits: MessageField {
     body.put(timeLimit)
   }
 
-  init(from body: inout ByteBuffer) throws(SocketFailure) {
+  init(from body: inout ByteBuffer) throws(MessageFailure) {
     try self.init(stateBytesMax: body.take(), recordBytesMax: body.take(), timeLimit: body.take())
   }
 }
@@ -52,7 +52,7 @@ extension WorkerSetup {
     body.put(continuous)
   }
 
-  init(from body: inout ByteBuffer) throws(SocketFailure) {
+  init(from body: inout ByteBuffer) throws(MessageFailure) {
     try self.init(
       memoryBytesMax: body.take(), memoryLimitText: body.take(), timeLimitText: body.take(),
       directory: body.take(), temporaryBytesMax: body.take(), isLowPriority: body.take(),
@@ -68,7 +68,7 @@ extension SQLError: MessageField {
     body.put(position)
   }
 
-  init(from body: inout ByteBuffer) throws(SocketFailure) {
+  init(from body: inout ByteBuffer) throws(MessageFailure) {
     try self.init(body.readCase(), body.take(), in: body.readCase(), at: body.take(Int?.self))
   }
 }
@@ -89,7 +89,7 @@ extension FieldObservations: MessageField {
     }
   }
 
-  init(from body: inout ByteBuffer) throws(SocketFailure) {
+  init(from body: inout ByteBuffer) throws(MessageFailure) {
     self.init()
     records = try body.take()
     notes = Set(try body.take([String].self))
@@ -116,7 +116,7 @@ extension FilterSpec: MessageField {
     body.put(projection)
   }
 
-  init(from body: inout ByteBuffer) throws(SocketFailure) {
+  init(from body: inout ByteBuffer) throws(MessageFailure) {
     let spec = try FilterSpec(
       pinned: body.take(String?.self), condition: body.take(String?.self),
       projection: body.take(String?.self))
@@ -131,7 +131,7 @@ extension FilterResult.Match: MessageField {
     body.put(value)
   }
 
-  init(from body: inout ByteBuffer) throws(SocketFailure) {
+  init(from body: inout ByteBuffer) throws(MessageFailure) {
     try self.init(offset: body.take(), value: body.take(ByteBuffer?.self))
   }
 }
@@ -142,7 +142,7 @@ extension FilterResult.Failure: MessageField {
     body.put(message)
   }
 
-  init(from body: inout ByteBuffer) throws(SocketFailure) {
+  init(from body: inout ByteBuffer) throws(MessageFailure) {
     try self.init(offset: body.take(), message: body.take())
   }
 }
@@ -155,7 +155,7 @@ extension FilterResult: MessageField {
     body.put(fields)
   }
 
-  init(from body: inout ByteBuffer) throws(SocketFailure) {
+  init(from body: inout ByteBuffer) throws(MessageFailure) {
     self.init(end: try body.take())
     matches = try body.take()
     failures = try body.take()
@@ -173,7 +173,7 @@ extension SQLStatement: MessageField {
     body.put(rowsMax.map { Int64($0) })
   }
 
-  init(from body: inout ByteBuffer) throws(SocketFailure) {
+  init(from body: inout ByteBuffer) throws(MessageFailure) {
     try self.init(
       text: body.take(), parameters: body.take(ByteBuffer?.self).map { Array(buffer: $0) },
       format: body.readCase(), rowsMax: body.take(Int64?.self).map { Int($0) })
@@ -190,7 +190,7 @@ extension TableScan: MessageField {
     body.put(key.map { ByteBuffer(bytes: $0) })
   }
 
-  init(from body: inout ByteBuffer) throws(SocketFailure) {
+  init(from body: inout ByteBuffer) throws(MessageFailure) {
     try self.init(id: body.take(), stream: body.take())
     shards = try body.take()
     offsets = try body.take()
@@ -209,12 +209,12 @@ extension ScanBatch: MessageField {
     body.put(chunk.hasOpaque)
   }
 
-  init(from body: inout ByteBuffer) throws(SocketFailure) {
+  init(from body: inout ByteBuffer) throws(MessageFailure) {
     try self.init(from: &body, frames: nil)
   }
 
   /// - Parameter frames: The batch's frames, or nil if they are the remainder of `body`.
-  init(from body: inout ByteBuffer, frames: ByteBuffer?) throws(SocketFailure) {
+  init(from body: inout ByteBuffer, frames: ByteBuffer?) throws(MessageFailure) {
     let (shard, range) = try (body.take(Int.self), body.take(Range<Offset>.self))
     let (offsets, hasOpaque) = try (body.take(Range<Offset>.self), body.take(Bool.self))
     var chunk = FrameChunk(emptyAt: offsets.lowerBound)

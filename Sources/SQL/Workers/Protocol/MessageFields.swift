@@ -6,7 +6,7 @@ import Wire
 /// A value that can be part of a message's body.
 protocol MessageField {
   func write(to body: inout ByteBuffer)
-  init(from body: inout ByteBuffer) throws(SocketFailure)
+  init(from body: inout ByteBuffer) throws(MessageFailure)
 }
 
 extension ByteBuffer {
@@ -14,11 +14,11 @@ extension ByteBuffer {
 
   mutating func take<Field: MessageField>(
     _ type: Field.Type = Field.self
-  ) throws(SocketFailure) -> Field {
+  ) throws(MessageFailure) -> Field {
     try Field(from: &self)
   }
 
-  mutating func readCase<Case: RawRepresentable<UInt8>>() throws(SocketFailure) -> Case {
+  mutating func readCase<Case: RawRepresentable<UInt8>>() throws(MessageFailure) -> Case {
     guard let value = readInteger(as: UInt8.self).flatMap(Case.init) else { throw .malformed }
     return value
   }
@@ -35,7 +35,7 @@ extension ByteBuffer {
 extension Int64: MessageField {
   func write(to body: inout ByteBuffer) { body.writeInteger(self, endianness: .little) }
 
-  init(from body: inout ByteBuffer) throws(SocketFailure) {
+  init(from body: inout ByteBuffer) throws(MessageFailure) {
     guard let value: Int64 = body.readInteger(endianness: .little) else { throw .malformed }
     self = value
   }
@@ -45,7 +45,7 @@ extension Int64: MessageField {
 extension Int: MessageField {
   func write(to body: inout ByteBuffer) { body.put(Int64(self)) }
 
-  init(from body: inout ByteBuffer) throws(SocketFailure) {
+  init(from body: inout ByteBuffer) throws(MessageFailure) {
     self = Int(try body.take(Int64.self))
     guard (0...1 << 48).contains(self) else { throw .malformed }
   }
@@ -54,7 +54,7 @@ extension Int: MessageField {
 extension Bool: MessageField {
   func write(to body: inout ByteBuffer) { body.writeInteger(UInt8(self ? 1 : 0)) }
 
-  init(from body: inout ByteBuffer) throws(SocketFailure) {
+  init(from body: inout ByteBuffer) throws(MessageFailure) {
     guard let value: UInt8 = body.readInteger(), value <= 1 else { throw .malformed }
     self = value == 1
   }
@@ -63,7 +63,7 @@ extension Bool: MessageField {
 extension Offset: MessageField {
   func write(to body: inout ByteBuffer) { body.put(Int64(bitPattern: rawValue)) }
 
-  init(from body: inout ByteBuffer) throws(SocketFailure) {
+  init(from body: inout ByteBuffer) throws(MessageFailure) {
     self.init(UInt64(bitPattern: try body.take()))
   }
 }
@@ -71,7 +71,7 @@ extension Offset: MessageField {
 extension Duration: MessageField {
   func write(to body: inout ByteBuffer) { body.put(nanoseconds) }
 
-  init(from body: inout ByteBuffer) throws(SocketFailure) {
+  init(from body: inout ByteBuffer) throws(MessageFailure) {
     self = .nanoseconds(try body.take(Int64.self))
   }
 }
@@ -82,7 +82,7 @@ extension ByteBuffer: MessageField {
     body.writeImmutableBuffer(self)
   }
 
-  init(from body: inout ByteBuffer) throws(SocketFailure) {
+  init(from body: inout ByteBuffer) throws(MessageFailure) {
     let length: Int = try body.take()
     guard let slice = body.readSlice(length: length) else { throw .malformed }
     self = slice
@@ -95,7 +95,7 @@ extension String: MessageField {
     body.writeString(self)
   }
 
-  init(from body: inout ByteBuffer) throws(SocketFailure) {
+  init(from body: inout ByteBuffer) throws(MessageFailure) {
     self.init(buffer: try body.take())
   }
 }
@@ -106,7 +106,7 @@ extension Optional: MessageField where Wrapped: MessageField {
     self?.write(to: &body)
   }
 
-  init(from body: inout ByteBuffer) throws(SocketFailure) {
+  init(from body: inout ByteBuffer) throws(MessageFailure) {
     self = try body.take(Bool.self) ? .some(try Wrapped(from: &body)) : .none
   }
 }
@@ -117,7 +117,7 @@ extension Array: MessageField where Element: MessageField {
     for element in self { body.put(element) }
   }
 
-  init(from body: inout ByteBuffer) throws(SocketFailure) {
+  init(from body: inout ByteBuffer) throws(MessageFailure) {
     self.init()
     for _ in 0..<(try body.take(Int.self)) { append(try Element(from: &body)) }
   }
@@ -129,7 +129,7 @@ extension Range: MessageField where Bound: MessageField {
     body.put(upperBound)
   }
 
-  init(from body: inout ByteBuffer) throws(SocketFailure) {
+  init(from body: inout ByteBuffer) throws(MessageFailure) {
     let (lower, upper) = (try Bound(from: &body), try Bound(from: &body))
     guard lower <= upper else { throw .malformed }
     self = lower..<upper
@@ -139,7 +139,7 @@ extension Range: MessageField where Bound: MessageField {
 extension ClosedRange: MessageField where Bound: MessageField {
   func write(to body: inout ByteBuffer) { body.put(lowerBound..<upperBound) }
 
-  init(from body: inout ByteBuffer) throws(SocketFailure) {
+  init(from body: inout ByteBuffer) throws(MessageFailure) {
     let bounds = try Range<Bound>(from: &body)
     self = bounds.lowerBound...bounds.upperBound
   }
@@ -157,7 +157,7 @@ extension Result: MessageField where Success: MessageField, Failure: MessageFiel
     }
   }
 
-  init(from body: inout ByteBuffer) throws(SocketFailure) {
+  init(from body: inout ByteBuffer) throws(MessageFailure) {
     self =
       try body.take(Bool.self)
       ? .success(try Success(from: &body)) : .failure(try Failure(from: &body))

@@ -23,7 +23,7 @@ struct WorkerMessage {
   }
 }
 
-enum SocketFailure: Error {
+enum MessageFailure: Error {
   case closed
   /// The other process sent something that the protocol does not allow.
   case malformed
@@ -95,7 +95,7 @@ struct MessageSocket {
   }
 
   /// Returns the next message, or nil if the descriptor is non-blocking and no complete message has arrived.
-  mutating func receive() throws(SocketFailure) -> WorkerMessage? {
+  mutating func receive() throws(MessageFailure) -> WorkerMessage? {
     while incomplete == nil {
       if received.readableBytes >= Self.headerBytes {
         try startMessage()
@@ -117,7 +117,7 @@ struct MessageSocket {
     return message
   }
 
-  private mutating func startMessage() throws(SocketFailure) {
+  private mutating func startMessage() throws(MessageFailure) {
     let kind: WorkerMessage.Kind = try received.readCase()
     guard let length = received.readInteger(endianness: .little, as: UInt32.self),
       length <= bodyBytesMax
@@ -136,7 +136,7 @@ struct MessageSocket {
   /// Returns false if the read would block.
   private static func read(
     _ descriptor: CInt, into buffer: inout ByteBuffer, bytesMax: Int
-  ) throws(SocketFailure) -> Bool {
+  ) throws(MessageFailure) -> Bool {
     var (count, code) = (0, CInt(0))
     buffer.writeWithUnsafeMutableBytes(minimumWritableBytes: bytesMax) {
       count = Glibc.read(descriptor, $0.baseAddress, bytesMax)

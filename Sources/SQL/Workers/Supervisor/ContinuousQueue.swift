@@ -17,7 +17,7 @@ struct SessionTicket: Sendable {
 enum ContinuousJob: Sendable {
   /// Decodes a successful response, and returns the action that replies to the caller.
   typealias Decoder =
-    @Sendable (inout ByteBuffer, _ inputCount: Int) throws(SocketFailure) ->
+    @Sendable (inout ByteBuffer, _ inputCount: Int) throws(MessageFailure) ->
     () -> Void
 
   struct Call: Sendable {

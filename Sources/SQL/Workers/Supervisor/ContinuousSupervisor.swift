@@ -67,7 +67,7 @@ final class ContinuousSupervisor {
     let id = job.session?.id ?? 0
     do throws(Interruption) {
       var response = try exchange(job.call, session: id)
-      do throws(SocketFailure) {
+      do throws(MessageFailure) {
         try finish(job, session: id, response: &response)
       } catch {
         throw Interruption(reason: .protocolError)
@@ -110,7 +110,7 @@ final class ContinuousSupervisor {
 
   private func finish(
     _ job: ContinuousJob.Call, session id: Int, response: inout ByteBuffer
-  ) throws(SocketFailure) {
+  ) throws(MessageFailure) {
     guard try response.take(Bool.self) else {
       let error: SQLError = try response.take()
       if job.call.isFatalOnFailure { end(session: id) }
@@ -138,7 +138,7 @@ final class ContinuousSupervisor {
     let limit = context.limits.queryTimeout * 1.25 + .seconds(1)
     var (used, lastProgress) = (Duration.zero, Duration.monotonicNow)
     while true {
-      do throws(SocketFailure) {
+      do throws(MessageFailure) {
         if let message = try worker.receive(within: Self.checkInterval) {
           guard message.kind == .returned else { throw .malformed }
           return message.body

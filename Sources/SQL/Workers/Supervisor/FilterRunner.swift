@@ -5,7 +5,7 @@ import Wire
 
 /// Deadlines count the worker's CPU time, so a busy machine makes a filter slower but never makes it fail. A worker
 /// that reaches the time limit between records returns a partial result. It is killed only if it is stuck in one call.
-final class FilterRunner: Sendable {
+final class FilterSupervisor: Sendable {
   /// A job fails when this many workers have died while running it.
   private static let crashesMax = 3
   /// A worker that gets no CPU time for this long is suspended or blocked.
@@ -90,7 +90,7 @@ final class FilterRunner: Sendable {
       // `used` was measured before this read, so it cannot include the time of a later job unless this job's response
       // has arrived.
       let isOverdue = used > deadline
-      do throws(SocketFailure) {
+      do throws(MessageFailure) {
         if var message = try worker.receive(within: isOverdue ? .zero : Self.checkInterval) {
           guard message.kind == .filtered else { throw .malformed }
           let cost: Duration = try message.body.take()

@@ -12,7 +12,7 @@ struct StatementSession {
   }
 
   /// Receives one reply of the delegate.
-  private final class Mailbox<Value: Sendable>: Sendable {
+  private final class ReplySlot<Value: Sendable>: Sendable {
     let value = Mutex<Value?>(nil)
   }
 
@@ -67,7 +67,7 @@ struct StatementSession {
     worker.send(WorkerMessage(.statement) { $0.put(job.statement) })
     while true {
       let delegate = try checkLimits()
-      let received = try decoding { [worker] () throws(SocketFailure) in
+      let received = try decoding { [worker] () throws(MessageFailure) in
         try worker.receive(within: Self.checkInterval)
       }
       guard var message = received else { continue }
@@ -121,7 +121,7 @@ struct StatementSession {
   private mutating func awaitReply<Value: Sendable>(
     isOutput: Bool = false, _ call: (@escaping @Sendable (Value) -> Void) -> Void
   ) throws(Interruption) -> Value {
-    let mailbox = Mailbox<Value>()
+    let mailbox = ReplySlot<Value>()
     var last = Duration.monotonicNow
     call { [wakeup = worker.wakeup] value in
       mailbox.value.withLock { $0 = .some(value) }
@@ -153,11 +153,11 @@ struct StatementSession {
   private func field<Field: MessageField>(
     of message: inout WorkerMessage
   ) throws(Interruption) -> Field {
-    try decoding { () throws(SocketFailure) in try Field(from: &message.body) }
+    try decoding { () throws(MessageFailure) in try Field(from: &message.body) }
   }
 
   private func decoding<Value>(
-    _ body: () throws(SocketFailure) -> Value
+    _ body: () throws(MessageFailure) -> Value
   ) throws(Interruption) -> Value {
     do {
       return try body()

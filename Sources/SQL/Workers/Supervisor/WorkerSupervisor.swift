@@ -21,7 +21,7 @@ package enum WorkerKillReason: String, CaseIterable, Sendable {
   /// The worker exited or was killed by another process, such as the OOM killer.
   case crashed
 
-  init(_ failure: SocketFailure) { self = failure == .closed ? .crashed : .protocolError }
+  init(_ failure: MessageFailure) { self = failure == .closed ? .crashed : .protocolError }
 }
 
 package struct WorkerStatistics: Sendable {
@@ -111,7 +111,7 @@ final class WorkerSupervisor {
     let deadline = Duration.monotonicNow + Self.startTime
     while Duration.monotonicNow < deadline {
       let outcome: Result<Bool, SQLError>
-      do throws(SocketFailure) {
+      do throws(MessageFailure) {
         guard var message = try receive(within: Self.startTime) else { continue }
         guard message.kind == .ready else { throw .malformed }
         outcome = try message.body.take()
@@ -171,7 +171,7 @@ final class WorkerSupervisor {
   }
 
   /// Returns the worker's next message. May return nil before `timeout` has passed, for example after a wakeup.
-  func receive(within timeout: Duration) throws(SocketFailure) -> WorkerMessage? {
+  func receive(within timeout: Duration) throws(MessageFailure) -> WorkerMessage? {
     guard let process else { throw .closed }
     process.socket.flush()
     if let message = try process.socket.receive() { return message }
