@@ -124,13 +124,10 @@ extension Engine {
       view ?? stream.shards.map(\.view), now: now, lookupsLeft: &readsLeft,
       lookUp: { index, offset in
         let shard = stream.shards[index]
-        read(shard, from: offset, bytesMax: 1, on: shard.executor) { outcome in
-          guard case .frames(let chunk) = outcome else { return stats.lookupFailed(shard.index) }
-          chunk.forEachRecord(from: offset) { record in
-            shard.keep(time: record.timestamp, of: offset)
-            stats.setOldest(shard.index, offset, record.timestamp)
-            return false
-          }
+        readRecord(at: offset, in: shard, on: shard.executor) { record in
+          guard let record else { return stats.lookupFailed(shard.index) }
+          shard.keep(time: record.timestamp, of: offset)
+          stats.setOldest(shard.index, offset, record.timestamp)
         }
       }, overrun: { wake(subscription) })
   }

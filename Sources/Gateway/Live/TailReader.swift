@@ -138,6 +138,7 @@ final class TailReader: SlotListMember, HistoryConsumer {
 
   var isReady: Bool { !isSlow }
   var readBytesMax: Int { min(hub.historyBytesMax, 256 << 10) }
+  var earlyEnd: EarlyEndPolicy { .stopAtTail }
 
   func skipped(scannedBytes: Int, hasMoved: Bool) {
     guard let state else { return }
@@ -148,30 +149,21 @@ final class TailReader: SlotListMember, HistoryConsumer {
     _ = endIfSatisfied(state)
   }
 
-  func handle(_ outcome: ReadOutcome, _ slot: Int) {
+  func consume(_ chunk: FrameChunk, _ slot: Int) {
     guard let state else { return }
-    switch outcome {
-    case .frames(let chunk):
-      let selection = state.history.selection
-      state.scannedBytes += selection?.scannedBytes ?? chunk.byteCount
-      write([TailChunk(slot: slot, chunk: chunk, selection: selection)], state)
-      state.history.scan.advanceShard(of: slot)
-    case .atTail: state.history.scan.stop(slot, at: state.history.scan.offsets[slot])
-    case .trimmed(let earliest): skip(slot, to: earliest, state)
-    case .beyondTail(let tail):
-      fail(
-        ReadProblem.beyondTail(
-          state.history.scan.offsets[slot], tail: tail, shard: shards[slot].index)
-      )
-    case .failed(.gone): end(shards[slot].isRemoved ? .deleted : .stopping)
-    case .failed(let error): fail(Problem(error))
-    }
+    let selection = state.history.selection
+    state.scannedBytes += selection?.scannedBytes ?? chunk.byteCount
+    write([TailChunk(slot: slot, chunk: chunk, selection: selection)], state)
+    state.history.scan.advanceShard(of: slot)
   }
 
-  func filterFailed(_ problem: Problem) { fail(problem) }
+  func readFailed(_ error: LogError, _ slot: Int) {
+    guard error == .gone else { return fail(Problem(error)) }
+    end(shards[slot].isRemoved ? .deleted : .stopping)
+  }
 
-  /// Handles records that were trimmed before the reader reached them.
-  private func skip(_ slot: Int, to earliest: Offset, _ state: ReadState) {
+  func trimmed(_ slot: Int, _ earliest: Offset) {
+    guard let state else { return }
     let from = state.history.scan.offsets[slot]
     precondition(earliest > from, "offset \(from) was trimmed, but the earliest is \(earliest)")
     if let onGap = request.onGap {
@@ -456,7 +448,7 @@ final class TailReader: SlotListMember, HistoryConsumer {
   }
 
   /// Ends the response with an error. The client can resume from its last cursor.
-  private func fail(_ problem: Problem) {
+  func fail(_ problem: Problem) {
     guard state != nil else { return }
     guard request.format != .lines else {
       if request.liveFilter != nil {

@@ -7,25 +7,41 @@ protocol HistoryConsumer: AnyObject {
   /// Whether the consumer can accept more records. Returning false applies backpressure.
   var isReady: Bool { get }
   var readBytesMax: Int { get }
+  var earlyEnd: EarlyEndPolicy { get }
   /// Returns frames that contain the next offset of `slot`, if the consumer can supply them without a read.
   func cachedFrames(_ slot: Int) -> FrameChunk?
-  /// Processes the result of a read. The consumer must advance the scan past the records that it used. With a SQL
-  /// filter, frames come with `HistoryReader.selection`, and the consumer must stop at its end.
-  func handle(_ outcome: ReadOutcome, _ slot: Int)
+  /// Processes frames that contain the next offset of `slot`. The consumer must advance the scan past the records that
+  /// it used. With a SQL filter, frames come with `HistoryReader.selection`, and the consumer must stop at its end.
+  func consume(_ chunk: FrameChunk, _ slot: Int)
+  /// Reports that the next record of `slot` was trimmed. The consumer must advance the scan or end the read.
+  func trimmed(_ slot: Int, _ earliest: Offset)
   /// Reports that the key index was used to skip records without the requested key.
   func skipped(scannedBytes: Int, hasMoved: Bool)
+  /// Ends the read with an error.
+  func fail(_ problem: Problem)
   /// Reports that the SQL filter could not be evaluated. The consumer must end the read.
   func filterFailed(_ problem: Problem)
+  /// Reports that storage could not be read. The consumer must end the read.
+  func readFailed(_ error: LogError, _ slot: Int)
   /// Reports that every shard has reached its stop. Returns true if the consumer has set new stops.
   func reachedStops() -> Bool
 }
 
 extension HistoryConsumer {
   func cachedFrames(_ slot: Int) -> FrameChunk? { nil }
+  func skipped(scannedBytes: Int, hasMoved: Bool) {}
+  func filterFailed(_ problem: Problem) { fail(problem) }
+  func readFailed(_ error: LogError, _ slot: Int) { fail(Problem(error)) }
+}
 
-  func filterFailed(_ problem: Problem) {
-    preconditionFailure("a consumer that reads with a SQL filter must handle its failure")
-  }
+/// How a `HistoryReader` treats a shard that ends before its stop.
+enum EarlyEndPolicy {
+  /// The consumer has promised the records up to the stop, so the read fails with an internal error.
+  case fail
+  /// The shard stops at its tail. An offset beyond the tail is the client's error.
+  case stopAtTail
+  /// The shard stops, even if the offset is beyond its tail.
+  case stop
 }
 
 /// Reads on behalf of one consumer, with at most one read in flight unless it has a SQL filter.
@@ -50,6 +66,7 @@ final class HistoryReader {
     _ shards: [Shard], _ scan: HistoryScan, key: [UInt8]?, sql: SQLFilter? = nil,
     meter: MeteredExchange? = nil, on hub: TailHub
   ) {
+    precondition(shards.count == scan.offsets.count, "a scan has one slot for each shard")
     self.shards = shards
     self.scan = scan
     self.hub = hub
@@ -77,20 +94,33 @@ final class HistoryReader {
     while !isEnded, consumer.isReady {
       if let (outcome, slot) = pendingOutcome {
         pendingOutcome = nil
-        consumer.handle(outcome, slot)
+        pass(outcome, slot, to: consumer)
       } else if isReading {
         return
       } else if let slot = scan.nextSlot() {
         if let pipeline, keyScan.mustSeek(at: scan.offsets[slot], slot) == nil {
           guard deliver(slot, from: pipeline, to: consumer) else { return }
         } else if pipeline == nil, let chunk = consumer.cachedFrames(slot) {
-          consumer.handle(.frames(chunk), slot)
+          consumer.consume(chunk, slot)
         } else {
           read(slot, for: consumer)
         }
       } else if !consumer.reachedStops() {
         return
       }
+    }
+  }
+
+  private func pass(_ outcome: ReadOutcome, _ slot: Int, to consumer: any HistoryConsumer) {
+    let (offset, shard) = (scan.offsets[slot], shards[slot].index)
+    switch outcome {
+    case .frames(let chunk): consumer.consume(chunk, slot)
+    case .trimmed(let earliest): consumer.trimmed(slot, earliest)
+    case .failed(let error): consumer.readFailed(error, slot)
+    case _ where consumer.earlyEnd == .fail: consumer.fail(ReadProblem.endedEarly(shard: shard))
+    case .beyondTail(let tail) where consumer.earlyEnd == .stopAtTail:
+      consumer.fail(ReadProblem.beyondTail(offset, tail: tail, shard: shard))
+    case .atTail, .beyondTail: scan.stop(slot, at: offset)
     }
   }
 
@@ -107,11 +137,11 @@ final class HistoryReader {
       return false
     case .selected(let chunk, let result):
       selection = result
-      consumer.handle(.frames(chunk), slot)
+      consumer.consume(chunk, slot)
       selection = nil
       pipeline.dropConsumed(slot, before: scan.offsets[slot])
       if readsAhead, !isEnded, consumer.isReady { pipeline.readAhead(of: scan, bytesMax: bytesMax) }
-    case .other(let outcome): consumer.handle(outcome, slot)
+    case .other(let outcome): pass(outcome, slot, to: consumer)
     case .failed(let problem): consumer.filterFailed(problem)
     }
     return true

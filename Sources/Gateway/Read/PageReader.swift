@@ -108,6 +108,7 @@ final class PageReader: HistoryConsumer {
   private var limiter: PageLimiter { hasSQL ? tails.filteredPages : tails.pages }
 
   var isReady: Bool { !isFinished }
+  var earlyEnd: EarlyEndPolicy { .stopAtTail }
 
   /// Reads less from storage when the page needs only a few records from a shard.
   var readBytesMax: Int {
@@ -157,20 +158,9 @@ final class PageReader: HistoryConsumer {
     if page.isEmpty { fail(problem) } else { complete() }
   }
 
-  func handle(_ outcome: ReadOutcome, _ slot: Int) {
-    switch outcome {
-    case .frames(let chunk): add(chunk, slot)
-    case .atTail: history.scan.stop(slot, at: history.scan.offsets[slot])
-    case .trimmed(let earliest): trimmed(slot, earliest)
-    case .beyondTail(let tail):
-      fail(
-        ReadProblem.beyondTail(history.scan.offsets[slot], tail: tail, shard: shards[slot].index))
-    // Return the records read so far. The request for the next page gets the error.
-    case .failed(let error): if page.isEmpty { fail(Problem(error)) } else { complete() }
-    }
-  }
+  func readFailed(_ error: LogError, _ slot: Int) { filterFailed(Problem(error)) }
 
-  private func add(_ chunk: FrameChunk, _ slot: Int) {
+  func consume(_ chunk: FrameChunk, _ slot: Int) {
     let isForLines = plan.query.format == .raw(.newline)
     let filter = plan.query.filter
     var isOpaque = false
@@ -238,7 +228,7 @@ final class PageReader: HistoryConsumer {
     page.reserve(records: available, storedBytesEach: storedBytes, from: tails.pageCache)
   }
 
-  private func trimmed(_ slot: Int, _ earliest: Offset) {
+  func trimmed(_ slot: Int, _ earliest: Offset) {
     if !page.isEmpty {
       // Return the records read so far. The request for the next page gets the error.
       complete()
@@ -353,7 +343,7 @@ final class PageReader: HistoryConsumer {
     return tag.withUnsafeBytes { "\"\(Base64.encode($0, .url))\"" }
   }
 
-  private func fail(_ problem: Problem) {
+  func fail(_ problem: Problem) {
     close()
     completion(request, .failure(problem))
   }

@@ -241,6 +241,11 @@ private final class ReadRangeResolver {
 
 /// Errors for offsets outside a shard's stored range.
 enum ReadProblem {
+  /// The log ended before an offset that was at or below its tail when the read began. A tail never decreases.
+  static func endedEarly(shard: Int) -> Problem {
+    Problem(.internalError, "The log of shard \(shard) ended unexpectedly.")
+  }
+
   static func beyondTail(_ offset: Offset, tail: Offset, shard: Int) -> Problem {
     Problem(
       .beyondTail, "Offset \(offset) is beyond the tail of shard \(shard), which is \(tail).",

@@ -164,9 +164,7 @@ final class RecordBrowser {
     case .trimmed(let earliest):
       if isBackward { ends[slot] = earliest } else { page.positions[slot] = earliest }
     case .atTail, .beyondTail:
-      return reply(
-        .failure(
-          Problem(.internalError, "The log of shard \(shards[slot].index) ended unexpectedly.")))
+      return reply(.failure(ReadProblem.endedEarly(shard: shards[slot].index)))
     case .failed(let error): return reply(.failure(Problem(error)))
     }
     run()

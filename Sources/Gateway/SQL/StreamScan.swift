@@ -119,31 +119,28 @@ final class StreamScan: HistoryConsumer {
 
   var isReady: Bool { reply != nil }
   var readBytesMax: Int { min(hub.historyBytesMax, Self.batchBytesMax) }
+  var earlyEnd: EarlyEndPolicy { .fail }
 
-  func skipped(scannedBytes: Int, hasMoved: Bool) {}
+  func fail(_ problem: Problem) { deliver(.failure(problem)) }
 
   func reachedStops() -> Bool {
     deliver(.success(nil))
     return false
   }
 
-  func handle(_ outcome: ReadOutcome, _ slot: Int) {
+  func consume(_ chunk: FrameChunk, _ slot: Int) {
     guard let history else { return }
-    let (start, stop) = (history.scan.offsets[slot], history.scan.stops[slot])
-    switch outcome {
-    case .frames(let chunk):
-      let end = min(chunk.end, stop)
-      history.scan.move(slot, to: end)
-      history.readAhead()
-      deliver(.success(ScanBatch(shard: shards[slot].index, chunk: chunk, range: start..<end)))
-    case .trimmed(let earliest):
-      let end = max(start, min(earliest, stop))
-      trimmedCount += end.distance(from: start)
-      history.scan.move(slot, to: end)
-    case .atTail, .beyondTail:
-      let detail = "The log of shard \(shards[slot].index) ended unexpectedly."
-      deliver(.failure(Problem(.internalError, detail)))
-    case .failed(let error): deliver(.failure(Problem(error)))
-    }
+    let range = history.scan.offsets[slot]..<min(chunk.end, history.scan.stops[slot])
+    history.scan.move(slot, to: range.upperBound)
+    history.readAhead()
+    deliver(.success(ScanBatch(shard: shards[slot].index, chunk: chunk, range: range)))
+  }
+
+  func trimmed(_ slot: Int, _ earliest: Offset) {
+    guard let history else { return }
+    let start = history.scan.offsets[slot]
+    let end = max(start, min(earliest, history.scan.stops[slot]))
+    trimmedCount += end.distance(from: start)
+    history.scan.move(slot, to: end)
   }
 }

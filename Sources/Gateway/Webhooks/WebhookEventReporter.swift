@@ -113,18 +113,12 @@ final class WebhookEventReporter {
   ) {
     guard let first = deadLetters.first else { return append(events, then: next) }
     let reporter = confined
-    services.engine.read(
-      source.shards[first.shard], from: first.offset, bytesMax: 1, on: reporter.executor
-    ) { outcome in
+    let shard = source.shards[first.shard]
+    services.engine.readRecord(at: first.offset, in: shard, on: reporter.executor) { record in
       let reporter = reporter.value
       var isEvent = false
-      if case .frames(let chunk) = outcome {
-        chunk.forEachRecord(from: first.offset) { record in
-          record.forEachHeader { name, _ in
-            if name.elementsEqual(Self.typeHeader.utf8) { isEvent = true }
-          }
-          return false
-        }
+      record?.forEachHeader { name, _ in
+        if name.elementsEqual(Self.typeHeader.utf8) { isEvent = true }
       }
       reporter.addEvents(
         for: deadLetters.dropFirst(), in: source,

@@ -93,15 +93,12 @@ final class JournalLoader {
       return readNextPage()
     }
     let last = Offset(journal.tail.rawValue - 1)
-    engine.read(journal, from: last, bytesMax: 1, on: journal.executor) { outcome in
+    engine.readRecord(at: last, in: journal, on: journal.executor) { record in
       let loader = loader.value
-      if case .frames(let chunk) = outcome {
-        chunk.forEachRecord(from: last) { record in
-          if let base = JournalNotes.base(of: record), loader.recovery.offset < base, base < last {
-            loader.recovery = JournalRecovery(from: base, first: nil)
-          }
-          return false
-        }
+      if let record, let base = JournalNotes.base(of: record), loader.recovery.offset < base,
+        base < last
+      {
+        loader.recovery = JournalRecovery(from: base, first: nil)
       }
       loader.readNextPage()
     }

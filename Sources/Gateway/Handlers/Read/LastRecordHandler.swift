@@ -36,6 +36,7 @@ private final class LastRecordSearch: HistoryConsumer {
 
   let isReady = true
   let readBytesMax = 256 << 10
+  let earlyEnd = EarlyEndPolicy.stop
 
   init(_ key: String, _ stream: Stream, _ shard: Shard, _ request: Request) {
     self.key = key
@@ -70,19 +71,16 @@ private final class LastRecordSearch: HistoryConsumer {
     reader.pump()
   }
 
-  func handle(_ outcome: ReadOutcome, _ slot: Int) {
+  func consume(_ chunk: FrameChunk, _ slot: Int) {
     guard let history else { return }
-    switch outcome {
-    case .frames(let chunk):
-      keepLastMatch(in: chunk, from: history.scan.offsets[0])
-      history.scan.move(0, to: chunk.end)
-      skipped(scannedBytes: chunk.byteCount, hasMoved: true)
-    case .trimmed(let earliest):
-      found = nil
-      history.scan.move(0, to: earliest)
-    case .atTail, .beyondTail: history.scan.stop(0, at: history.scan.offsets[0])
-    case .failed(let error): fail(Problem(error))
-    }
+    keepLastMatch(in: chunk, from: history.scan.offsets[0])
+    history.scan.move(0, to: chunk.end)
+    skipped(scannedBytes: chunk.byteCount, hasMoved: true)
+  }
+
+  func trimmed(_ slot: Int, _ earliest: Offset) {
+    found = nil
+    history?.scan.move(0, to: earliest)
   }
 
   private func keepLastMatch(in chunk: FrameChunk, from start: Offset) {
@@ -126,7 +124,7 @@ private final class LastRecordSearch: HistoryConsumer {
     return false
   }
 
-  private func fail(_ problem: Problem) {
+  func fail(_ problem: Problem) {
     stop()
     request.fail(problem)
   }

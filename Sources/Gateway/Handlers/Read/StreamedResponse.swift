@@ -78,28 +78,14 @@ final class StreamedResponse: HistoryConsumer {
 
   var isReady: Bool { !isFinished && exchange.unsentBytes <= tails.settings.unsentBytesMax }
   var readBytesMax: Int { tails.historyBytesMax }
-
-  func skipped(scannedBytes: Int, hasMoved: Bool) {}
-
-  func filterFailed(_ problem: Problem) { fail(problem) }
+  var earlyEnd: EarlyEndPolicy { .fail }
 
   func reachedStops() -> Bool {
     finish()
     return false
   }
 
-  func handle(_ outcome: ReadOutcome, _ slot: Int) {
-    switch outcome {
-    case .frames(let chunk): send(chunk, slot)
-    case .trimmed(let earliest): trimmed(slot, earliest)
-    case .atTail, .beyondTail:
-      // The stop was at or before the tail when the response began, and the tail never decreases.
-      fail(Problem(.internalError, "The log of shard \(shards[slot].index) ended unexpectedly."))
-    case .failed(let error): fail(Problem(error))
-    }
-  }
-
-  private func send(_ chunk: FrameChunk, _ slot: Int) {
+  func consume(_ chunk: FrameChunk, _ slot: Int) {
     let start = history.scan.offsets[slot]
     let end = min(chunk.end, history.scan.stops[slot], history.selection?.end ?? chunk.end)
     if plan.query.format == .raw(.newline), chunk.hasOpaque, hasOpaque(chunk, from: start, to: end)
@@ -218,7 +204,7 @@ final class StreamedResponse: HistoryConsumer {
   }
 
   /// Skips trimmed records if nothing was sent yet and the client asked for no specific offset. Otherwise fails.
-  private func trimmed(_ slot: Int, _ earliest: Offset) {
+  func trimmed(_ slot: Int, _ earliest: Offset) {
     if !isStarted, held.isEmpty, !plan.range.isFixed {
       history.scan.move(slot, to: max(history.scan.offsets[slot], earliest))
     } else {
@@ -241,7 +227,7 @@ final class StreamedResponse: HistoryConsumer {
     if isStarted { exchange.finish() } else { request.respond(200, headers, ByteBuffer()) }
   }
 
-  private func fail(_ problem: Problem) {
+  func fail(_ problem: Problem) {
     close()
     guard isStarted else { return request.fail(problem) }
     if hasSQL, !isRaw { exchange.write(FilterReport.line(problem, requestID: exchange.requestID)) }
