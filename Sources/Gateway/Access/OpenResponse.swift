@@ -30,9 +30,7 @@ final class OpenResponse {
   fileprivate func end(_ problem: Problem, retry: Duration) {
     if let onEnd { return onEnd(problem) }
     guard let exchange, let leave = exchange.onClose else { return }
-    exchange.onClose = nil
-    exchange.onDrain = nil
-    exchange.onInputEnd = nil
+    exchange.removeCallbacks()
     let isWhole = isBetweenEvents()
     // The handler cleans up as if the client had disconnected.
     leave()

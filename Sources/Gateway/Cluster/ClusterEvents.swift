@@ -82,12 +82,12 @@ final class ClusterEventReader: LiveReader {
   private static let sliceCount = 100
 
   private let request: Request
-  private let exchange: any Exchange
+  let exchange: any Exchange
   private let events: ClusterEvents
-  private let readers: LiveReaders<ClusterEventReader>
+  let readers: LiveReaders<ClusterEventReader>
   /// The number of the last event that was written.
   private var lastSent: UInt64
-  private var lastWriteTick: Int
+  var lastWriteTick: Int
   private var following: Int?
 
   /// - Parameter last: The ID of the last event that the client received. Without one, the client gets only new events.
@@ -110,28 +110,20 @@ final class ClusterEventReader: LiveReader {
   func start() {
     if readers.isDraining {
       request.start(200, ReadFormat.events.liveHeaders)
-      return exchange.finish(.stopping, retry: readers.settings.errorRetryDelay)
+      return exchange.finish(.stopping, retry: settings.errorRetryDelay)
     }
     readers.add(self)
-    exchange.onClose = { [self] in close() }
-    exchange.onDrain = { [self] in pump() }
+    listen()
     request.start(200, ReadFormat.events.liveHeaders)
-    let settings = readers.settings
-    let node = request.loop.gateway.cluster.report.node
-    send(
-      BodyChunk { buffer in
-        LiveEventEncoder.writeOpen(
-          ["node": node.text], heartbeat: settings.heartbeatInterval,
-          retry: settings.reconnectDelay, into: &buffer)
-      })
+    sendOpen(["node": request.loop.gateway.cluster.report.node.text])
     let reader = Confined(self, to: readers.executor)
     following = events.follow { reader.executor.execute { reader.value.pump() } }
     pump()
   }
 
-  private func pump() {
+  func pump() {
     guard following != nil else { return }
-    while exchange.unsentBytes <= readers.settings.unsentBytesMax {
+    while !isSlow {
       let slice = events.after(lastSent, countMax: Self.sliceCount)
       guard let first = slice.first, let last = slice.last else { return }
       let missed = first.number - lastSent - 1
@@ -148,28 +140,21 @@ final class ClusterEventReader: LiveReader {
     }
   }
 
-  private func send(_ chunk: BodyChunk) {
-    lastWriteTick = readers.heartbeat.tick
-    exchange.write(chunk)
-  }
-
   func ticked() {
     pump()
-    guard exchange.unsentBytes == 0, readers.heartbeat.isDue(since: lastWriteTick) else { return }
-    send(LiveEventEncoder.heartbeat(.events(EventFormat())))
+    if exchange.unsentBytes == 0 { sendHeartbeatIfDue() }
   }
 
   func end() {
     close()
-    exchange.finish(.stopping, retry: readers.settings.errorRetryDelay)
+    exchange.finish(.stopping, retry: settings.errorRetryDelay)
   }
 
-  private func close() {
+  func close() {
     guard let following else { return }
     events.unfollow(following)
     self.following = nil
     readers.remove(self)
-    exchange.onDrain = nil
-    exchange.onClose = nil
+    exchange.removeCallbacks()
   }
 }

@@ -32,9 +32,39 @@ final class Heartbeat {
 }
 
 /// A response that stays open until the client disconnects or the server stops.
-protocol LiveReader: SlotListMember {
+protocol LiveReader: ResponseProducer, SlotListMember {
+  var readers: LiveReaders<Self> { get }
+  /// The heartbeat's tick at the last `send`.
+  var lastWriteTick: Int { get set }
+  /// Called on each tick. It must also call `pump`, because `onDrain` fires only after the transport has buffered
+  /// output.
   func ticked()
+  /// Ends the response because the server is stopping.
   func end()
+}
+
+extension LiveReader {
+  var settings: TailSettings { readers.settings }
+
+  /// Writes `chunk`, which postpones the next heartbeat.
+  func send(_ chunk: BodyChunk) {
+    lastWriteTick = readers.heartbeat.tick
+    exchange.write(chunk)
+  }
+
+  /// Sends the first event of a server-sent event stream, whose data includes `source`.
+  func sendOpen(_ source: KeyValuePairs<String, String>) {
+    let (heartbeat, retry) = (settings.heartbeatInterval, settings.reconnectDelay)
+    send(
+      BodyChunk {
+        LiveEventEncoder.writeOpen(source, heartbeat: heartbeat, retry: retry, into: &$0)
+      })
+  }
+
+  func sendHeartbeatIfDue(_ format: LiveFormat = .events(EventFormat())) {
+    guard !isSlow, readers.heartbeat.isDue(since: lastWriteTick) else { return }
+    send(LiveEventEncoder.heartbeat(format))
+  }
 }
 
 /// The readers of one kind on one event loop, and their heartbeat.

@@ -14,16 +14,16 @@ struct MessageQuery {
 /// pauses deliveries while the client is slow.
 final class MessageReader: LiveReader {
   var listSlot = 0
+  var lastWriteTick: Int
+  let exchange: any Exchange
+  let readers: LiveReaders<MessageReader>
   private let request: Request
-  private let exchange: any Exchange
   private let subscription: Subscription
   private let query: MessageQuery
-  private let hub: MessageHub
   private var text: MessageEncoder
   private var phase = Phase.attaching
   /// The number of deliveries that were written but whose credit was not yet returned to the subscription.
   private var unreportedCredit = 0
-  private var lastWriteTick: Int
 
   private enum Phase {
     case attaching
@@ -41,19 +41,19 @@ final class MessageReader: LiveReader {
     exchange = request.exchange
     self.subscription = subscription
     self.query = query
-    hub = request.loop.messages
+    readers = request.loop.messages
     text = MessageEncoder(.events, salt: subscription.incarnation)
-    lastWriteTick = hub.heartbeat.tick
+    lastWriteTick = readers.heartbeat.tick
   }
 
   func start() {
-    hub.add(self)
-    exchange.onClose = { [self] in close() }
+    readers.add(self)
+    listen()
     var options = ConsumerOptions(
       name: query.consumer, kind: .sse, share: query.share, credit: Self.deliveriesMax)
     options.bytesMax = Self.deliveryBytesMax
-    let reader = Confined(self, to: hub.executor)
-    request.engine.attach(subscription, options, on: hub.executor) {
+    let reader = Confined(self, to: readers.executor)
+    request.engine.attach(subscription, options, on: readers.executor) {
       reader.value.receive($0)
     } reply: {
       reader.value.receive($0)
@@ -69,27 +69,16 @@ final class MessageReader: LiveReader {
       request.respond(204, Headers(), nil)
     case (.success(let attachment), .attaching):
       phase = .attached(attachment)
-      begin()
+      request.start(200, ReadFormat.events.liveHeaders)
+      sendOpen(["subscription": subscription.name, "consumer": query.consumer])
     case (.success(let attachment), _):
       // The client disconnected or the server began to stop while attaching.
       attachment.close()
     case (.failure(let error), .attaching):
       close()
-      MessageHandlers.fail(request, Problem(error))
+      ReadHandlers.fail(request, isEvents: true, Problem(error))
     case (.failure, _): break
     }
-  }
-
-  private func begin() {
-    request.start(200, ReadFormat.events.liveHeaders)
-    exchange.onDrain = { [self] in grantCredit() }
-    let settings = hub.settings
-    send(
-      BodyChunk { buffer in
-        LiveEventEncoder.writeOpen(
-          ["subscription": subscription.name, "consumer": query.consumer],
-          heartbeat: settings.heartbeatInterval, retry: settings.reconnectDelay, into: &buffer)
-      })
   }
 
   // MARK: Messages
@@ -102,15 +91,13 @@ final class MessageReader: LiveReader {
         BodyChunk(bytesHint: MessageEncoder.bytesHint(delivery)) { text.write(delivery, into: &$0) }
       )
       unreportedCredit += 1
-      grantCredit()
+      pump()
     case .ended(let reason): end(reason)
     }
   }
 
-  private var isSlow: Bool { exchange.unsentBytes > hub.settings.unsentBytesMax }
-
   /// Returns credit once half of it is used, which is cheaper than one call per delivery.
-  private func grantCredit() {
+  func pump() {
     guard unreportedCredit >= Self.deliveriesMax / 2, !isSlow,
       case .attached(let attachment) = phase
     else { return }
@@ -118,17 +105,10 @@ final class MessageReader: LiveReader {
     unreportedCredit = 0
   }
 
-  private func send(_ chunk: BodyChunk) {
-    lastWriteTick = hub.heartbeat.tick
-    exchange.write(chunk)
-  }
-
   func ticked() {
     guard case .attached = phase else { return }
-    // `onDrain` fires only after the transport has buffered output, so also check on each tick.
-    grantCredit()
-    guard !isSlow, hub.heartbeat.isDue(since: lastWriteTick) else { return }
-    send(LiveEventEncoder.heartbeat(.events(EventFormat())))
+    pump()
+    sendHeartbeatIfDue()
   }
 
   // MARK: Ending
@@ -139,7 +119,7 @@ final class MessageReader: LiveReader {
   func end(_ reason: ConsumerEnd) {
     if case .attaching = phase {
       close()
-      return MessageHandlers.fail(request, .stopping)
+      return ReadHandlers.fail(request, isEvents: true, .stopping)
     }
     guard case .attached = phase else { return }
     switch reason {
@@ -169,20 +149,19 @@ final class MessageReader: LiveReader {
 
   private func fail(_ problem: Problem) {
     close()
-    exchange.finish(problem, retry: hub.settings.errorRetryDelay)
+    exchange.finish(problem, retry: settings.errorRetryDelay)
   }
 
   /// Detaches the consumer, which releases its unsettled messages immediately.
-  private func close() {
+  func close() {
     switch phase {
     case .closed: return
     case .attaching: break
     case .attached(let attachment): attachment.close()
     }
     phase = .closed
-    hub.remove(self)
-    exchange.onDrain = nil
-    exchange.onClose = nil
+    readers.remove(self)
+    exchange.removeCallbacks()
   }
 }
 

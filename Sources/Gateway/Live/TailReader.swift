@@ -28,7 +28,7 @@ struct TailRequest {
 /// A reader whose client is too slow returns to catching up, starting exactly after the last record sent.
 ///
 /// Invariant: `state` exists exactly in the first two phases.
-final class TailReader: SlotListMember, HistoryConsumer {
+final class TailReader: SlotListMember, HistoryConsumer, ResponseProducer {
   var listSlot = 0
   let exchange: any Exchange
   private let hub: TailHub
@@ -91,8 +91,7 @@ final class TailReader: SlotListMember, HistoryConsumer {
     hub.metrics.countLive(kind, 1)
     request.stream.beginUse()
     hub.beginCatchUp(self)
-    exchange.onDrain = { [self] in pump() }
-    exchange.onClose = { [self] in close() }
+    listen()
     guard let state else { return }
     state.history.scan.setStops(shards.map(\.tail))
     state.stopFinishedShards()
@@ -112,13 +111,13 @@ final class TailReader: SlotListMember, HistoryConsumer {
 
   private var isStreamClosed: Bool { shards.allSatisfy { $0.finalTail != nil } }
 
-  private var isSlow: Bool { exchange.unsentBytes > hub.settings.unsentBytesMax }
+  var settings: TailSettings { hub.settings }
 
   /// Whether the client keeps up with the response. A filtered reader gets heartbeats while it is throttled, because it
   /// may have had nothing else to send, and a client that times out without a checkpoint would repeat the same scan.
   var acceptsHeartbeat: Bool {
     (request.liveFilter?.meter?.bufferedBytes ?? exchange.unsentBytes)
-      <= hub.settings.unsentBytesMax
+      <= settings.unsentBytesMax
   }
 
   // MARK: Reading from the log
@@ -198,7 +197,7 @@ final class TailReader: SlotListMember, HistoryConsumer {
         finish(.closed)
         return false
       }
-      if state.scannedBytes > hub.settings.joinBufferBytesMax / 4 {
+      if state.scannedBytes > settings.joinBufferBytesMax / 4 {
         state.scannedBytes = 0
         state.history.scan.setStops(shards.map(\.tail))
         return true
@@ -247,7 +246,7 @@ final class TailReader: SlotListMember, HistoryConsumer {
       state.bufferedBytes += chunks.reduce(0) {
         $0 + $1.chunk.byteCount + ($1.selection?.projectedBytes ?? 0)
       }
-      if state.bufferedBytes > hub.settings.joinBufferBytesMax { detach(of: tail) }
+      if state.bufferedBytes > settings.joinBufferBytesMax { detach(of: tail) }
     } else if isSlow {
       detach(of: tail)
     } else {
@@ -384,7 +383,7 @@ final class TailReader: SlotListMember, HistoryConsumer {
   func ticked() {
     guard let state else { return }
     if case .individual = phase, !state.isJoining, case .time(let until) = state.filter?.until {
-      let grace = hub.settings.lateCommitGrace.components.seconds * 1000
+      let grace = settings.lateCommitGrace.components.seconds * 1000
       if hub.clock.now.milliseconds > until.milliseconds + grace { return finish(.until) }
     }
     guard acceptsHeartbeat else { return }
@@ -432,7 +431,7 @@ final class TailReader: SlotListMember, HistoryConsumer {
       exchange.write(BodyChunk { LiveEventEncoder.writeEnd(reason, at: cursor, into: &$0) })
     } else if case .durable(let encoder) = request.format {
       guard reason == .closed else {
-        return exchange.finish(Problem(LogError.gone), retry: hub.settings.reconnectDelay)
+        return exchange.finish(Problem(LogError.gone), retry: settings.reconnectDelay)
       }
       let end = cursor.positions[0]
       exchange.write(
@@ -457,7 +456,7 @@ final class TailReader: SlotListMember, HistoryConsumer {
       return abort()
     }
     close()
-    exchange.finish(problem, retry: hub.settings.errorRetryDelay)
+    exchange.finish(problem, retry: settings.errorRetryDelay)
   }
 
   private func abort() {
@@ -466,7 +465,7 @@ final class TailReader: SlotListMember, HistoryConsumer {
   }
 
   /// Unregisters the reader and releases its state. Safe to call more than once.
-  private func close() {
+  func close() {
     switch phase {
     case .catchingUp: hub.endCatchUp(self)
     case .individual(let tail): tail.remove(individual: self)
@@ -477,7 +476,6 @@ final class TailReader: SlotListMember, HistoryConsumer {
     state = nil
     hub.metrics.countLive(kind, -1)
     request.stream.endUse()
-    exchange.onDrain = nil
-    exchange.onClose = nil
+    exchange.removeCallbacks()
   }
 }

@@ -32,7 +32,7 @@ final class MultiReader: LiveReader {
   private let request: Request
   private let selection: StreamSelection
   private let query: ReadQuery
-  private let readers: LiveReaders<MultiReader>
+  let readers: LiveReaders<MultiReader>
   private var writer: MultiWriter
   /// The selected streams by incarnation.
   private var members: [UInt64: Member] = [:]
@@ -50,7 +50,7 @@ final class MultiReader: LiveReader {
   /// Whether a page may still wait for its first event.
   private var mayWait: Bool
   private var cancelWait: (() -> Void)?
-  private var lastWriteTick: Int
+  var lastWriteTick: Int
 
   private static let readBytesMax = 64 << 10
   /// The size at which a live read sends its output, and checks for backpressure.
@@ -59,7 +59,7 @@ final class MultiReader: LiveReader {
   private static let recheckDelay = Duration.milliseconds(100)
 
   private var hub: TailHub { request.loop.tails }
-  private var exchange: any Exchange { request.exchange }
+  var exchange: any Exchange { request.exchange }
 
   /// - Parameter cursor: Streams without an entry are read from their earliest record.
   init(_ request: Request, _ selection: StreamSelection, _ query: ReadQuery, at cursor: MultiCursor)
@@ -80,9 +80,8 @@ final class MultiReader: LiveReader {
     if query.isLive {
       request.start(200, query.liveHeaders)
       writer.write(
-        "open", ["heartbeat_ms": .integer(Int64(hub.settings.heartbeatInterval.milliseconds))],
-        retry: hub.settings.reconnectDelay)
-      exchange.onDrain = { [self] in pump() }
+        "open", ["heartbeat_ms": .integer(Int64(settings.heartbeatInterval.milliseconds))],
+        retry: settings.reconnectDelay)
     } else if mayWait, let wait = query.wait {
       request.staysOpen()
       let timer = hub.executor.schedule(after: min(wait, request.timeLeft ?? wait)) {
@@ -91,7 +90,7 @@ final class MultiReader: LiveReader {
       cancelWait = { timer.cancel() }
       exchange.onInputEnd = { [self] in stopWaiting() }
     }
-    exchange.onClose = { [self] in close() }
+    listen()
     watch = request.engine.watchStreams(prefixes: selection.prefixes) {
       reader.executor.execute { reader.value.selectionChanged() }
     }
@@ -111,7 +110,7 @@ final class MultiReader: LiveReader {
   // MARK: Scheduling
 
   /// Continues until a read is in flight, the client is slow or there is nothing to send.
-  private func pump() {
+  func pump() {
     guard !isPumping else { return }
     isPumping = true
     defer { isPumping = false }
@@ -120,7 +119,7 @@ final class MultiReader: LiveReader {
         guard query.isLive else { return sendPage(isUpToDate: false) }
         flush()
       }
-      if query.isLive, exchange.unsentBytes > hub.settings.unsentBytesMax { break }
+      if query.isLive, isSlow { break }
       if let (member, shard, chunk) = unsent {
         write(chunk, of: member, shard: shard)
       } else if isSelectionStale {
@@ -364,8 +363,7 @@ final class MultiReader: LiveReader {
     guard query.isLive, writer.byteCount > 0 else { return }
     hub.metrics.countServed(records: writer.recordCount, bytes: writer.byteCount)
     let events = writer.take()
-    lastWriteTick = readers.heartbeat.tick
-    exchange.write(BodyChunk(bytesHint: events.readableBytes) { $0.writeImmutableBuffer(events) })
+    send(BodyChunk(bytesHint: events.readableBytes) { $0.writeImmutableBuffer(events) })
   }
 
   private func sendPage(isUpToDate: Bool) {
@@ -383,11 +381,7 @@ final class MultiReader: LiveReader {
       isSelectionStale = true
     }
     pump()
-    guard !isClosed, query.isLive, readers.heartbeat.isDue(since: lastWriteTick),
-      exchange.unsentBytes <= hub.settings.unsentBytesMax
-    else { return }
-    lastWriteTick = readers.heartbeat.tick
-    exchange.write(LiveEventEncoder.heartbeat(query.liveFormat))
+    if !isClosed, query.isLive { sendHeartbeatIfDue(query.liveFormat) }
   }
 
   // MARK: Ending
@@ -400,15 +394,12 @@ final class MultiReader: LiveReader {
     flush()
     close()
     switch query.format {
-    case .events: exchange.finish(problem, retry: hub.settings.errorRetryDelay)
-    case .lines:
-      exchange.write(FilterReport.line(problem, requestID: exchange.requestID))
-      exchange.abort()
+    case .events, .lines: interrupt(problem, as: query.liveFormat)
     default: request.fail(problem)
     }
   }
 
-  private func close() {
+  func close() {
     guard !isClosed else { return }
     isClosed = true
     for member in members.values { member.release() }
@@ -416,9 +407,7 @@ final class MultiReader: LiveReader {
     cancelWait?()
     cancelWait = nil
     readers.remove(self)
-    exchange.onDrain = nil
-    exchange.onClose = nil
-    exchange.onInputEnd = nil
+    exchange.removeCallbacks()
   }
 }
 

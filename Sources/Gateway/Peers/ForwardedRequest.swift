@@ -208,9 +208,7 @@ final class ForwardedRequest: SlotListMember {
     isOver = true
     attempt?.cancel()
     attempt = nil
-    exchange.onClose = nil
-    exchange.onInputEnd = nil
-    exchange.onDrain = nil
+    exchange.removeCallbacks()
     onEnd(self)
   }
 }

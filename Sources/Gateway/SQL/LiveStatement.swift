@@ -6,19 +6,18 @@ import Wire
 
 /// A slow client pauses the query, so nothing is buffered beyond one step's output. Must be used only on the request's
 /// event loop.
-final class LiveStatement: TemporaryQueryConsumer, LiveReader {
+final class LiveStatement: TemporaryQueryConsumer, LiveReader, SteppedProducer {
   private static let chunkRowsMax = 1000
 
   var listSlot = 0
+  var lastWriteTick = 0
+  var blocked: [() -> Void] = []
   private let request: Request
   private let format: LiveFormat
   private let query: TemporaryQuery
   /// Warnings about the request itself.
   private let requestWarnings: [String]
   private var sentWarnings: Set<String> = []
-  /// The step that waits until the client has read the output.
-  private var blocked: (() -> Void)?
-  private var lastWriteTick = 0
   private var isStarted = false
   private var isReady = false
 
@@ -31,7 +30,8 @@ final class LiveStatement: TemporaryQueryConsumer, LiveReader {
     query = try TemporaryQuery(request, settings, isPreview: false)
   }
 
-  private var readers: LiveReaders<LiveStatement> { request.loop.liveStatements }
+  var exchange: any Exchange { request.exchange }
+  var readers: LiveReaders<LiveStatement> { request.loop.liveStatements }
 
   func start() throws(Problem) {
     try request.countLive()
@@ -42,21 +42,15 @@ final class LiveStatement: TemporaryQueryConsumer, LiveReader {
     if readers.isDraining { return end() }
     isStarted = true
     readers.add(self)
-    request.exchange.onClose = { [self] in
-      query.stop()
-      close()
-    }
-    request.exchange.onDrain = { [self] in unblock() }
+    listen()
     request.start(200, (format == .lines ? ReadFormat.lines : .events).liveHeaders)
     guard format != .lines else { return }
-    send {
-      let data: JSONValue = [
-        "kind": plan.kind == .view ? "view" : "query",
-        "columns": .array(plan.columns.map(JSONValue.string)),
-        "heartbeat_ms": .integer(readers.settings.heartbeatInterval.milliseconds),
-      ]
-      RowEvents(format).write("open", data, into: &$0)
-    }
+    let data: JSONValue = [
+      "kind": plan.kind == .view ? "view" : "query",
+      "columns": .array(plan.columns.map(JSONValue.string)),
+      "heartbeat_ms": .integer(settings.heartbeatInterval.milliseconds),
+    ]
+    send(BodyChunk { RowEvents(format).write("open", data, into: &$0) })
   }
 
   func stepped(_ result: StepResult, proceed: @escaping () -> Void) {
@@ -67,46 +61,35 @@ final class LiveStatement: TemporaryQueryConsumer, LiveReader {
     guard !isReady else { return }
     isReady = true
     warn()
-    send { RowEvents(format).write("ready", [:], into: &$0) }
+    send(BodyChunk { RowEvents(format).write("ready", [:], into: &$0) })
   }
 
   func failed(_ problem: Problem) {
     guard isStarted else { return request.fail(problem) }
     close()
-    RowEvents(format).fail(request.exchange, problem, retry: readers.settings.errorRetryDelay)
+    interrupt(problem, as: format)
   }
 
   func ticked() {
-    // `onDrain` fires only after the transport has buffered output, so also check on each tick.
-    guard blocked == nil else { return unblock() }
+    guard blocked.isEmpty else { return pump() }
     if isReady { warn() }
     // Only a write reveals whether a client that has finished sending is gone, and until then it holds a slot.
-    guard readers.heartbeat.isDue(since: lastWriteTick) || request.exchange.hasHungUp else {
-      return
-    }
-    lastWriteTick = readers.heartbeat.tick
-    request.exchange.write(LiveEventEncoder.heartbeat(format))
+    guard readers.heartbeat.isDue(since: lastWriteTick) || exchange.hasHungUp else { return }
+    send(LiveEventEncoder.heartbeat(format))
   }
 
   func end() { query.fail(Problem.stopping) }
 
   private func write(_ rows: ArraySlice<OutputRecord>, then proceed: @escaping () -> Void) {
     var rows = rows
-    while request.exchange.unsentBytes <= readers.settings.unsentBytesMax {
+    while !isSlow {
       let first = rows.prefix(Self.chunkRowsMax)
       guard let chunk = RowEvents(format).chunk(of: first) else { return proceed() }
       readers.metrics.countServed(records: first.count, bytes: chunk.bytes.readableBytes)
-      lastWriteTick = readers.heartbeat.tick
-      request.exchange.write(chunk)
+      send(chunk)
       rows = rows.dropFirst(first.count)
     }
-    blocked = { [self, rows] in write(rows, then: proceed) }
-  }
-
-  private func unblock() {
-    let step = blocked
-    blocked = nil
-    step?()
+    blocked.append { [self, rows] in write(rows, then: proceed) }
   }
 
   /// Sends the warnings that are new or have a new count.
@@ -114,16 +97,13 @@ final class LiveStatement: TemporaryQueryConsumer, LiveReader {
     let current = requestWarnings + query.warnings
     let unsent = current.filter { !sentWarnings.contains($0) }
     sentWarnings = Set(current)
-    if !unsent.isEmpty { send { FilterReport.write(warnings: unsent, format, into: &$0) } }
+    guard !unsent.isEmpty else { return }
+    send(BodyChunk { FilterReport.write(warnings: unsent, format, into: &$0) })
   }
 
-  private func send(_ write: (inout ByteBuffer) -> Void) {
-    lastWriteTick = readers.heartbeat.tick
-    request.exchange.write(BodyChunk(write))
-  }
-
-  private func close() {
-    blocked = nil
+  func close() {
+    query.stop()
+    blocked = []
     readers.remove(self)
   }
 }

@@ -5,7 +5,7 @@ import Wire
 
 /// The lifetime of one statement. The statement is cancelled as soon as its client disconnects or loses authorization.
 /// Must be used only on the request's event loop.
-final class StatementExecution {
+final class StatementExecution: SteppedProducer {
   private static let progressInterval = Duration.milliseconds(250)
   /// A client that closes its side of the connection has almost always left. One that still reads gets this much time.
   static let halfCloseGrace = Duration.seconds(1)
@@ -21,8 +21,7 @@ final class StatementExecution {
   /// Nil once the execution has ended.
   private var running: (any RunningStatement)?
   private var authorization: OpenResponse?
-  /// The steps that wait until the client has read the output, or until its rate limit allows more.
-  private var blocked: [() -> Void] = []
+  var blocked: [() -> Void] = []
   private var progressTimer: ScheduledJob?
 
   static func run(_ request: Request) throws(Problem) {
@@ -44,12 +43,14 @@ final class StatementExecution {
     writer = ResultWriter(request, parsed.format)
   }
 
+  var exchange: any Exchange { request.exchange }
+  var settings: TailSettings { request.loop.tails.settings }
+
   func start(on runner: any StatementRunner) {
     let confined = Confined(self, to: request.executor)
     running = runner.run(parsed.statement, delegate: Relay(execution: confined))
-    request.exchange.onClose = { [self] in end() }
-    request.exchange.onDrain = { [self] in unblock() }
-    request.exchange.onInputEnd = { [self] in
+    listen()
+    exchange.onInputEnd = { [self] in
       request.executor.schedule(after: Self.halfCloseGrace) { confined.value.failIfUnstarted() }
     }
     authorization = request.staysOpen()
@@ -80,7 +81,7 @@ final class StatementExecution {
 
   private func add(rows: ByteBuffer, count: Int, resume: @escaping @Sendable () -> Void) {
     do throws(Problem) { try writer.add(rows: rows, count: count) } catch { return fail(error) }
-    whenWritable(resume)
+    if running != nil { whenWritable(resume) }
   }
 
   private func finish(_ result: Result<FieldObservations, SQLError>) {
@@ -91,27 +92,14 @@ final class StatementExecution {
         let advice = " Run it again, or exclude the oldest records with a condition on _time."
         return fail(Problem(.sqlFailed, warning + advice))
       }
-      guard end() else { return }
+      guard running != nil else { return }
+      close()
       writer.finish(
         source.totals,
         warnings: parsed.warnings + [source.trimWarning].compactMap { $0 }
           + (preview?.warnings ?? fields.warnings),
         elapsed: request.loop.gateway.clock.monotonic - request.arrivalTime)
     }
-  }
-
-  private func whenWritable(_ step: @escaping () -> Void) {
-    guard running != nil else { return }
-    guard request.exchange.unsentBytes > request.loop.tails.settings.unsentBytesMax else {
-      return step()
-    }
-    blocked.append(step)
-  }
-
-  private func unblock() {
-    let steps = blocked
-    blocked = []
-    steps.forEach(whenWritable)
   }
 
   private func scheduleProgress() {
@@ -129,23 +117,21 @@ final class StatementExecution {
   }
 
   private func fail(_ problem: Problem) {
-    if end() { writer.fail(problem) }
+    guard running != nil else { return }
+    close()
+    writer.fail(problem)
   }
 
-  /// Releases the worker and the scans. Returns false if the execution had already ended.
-  @discardableResult
-  private func end() -> Bool {
-    guard let statement = running else { return false }
+  /// Releases the worker and the scans.
+  func close() {
+    guard let statement = running else { return }
     running = nil
     statement.cancel()
     source.closeAll()
     progressTimer?.cancel()
     progressTimer = nil
     blocked = []
-    request.exchange.onClose = nil
-    request.exchange.onDrain = nil
-    request.exchange.onInputEnd = nil
-    return true
+    exchange.removeCallbacks()
   }
 
   /// Moves the runner's calls to the request's event loop, and drops those that arrive after the end.

@@ -9,7 +9,7 @@ import Wire
 /// client falls so far behind that changes are trimmed, it gets a new snapshot.
 ///
 /// Must be used only on the request's event loop.
-final class LiveRows {
+final class LiveRows: SteppedProducer {
   /// The event ID during a snapshot. A client that reconnects with it gets a new snapshot.
   static let snapshotID = "snapshot"
   private static let pageBytesMax = 256 << 10
@@ -29,8 +29,7 @@ final class LiveRows {
   private let keys: [ByteBuffer]?
   /// The pages of the current snapshot, in key order.
   private var ranges: [KeyRange] = []
-  /// The step that waits until the client has read the output.
-  private var blocked: (() -> Void)?
+  var blocked: [() -> Void] = []
   private var isStarted = false
   private var isClosed = false
 
@@ -43,7 +42,8 @@ final class LiveRows {
     }
   }
 
-  private var exchange: any Exchange { request.exchange }
+  var exchange: any Exchange { request.exchange }
+  var settings: TailSettings { hub.settings }
   private var hub: TailHub { request.loop.tails }
   private var changes: Shard { reader.stream.shards[0] }
   private var headers: Headers { (format == .lines ? ReadFormat.lines : .events).liveHeaders }
@@ -56,6 +56,7 @@ final class LiveRows {
   func start(from cursor: Cursor?, fresh: Bool) {
     if request.isHead { return request.respondHead(200, headers) }
     listen()
+    request.staysOpen()
     guard let cursor else { return readPage(fresh: fresh) }
     refresh { [self] in
       guard let offset = reader.offset(of: cursor),
@@ -66,23 +67,14 @@ final class LiveRows {
     }
   }
 
-  private func listen() {
-    exchange.onClose = { [self] in close() }
-    exchange.onDrain = { [self] in
-      let step = blocked
-      blocked = nil
-      step.map(whenWritable)
-    }
-    request.staysOpen()
-  }
-
   // MARK: The snapshot
 
   private func restart() {
     ranges = []
     isClosed = false
     listen()
-    whenWritable { [self] in readPage() }
+    request.staysOpen()
+    proceed { [self] in readPage() }
   }
 
   private func readPage(fresh: Bool = false) {
@@ -100,7 +92,7 @@ final class LiveRows {
         let hasMore = keys.map { ranges.count + 1 < $0.count } ?? page.hasMore
         ranges.append(
           KeyRange(end: hasMore ? key ?? page.rows.last?.key : nil, offset: page.changes))
-        guard !hasMore else { return whenWritable { [self] in readPage() } }
+        guard !hasMore else { return proceed { [self] in readPage() } }
         let offsets = ranges.map(\.offset)
         refresh { [self] in
           correct(offsets.reduce(page.changes, min)..<offsets.reduce(page.changes, max))
@@ -147,7 +139,7 @@ final class LiveRows {
         return true
       }
       write(missed)
-      whenWritable { [self] in correct(min(chunk.end, offsets.upperBound)..<offsets.upperBound) }
+      proceed { [self] in correct(min(chunk.end, offsets.upperBound)..<offsets.upperBound) }
     case .trimmed: restart()
     case .failed(let error): fail(Problem(error))
     case .atTail, .beyondTail:
@@ -206,32 +198,30 @@ final class LiveRows {
       BodyChunk { buffer in
         buffer.writeString("id: \(id)\n")
         LiveEventEncoder.writeOpen(
-          ["view": reader.stream.name], heartbeat: hub.settings.heartbeatInterval,
-          retry: hub.settings.reconnectDelay, into: &buffer)
+          ["view": reader.stream.name], heartbeat: settings.heartbeatInterval,
+          retry: settings.reconnectDelay, into: &buffer)
       })
   }
 
-  private func whenWritable(_ step: @escaping () -> Void) {
+  /// Runs `step` once the client is ready for more, unless the server is stopping.
+  private func proceed(with step: @escaping () -> Void) {
     if hub.isDraining { return fail(.stopping) }
-    if exchange.unsentBytes > hub.settings.unsentBytesMax { blocked = step } else { step() }
+    whenWritable { [self] in hub.isDraining ? fail(.stopping) : step() }
   }
 
   private func fail(_ problem: Problem) {
     close()
     guard isStarted else { return ReadHandlers.fail(request, isEvents: format != .lines, problem) }
-    guard changes.isRemoved, format != .lines else {
-      return RowEvents(format).fail(exchange, problem, retry: hub.settings.errorRetryDelay)
-    }
+    guard changes.isRemoved, format != .lines else { return interrupt(problem, as: format) }
     let end = cursor(at: changes.tail, isEnded: true)
     exchange.write(BodyChunk { LiveEventEncoder.writeEnd(.deleted, at: end, into: &$0) })
     exchange.finish()
   }
 
-  private func close() {
+  func close() {
     isClosed = true
-    blocked = nil
+    blocked = []
     ranges = []
-    exchange.onClose = nil
-    exchange.onDrain = nil
+    exchange.removeCallbacks()
   }
 }

@@ -30,13 +30,6 @@ struct RowEvents {
     data.write(into: &buffer)
     buffer.writeString(id.map { "\nid: \($0)\n\n" } ?? "\n\n")
   }
-
-  /// Ends a response that has started, so that it cannot be taken as complete.
-  func fail(_ exchange: any Exchange, _ problem: Problem, retry: Duration) {
-    guard format == .lines else { return exchange.finish(problem, retry: retry) }
-    exchange.write(FilterReport.line(problem, requestID: exchange.requestID))
-    exchange.abort()
-  }
 }
 
 extension OutputRecord {

@@ -20,13 +20,13 @@ enum BackupHandler {
 
 /// A failure after the response has started aborts the connection, so the client cannot mistake the archive for a
 /// complete one.
-private final class BackupResponse {
+private final class BackupResponse: ResponseProducer {
   private static let chunkBytes = 512 << 10
   /// The space reserved in each chunk for a tar file header or the archive's trailer.
   private static let overheadBytesMax = 8 << 10
 
   private let request: Request
-  private let exchange: any Exchange
+  let exchange: any Exchange
   private let allowsCorruption: Bool
   private var backup: Backup?
   private var isReading = false
@@ -39,6 +39,7 @@ private final class BackupResponse {
     exchange = request.exchange
   }
 
+  var settings: TailSettings { request.loop.tails.settings }
   private var confined: Confined<BackupResponse> { Confined(self, to: request.executor) }
 
   private var headers: Headers {
@@ -51,7 +52,7 @@ private final class BackupResponse {
 
   func start(_ backups: Backups) {
     if request.isHead { return request.respondHead(200, headers) }
-    exchange.onClose = { [self] in close() }
+    listen()
     let response = confined
     Task.detached {
       let result: Result<Backup, BackupFailure>
@@ -77,10 +78,8 @@ private final class BackupResponse {
     }
   }
 
-  private func pump() {
-    guard let backup, !isFinished, !isReading,
-      exchange.unsentBytes <= request.loop.tails.settings.unsentBytesMax
-    else { return }
+  func pump() {
+    guard let backup, !isFinished, !isReading, !isSlow else { return }
     isReading = true
     let response = confined
     backup.executor.execute { [allowsCorruption] in
@@ -109,10 +108,7 @@ private final class BackupResponse {
     if let failure { return fail(failure) }
     guard let chunk else { return finish(corruptFiles) }
     // The status is sent with the first chunk, so that an early failure still gets a problem document.
-    if bytes == 0 {
-      request.start(200, headers)
-      exchange.onDrain = { [self] in pump() }
-    }
+    if bytes == 0 { request.start(200, headers) }
     bytes += chunk.bytes.readableBytes
     exchange.write(chunk)
     pump()
@@ -145,12 +141,11 @@ private final class BackupResponse {
     exchange.abort()
   }
 
-  private func close() {
+  func close() {
     guard !isFinished else { return }
     isFinished = true
     backup?.end()
-    exchange.onDrain = nil
-    exchange.onClose = nil
+    exchange.removeCallbacks()
   }
 }
 

@@ -8,11 +8,11 @@ import Wire
 ///
 /// Raw values can report the records that a SQL filter skipped only in the headers. Their first bytes are therefore
 /// held back, and a record that raises an error after that aborts the response.
-final class StreamedResponse: HistoryConsumer {
+final class StreamedResponse: HistoryConsumer, ResponseProducer {
   private static let heldBytesMax = 1 << 20
 
   private let request: Request
-  private let exchange: any Exchange
+  let exchange: any Exchange
   private let tails: TailHub
   private let plan: ReadPlan
   private let shards: [Shard]
@@ -45,8 +45,7 @@ final class StreamedResponse: HistoryConsumer {
     tails.streamedResponseCount += 1
     plan.target.stream.beginUse()
     history.consumer = self
-    exchange.onDrain = { [self] in history.pump() }
-    exchange.onClose = { [self] in close() }
+    listen()
     if hasSQL {
       // A long scan may write nothing, but must still notice a revoked token or a client that has left.
       request.staysOpen()
@@ -57,6 +56,9 @@ final class StreamedResponse: HistoryConsumer {
     history.pump()
   }
 
+  func pump() { history.pump() }
+
+  var settings: TailSettings { tails.settings }
   private var hasSQL: Bool { plan.query.filter.sql != nil }
   private var isRaw: Bool { plan.query.format != .lines }
 
@@ -76,7 +78,7 @@ final class StreamedResponse: HistoryConsumer {
     return headers
   }
 
-  var isReady: Bool { !isFinished && exchange.unsentBytes <= tails.settings.unsentBytesMax }
+  var isReady: Bool { !isFinished && !isSlow }
   var readBytesMax: Int { tails.historyBytesMax }
   var earlyEnd: EarlyEndPolicy { .fail }
 
@@ -134,7 +136,7 @@ final class StreamedResponse: HistoryConsumer {
     let now = tails.clock.monotonic
     if hasWritten { lastWriteTime = now }
     if isInputEnded { begin() }
-    guard !isRaw, now - lastWriteTime > tails.settings.heartbeatInterval else { return }
+    guard !isRaw, now - lastWriteTime > settings.heartbeatInterval else { return }
     lastWriteTime = now
     write(LiveEventEncoder.heartbeat(.lines))
   }
@@ -142,7 +144,7 @@ final class StreamedResponse: HistoryConsumer {
   /// Keeps the response alive while the token's byte rate pauses the scan, which can take minutes for one batch.
   private func scheduleHeartbeat() {
     let confined = Confined(self, to: tails.executor)
-    heartbeatTimer = tails.executor.schedule(after: tails.settings.heartbeatInterval / 4) {
+    heartbeatTimer = tails.executor.schedule(after: settings.heartbeatInterval / 4) {
       let response = confined.value
       guard !response.isFinished else { return }
       response.scheduleHeartbeat()
@@ -230,11 +232,10 @@ final class StreamedResponse: HistoryConsumer {
   func fail(_ problem: Problem) {
     close()
     guard isStarted else { return request.fail(problem) }
-    if hasSQL, !isRaw { exchange.write(FilterReport.line(problem, requestID: exchange.requestID)) }
-    exchange.abort()
+    if hasSQL, !isRaw { interrupt(problem, as: .lines) } else { exchange.abort() }
   }
 
-  private func close() {
+  func close() {
     guard !isFinished else { return }
     isFinished = true
     history.end()
@@ -242,9 +243,7 @@ final class StreamedResponse: HistoryConsumer {
     heartbeatTimer = nil
     tails.streamedResponseCount -= 1
     plan.target.stream.endUse()
-    exchange.onDrain = nil
-    exchange.onClose = nil
-    exchange.onInputEnd = nil
+    exchange.removeCallbacks()
     request.loop.metrics.countRead(records: records)
   }
 }

@@ -10,7 +10,9 @@ enum MessageHandlers {
     _ = try request.name()
     let query = try query(request)
     try checkAccept(request)
-    if request.loop.messages.isDraining { return fail(request, .stopping) }
+    if request.loop.messages.isDraining {
+      return ReadHandlers.fail(request, isEvents: true, .stopping)
+    }
     let subscription = try request.subscription()
     if request.isHead { return request.respondHead(200, ReadFormat.events.liveHeaders) }
     do throws(Problem) { try request.countLive() } catch { return request.refuse(error) }
@@ -38,12 +40,5 @@ enum MessageHandlers {
         "This endpoint returns only \(ReadFormat.eventStream). Use POST …:pull to receive JSON.",
         facts: [("offered", .text(ReadFormat.eventStream))])
     }
-  }
-
-  /// Sends a retryable error as an event, because a browser's EventSource stops reconnecting after any status but 200.
-  static func fail(_ request: Request, _ problem: Problem) {
-    guard problem.retryable else { return request.fail(problem) }
-    request.start(200, ReadFormat.events.liveHeaders)
-    request.exchange.finish(problem, retry: request.loop.messages.settings.errorRetryDelay)
   }
 }
