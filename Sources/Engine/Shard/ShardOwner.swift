@@ -53,7 +53,7 @@ final class ShardOwner: LogClient, StoppableOwner {
   /// The lease, which exists only in a cluster.
   private var lease: OwnerLease?
   private var isRenewing = false
-  /// The callers that wait for the lease to be renewed.
+  /// The callers that wait for the lease to be renewed. Beyond `openingQueueMax`, callers get `.busy`.
   private var leaseWaiters: [(AppendError?) -> Void] = []
   private var early = OutOfOrderRequests()
   /// The sender of a close without records that is not durable yet.
@@ -582,6 +582,7 @@ extension ShardOwner {
     let now = services.time.monotonic
     if lease.needsRenewal(at: now) { renewLease(now) }
     guard !lease.isValid(at: now) else { return then(nil) }
+    guard leaseWaiters.count < Self.openingQueueMax else { return then(.busy) }
     leaseWaiters.append(then)
   }
 

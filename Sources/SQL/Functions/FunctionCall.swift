@@ -46,7 +46,7 @@ struct FunctionCall {
     if connection.scratch.capacity > 1 << 16 { connection.scratch = ByteBuffer() }
     connection.scratch.clear()
     try write(&connection.scratch)
-    return connection.scratch.withUnsafeReadableBytes { $0 }
+    return connection.scratch.rawBytes
   }
 
   /// Appends an argument as JSON.

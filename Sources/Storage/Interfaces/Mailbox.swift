@@ -1,12 +1,18 @@
 // Utilities for passing work between executors: batched posting, joining of results and replaceable callbacks.
 import NIOCore
 import Synchronization
+import Wire
 
 /// Posts jobs to an executor in batches, because waking an event loop takes 5 µs and the lock here takes 16 ns.
+///
+/// A mailbox cannot reject a job, because most jobs carry a result that a caller is waiting for. The senders limit its
+/// length instead: each job belongs to an operation in flight or to a commit, and those are admitted elsewhere.
 package final class Mailbox: Sendable {
   package typealias Job = @Sendable () -> Void
   /// Limits how long one batch delays the executor's other work. The appends of one batch share a sync.
   private static let jobsAtOnce = 256
+  /// Far more than the senders can have in flight. Builds with invariant checks trap here, to expose a runaway sender.
+  private static let waitingMax = 1 << 22
   private let executor: any Executor
   private let waiting = Mutex<CircularBuffer<Job>>([])
 
@@ -21,6 +27,7 @@ package final class Mailbox: Sendable {
   /// Runs `job` after earlier posts, and never within this call.
   func postLater(_ job: @escaping Job) {
     let isFirst = waiting.withLock { jobs in
+      if Invariants.isEnabled { precondition(jobs.count < Self.waitingMax, "a mailbox overflows") }
       jobs.append(job)
       return jobs.count == 1
     }

@@ -24,8 +24,10 @@ enum Keyspace: UInt8 {
 }
 
 extension ByteBuffer {
-  /// The readable bytes, which are valid until the buffer changes or is released.
-  var rawBytes: RawBytes { withUnsafeReadableBytes { $0 } }
+  /// The readable bytes. The caller must keep the buffer alive and unchanged while it uses them, which for a local
+  /// variable requires `withExtendedLifetime`. Unlike `withUnsafeReadableBytes`, the accessor below guarantees that its
+  /// pointer is valid for as long as the storage is retained.
+  var rawBytes: RawBytes { withUnsafeReadableBytesWithStorageManagement { bytes, _ in bytes } }
 
   mutating func writeVarint(_ number: Int) { Varint.write(UInt64(number), into: &self) }
 

@@ -245,7 +245,10 @@ final class AggregateView: ContinuousOperator {
         group.key.rawBytes, row: row(of: group), accumulators: scratch.rawBytes,
         replacing: group.saved, nowMilliseconds: nowMilliseconds, output: output)
     }
-    for value in Array(distinctValues).sortedByKey(\.self) { try state.put(value.rawBytes, .empty) }
+    for value in Array(distinctValues).sortedByKey(\.self) {
+      defer { withExtendedLifetime(value) {} }
+      try state.put(value.rawBytes, .empty)
+    }
   }
 
   private func discardGroups() {
