@@ -124,6 +124,6 @@ public final class Stream: Sendable {
 
   /// Returns the shard for a key hash. The hash space is divided into equal ranges.
   public func shard(forKeyHash hash: UInt64) -> Shard {
-    shards[Int(hash.multipliedFullWidth(by: UInt64(shards.count)).high)]
+    shards[KeyHash.shardIndex(of: hash, shardCount: shards.count)]
   }
 }

@@ -54,6 +54,12 @@ public enum KeyHash {
     return key.withUTF8 { xxh64(UnsafeRawBufferPointer($0), seed: seed) }
   }
 
+  /// Returns the index of the shard for a key with this hash. Each shard gets an equal range of hashes.
+  @inlinable
+  package static func shardIndex(of hash: UInt64, shardCount: Int) -> Int {
+    Int(hash.multipliedFullWidth(by: UInt64(shardCount)).high)
+  }
+
   private static func round(_ lane: UInt64, _ input: UInt64) -> UInt64 {
     rotated(lane &+ input &* prime2, 31) &* prime1
   }

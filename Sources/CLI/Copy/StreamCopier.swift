@@ -156,7 +156,7 @@ final class StreamCopier {
   private func destinationShard(of record: CopiedRecord, from shard: Int) -> Int {
     let count = state.tails.count
     guard count != state.positions.count, let key = record.key else { return shard % count }
-    return Int(KeyHash.xxh64(key).multipliedFullWidth(by: UInt64(count)).high)
+    return KeyHash.shardIndex(of: KeyHash.xxh64(key), shardCount: count)
   }
 
   private func write(_ records: ArraySlice<CopiedRecord>, to shard: Int) throws(CommandError) {

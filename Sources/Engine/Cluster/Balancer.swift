@@ -31,7 +31,6 @@ final class BalancingStats: Sendable {
         value: Double(moves.load(ordering: .relaxed))),
     ]
   }
-
 }
 
 /// Measures the load at every interval, and performs the moves that `LoadBalancer` decides. Confined to the first lane.
@@ -135,8 +134,6 @@ private final class LoadSurvey {
 }
 
 extension NodeLoad {
-  /// The message type. Messages to a node use different first bytes than calls to a shard's owner.
-  private static let messageType: UInt8 = 100
-  static let request = ByteBuffer(integer: messageType)
+  static let request = PeerMessageType.nodeLoad.emptyMessage
   static func isRequest(_ message: ByteBuffer) -> Bool { message == request }
 }

@@ -25,7 +25,6 @@ enum PeerCall: Sendable {
   case refused(ProducerStamp, by: [Int]?, atHome: Bool)
   case producerHistory(String)
 
-  private static let version: UInt8 = 1
   /// The longest accepted timeout, in milliseconds.
   private static let timeMax: UInt64 = 3_600_000
 
@@ -34,7 +33,7 @@ enum PeerCall: Sendable {
     var bytesHint = 64
     if case .append(let frame, _) = self { bytesHint += frame.byteCount }
     var buffer = ByteBufferAllocator().buffer(capacity: bytesHint)
-    buffer.writeInteger(Self.version)
+    buffer.writeInteger(PeerMessageType.shardCall.rawValue)
     buffer.writePeer(shard)
     buffer.writePeer(number: UInt64(max(0, time.milliseconds)))
     func name(_ number: UInt8) { buffer.writeInteger(number) }
@@ -97,7 +96,7 @@ enum PeerCall: Sendable {
     _ message: ByteBuffer
   ) throws(PeerDecodingError) -> (shard: ShardID, time: Duration, call: PeerCall) {
     var reader = PeerReader(message)
-    guard try reader.byte() == version else { throw PeerDecodingError() }
+    guard try reader.byte() == PeerMessageType.shardCall.rawValue else { throw PeerDecodingError() }
     let shard = try reader.shard()
     let time = Duration.milliseconds(Int64(min(try reader.number(), timeMax)))
     return (shard, time, try read(&reader))

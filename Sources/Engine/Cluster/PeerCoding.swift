@@ -11,6 +11,12 @@ struct PeerReader {
   private(set) var buffer: ByteBuffer
   init(_ buffer: ByteBuffer) { self.buffer = buffer }
 
+  /// Starts after the first byte. Returns nil if the message has another type.
+  init?(_ message: ByteBuffer, of type: PeerMessageType) {
+    guard let body = type.body(of: message) else { return nil }
+    buffer = body
+  }
+
   mutating func byte() throws(PeerDecodingError) -> UInt8 {
     guard let byte = buffer.readInteger(as: UInt8.self) else { throw PeerDecodingError() }
     return byte

@@ -5,13 +5,11 @@ import Wire
 
 /// Tells another node a shard's new earliest offset. Nodes of version 0.1 ignore it.
 struct TrimNotification {
-  /// The message type. It differs from the first byte of every other peer message.
-  private static let messageType: UInt8 = 102
   var shard: ShardID
   var earliest: Offset
 
   var message: ByteBuffer {
-    var buffer = ByteBuffer(integer: Self.messageType)
+    var buffer = PeerMessageType.trimNotification.emptyMessage
     buffer.writePeer(shard)
     buffer.writePeer(earliest)
     return buffer
@@ -19,9 +17,7 @@ struct TrimNotification {
 
   /// Returns nil if the message has another type.
   init?(_ message: ByteBuffer) {
-    guard message.getInteger(at: message.readerIndex) == Self.messageType else { return nil }
-    var reader = PeerReader(message)
-    guard (try? reader.byte()) != nil, let shard = try? reader.shard(),
+    guard var reader = PeerReader(message, of: .trimNotification), let shard = try? reader.shard(),
       let earliest = try? reader.offset()
     else { return nil }
     self.init(shard, earliest: earliest)

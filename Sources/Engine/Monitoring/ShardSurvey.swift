@@ -27,8 +27,6 @@ struct ShardFacts: Sendable {
 }
 
 struct ShardSurvey: Sendable {
-  /// The message type. It differs from the first byte of every other peer message.
-  private static let messageType: UInt8 = 103
   /// How long a node may take to open the shards that were idle since it took them over.
   private static let openingTime = Duration.milliseconds(700)
   static let timeout = Duration.milliseconds(1500)
@@ -65,11 +63,7 @@ struct ShardSurvey: Sendable {
     _ message: ByteBuffer, on executor: any Executor,
     reply: @escaping @Sendable (ByteBuffer) -> Void
   ) -> Bool {
-    guard message.getInteger(at: message.readerIndex) == Self.messageType,
-      let cluster = engine.services.cluster
-    else { return false }
-    var reader = PeerReader(message)
-    guard (try? reader.byte()) != nil,
+    guard var reader = PeerReader(message, of: .shardSurvey), let cluster = engine.services.cluster,
       let ids = try? reader.list({ reader throws(PeerDecodingError) in try reader.shard() })
     else { return false }
     engine.settings.background {
@@ -87,7 +81,7 @@ struct ShardSurvey: Sendable {
   }
 
   private static func question(_ shards: [Shard]) -> ByteBuffer {
-    var buffer = ByteBuffer(integer: messageType)
+    var buffer = PeerMessageType.shardSurvey.emptyMessage
     buffer.writePeer(list: shards) { $0.writePeer($1.id) }
     return buffer
   }

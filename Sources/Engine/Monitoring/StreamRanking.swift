@@ -27,9 +27,6 @@ struct StreamRanking: Sendable {
   /// The other nodes' nonzero values, by the stream's incarnation.
   typealias Values = [UInt64: Int]
 
-  /// The message type. It differs from the first byte of every other peer message.
-  private static let messageType: UInt8 = 104
-
   let engine: Engine
   let column: StreamColumn
 
@@ -77,7 +74,7 @@ struct StreamRanking: Sendable {
   func pollOtherNodes(
     on executor: any Executor, reply: @escaping @Sendable (NodePoll<Values>) -> Void
   ) {
-    var question = ByteBuffer(integer: Self.messageType)
+    var question = PeerMessageType.streamRanking.emptyMessage
     question.writePeer(column.rawValue)
     engine.pollOtherNodes(
       question, within: ShardSurvey.timeout, on: executor,
@@ -95,9 +92,7 @@ struct StreamRanking: Sendable {
     _ message: ByteBuffer, of engine: Engine, on executor: any Executor,
     reply: @escaping @Sendable (ByteBuffer) -> Void
   ) -> Bool {
-    guard message.getInteger(at: message.readerIndex) == messageType else { return false }
-    var reader = PeerReader(message)
-    guard (try? reader.byte()) != nil, let name = try? reader.text(),
+    guard var reader = PeerReader(message, of: .streamRanking), let name = try? reader.text(),
       let column = StreamColumn(rawValue: name)
     else { return false }
     engine.settings.background {

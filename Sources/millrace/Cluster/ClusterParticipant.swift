@@ -96,9 +96,6 @@ final class ClusterParticipant: Sendable {
 
 /// Serves calls from other nodes. It handles drain requests itself and passes everything else to the Engine.
 private final class NodeServer: PeerHost {
-  /// The first byte of a drain request, followed by 1 to drain or 0 to resume. The Engine's messages start with a small
-  /// version number instead.
-  private static let draining: UInt8 = 200
   private let engine: Engine
   private let member: ClusterMember
 
@@ -111,12 +108,10 @@ private final class NodeServer: PeerHost {
     _ message: ByteBuffer, on executor: any Executor,
     reply: @escaping @Sendable (ByteBuffer) -> Void
   ) {
-    var message = message
-    guard message.getInteger(at: message.readerIndex, as: UInt8.self) == Self.draining else {
+    guard var body = PeerMessageType.drain.body(of: message) else {
       return engine.answer(message, on: executor, reply: reply)
     }
-    message.moveReaderIndex(forwardBy: 1)
-    let isDraining = message.readInteger(as: UInt8.self) == 1
+    let isDraining = body.readInteger(as: UInt8.self) == 1
     member.setDraining(isDraining, of: member.node, on: executor) { result in
       reply(ByteBuffer(integer: DrainResponse(result).rawValue))
     }
@@ -133,7 +128,7 @@ private final class NodeServer: PeerHost {
     _ node: NodeID, isDraining: Bool, by peers: PeerClients, on executor: any Executor,
     reply: @escaping ClusterHooks.Reply
   ) {
-    var message = ByteBuffer(integer: draining)
+    var message = PeerMessageType.drain.emptyMessage
     message.writeInteger(UInt8(isDraining ? 1 : 0))
     peers.call(node, message, within: .seconds(5), on: executor) { result in
       switch result {
