@@ -1,6 +1,7 @@
 // Protects the server from requests by untrusted web pages, and adds CORS headers for allowed origins.
 import Engine
 import NIOCore
+import Wire
 
 /// A web page can make a browser send requests to any address, including loopback. Three rules prevent abuse:
 /// - The Origin must be this server or a configured origin.
@@ -161,7 +162,7 @@ struct BrowserRules: Sendable {
   private static func allowedHeaders(_ headers: Headers) -> String {
     guard let requested = headers["access-control-request-headers"] else { return knownHeaderList }
     let names = requested.split(separator: ",").map { $0.trimmed().lowercased() }.filter { name in
-      !name.isEmpty && name.utf8.allSatisfy { HeaderSyntax.isToken($0) }
+      !name.isEmpty && name.utf8.allSatisfy(\.isHTTPToken)
     }
     return names.isEmpty ? knownHeaderList : knownHeaderList + ", " + names.joined(separator: ", ")
   }
@@ -217,18 +218,6 @@ struct BrowserRules: Sendable {
       }
     }
     return numbers == 3 && digits > 0
-  }
-}
-
-enum HeaderSyntax {
-  /// Whether `byte` is allowed in an HTTP token (RFC 9110 §5.6.2).
-  static func isToken(_ byte: UInt8) -> Bool {
-    switch byte {
-    case UInt8(ascii: "0")...UInt8(ascii: "9"), UInt8(ascii: "a")...UInt8(ascii: "z"),
-      UInt8(ascii: "A")...UInt8(ascii: "Z"):
-      true
-    default: "!#$%&'*+-.^_`|~".utf8.contains(byte)
-    }
   }
 }
 

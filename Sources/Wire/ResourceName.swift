@@ -20,19 +20,10 @@ public enum ResourceName {
   }
 
   public static func isValid(_ bytes: UnsafeBufferPointer<UInt8>) -> Bool {
-    guard (1...255).contains(bytes.count), isAlphanumeric(bytes[0]) else { return false }
+    guard (1...255).contains(bytes.count), bytes[0].isAlphanumeric else { return false }
     return bytes.allSatisfy { byte in
-      isAlphanumeric(byte) || byte == UInt8(ascii: ".") || byte == UInt8(ascii: "_")
+      byte.isAlphanumeric || byte == UInt8(ascii: ".") || byte == UInt8(ascii: "_")
         || byte == UInt8(ascii: "~") || byte == UInt8(ascii: "-")
-    }
-  }
-
-  private static func isAlphanumeric(_ byte: UInt8) -> Bool {
-    switch byte {
-    case UInt8(ascii: "0")...UInt8(ascii: "9"), UInt8(ascii: "a")...UInt8(ascii: "z"),
-      UInt8(ascii: "A")...UInt8(ascii: "Z"):
-      true
-    default: false
     }
   }
 }

@@ -86,29 +86,19 @@ struct StoredRecord {
   private static func readable(_ json: [UInt8]) -> String {
     let backslash = UInt8(ascii: "\\")
     guard json.contains(backslash) else { return String(decoding: json, as: UTF8.self) }
-    func unit(at index: Int) -> UInt16? {
-      guard index + 6 <= json.count, json[index] == backslash, json[index + 1] == UInt8(ascii: "u")
-      else { return nil }
-      return UInt16(String(decoding: json[index + 2..<index + 6], as: UTF8.self), radix: 16)
-    }
     var result: [UInt8] = []
     var index = 0
     while index < json.count {
-      guard json[index] == backslash else {
-        result.append(json[index])
-        index += 1
-        continue
+      let escape = json.withUnsafeBytes { JSONEscape.unicode(in: $0, at: index) }
+      if let escape, let scalar = escape.scalar, !scalar.isASCII {
+        result += scalar.utf8
+        index += escape.byteCount
+      } else {
+        // Other escapes are copied as a pair, so that the second backslash of `\\` does not start an escape.
+        let end = min(index + (json[index] == backslash ? 2 : 1), json.count)
+        result += json[index..<end]
+        index = end
       }
-      var units: [UInt16] = []
-      if let first = unit(at: index), first >= 0x80 {
-        units.append(first)
-        if UTF16.isLeadSurrogate(first), let second = unit(at: index + 6) { units.append(second) }
-      }
-      let decoded = String(validating: units, as: UTF16.self) ?? ""
-      // Other escapes are copied as a pair, so that the second backslash of `\\` does not start an escape.
-      result +=
-        decoded.isEmpty ? Array(json[index..<min(index + 2, json.count)]) : Array(decoded.utf8)
-      index += decoded.isEmpty ? 2 : 6 * units.count
     }
     return String(decoding: result, as: UTF8.self)
   }

@@ -204,7 +204,7 @@ struct InboxSettings: Sendable {
   private static func headerName(
     _ text: String, at pointer: String, isStored: Bool = true
   ) throws(Problem) -> String {
-    guard (1...textBytesMax).contains(text.utf8.count), text.utf8.allSatisfy(HeaderSyntax.isToken)
+    guard (1...textBytesMax).contains(text.utf8.count), text.utf8.allSatisfy(\.isHTTPToken)
     else {
       throw JSONFields.badValue(
         pointer, "the value must be an HTTP header name of at most \(textBytesMax) bytes.")

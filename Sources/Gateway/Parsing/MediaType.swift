@@ -13,7 +13,7 @@ struct MediaType {
   var isValid: Bool {
     let parts = essence.split(separator: "/", omittingEmptySubsequences: false)
     return parts.count == 2
-      && parts.allSatisfy { !$0.isEmpty && $0.utf8.allSatisfy(HeaderSyntax.isToken) }
+      && parts.allSatisfy { !$0.isEmpty && $0.utf8.allSatisfy(\.isHTTPToken) }
   }
 
   /// Whether the type means NDJSON. That format has no registered media type, so clients use many names.

@@ -100,7 +100,7 @@ enum PercentCoding {
     var iterator = bytes.makeIterator()
     while let byte = iterator.next() {
       if byte == UInt8(ascii: "%") {
-        guard let high = iterator.next().flatMap(nibble), let low = iterator.next().flatMap(nibble)
+        guard let high = iterator.next()?.hexDigitValue, let low = iterator.next()?.hexDigitValue
         else { return nil }
         decoded.append(high << 4 | low)
       } else {
@@ -108,9 +108,5 @@ enum PercentCoding {
       }
     }
     return String(validating: decoded, as: UTF8.self)
-  }
-
-  private static func nibble(_ digit: UInt8) -> UInt8? {
-    Character(Unicode.Scalar(digit)).hexDigitValue.map(UInt8.init)
   }
 }

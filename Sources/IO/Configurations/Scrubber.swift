@@ -1,4 +1,5 @@
 // Redacts secrets from log lines and error messages.
+import Wire
 
 /// Recognizes each secret in plain text and in its JSON, URL and base64 encodings.
 public struct Scrubber: Sendable {
@@ -96,11 +97,6 @@ public struct Scrubber: Sendable {
   }
 
   private static func isWordByte(_ byte: UInt8) -> Bool {
-    switch byte {
-    case UInt8(ascii: "0")...UInt8(ascii: "9"), UInt8(ascii: "a")...UInt8(ascii: "z"),
-      UInt8(ascii: "A")...UInt8(ascii: "Z"), UInt8(ascii: "_"), 0x80...:
-      true
-    default: false
-    }
+    byte.isAlphanumeric || byte == UInt8(ascii: "_") || byte >= 0x80
   }
 }

@@ -117,28 +117,14 @@ enum JSONRepair {
   private static func escape(
     _ line: UnsafeRawBufferPointer, _ at: Int, into text: inout ByteBuffer
   ) -> Int {
-    guard let unit = unit(line, at) else {
-      let count = min(2, line.count - at)
+    let escape = JSONEscape.unicode(in: line, at: at)
+    let count = escape?.byteCount ?? min(2, line.count - at)
+    if let escape, escape.scalar == nil {
+      text.writeStaticString(half)
+    } else {
       text.writeBytes(line[at..<(at + count)])
-      return count
     }
-    guard 0xD800..<0xE000 ~= unit else {
-      text.writeBytes(line[at..<(at + 6)])
-      return 6
-    }
-    if unit < 0xDC00, let other = self.unit(line, at + 6), 0xDC00..<0xE000 ~= other {
-      text.writeBytes(line[at..<(at + 12)])
-      return 12
-    }
-    text.writeStaticString(half)
-    return 6
-  }
-
-  /// Returns the code unit of the `\uXXXX` escape at `at`.
-  private static func unit(_ line: UnsafeRawBufferPointer, _ at: Int) -> UInt16? {
-    guard at + 6 <= line.count, line[at] == UInt8(ascii: "\\"), line[at + 1] == UInt8(ascii: "u")
-    else { return nil }
-    return UInt16(String(decoding: line[(at + 2)..<(at + 6)], as: UTF8.self), radix: 16)
+    return count
   }
 
   /// Returns the length of the multi-byte UTF-8 sequence at the start of `bytes`, or 0 if there is none.

@@ -1,5 +1,6 @@
 // Iterates over the members of an object or the elements of an array without validating or copying them.
 import CPlatform
+import Wire
 
 /// The text is expected to be valid, because records are validated when they are appended. Invalid text gives
 /// meaningless values, but no byte outside it is read and the iteration ends. Nesting uses no stack.
@@ -12,7 +13,7 @@ struct JSONMembers {
 
     @inline(always)
     func withName<Result>(_ body: (RawBytes) -> Result) -> Result {
-      nameHasEscapes ? JSONString.withUnescaped(rawName, body) : body(rawName)
+      nameHasEscapes ? JSONEscape.withUnescaped(rawName, body) : body(rawName)
     }
   }
 

@@ -1,58 +1,5 @@
-// Decodes JSON strings and numbers without allocating.
+// Decodes JSON numbers without allocating.
 import Glibc
-
-enum JSONString {
-  /// Calls `body` with the UTF-8 of the text between a string's quotes.
-  static func withUnescaped<Result>(_ content: RawBytes, _ body: (RawBytes) -> Result) -> Result {
-    // No escape is shorter than the bytes that it stands for.
-    withUnsafeTemporaryAllocation(byteCount: content.count + 1, alignment: 1) { target in
-      var (position, count) = (0, 0)
-      func put(_ byte: UInt8) {
-        target[count] = byte
-        count += 1
-      }
-      while position < content.count {
-        guard content[position] == UInt8(ascii: "\\"), position + 1 < content.count else {
-          put(content[position])
-          position += 1
-          continue
-        }
-        guard var value = codeUnit(in: content, at: position) else {
-          put(escaped(content[position + 1]))
-          position += 2
-          continue
-        }
-        position += 6
-        if value & 0xfc00 == 0xd800, let low = codeUnit(in: content, at: position) {
-          value = 0x10000 + (value & 0x3ff) << 10 + low & 0x3ff
-          position += 6
-        }
-        UTF8.encode(Unicode.Scalar(value) ?? "\u{fffd}", into: put)
-      }
-      return body(RawBytes(rebasing: target[..<count]))
-    }
-  }
-
-  private static func codeUnit(in content: RawBytes, at position: Int) -> UInt32? {
-    guard position + 6 <= content.count, content[position + 1] == UInt8(ascii: "u") else {
-      return nil
-    }
-    return content[(position + 2)..<(position + 6)].reduce(0) { unit, digit in
-      unit << 4 | UInt32((digit & 15 &+ (digit > 0x39 ? 9 : 0)) & 15)
-    }
-  }
-
-  private static func escaped(_ letter: UInt8) -> UInt8 {
-    switch Unicode.Scalar(letter) {
-    case "b": 0x08
-    case "t": 0x09
-    case "n": 0x0a
-    case "f": 0x0c
-    case "r": 0x0d
-    default: letter
-    }
-  }
-}
 
 enum JSONNumber {
   /// Returns an integer, the nearest real, or the text itself for a number beyond the range of its type.

@@ -1,6 +1,7 @@
 // A SQL value that borrows its bytes, and its conversions from JSON and to and from SQLite.
 import CSQLite
 import Glibc
+import Wire
 
 enum SQLValue {
   case null
@@ -54,7 +55,7 @@ enum SQLValue {
     case UInt8(ascii: "\"") where json.count >= 2:
       let content = json.part(from: 1, to: json.count &- 1)
       guard memchr(base, 0x5c, json.count) != nil else { return body(.text(content)) }
-      return JSONString.withUnescaped(content) { body(.text($0)) }
+      return JSONEscape.withUnescaped(content) { body(.text($0)) }
     case UInt8(ascii: "{"), UInt8(ascii: "["): return body(.json(json))
     case UInt8(ascii: "t"): return body(.boolean(true))
     case UInt8(ascii: "f"): return body(.boolean(false))

@@ -162,7 +162,7 @@ private struct JSONEachCursor {
       guard let name = node.rawName else {
         return sqlite3_result_int64(context, Int64(node.position))
       }
-      JSONString.withUnescaped(name) { SQLValue.text($0).setResult(of: context) }
+      JSONEscape.withUnescaped(name) { SQLValue.text($0).setResult(of: context) }
     case .value,
       .atom where JSONMembers(node.value) == nil:
       SQLValue.decoding(json: node.value) { $0.setResult(of: context) }

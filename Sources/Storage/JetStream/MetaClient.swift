@@ -279,20 +279,7 @@ struct MetaSubject: Hashable {
     self.init(bucket, key)
   }
 
-  private static func escape(_ text: String) -> String {
-    let digits = Array("0123456789ABCDEF".utf8)
-    var escaped: [UInt8] = []
-    for byte in text.utf8 {
-      switch byte {
-      case UInt8(ascii: "a")...UInt8(ascii: "z"), UInt8(ascii: "A")...UInt8(ascii: "Z"),
-        UInt8(ascii: "0")...UInt8(ascii: "9"), UInt8(ascii: "_"), UInt8(ascii: "-"),
-        UInt8(ascii: "~"):
-        escaped.append(byte)
-      default: escaped += [UInt8(ascii: "%"), digits[Int(byte >> 4)], digits[Int(byte & 15)]]
-      }
-    }
-    return String(decoding: escaped, as: UTF8.self)
-  }
+  private static func escape(_ text: String) -> String { text.percentEncoded(keeping: "_-~") }
 
   private static func unescape(_ token: Substring) -> String? {
     var bytes: [UInt8] = []

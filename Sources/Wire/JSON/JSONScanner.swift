@@ -313,20 +313,9 @@ struct JSONScan {
   }
 
   private func unicodeEscape(_ start: Int) -> Int {
-    guard let first = JSONEscape.unit(base, at: start, end: end) else {
-      return fail(.escape, start)
-    }
-    switch first {
-    case 0xd800..<0xdc00:
-      guard let second = JSONEscape.unit(base, at: start &+ 6, end: end),
-        (0xdc00..<0xe000).contains(second)
-      else { return fail(.surrogate, start) }
-      return start &+ 12
-    case 0xdc00..<0xe000:
-      return fail(.surrogate, start)
-    default:
-      return start &+ 6
-    }
+    let text = UnsafeRawBufferPointer(start: base, count: end)
+    guard let escape = JSONEscape.unicode(in: text, at: start) else { return fail(.escape, start) }
+    return escape.scalar == nil ? fail(.surrogate, start) : start &+ escape.byteCount
   }
 
   // MARK: Numbers and literals

@@ -81,7 +81,7 @@ private enum RecordHeaders {
     var remainingBytes = bytesMax
     record.forEachHeader { name, value in
       guard name.count + value.count <= remainingBytes, !name.isEmpty,
-        name.allSatisfy(isNameByte)
+        name.allSatisfy(\.isHTTPToken)
       else { return }
       let text = String(decoding: name, as: UTF8.self)
       if isEvent, text.hasPrefix("ce-") {
@@ -102,16 +102,6 @@ private enum RecordHeaders {
     }
     return value.allSatisfy { ($0 >= 32 || $0 == 9) && $0 != 127 }
       && String(validating: value, as: UTF8.self) != nil
-  }
-
-  /// RFC 9110 §5.6.2: tchar.
-  private static func isNameByte(_ byte: UInt8) -> Bool {
-    switch byte {
-    case UInt8(ascii: "0")...UInt8(ascii: "9"), UInt8(ascii: "a")...UInt8(ascii: "z"),
-      UInt8(ascii: "A")...UInt8(ascii: "Z"):
-      true
-    default: "!#$%&'*+-.^_`|~".utf8.contains(byte)
-    }
   }
 
   /// Percent-encodes spaces, double quotes, percent signs and all bytes that are not printable ASCII, as the

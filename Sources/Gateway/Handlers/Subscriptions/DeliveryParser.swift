@@ -144,7 +144,7 @@ enum WebhookHeaders {
 
   private static func checkName(_ name: String, _ pointer: String) throws(Problem) {
     guard (1...SubscriptionLimits.headerNameBytesMax).contains(name.utf8.count),
-      name.utf8.allSatisfy(HeaderSyntax.isToken)
+      name.utf8.allSatisfy(\.isHTTPToken)
     else {
       throw JSONFields.badValue(
         pointer,
