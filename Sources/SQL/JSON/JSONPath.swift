@@ -16,7 +16,7 @@ enum JSONPath {
     if path.first == UInt8(ascii: "$"), second == "." || second == "[" {
       return try locate(path, in: json)
     }
-    if let value = member(path, of: json) { return value }
+    if let value = JSONMembers.value(named: path, in: json) { return value }
     if JSONMembers(json)?.isObject == false, let index = Int(path.string) {
       return element(index, of: json)
     }
@@ -38,15 +38,6 @@ enum JSONPath {
       remaining -= 1
     }
     return nil
-  }
-
-  private static func member(_ name: RawBytes, of json: RawBytes) -> RawBytes? {
-    guard var members = JSONMembers(object: json) else { return nil }
-    var found: RawBytes?
-    while let member = members.next() {
-      if member.withName(name.hasSameBytes) { found = member.value }
-    }
-    return found
   }
 
   /// Returns nil if the path is invalid, whatever the document contains, and `.some(nil)` if there is no value.
@@ -81,7 +72,7 @@ enum JSONPath {
         guard !name.isEmpty else { return nil }
         position += name.count
       }
-      current = current.flatMap { member(name, of: $0) }
+      current = current.flatMap { JSONMembers.value(named: name, in: $0) }
     }
     return .some(current)
   }

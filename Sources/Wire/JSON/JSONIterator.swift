@@ -8,48 +8,59 @@ extension JSONScanner {
   public static func locate(
     _ pointer: JSONPointer, in value: UnsafeRawBufferPointer
   ) -> Range<Int>? {
-    var iterator = JSONIterator(value)
-    iterator.skipSpace()
-    guard !pointer.tokens.isEmpty else {
-      return iterator.endOfValue(from: iterator.position).map { iterator.position..<$0 }
-    }
-    // Only the start of a container is needed, so its end is not searched for.
-    var range = iterator.position..<value.count
+    let text = value.drop { $0 <= 0x20 }
+    guard let last = text.lastIndex(where: { $0 > 0x20 }) else { return nil }
+    var current = UnsafeRawBufferPointer(rebasing: text[...last])
     for token in pointer.tokens {
-      guard range.lowerBound < value.count else { return nil }
-      var found: Range<Int>?
-      switch value[range.lowerBound] {
-      case UInt8(ascii: "{"):
-        JSONIterator(value, from: range.lowerBound).forEachMember { name, member in
-          guard JSONIterator.name(UnsafeRawBufferPointer(rebasing: value[name]), equals: token)
-          else { return true }
-          defer { found = member }
-          // Searching only after the first match keeps the time linear.
-          return found != nil || mayRepeat(name, in: value)
-        }
-      case UInt8(ascii: "["):
-        guard var remaining = JSONPointer.index(token) else { return nil }
-        JSONIterator(value, from: range.lowerBound).forEachElement { element in
-          if remaining == 0 { found = element }
-          remaining -= 1
-          return remaining >= 0
-        }
-      default:
-        return nil
-      }
-      guard let found else { return nil }
-      range = found
+      guard let members = JSONMembers(current),
+        let found = members.isObject
+          ? member(token, of: members, in: current) : element(token, of: members)
+      else { return nil }
+      current = found
     }
-    return range
+    return value.position(of: current)
   }
 
-  /// Whether the quoted name at `name` could occur again in `value`, in any spelling. Searching the bytes is faster
+  private static func member(
+    _ name: String, of members: JSONMembers, in object: UnsafeRawBufferPointer
+  )
+    -> UnsafeRawBufferPointer?
+  {
+    var (members, name) = (members, name)
+    return name.withUTF8 { name in
+      var found: UnsafeRawBufferPointer?
+      while let member = members.next() {
+        // An escape sequence is longer than the text that it stands for.
+        guard member.rawName.count >= name.count,
+          member.withName({ $0.count == name.count && $0.elementsEqual(name) })
+        else { continue }
+        // Searching only after the first match keeps the time linear.
+        if found == nil, !mayRepeat(member.rawName, in: object) { return member.value }
+        found = member.value
+      }
+      return found
+    }
+  }
+
+  private static func element(_ token: String, of elements: JSONMembers) -> UnsafeRawBufferPointer?
+  {
+    guard let index = JSONPointer.index(token) else { return nil }
+    var elements = elements
+    for _ in 0..<index where elements.next() == nil { return nil }
+    return elements.next()?.value
+  }
+
+  /// Whether `name`, which points into `object`, could occur there again in any spelling. Searching the bytes is faster
   /// than iterating over the remaining members.
-  private static func mayRepeat(_ name: Range<Int>, in value: UnsafeRawBufferPointer) -> Bool {
-    guard let start = value.baseAddress.map({ $0 + name.lowerBound }) else { return false }
-    let count = value.count - name.lowerBound
-    return millrace_last_byte(start, CInt(UInt8(ascii: "\\")), count) != nil
-      || memmem(start + name.count, count - name.count, start, name.count) != nil
+  private static func mayRepeat(_ name: UnsafeRawBufferPointer, in object: UnsafeRawBufferPointer)
+    -> Bool
+  {
+    guard let quote = name.baseAddress.map({ $0 - 1 }) else { return false }
+    let (quotedCount, count) = (
+      name.count + 2, object.count - object.position(of: name).lowerBound + 1
+    )
+    return millrace_last_byte(quote, CInt(UInt8(ascii: "\\")), count) != nil
+      || memmem(quote + quotedCount, count - quotedCount, quote, quotedCount) != nil
   }
 
   /// Calls `body` with the name and the value's byte range of each member, including duplicates, until `body` returns
@@ -59,12 +70,12 @@ extension JSONScanner {
   public static func forEachMember<E>(
     in object: UnsafeRawBufferPointer, _ body: (String, Range<Int>) throws(E) -> Bool
   ) throws(E) -> Bool {
-    var iterator = JSONIterator(object)
-    iterator.skipSpace()
-    guard iterator.byte == UInt8(ascii: "{") else { return false }
-    try iterator.forEachMember { name, value throws(E) in
-      try body(text(of: UnsafeRawBufferPointer(rebasing: object[name])), value)
-    }
+    guard var members = JSONMembers(object: object) else { return false }
+    // A value that reaches the end of the text is truncated, because the closing brace is missing.
+    while let member = members.next(), case let range = object.position(of: member.value),
+      range.upperBound < object.count,
+      try body(member.withName { String(decoding: $0, as: UTF8.self) }, range)
+    {}
     return true
   }
 
@@ -74,136 +85,19 @@ extension JSONScanner {
   public static func forEachElement<E>(
     in array: UnsafeRawBufferPointer, _ body: (Range<Int>) throws(E) -> Bool
   ) throws(E) -> Bool {
-    var iterator = JSONIterator(array)
-    iterator.skipSpace()
-    guard iterator.byte == UInt8(ascii: "[") else { return false }
-    try iterator.forEachElement(body)
+    guard var elements = JSONMembers(array), !elements.isObject else { return false }
+    while let element = elements.next(), case let range = array.position(of: element.value),
+      range.upperBound < array.count, try body(range)
+    {}
     return true
   }
 }
 
-/// Iterates over the tokens of validated JSON. On invalid input it stops early, but never reads out of bounds.
-struct JSONIterator {
-  private let bytes: UnsafeRawBufferPointer
-  private(set) var position: Int
-
-  init(_ bytes: UnsafeRawBufferPointer, from start: Int = 0) {
-    self.bytes = bytes
-    position = start
-  }
-
-  var byte: UInt8? { position < bytes.count ? bytes[position] : nil }
-
-  mutating func skipSpace() {
-    while let byte, byte == 0x20 || byte == 0x09 || byte == 0x0a || byte == 0x0d { position += 1 }
-  }
-
-  /// Calls `body` with the byte ranges of the quoted name and the value of each member of the object at `position`.
-  consuming func forEachMember<E>(
-    _ body: (Range<Int>, Range<Int>) throws(E) -> Bool
-  ) throws(E) {
-    position += 1
-    skipSpace()
-    while byte == UInt8(ascii: "\"") {
-      let nameStart = position
-      guard let nameEnd = endOfString(from: position) else { return }
-      position = nameEnd
-      skipSpace()
-      guard byte == UInt8(ascii: ":") else { return }
-      position += 1
-      skipSpace()
-      let start = position
-      guard let end = endOfValue(from: start) else { return }
-      position = end
-      guard try body(nameStart..<nameEnd, start..<end) else { return }
-      skipSpace()
-      guard byte == UInt8(ascii: ",") else { return }
-      position += 1
-      skipSpace()
-    }
-  }
-
-  /// Calls `body` with the byte range of each element of the array at `position`.
-  consuming func forEachElement<E>(_ body: (Range<Int>) throws(E) -> Bool) throws(E) {
-    position += 1
-    skipSpace()
-    while let byte, byte != UInt8(ascii: "]") {
-      let start = position
-      guard let end = endOfValue(from: start) else { return }
-      position = end
-      guard try body(start..<end) else { return }
-      skipSpace()
-      guard self.byte == UInt8(ascii: ",") else { return }
-      position += 1
-      skipSpace()
-    }
-  }
-
-  /// Returns the position after the value at `start`, or nil if the text is truncated.
-  func endOfValue(from start: Int) -> Int? {
-    guard start < bytes.count else { return nil }
-    switch bytes[start] {
-    case UInt8(ascii: "\""):
-      return endOfString(from: start)
-    case UInt8(ascii: "{"), UInt8(ascii: "["):
-      var index = start
-      var depth = 0
-      while index < bytes.count {
-        switch bytes[index] {
-        case UInt8(ascii: "\""):
-          guard let end = endOfString(from: index) else { return nil }
-          index = end
-          continue
-        case UInt8(ascii: "{"), UInt8(ascii: "["):
-          depth += 1
-        case UInt8(ascii: "}"), UInt8(ascii: "]"):
-          depth -= 1
-          if depth == 0 { return index + 1 }
-        default:
-          break
-        }
-        index += 1
-      }
-      return nil
-    default:
-      var index = start
-      while index < bytes.count, !Self.endsScalar(bytes[index]) { index += 1 }
-      return index > start ? index : nil
-    }
-  }
-
-  private static func endsScalar(_ byte: UInt8) -> Bool {
-    byte <= 0x20 || byte == UInt8(ascii: ",") || byte == UInt8(ascii: "}")
-      || byte == UInt8(ascii: "]")
-  }
-
-  private func endOfString(from start: Int) -> Int? {
-    guard let base = bytes.baseAddress else { return nil }
-    var index = start + 1
-    while index < bytes.count {
-      if index + Int(MILLRACE_STRING_BLOCK) <= bytes.count {
-        let hits = millrace_string_hits(base + index)
-        if hits == 0 {
-          index += Int(MILLRACE_STRING_BLOCK)
-          continue
-        }
-        index += hits.trailingZeroBitCount >> Int(MILLRACE_STRING_SHIFT)
-      }
-      let byte = bytes[index]
-      if byte == UInt8(ascii: "\"") { return index + 1 }
-      index += byte == UInt8(ascii: "\\") ? 2 : 1
-    }
-    return nil
-  }
-
-  /// Whether the quoted and escaped `name` equals `token`.
-  static func name(_ name: UnsafeRawBufferPointer, equals token: String) -> Bool {
-    // An escape sequence is longer than the text that it stands for.
-    if name.count - 2 < token.utf8.count { return false }
-    if let plain = JSONScanner.plainContent(of: name) {
-      var token = token
-      return token.withUTF8 { plain.count == $0.count && plain.elementsEqual($0) }
-    }
-    return JSONScanner.unescaped(name).elementsEqual(token.utf8)
+extension UnsafeRawBufferPointer {
+  /// Returns the byte range of `part`, which must point into this buffer.
+  fileprivate func position(of part: UnsafeRawBufferPointer) -> Range<Int> {
+    let start = Int(bitPattern: part.baseAddress) - Int(bitPattern: baseAddress)
+    assert(start >= 0 && start + part.count <= count, "the part is outside the buffer")
+    return start..<(start + part.count)
   }
 }

@@ -1,30 +1,34 @@
 // Iterates over the members of an object or the elements of an array without validating or copying them.
 import CPlatform
-import Wire
 
 /// The text is expected to be valid, because records are validated when they are appended. Invalid text gives
 /// meaningless values, but no byte outside it is read and the iteration ends. Nesting uses no stack.
-struct JSONMembers {
-  struct Member {
+package struct JSONMembers {
+  package struct Member {
     /// The bytes between the quotes of the name. It is empty in an array.
-    var rawName: RawBytes
-    var nameHasEscapes: Bool
-    var value: RawBytes
+    package var rawName: UnsafeRawBufferPointer
+    package var nameHasEscapes: Bool
+    package var value: UnsafeRawBufferPointer
 
-    @inline(always)
-    func withName<Result>(_ body: (RawBytes) -> Result) -> Result {
+    @inlinable @inline(always)
+    init(rawName: UnsafeRawBufferPointer, nameHasEscapes: Bool, value: UnsafeRawBufferPointer) {
+      (self.rawName, self.nameHasEscapes, self.value) = (rawName, nameHasEscapes, value)
+    }
+
+    @inlinable @inline(always)
+    package func withName<Result>(_ body: (UnsafeRawBufferPointer) -> Result) -> Result {
       nameHasEscapes ? JSONEscape.withUnescaped(rawName, body) : body(rawName)
     }
   }
 
-  let isObject: Bool
-  private let base: UnsafePointer<UInt8>
-  private let end: Int
-  private var position: Int
+  package let isObject: Bool
+  @usableFromInline let base: UnsafePointer<UInt8>
+  @usableFromInline let end: Int
+  @usableFromInline var position: Int
 
   /// Returns nil if `json` is neither an object nor an array.
-  @inline(always)
-  init?(_ json: RawBytes) {
+  @inlinable @inline(always)
+  package init?(_ json: UnsafeRawBufferPointer) {
     guard let start = json.baseAddress else { return nil }
     base = start.assumingMemoryBound(to: UInt8.self)
     end = json.count
@@ -37,22 +41,22 @@ struct JSONMembers {
   }
 
   /// Returns nil if `json` is not an object.
-  @inline(always)
-  init?(object json: RawBytes) {
+  @inlinable @inline(always)
+  package init?(object json: UnsafeRawBufferPointer) {
     self.init(json)
     guard isObject else { return nil }
   }
 
-  @inline(always)
-  mutating func next() -> Member? {
+  @inlinable @inline(always)
+  package mutating func next() -> Member? {
     var at = skipSpace(position)
     guard at < end, base[at] | 0x20 != UInt8(ascii: "}") else { return nil }
-    var name = RawBytes.empty
+    var name = UnsafeRawBufferPointer(start: nil, count: 0)
     var hasEscapes = false
     if isObject {
       let quote = closingQuote(at &+ 1, &hasEscapes)
       guard quote < end else { return nil }
-      name = RawBytes(start: base + at + 1, count: quote &- at &- 1)
+      name = UnsafeRawBufferPointer(start: base + at + 1, count: quote &- at &- 1)
       at = skipSpace(skipSpace(quote &+ 1) &+ 1)
       guard at < end else { return nil }
     }
@@ -61,26 +65,26 @@ struct JSONMembers {
     position = skipSpace(valueEnd) &+ 1
     return Member(
       rawName: name, nameHasEscapes: hasEscapes,
-      value: RawBytes(start: base + at, count: valueEnd &- at))
+      value: UnsafeRawBufferPointer(start: base + at, count: valueEnd &- at))
   }
 
   /// The number of remaining members.
-  var count: Int {
+  package var count: Int {
     var (copy, count) = (self, 0)
     while copy.next() != nil { count += 1 }
     return count
   }
 
-  @inline(always)
-  private func skipSpace(_ start: Int) -> Int {
+  @inlinable @inline(always)
+  func skipSpace(_ start: Int) -> Int {
     var at = start
     while at < end, base[at] <= 0x20 { at &+= 1 }
     return at
   }
 
   /// Returns the position of the quote that ends a string, or at least `end` if there is none.
-  @inline(always)
-  private func closingQuote(_ start: Int, _ hasEscapes: inout Bool) -> Int {
+  @inlinable @inline(always)
+  func closingQuote(_ start: Int, _ hasEscapes: inout Bool) -> Int {
     var at = start
     while at < end {
       if at &+ Int(MILLRACE_STRING_BLOCK) <= end {
@@ -103,8 +107,8 @@ struct JSONMembers {
     return at
   }
 
-  @inline(always)
-  private func skipValue(_ start: Int) -> Int {
+  @inlinable @inline(always)
+  func skipValue(_ start: Int) -> Int {
     var hasEscapes = false
     var at = start &+ 1
     if base[start] == UInt8(ascii: "\"") { return closingQuote(at, &hasEscapes) &+ 1 }
