@@ -285,7 +285,9 @@ final class AuditTrail: Sendable {
     let timer = executor.schedule(after: Self.maxWait) { [self] in
       fallBehind("the write is taking too long")
     }
-    findStream(on: executor) { [self] found in
+    var fields = StreamFields()
+    fields.retentionAge = .set(nil)
+    engine.findOrCreateStream(ResourceName.auditStream, fields, on: executor) { [self] found in
       switch found {
       case .failure(let error):
         timer.cancel()
@@ -313,27 +315,6 @@ final class AuditTrail: Sendable {
       entry.text.withUnsafeReadableBytes { builder.appendPlain($0) }
     }
     return builder.finish()
-  }
-
-  /// Finds the audit stream, or creates it without a retention age.
-  private func findStream(
-    on executor: any Executor, reply: @escaping @Sendable (Result<Stream, CatalogError>) -> Void
-  ) {
-    if let stream = engine.stream(named: ResourceName.auditStream) {
-      return reply(.success(stream))
-    }
-    var fields = StreamFields()
-    fields.retentionAge = .set(nil)
-    engine.ensureStream(ResourceName.auditStream, fields, createOnly: true, on: executor) {
-      [engine] result in
-      switch result {
-      case .success(.created(let stream)), .success(.exists(let stream)): reply(.success(stream))
-      case .failure(let error):
-        // Another node may have created it first.
-        let created = engine.stream(named: ResourceName.auditStream)
-        reply(created.map { .success($0) } ?? .failure(error))
-      }
-    }
   }
 
   private func written(on executor: any Executor) {

@@ -187,9 +187,7 @@ final class ForkCopier {
     var builder = FrameBuilder(valuesBytesHint: header.valuesBytes)
     _ = header.forEachRecord(in: frame, from: next) { record in
       guard record.offset < fork.offset || remainder > 0 else { return false }
-      var attributes = RecordAttributes()
-      (attributes.key, attributes.contentType) = (record.key, record.contentType)
-      record.forEachHeader { attributes.headers.append(($0, $1)) }
+      let attributes = RecordAttributes(of: record)
       if record.offset < fork.offset {
         builder.append(record.value, attributes)
       } else {

@@ -170,21 +170,14 @@ final class WebhookEventReporter {
 
   private func frame(of events: [JSONObject]) -> FrameDraft {
     var builder = FrameBuilder(valuesBytesHint: 512 * events.count)
-    for event in events {
-      let parts = [
-        subscription.name, Self.typeHeader, event["type"]?.asString ?? "",
-        JSONValue.object(event).text(),
-      ]
-      Array(parts.joined().utf8).withUnsafeBytes { bytes in
-        var rest = bytes[...]
-        let slices = parts.map { part in
-          defer { rest = rest.dropFirst(part.utf8.count) }
-          return UnsafeRawBufferPointer(rebasing: rest.prefix(part.utf8.count))
+    Array(subscription.name.utf8).withUnsafeBytes { key in
+      var attributes = RecordAttributes()
+      attributes.key = key
+      for event in events {
+        let headers = [(Self.typeHeader, event["type"]?.asString ?? "")]
+        Array(JSONValue.object(event).text().utf8).withUnsafeBytes {
+          builder.append($0, attributes, adding: headers)
         }
-        var attributes = RecordAttributes()
-        attributes.key = slices[0]
-        attributes.headers.append((slices[1], slices[2]))
-        builder.append(slices[3], attributes)
       }
     }
     return builder.finish()
@@ -215,18 +208,9 @@ final class WebhookEventReporter {
     in engine: Engine, on executor: any Executor,
     reply: @escaping @Sendable (Result<Stream, CatalogError>) -> Void
   ) {
-    let name = ResourceName.webhookEventsStream
-    if let stream = engine.stream(named: name) { return reply(.success(stream)) }
     var fields = StreamFields()
     fields.retentionAge = .set(.seconds(7 * 86_400))
     fields.retentionBytes = .set(64 << 20)
-    engine.ensureStream(name, fields, createOnly: true, on: executor) { result in
-      switch result {
-      case .success(.created(let stream)), .success(.exists(let stream)): reply(.success(stream))
-      // Another webhook or node may have created it first.
-      case .failure(let error):
-        reply(engine.stream(named: name).map { .success($0) } ?? .failure(error))
-      }
-    }
+    engine.findOrCreateStream(ResourceName.webhookEventsStream, fields, on: executor, reply: reply)
   }
 }

@@ -9,6 +9,13 @@ public struct RecordAttributes {
   /// The media type of a binary value, or nil for a JSON value.
   public var contentType: UnsafeRawBufferPointer?
   @inlinable public init() {}
+
+  /// The attributes of a stored record. They point into its frame.
+  @inlinable
+  package init(of record: RecordView) {
+    (key, contentType) = (record.key, record.contentType)
+    record.forEachHeader { headers.append(($0, $1)) }
+  }
 }
 
 /// Builds one frame. Each value is copied once, into the layout that is written to disk.
@@ -86,6 +93,27 @@ public struct FrameBuilder {
     if attributes.contentType != nil { flags.insert(.opaque) }
     MetaEntry.write(valueBytes: value.count, attributes, into: &meta)
     count += 1
+  }
+
+  /// Like `append(_:_:)`, with further headers after those in `attributes`.
+  package mutating func append(
+    _ value: UnsafeRawBufferPointer, _ attributes: RecordAttributes,
+    adding headers: [(name: String, value: String)]
+  ) {
+    var texts = ByteBuffer()
+    for (name, value) in headers {
+      texts.writeString(name)
+      texts.writeString(value)
+    }
+    texts.withUnsafeReadableBytes { texts in
+      var (attributes, rest) = (attributes, texts[...])
+      func next(_ text: String) -> UnsafeRawBufferPointer {
+        defer { rest = rest.dropFirst(text.utf8.count) }
+        return UnsafeRawBufferPointer(rebasing: rest.prefix(text.utf8.count))
+      }
+      for (name, value) in headers { attributes.headers.append((next(name), next(value))) }
+      append(value, attributes)
+    }
   }
 
   private mutating func writeValue(_ value: UnsafeRawBufferPointer) {

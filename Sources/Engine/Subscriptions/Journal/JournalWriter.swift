@@ -109,25 +109,12 @@ final class JournalWriter {
   }
 
   private static func draft(of record: ByteBuffer, headers: JournalNotes.Headers) -> FrameDraft {
-    var texts = ByteBuffer()
-    for (name, value) in headers {
-      texts.writeString(name)
-      texts.writeString(value)
-    }
     var builder = FrameBuilder(valuesBytesHint: record.readableBytes + 32)
     let type: StaticString = "application/octet-stream"
     type.withUTF8Buffer { type in
       var attributes = RecordAttributes()
       attributes.contentType = UnsafeRawBufferPointer(type)
-      texts.withUnsafeReadableBytes { texts in
-        var rest = texts[...]
-        func next(_ text: String) -> UnsafeRawBufferPointer {
-          defer { rest = rest.dropFirst(text.utf8.count) }
-          return UnsafeRawBufferPointer(rebasing: rest.prefix(text.utf8.count))
-        }
-        for (name, value) in headers { attributes.headers.append((next(name), next(value))) }
-        record.withUnsafeReadableBytes { builder.append($0, attributes) }
-      }
+      record.withUnsafeReadableBytes { builder.append($0, attributes, adding: headers) }
     }
     return builder.finish()
   }

@@ -288,23 +288,7 @@ final class DeadLetterWriter {
       ("millrace-deliveries", String(undeliverable.deliveries)),
       ("millrace-reason", undeliverable.reason),
     ]
-    var texts = ByteBuffer()
-    for (name, value) in headers { texts.writeString(name + value) }
-    texts.withUnsafeReadableBytes { texts in
-      var attributes = RecordAttributes()
-      attributes.key = record.key
-      attributes.contentType = record.contentType
-      record.forEachHeader { name, value in attributes.headers.append((name, value)) }
-      var position = 0
-      func next(_ count: Int) -> UnsafeRawBufferPointer {
-        defer { position += count }
-        return UnsafeRawBufferPointer(rebasing: texts[position..<(position + count)])
-      }
-      for (name, value) in headers {
-        attributes.headers.append((next(name.utf8.count), next(value.utf8.count)))
-      }
-      builder.append(record.value, attributes)
-    }
+    builder.append(record.value, RecordAttributes(of: record), adding: headers)
   }
 
   // MARK: Completion

@@ -121,9 +121,7 @@ struct StepFrames {
       }
       records.chunk.forEachRecord(from: records.range.lowerBound) { view in
         guard let record = wanted[view.offset] else { return true }
-        var attributes = RecordAttributes()
-        (attributes.key, attributes.contentType) = (view.key, view.contentType)
-        view.forEachHeader { attributes.headers.append(($0, $1)) }
+        let attributes = RecordAttributes(of: view)
         add(
           deadLetter: view.value, attributes, headers(record), fromShard: record.shard, to: stream)
         return true
@@ -135,8 +133,8 @@ struct StepFrames {
     deadLetter value: UnsafeRawBufferPointer, _ original: RecordAttributes,
     _ headers: [(String, String)], fromShard source: Int, to stream: Stream
   ) {
-    let texts = Array(headers.map { $0 + $1 }.joined().utf8)
-    let bytes = original.headers.reduce(value.count + texts.count + (original.key?.count ?? 0)) {
+    let addedBytes = headers.reduce(0) { $0 + $1.0.utf8.count + $1.1.utf8.count }
+    let bytes = original.headers.reduce(value.count + addedBytes + (original.key?.count ?? 0)) {
       $0 + $1.name.count + $1.value.count
     }
     guard bytes <= recordBytesMax else {
@@ -146,16 +144,7 @@ struct StepFrames {
       original.key.map { stream.shard(forKeyHash: KeyHash.xxh64($0)) }
       ?? stream.shards[source % stream.shards.count]
     let index = frame(of: shard.id, for: bytes)
-    texts.withUnsafeBytes { texts in
-      var attributes = original
-      var rest = texts[...]
-      func next(_ text: String) -> UnsafeRawBufferPointer {
-        defer { rest = rest.dropFirst(text.utf8.count) }
-        return UnsafeRawBufferPointer(rebasing: rest.prefix(text.utf8.count))
-      }
-      for (name, value) in headers { attributes.headers.append((next(name), next(value))) }
-      frames[index].builder.append(value, attributes)
-    }
+    frames[index].builder.append(value, original, adding: headers)
   }
 
   /// A message can quote a record. Headers are also sent as HTTP headers, so only printable ASCII is kept.
