@@ -20,6 +20,18 @@ public enum SmallFile {
     return try read(descriptor, bytesMax: bytesMax)
   }
 
+  /// Reads a file in /proc. Returns an empty string if that fails, as it does once the process has exited.
+  package static func procText(_ path: String) -> String {
+    String(decoding: (try? read(path, bytesMax: .max)) ?? [], as: UTF8.self)
+  }
+
+  /// Resolves `path` and its symbolic links. Returns it unchanged if it does not exist.
+  package static func absolutePath(_ path: String) -> String {
+    guard let resolved = realpath(path, nil) else { return path }
+    defer { free(resolved) }
+    return String(cString: resolved)
+  }
+
   /// Reads a file that contains secrets. Throws if users other than its owner have access to it.
   public static func readPrivate(
     _ path: String, bytesMax: Int

@@ -1,6 +1,7 @@
 // Reads the process's resource usage from /proc, and exports it under the standard Prometheus names.
 import Engine
 import Glibc
+import Wire
 
 enum ProcessMetrics {
   static var samples: [MetricSample] {
@@ -44,13 +45,14 @@ enum ProcessMetrics {
 
   /// The fields after the command name, which can itself contain spaces and parentheses.
   private static var statusFields: [Substring] {
-    let text = contents("/proc/self/stat")
+    let text = SmallFile.procText("/proc/self/stat")
     guard let close = text.lastIndex(of: ")") else { return [] }
     return text[text.index(after: close)...].split(separator: " ")
   }
 
   private static let bootTime: Double = {
-    for line in contents("/proc/stat").split(separator: "\n") where line.hasPrefix("btime ") {
+    for line in SmallFile.procText("/proc/stat").split(separator: "\n")
+    where line.hasPrefix("btime ") {
       return Double(line.dropFirst(6)) ?? 0
     }
     return 0
@@ -63,18 +65,5 @@ enum ProcessMetrics {
     var count = -3
     while readdir(folder) != nil { count += 1 }
     return max(0, count)
-  }
-
-  private static func contents(_ path: String) -> String {
-    let descriptor = open(path, O_RDONLY | O_CLOEXEC)
-    guard descriptor >= 0 else { return "" }
-    defer { close(descriptor) }
-    var bytes: [UInt8] = []
-    var chunk = [UInt8](repeating: 0, count: 16 << 10)
-    while true {
-      let count = read(descriptor, &chunk, chunk.count)
-      guard count > 0 else { return String(decoding: bytes, as: UTF8.self) }
-      bytes += chunk[..<count]
-    }
   }
 }

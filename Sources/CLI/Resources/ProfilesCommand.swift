@@ -75,7 +75,9 @@ struct ProfilesSet: ClientCommand {
       // A token must not be sent to a different server.
       if let before, before != now { profile["token"] = .none }
       if let token { profile["token"] = .string(token) }
-      for case (let name, let path?) in files { profile[name] = .string(Self.absolute(path)) }
+      for case (let name, let path?) in files {
+        profile[name] = .string(SmallFile.absolutePath(path))
+      }
       members[name] = .object(profile)
     }
   }
@@ -94,12 +96,6 @@ struct ProfilesSet: ClientCommand {
       Terminal.error.write("\n")
     }
     return readLine()
-  }
-
-  private static func absolute(_ path: String) -> String {
-    guard let resolved = realpath(path, nil) else { return path }
-    defer { free(resolved) }
-    return String(cString: resolved)
   }
 }
 

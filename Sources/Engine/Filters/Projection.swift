@@ -39,10 +39,8 @@ private struct RunBuilder {
       builder = FrameBuilder(valuesBytesHint: value.count)
       (start, timestamp) = (record.offset, record.timestamp)
     }
-    var attributes = RecordAttributes()
-    attributes.key = record.key
+    var attributes = RecordAttributes(of: record)
     attributes.contentType = contentType
-    record.forEachHeader { name, value in attributes.headers.append((name, value)) }
     builder?.append(value, attributes)
   }
 

@@ -99,7 +99,6 @@ struct AttemptLog: Sendable {
     return page
   }
 
-  var lastFailed: WebhookAttempt? { failed.newest }
   var last: WebhookAttempt? {
     guard let failure = failed.newest, let success = succeeded.newest else {
       return failed.newest ?? succeeded.newest

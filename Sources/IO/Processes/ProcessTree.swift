@@ -1,5 +1,6 @@
 // Finds a run's processes and their memory usage in /proc.
 import Glibc
+import Wire
 
 enum ProcessTree {
   /// Returns all descendants of `process`, parents before their children.
@@ -21,7 +22,7 @@ enum ProcessTree {
   static func marked(by folder: String) -> [pid_t] {
     let mark = "\(mark)=\(folder)"
     return FolderNames.all(in: "/proc").compactMap { pid_t($0) }.filter { process in
-      text(of: "/proc/\(process)/environ").split(separator: "\0").contains { $0 == mark }
+      SmallFile.procText("/proc/\(process)/environ").split(separator: "\0").contains { $0 == mark }
     }
   }
 
@@ -46,7 +47,7 @@ enum ProcessTree {
   }
 
   private static func proportionalBytes(of process: pid_t) -> Int {
-    let text = text(of: "/proc/\(process)/smaps_rollup")
+    let text = SmallFile.procText("/proc/\(process)/smaps_rollup")
     guard let line = text.split(separator: "\n").first(where: { $0.hasPrefix("Pss:") }) else {
       return 0
     }
@@ -55,20 +56,6 @@ enum ProcessTree {
   }
 
   private static func numbers(in path: String) -> [Int] {
-    text(of: path).split { $0 == " " || $0 == "\n" }.compactMap { Int($0) }
-  }
-
-  /// Reads a small file in /proc. Returns an empty string if the process has exited.
-  private static func text(of path: String) -> String {
-    let file = open(path, O_RDONLY | O_CLOEXEC)
-    guard file >= 0 else { return "" }
-    defer { close(file) }
-    var bytes: [UInt8] = []
-    var chunk = [UInt8](repeating: 0, count: 4096)
-    while true {
-      let count = read(file, &chunk, chunk.count)
-      guard count > 0 else { return String(decoding: bytes, as: UTF8.self) }
-      bytes += chunk[..<count]
-    }
+    SmallFile.procText(path).split { $0 == " " || $0 == "\n" }.compactMap { Int($0) }
   }
 }

@@ -1,6 +1,7 @@
 // Manages the private temporary directory of a run, which holds the program's input files.
 import Glibc
 import NIOCore
+import Wire
 
 struct RunFolder {
   private static let prefix = "millrace-run-"
@@ -16,7 +17,8 @@ struct RunFolder {
       guard mkdtemp(&template) != nil else {
         throw SystemCallError("create a directory in \(parent)")
       }
-      let path = Self.absolute(
+      // The program has a different working directory than the server.
+      let path = SmallFile.absolutePath(
         template.withUnsafeBufferPointer { String(cString: $0.baseAddress!) })
       let lock = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC)
       var status = stat()
@@ -58,13 +60,6 @@ struct RunFolder {
     }
   }
 
-  /// Returns the absolute path, because the program has a different working directory than the server.
-  private static func absolute(_ path: String) -> String {
-    guard let resolved = realpath(path, nil) else { return path }
-    defer { free(resolved) }
-    return String(cString: resolved)
-  }
-
   /// Removes `path` recursively and ignores errors.
   static func remove(_ path: String) {
     if unlink(path) == 0 || errno == ENOENT { return }
@@ -76,7 +71,7 @@ struct RunFolder {
   /// when both the guard and the server were killed.
   static func removeLeftovers(in parent: String) {
     for name in FolderNames.all(in: parent) where name.hasPrefix(prefix) {
-      let path = absolute("\(parent)/\(name)")
+      let path = SmallFile.absolutePath("\(parent)/\(name)")
       let lock = open(path, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC)
       guard lock >= 0 else { continue }
       if flock(lock, LOCK_EX | LOCK_NB) == 0 {

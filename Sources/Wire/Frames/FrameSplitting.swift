@@ -22,11 +22,7 @@ extension Frame {
         if builder == nil {
           builder = FrameBuilder(extras: isLast ? extras : .none, valuesBytesHint: 64 << 10)
         }
-        var attributes = RecordAttributes()
-        attributes.key = record.key
-        attributes.contentType = record.contentType
-        record.forEachHeader { attributes.headers.append(($0, $1)) }
-        builder!.append(record.value, attributes)
+        builder!.append(record.value, RecordAttributes(of: record))
         guard record.offset + 1 == ends.first else { return true }
         let draft = builder!.finish(annex: isLast ? annex : nil).with(
           closes: isLast && writeState.isClosed, streamSequence: isLast ? writeState.sequence : nil)

@@ -61,8 +61,8 @@ package struct JSONMembers {
       guard at < end else { return nil }
     }
     let valueEnd = min(skipValue(at), end)
-    // This skips the comma, or the closing bracket and thereby the rest of the text.
-    position = skipSpace(valueEnd) &+ 1
+    let separator = skipSpace(valueEnd)
+    position = separator < end && base[separator] == UInt8(ascii: ",") ? separator &+ 1 : end
     return Member(
       rawName: name, nameHasEscapes: hasEscapes,
       value: UnsafeRawBufferPointer(start: base + at, count: valueEnd &- at))

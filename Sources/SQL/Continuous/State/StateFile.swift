@@ -150,9 +150,6 @@ final class StateFile {
 
   // MARK: The journal
 
-  /// The size of the changes of the current step.
-  var changedBytes: Int { changes.byteCount }
-
   /// Ends a step, and returns its changes.
   func takeChanges() throws(SQLError) -> [ByteBuffer] {
     if rowCount != savedRowCount {
