@@ -99,13 +99,6 @@ struct AttemptLog: Sendable {
     return page
   }
 
-  var last: WebhookAttempt? {
-    guard let failure = failed.newest, let success = succeeded.newest else {
-      return failed.newest ?? succeeded.newest
-    }
-    return failure.serial > success.serial ? failure : success
-  }
-
   /// The newest attempts of one status, oldest first.
   private struct Ring: Sendable {
     private let countMax: Int

@@ -78,7 +78,6 @@ public final class MemberDriver: NIOScheduledCallbackHandler {
   public let setup: MemberSetup
   public let endpoint: Endpoint
   private let loop: any EventLoop
-  private let logger: Logger
   private let hooks: MemberHooks
   private var swim: Swim
   private let startedAt: Instant
@@ -110,7 +109,6 @@ public final class MemberDriver: NIOScheduledCallbackHandler {
     }
     self.setup = setup
     self.loop = loop
-    self.logger = logger
     self.hooks = hooks
     self.endpoint = endpoint
     impairment = setup.impairment
