@@ -111,8 +111,6 @@ struct AttemptLog: Sendable {
       self.bytesMax = bytesMax
     }
 
-    var newest: WebhookAttempt? { entries.last }
-
     mutating func add(_ attempt: WebhookAttempt) {
       entries.append(attempt)
       bytes += attempt.byteCount
