@@ -51,16 +51,16 @@ struct ProfilesSet: ClientCommand {
 
   func execute() throws(CommandError) {
     let url = try self.url.map { text throws(CommandError) in
-      try Server.checked(url: text, from: "--url")
+      try ServerEndpoint.checked(url: text, from: "--url")
     }
     var token = try self.token.map { text throws(CommandError) in try ServerOptions.token(text) }
     if token == nil, let variable = EnvironmentVariables["MILLRACE_TOKEN"] {
-      token = try Server.checked(token: variable, from: "MILLRACE_TOKEN")
+      token = try ServerEndpoint.checked(token: variable, from: "MILLRACE_TOKEN")
     }
     if token == nil, isatty(STDIN_FILENO) == 1,
       let line = Self.readSecret("Token (leave empty for none): ")
     {
-      token = line.isEmpty ? nil : try Server.checked(token: line, from: "the token")
+      token = line.isEmpty ? nil : try ServerEndpoint.checked(token: line, from: "the token")
     }
     let files = [
       ("cacert", tls.cacert), ("client_cert", tls.clientCert), ("client_key", tls.clientKey),
@@ -75,7 +75,9 @@ struct ProfilesSet: ClientCommand {
       // A token must not be sent to a different server.
       if let before, before != now { profile["token"] = .none }
       if let token { profile["token"] = .string(token) }
-      for case (let name, let path?) in files { profile[name] = .string(Self.absolute(path)) }
+      for case (let name, let path?) in files {
+        profile[name] = .string(SmallFile.absolutePath(path))
+      }
       members[name] = .object(profile)
     }
   }
@@ -94,12 +96,6 @@ struct ProfilesSet: ClientCommand {
       Terminal.error.write("\n")
     }
     return readLine()
-  }
-
-  private static func absolute(_ path: String) -> String {
-    guard let resolved = realpath(path, nil) else { return path }
-    defer { free(resolved) }
-    return String(cString: resolved)
   }
 }
 

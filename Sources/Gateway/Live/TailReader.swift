@@ -28,7 +28,7 @@ struct TailRequest {
 /// A reader whose client is too slow returns to catching up, starting exactly after the last record sent.
 ///
 /// Invariant: `state` exists exactly in the first two phases.
-final class TailReader: SlotListMember, HistoryConsumer {
+final class TailReader: SlotListMember, HistoryConsumer, ResponseProducer {
   var listSlot = 0
   let exchange: any Exchange
   private let hub: TailHub
@@ -91,8 +91,7 @@ final class TailReader: SlotListMember, HistoryConsumer {
     hub.metrics.countLive(kind, 1)
     request.stream.beginUse()
     hub.beginCatchUp(self)
-    exchange.onDrain = { [self] in pump() }
-    exchange.onClose = { [self] in close() }
+    listen()
     guard let state else { return }
     state.history.scan.setStops(shards.map(\.tail))
     state.stopFinishedShards()
@@ -112,13 +111,13 @@ final class TailReader: SlotListMember, HistoryConsumer {
 
   private var isStreamClosed: Bool { shards.allSatisfy { $0.finalTail != nil } }
 
-  private var isSlow: Bool { exchange.unsentBytes > hub.settings.unsentBytesMax }
+  var settings: TailSettings { hub.settings }
 
   /// Whether the client keeps up with the response. A filtered reader gets heartbeats while it is throttled, because it
   /// may have had nothing else to send, and a client that times out without a checkpoint would repeat the same scan.
   var acceptsHeartbeat: Bool {
     (request.liveFilter?.meter?.bufferedBytes ?? exchange.unsentBytes)
-      <= hub.settings.unsentBytesMax
+      <= settings.unsentBytesMax
   }
 
   // MARK: Reading from the log
@@ -138,6 +137,7 @@ final class TailReader: SlotListMember, HistoryConsumer {
 
   var isReady: Bool { !isSlow }
   var readBytesMax: Int { min(hub.historyBytesMax, 256 << 10) }
+  var earlyEnd: EarlyEndPolicy { .stopAtTail }
 
   func skipped(scannedBytes: Int, hasMoved: Bool) {
     guard let state else { return }
@@ -148,30 +148,21 @@ final class TailReader: SlotListMember, HistoryConsumer {
     _ = endIfSatisfied(state)
   }
 
-  func handle(_ outcome: ReadOutcome, _ slot: Int) {
+  func consume(_ chunk: FrameChunk, _ slot: Int) {
     guard let state else { return }
-    switch outcome {
-    case .frames(let chunk):
-      let selection = state.history.selection
-      state.scannedBytes += selection?.scannedBytes ?? chunk.byteCount
-      write([TailChunk(slot: slot, chunk: chunk, selection: selection)], state)
-      state.history.scan.advanceShard(of: slot)
-    case .atTail: state.history.scan.stop(slot, at: state.history.scan.offsets[slot])
-    case .trimmed(let earliest): skip(slot, to: earliest, state)
-    case .beyondTail(let tail):
-      fail(
-        ReadProblem.beyondTail(
-          state.history.scan.offsets[slot], tail: tail, shard: shards[slot].index)
-      )
-    case .failed(.gone): end(shards[slot].isRemoved ? .deleted : .stopping)
-    case .failed(let error): fail(Problem(error))
-    }
+    let selection = state.history.selection
+    state.scannedBytes += selection?.scannedBytes ?? chunk.byteCount
+    write([TailChunk(slot: slot, chunk: chunk, selection: selection)], state)
+    state.history.scan.advanceShard(of: slot)
   }
 
-  func filterFailed(_ problem: Problem) { fail(problem) }
+  func readFailed(_ error: LogError, _ slot: Int) {
+    guard error == .gone else { return fail(Problem(error)) }
+    end(shards[slot].isRemoved ? .deleted : .stopping)
+  }
 
-  /// Handles records that were trimmed before the reader reached them.
-  private func skip(_ slot: Int, to earliest: Offset, _ state: ReadState) {
+  func trimmed(_ slot: Int, _ earliest: Offset) {
+    guard let state else { return }
     let from = state.history.scan.offsets[slot]
     precondition(earliest > from, "offset \(from) was trimmed, but the earliest is \(earliest)")
     if let onGap = request.onGap {
@@ -206,7 +197,7 @@ final class TailReader: SlotListMember, HistoryConsumer {
         finish(.closed)
         return false
       }
-      if state.scannedBytes > hub.settings.joinBufferBytesMax / 4 {
+      if state.scannedBytes > settings.joinBufferBytesMax / 4 {
         state.scannedBytes = 0
         state.history.scan.setStops(shards.map(\.tail))
         return true
@@ -255,7 +246,7 @@ final class TailReader: SlotListMember, HistoryConsumer {
       state.bufferedBytes += chunks.reduce(0) {
         $0 + $1.chunk.byteCount + ($1.selection?.projectedBytes ?? 0)
       }
-      if state.bufferedBytes > hub.settings.joinBufferBytesMax { detach(of: tail) }
+      if state.bufferedBytes > settings.joinBufferBytesMax { detach(of: tail) }
     } else if isSlow {
       detach(of: tail)
     } else {
@@ -392,7 +383,7 @@ final class TailReader: SlotListMember, HistoryConsumer {
   func ticked() {
     guard let state else { return }
     if case .individual = phase, !state.isJoining, case .time(let until) = state.filter?.until {
-      let grace = hub.settings.lateCommitGrace.components.seconds * 1000
+      let grace = settings.lateCommitGrace.components.seconds * 1000
       if hub.clock.now.milliseconds > until.milliseconds + grace { return finish(.until) }
     }
     guard acceptsHeartbeat else { return }
@@ -440,7 +431,7 @@ final class TailReader: SlotListMember, HistoryConsumer {
       exchange.write(BodyChunk { LiveEventEncoder.writeEnd(reason, at: cursor, into: &$0) })
     } else if case .durable(let encoder) = request.format {
       guard reason == .closed else {
-        return exchange.finish(Problem(LogError.gone), retry: hub.settings.reconnectDelay)
+        return exchange.finish(Problem(LogError.gone), retry: settings.reconnectDelay)
       }
       let end = cursor.positions[0]
       exchange.write(
@@ -456,7 +447,7 @@ final class TailReader: SlotListMember, HistoryConsumer {
   }
 
   /// Ends the response with an error. The client can resume from its last cursor.
-  private func fail(_ problem: Problem) {
+  func fail(_ problem: Problem) {
     guard state != nil else { return }
     guard request.format != .lines else {
       if request.liveFilter != nil {
@@ -465,7 +456,7 @@ final class TailReader: SlotListMember, HistoryConsumer {
       return abort()
     }
     close()
-    exchange.finish(problem, retry: hub.settings.errorRetryDelay)
+    exchange.finish(problem, retry: settings.errorRetryDelay)
   }
 
   private func abort() {
@@ -474,7 +465,7 @@ final class TailReader: SlotListMember, HistoryConsumer {
   }
 
   /// Unregisters the reader and releases its state. Safe to call more than once.
-  private func close() {
+  func close() {
     switch phase {
     case .catchingUp: hub.endCatchUp(self)
     case .individual(let tail): tail.remove(individual: self)
@@ -485,7 +476,6 @@ final class TailReader: SlotListMember, HistoryConsumer {
     state = nil
     hub.metrics.countLive(kind, -1)
     request.stream.endUse()
-    exchange.onDrain = nil
-    exchange.onClose = nil
+    exchange.removeCallbacks()
   }
 }

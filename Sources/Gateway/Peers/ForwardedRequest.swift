@@ -184,7 +184,7 @@ final class ForwardedRequest: SlotListMember {
     else { return }
     var stream = ByteBuffer()
     stream.writeInteger(attempt.stream)
-    session.send(PeerCall(PeerPath.inputEnd, stream, deadline: attempt.deadline) { _ in })
+    session.send(UnaryTransfer(PeerPath.inputEnd, stream, deadline: attempt.deadline) { _ in })
   }
 
   /// Handles server shutdown: a streamed response ends, and a long poll returns an empty result.
@@ -208,9 +208,7 @@ final class ForwardedRequest: SlotListMember {
     isOver = true
     attempt?.cancel()
     attempt = nil
-    exchange.onClose = nil
-    exchange.onInputEnd = nil
-    exchange.onDrain = nil
+    exchange.removeCallbacks()
     onEnd(self)
   }
 }

@@ -99,14 +99,6 @@ struct AttemptLog: Sendable {
     return page
   }
 
-  var lastFailed: WebhookAttempt? { failed.newest }
-  var last: WebhookAttempt? {
-    guard let failure = failed.newest, let success = succeeded.newest else {
-      return failed.newest ?? succeeded.newest
-    }
-    return failure.serial > success.serial ? failure : success
-  }
-
   /// The newest attempts of one status, oldest first.
   private struct Ring: Sendable {
     private let countMax: Int
@@ -118,8 +110,6 @@ struct AttemptLog: Sendable {
       self.countMax = countMax
       self.bytesMax = bytesMax
     }
-
-    var newest: WebhookAttempt? { entries.last }
 
     mutating func add(_ attempt: WebhookAttempt) {
       entries.append(attempt)
