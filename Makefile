@@ -11,8 +11,9 @@ TIMES ?= 20
 # Debug builds check at run time that no two accesses to a variable overlap; in a release that is a tenth of an append.
 # What C libraries say of failures names their sources, and would name this directory.
 # For terminals SwiftPM passes another flag, and would compile everything again that was built for a file or a pipe.
+# Line tables are enough for a symbolic backtrace, and compile faster than full debug information.
 RELEASE := TERM=dumb swift build -c release --static-swift-stdlib -Xswiftc -enforce-exclusivity=unchecked \
-  -Xcc -ffile-prefix-map=$(CURDIR)=.
+  -Xswiftc -gline-tables-only -Xcc -ffile-prefix-map=$(CURDIR)=.
 MILLRACE := .build/release/millrace
 OLDER = .build/older/$(BEFORE)
 

@@ -15,6 +15,10 @@ let hot: [SwiftSetting] =
 /// For modules without a hot path. They compile faster when they are optimized for size.
 let cold: [SwiftSetting] = house + [.unsafeFlags(["-Osize"], .when(configuration: .release))]
 
+/// For modules that only start, configure and stop other code. They compile in about a third of the time.
+let unoptimized: [SwiftSetting] =
+  house + [.unsafeFlags(["-Onone", "-assert-config", "Release"], .when(configuration: .release))]
+
 let package = Package(
   name: "millrace",
   products: [
@@ -126,7 +130,7 @@ let package = Package(
         .product(name: "NIOCore", package: "swift-nio"),
         .product(name: "NIOPosix", package: "swift-nio"),
       ],
-      swiftSettings: cold),
+      swiftSettings: unoptimized),
     // Helpers that several test modules share: seed counts, random JSON and records, and free ports.
     .target(
       name: "Samples", dependencies: ["Wire", .product(name: "NIOCore", package: "swift-nio")],

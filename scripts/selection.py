@@ -41,6 +41,7 @@ TOUCHED = {
     "scripts/demo.py": [f"{ACCEPTANCE}/test_pages.py", f"{ACCEPTANCE}/test_contract.py"],
     "scripts/tests.py": ["Tests/test_runner.py"],
     "bench/publish/": ["Tests/tooling/test_bench_publish.py"],
+    "scripts/timeouts": ["Tests/test_runner.py"],
     "scripts/selection.py": ["Tests/test_runner.py"],
     **dict.fromkeys(
         ["scripts/skips.py", "scripts/lint", "scripts/compat/", "Tests/compat/", "ruff.toml", "mypy.ini"],

@@ -21,6 +21,7 @@ struct Serve: AsyncParsableCommand {
   func run() async throws {
     ProcessMemory.releaseLargeBlocks()
     let environment = Environment.all
+    if environment["MILLRACE_CHECK_INVARIANTS"] == "1" { Invariants.enable() }
     let configuration = try settings(environment)
     if options.printConfig {
       Console.output(configuration.fileText)

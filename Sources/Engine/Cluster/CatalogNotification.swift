@@ -6,10 +6,10 @@ import Wire
 /// Tells another node to reload one catalog entry.
 struct CatalogNotification {
   /// The message type. It differs from the first byte of every other peer message.
-  private static let messageType: UInt8 = 101
+  private static let messageType = PeerMessageType.catalogNotification.rawValue
   /// Version 0.2.0 understands the change of an inbox only as the JSON `{"reload_inbox":NAME}` with this type, which
   /// it shares with the monitoring questions.
-  private static let inboxMessageType: UInt8 = 105
+  private static let inboxMessageType = PeerMessageType.nodeQuestion.rawValue
   private static let inboxMember = "reload_inbox"
   /// Half of the time for which the sender waits before it responds to its client.
   private static let reloadTimeout = Duration.milliseconds(500)

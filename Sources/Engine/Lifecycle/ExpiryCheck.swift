@@ -19,7 +19,7 @@ struct ExpiryCheck: Sendable {
   /// The delay after a failure, and between the checks of a node that does not own the stream.
   static let retryDelay = Duration.seconds(1)
   /// The type of the peer message. It differs from the first byte of every other one.
-  private static let messageType: UInt8 = 120
+  private static let messageType = PeerMessageType.streamExpiry.rawValue
 
   private let engine: Engine
   private var time: any TimeSource { engine.services.time }

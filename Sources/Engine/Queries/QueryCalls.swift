@@ -5,7 +5,7 @@ import Wire
 
 enum QueryCall {
   /// The message type. It differs from the first byte of every other peer message.
-  static let messageType: UInt8 = 119
+  static let messageType = PeerMessageType.queryCall.rawValue
 }
 
 extension Engine {

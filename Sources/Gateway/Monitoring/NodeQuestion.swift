@@ -16,7 +16,7 @@ enum NodeQuestion: Sendable {
   case queries(Set<UInt64>)
 
   /// The message type. It differs from the first byte of every other peer message.
-  fileprivate static let messageType: UInt8 = 105
+  fileprivate static let messageType = PeerMessageType.nodeQuestion.rawValue
   /// Leaves a node time for its own survey of the shards, and for loading idle subscriptions.
   fileprivate static let timeout = Duration.seconds(3)
 

@@ -26,7 +26,8 @@ struct SettingLayer: Sendable {
   /// Kubernetes creates MILLRACE_SERVICE_… and MILLRACE_PORT… for a service named millrace, so those are ignored.
   static func unknownVariables(_ environment: [String: String]) -> [String] {
     let known = Set(
-      Setting.all.map(\.environmentName) + ["MILLRACE_CONFIG"] + ClientCommands.variables)
+      Setting.all.map(\.environmentName) + ["MILLRACE_CONFIG", "MILLRACE_CHECK_INVARIANTS"]
+        + ClientCommands.variables)
     return environment.keys.filter {
       $0.hasPrefix("MILLRACE_") && !known.contains($0)
         && !$0.hasPrefix("MILLRACE_SERVICE_") && !$0.hasPrefix("MILLRACE_PORT")
