@@ -1,4 +1,5 @@
-// The earlier names of renamed public types.
+// The earlier names of renamed public declarations.
+import Storage
 
 @available(*, deprecated, renamed: "CatalogLoadError")
 public typealias CatalogDamage = CatalogLoadError
@@ -6,3 +7,25 @@ public typealias CatalogDamage = CatalogLoadError
 public typealias ClusterSeat = ClusterConfiguration
 @available(*, deprecated, renamed: "DeliveryOutcome")
 public typealias UnitVerdict = DeliveryOutcome
+
+extension Engine {
+  @available(*, deprecated, renamed: "isClustered")
+  public var isOneOfSeveral: Bool { isClustered }
+
+  @available(*, deprecated, renamed: "isStoreUnavailable")
+  public var isStoreAway: Bool { isStoreUnavailable }
+
+  @available(*, deprecated, renamed: "refreshCatalog(_:named:on:then:)")
+  public func learn(
+    _ kind: CatalogKind, named name: String, on executor: any Executor,
+    then: @escaping @Sendable (CatalogError?) -> Void
+  ) {
+    refreshCatalog(kind, named: name, on: executor, then: then)
+  }
+
+  @available(*, deprecated, renamed: "refreshCatalog(on:then:)")
+  public func learnAll(on executor: any Executor, then: @escaping @Sendable (CatalogError?) -> Void)
+  {
+    refreshCatalog(on: executor, then: then)
+  }
+}

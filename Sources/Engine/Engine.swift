@@ -364,7 +364,7 @@ public final class Engine: Sendable {
   }
 
   /// Whether the store itself rejects writes, regardless of this node's state.
-  public var isStoreAway: Bool { services.log.unready != nil }
+  public var isStoreUnavailable: Bool { services.log.unready != nil }
 
   /// Problems that need an operator's attention, although appends are accepted.
   public var warnings: [String] { services.log.warnings + clock.warnings }

@@ -1,4 +1,4 @@
-// The earlier names of renamed public types.
+// The earlier names of renamed public declarations.
 
 @available(*, deprecated, renamed: "BufferedResponse")
 public typealias Answer = BufferedResponse
@@ -10,3 +10,11 @@ public typealias OutboundFigures = OutboundMetrics
 public typealias OutboundURLFault = OutboundURLError
 @available(*, deprecated, renamed: "ShardOwnership")
 public typealias ShardHomes = ShardOwnership
+
+extension GatewayConfiguration {
+  @available(*, deprecated, renamed: "alwaysRequiresAuthentication")
+  public var alwaysAsksWhoCalls: Bool {
+    get { alwaysRequiresAuthentication }
+    set { alwaysRequiresAuthentication = newValue }
+  }
+}

@@ -59,7 +59,7 @@ public final class Gateway: Sendable {
     browserRules = BrowserRules(configuration)
     metrics = GatewayMetrics(routes: Routes.all)
     audit = AuditTrail(
-      engine, isAlwaysOn: configuration.alwaysAudits || configuration.alwaysAsksWhoCalls,
+      engine, isAlwaysOn: configuration.alwaysAudits || configuration.alwaysRequiresAuthentication,
       clock: clock, logger: logger)
     compressionPool = CompressionPool(threadCount: configuration.compressionThreads)
     earlyMetrics = metrics.makeLoop()
@@ -169,7 +169,7 @@ public final class Gateway: Sendable {
     }
     do throws(Problem) {
       try checkBrowserRules(head, headInfo)
-      if isDraining.load(ordering: .relaxed), !engine.isOneOfSeveral { throw Problem.stopping }
+      if isDraining.load(ordering: .relaxed), !engine.isClustered { throw Problem.stopping }
       // Reading a small body is cheaper than authenticating twice.
       if let contentLength, contentLength <= Self.smallBodyBytes, !headInfo.hasExpectation {
         return nil

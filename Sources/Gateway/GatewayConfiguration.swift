@@ -32,7 +32,7 @@ public struct GatewayConfiguration: Sendable, Equatable {
   /// The origins allowed by CORS, such as `https://app.example`, or `*` for all. An empty list disables CORS.
   public var allowedOrigins: [String] = []
   /// Requires authentication even before a token exists. Set when other machines can reach the server.
-  public var alwaysAsksWhoCalls = false
+  public var alwaysRequiresAuthentication = false
   /// Records administrative requests in the audit trail even before a token exists.
   public var alwaysAudits = false
   /// Authenticates a client certificate as the token with the same name.

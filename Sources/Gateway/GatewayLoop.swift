@@ -107,7 +107,7 @@ public final class GatewayLoop {
   private func begin(_ request: Request, _ route: Route) throws(Problem) {
     // A cluster node keeps serving its open connections, because other nodes have taken over its resources. A request
     // with a body was admitted before shutdown began, and is not rejected after its upload.
-    if tails.isDraining, !engine.isOneOfSeveral, request.exchange.body.readableBytes == 0,
+    if tails.isDraining, !engine.isClustered, request.exchange.body.readableBytes == 0,
       !route.traits.contains(.servesWhileStopping)
     {
       throw Problem.stopping
@@ -123,16 +123,16 @@ public final class GatewayLoop {
       if route.resource.hasOwner, let peerServer, try peerServer.forwardIfRemote(request, route) {
         return
       }
-      guard route.traits.contains(.refreshesCatalog), engine.isOneOfSeveral,
+      guard route.traits.contains(.refreshesCatalog), engine.isClustered,
         !request.hasRefreshedCatalog
       else {
-        request.mayRetryAfterRefresh = engine.isOneOfSeveral && !request.hasRefreshedCatalog
+        request.mayRetryAfterRefresh = engine.isClustered && !request.hasRefreshedCatalog
         return try route.handler(request)
       }
       let proceed = pause(request, route)
-      engine.learnAll(on: executor, then: proceed)
+      engine.refreshCatalog(on: executor, then: proceed)
     } catch {
-      guard engine.isOneOfSeveral, let kind = error.errorCode.missing,
+      guard engine.isClustered, let kind = error.errorCode.missing,
         let name = try? request.name()
       else { throw error }
       guard request.hasRefreshedCatalog else {
@@ -157,7 +157,7 @@ public final class GatewayLoop {
   ) {
     request.mayRetryAfterRefresh = false
     let proceed = pause(request, route)
-    engine.learn(kind, named: name, on: executor, then: proceed)
+    engine.refreshCatalog(kind, named: name, on: executor, then: proceed)
   }
 
   /// The timeout for a catalog refresh.

@@ -366,7 +366,7 @@ extension Configuration {
     gateway.compressionThreads = max(1, Cores.allowed / 2)
     // With `--insecure`, any Host header is accepted, and access control is left to the network.
     gateway.loopbackHostsOnly = !insecure
-    gateway.alwaysAsksWhoCalls = needsTokens || signed.isOn
+    gateway.alwaysRequiresAuthentication = needsTokens || signed.isOn
     gateway.alwaysAudits = audit
     gateway.metricsAreOpen = openMetrics
     gateway.certificatesAreTokens = tlsClientTokens

@@ -163,6 +163,6 @@ extension Engine {
   /// Whether another node may have revoked a secret of `inbox` without this node knowing. That is the case after a
   /// failed reload, and while a cluster node is cut off from the store, whose watch reports the changes.
   package func mayBeOutdated(_ inbox: Inbox) -> Bool {
-    catalog.inboxes.isDistrusted(inbox.name) || catalog.inboxes.isShared && isStoreAway
+    catalog.inboxes.isDistrusted(inbox.name) || catalog.inboxes.isShared && isStoreUnavailable
   }
 }

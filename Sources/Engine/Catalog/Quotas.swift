@@ -325,7 +325,7 @@ private struct StorageLimit: Sendable {
   func hold(_ bytes: Int, in stream: Stream, on executor: any Executor) throws(Quota.Refusal)
     -> Quota.Hold
   {
-    if engine.isOneOfSeveral, isMeasurementDue(after: .seconds(1)) {
+    if engine.isClustered, isMeasurementDue(after: .seconds(1)) {
       engine.refresh(stream.shards, within: .seconds(5), on: executor) { _ in }
     }
     return try use.state.withLock { state throws(Quota.Refusal) in
@@ -337,11 +337,11 @@ private struct StorageLimit: Sendable {
   }
 
   func checkNotFull(_ stream: Stream) throws(Quota.Refusal) {
-    if !engine.isOneOfSeveral, stream.shards.reduce(0, { $0 + $1.bytes }) >= max { throw rejection }
+    if !engine.isClustered, stream.shards.reduce(0, { $0 + $1.bytes }) >= max { throw rejection }
   }
 
   func count(_ bytes: Int, _ scopes: Scopes, on executor: any Executor) throws(Quota.Refusal) {
-    if isMeasurementDue(after: .seconds(engine.isOneOfSeveral ? 10 : 1)) {
+    if isMeasurementDue(after: .seconds(engine.isClustered ? 10 : 1)) {
       measure(scopes, on: executor)
     }
     try use.state.withLock { state throws(Quota.Refusal) in
@@ -374,7 +374,7 @@ private struct StorageLimit: Sendable {
       let stored = shards.reduce(0) { $0 + $1.bytes }
       use.state.withLock { $0.storedBytes = stored }
     }
-    if engine.isOneOfSeveral {
+    if engine.isClustered {
       let shards = findShards()
       engine.refresh(shards, within: .seconds(5), on: executor) { _ in store(shards) }
     } else if engine.catalog.streams.count > engine.settings.retentionSlice,

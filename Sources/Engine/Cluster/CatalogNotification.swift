@@ -76,8 +76,8 @@ extension Engine {
 
   /// Reloads one entry from the store, because a client may arrive with a name that it just created on another node.
   /// Calls `then` on `executor`, with an error if the store cannot be read. This is needed only in a cluster
-  /// (`isOneOfSeveral`).
-  public func learn(
+  /// (`isClustered`).
+  public func refreshCatalog(
     _ kind: CatalogKind, named name: String, on executor: any Executor,
     then: @escaping @Sendable (CatalogError?) -> Void
   ) {
@@ -91,11 +91,11 @@ extension Engine {
   }
 
   /// Loads every change that other nodes made before this call.
-  public func learnAll(
+  public func refreshCatalog(
     on executor: any Executor, then: @escaping @Sendable (CatalogError?) -> Void
   ) {
     catalog.catchUp(on: executor, then: then)
   }
 
-  public var isOneOfSeveral: Bool { services.cluster != nil }
+  public var isClustered: Bool { services.cluster != nil }
 }

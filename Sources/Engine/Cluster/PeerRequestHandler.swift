@@ -170,8 +170,8 @@ private struct PeerRequestHandler: Sendable {
       // An open owner trusts only its log. It may be a former owner whose log ends before this offset.
       if shard.local.value.owner?.isOpen != true {
         // This node may not know these records yet, and the earliest offset must never exceed the tail.
-        shard.learn(tail: notification.earliest, addingBytes: 0)
-        shard.learn(earliest: notification.earliest)
+        shard.advance(tail: notification.earliest, addingBytes: 0)
+        shard.advance(earliest: notification.earliest)
       }
       executor.execute(then)
     }

@@ -44,7 +44,7 @@ struct ShardRouter: Sendable {
       there: { .append(draft.frame(for: shard.id), condition) },
       read: { reader throws(PeerDecodingError) in
         let appended = try Appended(&reader)
-        if let tail = appended.finalTail { shard.learn(finalTail: tail) }
+        if let tail = appended.finalTail { shard.advance(finalTail: tail) }
         return appended
       })
     call.deadline = condition.deadline
@@ -76,7 +76,7 @@ struct ShardRouter: Sendable {
     call.deadline = deadline
     send(call, on: executor) { [self] result in
       guard case .success(let earliest) = result else { return reply(result) }
-      shard.learn(earliest: earliest)
+      shard.advance(earliest: earliest)
       announceTrim(of: shard, earliest: earliest, on: executor) { reply(result) }
     }
   }
@@ -190,7 +190,7 @@ struct ShardRouter: Sendable {
       requestOpenStatus(of: shards, at: home, on: executor) { [self] found in
         for (index, (shard, status)) in zip(indexes, zip(shards, found)) {
           if let status {
-            shard.learn(status.summary, status.epoch)
+            shard.advance(status.summary, status.epoch)
             all.finish(index, nil)
           } else {
             refresh(shard, within: maxWait, on: executor) { all.finish(index, $0) }
@@ -209,7 +209,7 @@ struct ShardRouter: Sendable {
       read: { reader throws(PeerDecodingError) in try ShardStatus.readSingle(&reader) })
     call.deadline = maxWait.map { services.time.monotonic + $0 }
     send(call, on: executor) { result in
-      if case .success(let status) = result { shard.learn(status.summary, status.epoch) }
+      if case .success(let status) = result { shard.advance(status.summary, status.epoch) }
       then(result.failure)
     }
   }

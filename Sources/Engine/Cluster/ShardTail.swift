@@ -166,17 +166,17 @@ final class ShardTail {
       // The chunk is usable only if it starts exactly at the followers' offset. An older chunk is a duplicate.
       guard chunk.start == position else { return chunk.end > position ? endAtGap() : () }
       position = chunk.end
-      shard.learn(tail: chunk.end, addingBytes: chunk.byteCount)
+      shard.advance(tail: chunk.end, addingBytes: chunk.byteCount)
       followers.publish(.records(chunk))
       admit()
     case .trimmed(let earliest):
-      shard.learn(earliest: earliest)
+      shard.advance(earliest: earliest)
       endAtGap()
     case .unreadable(let tail):
       // The followers fall back to reading from storage, where they get the error.
-      shard.learn(tail: tail, addingBytes: 0)
+      shard.advance(tail: tail, addingBytes: 0)
       endAtGap()
-    case .closed(let tail): shard.learn(finalTail: tail)
+    case .closed(let tail): shard.advance(finalTail: tail)
     case .gone: finish(gone: true)
     case .moved: engine.hasStopped ? finish(gone: false) : restart()
     }

@@ -126,7 +126,7 @@ final class SharedSequences: Sendable {
     var shardsLeft = searchedShardsMax
     let ranked: [(stream: Stream, rank: Int)] = engine.streams(prefix: "", after: nil, limit: .max)
       .filter { $0.name != name }
-      .filter { engine.isOneOfSeveral || $0.shards.contains { $0.tail > .zero } }
+      .filter { engine.isClustered || $0.shards.contains { $0.tail > .zero } }
       .map { stream in
         let isActive = stream.shards.contains { $0.work > 0 }
         let common = zip(stream.name.utf8, name.utf8).prefix { $0 == $1 }.count

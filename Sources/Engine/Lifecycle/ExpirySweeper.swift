@@ -38,7 +38,7 @@ struct ExpirySweeper: Sendable {
     guard !engine.hasStopped else { return }
     lane.note("deleting expired streams")
     _ = expiry.forgottenAt
-    let limit = engine.isOneOfSeveral ? Self.sliceMax.cluster : Self.sliceMax.single
+    let limit = engine.isClustered ? Self.sliceMax.cluster : Self.sliceMax.single
     for shard in schedule.takeDue(limit: limit) {
       guard let name = shard.streamName,
         let stream = engine.catalog.stream(named: name, incarnation: shard.id.rawValue)

@@ -58,7 +58,7 @@ package final class ActivitySampler: Sendable {
     var unverified: [Shard] = []
     engine.forEachSliceOfStreams { streams in
       let shards = streams.flatMap(\.shards)
-      for shard in shards where engine.isOneOfSeveral {
+      for shard in shards where engine.isClustered {
         if engine.home(of: shard) != .here {
           shard.activity.verifiedPlacement.store(0, ordering: .relaxed)
         } else if !engine.hasOffsets(of: shard) {

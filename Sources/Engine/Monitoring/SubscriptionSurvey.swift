@@ -148,7 +148,7 @@ private struct SubscriptionSurvey: Sendable {
     owner?.stats.refresh()
     let stats = subscription.local.stats
     // Only a single server knows the tail of a journal without opening it.
-    if !engine.isOneOfSeveral, subscription.journal.tail == .zero {
+    if !engine.isClustered, subscription.journal.tail == .zero {
       stats.begin(subscription.spec.startPlaces)
     }
     let blockedBy = owner.flatMap { SubscriptionInspector(owner: $0).blocker }

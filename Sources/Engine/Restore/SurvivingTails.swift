@@ -27,7 +27,7 @@ struct SurvivingTails: Sendable {
     for state: DispatchState, reply: @escaping @Sendable (Result<[Offset], LogError>) -> Void
   ) {
     let tails = stream.shards.map(\.tail)
-    let isCluster = engine.isOneOfSeveral
+    let isCluster = engine.isClustered
     let time = write.time + (isCluster ? Self.nodeSkew : .milliseconds(1))
     engine.find(time, in: stream.shards, on: executor) { results in
       // Corruption is reported when the record is read. The records before it must still be delivered.

@@ -101,7 +101,7 @@ public final class Shard: Sendable {
   }
   func publish(earliest: Offset, bytes: Int) {
     publishedBytes.store(bytes, ordering: .relaxed)
-    learn(earliest: earliest)
+    advance(earliest: earliest)
   }
   func publish(roomAt time: Timestamp) { capacityAt.store(time.milliseconds, ordering: .relaxed) }
   /// The time at which the deduplication table that last rejected a request has capacity again.
@@ -131,20 +131,20 @@ public final class Shard: Sendable {
   var epoch: Epoch { Epoch(knownEpoch.load(ordering: .relaxed)) }
 
   /// Applies the status that the owner reported, unless a newer one is known.
-  func learn(_ summary: ShardSummary, _ epoch: Epoch) {
+  func advance(_ summary: ShardSummary, _ epoch: Epoch) {
     knownEpoch.max(epoch.rawValue, ordering: .relaxed)
-    learn(earliest: summary.earliest)
+    advance(earliest: summary.earliest)
     guard summary.tail >= tail else { return }
     publishedBytes.store(summary.bytes, ordering: .relaxed)
     publishedTail.max(summary.tail.rawValue, ordering: .acquiringAndReleasing)
-    if summary.isClosed { learn(finalTail: summary.tail) }
+    if summary.isClosed { advance(finalTail: summary.tail) }
   }
-  func learn(finalTail: Offset) {
+  func advance(finalTail: Offset) {
     publishedTail.max(finalTail.rawValue, ordering: .acquiringAndReleasing)
     guard !publishedClosed.exchange(true, ordering: .acquiringAndReleasing) else { return }
     notifyWatchers(of: .close)
   }
-  func learn(earliest: Offset) {
+  func advance(earliest: Offset) {
     let (before, now) = publishedEarliest.max(earliest.rawValue, ordering: .acquiringAndReleasing)
     guard now > before else { return }
     notifyWatchers(of: .trim)
@@ -204,7 +204,7 @@ public final class Shard: Sendable {
     }
   }
 
-  func learn(tail: Offset, addingBytes bytes: Int) {
+  func advance(tail: Offset, addingBytes bytes: Int) {
     guard tail > self.tail else { return }
     publishedBytes.wrappingAdd(bytes, ordering: .relaxed)
     publishedTail.max(tail.rawValue, ordering: .acquiringAndReleasing)

@@ -298,7 +298,7 @@ final class ShardOwner: LogClient, StoppableOwner {
         requestedAt: requestedAt)
     case .success(let recovery):
       if let cluster = services.cluster {
-        shard.learn(recovery.summary, epoch)
+        shard.advance(recovery.summary, epoch)
         shard.activity.setLastRecord(at: recovery.lastTimestamp)
         shard.activity.verifiedPlacement.store(cluster.placement, ordering: .relaxed)
         services.meters.activity.resized(shard)
@@ -352,7 +352,7 @@ final class ShardOwner: LogClient, StoppableOwner {
     if !followers.isEmpty, !records.isEmpty { followers.publish(.records(FrameChunk(records))) }
     guard core.durableWriteState.isClosed else { return replyToWaiters(upTo: durable) }
     services.meters.shardsClosed.wrappingAdd(1, ordering: .relaxed)
-    self.shard.learn(finalTail: durable)
+    self.shard.advance(finalTail: durable)
     if let closer = closer.take() { waiters.append(closer) }
     replyToWaiters(upTo: durable, isClosed: true)
     resumeBehindClose(nil)

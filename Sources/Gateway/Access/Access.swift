@@ -322,7 +322,9 @@ private enum PresentedCredential {
 
 extension Gateway {
   /// Whether clients must authenticate.
-  var requiresAuthentication: Bool { configuration.alwaysAsksWhoCalls || engine.hasTokens }
+  var requiresAuthentication: Bool {
+    configuration.alwaysRequiresAuthentication || engine.hasTokens
+  }
 
   /// Rejects unauthenticated and rate-limited clients before the body is read. Scopes are checked later.
   /// - Throws: `unauthenticated`, `rate_limited`

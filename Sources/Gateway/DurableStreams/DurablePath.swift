@@ -52,7 +52,7 @@ extension Request {
     if let stream = try durableStream(named: name) { return stream }
     guard !engine.hasForks(name) else { throw Problem(.streamReplaced, deletedSource: name) }
     // This path is more likely a mistyped native one. A cluster node refreshes its catalog first.
-    if name.hasSuffix("~records"), hasRefreshedCatalog || !engine.isOneOfSeveral {
+    if name.hasSuffix("~records"), hasRefreshedCatalog || !engine.isClustered {
       let native = "/v1/streams/" + head.path.dropFirst(DurablePath.prefix.count)
       throw Problem(.notFound, "No stream exists at this path. Did you mean \(native)?")
     }

@@ -76,7 +76,7 @@ enum MonitoringHandlers {
       "expires_at": access.expiresAt.map(JSONValue.time) ?? .null,
       "server": [
         "version": gateway.configuration.version.map(JSONValue.string) ?? .null,
-        "mode": request.engine.isOneOfSeveral ? "cluster" : "standalone",
+        "mode": request.engine.isClustered ? "cluster" : "standalone",
         "node": .string(gateway.configuration.nodeName), "time": .time(gateway.clock.now),
       ],
     ])

@@ -43,7 +43,7 @@ struct ServerHealth {
   }
 
   private mutating func checkSpace() {
-    let isCluster = engine.isOneOfSeveral
+    let isCluster = engine.isClustered
     let next =
       isCluster
       ? "Shorten the retention of large streams, or raise the storage limit of the NATS servers."
@@ -93,7 +93,7 @@ struct ServerHealth {
       add(
         .storageWarning, .warning, message,
         next: "Free storage or raise the reported limit before appends are rejected.",
-        isShared: engine.isOneOfSeveral)
+        isShared: engine.isClustered)
     }
   }
 
@@ -101,7 +101,7 @@ struct ServerHealth {
     if let reason = engine.unready, !isFull {
       add(
         .nodeNotReady, .critical, "The node rejects appends. " + HealthProblem.sentence(reason),
-        next: engine.isOneOfSeveral
+        next: engine.isClustered
           ? "Run `millrace cluster status`, and restart the nodes or NATS servers that are down."
           : "Check the log of the server.")
     }

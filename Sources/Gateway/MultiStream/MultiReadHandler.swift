@@ -19,10 +19,10 @@ enum MultiReadHandler {
     }
     if request.isHead, query.isLive { return request.respondHead(200, query.liveHeaders) }
     let start = MultiReadStart(request, selection, query, cursor)
-    guard request.engine.isOneOfSeveral else { return start.run() }
+    guard request.engine.isClustered else { return start.run() }
     // A stream that this node does not know yet would be reported as removed.
     let held = Confined(start, to: request.executor)
-    request.engine.learnAll(on: request.executor) { error in
+    request.engine.refreshCatalog(on: request.executor) { error in
       if let error { return held.value.fail(Problem(error, of: .stream)) }
       held.value.run()
     }

@@ -69,10 +69,10 @@ final class StatementSource {
       }
     }
     let engine = request.engine
-    guard engine.isOneOfSeveral else { return fixTails(of: name, reply) }
+    guard engine.isClustered else { return fixTails(of: name, reply) }
     // Another node may have created or replaced the stream a moment ago.
     let confined = Confined((self, reply), to: request.executor)
-    engine.learn(.stream, named: name, on: request.executor) { error in
+    engine.refreshCatalog(.stream, named: name, on: request.executor) { error in
       let (source, reply) = confined.value
       if let error, engine.stream(named: name) == nil {
         return reply(.request(Problem(error, of: .stream)))

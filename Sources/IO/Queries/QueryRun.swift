@@ -129,8 +129,8 @@ final class QueryRun {
 
   func start() {
     // Another node may have created the streams so recently that this one does not know them.
-    guard engine.isOneOfSeveral else { return openJournal() }
-    engine.learnAll(
+    guard engine.isClustered else { return openJournal() }
+    engine.refreshCatalog(
       on: executor,
       then: resume { run, error in
         guard let error else { return run.openJournal() }
@@ -159,7 +159,7 @@ final class QueryRun {
   private func recovered(_ opened: OpenedRun) {
     // In a cluster, a former run could commit directly to a target that has lost this run's claim by moving.
     let writer = SourceWriter(
-      opened, allowsDirectCommits: !engine.isOneOfSeveral, engine: engine, on: executor)
+      opened, allowsDirectCommits: !engine.isClustered, engine: engine, on: executor)
     writer.journalDelay = services.tuning.journalDelay
     writer.failed = { [weak self] in self?.fail(QueryFailure($0)) }
     writer.committed = { [weak self] records, _ in

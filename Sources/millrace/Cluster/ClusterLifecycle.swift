@@ -203,13 +203,13 @@ final class ClusterLifecycle {
   /// delayed in both directions, so that a NATS leader election moves no shards.
   private func checkStore(_ driver: MemberDriver) {
     secondsOfStoreMismatch =
-      hooks.isStoreAway() != attributes.isStoreAway ? secondsOfStoreMismatch + 1 : 0
-    guard secondsOfStoreMismatch >= (attributes.isStoreAway ? 3 : 8) else { return }
+      hooks.isStoreUnavailable() != attributes.isStoreUnavailable ? secondsOfStoreMismatch + 1 : 0
+    guard secondsOfStoreMismatch >= (attributes.isStoreUnavailable ? 3 : 8) else { return }
     secondsOfStoreMismatch = 0
-    attributes.isStoreAway.toggle()
+    attributes.isStoreUnavailable.toggle()
     driver.perform(.setMetadata(attributes.metadata))
     logger.warning(
-      attributes.isStoreAway
+      attributes.isStoreUnavailable
         ? "this node cannot reach the store; its shards will fail over to nodes that can"
         : "this node can reach the store again")
   }

@@ -21,7 +21,7 @@ struct ClusterHooks: Sendable {
   /// Called when a newer process uses this node's name. This process must then stop.
   var superseded: @Sendable () -> Void
   /// Returns whether this node's writes to the store are failing.
-  var isStoreAway: @Sendable () -> Bool = { false }
+  var isStoreUnavailable: @Sendable () -> Bool = { false }
   /// Returns the names of the gated features that the store uses.
   var features: @Sendable () -> [String] = { [] }
   /// Returns the current ownership of shards, subscriptions and connectors.

@@ -77,7 +77,7 @@ final class ClusterParticipant: Sendable {
         update: { engine.apply($0) },
         addresses: { peers.know($0) },
         keys: { peers.use(Self.secret($0, of: store.name)) }, superseded: superseded,
-        isStoreAway: { engine.isStoreAway }, features: { engine.features },
+        isStoreUnavailable: { engine.isStoreUnavailable }, features: { engine.features },
         homes: { ShardOwnership(engine, here: node) },
         setDraining: { NodeServer.setDraining($0, isDraining: $1, by: peers, on: $2, reply: $3) }))
   }

@@ -25,7 +25,7 @@ struct NodeAttributes: Sendable, Equatable {
   var zone: String?
   var isDraining = false
   /// Whether the node has been unable to reach the store for several seconds.
-  var isStoreAway = false
+  var isStoreUnavailable = false
   var version: String
   /// The names of the gated features that the node supports.
   var features = Feature.names
@@ -42,7 +42,7 @@ struct NodeAttributes: Sendable, Equatable {
     pairs.append((Self.features, features.sorted().joined(separator: ",")))
     if let zone { pairs.append((Self.zone, zone)) }
     if isDraining { pairs.append((Self.draining, "true")) }
-    if isStoreAway { pairs.append((Self.store, "away")) }
+    if isStoreUnavailable { pairs.append((Self.store, "away")) }
     do throws(MetadataError) {
       return try Metadata(pairs: pairs.map { (name: $0.0, value: $0.1) })
     } catch {
@@ -57,7 +57,7 @@ extension NodeAttributes {
     guard let address = metadata[Self.address].flatMap({ PeerAddress(url: $0) }) else { return nil }
     self.init(
       address: address, zone: metadata[Self.zone], isDraining: metadata[Self.draining] == "true",
-      isStoreAway: metadata[Self.store] == "away", version: metadata[Self.version] ?? "",
+      isStoreUnavailable: metadata[Self.store] == "away", version: metadata[Self.version] ?? "",
       features: Set((metadata[Self.features] ?? "").split(separator: ",").map(String.init)))
   }
 }
@@ -77,11 +77,14 @@ struct MembershipSnapshot {
       attributes[id].flatMap { NodeAttributes($0) }.map { (id: NodeID(id.text), attributes: $0) }
     }
     // If no node can reach the store, moving shards would not help.
-    let isReached = nodes.contains { !$0.attributes.isStoreAway && !$0.attributes.isDraining }
+    let isReached = nodes.contains {
+      !$0.attributes.isStoreUnavailable && !$0.attributes.isDraining
+    }
     return ClusterView(
       nodes: nodes.map { id, attributes in
         var node = ClusterNode(
-          id: id, isDraining: attributes.isDraining, isCutOff: attributes.isStoreAway && isReached,
+          id: id, isDraining: attributes.isDraining,
+          isCutOff: attributes.isStoreUnavailable && isReached,
           messages: attributes.version.hasPrefix("0.1.") ? 1 : 2)
         node.features = attributes.features
         return node
@@ -116,7 +119,7 @@ struct MembershipSnapshot {
           address: attributes.address.description, zone: attributes.zone,
           version: attributes.version,
           since: Timestamp(milliseconds: now.wall.milliseconds - age))
-        report.reachesStore = !attributes.isStoreAway
+        report.reachesStore = !attributes.isStoreUnavailable
         return report
       })
   }

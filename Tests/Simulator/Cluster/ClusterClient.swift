@@ -66,7 +66,7 @@ extension NodeProcess {
     let held = Held((process: self, shard: shard, then: then))
     func look() -> Shard? { engine.stream(named: shard.stream.name)?.shards[shard.index] }
     if let found = look() { return then(found) }
-    engine.learn(.stream, named: shard.stream.name, on: loop) { _ in
+    engine.refreshCatalog(.stream, named: shard.stream.name, on: loop) { _ in
       let (process, shard, then) = held.value
       then(process.engine.stream(named: shard.stream.name)?.shards[shard.index])
     }

@@ -91,7 +91,7 @@ final class ClusterConsumer: ClusterClient {
       node,
       serve: { (process, loop, response: @escaping @Sendable (Response<Value>) -> Void) in
         guard let known = process.engine.subscription(named: name) else {
-          return process.engine.learn(.subscription, named: name, on: loop) { _ in
+          return process.engine.refreshCatalog(.subscription, named: name, on: loop) { _ in
             response(.nowhere)
           }
         }

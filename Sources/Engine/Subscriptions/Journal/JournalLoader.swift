@@ -50,10 +50,10 @@ final class JournalLoader {
   }
 
   func start() {
-    guard engine.isOneOfSeveral else { return open() }
+    guard engine.isClustered else { return open() }
     // A stalled node may have missed the deletion of the subscription, and would then recreate its journal.
     let loader = confined
-    engine.learn(.subscription, named: subscription.name, on: loader.executor) { _ in
+    engine.refreshCatalog(.subscription, named: subscription.name, on: loader.executor) { _ in
       let loader = loader.value
       let known = loader.engine.subscription(named: loader.subscription.name)
       guard known?.incarnation == loader.subscription.incarnation else {
@@ -170,7 +170,7 @@ final class JournalLoader {
   private func discardReplacedRecords(in outcome: Outcome) {
     // An empty journal represents the start offsets, which the catalog stored when the subscription was created.
     let write = lastWrite ?? JournalWrite(time: subscription.createdAt, epoch: Epoch(0))
-    guard engine.isOneOfSeveral || (lastWrite != nil && write.epoch < engine.epoch) else {
+    guard engine.isClustered || (lastWrite != nil && write.epoch < engine.epoch) else {
       return reply(.success(outcome))
     }
     let (loader, engine, tails) = (confined, engine, source.shards.map(\.tail))

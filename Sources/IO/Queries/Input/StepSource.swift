@@ -214,7 +214,7 @@ package final class StepSource {
     noteClosedShards()
     // The clocks are read before the tails, so that a shard cannot seem to have been silent for longer than it was.
     let now = now
-    guard engine.isOneOfSeveral, planner.reliesOnSilence(tails, now: now.monotonic),
+    guard engine.isClustered, planner.reliesOnSilence(tails, now: now.monotonic),
       confirmedAt.map({ now.monotonic - $0 > Self.confirmationTime }) ?? true
     else { return readSources(at: now) }
     refresh(allShards) { source in
