@@ -92,8 +92,7 @@ if [ "${1:-build}" = test ]; then
     echo "Creating .venv with the Python packages in Tests/requirements.txt."
     rm -rf .venv
     python3 -m venv .venv
-    # The tests import a small part of these packages, and Python compiles that part when it is first used.
-    .venv/bin/python -m pip install --quiet --disable-pip-version-check --no-compile -r Tests/requirements.txt
+    .venv/bin/python -m pip install --quiet --disable-pip-version-check -r Tests/requirements.txt
     echo "$wanted" >.venv/requirements.sha256
   fi
 fi
