@@ -52,7 +52,7 @@ struct NodeChecker {
     check(node.queuedRumours <= Dissemination.entriesMax, "too many rumours are queued")
     check(node.openProbes <= ProbeTable.countMax, "too many probes")
     check(
-      node.openStreams <= Stream.acceptedMax + Stream.openedMax + Successors.lifelines,
+      node.openStreams <= SyncStream.acceptedMax + SyncStream.openedMax + Successors.lifelines,
       "too many streams")
     check(node.timerCount <= 8192, "too many timers")
   }
