@@ -1,4 +1,4 @@
-"""What runs the tests is tested: timeouts are told apart from faults, and a name or a change finds its tests."""
+"""Tests the test runner: it distinguishes timeouts from faults, and selects tests by name or by change."""
 
 import json
 import pathlib

@@ -93,5 +93,5 @@ def test_an_image_is_a_connector_as_a_command_is(runtime, tmp_path):
         wait(lambda: server.connector("stays")["state"] == "running" and running())
         server.act("stays", "pause")
         server.wait_for("stays", "paused")
-        assert wait_until(lambda: not running()), "the container goes on"
+        assert wait_until(lambda: not running()), "the container is still running"
         assert server.alive, server.log_text()

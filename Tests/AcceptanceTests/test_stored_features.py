@@ -212,7 +212,7 @@ def store(request, tmp_path, shims):
         archive.extractall(tmp_path, filter="data")
     (folder,) = tmp_path.iterdir()
     want = json.loads((folder / "want.json").read_text(encoding="utf-8"))
-    # Delivery IDs, producers and attempts expire within days, so the clock is set back to when the store was made.
+    # Delivery IDs, producers and attempts expire within days, so the clock is set back to the creation of the store.
     late_seconds = int(time.time() - want["made_at"]) - 60
     environment = {"LD_PRELOAD": " ".join(map(str, shims)), "SLOW_CLOCK_SECONDS": str(late_seconds)}
     tools = [["restore", folder / "backup.tar", "--data"]] if (folder / "backup.tar").exists() else []

@@ -90,7 +90,7 @@ def await_checkpoint(server):
     give_up = time.monotonic() + PATIENCE
     while re.search(rb"^millrace_store_checkpoints_total\S* 0$", server.get("/metrics").body, re.MULTILINE):
         if time.monotonic() > give_up:
-            raise TimedOut("no checkpoint was made")
+            raise TimedOut("no checkpoint was written")
         time.sleep(0.5)
 
 

@@ -144,7 +144,7 @@ class Keeper(Careful):
                 if status < 400 or status == 404:
                     return document
             if time.monotonic() > ends:
-                raise TimedOut(f"{method} {path} has no answer")
+                raise TimedOut(f"{method} {path} got no response")
             self.is_repeated = True
             time.sleep(0.1)
 
