@@ -1,7 +1,5 @@
 // The Engine's facade for streams, appends, reads and live following, on top of a log store and a catalog store.
-//
-// It re-exports Storage, because callers must supply stores, executors and clocks.
-@_exported import Storage
+import Storage
 import Synchronization
 import Wire
 
@@ -41,7 +39,8 @@ public final class Engine: Sendable {
   let runEpochs = RunEpochs()
   private let isStopping = Atomic<Bool>(false)
   let chunkCacheBudget = CacheBudget()
-  let streamIndex = StreamIndexCache()
+  /// The state that higher modules keep for this Engine.
+  let attachments = TypeMap()
 
   /// Nil on a single server.
   var router: ShardRouter? { services.cluster.map { ShardRouter(engine: self, cluster: $0) } }
@@ -51,57 +50,7 @@ public final class Engine: Sendable {
   /// The epoch that this node claimed at startup.
   public var epoch: Epoch { services.epoch }
 
-  /// Claims a new epoch in `meta`, which fences earlier owners, and starts the Engine.
-  /// - Parameters:
-  ///   - contents: The result of `CatalogContents.load` for the same `meta`.
-  ///   - log: A log store that was opened with `contents.liveShards`.
-  ///   - lanes: Every executor that `log` assigns to a shard.
-  ///   - cluster: The configuration if several nodes share `meta` and `log`.
-  public static func open(
-    _ contents: CatalogContents, meta: any MetaStore, log: any LogStore, time: any TimeSource,
-    lanes: [any Executor], settings: EngineSettings, cluster: ClusterConfiguration? = nil,
-    on executor: any Executor, reply: @escaping @Sendable (Result<Engine, CatalogError>) -> Void
-  ) {
-    let clock = ClockMonitor(time, meta: meta, isCluster: cluster != nil, notice: settings.notice)
-    CatalogContents.claimEpoch(meta, on: executor) { result in
-      guard case .success(let epoch) = result else { return reply(.failure(result.failure!)) }
-      clock.load(on: executor) { error in
-        if let error { return reply(.failure(.unreadable(error))) }
-        let engine = Engine(
-          contents, meta: meta, log: log, time: time, lanes: lanes, settings: settings,
-          epoch: epoch, cluster: cluster, clock: clock)
-        engine.services.sharedSequences.attach(engine)
-        clock.start(every: settings.retentionInterval, on: lanes[0])
-        for lane in lanes { RetentionSweeper(engine, on: lane).schedule() }
-        if let cluster = engine.services.cluster {
-          engine.followCatalog()
-          PlacementMonitor(engine: engine, cluster: cluster).start()
-          for lane in lanes { lane.execute { IdleShardOpener(engine, on: lane).schedule() } }
-        }
-        ExpirySweeper.start(in: engine)
-        let mayUseFeatures = (log as? any RecoveredWriteStates)?.hadWriteStates ?? true
-        engine.catalog.features.start(on: lanes[0], logsMayUseFeatures: mayUseFeatures) {
-          [weak engine] executor, then in
-          guard let engine else { return then(.stopping) }
-          engine.catalog.catchUp(on: executor, then: then)
-        }
-        reply(.success(engine))
-      }
-    }
-  }
-
-  @available(*, deprecated, renamed: "open(_:meta:log:time:lanes:settings:cluster:on:reply:)")
-  public static func open(
-    _ contents: CatalogContents, meta: any MetaStore, log: any LogStore, time: any TimeSource,
-    lanes: [any Executor], settings: EngineSettings, seat: ClusterConfiguration?,
-    on executor: any Executor, reply: @escaping @Sendable (Result<Engine, CatalogError>) -> Void
-  ) {
-    open(
-      contents, meta: meta, log: log, time: time, lanes: lanes, settings: settings, cluster: seat,
-      on: executor, reply: reply)
-  }
-
-  private init(
+  init(
     _ contents: CatalogContents, meta: any MetaStore, log: any LogStore, time: any TimeSource,
     lanes: [any Executor], settings: EngineSettings, epoch: Epoch,
     cluster configuration: ClusterConfiguration?, clock: ClockMonitor
@@ -357,6 +306,9 @@ public final class Engine: Sendable {
 
   var hasStopped: Bool { isStopping.load(ordering: .acquiring) }
 
+  /// Makes new owners reject their work.
+  func beginStopping() { isStopping.store(true, ordering: .releasing) }
+
   /// The reason that appends are not accepted, or nil if they are.
   public var unready: String? {
     isStopping.load(ordering: .acquiring)
@@ -380,55 +332,6 @@ public final class Engine: Sendable {
 
   /// The servers that store the logs, or nil for the embedded store.
   public var logServers: LogServers? { services.log.servers }
-
-  public var metrics: [MetricSample] {
-    let meters = services.meters
-    let balancing = services.cluster?.stats.samples ?? []
-    return [
-      MetricSample(
-        "millrace_streams", .gauge, "Number of streams.", value: Double(catalog.streams.count)),
-      MetricSample(
-        "millrace_shards", .gauge, "Number of shards in all streams.",
-        value: Double(catalog.ledger.shardCount)),
-      MetricSample(
-        "millrace_subscriptions", .gauge, "Number of subscriptions.",
-        value: Double(catalog.subscriptions.count)),
-      MetricSample(
-        "millrace_streams_created_total", .counter, "Streams created since the server started.",
-        value: Double(meters.streamsCreated.load(ordering: .relaxed))),
-      MetricSample(
-        "millrace_streams_deleted_total", .counter, "Streams deleted since the server started.",
-        value: Double(meters.streamsDeleted.load(ordering: .relaxed))),
-      MetricSample(
-        "millrace_streams_expiring", .gauge,
-        "Number of streams with an expiry time or an idle TTL.",
-        value: Double(catalog.expiries.streamCount)),
-      MetricSample(
-        "millrace_streams_expired_total", .counter,
-        "Streams that this server deleted because they had expired.",
-        value: Double(meters.streamsExpired.load(ordering: .relaxed))),
-      MetricSample(
-        "millrace_shards_closed_total", .counter, "Shards closed since the server started.",
-        value: Double(meters.shardsClosed.load(ordering: .relaxed))),
-      MetricSample(
-        "millrace_records_appended_total", .counter,
-        "Records acknowledged since the server started, excluding duplicates.",
-        value: Double(meters.records.load(ordering: .relaxed))),
-      MetricSample(
-        "millrace_appends_misdescribed_total", .counter,
-        "Batches that the server encoded incorrectly and rejected. Should always be 0.",
-        value: Double(meters.misdescribed.load(ordering: .relaxed))),
-    ] + subscriptionSamples + balancing + clock.samples + services.log.metrics
-  }
-
-  /// Rejects new appends and deliveries, finishes those in flight, ends the followers and closes the stores. Replies on
-  /// `executor`.
-  public func stop(on executor: any Executor, reply: @escaping @Sendable () -> Void) {
-    isStopping.store(true, ordering: .releasing)
-    catalog.stop()
-    clock.stop()
-    EngineShutdown(engine: self).run(on: executor, reply: reply)
-  }
 }
 
 /// A subscription to a shard's live tail.

@@ -63,15 +63,15 @@ struct EngineShutdown: Sendable {
     engine.subscriptions(prefix: "", after: nil, limit: .max)
       .filter { $0.journal.executor === lane }.compactMap(\.local.owner)
   }
-
 }
 
-/// An owner that must stop before the stores are closed. Its methods run on its executor.
-protocol StoppableOwner: AnyObject {
-  /// Rejects new work, but finishes the work in flight.
-  func refuse()
-  /// Whether all replies have been sent.
-  var isSettled: Bool { get }
-  /// Fails all remaining callers with a shutdown error.
-  func stop()
+extension Engine {
+  /// Rejects new appends and deliveries, finishes those in flight, ends the followers and closes the stores. Replies on
+  /// `executor`.
+  public func stop(on executor: any Executor, reply: @escaping @Sendable () -> Void) {
+    beginStopping()
+    catalog.stop()
+    clock.stop()
+    EngineShutdown(engine: self).run(on: executor, reply: reply)
+  }
 }

@@ -28,3 +28,11 @@ final class Meters: Sendable {
     deliveredBytes.wrappingAdd(bytes, ordering: .relaxed)
   }
 }
+
+/// Counts the bytes in the chunk caches of all subscriptions on a node.
+final class CacheBudget: Sendable {
+  static let bytesMax = 256 << 20
+  private let bytes = Atomic<Int>(0)
+  func add(_ count: Int) { bytes.wrappingAdd(count, ordering: .relaxed) }
+  var isExceeded: Bool { bytes.load(ordering: .relaxed) > Self.bytesMax }
+}

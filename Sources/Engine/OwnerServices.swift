@@ -56,3 +56,13 @@ struct OwnerServices: Sendable {
     log.remove(shard.id)
   }
 }
+
+/// An owner that must stop before the stores are closed. Its methods run on its executor.
+protocol StoppableOwner: AnyObject {
+  /// Rejects new work, but finishes the work in flight.
+  func refuse()
+  /// Whether all replies have been sent.
+  var isSettled: Bool { get }
+  /// Fails all remaining callers with a shutdown error.
+  func stop()
+}

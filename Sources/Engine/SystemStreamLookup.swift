@@ -1,4 +1,4 @@
-// Finds the streams that the server creates when it first writes to them.
+// Finds the streams that are created by the first write to them.
 import Storage
 
 extension Engine {

@@ -28,7 +28,7 @@ struct BrowserRules: Sendable {
     if !allowsAnyHost { try checkHost(head) }
     for (name, value) in head.sharedHeaders.fields {
       if value.utf8.count == 1, value == FieldText.undecodable {
-        throw AppendHeaders.invalid(name, "The value is not valid UTF-8.")
+        throw Problem.invalidHeader(name, "The value is not valid UTF-8.")
       }
       switch name.utf8.count {
       case 6 where name == "origin": try checkOrigin(value, head)
@@ -143,28 +143,17 @@ struct BrowserRules: Sendable {
     + "Stream-Expires-At, Stream-Next-Offset, Stream-SSE-Data-Encoding, Stream-TTL, "
     + "Stream-Up-To-Date"
 
-  private static let knownHeaderList =
-    "Accept, Authorization, Cache-Control, Content-Encoding, Content-Type, Idempotency-Key, "
-    + "If-Match, If-None-Match, Last-Event-ID, Producer-Epoch, Producer-Id, Producer-Seq, "
-    + "Prefer, Record-Key, Request-Id, Stream-Closed, Stream-Expires-At, Stream-Fork-Offset, "
-    + "Stream-Fork-Sub-Offset, Stream-Forked-From, Stream-Seq, Stream-TTL, Traceparent"
-
-  private static let knownHeaders = Set(
-    knownHeaderList.split(separator: ",").map { $0.trimmed().lowercased() } + ["origin"])
-
-  /// Whether the server interprets the request header `name`, which must be in lower case.
-  static func isKnownHeader(_ name: String) -> Bool {
-    knownHeaders.contains(name) || name.hasPrefix("record-header-") || name.hasPrefix("ce-")
-  }
-
   /// Returns the known headers plus all requested ones. Client libraries add many headers, and unknown ones are
   /// harmless.
   private static func allowedHeaders(_ headers: Headers) -> String {
-    guard let requested = headers["access-control-request-headers"] else { return knownHeaderList }
+    guard let requested = headers["access-control-request-headers"] else {
+      return KnownHeaders.list
+    }
     let names = requested.split(separator: ",").map { $0.trimmed().lowercased() }.filter { name in
       !name.isEmpty && name.utf8.allSatisfy(\.isHTTPToken)
     }
-    return names.isEmpty ? knownHeaderList : knownHeaderList + ", " + names.joined(separator: ", ")
+    return names.isEmpty
+      ? KnownHeaders.list : KnownHeaders.list + ", " + names.joined(separator: ", ")
   }
 
   private func isAllowed(_ origin: String) -> Bool {
@@ -218,16 +207,5 @@ struct BrowserRules: Sendable {
       }
     }
     return numbers == 3 && digits > 0
-  }
-}
-
-extension StringProtocol {
-  /// Returns the text without leading and trailing spaces and tabs.
-  func trimmed() -> String {
-    let isBlank = { (byte: UInt8) in byte == UInt8(ascii: " ") || byte == UInt8(ascii: "\t") }
-    var remainder = Substring(self).utf8
-    while let byte = remainder.first, isBlank(byte) { remainder.removeFirst() }
-    while let byte = remainder.last, isBlank(byte) { remainder.removeLast() }
-    return String(Substring(remainder))
   }
 }

@@ -6,6 +6,23 @@ import NIOCore
 import Synchronization
 import Wire
 
+/// The code of higher modules that the gateway calls. `Gateway.init` in the module Gateway supplies it.
+struct GatewayHandlers: Sendable {
+  typealias StreamFinder =
+    @Sendable (
+      _ name: String, StreamFields, any Executor,
+      _ reply: @escaping @Sendable (Result<Stream, CatalogError>) -> Void
+    ) -> Void
+
+  let routes: [Route]
+  /// Applies an inbox's checks to a request whose body has not been read yet.
+  let admitToInbox:
+    @Sendable (RequestHead, _ name: String, _ contentLength: Int?, () -> RequestOrigin, Gateway)
+      throws(Problem) -> Void
+  /// Replies with a stream, and creates it if it does not exist.
+  let findOrCreateStream: StreamFinder
+}
+
 /// The entry point for HTTP requests. Creates one `GatewayLoop` for each event loop.
 public final class Gateway: Sendable {
   public let engine: Engine
@@ -16,22 +33,11 @@ public final class Gateway: Sendable {
   let browserRules: BrowserRules
   /// The counters of all event loops, which `/metrics` sums.
   let metrics: GatewayMetrics
-  let metricsPage = MetricsPage()
-  let monitor = Monitor()
-  let liveFilters = LiveFilterRegistry()
-  let previews = TemporaryQuerySlots(countMax: 4)
-  let liveStatements = TemporaryQuerySlots(countMax: 16)
   let tickets = UnusedTickets()
-  let inboxCounts = Mutex(InboxCounts())
   let audit: AuditTrail
   let compressionPool: CompressionPool
   private let server = Mutex<HTTPServer?>(nil)
-  private let webhooks = Mutex<Webhooks?>(nil)
-  private let connectors = Mutex<Connectors?>(nil)
-  private let queries = Mutex<Queries?>(nil)
-  private let backups = Mutex<Backups?>(nil)
   private let signed = Mutex<SignedTokens?>(nil)
-  private let clusterSource: Mutex<any ClusterSource>
   private let peers = Mutex<PeerServices?>(nil)
   private let loops = Mutex<[Confined<GatewayLoop>]>([])
   private let isDraining = Atomic<Bool>(false)
@@ -42,25 +48,29 @@ public final class Gateway: Sendable {
   /// Supplies additional samples for `/metrics`, such as process metrics.
   let otherMetrics: @Sendable () -> [MetricSample]
   let loopWatch: StallMonitor
+  let handlers: GatewayHandlers
+  /// The state that higher modules keep for this gateway.
+  let attachments = TypeMap()
 
-  /// - Parameter loopWatch: The same instance that the event loops' executors use.
-  public init(
-    engine: Engine, configuration: GatewayConfiguration, clock: any TimeSource, logger: Logger,
-    loopWatch: StallMonitor = StallMonitor(), otherMetrics: @escaping @Sendable () -> [MetricSample]
+  init(
+    _ handlers: GatewayHandlers, engine: Engine, configuration: GatewayConfiguration,
+    clock: any TimeSource, logger: Logger, loopWatch: StallMonitor,
+    otherMetrics: @escaping @Sendable () -> [MetricSample]
   ) {
+    self.handlers = handlers
     self.loopWatch = loopWatch
     self.engine = engine
     self.configuration = configuration
     self.clock = clock
     self.logger = logger
     self.otherMetrics = otherMetrics
-    clusterSource = Mutex(SingleNode(configuration, startedAt: clock.now))
-    router = Router(configuration.metricsAreOpen ? Routes.all.map(\.withOpenMetrics) : Routes.all)
+    let routes = handlers.routes
+    router = Router(configuration.metricsAreOpen ? routes.map(\.withOpenMetrics) : routes)
     browserRules = BrowserRules(configuration)
-    metrics = GatewayMetrics(routes: Routes.all)
+    metrics = GatewayMetrics(routes: routes)
     audit = AuditTrail(
       engine, isAlwaysOn: configuration.alwaysAudits || configuration.alwaysRequiresAuthentication,
-      clock: clock, logger: logger)
+      clock: clock, logger: logger, findStream: handlers.findOrCreateStream)
     compressionPool = CompressionPool(threadCount: configuration.compressionThreads)
     earlyMetrics = metrics.makeLoop()
   }
@@ -72,41 +82,13 @@ public final class Gateway: Sendable {
   }
   var attachedServer: HTTPServer? { server.withLock { $0 } }
 
-  /// Attaches the webhook runners that the webhook routes use.
-  public func attach(_ webhooks: Webhooks) { self.webhooks.withLock { $0 = webhooks } }
-  var attachedWebhooks: Webhooks? { webhooks.withLock { $0 } }
-
-  /// Attaches the connector runtime that the connector routes use.
-  public func attach(_ connectors: Connectors) { self.connectors.withLock { $0 = connectors } }
-  var attachedConnectors: Connectors? { connectors.withLock { $0 } }
-
-  /// Attaches the runtime of continuous queries and views.
-  package func attach(_ queries: Queries) { self.queries.withLock { $0 = queries } }
-  var attachedQueries: Queries? { queries.withLock { $0 } }
-
-  /// Attaches the backup service. Without it, backup requests are rejected.
-  public func attach(_ backups: Backups) { self.backups.withLock { $0 = backups } }
-  var attachedBackups: Backups? { backups.withLock { $0 } }
-
   /// Attaches the JWT verifier. Call this before serving requests. Without it, every JWT is rejected.
   public func attach(_ signed: SignedTokens) { self.signed.withLock { $0 = signed } }
   var signedTokens: SignedTokens? { signed.withLock { $0 } }
 
-  /// Attaches the cluster membership. Call this before serving requests. The default is a single node.
-  public func attach(_ cluster: any ClusterSource) { clusterSource.withLock { $0 = cluster } }
-  var cluster: any ClusterSource { clusterSource.withLock { $0 } }
-
-  /// Enables cluster mode. The gateway then serves calls from other nodes and forwards requests for resources that they
-  /// own.
-  /// - Parameters:
-  ///   - host: Handles calls from other nodes.
-  ///   - home: Returns the node that owns a journal, like `Engine.home(of:)`.
-  public func attach(
-    peers: PeerClients, host: any PeerHost, home: @escaping @Sendable (Shard) -> Engine.Home
-  ) {
-    peers.directory.certificates = attachedServer?.certificates
-    let host = MonitoringPeerHost(self, next: host)
-    self.peers.withLock { $0 = PeerServices(clients: peers, host: host, home: home) }
+  func attach(_ services: PeerServices) {
+    services.clients.directory.certificates = attachedServer?.certificates
+    peers.withLock { $0 = services }
   }
   var attachedPeers: PeerServices? { peers.withLock { $0 } }
 
@@ -141,13 +123,7 @@ public final class Gateway: Sendable {
     for loop in loops.withLock({ $0 }) {
       await withCheckedContinuation { continuation in
         loop.executor.execute {
-          loop.value.tails.drain()
-          loop.value.messages.drain()
-          loop.value.clusterReaders.drain()
-          loop.value.liveStatements.drain()
-          loop.value.multiReaders.drain()
-          loop.value.peerServer?.drain()
-          loop.value.uploads.drain()
+          loop.value.drain()
           continuation.resume()
         }
       }
@@ -177,8 +153,7 @@ public final class Gateway: Sendable {
       if let route = try route(of: head, headInfo) {
         if route.traits.contains(.verifiesSender), route.method == "POST", let name = headInfo.name
         {
-          try InboxReceiver.admit(
-            head, to: name, contentLength: contentLength, origin: origin, self)
+          try handlers.admitToInbox(head, name, contentLength, origin, self)
         }
         let access = try authenticateEarly(head, at: route)
         if route.resource == .stream, route.needs == .appendToStreams, let name = headInfo.name {
@@ -216,7 +191,7 @@ public final class Gateway: Sendable {
     let headInfo = headInfo(of: head)
     return !headInfo.isSimpleJSONAppend && headInfo.route?.traits.contains(.acceptsOpenBody) == true
       && (head.method == "PUT"
-        || (head.method == "POST" && StreamingUpload.isRequested(by: head.query)))
+        || (head.method == "POST" && AppendField.requestsStreaming(head.query)))
   }
 
   /// Whether the response counts towards the memory limit for unread responses. Administrative responses do not.

@@ -1,4 +1,5 @@
 // The gateway's settings and request limits. The executable validates them at startup.
+import Logging
 import Wire
 
 /// The limits on a request. An error names the exceeded limit by its property name, in snake case.
@@ -79,5 +80,12 @@ private struct SQLServices: Sendable, Equatable {
 
   static func == (left: Self, right: Self) -> Bool {
     left.filters === right.filters && left.statements === right.statements
+  }
+}
+
+extension HTTPServer.Configuration {
+  /// Creates a configuration that responds to malformed requests with problem documents.
+  public init(host: String, port: Int, logger: Logger) {
+    self.init(host: host, port: port, logger: logger) { Problem($0).answer(requestID: $1) }
   }
 }

@@ -3,6 +3,13 @@ import Engine
 import NIOCore
 import Wire
 
+/// State that the handlers of a higher module keep for each event loop.
+protocol LoopService: AnyObject {
+  init(on loop: GatewayLoop)
+  /// Ends the service's responses at shutdown.
+  func drain()
+}
+
 /// Holds the handlers' state for one event loop. Must be used only on that loop.
 public final class GatewayLoop {
   let gateway: Gateway
@@ -13,18 +20,12 @@ public final class GatewayLoop {
   let executor: any Executor
   let metrics: LoopMetrics
   let allocator = ByteBufferAllocator()
-  /// Serves live reads and long polls.
-  let tails: TailHub
-  /// Serves the consumers of subscriptions.
-  let messages: MessageHub
   let access: AccessControl
-  let clusterReaders: LiveReaders<ClusterEventReader>
-  let liveStatements: LiveReaders<LiveStatement>
-  let multiReaders: MultiReaders
-  let uploads = UploadRegistry()
+  let tailSettings: TailSettings
+  /// Whether the server is shutting down. Handlers must then start no long-running response.
+  private(set) var isDraining = false
+  private var services: [(key: ObjectIdentifier, service: any LoopService)] = []
   let frames = FramePool()
-  /// Limits the memory of the forks that are being copied.
-  private(set) lazy var forks = PageLimiter(on: executor)
   /// A counter that assigns records without a key to shards in round-robin order.
   var shardRotation = 0
   /// The buffer of the last append response. The next response reuses it, unless a connection still references it.
@@ -45,15 +46,26 @@ public final class GatewayLoop {
     self.eventLoop = eventLoop
     self.executor = executor
     metrics = gateway.metrics.makeLoop()
-    tails = TailHub(
-      source: gateway.engine, executor: executor, clock: gateway.clock, metrics: metrics,
-      settings: TailSettings(gateway.configuration), liveFilters: gateway.liveFilters)
+    tailSettings = TailSettings(gateway.configuration)
     access = AccessControl(gateway, on: executor)
-    messages = MessageHub(on: executor, metrics: metrics, settings: tails.settings)
-    multiReaders = MultiReaders(on: executor, metrics: metrics, settings: tails.settings)
-    clusterReaders = LiveReaders(
-      .cluster, on: executor, metrics: metrics, settings: tails.settings)
-    liveStatements = LiveReaders(.sql, on: executor, metrics: metrics, settings: tails.settings)
+  }
+
+  /// Returns this loop's instance of `type`, and creates it on first use.
+  func service<Service: LoopService>(_ type: Service.Type) -> Service {
+    for (key, service) in services where key == ObjectIdentifier(type) {
+      return unsafeDowncast(service, to: type)
+    }
+    let service = Service(on: self)
+    services.append((ObjectIdentifier(type), service))
+    if isDraining { service.drain() }
+    return service
+  }
+
+  /// Ends the long-running responses, because the server is shutting down.
+  func drain() {
+    isDraining = true
+    for (_, service) in services { service.drain() }
+    peerServer?.drain()
   }
 
   var configuration: GatewayConfiguration { gateway.configuration }
@@ -107,7 +119,7 @@ public final class GatewayLoop {
   private func begin(_ request: Request, _ route: Route) throws(Problem) {
     // A cluster node keeps serving its open connections, because other nodes have taken over its resources. A request
     // with a body was admitted before shutdown began, and is not rejected after its upload.
-    if tails.isDraining, !engine.isClustered, request.exchange.body.readableBytes == 0,
+    if isDraining, !engine.isClustered, request.exchange.body.readableBytes == 0,
       !route.traits.contains(.servesWhileStopping)
     {
       throw Problem.stopping

@@ -47,7 +47,7 @@ final class HeadInfo: Sendable {
     hasExpectation = headers["expect"] != nil
     maxWait = ClientDeadline(headers, isForwarded: false)
     isSimpleJSONAppend =
-      method == "POST" && head.query == nil && AppendHeaders.specifyOnlyJSON(headers)
+      method == "POST" && head.query == nil && AppendField.isOnlyJSON(headers)
     isCompressible = route?.traits.contains(.isCompressible) == true
     compressionOffer = isCompressible ? CompressionOffer(headers) : nil
   }
@@ -63,7 +63,10 @@ final class HeadInfo: Sendable {
 
 extension Gateway {
   func headInfo(of head: RequestHead) -> HeadInfo {
-    head.cachedInfo { HeadInfo(head, router, browserRules) }
+    if let known = head.cachedInfo { return unsafeDowncast(known, to: HeadInfo.self) }
+    let info = HeadInfo(head, router, browserRules)
+    head.cachedInfo = info
+    return info
   }
 
   /// Returns the matched route, or nil for OPTIONS.

@@ -214,7 +214,7 @@ extension Problem {
         "Stream-Seq must be greater than that of the previous append. Values are compared byte by "
           + "byte, so pad numbers with zeros.")
     case .epochStartsAboveZero:
-      self = AppendHeaders.invalid(
+      self = Problem.invalidHeader(
         "producer-seq", "The first request of a new Producer-Epoch must have the value 0.")
     case .unsupported(let message): self.init(.featureUnsupported, message)
     }

@@ -262,7 +262,7 @@ final class Request {
   func start(_ status: Int, _ headers: Headers) {
     audited?.end(access, status)
     count(status)
-    let isEvents = headers["content-type"]?.hasPrefix(ReadFormat.eventStream) ?? false
+    let isEvents = headers["content-type"]?.hasPrefix(EventStream.mediaType) ?? false
     staysOpen()?.form = isEvents ? .events : .other
     exchange.start(status, finalHeaders(headers))
   }

@@ -1,4 +1,5 @@
 // Formats numbers, sizes and durations for people to read.
+import Glibc
 import Wire
 
 enum Readable {
@@ -42,5 +43,30 @@ enum Readable {
     guard let first = parts.firstIndex(where: { $0.0 > 0 }) else { return "0 s" }
     return parts[first...].prefix(2).filter { $0.0 > 0 }.map { "\($0.0) \($0.1)" }
       .joined(separator: " ")
+  }
+}
+
+extension JSONValue {
+  /// The value as text for a table cell. Null is empty.
+  var displayText: String {
+    switch self {
+    case .null: ""
+    case .string(let text): text
+    case .bool(let value): value ? "yes" : "no"
+    case .integer(let number): String(number)
+    case .array(let elements): elements.map(\.displayText).joined(separator: ", ")
+    case .object(let object):
+      object.map { "\($0.name)=\($0.value.displayText)" }.joined(separator: ", ")
+    case .real: text()
+    }
+  }
+}
+
+extension FileFault {
+  var displayText: String {
+    switch self {
+    case .system(_, let code): String(cString: strerror(code))
+    case .tooLarge: "the file is too large"
+    }
   }
 }

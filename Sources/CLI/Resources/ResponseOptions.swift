@@ -70,20 +70,6 @@ extension JSONValue {
   func at(_ path: String) -> JSONValue? {
     path.split(separator: ".").reduce(self as JSONValue?) { $0?[String($1)] }
   }
-
-  /// The value as text for a table cell. Null is empty.
-  var displayText: String {
-    switch self {
-    case .null: ""
-    case .string(let text): text
-    case .bool(let value): value ? "yes" : "no"
-    case .integer(let number): String(number)
-    case .array(let elements): elements.map(\.displayText).joined(separator: ", ")
-    case .object(let object):
-      object.map { "\($0.name)=\($0.value.displayText)" }.joined(separator: ", ")
-    case .real: text()
-    }
-  }
 }
 
 /// A table column and the function that computes its cells.

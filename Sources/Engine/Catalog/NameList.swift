@@ -57,16 +57,3 @@ struct NameList: Sendable {
     return page
   }
 }
-
-extension Array {
-  /// Returns the first index at which `before` is false. All elements for which it is true must come first.
-  func partitionPoint(_ before: (Element) -> Bool) -> Int {
-    var low = 0
-    var high = count
-    while low < high {
-      let middle = (low + high) / 2
-      if before(self[middle]) { low = middle + 1 } else { high = middle }
-    }
-    return low
-  }
-}

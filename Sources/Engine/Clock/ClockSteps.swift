@@ -118,3 +118,10 @@ struct ClockSteps {
     return gap
   }
 }
+
+/// One moment on both clocks. Deadlines use the monotonic clock, and times that must survive a restart use the wall
+/// clock.
+struct Instants: Sendable, Equatable {
+  var monotonic: Duration
+  var wall: Timestamp
+}

@@ -4,35 +4,6 @@ import Storage
 import Synchronization
 import Wire
 
-/// A shard that was moved to another node to balance the load.
-public struct MovedShard: Sendable, Equatable {
-  public var stream: String
-  /// The shard's index in its stream.
-  public var index: Int
-  public var node: NodeID
-}
-
-/// The balancer's results, for metrics and for other nodes.
-final class BalancingStats: Sendable {
-  /// This node's most recently measured load.
-  let load = Mutex(NodeLoad())
-  /// The number of moves that this node has decided since it started.
-  let moves = Atomic<Int>(0)
-
-  var samples: [MetricSample] {
-    [
-      MetricSample(
-        "millrace_cluster_load_bytes", .gauge,
-        "Bytes per second appended to the shards that this node owns, plus 4 KiB per request.",
-        value: Double(load.withLock { $0.total })),
-      MetricSample(
-        "millrace_cluster_shards_moved_total", .counter,
-        "Shards that this node moved to a less loaded node.",
-        value: Double(moves.load(ordering: .relaxed))),
-    ]
-  }
-}
-
 /// Measures the load at every interval, and performs the moves that `LoadBalancer` decides. Confined to the first lane.
 final class Balancer {
   private weak var engine: Engine?

@@ -42,4 +42,9 @@ extension Engine {
 
   /// Returns the location of the owner of a stream's shard or of a journal.
   public func home(of shard: Shard) -> Home { services.cluster?.home(of: shard) ?? .here }
+
+  /// Calls `watcher` from any thread whenever subscriptions or connectors may have moved.
+  public func watchPlacement(_ watcher: @escaping @Sendable () -> Void) {
+    services.cluster?.watch(watcher)
+  }
 }

@@ -3,28 +3,6 @@ import NIOCore
 import Storage
 import Wire
 
-/// The load of a node: the bytes per second that its shards append, plus a fixed cost per request.
-struct NodeLoad: Sendable, Equatable {
-  struct Part: Sendable, Equatable {
-    var shard: ShardID
-    var load: Int
-  }
-  /// The load of all shards that the node owns.
-  var total = 0
-  /// The busiest stream shards, in descending order of load.
-  var busiest: [Part] = []
-
-  var message: ByteBuffer {
-    var buffer = ByteBuffer()
-    buffer.writePeer(total)
-    buffer.writePeer(list: busiest) {
-      $0.writePeer($1.shard)
-      $0.writePeer($1.load)
-    }
-    return buffer
-  }
-}
-
 extension NodeLoad {
   init(_ message: ByteBuffer) throws(PeerDecodingError) {
     var reader = PeerReader(message)
@@ -72,22 +50,6 @@ struct LoadMeter {
     load.busiest.sort { ($0.load, $1.shard) > ($1.load, $0.shard) }
     load.busiest.removeLast(max(0, load.busiest.count - Self.busiestMax))
     return load
-  }
-}
-
-public struct BalancingSettings: Sendable {
-  /// How long a node must be overloaded before a shard is moved.
-  public var maxWait = Duration.seconds(30)
-  /// How often the nodes are polled.
-  public var interval = Duration.seconds(5)
-  /// A node is not overloaded unless it exceeds the mean load by at least this many bytes per second.
-  public var floor = 1 << 20
-  public init() {}
-
-  @available(*, deprecated, renamed: "maxWait")
-  public var patience: Duration {
-    get { maxWait }
-    set { maxWait = newValue }
   }
 }
 

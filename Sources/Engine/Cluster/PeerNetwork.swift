@@ -6,14 +6,6 @@ import NIOCore
 import Storage
 import Wire
 
-/// The name that the operator gave a node, which is also its name in the member list.
-public struct NodeID: Hashable, Comparable, Sendable, CustomStringConvertible {
-  public let text: String
-  public init(_ text: String) { self.text = text }
-  public static func < (left: Self, right: Self) -> Bool { left.text < right.text }
-  public var description: String { text }
-}
-
 public enum PeerError: Error, Sendable, Equatable {
   /// The message was not delivered, so it had no effect.
   case unreachable(String)

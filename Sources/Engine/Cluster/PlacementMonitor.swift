@@ -10,11 +10,6 @@ extension Engine {
   @available(*, deprecated, renamed: "apply")
   public func take(_ view: ClusterView) { apply(view) }
 
-  /// Calls `watcher` from any thread whenever subscriptions or connectors may have moved.
-  public func watchPlacement(_ watcher: @escaping @Sendable () -> Void) {
-    services.cluster?.watch(watcher)
-  }
-
   /// Calls `then` once this node has released every shard that another node owns.
   public func whenLetGo(on executor: any Executor, _ then: @escaping @Sendable () -> Void) {
     guard let placement else { return executor.execute(then) }
@@ -149,5 +144,4 @@ struct PlacementMonitor: Sendable {
       awaitRelease(on: lane) { all.finish(index) }
     }
   }
-
 }

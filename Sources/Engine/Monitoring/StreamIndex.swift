@@ -97,4 +97,6 @@ extension Engine {
       after = slice.last?.name
     } while after != nil
   }
+
+  var streamIndex: StreamIndexCache { attachments.value(StreamIndexCache.init) }
 }

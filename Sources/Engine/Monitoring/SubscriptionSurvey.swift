@@ -2,34 +2,6 @@
 import Storage
 import Wire
 
-package struct SubscriptionSummary: Sendable {
-  /// The records that were dead-lettered or dropped and have not been replayed since.
-  package struct Failures: Sendable {
-    package var count: Int
-    package var lastAt: Timestamp
-    package var wasLastDropped: Bool
-  }
-
-  package var backlog: Backlog
-  package var inFlight: Int
-  package var counts: SubscriptionCounts
-  package var consumers = 0
-  package var blockedBy: SubscriptionStatus.Block?
-  /// The reason why the SQL filter cannot be evaluated, which also blocks delivery.
-  package var filterFailure: String?
-  /// A likely mistake in a SQL filter that has not matched any record.
-  package var filterMistake: String?
-  /// The earliest time since which a shard has had unsettled records without its floor moving.
-  package var stalledSince: Timestamp?
-  package var isLagGrowing = false
-  package var failures: Failures?
-  /// When a trim last deleted records that were not settled.
-  package var missedAt: Timestamp?
-
-  /// Whether the age of the backlog is still being looked up.
-  package var lacksAge: Bool { backlog.records > 0 && backlog.oldestAge == nil }
-}
-
 extension Engine {
   /// Replies on any thread with one element per subscription. An element is nil if this node does not own the
   /// subscription, its stream was deleted, or its state could not be loaded in time.

@@ -78,17 +78,6 @@ public struct LeaseID: Hashable, Sendable {
   }
 }
 
-/// The unsettled records up to the last known tail.
-public struct Backlog: Sendable, Equatable {
-  public var records: Int
-  /// The age of the oldest unsettled record, or nil if there is none or its timestamp is not known yet.
-  public var oldestAge: Duration?
-  public init(records: Int, oldestAge: Duration?) {
-    self.records = records
-    self.oldestAge = oldestAge
-  }
-}
-
 /// The response to a pull request.
 public struct Pulled: Sendable {
   /// The records, or nil if none became available within the wait time.

@@ -259,12 +259,3 @@ extension WebhookFields {
     return names.compactMap { $0 }.first ?? credentials.firstPresent
   }
 }
-
-/// The change to one webhook header.
-public enum HeaderChange: Sendable, Equatable {
-  case value(String)
-  /// Removes the header. Only PATCH allows this.
-  case removed
-  /// Keeps the existing value, which responses redact as `"****"`.
-  case kept
-}

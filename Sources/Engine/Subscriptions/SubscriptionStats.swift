@@ -107,28 +107,29 @@ final class SubscriptionStats: Sendable {
   }
 }
 
-extension Engine {
-  /// The maximum number of timestamp lookups that one request starts, across all subscriptions and shards.
-  static let statsReadsMax = 256
+/// `acked`, `redeliveries` and `filtered` count since the server started, and the others since the subscription was
+/// created.
+public struct SubscriptionCounts: Sendable, Equatable {
+  public var acked = 0
+  public var redeliveries = 0
+  /// Records that were appended to the dead-letter stream.
+  public var deadLetters = 0
+  /// Undeliverable records that were dropped because there is no dead-letter stream.
+  public var dropped = 0
+  /// Records that were trimmed before they were settled.
+  public var missed = 0
+  /// Records that were settled without a delivery because they did not match the filter.
+  package var filtered = 0
+  public init() {}
+}
 
-  /// Returns the known backlog, and starts to look up missing timestamps for the next call. Safe on any thread.
-  /// - Parameter view: The state of the stream's shards, if the caller reuses it for several subscriptions.
-  func backlog(
-    of subscription: Subscription, in stream: Stream, _ view: [ShardView]? = nil,
-    readsLeft: inout Int
-  ) -> Backlog? {
-    let stats = subscription.local.stats
-    // The age of a delayed record starts when it is due.
-    let now = services.time.now + (.zero - (subscription.spec.delay ?? .zero))
-    return stats.backlog(
-      view ?? stream.shards.map(\.view), now: now, lookupsLeft: &readsLeft,
-      lookUp: { index, offset in
-        let shard = stream.shards[index]
-        readRecord(at: offset, in: shard, on: shard.executor) { record in
-          guard let record else { return stats.lookupFailed(shard.index) }
-          shard.keep(time: record.timestamp, of: offset)
-          stats.setOldest(shard.index, offset, record.timestamp)
-        }
-      }, overrun: { wake(subscription) })
+/// The unsettled records up to the last known tail.
+public struct Backlog: Sendable, Equatable {
+  public var records: Int
+  /// The age of the oldest unsettled record, or nil if there is none or its timestamp is not known yet.
+  public var oldestAge: Duration?
+  public init(records: Int, oldestAge: Duration?) {
+    self.records = records
+    self.oldestAge = oldestAge
   }
 }

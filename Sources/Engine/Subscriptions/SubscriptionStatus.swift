@@ -58,22 +58,6 @@ public struct SubscriptionStatus: Sendable {
   package var isFinished = false
 }
 
-/// `acked`, `redeliveries` and `filtered` count since the server started, and the others since the subscription was
-/// created.
-public struct SubscriptionCounts: Sendable, Equatable {
-  public var acked = 0
-  public var redeliveries = 0
-  /// Records that were appended to the dead-letter stream.
-  public var deadLetters = 0
-  /// Undeliverable records that were dropped because there is no dead-letter stream.
-  public var dropped = 0
-  /// Records that were trimmed before they were settled.
-  public var missed = 0
-  /// Records that were settled without a delivery because they did not match the filter.
-  package var filtered = 0
-  public init() {}
-}
-
 public struct ConsumerInfo: Sendable, Equatable {
   public var name: String
   public var kind: ConsumerOptions.Kind

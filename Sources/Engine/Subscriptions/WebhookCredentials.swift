@@ -111,28 +111,6 @@ package struct OAuthClient: Sendable, Equatable {
   package let audience: String?
 }
 
-/// PEM text. The code that accepts it from a client must validate it.
-///
-/// Invariant: `certificate` and `key` are both set or both nil.
-package struct WebhookTLS: Sendable, Equatable {
-  /// The client certificate, followed by any intermediate certificates.
-  package let certificate: String?
-  package let key: String?
-  /// CA certificates to trust in addition to the server's.
-  package let ca: String?
-
-  fileprivate init(members: [String: String]) throws(CatalogError) {
-    (certificate, key, ca) = (members["certificate"], members["key"], members["ca"])
-    guard (certificate == nil) == (key == nil) else {
-      throw .missing(field: key == nil ? "delivery.tls.key" : "delivery.tls.certificate")
-    }
-  }
-
-  fileprivate var members: [String: String] {
-    ["certificate": certificate, "key": key, "ca": ca].compactMapValues { $0 }
-  }
-}
-
 extension WebhookSpec {
   /// The URL as responses show it.
   package var shownURL: String { credentials.isURLSecret ? Self.redacted(url: url) : url }
@@ -252,5 +230,19 @@ package struct CredentialFields: Sendable, Equatable {
     guard let certificate = new.tls?.certificate else { return }
     if certificate != old.tls?.certificate { cause = cause ?? "delivery.tls.certificate" }
     try require("key", in: tls, "tls", because: cause)
+  }
+}
+
+extension WebhookTLS {
+  fileprivate init(members: [String: String]) throws(CatalogError) {
+    let (certificate, key) = (members["certificate"], members["key"])
+    guard (certificate == nil) == (key == nil) else {
+      throw .missing(field: key == nil ? "delivery.tls.key" : "delivery.tls.certificate")
+    }
+    self.init(certificate: certificate, key: key, ca: members["ca"])
+  }
+
+  fileprivate var members: [String: String] {
+    ["certificate": certificate, "key": key, "ca": ca].compactMapValues { $0 }
   }
 }

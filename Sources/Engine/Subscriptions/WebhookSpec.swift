@@ -78,3 +78,17 @@ extension SubscriptionLimits {
   public static let headerNameBytesMax = 128
   public static let headerValueBytesMax = 4096
 }
+
+/// The change to one webhook header.
+public enum HeaderChange: Sendable, Equatable {
+  case value(String)
+  /// Removes the header. Only PATCH allows this.
+  case removed
+  /// Keeps the existing value, which responses redact as `"****"`.
+  case kept
+}
+
+extension WebhookSpec {
+  /// The placeholder for secrets in responses.
+  package static let redacted = "****"
+}

@@ -312,8 +312,8 @@ private enum PresentedCredential {
     for cookies in headers.all("cookie") {
       for cookie in cookies.split(separator: ";") {
         let cookie = cookie.trimmed()
-        guard cookie.hasPrefix(TicketHandlers.cookie + "=") else { continue }
-        return String(cookie.dropFirst(TicketHandlers.cookie.count + 1))
+        guard cookie.hasPrefix(Access.sessionCookie + "=") else { continue }
+        return String(cookie.dropFirst(Access.sessionCookie.count + 1))
       }
     }
     return nil

@@ -204,9 +204,14 @@ final class AuditTrail: Sendable {
   private let clock: any TimeSource
   private let logger: Logger
   private let producer: String
+  private let findStream: GatewayHandlers.StreamFinder
   private let state = Mutex(State())
 
-  init(_ engine: Engine, isAlwaysOn: Bool, clock: any TimeSource, logger: Logger) {
+  init(
+    _ engine: Engine, isAlwaysOn: Bool, clock: any TimeSource, logger: Logger,
+    findStream: @escaping GatewayHandlers.StreamFinder
+  ) {
+    self.findStream = findStream
     self.engine = engine
     self.isAlwaysOn = isAlwaysOn
     self.clock = clock
@@ -287,7 +292,7 @@ final class AuditTrail: Sendable {
     }
     var fields = StreamFields()
     fields.retentionAge = .set(nil)
-    engine.findOrCreateStream(ResourceName.auditStream, fields, on: executor) { [self] found in
+    findStream(ResourceName.auditStream, fields, executor) { [self] found in
       switch found {
       case .failure(let error):
         timer.cancel()

@@ -62,9 +62,9 @@ extension Request {
   /// limit error as an event with a retry delay. A client that sends `Authorization` cannot be an EventSource.
   func refuse(_ problem: Problem) {
     guard problem.errorCode == .rateLimited || problem.errorCode == .quotaFull,
-      head.headers["authorization"] == nil, head.headers["accept"] == ReadFormat.eventStream
+      head.headers["authorization"] == nil, head.headers["accept"] == EventStream.mediaType
     else { return fail(problem) }
-    start(200, ReadFormat.events.liveHeaders)
+    start(200, .live(contentType: EventStream.contentType))
     exchange.finish(problem, retry: problem.retryAfter ?? .seconds(1))
   }
 }

@@ -115,7 +115,6 @@ enum TicketHandlers {
 
   // MARK: The console
 
-  static let cookie = "millrace_session"
   private static let sessionTime = Duration.seconds(12 * 3600)
   private static let attributes = "; Path=/; HttpOnly; Secure; SameSite=Strict; Max-Age="
 
@@ -135,7 +134,9 @@ enum TicketHandlers {
 
   private static func setCookie(_ request: Request, _ value: String) {
     request.respond(
-      204, Headers([("set-cookie", "\(cookie)=\(value)"), ("cache-control", "no-store")]), nil)
+      204,
+      Headers([("set-cookie", "\(Access.sessionCookie)=\(value)"), ("cache-control", "no-store")]),
+      nil)
   }
 }
 
@@ -156,9 +157,6 @@ extension Router {
 // MARK: - Issuing and verifying
 
 extension Gateway {
-  /// The name by which other nodes call this one.
-  var ownName: String { attachedPeers?.clients.directory.node.text ?? configuration.nodeName }
-
   /// - Parameter stream: Nil if `path` selects several streams.
   /// - Throws: `overloaded`
   func makeTicket(
@@ -183,18 +181,5 @@ extension Gateway {
     guard let basis = access.basis else { return "" }
     let (token, key) = try sealed(basis.token, basis.key, access.scopes)
     return AccessSeal(.session, until: end, node: "", token: token).text(key.sealing)
-  }
-
-  /// Verifies a ticket or session, and returns the token and key that it was issued for.
-  func basis(
-    of text: String, _ purpose: AccessSeal.Purpose, for path: String = ""
-  ) -> (seal: AccessSeal, token: Token, key: TokenKey)? {
-    guard let (seal, code) = AccessSeal.read(text), seal.purpose == purpose else { return nil }
-    for token in tokens(behind: seal.token) {
-      for key in token.spec.keys where seal.verify(code, key.sealing, for: path) {
-        return (seal, token, key)
-      }
-    }
-    return nil
   }
 }

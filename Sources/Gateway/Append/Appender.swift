@@ -265,3 +265,12 @@ extension KeyOutcome {
     self = outcome
   }
 }
+
+extension Problem {
+  init(appendingToView name: String) {
+    self.init(
+      .forbidden,
+      "The stream \"\(name)\" holds the changes of a view, and only the view appends to it. Append "
+        + "to the view's input instead.", facts: [("view", .text(name))])
+  }
+}

@@ -54,7 +54,7 @@ struct RecordParts {
     for (name, value) in request.recordHeaders {
       try addHeader(
         name.utf8, value.utf8,
-        repeated: AppendHeaders.invalid(
+        repeated: Problem.invalidHeader(
           "record-header-\(name)", "The header appears more than once."))
     }
   }

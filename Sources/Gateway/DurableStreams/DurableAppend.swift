@@ -12,7 +12,7 @@ enum DurableAppend {
     let appender = try Appender(request, to: stream, shard: stream.shards[0])
     let bytes = request.exchange.body
     if request.headInfo.isSimpleJSONAppend,
-      bytes.readableBytes <= min(AppendHandlers.longBodyBytes, request.limits.bodyBytesMax),
+      bytes.readableBytes <= min(TransportLimits.longBodyBytes, request.limits.bodyBytesMax),
       !DurableBody.isArray(bytes),
       appender.tryAppend(json: bytes, then: { respond($0, $1, stream, producer: nil) })
     {
@@ -29,7 +29,7 @@ enum DurableAppend {
     }
     let body = DurableBody(
       bytes: bytes, headers: headers, target: appender.target(advancesRotation: false))
-    try request.withBody(longFrom: AppendHandlers.longBodyBytes) { () throws(Problem) in
+    try request.withBody(longFrom: TransportLimits.longBodyBytes) { () throws(Problem) in
       try batch(of: body, by: producer)
     } then: { _, batch throws(Problem) in
       try appender.append(batch) { respond($0, $1, stream, producer: producer) }
@@ -41,7 +41,7 @@ enum DurableAppend {
   {
     guard headers.isDeduplicated, let producer = try headers.producer(limits) else { return nil }
     guard max(producer.epoch, producer.sequence) <= producerNumberMax else {
-      throw AppendHeaders.invalid(
+      throw Problem.invalidHeader(
         producer.epoch > producerNumberMax ? "producer-epoch" : "producer-seq",
         "The value must be at most \(producerNumberMax).")
     }
@@ -56,7 +56,7 @@ enum DurableAppend {
     let expected = stream.durableContentType
     if headers.contentType == expected { return nil }
     guard let type = headers.contentType.map(MediaType.init), type.isValid else {
-      throw AppendHeaders.invalid(
+      throw Problem.invalidHeader(
         "content-type", "The header is missing or malformed. This stream accepts \(expected).")
     }
     return type.essence == expected

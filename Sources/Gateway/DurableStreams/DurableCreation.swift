@@ -27,7 +27,7 @@ struct DurableCreation {
     guard let type = headers.contentType.map(MediaType.init) else { return nil }
     let bytesMax = LifecycleDocument.contentTypeBytesMax
     guard type.isValid, type.essence.utf8.count <= bytesMax else {
-      throw AppendHeaders.invalid(
+      throw Problem.invalidHeader(
         "content-type",
         "The value must be a media type of at most \(bytesMax) bytes, such as application/json.")
     }
@@ -40,7 +40,7 @@ struct DurableCreation {
     case (let text?, nil):
       let secondsMax = StreamExpiry.idleMax.components.seconds
       guard let seconds = Int(decimal: text), seconds <= secondsMax else {
-        throw AppendHeaders.invalid(
+        throw Problem.invalidHeader(
           DurableHeader.ttl,
           "The value must be a number of seconds from 0 to \(secondsMax), without a sign or "
             + "leading zeros.")
@@ -48,12 +48,12 @@ struct DurableCreation {
       return .idle(.seconds(seconds))
     case (nil, let text?):
       guard let time = RFC3339.parse(text) else {
-        throw AppendHeaders.invalid(
+        throw Problem.invalidHeader(
           DurableHeader.expiresAt, "The value must be a time such as 2030-01-01T00:00:00Z.")
       }
       return .at(time)
     case (_?, _?):
-      throw AppendHeaders.invalid(
+      throw Problem.invalidHeader(
         DurableHeader.ttl, "This header cannot be combined with Stream-Expires-At. Send only one.")
     }
   }
@@ -92,7 +92,7 @@ struct DurableCreation {
     let body = DurableBody(
       bytes: request.exchange.body, headers: headers,
       target: try Appender(request, to: placeholder, shard: nil).target(advancesRotation: false))
-    try request.withBody(longFrom: AppendHandlers.longBodyBytes) {
+    try request.withBody(longFrom: TransportLimits.longBodyBytes) {
       () throws(Problem) -> [FrameDraft] in
       let closes = body.headers.closesDurableStream
       guard var batch = try body.batch(isDeduplicated: false) else {

@@ -16,14 +16,14 @@ struct ForkRequest {
     let subOffsetText = try request.header(DurableHeader.forkSubOffset)
     guard let path = try request.header(DurableHeader.forkedFrom) else {
       if offsetText == nil, subOffsetText == nil { return nil }
-      throw AppendHeaders.invalid(
+      throw Problem.invalidHeader(
         offsetText == nil ? DurableHeader.forkSubOffset : DurableHeader.forkOffset,
         "This header requires Stream-Forked-From.")
     }
     guard path.hasPrefix(DurablePath.prefix),
       let source = try? DurablePath.name(of: String(path.dropFirst(DurablePath.prefix.count)))
     else {
-      throw AppendHeaders.invalid(
+      throw Problem.invalidHeader(
         DurableHeader.forkedFrom,
         "The value must be the path of a stream on this server, such as /v1/stream/chat/42.")
     }
@@ -31,14 +31,14 @@ struct ForkRequest {
     offset = offsetText.flatMap { DurableOffset($0) }
     guard offset != nil || offsetText == nil else { throw Self.unknownOffset }
     guard let subOffset = Int(decimal: subOffsetText ?? "0") else {
-      throw AppendHeaders.invalid(
+      throw Problem.invalidHeader(
         DurableHeader.forkSubOffset,
         "The value must be a non-negative integer without a sign or leading zeros.")
     }
     self.subOffset = subOffset
   }
 
-  fileprivate static let unknownOffset = AppendHeaders.invalid(
+  fileprivate static let unknownOffset = Problem.invalidHeader(
     DurableHeader.forkOffset, "The value must be a Stream-Next-Offset that the source returned.")
 
   /// - Throws: `stream_not_found`, `stream_in_use` if the source was deleted, or `content_type_mismatch`.
@@ -219,7 +219,7 @@ final class ForkCopier {
     }
   }
 
-  private static let subOffsetTooLarge = AppendHeaders.invalid(
+  private static let subOffsetTooLarge = Problem.invalidHeader(
     DurableHeader.forkSubOffset,
     "The value exceeds the size of the append that follows Stream-Fork-Offset.")
 

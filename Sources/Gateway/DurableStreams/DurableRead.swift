@@ -76,7 +76,7 @@ struct DurableRead {
   }
 
   private func start() throws(Problem) {
-    if request.loop.tails.isDraining { return fail(.stopping) }
+    if request.loop.isDraining { return fail(.stopping) }
     ReadPlan.resolve(query, try ReadTarget(stream, nil, query), on: request.loop.tails) { result in
       switch result {
       case .failure(let problem): fail(problem)
@@ -195,7 +195,7 @@ struct DurableRead {
         headers["accept"] == ReadFormat.eventStream
       else { return request.fail(problem) }
       request.start(200, eventHeaders)
-      request.exchange.finish(problem, retry: request.loop.tails.settings.errorRetryDelay)
+      request.exchange.finish(problem, retry: request.loop.tailSettings.errorRetryDelay)
     }
   }
 }

@@ -32,7 +32,7 @@ extension Route {
 }
 
 /// Runs one handler, and is the executor of its task.
-private actor HandlerTask: SerialExecutor {
+private actor HandlerTask: SerialExecutor, TaskExecutor {
   private let executor: any Executor
   private var hasSuspended = false
   private var immediateProblem: Problem?
@@ -42,7 +42,8 @@ private actor HandlerTask: SerialExecutor {
   /// Runs `handler` until it first suspends.
   /// - Returns: The problem that it has thrown until then, which `GatewayLoop` treats like that of any other handler.
   func start(_ handler: @escaping Route.AsyncHandler, _ request: Confined<Request>) -> Problem? {
-    Task.immediate {
+    // Without the preference, the runtime resumes the first suspension on its global thread pool.
+    Task.immediate(executorPreference: self) {
       do throws(Problem) { try await handler(request.value) } catch {
         if hasSuspended { request.value.fail(error) } else { immediateProblem = error }
       }
@@ -55,7 +56,10 @@ private actor HandlerTask: SerialExecutor {
 
   nonisolated func enqueue(_ job: consuming ExecutorJob) {
     let job = UnownedJob(job)
-    executor.execute { job.runSynchronously(on: self.unownedExecutor) }
+    executor.execute {
+      job.runSynchronously(
+        isolatedTo: self.unownedExecutor, taskExecutor: self.asUnownedTaskExecutor())
+    }
   }
 
   nonisolated func isIsolatingCurrentContext() -> Bool? { executor.isCurrent }

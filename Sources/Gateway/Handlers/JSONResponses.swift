@@ -25,14 +25,3 @@ extension Request {
     }
   }
 }
-
-extension JSONValue {
-  static func int(_ number: Int) -> JSONValue { .integer(Int64(number)) }
-  static func time(_ time: Timestamp) -> JSONValue { .string(RFC3339.text(time)) }
-  static func duration(_ duration: Duration) -> JSONValue { .string(DurationText.format(duration)) }
-
-  /// Returns an object of strings, sorted by name.
-  static func strings(_ members: some Sequence<(key: String, value: String)>) -> JSONValue {
-    .object(JSONObject(members.sorted { $0.key < $1.key }.map { ($0.key, .string($0.value)) }))
-  }
-}

@@ -153,7 +153,7 @@ final class InboxActivity: Sendable {
       if isDuplicate { counts.duplicates += 1 } else { counts.accepted += 1 }
     }
     state.withLock { add(to: &$0.counts) }
-    gateway.inboxCounts.withLock { add(to: &$0) }
+    gateway.records.inboxCounts.withLock { add(to: &$0) }
   }
 
   func record(_ rejection: InboxRejection, from origin: RequestOrigin, of gateway: Gateway) {
@@ -169,7 +169,7 @@ final class InboxActivity: Sendable {
       }
       state.latest[reason, default: []].append(entry)
     }
-    gateway.inboxCounts.withLock { $0.rejected[reason, default: 0] += 1 }
+    gateway.records.inboxCounts.withLock { $0.rejected[reason, default: 0] += 1 }
   }
 
   /// This node's part of the response to `GET /v1/inboxes/{inbox}/rejections`.

@@ -56,7 +56,7 @@ struct InboxEvent: Sendable {
       let values = headers.all(name)
       if values.isEmpty { continue }
       guard !values.contains(FieldText.undecodable) else {
-        throw AppendHeaders.invalid(name, "The value is not valid UTF-8.")
+        throw Problem.invalidHeader(name, "The value is not valid UTF-8.")
       }
       try parts.addHeader(name.utf8, values.joined(separator: ", ").utf8, repeated: repeated())
     }

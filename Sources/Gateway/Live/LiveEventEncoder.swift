@@ -234,17 +234,6 @@ enum LiveEventEncoder {
     SSEText.endEvent(into: &buffer)
   }
 
-  /// Writes a problem document. The client reconnects after `retry` and resumes at its last cursor.
-  static func writeProblem(
-    _ problem: Problem, requestID: String, retry: Duration, into buffer: inout ByteBuffer
-  ) {
-    buffer.writeStaticString("event: problem\ndata: ")
-    problem.write(into: &buffer, requestID: requestID)
-    buffer.writeInteger(UInt8(ascii: "\n"))
-    SSEText.writeRetry(after: retry, into: &buffer)
-    SSEText.endEvent(into: &buffer)
-  }
-
   /// Writes the last event. A request with its ID gets status 204, which stops a browser from reconnecting.
   static func writeEnd(_ reason: LiveEnd, at cursor: Cursor, into buffer: inout ByteBuffer) {
     precondition(cursor.isEnded)
@@ -262,16 +251,5 @@ enum LiveEventEncoder {
       case .lines: buffer.writeInteger(UInt8(ascii: "\n"))
       }
     }
-  }
-}
-
-extension Exchange {
-  /// Ends an event stream with a problem event. The client reconnects after `retry`.
-  func finish(_ problem: Problem, retry: Duration) {
-    write(
-      BodyChunk(bytesHint: 512) { buffer in
-        LiveEventEncoder.writeProblem(problem, requestID: requestID, retry: retry, into: &buffer)
-      })
-    finish()
   }
 }

@@ -2,36 +2,6 @@
 import Engine
 import Wire
 
-struct TailSettings: Sendable {
-  var heartbeatInterval = Duration.seconds(15)
-  /// The reconnection delay that is sent in the `retry:` field.
-  var reconnectDelay = Duration.seconds(2)
-  /// The reconnection delay after an error or at shutdown.
-  var errorRetryDelay = Duration.seconds(5)
-  /// The unsent bytes above which a reader falls back to the log. Must equal the transport's threshold for `onDrain`.
-  var unsentBytesMax = 256 << 10
-  /// The bytes of frames that may wait for a round. Above this limit, all readers fall back to the log.
-  var pendingBytesMax = 32 << 20
-  /// The bytes of frames after which a round accepts no more commits.
-  var roundBytesMax = 1 << 20
-  /// The number of readers served before yielding to the event loop.
-  var sliceReadersMax = 256
-  /// The bytes of frames that are buffered for a reader while it joins a tail.
-  var joinBufferBytesMax = 1 << 20
-  /// The size of one read from storage. `historyBytesMax` reduces it when there are many readers.
-  var readBytesMax = 1 << 20
-  /// How long after `until` records with an earlier timestamp may still be committed.
-  var lateCommitGrace = Duration.seconds(5)
-
-  init() {}
-
-  init(_ configuration: GatewayConfiguration) {
-    heartbeatInterval = configuration.heartbeatInterval
-    reconnectDelay = configuration.reconnectDelay
-    unsentBytesMax = configuration.unsentBytesMax
-  }
-}
-
 /// Creates one `StreamTail` per stream or shard and SQL filter, which all of its readers on this event loop share.
 final class TailHub {
   let source: any RecordSource

@@ -3,13 +3,8 @@ import Engine
 import Wire
 
 enum MultiReadHandler {
-  static let parameters = [
-    "streams", "prefix", "from", "cursor", "live", "event", "limit", "max_bytes", "wait",
-    "lastEventId", "ticket",
-  ]
-
   static func read(_ request: Request) throws(Problem) {
-    let parameters = try request.query(parameters)
+    let parameters = try request.query(StreamSelection.parameters)
     let selection = try StreamSelection(parameters)
     try selection.authorize(request)
     let query = try readQuery(parameters, of: request)
@@ -117,7 +112,7 @@ private final class MultiReadStart {
     pendingCount -= 1
     guard pendingCount == 0 else { return }
     if let failure { return fail(failure) }
-    if request.loop.tails.isDraining { return fail(.stopping) }
+    if request.loop.isDraining { return fail(.stopping) }
     if query.isLive || query.wait != nil {
       do throws(Problem) { try request.countLive() } catch { return request.refuse(error) }
     }
@@ -125,4 +120,30 @@ private final class MultiReadStart {
   }
 
   func fail(_ problem: Problem) { ReadHandlers.fail(request, query, problem) }
+}
+
+extension StreamSelection {
+  /// Returns the selected streams that exist and that `scopes` may read, in order of name.
+  /// - Throws: `too_many_shards`, or `forbidden` if a listed stream may no longer be read.
+  func streams(in engine: Engine, for scopes: Scopes) throws(Problem) -> [Stream] {
+    var streams: [Stream]
+    switch self {
+    case .names(let names):
+      if let name = names.first(where: { !scopes.allow(.readStreams, on: $0) }) {
+        throw Problem(.forbidden, "The token no longer has the scope streams:read:\(name).")
+      }
+      streams = names.compactMap { engine.stream(named: $0) }
+    case .prefix(let prefix):
+      streams = scopes.visible(
+        .readStreams, prefix: prefix, after: nil, limit: Self.shardsMax + 2, name: \.name,
+        page: engine.streams(prefix:after:limit:))
+      streams.removeAll { $0.name == ResourceName.auditStream }
+    }
+    guard streams.reduce(0, { $0 + $1.shards.count }) <= Self.shardsMax else {
+      throw Self.overLimit
+    }
+    // This rejects a stream with more shards than any whole-stream read supports.
+    for stream in streams { _ = try ReadTarget(stream, nil, ReadQuery()) }
+    return streams.filter { !engine.hasExpired($0) }
+  }
 }

@@ -8,6 +8,11 @@ enum StreamSelection {
   case prefix(String)
 
   static let path = "/v1/records"
+  /// The query parameters of a multi-stream read.
+  static let parameters = [
+    "streams", "prefix", "from", "cursor", "live", "event", "limit", "max_bytes", "wait",
+    "lastEventId", "ticket",
+  ]
   /// The limit for the shards of all selected streams. A cursor has an offset for each, and this keeps it below the
   /// 8 KiB that proxies commonly allow for one header.
   static let shardsMax = 500
@@ -54,7 +59,7 @@ enum StreamSelection {
   /// selection, and otherwise it is the path.
   static func ticketTarget(of head: RequestHead) -> String {
     guard head.path == path,
-      let query = try? Query(head.query ?? "", known: MultiReadHandler.parameters),
+      let query = try? Query(head.query ?? "", known: StreamSelection.parameters),
       let selection = try? StreamSelection(query)
     else { return head.path }
     return selection.target
@@ -78,31 +83,7 @@ enum StreamSelection {
     if !overlaps { try request.require(.readStreams, on: prefix + "*") }
   }
 
-  /// Returns the selected streams that exist and that `scopes` may read, in order of name.
-  /// - Throws: `too_many_shards`, or `forbidden` if a listed stream may no longer be read.
-  func streams(in engine: Engine, for scopes: Scopes) throws(Problem) -> [Stream] {
-    var streams: [Stream]
-    switch self {
-    case .names(let names):
-      if let name = names.first(where: { !scopes.allow(.readStreams, on: $0) }) {
-        throw Problem(.forbidden, "The token no longer has the scope streams:read:\(name).")
-      }
-      streams = names.compactMap { engine.stream(named: $0) }
-    case .prefix(let prefix):
-      streams = scopes.visible(
-        .readStreams, prefix: prefix, after: nil, limit: Self.shardsMax + 2, name: \.name,
-        page: engine.streams(prefix:after:limit:))
-      streams.removeAll { $0.name == ResourceName.auditStream }
-    }
-    guard streams.reduce(0, { $0 + $1.shards.count }) <= Self.shardsMax else {
-      throw Self.overLimit
-    }
-    // This rejects a stream with more shards than any whole-stream read supports.
-    for stream in streams { _ = try ReadTarget(stream, nil, ReadQuery()) }
-    return streams.filter { !engine.hasExpired($0) }
-  }
-
-  private static var overLimit: Problem {
+  static var overLimit: Problem {
     Problem(
       .tooManyShards,
       "The selected streams have more than \(shardsMax) shards in total, which is the limit for "

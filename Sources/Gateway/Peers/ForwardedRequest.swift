@@ -86,7 +86,7 @@ final class ForwardedRequest: SlotListMember {
     self.end = end
     failures += 1
     let pause = Self.backoff.delay(afterFailures: failures)
-    guard now + pause < end, !request.loop.tails.isDraining else {
+    guard now + pause < end, !request.loop.isDraining else {
       close()
       switch fallback {
       case .fail(let problem): request.fail(problem)
@@ -193,7 +193,7 @@ final class ForwardedRequest: SlotListMember {
     if isStreaming {
       close()
       guard isEvents, endsEvent else { return exchange.abort() }
-      exchange.finish(.stopping, retry: request.loop.tails.settings.errorRetryDelay)
+      exchange.finish(.stopping, retry: request.loop.tailSettings.errorRetryDelay)
     } else if attempt == nil {
       close()
       request.fail(.stopping)

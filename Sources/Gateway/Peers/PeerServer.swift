@@ -113,7 +113,7 @@ final class PeerServer {
   }
 
   private func stream(_ exchange: any Exchange) {
-    if loop.tails.isDraining {
+    if loop.isDraining {
       exchange.respond(503, Self.plain, nil)
       return
     }
@@ -136,7 +136,7 @@ final class PeerServer {
         .ownerMoved, "This node does not own the resource. The request was not applied.")
     }
     // Start no new reads during shutdown. Local read handlers make the same check.
-    if loop.tails.isDraining, request.head.method == "GET" { throw Problem.stopping }
+    if loop.isDraining, request.head.method == "GET" { throw Problem.stopping }
     if request.metered != nil, try route.staysOpen?(request) == true { try request.countLive() }
     forwarded.compact()
     let forwarding = ForwardedRequest(request, route, services) { [self] in forwarded.remove($0) }

@@ -22,7 +22,7 @@ enum ReadFormat: Equatable, Sendable {
   static let json = "application/json"
   static let ndjson = "application/x-ndjson"
   static let octets = "application/octet-stream"
-  static let eventStream = "text/event-stream"
+  static let eventStream = EventStream.mediaType
   static let offered = "\(json), \(ndjson), \(octets);framing=newline|length, \(eventStream)"
 
   var contentType: String {
@@ -31,17 +31,11 @@ enum ReadFormat: Equatable, Sendable {
     case .lines: Self.ndjson
     case .durable(let mode): mode == .json ? Self.json : Self.octets
     case .raw(let framing): "\(Self.octets);framing=\(framing.rawValue)"
-    case .events: "\(Self.eventStream); charset=utf-8"
+    case .events: EventStream.contentType
     }
   }
 
-  /// The headers of a live response, which tell proxies not to cache or buffer it.
-  var liveHeaders: Headers {
-    Headers([
-      ("content-type", contentType), ("cache-control", "no-cache, no-transform"),
-      ("x-accel-buffering", "no"), ("vary", "Accept"),
-    ])
-  }
+  var liveHeaders: Headers { .live(contentType: contentType) }
 
   /// Selects the format by `live`, or else by the highest quality in `Accept`. Ties go to the most specific media
   /// range, and then to the first. The default is JSON.

@@ -44,7 +44,7 @@ final class StatementExecution: SteppedProducer {
   }
 
   var exchange: any Exchange { request.exchange }
-  var settings: TailSettings { request.loop.tails.settings }
+  var settings: TailSettings { request.loop.tailSettings }
 
   func start(on runner: any StatementRunner) {
     let confined = Confined(self, to: request.executor)

@@ -37,6 +37,9 @@ extension Exchange {
       close?()
     }
   }
+
+  /// Whether the body is large enough that an append parses it off the event loop.
+  var hasLongBody: Bool { hasBody(over: TransportLimits.longBodyBytes) }
 }
 
 public protocol Exchange: AnyObject {
@@ -114,9 +117,6 @@ extension ExchangeWrapper {
 }
 
 extension Exchange {
-  /// Whether the body is large enough that an append parses it off the event loop.
-  var hasLongBody: Bool { hasBody(over: AppendHandlers.longBodyBytes) }
-
   /// A compressed body always counts as large, because gzip can expand a thousandfold.
   func hasBody(over bytes: Int) -> Bool {
     let count = body.readableBytes

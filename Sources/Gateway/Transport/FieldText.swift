@@ -107,7 +107,7 @@ enum FieldText {
     case "authorization", "traceparent": return "?"
     default:
       if name.hasPrefix(":") { throw .malformed(.fieldValue) }
-      return BrowserRules.isKnownHeader(name) ? undecodable : nil
+      return KnownHeaders.contains(name) ? undecodable : nil
     }
   }
 
@@ -194,5 +194,16 @@ enum FieldText {
     var difference: UInt8 = 0
     for index in 0..<bytes.count { difference |= bytes[index] ^ expected[index] }
     return difference == 0
+  }
+}
+
+extension StringProtocol {
+  /// Returns the text without leading and trailing spaces and tabs.
+  func trimmed() -> String {
+    let isBlank = { (byte: UInt8) in byte == UInt8(ascii: " ") || byte == UInt8(ascii: "\t") }
+    var remainder = Substring(self).utf8
+    while let byte = remainder.first, isBlank(byte) { remainder.removeFirst() }
+    while let byte = remainder.last, isBlank(byte) { remainder.removeLast() }
+    return String(Substring(remainder))
   }
 }

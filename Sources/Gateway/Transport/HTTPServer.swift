@@ -35,13 +35,15 @@ public final class HTTPServer: Sendable {
     /// retained until the body is freed.
     package var awaitsBody: @Sendable (RequestHead) -> AnyObject? = { _ in nil }
     /// Builds the response for a request that the transport rejects.
-    public var render: @Sendable (TransportProblem, _ requestID: String) -> BufferedResponse = {
-      Problem($0).answer(requestID: $1)
-    }
+    public var render: @Sendable (TransportProblem, _ requestID: String) -> BufferedResponse
     /// Called after each response. Nil disables the access log.
     public var accessLog: (@Sendable (AccessRecord) -> Void)?
 
-    public init(host: String, port: Int, logger: Logger) {
+    init(
+      host: String, port: Int, logger: Logger,
+      render: @escaping @Sendable (TransportProblem, _ requestID: String) -> BufferedResponse
+    ) {
+      self.render = render
       self.host = host
       self.port = port
       self.logger = logger

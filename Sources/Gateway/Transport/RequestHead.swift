@@ -33,9 +33,9 @@ public struct RequestHead: Sendable {
     let isHEAD: Bool
     let requestID: String?
     // `AtomicLazyReference` would be slower, because it looks up its type metadata on each call.
-    let reading: Mutex<HeadInfo?>
+    let reading: Mutex<(any AnyObject & Sendable)?>
 
-    init(_ parts: consuming Parts, info: HeadInfo? = nil) {
+    init(_ parts: consuming Parts, info: (any AnyObject & Sendable)? = nil) {
       reading = Mutex(info)
       isHEAD = parts.method == "HEAD"
       requestID = parts.headers[RequestID.name].flatMap { RequestID.isValid($0) ? $0 : nil }
@@ -62,7 +62,7 @@ public struct RequestHead: Sendable {
   }
 
   /// Returns the head of a request that differs from this one in the values of the headers at `indexes`. It shares the
-  /// `HeadInfo`, which must not depend on those values.
+  /// cached information, which must not depend on those values.
   func replacing(_ indexes: [Int], with values: [UnsafeRawBufferPointer]) -> RequestHead {
     var parts = box.parts
     for (index, value) in zip(indexes, values) {
@@ -79,12 +79,10 @@ public struct RequestHead: Sendable {
   /// The client's `Request-Id` header, if it is valid.
   var requestID: String? { box.requestID }
 
-  /// Returns the cached `HeadInfo`, and calls `make` to compute it on first use.
-  func cachedInfo(_ make: () -> HeadInfo) -> HeadInfo {
-    if let known = box.reading.withLock({ $0 }) { return known }
-    let info = make()
-    box.reading.withLock { $0 = info }
-    return info
+  /// What the handler has derived from this head. Requests with the same `HeaderCacheKey` share it.
+  var cachedInfo: (any AnyObject & Sendable)? {
+    get { box.reading.withLock { $0 } }
+    nonmutating set { box.reading.withLock { $0 = newValue } }
   }
 
   /// The method exactly as the client sent it, such as "GET".

@@ -53,3 +53,9 @@ public struct TransportLimits: Sendable, Equatable {
     max(1, Int(time / .seconds(1) * Double(bytesPerSecondMin)))
   }
 }
+
+extension TransportLimits {
+  /// Larger append bodies are parsed off the event loop, because they can take over a millisecond. Parsing 4 MiB of records
+  /// with keys took 50 ms.
+  static let longBodyBytes = 128 << 10
+}

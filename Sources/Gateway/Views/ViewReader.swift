@@ -67,3 +67,23 @@ extension Problem {
     }
   }
 }
+
+extension ContinuousQuery.Kind {
+  /// The plural in API paths and commands.
+  var collection: String { self == .view ? "views" : "queries" }
+  fileprivate var notFound: ErrorCode { self == .view ? .viewNotFound : .queryNotFound }
+}
+
+extension Request {
+  /// Creates the 404 problem for a query or view that does not exist.
+  func missing(_ kind: ContinuousQuery.Kind, _ name: String) -> Problem {
+    let other: ContinuousQuery.Kind = kind == .view ? .query : .view
+    let advice =
+      may(.manageQueries, name) && engine.query(other, named: name) != nil
+      ? "the \(other.rawValue) with this name is at /v1/\(other.collection)/\(name)"
+      : "create it with PUT /v1/\(kind.collection)/\(name)"
+    return Problem(
+      kind.notFound, "The \(kind.rawValue) \"\(name)\" does not exist; \(advice).",
+      facts: [(kind.rawValue, .text(name))])
+  }
+}

@@ -3,20 +3,6 @@ import Engine
 import NIOCore
 import Wire
 
-/// A snapshot of a webhook's health.
-struct WebhookStatus: Sendable {
-  var circuit: Circuit.State
-  var concurrency: Int
-  var inFlight: Int
-  var consecutiveFailures: Int
-  /// No request starts before this time.
-  var heldUntil: Timestamp?
-  var lastSuccessAt: Timestamp?
-  var lastFailure: WebhookAttempt?
-  /// The start of the first failed delivery since the last successful one.
-  var failingSince: Timestamp?
-}
-
 extension WebhookStatus {
   /// The `webhook` member of a subscription's status response.
   var document: JSONValue {
@@ -71,10 +57,10 @@ enum AttemptDocument {
     var headers = JSONObject()
     for (name, value) in message.headers.fields {
       let isSecret = WebhookHeaders.isCredential(name)
-      headers[name] = .string(isSecret ? SubscriptionDocument.redacted : value)
+      headers[name] = .string(isSecret ? WebhookSpec.redacted : value)
     }
     headers["webhook-timestamp"] = .string(String(time.milliseconds / 1000))
-    headers["webhook-signature"] = .string(SubscriptionDocument.redacted)
+    headers["webhook-signature"] = .string(WebhookSpec.redacted)
     var document: JSONObject = ["url": .string(url), "headers": .object(headers)]
     let body = ByteBuffer(bytes: message.body.readableBytesView.prefix(bodyBytesMax))
     let isCut = body.readableBytes < message.body.readableBytes

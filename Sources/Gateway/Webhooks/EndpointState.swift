@@ -72,3 +72,17 @@ struct RelativeTime {
     value?.asInteger.map { origin + .milliseconds($0) }
   }
 }
+
+/// A snapshot of a webhook's health.
+struct WebhookStatus: Sendable {
+  var circuit: Circuit.State
+  var concurrency: Int
+  var inFlight: Int
+  var consecutiveFailures: Int
+  /// No request starts before this time.
+  var heldUntil: Timestamp?
+  var lastSuccessAt: Timestamp?
+  var lastFailure: WebhookAttempt?
+  /// The start of the first failed delivery since the last successful one.
+  var failingSince: Timestamp?
+}

@@ -3,6 +3,7 @@ import CCurl
 import Engine
 import Glibc
 import NIOCore
+import Wire
 
 /// Confined to the client's thread. libcurl holds an unretained pointer to this object for the handle's lifetime.
 final class OutboundTransfer {

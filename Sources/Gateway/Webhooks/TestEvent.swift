@@ -4,16 +4,12 @@ import NIOCore
 import Wire
 
 enum TestEvent {
-  static func unshapedData(subscription: String) -> String {
-    JSONValue.object(["test": true, "subscription": .string(subscription)]).text()
-  }
-
   /// Replies on the subscription's executor with the event's data as JSON. `where` does not apply.
   static func data(
     for subscription: Subscription, _ engine: Engine, at time: Timestamp,
     reply: @escaping (Result<String, Problem>) -> Void
   ) {
-    let data = unshapedData(subscription: subscription.name)
+    let data = WebhookMessage.testData(subscription: subscription.name)
     guard let filter = FilterSpec(condition: nil, projection: subscription.spec.filter?.projection)
     else { return reply(.success(data)) }
     var builder = FrameBuilder(valuesBytesHint: data.utf8.count)

@@ -127,7 +127,7 @@ final class WebhookEventReporter {
   }
 
   private func event(_ deadLetter: DeadLetter) -> JSONObject {
-    var fields = SubscriptionStatusDocument.deadLetter(deadLetter)
+    var fields = deadLetter.document
     fields["at"] = .none
     return event(
       deadLetter.isDropped ? "dropped" : "dead_lettered", number: Int64(deadLetter.number),

@@ -89,7 +89,7 @@ struct WebhookMessageWriter: Sendable {
     message.headers.add("millrace-subscription", subscription)
     message.headers.add("millrace-stream", stream)
     message.headers.add("millrace-test", "true")
-    let data = data ?? TestEvent.unshapedData(subscription: subscription)
+    let data = data ?? WebhookMessage.testData(subscription: subscription)
     let attributes = [
       ("specversion", "1.0"), ("id", name), ("source", source.source), ("type", Self.testType),
       ("time", RFC3339.text(now)),
@@ -180,5 +180,11 @@ struct WebhookMessageWriter: Sendable {
       record, shard: shard, of: source, isStructured: format != .record, into: &message.body
     ) { headers.add($0, $1) }
     swap(&headers, &message.headers)
+  }
+}
+
+extension WebhookMessage {
+  static func testData(subscription: String) -> String {
+    JSONValue.object(["test": true, "subscription": .string(subscription)]).text()
   }
 }

@@ -82,7 +82,7 @@ final class WebhookSender {
     let parts = path.split { "/?&=".contains($0) }.filter { $0.count >= secretPartBytesMin }
     var body = Array(answer.body.readableBytesView)
     for secret in ["/" + path] + parts.map({ String($0) }) where secret != "/" {
-      body.replace(Array(secret.utf8), with: Array(SubscriptionDocument.redacted.utf8))
+      body.replace(Array(secret.utf8), with: Array(WebhookSpec.redacted.utf8))
     }
     answer.body = ByteBuffer(bytes: body)
     return answer

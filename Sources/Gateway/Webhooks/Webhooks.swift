@@ -137,18 +137,6 @@ public final class Webhooks: Sendable {
   }
 }
 
-extension Gateway {
-  /// Calls `body` on the subscription's executor with its runner, or with nil if it has none.
-  func withRunner(
-    of subscription: Subscription, _ body: @escaping @Sendable (WebhookRunner?) -> Void
-  ) {
-    guard let webhooks = attachedWebhooks else {
-      return subscription.journal.executor.run { body(nil) }
-    }
-    webhooks.withRunner(of: subscription, body)
-  }
-}
-
 /// Holds a webhook's runner and metrics for the lifetime of its subscription.
 private final class WebhookSlot: Sendable {
   final class Holder {

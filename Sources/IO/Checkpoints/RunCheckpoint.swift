@@ -126,3 +126,8 @@ extension RunCheckpoint {
     }
   }
 }
+
+extension UnsafeRawBufferPointer {
+  /// The contents of a validated JSON string, or nil for any other value.
+  var asText: String? { first == UInt8(ascii: "\"") ? JSONScanner.text(of: self) : nil }
+}

@@ -139,7 +139,13 @@ extension StateLine {
   private static let descriptor = JSONPointer(tokens: ["stream_descriptor"])
 }
 
-extension UnsafeRawBufferPointer {
-  /// The contents of a validated JSON string, or nil for any other value.
-  var asText: String? { first == UInt8(ascii: "\"") ? JSONScanner.text(of: self) : nil }
+extension JSONValue {
+  /// The configuration fields that a CONTROL message changes. Nil for other messages, and if they are not an object.
+  var renewedConfig: JSONValue? {
+    let control = self["control"]
+    guard let type = control?["type"]?.asString, type != "CONNECTOR_CONFIG" else {
+      return control?["connectorConfig"]?["config"]?.asObject.map(JSONValue.object)
+    }
+    return nil
+  }
 }

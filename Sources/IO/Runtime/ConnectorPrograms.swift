@@ -254,13 +254,4 @@ extension JSONValue {
     }
     return .object(merged)
   }
-
-  /// The configuration fields that a CONTROL message changes. Nil for other messages, and if they are not an object.
-  var renewedConfig: JSONValue? {
-    let control = self["control"]
-    guard let type = control?["type"]?.asString, type != "CONNECTOR_CONFIG" else {
-      return control?["connectorConfig"]?["config"]?.asObject.map(JSONValue.object)
-    }
-    return nil
-  }
 }

@@ -175,13 +175,6 @@ extension JSONValue {
   /// Encodes field paths like an Airbyte primary key: `[["user","id"]]`.
   public static func paths(_ paths: [[String]]) -> JSONValue { .array(paths.map(texts)) }
 
-  /// The value as an array of strings, or nil if it is not one.
-  public var asTexts: [String]? {
-    guard let elements = asArray else { return nil }
-    let texts = elements.compactMap(\.asString)
-    return texts.count == elements.count ? texts : nil
-  }
-
   /// The inverse of `paths`, or nil if the value has another form.
   public var asPaths: [[String]]? {
     guard let elements = asArray else { return nil }

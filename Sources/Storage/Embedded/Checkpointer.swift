@@ -279,23 +279,4 @@ extension LogError {
   init(_ error: DiskError) {
     self = error.kind == .full ? .full : .device("\(error)")
   }
-
-  /// A message for the operator.
-  public var reason: String {
-    switch self {
-    case .full: "the disk is full"
-    case .device(let reason), .lost(let reason): reason
-    case .damaged(let file, let position, let what):
-      "\(file) is corrupt at byte \(position): \(what)"
-    case .fenced(let epoch): "the shard is owned by epoch \(epoch)"
-    case .gone: "the shard was removed"
-    }
-  }
-}
-
-extension Timestamp {
-  func earlier(by duration: Duration) -> Timestamp {
-    let (time, overflow) = milliseconds.subtractingReportingOverflow(duration.milliseconds)
-    return Timestamp(milliseconds: overflow ? .min : time)
-  }
 }

@@ -76,6 +76,5 @@ final class LaneCounters: Sendable {
 }
 
 extension Atomic<Int> {
-  func add(_ count: Int) { wrappingAdd(count, ordering: .relaxed) }
   func set(_ value: Int) { store(value, ordering: .relaxed) }
 }

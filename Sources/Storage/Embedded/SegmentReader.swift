@@ -426,15 +426,3 @@ private final class OpenSegment: Sendable {
     try? file.write([bytes], at: first * SegmentIndexEntry.bytes)
   }
 }
-
-extension RandomAccessCollection where Index == Int {
-  /// Binary search for the first element that satisfies the predicate, or `endIndex`. Such elements must come last.
-  package func partitionIndex(where predicate: (Element) -> Bool) -> Int {
-    var (low, high) = (startIndex, endIndex)
-    while low < high {
-      let middle = (low + high) / 2
-      if predicate(self[middle]) { high = middle } else { low = middle + 1 }
-    }
-    return low
-  }
-}

@@ -275,3 +275,17 @@ extension Sequence<Frame> {
     reduce(start) { $1.kind != .records ? $0 : $0 == $1.baseOffset ? $1.endOffset : nil }
   }
 }
+
+extension LogError {
+  /// A message for the operator.
+  public var reason: String {
+    switch self {
+    case .full: "the disk is full"
+    case .device(let reason), .lost(let reason): reason
+    case .damaged(let file, let position, let what):
+      "\(file) is corrupt at byte \(position): \(what)"
+    case .fenced(let epoch): "the shard is owned by epoch \(epoch)"
+    case .gone: "the shard was removed"
+    }
+  }
+}

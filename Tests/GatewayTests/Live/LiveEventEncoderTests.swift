@@ -58,7 +58,7 @@ import Wire
 
   @Test func `a problem event has a retry delay and no ID`() {
     let text = text {
-      LiveEventEncoder.writeProblem(
+      EventStream.writeProblem(
         Problem(.stopping, "bye"), requestID: "r", retry: .milliseconds(1500), into: &$0)
     }
     #expect(text.hasPrefix("event: problem\ndata: {\"type\":"))

@@ -10,13 +10,6 @@ struct CursorID: Hashable, Comparable, Sendable, CustomStringConvertible {
   var description: String { String(rawValue) }
 }
 
-/// One moment on both clocks. Deadlines use the monotonic clock, and times that must survive a restart use the wall
-/// clock.
-struct Instants: Sendable, Equatable {
-  var monotonic: Duration
-  var wall: Timestamp
-}
-
 /// The subscription settings that the dispatcher enforces.
 struct DispatchPolicy: Sendable, Equatable {
   enum Ordering: Sendable { case key, shard, none }

@@ -4,14 +4,6 @@ import Storage
 import Synchronization
 import Wire
 
-/// Counts the bytes in the chunk caches of all subscriptions on a node.
-final class CacheBudget: Sendable {
-  static let bytesMax = 256 << 20
-  private let bytes = Atomic<Int>(0)
-  func add(_ count: Int) { bytes.wrappingAdd(count, ordering: .relaxed) }
-  var isExceeded: Bool { bytes.load(ordering: .relaxed) > Self.bytesMax }
-}
-
 /// Holds chunks by shard and offset, and evicts the oldest first. A delivery retains its own chunks, so any entry can
 /// be evicted at any time.
 final class ChunkCache {

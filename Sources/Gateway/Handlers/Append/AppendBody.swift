@@ -340,7 +340,7 @@ struct AppendBody {
     for (name, value) in attributes {
       try parts.addHeader(
         "ce-\(name)".utf8, value.utf8,
-        repeated: AppendHeaders.invalid(
+        repeated: Problem.invalidHeader(
           "record-header-ce-\(name)", "The event already has this attribute."))
     }
     if let key = attributes.first(where: { $0.name == "partitionkey" })?.value {

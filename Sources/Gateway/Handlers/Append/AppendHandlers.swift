@@ -4,10 +4,6 @@ import NIOCore
 import Wire
 
 enum AppendHandlers {
-  /// Larger bodies are parsed off the event loop, because they can take over a millisecond. Parsing 4 MiB of records
-  /// with keys took 50 ms.
-  static let longBodyBytes = 128 << 10
-
   /// `POST /v1/streams/{stream}/records`: each record's key selects its shard.
   static func appendToStream(_ request: Request) throws(Problem) {
     let stream: Stream
@@ -35,7 +31,7 @@ enum AppendHandlers {
       return try create(request)
     }
     let input = try Input(request, Appender(request, to: placeholder, shard: nil))
-    try request.withBody(longFrom: longBodyBytes) { () throws(Problem) in
+    try request.withBody(longFrom: TransportLimits.longBodyBytes) { () throws(Problem) in
       _ = try parse(input)
     } then: { request, _ throws(Problem) in
       try create(request)
@@ -43,7 +39,7 @@ enum AppendHandlers {
   }
 
   private static func isUpload(_ request: Request) -> Bool {
-    request.head.method == "PUT" || StreamingUpload.isRequested(by: request.head.query)
+    request.head.method == "PUT" || AppendField.requestsStreaming(request.head.query)
   }
 
   /// `POST /v1/streams/{stream}/shards/{shard}/records`.
@@ -55,7 +51,7 @@ enum AppendHandlers {
   private static func append(_ request: Request, to stream: Stream, shard: Shard?) throws(Problem) {
     let appender = try Appender(request, to: stream, shard: shard)
     if request.headInfo.isSimpleJSONAppend, case let body = request.exchange.body,
-      body.readableBytes <= min(longBodyBytes, request.limits.bodyBytesMax),
+      body.readableBytes <= min(TransportLimits.longBodyBytes, request.limits.bodyBytesMax),
       appender.tryAppend(json: body, then: { respond($0, $1) })
     {
       return
@@ -237,7 +233,7 @@ enum AppendHandlers {
   ) throws(Problem) -> Offset? {
     let tail = try headers.expectedTail()
     guard shard != nil || tail == nil else {
-      throw AppendHeaders.invalid(
+      throw Problem.invalidHeader(
         "if-match",
         "A conditional append applies to one shard. Append to "
           + "/v1/streams/{stream}/shards/{shard}/records.")

@@ -21,42 +21,10 @@ struct AppendHeaders {
   /// The W3C Trace Context header.
   private var traceParent: String?
 
-  private enum Field {
-    case ifMatch, key, producerID, traceParent, contentType, producerSequence, producerEpoch
-    case idempotencyKey, contentEncoding, eventAttribute, recordHeader
-    case streamClosed, streamSequence
-
-    static let eventPrefix = "ce-"
-    static let recordPrefix = "record-header-"
-
-    init?(_ name: String) {
-      // Compare lengths first. String comparisons alone took a third of the parsing time.
-      switch name.utf8.count {
-      case 4 where name == "host", 13 where name == "authorization",
-        14 where name == "content-length":
-        return nil
-      case 8 where name == "if-match": self = .ifMatch
-      case 10 where name == "record-key": self = .key
-      case 10 where name == "stream-seq": self = .streamSequence
-      case 11 where name == "producer-id": self = .producerID
-      case 11 where name == "traceparent": self = .traceParent
-      case 12 where name == "content-type": self = .contentType
-      case 12 where name == "producer-seq": self = .producerSequence
-      case 13 where name == "stream-closed": self = .streamClosed
-      case 14 where name == "producer-epoch": self = .producerEpoch
-      case 15 where name == "idempotency-key": self = .idempotencyKey
-      case 16 where name == "content-encoding": self = .contentEncoding
-      case 4... where name.hasPrefix(Self.eventPrefix): self = .eventAttribute
-      case 14... where name.hasPrefix(Self.recordPrefix): self = .recordHeader
-      default: return nil
-      }
-    }
-  }
-
   /// - Throws: `bad_header` if a header is repeated.
   init(_ headers: Headers) throws(Problem) {
     for (name, value) in headers.fields {
-      switch Field(name) {
+      switch AppendField(name) {
       case nil: break
       case .ifMatch: try Self.set(&ifMatch, name, value)
       case .key: try Self.set(&key, name, value)
@@ -70,34 +38,23 @@ struct AppendHeaders {
       case .streamClosed: try Self.set(&streamClosed, name, value)
       case .streamSequence: try Self.set(&streamSequence, name, value)
       case .eventAttribute:
-        let short = String(name.dropFirst(Field.eventPrefix.count))
+        let short = String(name.dropFirst(AppendField.eventPrefix.count))
         try Self.add(short, name, value, to: &eventAttributes)
       case .recordHeader:
-        let short = String(name.dropFirst(Field.recordPrefix.count))
+        let short = String(name.dropFirst(AppendField.recordPrefix.count))
         guard !short.isEmpty else {
-          throw Self.invalid(name, "A header name must follow the prefix record-header-.")
+          throw Problem.invalidHeader(name, "A header name must follow the prefix record-header-.")
         }
         try Self.add(short, name, value, to: &recordHeaders)
       }
     }
   }
 
-  /// Whether `Content-Type: application/json` is the only header that affects an append.
-  static func specifyOnlyJSON(_ headers: Headers) -> Bool {
-    var isJSON = false
-    for (name, value) in headers.fields {
-      guard let field = Field(name) else { continue }
-      guard field == .contentType, value == "application/json", !isJSON else { return false }
-      isJSON = true
-    }
-    return isJSON
-  }
-
   private static func set(
     _ field: inout String?, _ name: String, _ value: String
   ) throws(Problem) {
     if let field {
-      throw invalid(
+      throw Problem.invalidHeader(
         name, "The header appears more than once, as \(field) and as \(value). Send it once.")
     }
     field = value
@@ -107,13 +64,9 @@ struct AppendHeaders {
     _ short: String, _ name: String, _ value: String, to list: inout [(name: String, value: String)]
   ) throws(Problem) {
     guard !list.contains(where: { $0.name == short }) else {
-      throw invalid(name, "The header appears more than once.")
+      throw Problem.invalidHeader(name, "The header appears more than once.")
     }
     list.append((short, value))
-  }
-
-  static func invalid(_ name: String, _ reason: String) -> Problem {
-    Problem(.badHeader, "\(name): \(reason)", facts: [("header", .text(name))])
   }
 
   /// Copies the request's `traceparent` to a single record that has none, so that webhooks can propagate it. Call this
@@ -213,7 +166,7 @@ struct AppendHeaders {
       ("producer-seq", producerSequence),
     ]
     for (name, value) in all where value == nil {
-      throw Self.invalid(
+      throw Problem.invalidHeader(
         name, "This header is missing. Send Producer-Id, Producer-Epoch and Producer-Seq together.")
     }
     try Self.check(producerID!, "producer-id", limits)
@@ -226,13 +179,14 @@ struct AppendHeaders {
     _ text: String, _ name: String, _ limits: RequestLimits
   ) throws(Problem) {
     guard (1...limits.stampBytesMax).contains(text.utf8.count) else {
-      throw invalid(name, "The value must be 1 to \(limits.stampBytesMax) bytes long.")
+      throw Problem.invalidHeader(
+        name, "The value must be 1 to \(limits.stampBytesMax) bytes long.")
     }
   }
 
   private static func number(_ text: String, _ name: String) throws(Problem) -> UInt64 {
     guard let number = UInt64(decimal: text) else {
-      throw invalid(name, "The value must be an unsigned 64-bit integer.")
+      throw Problem.invalidHeader(name, "The value must be an unsigned 64-bit integer.")
     }
     return number
   }
@@ -245,7 +199,7 @@ struct AppendHeaders {
     guard text.utf8.count > 2, text.hasPrefix("\""), text.hasSuffix("\""),
       let tail = UInt64(decimal: text.dropFirst().dropLast())
     else {
-      throw Self.invalid(
+      throw Problem.invalidHeader(
         "if-match",
         "For an append, the value must be the expected tail offset in quotes, such as \"1044\".")
     }
@@ -256,7 +210,7 @@ struct AppendHeaders {
   func closesStream() throws(Problem) -> Bool {
     guard let streamClosed else { return false }
     guard let closes = Bool(streamClosed.lowercased()) else {
-      throw Self.invalid("stream-closed", "The value must be true or false.")
+      throw Problem.invalidHeader("stream-closed", "The value must be true or false.")
     }
     return closes
   }
@@ -266,11 +220,11 @@ struct AppendHeaders {
   func streamSequenceBytes(isSingleShard: Bool) throws(Problem) -> [UInt8]? {
     guard let streamSequence else { return nil }
     guard (1...WriteState.sequenceBytesMax).contains(streamSequence.utf8.count) else {
-      throw Self.invalid(
+      throw Problem.invalidHeader(
         "stream-seq", "The value must be 1 to \(WriteState.sequenceBytesMax) bytes long.")
     }
     guard isSingleShard else {
-      throw Self.invalid(
+      throw Problem.invalidHeader(
         "stream-seq",
         "This header applies to one shard. Append to /v1/streams/{stream}/shards/{shard}/records.")
     }
@@ -280,11 +234,11 @@ struct AppendHeaders {
   /// Rejects the headers that apply only to a single record. `body` describes the format for the error message.
   func rejectSingleRecordHeaders(_ body: String) throws(Problem) {
     if key != nil {
-      throw Self.invalid(
+      throw Problem.invalidHeader(
         "record-key", "This header applies only to a single record, not to \(body).")
     }
     if let header = recordHeaders.first {
-      throw Self.invalid(
+      throw Problem.invalidHeader(
         "record-header-\(header.name)",
         "This header applies only to a single record, not to \(body).")
     }

@@ -55,7 +55,7 @@ struct CloudEventParser {
 
   static func rejectSecondKey(_ headers: AppendHeaders) throws(Problem) {
     guard headers.key == nil else {
-      throw AppendHeaders.invalid(
+      throw Problem.invalidHeader(
         "record-key",
         "This header cannot be used when the event has a partitionkey, which sets the record key.")
     }

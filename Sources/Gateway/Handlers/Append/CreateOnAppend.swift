@@ -48,21 +48,16 @@ struct CreateOnAppend {
     var isClosed = false
     request.exchange.onClose = { isClosed = true }
     let proceed = Confined(
-      { [name] (result: Result<Engine.EnsureOutcome, CatalogError>) in
+      { (result: Result<Stream, CatalogError>) in
         request.quotaHold = nil
         // A disconnect releases the request body.
         guard !isClosed else { return }
         request.exchange.onClose = nil
         do throws(Problem) {
           switch result {
-          case .success(.created(let stream)), .success(.exists(let stream)):
-            try append(request, stream)
+          case .success(let stream): try append(request, stream)
           case .failure(.alreadyExists):
-            guard let stream = request.engine.stream(named: name) else {
-              throw Problem(
-                .catalogFailed, "The stream was deleted concurrently. Retry the request.")
-            }
-            try append(request, stream)
+            throw Problem(.catalogFailed, "The stream was deleted concurrently. Retry the request.")
           // The append has not begun, whatever became of the stream.
           case .failure(.failed(let reason, _)): throw Problem(.catalogFailed, reason)
           case .failure(let error): throw Problem(error, of: .stream)
@@ -71,7 +66,7 @@ struct CreateOnAppend {
           request.fail(error)
         }
       }, to: request.executor)
-    request.engine.ensureStream(name, fields, createOnly: true, on: request.executor) {
+    request.loop.gateway.handlers.findOrCreateStream(name, fields, request.executor) {
       proceed.value($0)
     }
   }

@@ -62,14 +62,6 @@ final class StreamingUpload {
         options, to: stream, defaultShard: defaultShard, isFixed: shard != nil, request.limits))
   }
 
-  /// Whether the query has `stream=true`. A PUT streams even without it.
-  static func isRequested(by query: String?) -> Bool {
-    guard var query else { return false }
-    return query.withUTF8 { bytes in
-      bytes.split(separator: UInt8(ascii: "&")).contains { $0.elementsEqual("stream=true".utf8) }
-    }
-  }
-
   static func begin(_ request: Request, to stream: Stream, shard: Shard?) throws(Problem) {
     let options = try UploadOptions(request, to: stream, shard)
     try request.countLive()

@@ -57,20 +57,20 @@ struct UploadOptions: Sendable {
       ("producer-id", headers.producerID), ("producer-epoch", headers.producerEpoch),
       ("producer-seq", headers.producerSequence),
     ] where value != nil {
-      throw AppendHeaders.invalid(
+      throw Problem.invalidHeader(
         name,
         "Producer headers are not supported on a streaming upload, which is appended in several "
           + "batches. Use Idempotency-Key instead.")
     }
     if headers.streamSequence != nil {
-      throw AppendHeaders.invalid(
+      throw Problem.invalidHeader(
         "stream-seq", "This header is not supported on a streaming upload.")
     }
     if headers.ifMatch != nil {
-      throw AppendHeaders.invalid("if-match", "This header is not supported on a streaming upload.")
+      throw Problem.invalidHeader("if-match", "This header is not supported on a streaming upload.")
     }
     if let attribute = headers.eventAttributes.first {
-      throw AppendHeaders.invalid(
+      throw Problem.invalidHeader(
         "ce-\(attribute.name)",
         "This header applies only to a single event, not to a streaming upload.")
     }

@@ -39,7 +39,7 @@ private final class BackupResponse: ResponseProducer {
     exchange = request.exchange
   }
 
-  var settings: TailSettings { request.loop.tails.settings }
+  var settings: TailSettings { request.loop.tailSettings }
   private var confined: Confined<BackupResponse> { Confined(self, to: request.executor) }
 
   private var headers: Headers {

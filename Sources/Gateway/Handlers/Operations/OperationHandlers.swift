@@ -43,7 +43,7 @@ enum OperationHandlers {
     gateway.metrics.write(
       transport + gateway.engine.metrics + gateway.audit.samples
         + (gateway.attachedWebhooks?.metrics ?? []) + gateway.compressionPool.samples
-        + gateway.inboxCounts.withLock { $0 }.samples
+        + gateway.records.inboxCounts.withLock { $0 }.samples
         + (gateway.attachedConnectors?.metrics ?? [])
         + (gateway.signedTokens?.metrics ?? [])
         + clusterSamples(gateway) + gateway.otherMetrics(), into: &buffer)

@@ -2,39 +2,12 @@
 import Engine
 import Wire
 
-extension ContinuousQuery.Kind {
-  /// The plural in API paths and commands.
-  var collection: String { self == .view ? "views" : "queries" }
-  fileprivate var notFound: ErrorCode { self == .view ? .viewNotFound : .queryNotFound }
-}
-
-extension Request {
-  /// Creates the 404 problem for a query or view that does not exist.
-  func missing(_ kind: ContinuousQuery.Kind, _ name: String) -> Problem {
-    let other: ContinuousQuery.Kind = kind == .view ? .query : .view
-    let advice =
-      may(.manageQueries, name) && engine.query(other, named: name) != nil
-      ? "the \(other.rawValue) with this name is at /v1/\(other.collection)/\(name)"
-      : "create it with PUT /v1/\(kind.collection)/\(name)"
-    return Problem(
-      kind.notFound, "The \(kind.rawValue) \"\(name)\" does not exist; \(advice).",
-      facts: [(kind.rawValue, .text(name))])
-  }
-}
-
 extension Problem {
   init(_ error: CatalogError, of kind: ContinuousQuery.Kind) {
     self.init(error, noun: kind.rawValue, notFound: kind.notFound)
     if case .invalid(field: "sql", let reason) = error, error.unsupportedFeature == nil {
       self.init(SQLError(.invalid, reason), text: nil)
     }
-  }
-
-  init(appendingToView name: String) {
-    self.init(
-      .forbidden,
-      "The stream \"\(name)\" holds the changes of a view, and only the view appends to it. Append "
-        + "to the view's input instead.", facts: [("view", .text(name))])
   }
 
   /// - Parameter action: What the stream cannot do, such as "be closed".

@@ -35,7 +35,7 @@ enum ReadHandlers {
     // Check this before looking up the stream. A client that received the end event must get 204 even if the stream was
     // deleted.
     if query.hasEnded { return request.respond(204, Headers(), nil) }
-    if request.loop.tails.isDraining { return fail(request, query, .stopping) }
+    if request.loop.isDraining { return fail(request, query, .stopping) }
     let (stream, shardIndex) = try find()
     let target = try ReadTarget(stream, shardIndex, query)
     if request.isHead, query.isLive, query.filter.sql == nil {
@@ -124,7 +124,7 @@ enum ReadHandlers {
   static func fail(_ request: Request, isEvents: Bool, _ problem: Problem) {
     guard isEvents, problem.retryable else { return request.fail(problem) }
     request.start(200, ReadFormat.events.liveHeaders)
-    request.exchange.finish(problem, retry: request.loop.tails.settings.errorRetryDelay)
+    request.exchange.finish(problem, retry: request.loop.tailSettings.errorRetryDelay)
   }
 }
 

@@ -37,7 +37,7 @@ enum CredentialParser {
     try object.forEach { name, value, pointer throws(Problem) in
       switch value {
       case .null: changes[name] = .removed
-      case .string(SubscriptionDocument.redacted)
+      case .string(WebhookSpec.redacted)
       where WebhookCredentials.secretNames.contains(name):
         changes[name] = .kept
       case .string(let text):

@@ -34,7 +34,7 @@ enum DeliveryListHandlers {
       request.engine.deadLetters(
         of: subscription, after: page.after, limit: page.size, on: request.executor, reply: $0)
     }
-    request.respond(page, list.items, next: list.next) { SubscriptionStatusDocument.deadLetter($0) }
+    request.respond(page, list.items, next: list.next) { $0.document }
   }
 
   /// - Parameter tokenParts: The number of colon-separated integers in the list's page tokens.

@@ -84,7 +84,7 @@ enum DeliveryParser {
   static func secret(
     _ text: String, at pointer: String = "/delivery/secret", allowsPlaceholder: Bool
   ) throws(Problem) -> SigningSecret? {
-    if allowsPlaceholder, text == SubscriptionDocument.redacted { return nil }
+    if allowsPlaceholder, text == WebhookSpec.redacted { return nil }
     guard let secret = SigningSecret(text) else {
       throw JSONFields.badValue(
         pointer,
@@ -127,7 +127,7 @@ enum WebhookHeaders {
           pointer, "the header appears twice. Header names are case-insensitive.")
       }
       switch value {
-      case .string(SubscriptionDocument.redacted) where isCredential(name): headers[name] = .kept
+      case .string(WebhookSpec.redacted) where isCredential(name): headers[name] = .kept
       case .string(let text):
         try checkValue(text, pointer)
         headers[name] = .value(text)

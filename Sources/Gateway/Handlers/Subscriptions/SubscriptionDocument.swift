@@ -4,9 +4,6 @@ import NIOCore
 import Wire
 
 enum SubscriptionDocument {
-  /// The placeholder for secrets in responses.
-  static let redacted = "****"
-
   // MARK: Responses
 
   /// - Parameters:
@@ -44,12 +41,13 @@ enum SubscriptionDocument {
   {
     guard case .webhook(let webhook) = delivery else { return ["type": "pull"] }
     let headers = webhook.headers.map {
-      (key: $0.key, value: WebhookHeaders.isCredential($0.key) ? redacted : $0.value)
+      (key: $0.key, value: WebhookHeaders.isCredential($0.key) ? WebhookSpec.redacted : $0.value)
     }
     var document: JSONObject = [
       "type": "webhook", "url": .string(webhook.shownURL),
       "format": .string(webhook.format.rawValue),
-      "secret": .string(secret?.text ?? redacted), "timeout": .duration(webhook.timeout),
+      "secret": .string(secret?.text ?? WebhookSpec.redacted),
+      "timeout": .duration(webhook.timeout),
       "concurrency": .int(webhook.concurrency),
       "rate_limit": webhook.rateLimit.map(JSONValue.int) ?? .null,
       "batch": [
@@ -59,7 +57,7 @@ enum SubscriptionDocument {
       "disable_after": webhook.disableAfter.map(JSONValue.duration) ?? .null,
       "headers": .strings(headers),
     ]
-    webhook.credentials.write(into: &document, placeholder: redacted)
+    webhook.credentials.write(into: &document, placeholder: WebhookSpec.redacted)
     return .object(document)
   }
 

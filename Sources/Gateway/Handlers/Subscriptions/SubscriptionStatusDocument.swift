@@ -82,34 +82,5 @@ enum SubscriptionStatusDocument {
     ]
   }
 
-  static func deadLetter(_ deadLetter: DeadLetter) -> JSONObject {
-    let location = deadLetter.place.map { location -> JSONValue in
-      ["shard": .int(location.shard), "offset": "\(location.offset)"]
-    }
-    return [
-      "shard": .int(deadLetter.shard), "offset": "\(deadLetter.offset)",
-      "deliveries": .int(Int(deadLetter.deliveries)), "reason": .string(deadLetter.reason),
-      "at": .time(deadLetter.at), "place": location ?? .null,
-    ]
-  }
-
   private static func count(_ count: Int) -> JSONValue { .string(String(max(0, count))) }
-}
-
-extension Backlog {
-  /// The age of the oldest record, truncated to whole seconds from one second upwards.
-  var roundedAge: Duration? {
-    oldestAge.map { $0 < .seconds(1) ? $0 : .seconds($0.components.seconds) }
-  }
-}
-
-extension SubscriptionSpec.State {
-  /// The state's name in responses.
-  var name: StaticString {
-    switch self {
-    case .active: "active"
-    case .paused: "paused"
-    case .disabled: "disabled"
-    }
-  }
 }

@@ -93,7 +93,7 @@ enum WebhookHandlers {
       func describe(_ message: WebhookMessage) -> JSONObject {
         var message = message
         if webhook.credentials.auth != nil {
-          message.headers.add("authorization", SubscriptionDocument.redacted)
+          message.headers.add("authorization", WebhookSpec.redacted)
         }
         return AttemptDocument.request(message, to: webhook.shownURL, at: attempt.startedAt)
       }

@@ -1,0 +1,72 @@
+// The settings of load balancing, a node's measured load and the counters of moved shards.
+import NIOCore
+import Storage
+import Synchronization
+import Wire
+
+public struct BalancingSettings: Sendable {
+  /// How long a node must be overloaded before a shard is moved.
+  public var maxWait = Duration.seconds(30)
+  /// How often the nodes are polled.
+  public var interval = Duration.seconds(5)
+  /// A node is not overloaded unless it exceeds the mean load by at least this many bytes per second.
+  public var floor = 1 << 20
+  public init() {}
+
+  @available(*, deprecated, renamed: "maxWait")
+  public var patience: Duration {
+    get { maxWait }
+    set { maxWait = newValue }
+  }
+}
+
+/// The load of a node: the bytes per second that its shards append, plus a fixed cost per request.
+struct NodeLoad: Sendable, Equatable {
+  struct Part: Sendable, Equatable {
+    var shard: ShardID
+    var load: Int
+  }
+  /// The load of all shards that the node owns.
+  var total = 0
+  /// The busiest stream shards, in descending order of load.
+  var busiest: [Part] = []
+
+  var message: ByteBuffer {
+    var buffer = ByteBuffer()
+    buffer.writePeer(total)
+    buffer.writePeer(list: busiest) {
+      $0.writePeer($1.shard)
+      $0.writePeer($1.load)
+    }
+    return buffer
+  }
+}
+
+/// A shard that was moved to another node to balance the load.
+public struct MovedShard: Sendable, Equatable {
+  public var stream: String
+  /// The shard's index in its stream.
+  public var index: Int
+  public var node: NodeID
+}
+
+/// The balancer's results, for metrics and for other nodes.
+final class BalancingStats: Sendable {
+  /// This node's most recently measured load.
+  let load = Mutex(NodeLoad())
+  /// The number of moves that this node has decided since it started.
+  let moves = Atomic<Int>(0)
+
+  var samples: [MetricSample] {
+    [
+      MetricSample(
+        "millrace_cluster_load_bytes", .gauge,
+        "Bytes per second appended to the shards that this node owns, plus 4 KiB per request.",
+        value: Double(load.withLock { $0.total })),
+      MetricSample(
+        "millrace_cluster_shards_moved_total", .counter,
+        "Shards that this node moved to a less loaded node.",
+        value: Double(moves.load(ordering: .relaxed))),
+    ]
+  }
+}

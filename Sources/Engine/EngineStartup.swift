@@ -1,0 +1,55 @@
+// Opens an Engine and starts its background work.
+import Storage
+import Wire
+
+extension Engine {
+  /// Claims a new epoch in `meta`, which fences earlier owners, and starts the Engine.
+  /// - Parameters:
+  ///   - contents: The result of `CatalogContents.load` for the same `meta`.
+  ///   - log: A log store that was opened with `contents.liveShards`.
+  ///   - lanes: Every executor that `log` assigns to a shard.
+  ///   - cluster: The configuration if several nodes share `meta` and `log`.
+  public static func open(
+    _ contents: CatalogContents, meta: any MetaStore, log: any LogStore, time: any TimeSource,
+    lanes: [any Executor], settings: EngineSettings, cluster: ClusterConfiguration? = nil,
+    on executor: any Executor, reply: @escaping @Sendable (Result<Engine, CatalogError>) -> Void
+  ) {
+    let clock = ClockMonitor(time, meta: meta, isCluster: cluster != nil, notice: settings.notice)
+    CatalogContents.claimEpoch(meta, on: executor) { result in
+      guard case .success(let epoch) = result else { return reply(.failure(result.failure!)) }
+      clock.load(on: executor) { error in
+        if let error { return reply(.failure(.unreadable(error))) }
+        let engine = Engine(
+          contents, meta: meta, log: log, time: time, lanes: lanes, settings: settings,
+          epoch: epoch, cluster: cluster, clock: clock)
+        engine.services.sharedSequences.attach(engine)
+        clock.start(every: settings.retentionInterval, on: lanes[0])
+        for lane in lanes { RetentionSweeper(engine, on: lane).schedule() }
+        if let cluster = engine.services.cluster {
+          engine.followCatalog()
+          PlacementMonitor(engine: engine, cluster: cluster).start()
+          for lane in lanes { lane.execute { IdleShardOpener(engine, on: lane).schedule() } }
+        }
+        ExpirySweeper.start(in: engine)
+        let mayUseFeatures = (log as? any RecoveredWriteStates)?.hadWriteStates ?? true
+        engine.catalog.features.start(on: lanes[0], logsMayUseFeatures: mayUseFeatures) {
+          [weak engine] executor, then in
+          guard let engine else { return then(.stopping) }
+          engine.catalog.catchUp(on: executor, then: then)
+        }
+        reply(.success(engine))
+      }
+    }
+  }
+
+  @available(*, deprecated, renamed: "open(_:meta:log:time:lanes:settings:cluster:on:reply:)")
+  public static func open(
+    _ contents: CatalogContents, meta: any MetaStore, log: any LogStore, time: any TimeSource,
+    lanes: [any Executor], settings: EngineSettings, seat: ClusterConfiguration?,
+    on executor: any Executor, reply: @escaping @Sendable (Result<Engine, CatalogError>) -> Void
+  ) {
+    open(
+      contents, meta: meta, log: log, time: time, lanes: lanes, settings: settings, cluster: seat,
+      on: executor, reply: reply)
+  }
+}

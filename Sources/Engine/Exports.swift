@@ -1,0 +1,2 @@
+// Re-exports the modules whose public names belong to the Engine's interface.
+@_exported import Storage
