@@ -12,7 +12,9 @@ TIMES ?= 20
 # What C libraries say of failures names their sources, and would name this directory.
 # For terminals SwiftPM passes another flag, and would compile everything again that was built for a file or a pipe.
 # Line tables are enough for a symbolic backtrace, and compile faster than full debug information.
-RELEASE := TERM=dumb swift build -c release --static-swift-stdlib -Xswiftc -enforce-exclusivity=unchecked \
+# The compiler spends over a tenth of its time in malloc and in page faults, which larger caches and pages reduce.
+MALLOC := glibc.malloc.tcache_count=4000:glibc.malloc.hugetlb=1:glibc.malloc.top_pad=67108864
+RELEASE := TERM=dumb GLIBC_TUNABLES=$(MALLOC) swift build -c release --static-swift-stdlib -Xswiftc -enforce-exclusivity=unchecked \
   -Xswiftc -gline-tables-only -Xcc -ffile-prefix-map=$(CURDIR)=.
 MILLRACE := .build/release/millrace
 OLDER = .build/older/$(BEFORE)

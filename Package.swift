@@ -7,17 +7,35 @@ let house: [SwiftSetting] = [
   .treatAllWarnings(as: .error),
 ]
 
-/// For modules whose code must be inlined into other modules, such as Wire's scanners into Gateway's handlers. These
-/// settings make compilation slower.
-let hot: [SwiftSetting] =
-  house + [.unsafeFlags(["-cross-module-optimization"], .when(configuration: .release))]
+/// How a release build compiles a module. Debug builds optimize nothing.
+enum Optimization {
+  /// For the control plane, which compiles in about a quarter of the time.
+  case none
+  case speed
+  /// For code that must be inlined into other modules, such as Wire's scanners into the handlers.
+  case speedAcrossModules
 
-/// For modules without a hot path. They compile faster when they are optimized for size.
-let cold: [SwiftSetting] = house + [.unsafeFlags(["-Osize"], .when(configuration: .release))]
+  var flags: [String] {
+    switch self {
+    case .none: ["-Onone", "-assert-config", "Release"]
+    case .speed: []
+    case .speedAcrossModules: ["-cross-module-optimization"]
+    }
+  }
 
-/// For modules that only start, configure and stop other code. They compile in about a third of the time.
-let unoptimized: [SwiftSetting] =
-  house + [.unsafeFlags(["-Onone", "-assert-config", "Release"], .when(configuration: .release))]
+  var settings: [SwiftSetting] { house + [.unsafeFlags(flags, .when(configuration: .release))] }
+}
+
+let nio = Target.Dependency.product(name: "NIOCore", package: "swift-nio")
+let posix = Target.Dependency.product(name: "NIOPosix", package: "swift-nio")
+let deque = Target.Dependency.product(name: "DequeModule", package: "swift-collections")
+let heap = Target.Dependency.product(name: "HeapModule", package: "swift-collections")
+let logging = Target.Dependency.product(name: "Logging", package: "swift-log")
+let arguments = Target.Dependency.product(name: "ArgumentParser", package: "swift-argument-parser")
+
+func module(_ name: String, _ optimization: Optimization, _ uses: [Target.Dependency]) -> Target {
+  .target(name: name, dependencies: uses, swiftSettings: optimization.settings)
+}
 
 let package = Package(
   name: "millrace",
@@ -49,109 +67,62 @@ let package = Package(
     .systemLibrary(name: "CZstd", pkgConfig: "libzstd", providers: [.apt(["libzstd-dev"])]),
     .systemLibrary(name: "CPlatform"),
     .target(name: "CDocuments"),
-    .target(
-      name: "Wire",
-      dependencies: [
-        "CJansson", "COpenSSL", "CZlib", "CPlatform",
-        .product(name: "NIOCore", package: "swift-nio"),
-      ],
-      swiftSettings: hot),
-    .target(
-      name: "Storage",
-      dependencies: [
-        "Wire", "CSQLite", "CNats", "CPlatform",
-        .product(name: "DequeModule", package: "swift-collections"),
-        .product(name: "NIOCore", package: "swift-nio"),
-      ],
-      swiftSettings: hot),
-    .target(
-      name: "SQL",
-      dependencies: [
-        "Wire", "CSQLite", "CPlatform",
-        .product(name: "DequeModule", package: "swift-collections"),
-        .product(name: "NIOCore", package: "swift-nio"),
-        .product(name: "NIOPosix", package: "swift-nio"),
-      ],
-      swiftSettings: house),
-    .target(
-      name: "Engine",
-      dependencies: [
-        "Wire", "Storage",
-        .product(name: "DequeModule", package: "swift-collections"),
-        .product(name: "HeapModule", package: "swift-collections"),
-        .product(name: "NIOCore", package: "swift-nio"),
-      ],
-      swiftSettings: house),
-    .target(
-      name: "IO",
-      dependencies: [
-        "Wire", "Engine", "CPlatform",
-        .product(name: "DequeModule", package: "swift-collections"),
-        .product(name: "NIOCore", package: "swift-nio"),
-        .product(name: "NIOPosix", package: "swift-nio"),
-        .product(name: "Logging", package: "swift-log"),
-      ],
-      swiftSettings: house),
-    .target(
-      name: "Membership",
-      dependencies: [
-        "Wire", "CPlatform",
-        .product(name: "HeapModule", package: "swift-collections"),
-        .product(name: "NIOCore", package: "swift-nio"),
-        .product(name: "NIOPosix", package: "swift-nio"),
-        .product(name: "Logging", package: "swift-log"),
-      ],
-      swiftSettings: cold),
-    .target(
-      name: "Gateway",
-      dependencies: [
-        "Wire", "Engine", "IO", "CNghttp2", "COpenSSL", "CDocuments", "CCurl", "CPlatform",
-        "CZlib", "CZstd",
-        .product(name: "DequeModule", package: "swift-collections"),
-        .product(name: "NIOCore", package: "swift-nio"),
-        .product(name: "NIOPosix", package: "swift-nio"),
-        .product(name: "Logging", package: "swift-log"),
-      ],
-      swiftSettings: house),
-    .target(
-      name: "CLI",
-      dependencies: [
-        "Wire", "CCurl", "CPlatform",
-        .product(name: "ArgumentParser", package: "swift-argument-parser"),
-        .product(name: "NIOCore", package: "swift-nio"),
-      ],
-      swiftSettings: cold),
+    module("Wire", .speedAcrossModules, ["CJansson", "COpenSSL", "CPlatform", "CZlib", nio]),
+    module("StorageCore", .speedAcrossModules, ["Wire", "CPlatform", nio]),
+    module("StorageEmbedded", .speed, ["StorageCore", "CPlatform", "CSQLite", nio, deque]),
+    module("StorageJetStream", .speed, ["StorageCore", "CNats", nio, deque]),
+    module("Storage", .none, ["StorageEmbedded", "StorageJetStream", "CPlatform", nio]),
+    module("EngineCore", .speed, ["StorageCore", nio, deque, heap]),
+    module("SubscriptionRuntime", .speed, ["EngineCore", nio, deque, heap]),
+    module("EngineServices", .speed, ["EngineCore", nio]),
+    module("Engine", .none, ["SubscriptionRuntime", "EngineServices", "Storage", nio]),
+    module("RunJournals", .speed, ["EngineCore", nio, deque]),
+    module("QueryRuntime", .speed, ["RunJournals", nio]),
+    module("ConnectorRuntime", .speed, ["RunJournals", "CPlatform", nio, posix]),
+    module("IO", .none, ["ConnectorRuntime", "QueryRuntime", "Engine", "CPlatform", nio, logging]),
+    module(
+      "HTTPTransport", .speed,
+      ["StorageCore", "CCurl", "CNghttp2", "COpenSSL", "CPlatform", nio, posix, deque, logging]),
+    module("WebhookDelivery", .speed, ["HTTPTransport", "Engine", nio, deque, logging]),
+    module(
+      "GatewayCore", .speed,
+      ["EngineCore", "HTTPTransport", "CNghttp2", "CZlib", "CZstd", nio, posix, logging]),
+    module(
+      "GatewayRecords", .speed, ["GatewayCore", "SubscriptionRuntime", "QueryRuntime", nio, deque]),
+    module(
+      "Gateway", .none,
+      ["GatewayRecords", "WebhookDelivery", "IO", "CDocuments", nio, posix, deque, logging]),
+    module("SQLCore", .speed, ["Wire", "CSQLite", nio, deque]),
+    module("SQL", .none, ["SQLCore", "CPlatform", "CSQLite", nio, deque]),
+    module("CLICore", .speed, ["Wire", "CCurl", nio, arguments]),
+    module("CLI", .none, ["CLICore", "CPlatform", nio, arguments]),
+    module("Membership", .speed, ["Wire", "CPlatform", nio, posix, heap, logging]),
     .executableTarget(
       name: "millrace",
       dependencies: [
-        "Wire", "CLI", "Membership", "Engine", "IO", "Gateway", "SQL", "CPlatform",
-        .product(name: "ArgumentParser", package: "swift-argument-parser"),
-        .product(name: "Logging", package: "swift-log"),
-        .product(name: "NIOCore", package: "swift-nio"),
-        .product(name: "NIOPosix", package: "swift-nio"),
-      ],
-      swiftSettings: unoptimized),
+        "Gateway", "CLI", "SQL", "Membership", "CPlatform", nio, posix, logging, arguments,
+      ], swiftSettings: Optimization.none.settings),
     // Helpers that several test modules share: seed counts, random JSON and records, and free ports.
     .target(
-      name: "Samples", dependencies: ["Wire", .product(name: "NIOCore", package: "swift-nio")],
+      name: "Samples", dependencies: ["Wire", nio],
       path: "Tests/Samples", swiftSettings: house),
     .testTarget(
       name: "WireTests",
-      dependencies: ["Wire", "Samples", .product(name: "NIOCore", package: "swift-nio")],
+      dependencies: ["Wire", "Samples", nio],
       exclude: ["Golden"], swiftSettings: house),
     .testTarget(
       name: "SQLTests",
       dependencies: [
-        "SQL", "Wire", "Samples", "CSQLite", .product(name: "NIOCore", package: "swift-nio"),
+        "SQL", "Wire", "Samples", "CSQLite", nio,
       ],
       swiftSettings: house),
     .testTarget(
       name: "MembershipTests",
       dependencies: [
-        "Membership", "Wire", "Samples", .product(name: "NIOCore", package: "swift-nio"),
-        .product(name: "HeapModule", package: "swift-collections"),
-        .product(name: "NIOPosix", package: "swift-nio"),
-        .product(name: "Logging", package: "swift-log"),
+        "Membership", "Wire", "Samples", nio,
+        heap,
+        posix,
+        logging,
       ],
       exclude: ["Golden"], swiftSettings: house),
     .testTarget(
@@ -161,14 +132,14 @@ let package = Package(
       name: "IOTests",
       dependencies: [
         "IO", "Engine", "Wire", "Samples", "millrace",
-        .product(name: "NIOCore", package: "swift-nio"),
-        .product(name: "NIOPosix", package: "swift-nio"),
+        nio,
+        posix,
       ],
       swiftSettings: house),
     // The simulator is a library, so that the tests and `make sim` run the same code.
     .target(
       name: "Simulator",
-      dependencies: ["Engine", "IO", "Wire", .product(name: "NIOCore", package: "swift-nio")],
+      dependencies: ["Engine", "IO", "Wire", nio],
       path: "Tests/Simulator", swiftSettings: house),
     .executableTarget(
       name: "millrace-sim", dependencies: ["Simulator", "Engine", "Wire"],
@@ -180,8 +151,8 @@ let package = Package(
     .target(
       name: "MembershipSimulator",
       dependencies: [
-        "Membership", "Simulator", "Wire", .product(name: "NIOCore", package: "swift-nio"),
-        .product(name: "HeapModule", package: "swift-collections"),
+        "Membership", "Simulator", "Wire", nio,
+        heap,
       ],
       path: "Tests/MembershipSimulator", swiftSettings: house),
     .executableTarget(
@@ -196,7 +167,7 @@ let package = Package(
       dependencies: [
         "Engine", "Gateway", "Wire", "Samples",
         .product(name: "NIOEmbedded", package: "swift-nio"),
-        .product(name: "NIOPosix", package: "swift-nio"),
+        posix,
       ],
       swiftSettings: house),
     // The packages in fuzz/ build the same fuzz targets for libFuzzer.
@@ -204,7 +175,7 @@ let package = Package(
       name: "FuzzTests",
       dependencies: [
         "Wire", "Membership", "Gateway", "CJansson",
-        .product(name: "Logging", package: "swift-log"),
+        logging,
         .product(name: "NIOEmbedded", package: "swift-nio"),
       ],
       swiftSettings: house),
@@ -212,7 +183,7 @@ let package = Package(
       name: "CommandTests",
       dependencies: [
         "millrace", "Membership", "Wire", "Samples",
-        .product(name: "NIOPosix", package: "swift-nio"),
+        posix,
       ],
       swiftSettings: house),
   ]

@@ -1,5 +1,4 @@
 // The earlier names of renamed public declarations.
-import Storage
 
 @available(*, deprecated, renamed: "CatalogLoadError")
 public typealias CatalogDamage = CatalogLoadError

@@ -1,5 +1,4 @@
 // The Engine's samples for `/metrics`.
-import Storage
 import Wire
 
 extension Engine {

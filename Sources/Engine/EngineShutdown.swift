@@ -1,5 +1,4 @@
 // Stops the subscription and shard owners in order, and then closes the stores.
-import Storage
 import Wire
 
 struct EngineShutdown: Sendable {

@@ -1,5 +1,4 @@
 // Opens an Engine and starts its background work.
-import Storage
 import Wire
 
 extension Engine {

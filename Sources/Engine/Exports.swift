@@ -1,2 +1,5 @@
-// Re-exports the modules whose public names belong to the Engine's interface.
+// Re-exports the lower modules whose names belong to the interface of Engine.
+@_exported import EngineCore
+@_exported import EngineServices
 @_exported import Storage
+@_exported import SubscriptionRuntime

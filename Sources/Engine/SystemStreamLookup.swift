@@ -1,5 +1,4 @@
 // Finds the streams that are created by the first write to them.
-import Storage
 
 extension Engine {
   /// Replies with the stream `name`, and creates it with `fields` if it does not exist. For a stream that exists, the

@@ -9,6 +9,9 @@ import Synchronization
 import Testing
 import Wire
 
+@testable import EngineCore
+@testable import Gateway
+@testable import GatewayCore
 @testable import millrace
 
 /// Records what one node publishes through its hooks.

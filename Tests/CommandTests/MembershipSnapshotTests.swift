@@ -5,6 +5,9 @@ import Membership
 import Testing
 import Wire
 
+@testable import EngineCore
+@testable import Gateway
+@testable import GatewayCore
 @testable import millrace
 
 private func node(

@@ -4,6 +4,7 @@ import Testing
 import Wire
 
 @testable import Engine
+@testable import EngineCore
 
 @Suite struct `Activity tracker` {
   @Test(arguments: [0, 1]) func `a deleted shard has no history`(lastRecords: Int) {

@@ -4,6 +4,7 @@ import Testing
 import Wire
 
 @testable import Engine
+@testable import EngineCore
 @testable import Storage
 
 struct FollowersTests {

@@ -3,6 +3,7 @@ import Testing
 import Wire
 
 @testable import Engine
+@testable import EngineCore
 
 private let one = BodyDigest(high: 1, low: 1)
 private let other = BodyDigest(high: 2, low: 2)

@@ -3,6 +3,7 @@ import Testing
 import Wire
 
 @testable import Engine
+@testable import EngineCore
 
 /// A token bucket in integer arithmetic, with billionths of a token and whole nanoseconds.
 private struct PlainBucket {

@@ -4,6 +4,7 @@ import Testing
 import Wire
 
 @testable import Engine
+@testable import EngineCore
 
 private let noon = Timestamp(milliseconds: 43_200_000)
 

@@ -4,7 +4,9 @@ import Testing
 import Wire
 
 @testable import Engine
+@testable import EngineCore
 @testable import Storage
+@testable import StorageEmbedded
 
 @Suite struct SimulatorRegressionTests {
   /// Seed 31: the next group overwrote an acknowledged one.

@@ -5,6 +5,7 @@ import Testing
 import Wire
 
 @testable import Gateway
+@testable import HTTPTransport
 
 private let records = "/v1/streams/s/records"
 private let shard0 = "/v1/streams/s/shards/0/records"

@@ -5,7 +5,11 @@ import Testing
 import Wire
 
 @testable import Engine
+@testable import EngineCore
 @testable import Gateway
+@testable import GatewayCore
+@testable import GatewayRecords
+@testable import HTTPTransport
 
 @Suite struct AppendFastPathTests {
   private static let envelope = "application/vnd.millrace.records+json"

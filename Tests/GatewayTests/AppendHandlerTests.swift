@@ -4,7 +4,9 @@ import NIOCore
 import Testing
 import Wire
 
+@testable import EngineCore
 @testable import Gateway
+@testable import HTTPTransport
 
 private let records = "/v1/streams/s/records"
 private let ndjson = "application/x-ndjson"

@@ -3,6 +3,8 @@ import NIOCore
 import Testing
 
 @testable import Gateway
+@testable import GatewayCore
+@testable import HTTPTransport
 
 private func head(
   _ headers: [(String, String)] = [], host: String = "localhost:8420", isTLS: Bool = false

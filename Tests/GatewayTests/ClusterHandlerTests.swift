@@ -6,6 +6,7 @@ import Testing
 import Wire
 
 @testable import Gateway
+@testable import GatewayCore
 
 /// A scripted cluster of three nodes.
 private final class TestCluster: ClusterSource {

@@ -4,7 +4,10 @@ import NIOCore
 import Testing
 import Wire
 
+@testable import EngineCore
 @testable import Gateway
+@testable import GatewayRecords
+@testable import HTTPTransport
 
 struct OtherProtocolTests {
   /// Appends one record for each key under one idempotency key. The response is the number of duplicate frames.

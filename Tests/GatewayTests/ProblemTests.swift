@@ -4,7 +4,10 @@ import NIOCore
 import Testing
 import Wire
 
+@testable import EngineCore
 @testable import Gateway
+@testable import GatewayCore
+@testable import HTTPTransport
 
 struct ProblemTests {
   @Test func `codes are snake case, titles are sentences, statuses are errors`() {

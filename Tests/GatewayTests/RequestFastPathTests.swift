@@ -5,6 +5,7 @@ import Testing
 import Wire
 
 @testable import Gateway
+@testable import GatewayRecords
 
 @Suite struct RequestFastPathTests {
   /// Returns the text with none, some or all of its bytes percent-encoded.

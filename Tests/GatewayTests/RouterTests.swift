@@ -4,6 +4,7 @@ import Testing
 import Wire
 
 @testable import Gateway
+@testable import GatewayCore
 
 private let nothing: Route.Handler = { _ throws(Problem) in }
 private let router = Router([

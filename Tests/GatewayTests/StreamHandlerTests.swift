@@ -4,7 +4,9 @@ import NIOCore
 import Testing
 import Wire
 
+@testable import EngineCore
 @testable import Gateway
+@testable import HTTPTransport
 
 struct StreamHandlerTests {
   @Test func `creating a stream is idempotent`() async throws {

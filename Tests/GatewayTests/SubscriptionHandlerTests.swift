@@ -4,7 +4,10 @@ import NIOCore
 import Testing
 import Wire
 
+@testable import Engine
+@testable import EngineCore
 @testable import Gateway
+@testable import HTTPTransport
 
 private let path = "/v1/subscriptions/billing"
 private let secret = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"

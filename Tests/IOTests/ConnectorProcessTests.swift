@@ -4,6 +4,7 @@ import NIOCore
 import Samples
 import Testing
 
+@testable import ConnectorRuntime
 @testable import IO
 
 @Suite(.serialized, .timeLimit(.minutes(5))) struct ProcessSocketsTests {

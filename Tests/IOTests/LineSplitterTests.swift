@@ -2,6 +2,7 @@
 import NIOCore
 import Testing
 
+@testable import ConnectorRuntime
 @testable import IO
 
 @Test func `a chunk is iterated line by line`() {

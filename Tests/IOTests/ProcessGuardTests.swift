@@ -3,6 +3,7 @@ import Glibc
 import NIOCore
 import Testing
 
+@testable import ConnectorRuntime
 @testable import IO
 
 @Suite(.serialized, .timeLimit(.minutes(5))) struct GuardSocketsTests {

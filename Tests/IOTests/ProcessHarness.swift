@@ -4,6 +4,7 @@ import NIOCore
 import NIOPosix
 import Testing
 
+@testable import ConnectorRuntime
 @testable import IO
 
 /// Owns an event loop and a parent directory for runs, both of which `close` releases.

@@ -6,6 +6,7 @@ import Testing
 import Wire
 
 @testable import SQL
+@testable import SQLCore
 
 @Suite struct ContinuousOracleTests {
   @Test(arguments: seeds(200))

@@ -4,6 +4,7 @@ import Samples
 import Wire
 
 @testable import SQL
+@testable import SQLCore
 
 /// Returns frames of up to three records. The record at offset n has the time 1000 * (n / 3).
 func makeChunks(_ samples: [Sample], recordsPerFrame: Int = 3) -> [FrameChunk] {

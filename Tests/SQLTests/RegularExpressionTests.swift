@@ -4,6 +4,7 @@ import Testing
 import Wire
 
 @testable import SQL
+@testable import SQLCore
 
 @Suite struct RegularExpressionTests {
   private func occurs(_ pattern: String, in text: String) throws -> Bool {

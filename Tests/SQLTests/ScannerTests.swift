@@ -5,6 +5,7 @@ import Testing
 import Wire
 
 @testable import SQL
+@testable import SQLCore
 
 @Suite struct ScannerTests {
   /// The names as they appear in JSON. Some are different spellings of the same name.

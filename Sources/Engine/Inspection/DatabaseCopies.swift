@@ -1,7 +1,6 @@
 // Temporary copies of databases, because SQLite creates files even when it only reads.
 import Glibc
 import NIOCore
-import Storage
 import Wire
 
 /// A temporary directory, which is removed when this object is released.

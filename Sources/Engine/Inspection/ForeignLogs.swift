@@ -1,5 +1,4 @@
 // Detects JetStream logs that do not belong to the catalog, before a node starts serving.
-import Storage
 import Wire
 
 extension CatalogContents {

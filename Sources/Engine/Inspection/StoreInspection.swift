@@ -1,7 +1,6 @@
 // The results of inspecting or verifying a data directory.
 import Glibc
 import NIOCore
-import Storage
 import Wire
 
 /// A problem or notice about a data directory, for the operator.

@@ -5,7 +5,6 @@
 // logs, which change constantly.
 import Glibc
 import NIOCore
-import Storage
 import Wire
 
 public final class StoreInspector {

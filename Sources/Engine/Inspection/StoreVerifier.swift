@@ -1,5 +1,4 @@
 // Reads a whole data directory and verifies the checksums of its databases, write-ahead logs and segments.
-import Storage
 import Wire
 
 extension StoreInspector {

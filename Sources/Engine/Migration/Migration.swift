@@ -3,7 +3,6 @@
 // The process can be killed at any point. It first writes a marker that prevents nodes from starting, then copies the
 // shards and the catalog, and finally marks the migration as finished. A rerun resumes from each target log's tail.
 import NIOCore
-import Storage
 import Synchronization
 import Wire
 

@@ -1,5 +1,4 @@
 // Writes the target's metadata during a migration: the marker, the counters and the catalog documents.
-import Storage
 import Wire
 
 extension Migration {

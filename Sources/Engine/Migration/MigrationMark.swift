@@ -1,6 +1,5 @@
 // The catalog entry that records the source and completion of a migration.
 import NIOCore
-import Storage
 import Wire
 
 /// The migration marker. A node refuses to start on a store whose marker is unfinished.

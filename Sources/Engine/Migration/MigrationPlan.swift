@@ -1,6 +1,5 @@
 // The plan, progress and errors of a migration.
 import NIOCore
-import Storage
 import Synchronization
 import Wire
 

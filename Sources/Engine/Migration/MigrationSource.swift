@@ -1,5 +1,4 @@
 // Reads the data directory of a stopped server for a migration. It locks the directory and never changes it.
-import Storage
 import Wire
 
 /// Must be confined to one executor that is allowed to block.

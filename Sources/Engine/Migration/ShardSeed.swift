@@ -1,5 +1,4 @@
 // Writes the initial state snapshot of a migrated shard.
-import Storage
 import Wire
 
 /// Only a migration may use this, while it is the log's only writer.

@@ -1,6 +1,5 @@
 // Writes one shard of the cluster's store during a migration, with a limit on the bytes in flight.
 import NIOCore
-import Storage
 import Wire
 
 /// Tracks the writes that are not yet durable. Confined to the shard's executor.

@@ -1,5 +1,4 @@
 // Summarizes the lag and health of many subscriptions at once, on the node that owns them.
-import Storage
 import Wire
 
 extension Engine {

@@ -1,5 +1,4 @@
 // Creates, changes and deletes connectors.
-import Storage
 import Wire
 
 /// The requested configuration of a connector, before its stream names are resolved.

@@ -1,7 +1,6 @@
 // Writes the changes of a directory's entries to the metadata store.
 //
 // Changes of one name run one at a time. Each is written by compare-and-set and becomes visible once it is durable.
-import Storage
 import Wire
 
 extension Directory {

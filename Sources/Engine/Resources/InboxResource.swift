@@ -1,5 +1,4 @@
 // Creates, changes and deletes inboxes.
-import Storage
 import Wire
 
 extension Engine {

@@ -1,5 +1,4 @@
 // Resolves the stream names of a query or view that is being created or reset, and checks how it connects them.
-import Storage
 import Wire
 
 /// Serves one request, and claims the streams that it binds.

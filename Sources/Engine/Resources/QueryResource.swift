@@ -1,5 +1,4 @@
 // Creates, changes and deletes queries, which have their own entries, and views, which are part of their streams'.
-import Storage
 import Wire
 
 /// The requested configuration of a query or view, before its stream names are resolved.

@@ -1,5 +1,4 @@
 // Creates, changes and deletes a resource of any kind. The other files in this folder supply the rules of each kind.
-import Storage
 import Synchronization
 import Wire
 

@@ -1,5 +1,4 @@
 // Creates, changes and deletes streams.
-import Storage
 import Wire
 
 extension Engine {

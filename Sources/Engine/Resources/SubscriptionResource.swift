@@ -1,5 +1,4 @@
 // Creates, changes, pauses and deletes subscriptions.
-import Storage
 import Wire
 
 extension Engine {

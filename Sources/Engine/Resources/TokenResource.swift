@@ -1,5 +1,4 @@
 // Creates, changes and deletes tokens. Unless a deletion is forced, a catalog with tokens always has an admin token.
-import Storage
 import Wire
 
 extension Engine {

@@ -1,5 +1,4 @@
 // Keeps recent cluster membership events and streams them to clients.
-import Engine
 import NIOCore
 import Synchronization
 import Wire

@@ -1,5 +1,4 @@
 // The gateway's interface to cluster membership, and the reports that the cluster routes return.
-import Engine
 import Wire
 
 /// One node, as seen by this node.

@@ -1,5 +1,4 @@
 // Counts the shards, subscriptions and connectors that each node owns.
-import Engine
 import Wire
 
 public struct ShardOwnership: Sendable, Equatable {

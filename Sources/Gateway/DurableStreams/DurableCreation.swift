@@ -1,5 +1,4 @@
 // Handles PUT in the Durable Streams protocol, which creates a stream or a fork, or confirms that it exists.
-import Engine
 import NIOCore
 import Wire
 

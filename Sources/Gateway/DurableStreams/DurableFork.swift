@@ -1,5 +1,4 @@
 // Parses the headers of a fork, and copies the records that it inherits.
-import Engine
 import NIOCore
 import Wire
 

@@ -1,5 +1,4 @@
 // Runs `async` handlers on the event loop of their request, and lets them await operations that take a callback.
-import Engine
 import IO
 import Wire
 

@@ -1,5 +1,4 @@
 // Collects one value from each of many objects that live on event loops, without flooding those loops.
-import Engine
 import Synchronization
 
 /// Calls `each` for a limited number of `items` at a time, and then `then`, on any thread, with the values in order.

@@ -1,5 +1,4 @@
 // A condition that needs an operator's attention, as listed by `/v1/problems`.
-import Engine
 import Wire
 
 struct HealthProblem: Sendable, Equatable {

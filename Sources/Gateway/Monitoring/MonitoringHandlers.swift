@@ -1,5 +1,4 @@
 // Handles `/v1/problems`, `/v1/history` and `/v1/whoami`.
-import Engine
 import Wire
 
 enum MonitoringHandlers {

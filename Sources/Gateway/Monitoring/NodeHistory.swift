@@ -1,6 +1,5 @@
 // One node's throughput and storage over the last hour, and the merging of several nodes' histories.
 import DequeModule
-import Engine
 import Wire
 
 /// The totals of one interval.

@@ -1,5 +1,4 @@
 // Finds the current problems of this node and of the subscriptions, queries, views and connectors that it owns.
-import Engine
 import IO
 import NIOPosix
 import Synchronization

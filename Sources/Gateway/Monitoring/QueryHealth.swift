@@ -1,5 +1,4 @@
 // Finds the problems of the continuous queries and views that run on this node.
-import Engine
 import IO
 import Wire
 

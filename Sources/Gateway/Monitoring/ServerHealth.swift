@@ -1,5 +1,4 @@
 // Derives the problems of a node, its storage and its cluster from what `/metrics` and `/readyz` report.
-import Engine
 import Wire
 
 struct ServerHealth {

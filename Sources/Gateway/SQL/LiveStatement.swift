@@ -1,5 +1,4 @@
 // Serves `POST /v1/sql?live=…`: sends the results of a temporary query until the client disconnects.
-import Engine
 import IO
 import NIOCore
 import Wire

@@ -1,5 +1,4 @@
 // Validates the statement of a query or view for the client of a request.
-import Engine
 import IO
 import Wire
 

@@ -1,5 +1,4 @@
 // Previews a continuous query or view on the existing records.
-import Engine
 import IO
 import NIOCore
 import Wire

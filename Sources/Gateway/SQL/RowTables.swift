@@ -1,5 +1,4 @@
 // The tables of an ad-hoc statement that consist of rows instead of stored records.
-import Engine
 import NIOCore
 import Wire
 

@@ -1,5 +1,4 @@
 // Handles `POST /v1/sql`: connects a running statement to its streams and its client.
-import Engine
 import NIOCore
 import Wire
 

@@ -1,5 +1,4 @@
 // Gives a SQL statement access to the streams that its client may read.
-import Engine
 import Wire
 
 /// How much a statement has read.

@@ -1,5 +1,4 @@
 // Reads the records of one stream for one pass of a SQL statement.
-import Engine
 import Wire
 
 /// A stream and the tails that its shards had when a statement opened it.

@@ -1,5 +1,4 @@
 // Runs a continuous query or view without a journal, for as long as one request lasts.
-import Engine
 import IO
 import NIOCore
 import Synchronization

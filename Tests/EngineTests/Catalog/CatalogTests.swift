@@ -3,7 +3,9 @@ import Testing
 import Wire
 
 @testable import Engine
+@testable import EngineCore
 @testable import Storage
+@testable import StorageJetStream
 
 private let key = SigningSecret("whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw")!
 

@@ -3,6 +3,7 @@ import Testing
 import Wire
 
 @testable import Engine
+@testable import EngineCore
 
 @Suite struct `Short streams` {
   @Test func `never expire before a use that a restart forgot`() {

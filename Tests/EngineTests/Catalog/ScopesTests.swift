@@ -2,6 +2,7 @@
 import Testing
 
 @testable import Engine
+@testable import EngineCore
 
 @Suite struct ScopesTests {
   @Test(arguments: [

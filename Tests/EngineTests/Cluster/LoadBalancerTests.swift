@@ -4,6 +4,8 @@ import Testing
 import Wire
 
 @testable import Engine
+@testable import EngineCore
+@testable import EngineServices
 
 private func load(_ parts: [UInt64: Int], beside rest: Int = 0) -> NodeLoad {
   NodeLoad(

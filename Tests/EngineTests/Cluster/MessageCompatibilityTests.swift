@@ -4,6 +4,8 @@ import Testing
 import Wire
 
 @testable import Engine
+@testable import EngineCore
+@testable import EngineServices
 @testable import Storage
 
 /// The bytes were captured between two nodes of commit d647a56. Each message must also re-encode to the same bytes,

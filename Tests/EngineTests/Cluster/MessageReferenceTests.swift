@@ -5,6 +5,7 @@ import Testing
 import Wire
 
 @testable import Engine
+@testable import EngineCore
 @testable import Storage
 
 @Suite struct MessageReferenceTests {

@@ -3,6 +3,7 @@ import Testing
 import Wire
 
 @testable import Engine
+@testable import EngineCore
 
 @Suite struct OwnerLeaseTests {
   private static func term() -> OwnerLease { OwnerLease(.milliseconds(400), requestedAt: .zero) }

@@ -4,6 +4,7 @@ import Testing
 import Wire
 
 @testable import Engine
+@testable import EngineCore
 
 extension EngineFixture {
   /// Creates the connector, or returns the existing one.

@@ -5,6 +5,7 @@ import Wire
 
 @testable import Engine
 @testable import Storage
+@testable import StorageEmbedded
 
 @Suite struct `Formats on disk` {
   private func hex(_ buffer: ByteBuffer) -> String {

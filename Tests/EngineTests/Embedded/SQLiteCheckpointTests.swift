@@ -4,6 +4,7 @@ import Wire
 
 @testable import Engine
 @testable import Storage
+@testable import StorageEmbedded
 
 @Suite struct `Checkpoints in SQLite` {
   @Test func `an incomplete schema left by version 0.1.0 is treated as a new store`() throws {

@@ -5,6 +5,7 @@ import Wire
 
 @testable import Engine
 @testable import Storage
+@testable import StorageEmbedded
 
 @Suite struct `Checking segments` {
   /// Creates a segment with three records per batch, and returns the position of each batch.

@@ -6,6 +6,7 @@ import Wire
 
 @testable import Engine
 @testable import Storage
+@testable import StorageEmbedded
 
 @Suite struct `Key filters` {
   private static let keys = (0..<12).map { "key \($0)" }

@@ -3,6 +3,7 @@ import Testing
 import Wire
 
 @testable import Storage
+@testable import StorageEmbedded
 
 @Suite struct ShardLogTests {
   @Test(arguments: [true, false])

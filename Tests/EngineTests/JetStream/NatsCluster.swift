@@ -7,6 +7,7 @@ import Testing
 
 @testable import Engine
 @testable import Storage
+@testable import StorageJetStream
 
 final class NatsCluster: Sendable {
   /// The path of nats-server, from NATS_SERVER, the PATH or .venv/bin.

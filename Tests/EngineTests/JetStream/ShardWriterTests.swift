@@ -5,6 +5,7 @@ import Wire
 
 @testable import Engine
 @testable import Storage
+@testable import StorageJetStream
 
 /// A writer whose requests the test responds to.
 private struct WriterHarness {

@@ -3,6 +3,7 @@ import Testing
 import Wire
 
 @testable import Engine
+@testable import SubscriptionRuntime
 
 @Suite struct DelayGateTests {
   private let cursor = CursorID(0)

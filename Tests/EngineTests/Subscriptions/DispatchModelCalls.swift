@@ -2,6 +2,7 @@
 import Wire
 
 @testable import Engine
+@testable import SubscriptionRuntime
 
 extension DispatchModel {
   // MARK: Records

@@ -3,6 +3,7 @@ import Testing
 import Wire
 
 @testable import Engine
+@testable import SubscriptionRuntime
 
 struct DispatchSchedule {
   struct Mismatch: Error, CustomStringConvertible {

@@ -3,6 +3,7 @@ import Testing
 import Wire
 
 @testable import Engine
+@testable import SubscriptionRuntime
 
 func moment(_ milliseconds: Int64) -> Instants {
   Instants(

@@ -3,6 +3,7 @@ import Testing
 import Wire
 
 @testable import Engine
+@testable import SubscriptionRuntime
 
 struct DispatcherWorkTests {
   /// Returns the steps needed to fetch, lease, acknowledge and commit 2,000 records in groups of ten, while `inFlight`

@@ -5,6 +5,7 @@ import Testing
 import Wire
 
 @testable import Engine
+@testable import SubscriptionRuntime
 
 struct JournalTests {
   private static func ranges(_ random: inout Random, _ countMax: Int = 6) -> OffsetRanges {

@@ -3,6 +3,8 @@ import Testing
 import Wire
 
 @testable import Engine
+@testable import EngineCore
+@testable import SubscriptionRuntime
 
 struct LongSettlementTests {
   private let fixture: EngineFixture

@@ -4,6 +4,7 @@ import Testing
 import Wire
 
 @testable import Engine
+@testable import SubscriptionRuntime
 
 struct OffsetRangesTests {
   private func ranges(of offsets: Set<UInt64>) -> [Range<Offset>] {

@@ -4,6 +4,9 @@ import Testing
 import Wire
 
 @testable import Engine
+@testable import EngineCore
+@testable import StorageEmbedded
+@testable import SubscriptionRuntime
 
 struct OwnerHazardTests {
   @Test func `arbitrary page tokens do not trap`() throws {

@@ -2,6 +2,8 @@
 import Testing
 
 @testable import Engine
+@testable import EngineCore
+@testable import SubscriptionRuntime
 
 struct PrefetchGateTests {
   private func allowsFetch(_ prefetch: inout PrefetchGate, at time: Duration) -> Bool {

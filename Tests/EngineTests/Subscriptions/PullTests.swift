@@ -3,6 +3,8 @@ import Testing
 import Wire
 
 @testable import Engine
+@testable import EngineCore
+@testable import SubscriptionRuntime
 
 struct PullTests {
   @Test func `records are delivered once and in order, and can be acknowledged once`() throws {

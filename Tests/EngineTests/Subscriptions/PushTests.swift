@@ -3,6 +3,7 @@ import Testing
 import Wire
 
 @testable import Engine
+@testable import EngineCore
 
 struct PushTests {
   @Test func `an attached consumer receives records up to its share`() throws {

@@ -2,6 +2,7 @@
 import Testing
 
 @testable import Engine
+@testable import EngineCore
 
 struct ReentrancyTests {
   private let fixture: EngineFixture

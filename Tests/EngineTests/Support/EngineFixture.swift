@@ -5,7 +5,9 @@ import Testing
 import Wire
 
 @testable import Engine
+@testable import EngineCore
 @testable import Storage
+@testable import StorageEmbedded
 
 final class EngineFixture {
   let meta: MemoryMeta

@@ -4,6 +4,8 @@ import NIOCore
 import NIOEmbedded
 
 @testable import Gateway
+@testable import GatewayCore
+@testable import HTTPTransport
 
 /// Runs one connection from its first byte to its close, and checks that it leaks nothing.
 final class FuzzConnection {

@@ -2,6 +2,7 @@
 import NIOCore
 
 @testable import Gateway
+@testable import HTTPTransport
 
 /// The first byte seeds the splitting. The limits are small so that short inputs reach them.
 func fuzzHTTP1(_ bytes: UnsafeRawBufferPointer) {

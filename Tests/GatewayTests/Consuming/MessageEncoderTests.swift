@@ -4,7 +4,9 @@ import NIOCore
 import Testing
 import Wire
 
+@testable import EngineCore
 @testable import Gateway
+@testable import GatewayRecords
 
 private let salt: UInt64 = 5
 private let lease = LeaseID(serial: 40, epoch: 3)

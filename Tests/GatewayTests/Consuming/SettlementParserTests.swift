@@ -5,6 +5,8 @@ import Testing
 import Wire
 
 @testable import Gateway
+@testable import GatewayCore
+@testable import GatewayRecords
 
 private let salt: UInt64 = 77
 

@@ -5,6 +5,8 @@ import Wire
 
 @testable import Engine
 @testable import Gateway
+@testable import GatewayRecords
+@testable import HTTPTransport
 
 @Suite struct LiveEventEncoderTests {
   private let cursor = Cursor(incarnation: 7, place: .allShards([Offset(1044)]))

@@ -5,7 +5,11 @@ import Testing
 import Wire
 
 @testable import Engine
+@testable import EngineCore
 @testable import Gateway
+@testable import GatewayCore
+@testable import GatewayRecords
+@testable import HTTPTransport
 
 /// The condition "3" matches every third offset. Offsets that end in 7 raise an error.
 private final class ScriptedEvaluator: FilterEvaluator, @unchecked Sendable {

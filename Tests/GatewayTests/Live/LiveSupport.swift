@@ -4,7 +4,11 @@ import NIOEmbedded
 import Wire
 
 @testable import Engine
+@testable import EngineCore
 @testable import Gateway
+@testable import GatewayCore
+@testable import GatewayRecords
+@testable import HTTPTransport
 @testable import Storage
 
 /// Runs jobs only when the test asks. The test's thread counts as the executor.

@@ -5,6 +5,7 @@ import Wire
 
 @testable import Engine
 @testable import Gateway
+@testable import GatewayRecords
 
 @Suite struct RecordEncoderTests {
   private func bytes(_ text: String) -> [UInt8] { Array(text.utf8) }

@@ -2,6 +2,8 @@
 import Testing
 
 @testable import Gateway
+@testable import GatewayCore
+@testable import HTTPTransport
 
 @Suite struct ResponseProducerTests {
   private final class Producer: SteppedProducer {

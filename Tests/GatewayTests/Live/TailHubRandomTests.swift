@@ -4,7 +4,10 @@ import Testing
 import Wire
 
 @testable import Engine
+@testable import EngineCore
 @testable import Gateway
+@testable import GatewayCore
+@testable import GatewayRecords
 
 @Suite struct TailHubRandomTests {
   private struct Reader {

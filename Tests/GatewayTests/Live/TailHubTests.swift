@@ -3,7 +3,11 @@ import Testing
 import Wire
 
 @testable import Engine
+@testable import EngineCore
 @testable import Gateway
+@testable import GatewayCore
+@testable import GatewayRecords
+@testable import HTTPTransport
 
 @Suite struct TailHubTests {
   private func offsets(_ range: Range<Int>, shard: Int = 0) -> [String] {

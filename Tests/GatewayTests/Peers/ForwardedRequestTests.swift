@@ -4,7 +4,9 @@ import NIOCore
 import Testing
 import Wire
 
+@testable import EngineCore
 @testable import Gateway
+@testable import GatewayCore
 
 extension TestNode {
   fileprivate func prepare() async throws {

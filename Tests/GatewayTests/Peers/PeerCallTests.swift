@@ -6,7 +6,9 @@ import Synchronization
 import Testing
 import Wire
 
+@testable import EngineCore
 @testable import Gateway
+@testable import GatewayCore
 
 private func feed(
   _ node: TestNode, _ other: TestNode, _ text: String

@@ -6,6 +6,7 @@ import Testing
 import Wire
 
 @testable import Gateway
+@testable import GatewayCore
 
 /// A minimal HTTP/2 client that can send requests that no real node would.
 struct RawNode {

@@ -7,7 +7,9 @@ import Synchronization
 import Testing
 import Wire
 
+@testable import EngineCore
 @testable import Gateway
+@testable import GatewayCore
 
 let clusterKey = [UInt8](repeating: 7, count: 32)
 

@@ -5,6 +5,8 @@ import Testing
 import Wire
 
 @testable import Gateway
+@testable import GatewayRecords
+@testable import HTTPTransport
 
 @Suite struct PageEquivalenceTests {
   private static let ndjson = "application/x-ndjson"

@@ -4,6 +4,8 @@ import Wire
 
 @testable import Engine
 @testable import Gateway
+@testable import GatewayRecords
+@testable import HTTPTransport
 
 @Suite struct ReadAcceptTests {
   private func format(_ accept: String?, live: String? = nil) throws -> ReadFormat {

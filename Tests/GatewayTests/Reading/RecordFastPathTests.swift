@@ -5,7 +5,10 @@ import Testing
 import Wire
 
 @testable import Engine
+@testable import EngineCore
 @testable import Gateway
+@testable import GatewayCore
+@testable import GatewayRecords
 
 private func text(_ write: (inout ByteBuffer) -> Void) -> String {
   var buffer = ByteBuffer()

@@ -7,7 +7,12 @@ import NIOPosix
 import Testing
 import Wire
 
+@testable import Engine
+@testable import EngineCore
 @testable import Gateway
+@testable import GatewayCore
+@testable import HTTPTransport
+@testable import StorageEmbedded
 
 /// A complete response.
 struct TestResponse: Sendable {

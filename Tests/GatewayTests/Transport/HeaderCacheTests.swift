@@ -4,6 +4,7 @@ import Testing
 import Wire
 
 @testable import Gateway
+@testable import HTTPTransport
 
 private typealias Field = (name: String, value: String)
 

@@ -5,6 +5,7 @@ import Testing
 import Wire
 
 @testable import Gateway
+@testable import HTTPTransport
 
 @Suite struct TransportFastPathTests {
   /// The header names that have constants, and a few that do not.

@@ -2,6 +2,7 @@
 import NIOCore
 
 @testable import Gateway
+@testable import HTTPTransport
 
 /// A parsed request in a form that tests can compare.
 struct ParsedRequest: Equatable {

@@ -4,6 +4,7 @@ import Testing
 import Wire
 
 @testable import Gateway
+@testable import HTTPTransport
 
 struct AcceptedCase: Sendable, CustomTestStringConvertible {
   var name: String

@@ -5,6 +5,7 @@ import NIOCore
 import NIOPosix
 
 @testable import Gateway
+@testable import HTTPTransport
 
 /// Runs `body` against a server, and stops the server afterwards.
 func withServer<Result>(

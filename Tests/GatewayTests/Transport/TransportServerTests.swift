@@ -2,6 +2,7 @@
 import Testing
 
 @testable import Gateway
+@testable import HTTPTransport
 
 @Test func `a persistent connection serves consecutive requests`() async throws {
   try await withServer { server in

@@ -5,6 +5,7 @@
 import Testing
 
 @testable import Gateway
+@testable import HTTPTransport
 
 struct SmugglingCase: Sendable, CustomTestStringConvertible {
   var name: String

@@ -5,6 +5,7 @@ import Wire
 
 @testable import Engine
 @testable import Gateway
+@testable import WebhookDelivery
 
 @Suite struct AttemptLogTests {
   private func attempt(

@@ -2,6 +2,7 @@
 import Testing
 
 @testable import Gateway
+@testable import HTTPTransport
 
 private func refusal(_ text: String, allowing ranges: [String] = []) throws -> String? {
   let address = try #require(IPAddress(text))

@@ -4,6 +4,7 @@ import Synchronization
 import Testing
 
 @testable import Gateway
+@testable import HTTPTransport
 
 @Suite struct OutboundClientTests {
   @Test func `a request is sent without unexpected headers`()

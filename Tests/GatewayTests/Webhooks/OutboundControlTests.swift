@@ -4,6 +4,7 @@ import Synchronization
 import Testing
 
 @testable import Gateway
+@testable import HTTPTransport
 
 @Suite struct OutboundControlTests {
   @Test func `a running or queued request can be cancelled and completes once`()

@@ -6,6 +6,7 @@ import Testing
 import Wire
 
 @testable import Gateway
+@testable import HTTPTransport
 
 private func calls(_ count: Int, origins: Int, on executor: any Executor) throws -> [OutboundCall] {
   let targets = try (0..<origins).map { try OutboundTarget(url: "http://host\($0).example/") }

@@ -5,6 +5,7 @@ import NIOCore
 import NIOPosix
 
 @testable import Gateway
+@testable import HTTPTransport
 
 /// Runs `body` with a client that may connect to 127.0.0.0/8, and stops the client afterwards.
 func withOutbound<Result>(

@@ -4,7 +4,11 @@ import Testing
 import Wire
 
 @testable import Engine
+@testable import EngineCore
 @testable import Gateway
+@testable import GatewayRecords
+@testable import HTTPTransport
+@testable import WebhookDelivery
 
 /// The contents of a test record.
 private struct Written {

@@ -5,6 +5,7 @@ import Wire
 
 @testable import Engine
 @testable import Gateway
+@testable import WebhookDelivery
 
 /// Simulates a runner, its subscription and an endpoint in virtual time.
 private struct CoreSimulation {

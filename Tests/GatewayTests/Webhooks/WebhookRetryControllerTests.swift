@@ -4,6 +4,7 @@ import Wire
 
 @testable import Engine
 @testable import Gateway
+@testable import WebhookDelivery
 
 @Suite struct WebhookRetryControllerTests {
   /// A core with a manual clock and seeded randomness.

@@ -4,6 +4,7 @@ import Testing
 import Wire
 
 @testable import IO
+@testable import RunJournals
 
 struct CheckpointRecoveryTests {
   private func checkpoint(

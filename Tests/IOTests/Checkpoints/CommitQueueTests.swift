@@ -3,6 +3,7 @@ import Testing
 import Wire
 
 @testable import IO
+@testable import RunJournals
 
 struct CommitQueueTests {
   private typealias Queue = CommitQueue<String, Int>

@@ -1,6 +1,7 @@
 // Tests which error a run reports when its connector sends several.
 import Testing
 
+@testable import ConnectorRuntime
 @testable import IO
 
 struct ConnectorFailureTests {

@@ -4,6 +4,7 @@ import Samples
 import Testing
 import Wire
 
+@testable import ConnectorRuntime
 @testable import IO
 
 @Suite struct LineModelTests {

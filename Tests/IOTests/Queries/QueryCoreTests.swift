@@ -4,6 +4,7 @@ import Testing
 import Wire
 
 @testable import IO
+@testable import QueryRuntime
 
 @Suite struct `A query's watermark` {
   private func tracker(_ times: [Int64?], idle: Int64? = 5000) -> WatermarkTracker {

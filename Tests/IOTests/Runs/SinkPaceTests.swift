@@ -1,6 +1,7 @@
 // Tests when a sink sends a state and when it closes its program's input.
 import Testing
 
+@testable import ConnectorRuntime
 @testable import IO
 
 struct SinkPaceTests {

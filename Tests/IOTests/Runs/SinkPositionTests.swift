@@ -3,6 +3,7 @@ import NIOCore
 import Testing
 import Wire
 
+@testable import ConnectorRuntime
 @testable import IO
 
 struct SinkPositionTests {

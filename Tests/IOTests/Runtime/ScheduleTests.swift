@@ -2,6 +2,7 @@
 import Testing
 import Wire
 
+@testable import ConnectorRuntime
 @testable import IO
 
 private func time(_ text: String) -> Timestamp {

@@ -1,5 +1,4 @@
 // Parses and builds the JSON representation of a connector.
-import Engine
 import IO
 import Wire
 

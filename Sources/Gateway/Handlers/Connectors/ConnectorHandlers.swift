@@ -1,5 +1,4 @@
 // Handles the routes that create, list, change, control and delete connectors.
-import Engine
 import IO
 import NIOCore
 import Wire

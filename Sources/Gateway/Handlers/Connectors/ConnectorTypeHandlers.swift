@@ -1,5 +1,4 @@
 // Handles the routes that list connector types and run their spec, check and discover commands.
-import Engine
 import IO
 import NIOCore
 import Wire

@@ -1,5 +1,4 @@
 // Handles the cluster routes: status, nodes, draining and events.
-import Engine
 import NIOCore
 import Wire
 

@@ -1,5 +1,4 @@
 // Renders `/metrics` off the event loops.
-import Engine
 import NIOCore
 import NIOPosix
 import Synchronization

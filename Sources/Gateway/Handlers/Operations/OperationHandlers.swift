@@ -1,6 +1,5 @@
 // Handles the health probes, `/metrics` and `/openapi.yaml`.
 import CDocuments
-import Engine
 import NIOCore
 import Synchronization
 import Wire

@@ -1,5 +1,4 @@
 // Parses and builds the JSON representation of a continuous query or view.
-import Engine
 import IO
 import Wire
 

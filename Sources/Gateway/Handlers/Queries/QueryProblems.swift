@@ -1,5 +1,4 @@
 // The error responses about continuous queries and views.
-import Engine
 import Wire
 
 extension Problem {

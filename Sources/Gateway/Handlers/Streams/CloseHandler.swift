@@ -1,5 +1,4 @@
 // Handles the route that closes a stream without a last append.
-import Engine
 import Wire
 
 enum CloseHandler {

@@ -1,5 +1,4 @@
 // Handles the routes that create, list, change and delete streams, and that list their shards.
-import Engine
 import NIOCore
 import Wire
 

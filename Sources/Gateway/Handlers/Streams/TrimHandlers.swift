@@ -1,5 +1,4 @@
 // Handles trims, which delete the records before an offset or a time from one shard or all shards.
-import Engine
 import NIOCore
 import Wire
 

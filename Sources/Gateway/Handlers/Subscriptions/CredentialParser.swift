@@ -1,5 +1,4 @@
 // Parses and validates `auth`, `tls` and `secret_url` of a webhook. Error messages never quote a secret.
-import Engine
 import Wire
 
 enum CredentialParser {

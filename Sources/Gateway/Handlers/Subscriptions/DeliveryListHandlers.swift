@@ -1,5 +1,4 @@
 // Handles the routes that list a subscription's consumers, in-flight messages and dead letters.
-import Engine
 import NIOCore
 import Wire
 

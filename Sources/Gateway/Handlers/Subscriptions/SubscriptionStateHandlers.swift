@@ -1,5 +1,4 @@
 // Handles the routes that show a subscription's status, and that pause and resume it.
-import Engine
 import NIOCore
 import Wire
 

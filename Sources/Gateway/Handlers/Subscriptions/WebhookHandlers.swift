@@ -1,5 +1,4 @@
 // Handles the routes that list a webhook's attempts, show or resend an attempt and send a test event.
-import Engine
 import NIOCore
 import Wire
 

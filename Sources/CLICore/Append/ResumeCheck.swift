@@ -1,0 +1,66 @@
+// Verifies that the inputs still have the content that an interrupted run appended.
+import Glibc
+
+package struct ResumeCheck {
+  package static let restartHint =
+    "Use --restart to append everything, which duplicates the records that were already appended."
+
+  package let file: ResumeFile
+  package let inputs: [Input]
+  package let options: InputOptions
+
+  package init(file: ResumeFile, inputs: [Input], options: InputOptions) {
+    self.file = file
+    self.inputs = inputs
+    self.options = options
+  }
+
+  package static func changed(_ name: String) -> CommandError {
+    CommandError("cannot resume: \(name) has changed since the interrupted run", hint: restartHint)
+  }
+
+  /// Reads all text that the run appended or may have appended. The text after it is allowed to differ, so that an
+  /// invalid line can be fixed.
+  /// - Returns: The state with checksums of the current version.
+  package func verify(_ state: ResumeFile.State) throws(CommandError) -> ResumeFile.State {
+    var positions = [state.start] + state.batchEnds
+    let last = positions[positions.count - 1]
+    for (index, input) in inputs.enumerated().prefix(last.input + 1) {
+      let text = try InputText(input, options, Warnings(isSilent: true))
+      for slot in positions.indices where positions[slot].input == index {
+        try advance(text, to: positions[slot].offset)
+        let checksum = state.isVersion1 ? text.recentChecksum : text.checksum
+        guard text.offset == positions[slot].offset, checksum == positions[slot].checksum else {
+          throw Self.changed(text.name)
+        }
+        positions[slot].checksum = text.checksum
+      }
+      guard index < last.input else { break }
+      try advance(text, to: .max)
+      let end = FilePosition(input: index, offset: text.offset, checksum: text.checksum)
+      guard state.isVersion1 ? !isModified(text) : file.matchesEnd(end) else {
+        throw Self.changed(text.name)
+      }
+      if state.isVersion1 { file.saveEnd(end) }
+    }
+    var verified = state
+    (verified.start, verified.batchEnds) = (positions[0], Array(positions.dropFirst()))
+    return verified
+  }
+
+  /// Stops early at the end of the input.
+  private func advance(_ text: InputText, to offset: Int) throws(CommandError) {
+    while text.offset < offset, !(text.isEmpty && text.isEnded) {
+      if let signal = Interruption.signal { throw .interrupted(by: signal) }
+      if text.isEmpty { _ = try text.fill() }
+      text.consume(min(text.window.count, offset - text.offset), lines: 0)
+    }
+  }
+
+  /// Version 1 has no checksum of a completed input, so its modification time is the only evidence.
+  private func isModified(_ text: InputText) -> Bool {
+    var status = stat()
+    return fstat(text.source?.descriptor ?? -1, &status) != 0
+      || status.st_mtim.tv_sec > file.savedAt
+  }
+}

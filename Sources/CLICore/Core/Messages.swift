@@ -1,0 +1,39 @@
+// Notices, warnings and confirmation prompts on standard error.
+import ArgumentParser
+import Glibc
+
+public enum Messages {
+  package static func notice(_ text: String) { line("millrace: \(text)") }
+
+  public static func warning(_ text: String) { line("warning: \(text)") }
+
+  /// Warns about each flag that was given but has no effect.
+  public static func ignored(_ flags: KeyValuePairs<String, Bool>, because reason: String) {
+    for (flag, isGiven) in flags where isGiven { warning("\(flag) is ignored, because \(reason)") }
+  }
+
+  private static func line(_ text: String) {
+    Terminal.error.write(Terminal.error.escaped(text, keepingLineBreaks: false) + "\n")
+  }
+}
+
+package struct ConfirmationOptions: ParsableArguments {
+  package init() {}
+
+  @Flag(name: .shortAndLong, help: "Do not ask for confirmation. Only a terminal is asked.")
+  var yes = false
+
+  /// Asks a yes-or-no question in a terminal, and returns at once in scripts.
+  /// Call it before creating a `Client`, whose signal handler would keep Ctrl-C from ending the prompt.
+  /// - Throws: unless the user answers yes.
+  package func confirm(_ question: String) throws(CommandError) {
+    let terminal = Terminal.error
+    guard !yes, isatty(STDIN_FILENO) == 1, terminal.isTerminal else { return }
+    terminal.write("\(terminal.escaped(question, keepingLineBreaks: false)) [y/N] ")
+    let reply = readLine()?.lowercased().filter { !$0.isWhitespace }
+    guard reply == "y" || reply == "yes" else {
+      throw CommandError(
+        "cancelled; nothing was deleted", hint: "To skip this question, use --yes.")
+    }
+  }
+}

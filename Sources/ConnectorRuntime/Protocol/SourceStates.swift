@@ -1,0 +1,118 @@
+// Holds a source's position, which is its latest state for each scope.
+import NIOCore
+import RunJournals
+import Wire
+
+/// Equal values make a source resume at the same position.
+package struct SourceStates: Equatable, Sendable {
+  /// In order of first arrival.
+  private var entries: [(scope: StateLine.Scope, value: ByteBuffer)] = []
+
+  package init() {}
+
+  package var isEmpty: Bool { entries.isEmpty }
+
+  /// Stores a state. Legacy and typed states replace each other, because no source reads both.
+  mutating func apply(_ state: StateLine) {
+    entries.removeAll { ($0.scope == .legacy) != (state.scope == .legacy) }
+    let value = ByteBuffer(bytes: state.value)
+    if let index = entries.firstIndex(where: { $0.scope == state.scope }) {
+      entries[index].value = value
+    } else {
+      entries.append((state.scope, value))
+    }
+  }
+
+  /// Removes the states of `streams`.
+  mutating func forget(_ streams: Set<StreamName>) {
+    entries = entries.compactMap { scope, value in
+      switch scope {
+      case .stream(let name): streams.contains(name) ? nil : (scope, value)
+      case .global: (scope, Self.global(value, without: streams))
+      case .legacy: (scope, value)
+      }
+    }
+  }
+
+  /// Returns a serialized `array` without the states of `streams`, or nil if no state is left.
+  package static func position(_ array: ByteBuffer, without streams: Set<StreamName>) -> ByteBuffer?
+  {
+    guard !streams.isEmpty,
+      var states = array.withUnsafeReadableBytes({ SourceStates(array: $0) })
+    else { return array }
+    states.forget(streams)
+    return states.isEmpty ? nil : states.array
+  }
+
+  private static func global(_ state: ByteBuffer, without streams: Set<StreamName>) -> ByteBuffer {
+    state.withUnsafeReadableBytes { bytes in
+      guard let list = JSONScanner.locate(Self.streamStates, in: bytes) else { return state }
+      var kept: [Slice<UnsafeRawBufferPointer>] = []
+      let inner = UnsafeRawBufferPointer(rebasing: bytes[list])
+      JSONScanner.forEachElement(in: inner) { range in
+        let entry = UnsafeRawBufferPointer(rebasing: inner[range])
+        if let name = StateLine.stream(of: entry), streams.contains(name) { return true }
+        kept.append(inner[range])
+        return true
+      }
+      var buffer = ByteBuffer(bytes: bytes[..<list.lowerBound])
+      buffer.writeStaticString("[")
+      for (index, entry) in kept.enumerated() {
+        if index > 0 { buffer.writeStaticString(",") }
+        buffer.writeBytes(entry)
+      }
+      buffer.writeStaticString("]")
+      buffer.writeBytes(bytes[list.upperBound...])
+      return buffer
+    }
+  }
+
+  private static let streamStates = JSONPointer(tokens: ["global", "stream_states"])
+
+  /// Whether a checkpoint that contains `state` can be parsed again. The state is nested one level deeper there than in
+  /// the source's output.
+  static func canBeKept(_ state: StateLine) -> Bool {
+    var states = SourceStates()
+    states.apply(state)
+    let note = RunCheckpoint(commit: 0, generation: 0, position: states.array)
+    return RunCheckpoint(note.encoded) != nil
+  }
+
+  /// The contents of the `--state` file: an array of states, or the state itself for a legacy connector.
+  package var document: ByteBuffer {
+    if let legacy = entries.first(where: { $0.scope == .legacy }) { return legacy.value }
+    return array
+  }
+
+  /// A JSON array that `init(array:)` parses. A legacy state is written as `{"data":…}`.
+  var array: ByteBuffer {
+    var buffer = ByteBuffer()
+    buffer.writeStaticString("[")
+    for (index, entry) in entries.enumerated() {
+      if index > 0 { buffer.writeStaticString(",") }
+      if entry.scope == .legacy { buffer.writeStaticString("{\"data\":") }
+      buffer.writeImmutableBuffer(entry.value)
+      if entry.scope == .legacy { buffer.writeStaticString("}") }
+    }
+    buffer.writeStaticString("]")
+    return buffer
+  }
+
+  /// Parses a validated array of `state` objects. Returns nil if any element is not a state.
+  package init?(array: UnsafeRawBufferPointer) {
+    var isValid = true
+    let isArray = JSONScanner.forEachElement(in: array) { range in
+      guard let state = StateLine(UnsafeRawBufferPointer(rebasing: array[range])) else {
+        isValid = false
+        return false
+      }
+      apply(state)
+      return true
+    }
+    guard isArray, isValid else { return nil }
+  }
+
+  package static func == (left: Self, right: Self) -> Bool {
+    left.entries.elementsEqual(right.entries) { $0.scope == $1.scope && $0.value == $1.value }
+  }
+}

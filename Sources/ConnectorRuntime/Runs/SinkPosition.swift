@@ -1,0 +1,57 @@
+// Encodes a sink's position and what is known about its program's behaviour.
+import NIOCore
+import Wire
+
+package struct SinkPosition: Equatable {
+  /// Nil means the earliest record.
+  package var stream: StreamPosition?
+  /// Whether the program writes only when its input ends.
+  var runsInBatches = false
+  /// Whether the program has ever echoed a STATE message.
+  var hasEchoed = false
+  /// The generation of the table, which increases with each overwrite.
+  package var generation: Int64 = 1
+  /// Whether this generation was written completely, so that the next run starts a new one.
+  package var isComplete = false
+  /// The inferred schema, or nil if the program needs none.
+  package var columns: RecordColumns?
+  /// The settings' `restarts` at the time of writing. A manual restart makes the sink write the table again.
+  package var restarts: Int64 = 0
+  package init() {}
+}
+
+extension SinkPosition {
+  var document: ByteBuffer {
+    var buffer = ByteBuffer()
+    var members: JSONObject = [
+      "incarnation": stream.map { .string(String($0.incarnation)) } ?? .null,
+      "offsets": .array((stream?.offsets ?? []).map { .string($0.description) }),
+      "runs_in_batches": .bool(runsInBatches), "has_echoed": .bool(hasEchoed),
+      "generation": .integer(generation), "is_complete": .bool(isComplete),
+      "restarts": .integer(restarts),
+    ]
+    if let columns { members["columns"] = .object(columns.document) }
+    JSONValue.object(members).write(into: &buffer)
+    return buffer
+  }
+
+  /// Returns nil if any required part of the document is unreadable.
+  package init?(_ document: ByteBuffer) {
+    guard let value = try? JSONValue.parse(document), let texts = value["offsets"]?.asTexts,
+      let runsInBatches = value["runs_in_batches"]?.asBool,
+      let hasEchoed = value["has_echoed"]?.asBool, let generation = value["generation"]?.asInteger,
+      let isComplete = value["is_complete"]?.asBool, let restarts = value["restarts"]?.asInteger
+    else { return nil }
+    if let text = value["incarnation"]?.asString {
+      let offsets = texts.compactMap { UInt64($0).map { Offset($0) } }
+      guard let incarnation = UInt64(text), offsets.count == texts.count else { return nil }
+      stream = StreamPosition(incarnation: incarnation, offsets: offsets)
+    }
+    columns = value["columns"].flatMap { RecordColumns($0) }
+    self.runsInBatches = runsInBatches
+    self.hasEchoed = hasEchoed
+    self.generation = generation
+    self.isComplete = isComplete
+    self.restarts = restarts
+  }
+}

@@ -1,0 +1,444 @@
+// Runs a sink: sends a stream's records to the destination, and checkpoints those that it confirms.
+import NIOCore
+import RunJournals
+import StorageCore
+import Wire
+
+/// Confined to its connector's executor.
+package final class SinkRun: ConnectorRun, ProcessClient {
+  private static let readBytes = 1 << 20
+  /// How long the program has to finish after `stop` before it is terminated.
+  private static let finishTime = Duration.seconds(10)
+  /// A program with pending work that neither reads nor writes for this long is considered hung.
+  private static let silenceMax = Duration.seconds(15 * 60)
+  /// How much of the stream is scanned to infer a schema before the program starts.
+  private static let inferenceBytesMax = 64 << 20
+  /// The number of filter errors in one read that are logged individually.
+  private static let loggedFailuresMax = 10
+
+  private let services: RunServices
+  private let client: any RunClient
+  private let journal: RunJournal
+  private let reader: RoundRobinReader
+  private let text: SinkEncoder
+  /// Whether the run overwrites the table, in which case a partial run must never be reported as complete.
+  private let isReplacing: Bool
+  private let startPlan: (SinkPosition) -> ProcessPlan
+  private var position: SinkPosition
+  private var pace: SinkPace
+  private var commit: UInt64
+  private var process: ConnectorProcess?
+
+  private var isReading = false
+  private var isCaughtUp = false
+  /// Whether the program's input has been closed.
+  private var isFinishing = false
+  /// Whether a record needs a larger schema. The program then finishes normally and is restarted.
+  private var needsLargerSchema = false
+  /// The position at which the input was closed. The reader's own position can still advance after that.
+  private var finalPosition: StreamPosition?
+  private var lastMoved = Duration.zero
+  private var wasStopped = false
+  private var programFailure: ConnectorFailure?
+  private var cause: RunEnd?
+  private var hasEnded = false
+  private var ticker: ScheduledJob?
+  private let began: Timestamp
+  /// Set once the run has completed successfully.
+  private var finished: RunCheckpoint.Finished?
+
+  private var recordsSinceState = 0
+  /// Whether the filter has skipped records that the saved position may not include yet.
+  private var hasSkipped = false
+  private var filterObservations = FieldObservations()
+  private var loggedFilterWarnings: Set<String> = []
+  private var lastState: UInt64 = 0
+  /// The states that the program has not echoed yet, oldest first.
+  private var unechoed: [(number: UInt64, position: StreamPosition)] = []
+  private var isStoring = false
+  private var hasMoreToStore = false
+  private var whenStored: (() -> Void)?
+
+  /// - Parameters:
+  ///   - ending: Whether the run ends once it has caught up.
+  ///   - startPlan: Describes the process to start when the first record is available.
+  package init(
+    _ opened: OpenedRun, _ reader: RoundRobinReader, _ sink: SinkPlan, at position: SinkPosition,
+    _ ending: SinkPace.Ending, _ services: RunServices, client: any RunClient,
+    startPlan: @escaping (SinkPosition) -> ProcessPlan
+  ) {
+    self.services = services
+    self.client = client
+    self.reader = reader
+    self.position = position
+    self.startPlan = startPlan
+    journal = opened.journal
+    commit = opened.commit
+    began = services.clock.now
+    text = SinkEncoder(sink)
+    isReplacing = sink.mode == .overwrite
+    pace = SinkPace(
+      ending, runsInBatches: position.runsInBatches, hasEchoed: position.hasEchoed,
+      now: services.clock.monotonic)
+  }
+
+  /// The number of records between the destination's last confirmation and the tail.
+  package var lag: Int { reader.lag + unconfirmed }
+  private var unconfirmed = 0
+  /// Whether the stream is closed and the destination has confirmed all of its records.
+  package var isAtClosedEnd: Bool { reader.isExhausted && unconfirmed == 0 }
+
+  /// Starts the program once there is a record, because an idle program would only use memory.
+  /// - Parameter savesPosition: Whether the position was moved back and must be saved now. Otherwise the stream could
+  ///   grow past the old position before the next run.
+  package func start(savesPosition: Bool) {
+    if savesPosition { store() }
+    guard reader.lag == 0 else { return inferSchemaAndStart() }
+    if pace.ending == .whenCaughtUp { return whenAllStored { self.end(.done) } }
+    reader.wait { [self] in if !hasEnded { inferSchemaAndStart() } }
+  }
+
+  /// Infers the schema if the program needs one, and then starts the program.
+  private func inferSchemaAndStart() {
+    guard position.columns != nil else { return startProgram() }
+    scan(
+      RoundRobinReader(
+        reader.stream, at: reader.position, filter: reader.filter, engine: services.engine,
+        on: services.executor),
+      bytesLeft: isReplacing ? .max : Self.inferenceBytesMax)
+  }
+
+  private func scan(_ scanner: RoundRobinReader, bytesLeft: Int) {
+    scanner.next(bytesMax: Self.readBytes) { [self] item in
+      guard !hasEnded else { return }
+      switch item {
+      case .records(_, let from, let chunk):
+        infer(from: [chunk], at: from, scanner, bytesLeft: bytesLeft - chunk.byteCount)
+      case .filtered(_, let filtered):
+        infer(from: filtered.matches, at: .zero, scanner, bytesLeft: bytesLeft - filtered.byteCount)
+      case .filterUnavailable(let reason):
+        logRetry(reason)
+        scan(scanner, bytesLeft: bytesLeft)
+      case .gap: scan(scanner, bytesLeft: bytesLeft)
+      // If the stream has ended, the main reader reports that.
+      case .caughtUp, .ended: startProgram()
+      }
+    }
+  }
+
+  private func infer(
+    from chunks: [FrameChunk], at start: Offset, _ scanner: RoundRobinReader, bytesLeft: Int
+  ) {
+    for chunk in chunks {
+      chunk.forEachRecord(from: start) { record in
+        _ = position.columns?.add(record)
+        return true
+      }
+    }
+    if bytesLeft > 0 { scan(scanner, bytesLeft: bytesLeft) } else { startProgram() }
+  }
+
+  private func logRetry(_ reason: String) {
+    client.run(logs: .warn, "The filter could not be evaluated and is being retried: \(reason)")
+  }
+
+  private func startProgram() {
+    pace = SinkPace(
+      pace.ending, runsInBatches: pace.runsInBatches, hasEchoed: pace.hasEchoed,
+      now: services.clock.monotonic)
+    process = ConnectorProcess.start(
+      startPlan(position), services.processes, client: self, on: services.eventLoop)
+    lastMoved = services.clock.monotonic
+    ticker?.cancel()
+    tick()
+    pump()
+  }
+
+  package func stop() {
+    guard !hasEnded, !wasStopped else { return }
+    wasStopped = true
+    reader.cancel()
+    guard let process else { return end(.stopped) }
+    // Reporting a partial table as complete would replace the full table.
+    if pace.ending == .whenCaughtUp { return process.stop() }
+    finish()
+    let run = Confined(self, to: services.executor)
+    services.executor.schedule(after: Self.finishTime) { run.value.process?.stop() }
+  }
+
+  // MARK: Writing
+
+  private func pump() {
+    guard !isReading, !isFinishing, !hasEnded, let process,
+      process.unsentBytes < ConnectorProcess.unsentBytesHigh
+    else { return }
+    isReading = true
+    reader.next(bytesMax: Self.readBytes) { [self] item in
+      isReading = false
+      guard !isFinishing, !hasEnded else { return }
+      isCaughtUp = false
+      switch item {
+      case .records(let shard, let from, let chunk): write([chunk], of: shard, from: from)
+      case .filtered(let shard, let filtered): write(filtered, of: shard)
+      case .filterUnavailable(let reason): logRetry(reason)
+      case .gap(let shard, let lost):
+        client.run(
+          logs: .warn,
+          "Records \(lost.lowerBound) to \(lost.upperBound) of shard \(shard) were removed by "
+            + "retention before they were read.")
+      case .caughtUp:
+        isCaughtUp = true
+        reader.wait { [self] in
+          isCaughtUp = false
+          pump()
+        }
+        return decide()
+      case .ended(let failure): return fail(failure)
+      }
+      decide()
+      pump()
+    }
+  }
+
+  private func write(_ filtered: RoundRobinReader.Filtered, of shard: Int) {
+    filterObservations.merge(filtered.fields)
+    for warning in filterObservations.warnings where loggedFilterWarnings.insert(warning).inserted {
+      client.run(logs: .warn, "Check the filter. \(warning)")
+    }
+    let start = filtered.evaluated.lowerBound
+    let written = filtered.matches.isEmpty ? 0 : write(filtered.matches, of: shard, from: start)
+    // The reader was rewound if a record did not fit the schema.
+    let end = reader.position.offsets[shard]
+    let failures = filtered.failures.prefix { $0.offset < end }
+    for _ in failures { client.runIgnoredRecord() }
+    for failure in failures.prefix(Self.loggedFailuresMax) {
+      client.run(
+        logs: .warn,
+        "The record at offset \(failure.offset) of shard \(shard) was skipped, because the filter "
+          + "raised an error: \(failure.message)")
+    }
+    if let last = failures.dropFirst(Self.loggedFailuresMax).last {
+      client.run(
+        logs: .warn,
+        "The filter raised an error for \(failures.count - Self.loggedFailuresMax) more records of "
+          + "shard \(shard), up to offset \(last.offset). They were skipped.")
+    }
+    let skipped = end.distance(from: start) - written
+    client.run(filtered: skipped - failures.count)
+    unconfirmed += skipped
+    hasSkipped = hasSkipped || skipped > 0
+  }
+
+  /// Saves the position after skipped records, once the destination has confirmed all records before them.
+  private func confirmSkipped() {
+    guard hasSkipped, process != nil, !isFinishing, recordsSinceState == 0, unechoed.isEmpty else {
+      return
+    }
+    hasSkipped = false
+    confirm(reader.position)
+  }
+
+  /// Returns the number of records that were written.
+  @discardableResult
+  private func write(_ chunks: [FrameChunk], of index: Int, from: Offset) -> Int {
+    let shard = reader.stream.shards[index].id
+    var buffer = ByteBuffer()
+    buffer.reserveCapacity(chunks.reduce(0) { $0 + $1.byteCount } * 3 / 2)
+    var count = 0
+    var firstMisfit: Offset?
+    for chunk in chunks where firstMisfit == nil {
+      chunk.forEachRecord(from: from) { record in
+        if position.columns?.add(record) == true {
+          firstMisfit = record.offset
+          return false
+        }
+        text.write(record, of: shard, into: &buffer)
+        count += 1
+        return true
+      }
+    }
+    recordsSinceState += count
+    unconfirmed += count
+    lastMoved = services.clock.monotonic
+    pace.wrote(count, now: lastMoved)
+    client.run(moved: count, bytes: buffer.readableBytes)
+    process?.write(buffer)
+    guard let firstMisfit else { return count }
+    reader.rewind(index, to: firstMisfit)
+    needsLargerSchema = !isReplacing
+    client.run(
+      logs: .info,
+      "A record does not fit the current schema. The destination will stop cleanly and restart "
+        + "with an extended schema.")
+    finish()
+    return count
+  }
+
+  private func decide() {
+    guard process != nil, !isFinishing else { return }
+    if isCaughtUp, reader.isExhausted {
+      client.run(logs: .info, "The stream is closed, and all of its records have been sent.")
+      return finish()
+    }
+    switch pace.decide(isCaughtUp: isCaughtUp, now: services.clock.monotonic) {
+    case .proceed: break
+    case .state: writeState()
+    case .finish: finish()
+    }
+  }
+
+  private func writeState() {
+    lastState += 1
+    var buffer = ByteBuffer()
+    text.writeState(lastState, count: recordsSinceState, into: &buffer)
+    process?.write(buffer)
+    unechoed.append((lastState, reader.position))
+    recordsSinceState = 0
+    pace.sentState(now: services.clock.monotonic)
+  }
+
+  private func finish() {
+    guard !isFinishing, let process else { return }
+    isFinishing = true
+    finalPosition = reader.position
+    reader.cancel()
+    if recordsSinceState > 0 { writeState() }
+    var buffer = ByteBuffer()
+    text.writeComplete(at: services.clock.now, into: &buffer)
+    process.write(buffer)
+    process.closeInput()
+  }
+
+  private func tick() {
+    let run = Confined(self, to: services.executor)
+    ticker = services.executor.schedule(after: SinkPace.tick) {
+      guard !run.value.hasEnded else { return }
+      run.value.decide()
+      run.value.confirmSkipped()
+      run.value.endIfHanging()
+      run.value.tick()
+    }
+  }
+
+  private func endIfHanging() {
+    guard let process, isFinishing || !unechoed.isEmpty || process.unsentBytes > 0,
+      services.clock.monotonic - lastMoved > Self.silenceMax
+    else { return }
+    programFailure = ConnectorFailure(
+      .transient, "The destination produced no output and read no input for 15 minutes.")
+    process.stop()
+  }
+
+  func processBecameWritable(_ process: ConnectorProcess) {
+    lastMoved = services.clock.monotonic
+    pump()
+  }
+
+  // MARK: Program output
+
+  func process(_ process: ConnectorProcess, receivedLines lines: borrowing LineChunk) {
+    lastMoved = services.clock.monotonic
+    lines.forEach { line in
+      let read = ConnectorLine.read(line)
+      if case .state = read { return echoed(SinkEncoder.number(ofState: line)) }
+      if let programFailure = read.report(to: client, line: line) {
+        self.programFailure = programFailure.combined(up: self.programFailure)
+      }
+    }
+  }
+
+  func process(_ process: ConnectorProcess, receivedErrorLine line: String) {
+    lastMoved = services.clock.monotonic
+    client.run(logs: .warn, line)
+  }
+
+  private func echoed(_ number: UInt64?) {
+    guard let number, let index = unechoed.firstIndex(where: { $0.number == number }) else {
+      return
+    }
+    let confirmed = unechoed[index].position
+    unechoed.removeFirst(index + 1)
+    // An echo after the input was closed does not show whether the program writes incrementally.
+    if !isFinishing { pace.echoed(isLast: unechoed.isEmpty, now: services.clock.monotonic) }
+    confirm(confirmed)
+  }
+
+  private func confirm(_ confirmed: StreamPosition) {
+    position.stream = confirmed
+    position.hasEchoed = pace.hasEchoed
+    position.runsInBatches = pace.runsInBatches
+    unconfirmed = zip(reader.position.offsets, confirmed.offsets).reduce(0) {
+      $0 + ($1.0 > $1.1 ? $1.0.distance(from: $1.1) : 0)
+    }
+    store()
+  }
+
+  /// Saves the position. Changes during the write are saved by one more write.
+  private func store() {
+    guard !isStoring else { return hasMoreToStore = true }
+    isStoring = true
+    hasMoreToStore = false
+    commit += 1
+    let document = position.document
+    journal.append(journal.checkpoint(commit, finished: finished, position: document)) {
+      [self] result in
+      isStoring = false
+      if case .failure(let error) = result { return fail(CheckpointFailure(error)) }
+      client.run(checkpointed: document)
+      if hasMoreToStore { return store() }
+      let then = whenStored
+      whenStored = nil
+      then?()
+    }
+  }
+
+  // MARK: Exit
+
+  func process(_ process: ConnectorProcess, ended end: ProcessEnd) {
+    self.process = nil
+    if let cause { return self.end(cause) }
+    guard isFinishing, end.cause == .exited(0), !end.wasStopped, programFailure == nil else {
+      let programFailure = programFailure ?? ConnectorFailure(end)
+      return whenAllStored { self.end(self.wasStopped ? .stopped : .failed(programFailure)) }
+    }
+    // A successful exit after the end of the input confirms all records, even those without an echo.
+    unechoed = []
+    if needsLargerSchema, !wasStopped {
+      confirm(finalPosition ?? reader.position)
+      return whenAllStored { self.beginAgain() }
+    }
+    position.isComplete = pace.ending == .whenCaughtUp && !wasStopped
+    if position.isComplete {
+      finished = RunCheckpoint.Finished(began: began, ended: services.clock.now)
+    }
+    confirm(finalPosition ?? reader.position)
+    whenAllStored { self.end(self.wasStopped ? .stopped : .done) }
+  }
+
+  private func beginAgain() {
+    guard !hasEnded, !wasStopped else { return end(.stopped) }
+    needsLargerSchema = false
+    isFinishing = false
+    finalPosition = nil
+    inferSchemaAndStart()
+  }
+
+  private func whenAllStored(_ then: @escaping () -> Void) {
+    if isStoring { whenStored = then } else { then() }
+  }
+
+  private func fail(_ failure: CheckpointFailure) {
+    guard cause == nil, !hasEnded else { return }
+    cause = failure.end
+    reader.cancel()
+    if let process { process.stop() } else { end(failure.end) }
+  }
+
+  private func end(_ end: RunEnd) {
+    guard !hasEnded else { return }
+    hasEnded = true
+    ticker?.cancel()
+    reader.cancel()
+    client.run(ended: end)
+  }
+}

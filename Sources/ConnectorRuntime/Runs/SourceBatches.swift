@@ -1,0 +1,167 @@
+// Buffers a source's records by stream until the state that covers them arrives.
+import EngineCore
+import RunJournals
+import Wire
+
+/// Maps one of a source's streams to a Millrace stream.
+package struct SourceRoute {
+  package var name: StreamName
+  package var stream: Stream
+  /// The fields that form a record's key. If empty, records have no key.
+  package var key: [JSONPointer]
+
+  package init(name: StreamName, stream: Stream, key: [JSONPointer]) {
+    self.name = name
+    self.stream = stream
+    self.key = key
+  }
+}
+
+/// The buffered records of one run, none of which are durable yet.
+struct SourceBatches {
+  private final class Batch {
+    let route: SourceRoute
+    /// Indexed by shard.
+    var builders: [FrameBuilder?]
+    /// The shard for records without a key. It rotates after each state.
+    var keylessShard = 0
+    var records = 0
+    var bytes = 0
+    /// The value bytes of the previous frame, as a size hint for the next one.
+    var lastFrameBytes = 0
+
+    init(_ route: SourceRoute) {
+      self.route = route
+      builders = Array(repeating: nil, count: route.stream.shards.count)
+    }
+  }
+  /// The size at which a new frame is started. A single larger record gets its own frame.
+  private let frameBytesMax: Int
+
+  private let batches: [Batch]
+  /// The batch of the previous record, which is usually also that of the next.
+  private var last = 0
+  /// Matches names to indices of `batches`.
+  let matcher: StreamMatcher
+  private var closed: [(batch: Int, frame: TargetFrame)] = []
+  private let extras: FrameExtras
+  /// The total size of the records that are waiting for a state.
+  private(set) var bytes = 0
+
+  init(
+    _ routes: [SourceRoute], _ matcher: StreamMatcher, extras: FrameExtras, storeFrameBytesMax: Int
+  ) {
+    self.extras = extras
+    self.matcher = matcher
+    batches = routes.map { Batch($0) }
+    // The rest of the store's limit is left for the source's state, which is written in the last frame.
+    frameBytesMax = min(8 << 20, storeFrameBytesMax / 4)
+  }
+
+  /// Adds the record if it matches a requested stream.
+  mutating func add(_ record: RecordLine) -> StreamMatcher.Match {
+    if batches[last].route.name != record.stream {
+      let match = matcher.match(record.stream)
+      guard case .requested(let index) = match else { return match }
+      last = index
+    }
+    let index = last
+    let route = batches[index].route
+    let key = route.key.isEmpty ? nil : RecordKey.text(of: route.key, in: record.data)
+    if record.hasLineBreaks {
+      JSONScanner.flattened(record.data).withUnsafeReadableBytes { add($0, key, to: index) }
+    } else {
+      add(record.data, key, to: index)
+    }
+    return .requested(index)
+  }
+
+  private mutating func add(_ value: UnsafeRawBufferPointer, _ key: [UInt8]?, to index: Int) {
+    let batch = batches[index]
+    let stream = batch.route.stream
+    let shard =
+      key.map { $0.withUnsafeBytes { stream.shard(forKeyHash: KeyHash.xxh64($0)).index } }
+      ?? batches[index].keylessShard
+    if let builder = batch.builders[shard],
+      builder.byteCount + value.count + (key?.count ?? 0) > frameBytesMax
+    {
+      close(index, shard)
+    }
+    if batch.builders[shard] == nil {
+      // Keep the initial capacity small. A stream can have a thousand shards, and a source that sends a state after
+      // each record has thousands of frames in flight.
+      let hint = max(1 << 10, min(batch.lastFrameBytes, (256 << 10) / stream.shards.count))
+      batch.builders[shard] = FrameBuilder(extras: extras, valuesBytesHint: hint)
+    }
+    if let key {
+      key.withUnsafeBytes { key in
+        var attributes = RecordAttributes()
+        attributes.key = key
+        batch.builders[shard]!.append(value, attributes)
+      }
+    } else {
+      batch.builders[shard]!.appendPlain(value)
+    }
+    batch.records += 1
+    batch.bytes += value.count
+    bytes += value.count
+  }
+
+  private mutating func close(_ index: Int, _ shard: Int) {
+    guard let builder = batches[index].builders[shard] else { return }
+    batches[index].builders[shard] = nil
+    batches[index].lastFrameBytes = builder.valuesBytes
+    closed.append(
+      (index, TargetFrame(shard: batches[index].route.stream.shards[shard].id, builder: builder)))
+  }
+
+  /// Removes and returns the records that a state covers: those of its stream, or of all streams.
+  mutating func drain(_ scope: StateLine.Scope) -> [TargetFrame] {
+    guard case .stream(let name) = scope else { return takeAll() }
+    switch matcher.match(name) {
+    case .requested(let index): return drain(index...index)
+    case .notRequested: return []
+    // A state must never be saved before records that it may cover.
+    case .ambiguous(let indices): return indices.flatMap { drain($0...$0) }
+    }
+  }
+
+  mutating func takeAll() -> [TargetFrame] {
+    batches.isEmpty ? [] : drain(0...(batches.count - 1))
+  }
+
+  private mutating func drain(_ range: ClosedRange<Int>) -> [TargetFrame] {
+    for index in range where batches[index].records > 0 {
+      for shard in batches[index].builders.indices { close(index, shard) }
+      bytes -= batches[index].bytes
+      batches[index].bytes = 0
+      batches[index].records = 0
+      batches[index].keylessShard =
+        (batches[index].keylessShard + 1) % batches[index].builders.count
+    }
+    let taken = closed.filter { range.contains($0.batch) }.map(\.frame)
+    closed.removeAll { range.contains($0.batch) }
+    return taken
+  }
+}
+
+/// Builds a record's key from its primary key fields.
+enum RecordKey {
+  /// For one field, returns a string's contents or any other value's JSON. For several fields, returns a JSON array.
+  /// Returns nil if any field is missing or null.
+  static func text(of key: [JSONPointer], in data: UnsafeRawBufferPointer) -> [UInt8]? {
+    var text: [UInt8] = []
+    for (index, pointer) in key.enumerated() {
+      guard let range = JSONScanner.locate(pointer, in: data) else { return nil }
+      let value = UnsafeRawBufferPointer(rebasing: data[range])
+      if value.elementsEqual("null".utf8) { return nil }
+      if key.count == 1 {
+        return value.first == UInt8(ascii: "\"") ? JSONScanner.unescaped(value) : Array(value)
+      }
+      text.append(index == 0 ? UInt8(ascii: "[") : UInt8(ascii: ","))
+      text += value
+    }
+    text.append(UInt8(ascii: "]"))
+    return text
+  }
+}

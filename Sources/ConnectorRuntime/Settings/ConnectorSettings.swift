@@ -1,0 +1,197 @@
+// Defines a connector's settings and their encoding in the catalog.
+import EngineCore
+import Wire
+
+/// One of a source's streams and the Millrace stream that receives its records.
+public struct SourceStream: Sendable, Equatable {
+  public enum SyncMode: String, Sendable, CaseIterable {
+    case incremental
+    case fullRefresh = "full_refresh"
+  }
+  /// The source's name for the stream.
+  public var name: String
+  public var namespace: String?
+  /// The name of the Millrace stream.
+  public var stream: String
+  /// Nil selects incremental sync if the source supports it.
+  public var syncMode: SyncMode?
+  /// If empty, the source's default is used.
+  public var cursorField: [String] = []
+  /// The paths of the fields that form a record's key. If nil, the source's default is used.
+  public var primaryKey: [[String]]?
+  public init(name: String, stream: String) {
+    self.name = name
+    self.stream = stream
+  }
+}
+
+/// Describes what a destination receives.
+public struct SinkPlan: Sendable, Equatable {
+  public enum Mode: String, Sendable, CaseIterable {
+    case append
+    /// Keeps the last record for each primary key.
+    case appendDedup = "append_dedup"
+    /// Replaces the table with the stream's contents on every run.
+    case overwrite
+  }
+  public var stream: String
+  /// The destination's name for the stream, usually a table name.
+  public var name: String
+  public var namespace: String?
+  public var mode = Mode.append
+  public var primaryKey: [[String]] = []
+  /// A JSON Schema of the records, for destinations that need one.
+  public var schema: JSONValue = ["type": "object"]
+  /// Selects and reshapes the records that the destination receives.
+  package var filter: FilterSpec?
+  public init(stream: String) {
+    self.stream = stream
+    name = stream
+  }
+}
+
+public struct ConnectorSettings: Sendable, Equatable {
+  public enum Work: Sendable, Equatable {
+    case source([SourceStream])
+    case sink(SinkPlan)
+  }
+  public var type: String
+  /// The configuration, encrypted by the vault because it contains secrets.
+  public var sealedConfig: String
+  public var work: Work
+  public var schedule: Schedule
+  public var isPaused = false
+  /// Incremented by every change that must start a new run, such as `:restart` or a new configuration.
+  public var restarts: Int64 = 0
+  /// Incremented by `:reset`. Checkpoints of earlier generations are ignored.
+  public var generation: UInt64 = 0
+
+  package init(
+    type: String, sealedConfig: String, work: Work, schedule: Schedule, isPaused: Bool = false,
+    restarts: Int64 = 0, generation: UInt64 = 0
+  ) {
+    self.type = type
+    self.sealedConfig = sealedConfig
+    self.work = work
+    self.schedule = schedule
+    self.isPaused = isPaused
+    self.restarts = restarts
+    self.generation = generation
+  }
+
+  /// The streams that the connector uses, each with the request field that names it.
+  package var streamsUsed: [(field: String, name: String)] {
+    switch work {
+    case .source(let streams):
+      streams.enumerated().map { ("streams.\($0.offset).stream", $0.element.stream) }
+    case .sink(let plan): [("stream", plan.stream)]
+    }
+  }
+}
+
+extension Connector {
+  /// Whether the connector appends to its streams instead of reading from them.
+  public var isSource: Bool { spec.settings["sink"] == nil }
+}
+
+// MARK: JSON encoding
+
+extension ConnectorSettings {
+  package var document: JSONValue {
+    var document: JSONObject = [
+      "type": .string(type), "config": .string(sealedConfig),
+      "schedule": .string(schedule.description), "paused": .bool(isPaused),
+      "restarts": .integer(restarts), "generation": .string(String(generation)),
+    ]
+    switch work {
+    case .source(let streams): document["streams"] = .array(streams.map(\.document))
+    case .sink(let plan): document["sink"] = plan.document
+    }
+    return .object(document)
+  }
+
+  /// Returns nil if the document is corrupt or was written by a newer version.
+  package init?(_ document: JSONValue) {
+    guard let type = document["type"]?.asString, let config = document["config"]?.asString,
+      let schedule = document["schedule"]?.asString.flatMap({ Schedule($0) }),
+      let isPaused = document["paused"]?.asBool, let restarts = document["restarts"]?.asInteger,
+      let generation = document["generation"]?.asString.flatMap({ UInt64($0) })
+    else { return nil }
+    if let streams = document["streams"]?.asArray {
+      let read = streams.compactMap { SourceStream($0) }
+      guard read.count == streams.count else { return nil }
+      work = .source(read)
+    } else {
+      guard let plan = document["sink"].flatMap({ SinkPlan($0) }) else { return nil }
+      work = .sink(plan)
+    }
+    self.type = type
+    sealedConfig = config
+    self.schedule = schedule
+    self.isPaused = isPaused
+    self.restarts = restarts
+    self.generation = generation
+  }
+}
+
+extension SourceStream {
+  /// The form that is used both in API responses and in the catalog.
+  public var document: JSONValue {
+    [
+      "name": .string(name), "namespace": namespace.map { .string($0) } ?? .null,
+      "stream": .string(stream), "sync_mode": syncMode.map { .string($0.rawValue) } ?? .null,
+      "cursor_field": .texts(cursorField), "primary_key": primaryKey.map(JSONValue.paths) ?? .null,
+    ]
+  }
+
+  fileprivate init?(_ document: JSONValue) {
+    guard let name = document["name"]?.asString, let stream = document["stream"]?.asString,
+      let cursorField = document["cursor_field"]?.asTexts
+    else { return nil }
+    self.init(name: name, stream: stream)
+    namespace = document["namespace"]?.asString
+    syncMode = document["sync_mode"]?.asString.flatMap { SyncMode(rawValue: $0) }
+    self.cursorField = cursorField
+    primaryKey = document["primary_key"]?.asPaths
+  }
+}
+
+extension SinkPlan {
+  /// The form that is used both in API responses and in the catalog.
+  public var document: JSONValue {
+    var document: JSONObject = [
+      "stream": .string(stream), "target": .string(name),
+      "namespace": namespace.map { .string($0) } ?? .null, "mode": .string(mode.rawValue),
+      "primary_key": .paths(primaryKey), "schema": schema,
+    ]
+    filter?.write(into: &document)
+    return .object(document)
+  }
+
+  fileprivate init?(_ document: JSONValue) {
+    guard let stream = document["stream"]?.asString, let name = document["target"]?.asString,
+      let mode = document["mode"]?.asString.flatMap({ Mode(rawValue: $0) }),
+      let primaryKey = document["primary_key"]?.asPaths, let schema = document["schema"]
+    else { return nil }
+    self.init(stream: stream)
+    self.name = name
+    namespace = document["namespace"]?.asString
+    self.mode = mode
+    self.primaryKey = primaryKey
+    self.schema = schema
+    filter = FilterSpec(in: document)
+  }
+}
+
+extension JSONValue {
+  static func texts(_ texts: [String]) -> JSONValue { .array(texts.map { .string($0) }) }
+  /// Encodes field paths like an Airbyte primary key: `[["user","id"]]`.
+  public static func paths(_ paths: [[String]]) -> JSONValue { .array(paths.map(texts)) }
+
+  /// The inverse of `paths`, or nil if the value has another form.
+  public var asPaths: [[String]]? {
+    guard let elements = asArray else { return nil }
+    let paths = elements.compactMap(\.asTexts)
+    return paths.count == elements.count ? paths : nil
+  }
+}

@@ -1,0 +1,260 @@
+// The subscription fields of a request. PUT creates or compares with them, and PATCH applies them.
+import Wire
+
+public struct SubscriptionFields: Sendable, Equatable {
+  public var stream: Field<String> = .absent
+  public var start: Field<SubscriptionStart> = .absent
+  public var ordering: Field<SubscriptionSpec.Ordering> = .absent
+  public var ackDeadline: Field<Duration> = .absent
+  public var maxInFlight: Field<Int> = .absent
+  public var maxDeliveries: Field<Int> = .absent
+  public var backoff: Field<[Duration]> = .absent
+  public var deadLetter: Field<String?> = .absent
+  public var delivery: Field<DeliveryFields> = .absent
+  package var filter = FilterFields()
+  package var delay: Field<Duration?> = .absent
+  public init() {}
+}
+
+/// The `delivery` object of a request. If `kind` is absent, the type is unchanged, or is `pull` for a new subscription.
+public struct DeliveryFields: Sendable, Equatable {
+  public enum Kind: String, Sendable, CaseIterable { case pull, webhook }
+  public var kind: Field<Kind> = .absent
+  public var webhook = WebhookFields()
+  public init() {}
+}
+
+public struct WebhookFields: Sendable, Equatable {
+  public var url: Field<String> = .absent
+  public var format: Field<WebhookSpec.Format> = .absent
+  /// A new key, or nil to keep the existing one (`"****"` in the request).
+  public var secret: Field<SigningSecret?> = .absent
+  public var timeout: Field<Duration> = .absent
+  public var concurrency: Field<Int> = .absent
+  public var rateLimit: Field<Int?> = .absent
+  public var batchRecordsMax: Field<Int> = .absent
+  public var batchLinger: Field<Duration> = .absent
+  public var retry: Field<[Duration]> = .absent
+  public var disableAfter: Field<Duration?> = .absent
+  /// All headers for PUT, and only the headers to change for PATCH.
+  public var headers: Field<[String: HeaderChange]> = .absent
+  package var credentials = CredentialFields()
+  public init() {}
+}
+
+// MARK: Patching and comparing
+
+extension SubscriptionFields {
+  /// Applies the fields to `spec` as a merge patch.
+  /// - Parameter freshSecret: The key for a new webhook if the request contains none.
+  func patch(
+    _ spec: inout SubscriptionSpec, freshSecret: SigningSecret, now: Timestamp
+  ) throws(CatalogError) {
+    if case .set(let wanted) = stream, wanted != spec.stream { throw .fixed(field: "stream") }
+    if case .set(let wanted) = start, wanted != spec.start { throw .fixed(field: "start") }
+    if case .set(let wanted) = ordering, wanted != spec.ordering {
+      throw .fixed(field: "ordering")
+    }
+    maxInFlight.patch(&spec.maxInFlight)
+    filter.patch(&spec.filter)
+    delay.patch(&spec.delay)
+    if case .set(let wanted) = deadLetter {
+      guard wanted != spec.stream else {
+        throw .invalid(
+          field: "dead_letter.stream",
+          reason:
+            "the dead-letter stream must differ from the subscription's own stream, or records "
+            + "would be redelivered in a loop.")
+      }
+      spec.deadLetter = wanted
+    }
+    if case .set(let wanted) = delivery {
+      try wanted.patch(&spec.delivery, freshSecret: freshSecret, now: now)
+    }
+    try patchRedelivery(&spec)
+  }
+
+  /// Applies the redelivery settings. They are rejected for webhooks, which have their own.
+  private func patchRedelivery(_ spec: inout SubscriptionSpec) throws(CatalogError) {
+    func check(_ field: String) throws(CatalogError) {
+      guard spec.webhook == nil else {
+        throw .invalid(
+          field: field,
+          reason: "this field does not apply to webhooks. Use delivery.retry and delivery.timeout "
+            + "instead.")
+      }
+    }
+    if case .set(let wanted) = ackDeadline {
+      try check("ack_deadline")
+      spec.ackDeadline = wanted
+    }
+    if case .set(let wanted) = maxDeliveries {
+      try check("max_deliveries")
+      spec.maxDeliveries = wanted
+    }
+    if case .set(let wanted) = backoff {
+      try check("backoff")
+      spec.backoff = wanted
+    }
+  }
+
+  /// Returns the JSON names of the fields that are present and differ from `spec`.
+  func differences(from spec: SubscriptionSpec) -> [String] {
+    var different = FieldDifferences()
+    different.compare(stream, with: spec.stream, "stream")
+    different.compare(start, with: spec.start, "start")
+    different.compare(ordering, with: spec.ordering, "ordering")
+    different.compare(ackDeadline, with: spec.ackDeadline, "ack_deadline")
+    different.compare(maxInFlight, with: spec.maxInFlight, "max_in_flight")
+    different.compare(maxDeliveries, with: spec.maxDeliveries, "max_deliveries")
+    different.compare(backoff, with: spec.backoff, "backoff")
+    different.compare(deadLetter, with: spec.deadLetter, "dead_letter")
+    different.compare(delay, with: spec.delay, "delay")
+    different.names += filter.differences(from: spec.filter)
+    if case .set(let wanted) = delivery {
+      different.names += wanted.differences(from: spec.delivery)
+    }
+    return different.names
+  }
+}
+
+extension DeliveryFields {
+  func patch(
+    _ delivery: inout SubscriptionSpec.Delivery, freshSecret: SigningSecret, now: Timestamp
+  ) throws(CatalogError) {
+    var wanted = delivery.kind
+    if case .set(let kind) = kind { wanted = kind }
+    switch (wanted, delivery) {
+    case (.pull, _):
+      guard let field = webhook.firstPresent else { return delivery = .pull }
+      throw .invalid(
+        field: "delivery.\(field)", reason: "this field applies only to the delivery type webhook.")
+    case (.webhook, .webhook(var spec)):
+      try webhook.patch(&spec, now: now)
+      delivery = .webhook(spec)
+    case (.webhook, .pull):
+      guard case .set(let url) = webhook.url else { throw .missing(field: "delivery.url") }
+      if case .set(nil) = webhook.secret {
+        throw .invalid(
+          field: "delivery.secret",
+          reason: "there is no existing secret to keep. Provide a secret or omit the field.")
+      }
+      var spec = WebhookSpec(
+        url: url, secrets: [WebhookSecret(key: freshSecret, createdAt: now)])
+      try webhook.patch(&spec, now: now)
+      delivery = .webhook(spec)
+    }
+  }
+
+  func differences(from delivery: SubscriptionSpec.Delivery) -> [String] {
+    if case .set(let kind) = kind, kind != delivery.kind { return ["delivery.type"] }
+    guard case .webhook(let spec) = delivery else {
+      return webhook.firstPresent.map { ["delivery.\($0)"] } ?? []
+    }
+    return webhook.differences(from: spec).map { "delivery.\($0)" }
+  }
+}
+
+extension SubscriptionSpec.Delivery {
+  public var kind: DeliveryFields.Kind {
+    switch self {
+    case .pull: .pull
+    case .webhook: .webhook
+    }
+  }
+}
+
+extension WebhookFields {
+  func patch(_ spec: inout WebhookSpec, now: Timestamp) throws(CatalogError) {
+    let previous = spec
+    try patchURL(&spec)
+    format.patch(&spec.format)
+    if case .set(let key?) = secret, key != spec.secrets[0].key {
+      spec.secrets = [WebhookSecret(key: key, createdAt: now)]
+    }
+    timeout.patch(&spec.timeout)
+    concurrency.patch(&spec.concurrency)
+    rateLimit.patch(&spec.rateLimit)
+    batchRecordsMax.patch(&spec.batchRecordsMax)
+    batchLinger.patch(&spec.batchLinger)
+    retry.patch(&spec.retry)
+    disableAfter.patch(&spec.disableAfter)
+    if case .set(let changes) = headers {
+      for (name, change) in changes {
+        switch change {
+        case .value(let value): spec.headers[name] = value
+        case .removed: spec.headers[name] = nil
+        case .kept where spec.headers[name] == nil:
+          throw .invalid(
+            field: "delivery.headers",
+            reason: "the header \(name) has no existing value to keep. Provide its value.")
+        case .kept: break
+        }
+      }
+      guard spec.headers.count <= SubscriptionLimits.headersMax else {
+        throw .invalid(
+          field: "delivery.headers",
+          reason: "a webhook can have at most \(SubscriptionLimits.headersMax) custom headers.")
+      }
+    }
+    try credentials.patch(&spec, previous: previous)
+  }
+
+  /// A secret URL is kept if the request repeats its redacted form, and is revealed only to a client that knows it.
+  private func patchURL(_ spec: inout WebhookSpec) throws(CatalogError) {
+    if case .set(let wanted) = url, wanted != WebhookSpec.redacted(url: wanted) {
+      spec.url = wanted
+    } else if url != .absent, !spec.credentials.isURLSecret || url != .set(spec.shownURL) {
+      throw .invalid(
+        field: "delivery.url", reason: "the URL is redacted. Provide the complete URL.")
+    } else if spec.credentials.isURLSecret, credentials.isURLSecret == .set(false) {
+      throw .invalid(
+        field: "delivery.secret_url",
+        reason: "to stop hiding the URL, provide the complete URL in the same request.")
+    }
+  }
+
+  func differences(from spec: WebhookSpec) -> [String] {
+    var different = FieldDifferences()
+    if url != .set(spec.shownURL) { different.compare(url, with: spec.url, "url") }
+    different.compare(format, with: spec.format, "format")
+    if case .set(let key?) = secret, key != spec.secrets[0].key {
+      different.names.append("secret")
+    }
+    different.compare(timeout, with: spec.timeout, "timeout")
+    different.compare(concurrency, with: spec.concurrency, "concurrency")
+    different.compare(rateLimit, with: spec.rateLimit, "rate_limit")
+    different.compare(batchRecordsMax, with: spec.batchRecordsMax, "batch.max_records")
+    different.compare(batchLinger, with: spec.batchLinger, "batch.linger")
+    different.compare(retry, with: spec.retry, "retry")
+    different.compare(disableAfter, with: spec.disableAfter, "disable_after")
+    if case .set(let wanted) = headers, isDifferent(wanted, from: spec.headers) {
+      different.names.append("headers")
+    }
+    return different.names + credentials.differences(from: spec.credentials)
+  }
+
+  private func isDifferent(
+    _ wanted: [String: HeaderChange], from headers: [String: String]
+  ) -> Bool {
+    wanted.count != headers.count
+      || wanted.contains { name, change in
+        change != .kept && headers[name].map(HeaderChange.value) != change
+          || headers[name] == nil
+      }
+  }
+
+  /// The JSON name of the first field that is present.
+  var firstPresent: String? {
+    func name<Value>(_ field: Field<Value>, _ name: String) -> String? {
+      field == .absent ? nil : name
+    }
+    let names: [String?] = [
+      name(url, "url"), name(format, "format"), name(secret, "secret"), name(timeout, "timeout"),
+      name(concurrency, "concurrency"), name(rateLimit, "rate_limit"),
+      name(batchRecordsMax, "batch.max_records"), name(batchLinger, "batch.linger"),
+      name(retry, "retry"), name(disableAfter, "disable_after"), name(headers, "headers"),
+    ]
+    return names.compactMap { $0 }.first ?? credentials.firstPresent
+  }
+}

@@ -1,0 +1,118 @@
+// The conditions, results and errors of an append.
+import Wire
+
+/// Conditions for an append, in addition to the frame's own deduplication metadata.
+public struct AppendCondition: Sendable, Equatable {
+  /// The append succeeds only if the shard's tail is this offset.
+  public var expectedTail: Offset?
+  /// Rejects a skipped sequence number. Appends to a shard's own URL set this.
+  public var refusesGap: Bool
+  /// The requests of the same producer that this one briefly waits for, or nil if it does not wait.
+  public var order: ProducerOrder?
+  /// The monotonic time at which the wait for `order` ends, or nil before it has started.
+  var waitsUntil: Duration?
+  /// The monotonic time after which the append must not start, because the client has stopped waiting.
+  public var deadline: Duration?
+  /// Whether the producer's sequence numbers must start at 0 in each epoch and have no gaps. Any number that was used
+  /// is then a duplicate, whatever its body. Requires the order `.next`.
+  package var isStrict = false
+  public init(expectedTail: Offset? = nil, refusesGap: Bool = false, deadline: Duration? = nil) {
+    self.expectedTail = expectedTail
+    self.refusesGap = refusesGap
+    self.deadline = deadline
+  }
+  public static let none = AppendCondition()
+}
+
+/// Identifies the request of the same producer that must precede this one in a shard.
+public enum ProducerOrder: Sendable, Equatable {
+  /// The request with the previous sequence number.
+  case next
+  /// Like `next`, but numbers may be skipped: a wide gap at once, and a narrow one after a timeout.
+  case near
+  /// The request with this sequence number. The requests in between went to other shards.
+  case after(UInt64)
+}
+
+/// The offsets of a durable batch.
+public struct Appended: Sendable, Equatable {
+  public var offsets: Range<Offset>
+  /// Whether the batch had already been appended at these offsets.
+  public var isDuplicate: Bool
+  /// The shard's tail, if it is closed.
+  package var finalTail: Offset?
+  /// For a strict producer's duplicate: its highest sequence number. `offsets` are those of that batch.
+  package var highestSequence: UInt64?
+  public init(offsets: Range<Offset>, isDuplicate: Bool) {
+    self.offsets = offsets
+    self.isDuplicate = isDuplicate
+  }
+}
+
+/// The position of a producer's latest batch in a shard.
+public struct ProducerPlace: Sendable, Equatable {
+  public var epoch: UInt64
+  public var sequence: UInt64
+  public var offsets: Range<Offset>
+  public init(epoch: UInt64, sequence: UInt64, offsets: Range<Offset>) {
+    self.epoch = epoch
+    self.sequence = sequence
+    self.offsets = offsets
+  }
+}
+
+/// Whether a failed append took effect.
+public enum Applied: String, Sendable { case no, maybe, yes }
+
+public enum AppendError: Error, Sendable, Equatable {
+  case tailMoved(tail: Offset)
+  case sequenceReused
+  case sequenceTooOld(oldest: UInt64)
+  case sequenceGap(expected: UInt64)
+  case staleProducer(current: UInt64)
+  /// The shard tracks its maximum number of producers, and none has been idle for long enough to be evicted.
+  case producersFull
+  case idempotencyMismatch
+  case idempotencyInProgress
+  case idempotencyFull
+  /// The records for one shard exceed the log's maximum frame size.
+  case tooLarge(bytes: Int, bytesMax: Int)
+  /// Another node owns the shard. Nothing was appended.
+  case fenced
+  /// The write queue is full. The caller should retry shortly.
+  case busy
+  case diskFull
+  case device(String, applied: Applied)
+  /// The shard's owner was unreachable or did not respond.
+  case unavailable(String, applied: Applied)
+  /// The stream was deleted. Nothing was appended.
+  case gone
+  /// The Engine is stopping. Nothing was appended.
+  case stopping
+}
+
+extension AppendError {
+  /// Whether a deduplication table is full. `Shard.roomAt` gives the time at which it has capacity again.
+  public var isForWantOfRoom: Bool { self == .producersFull || self == .idempotencyFull }
+}
+
+public typealias AppendReply = @Sendable (Result<Appended, AppendError>) -> Void
+public typealias ClaimReply = @Sendable (Result<ProducerPlace?, AppendError>) -> Void
+
+extension Result {
+  package var failure: Failure? { if case .failure(let error) = self { error } else { nil } }
+}
+
+extension AppendError {
+  package init(_ error: LogError, applied: Applied) {
+    switch error {
+    case .fenced: self = .fenced
+    case .full: self = .diskFull
+    case .device(let what): self = .device(what, applied: applied)
+    case .damaged(let file, let position, let what):
+      self = .device("\(file) is corrupt at byte \(position): \(what)", applied: applied)
+    case .lost(let what): self = .unavailable(what, applied: applied)
+    case .gone: self = .gone
+    }
+  }
+}

@@ -1,0 +1,202 @@
+// A snapshot of the stored catalog, which is loaded once at startup before the log store is opened.
+import Wire
+
+/// The reason that the catalog could not be loaded: a store failure or a corrupt document.
+public enum CatalogLoadError: Error, Sendable {
+  case store(MetaError)
+  /// A document that this version cannot read.
+  case document(key: String, reason: String)
+}
+
+/// The resource that a shard belongs to, under the name that clients use.
+public enum ShardName: Sendable, Equatable {
+  case shard(stream: String, index: Int)
+  case journal(subscription: String)
+  case checkpoints(connector: String)
+  case log(connector: String)
+
+  public var stream: String? { if case .shard(let stream, _) = self { stream } else { nil } }
+  public var index: Int? { if case .shard(_, let index) = self { index } else { nil } }
+  public var subscription: String? { if case .journal(let name) = self { name } else { nil } }
+  public var connector: String? {
+    switch self {
+    case .checkpoints(let name), .log(let name): query == nil ? name : nil
+    case .shard, .journal: nil
+    }
+  }
+
+  /// The journal of a query or view, which has a connector's checkpoint format. A new case would break exhaustive
+  /// switches, so its name is `KIND/NAME`, which no connector can have.
+  static func journal(of kind: ContinuousQuery.Kind, _ name: String) -> ShardName {
+    .checkpoints(connector: "\(kind.rawValue)/\(name)")
+  }
+
+  package var query: (kind: ContinuousQuery.Kind, name: String)? {
+    guard case .checkpoints(let text) = self else { return nil }
+    let parts = text.split(separator: "/").map(String.init)
+    return parts.count == 2 ? ContinuousQuery.Kind(rawValue: parts[0]).map { ($0, parts[1]) } : nil
+  }
+}
+
+public struct CatalogContents: Sendable {
+  var streams: [(document: StoredStream, revision: Revision)] = []
+  var subscriptions: [(document: StoredSubscription, revision: Revision)] = []
+  var connectors: [(document: StoredConnector, revision: Revision)] = []
+  var queries: [(document: StoredQuery, revision: Revision)] = []
+  var tokens: [(document: StoredToken, revision: Revision)] = []
+  var inboxes: [(document: StoredInbox, revision: Revision)] = []
+  var shardIDs = ShardIDBlock()
+  /// The features that the store is marked with, and the revisions of their markers.
+  package var features: [Feature: Revision] = [:]
+
+  /// The buckets of the metadata store that make up the catalog.
+  package static let buckets = [
+    StoredStream.bucket, StoredSubscription.bucket, StoredConnector.bucket, StoredToken.bucket,
+    StoredInbox.bucket, StoredQuery.bucket, ShardIDBlock.bucket,
+  ]
+
+  /// Reads every document. Blocks the calling thread.
+  public static func load(_ meta: any MetaStore) throws(CatalogLoadError) -> CatalogContents {
+    try load { bucket throws(MetaError) in try meta.list(bucket) }
+  }
+
+  package static func load(
+    _ list: (String) throws(MetaError) -> [MetaRecord]
+  ) throws(CatalogLoadError) -> CatalogContents {
+    var contents = CatalogContents()
+    // An unknown feature is reported first, because it can make documents unreadable.
+    for record in try records(in: Feature.bucket, list) {
+      guard let name = Feature.name(ofKey: record.key) else { continue }
+      guard let feature = Feature(rawValue: name) else {
+        throw .document(key: record.key, reason: Feature.describeUnknown(name))
+      }
+      contents.features[feature] = record.revision
+    }
+    contents.streams = try documents(list)
+    contents.subscriptions = try documents(list)
+    contents.connectors = try documents(list)
+    contents.queries = try documents(list)
+    contents.tokens = try documents(list)
+    contents.inboxes = try documents(list)
+    for record in try records(in: ShardIDBlock.bucket, list)
+    where Feature.name(ofKey: record.key) == nil {
+      guard let value = UInt64(String(decoding: record.value, as: UTF8.self)) else {
+        throw .document(key: record.key, reason: "the value is not a number")
+      }
+      switch record.key {
+      case ShardIDBlock.key:
+        contents.shardIDs = ShardIDBlock(
+          next: value, end: value, revision: record.revision)
+      case epochKey: break  // `claimEpoch` reads it again.
+      default: throw .document(key: record.key, reason: "unknown counter")
+      }
+    }
+    return contents
+  }
+
+  private static func records(
+    in bucket: String, _ list: (String) throws(MetaError) -> [MetaRecord]
+  ) throws(CatalogLoadError) -> [MetaRecord] {
+    do {
+      return try list(bucket)
+    } catch {
+      throw .store(error)
+    }
+  }
+
+  private static func documents<Document: DirectoryDocument>(
+    _ list: (String) throws(MetaError) -> [MetaRecord]
+  ) throws(CatalogLoadError) -> [(document: Document, revision: Revision)] {
+    let records = try records(in: Document.bucket, list)
+    var documents: [(Document, Revision)] = []
+    documents.reserveCapacity(records.count)
+    for record in records {
+      documents.append(
+        (try Document(name: record.key, decoding: record.value), record.revision))
+    }
+    return documents
+  }
+
+  /// The shards of streams, subscriptions, connectors, queries and views; the log may drop all others.
+  public var liveShards: Set<ShardID> {
+    Set(streams.flatMap(\.document.shards)).union(subscriptions.map(\.document.journal))
+      .union(connectors.flatMap { [$0.document.journal, $0.document.log] })
+      .union(querySummaries.map(\.journal))
+  }
+
+  /// An exclusive upper bound on all shard IDs that have been allocated.
+  public var shardsBelow: ShardID { ShardID(shardIDs.end) }
+
+  /// Whether the catalog contains any token.
+  public var hasTokens: Bool { !tokens.isEmpty }
+
+  /// The resource that each shard belongs to.
+  public var shardNames: [ShardID: ShardName] {
+    var names: [ShardID: ShardName] = [:]
+    for (name, shards, _) in summaries {
+      for (index, id) in shards.enumerated() { names[id] = .shard(stream: name, index: index) }
+    }
+    for (name, journal, _) in subscriptionSummaries {
+      names[journal] = .journal(subscription: name)
+    }
+    for (name, journal, log) in connectorSummaries {
+      names[journal] = .checkpoints(connector: name)
+      names[log] = .log(connector: name)
+    }
+    for (kind, name, journal) in querySummaries { names[journal] = .journal(of: kind, name) }
+    return names
+  }
+
+  /// The name, shards and settings of each stream, for offline tools.
+  public var summaries: [(name: String, shards: [ShardID], spec: StreamSpec)] {
+    streams.map { ($0.document.name, $0.document.shards, $0.document.spec) }
+  }
+
+  /// The name, journal and stream of each subscription, for offline tools.
+  public var subscriptionSummaries: [(name: String, journal: ShardID, stream: String)] {
+    subscriptions.map { ($0.document.name, $0.document.journal, $0.document.spec.stream) }
+  }
+
+  /// The name and shards of each connector, for offline tools.
+  public var connectorSummaries: [(name: String, journal: ShardID, log: ShardID)] {
+    connectors.map { ($0.document.name, $0.document.journal, $0.document.log) }
+  }
+
+  /// The name and journal of each query and view, for offline tools.
+  package var querySummaries: [(kind: ContinuousQuery.Kind, name: String, journal: ShardID)] {
+    queries.map { (.query, $0.document.name, $0.document.journal) }
+      + streams.compactMap(\.document.view).map { (.view, $0.name, $0.journal) }
+  }
+
+  package static let epochKey = "epoch"
+
+  /// Durably claims an epoch above all earlier ones. It rereads the counter, because log recovery takes time, and in a
+  /// cluster another process may have claimed an epoch since the catalog was loaded.
+  package static func claimEpoch(
+    _ meta: any MetaStore, attempts: Int = 5, on executor: any Executor,
+    reply: @escaping @Sendable (Result<Epoch, CatalogError>) -> Void
+  ) {
+    meta.get(ShardIDBlock.bucket, epochKey, on: executor) { result in
+      let last: MetaRecord?
+      switch result {
+      case .success(let record): last = record
+      case .failure(let error): return reply(.failure(CatalogError(error)))
+      }
+      let before = last.map { UInt64(String(decoding: $0.value, as: UTF8.self)) } ?? 0
+      // Treating an invalid counter as 0 would reuse epochs.
+      guard let before else {
+        return reply(.failure(.unreadable(.failed("the epoch counter is not a number"))))
+      }
+      let next = before + 1
+      meta.put(
+        ShardIDBlock.bucket, epochKey, Array(String(next).utf8),
+        if: last.map { .at($0.revision) } ?? .absent, on: executor
+      ) { result in
+        if case .failure(.conflict) = result, attempts > 1 {
+          return claimEpoch(meta, attempts: attempts - 1, on: executor, reply: reply)
+        }
+        reply(result.mapError(CatalogError.init).map { _ in Epoch(next) })
+      }
+    }
+  }
+}

@@ -1,0 +1,96 @@
+// The features that change the meaning of stored data, and their markers in the catalog.
+import Wire
+
+/// A feature that an earlier release would misinterpret. See "Gate a feature" in docs/contributing.md.
+package enum Feature: String, CaseIterable, Sendable {
+  /// `where` and `select` on subscriptions and sinks.
+  case filters
+  /// `delay` on subscriptions.
+  case delay
+  /// Subscriptions to the stream of webhook events, for which an earlier release would require no special scope.
+  case webhookEvents = "webhook-events"
+  /// Inboxes, whose delivery IDs must be kept for three days.
+  case inboxes
+  /// `auth`, `tls` and `secret_url` on webhooks.
+  case webhookAuth = "webhook-auth"
+  /// Continuous queries and views, whose journals an earlier release would delete.
+  case queries
+  /// Closing, `Stream-Seq`, strict producers, and the members of `StreamLifecycle`.
+  case lifecycle
+
+  /// Whether logs use the feature too. Frames outlive the entries of their streams, so the marker is then kept while
+  /// the server runs, and is deleted only by a single server that finds no use at startup.
+  var isInLogs: Bool { self == .lifecycle }
+
+  /// The names of the features that this release supports.
+  package static let names = Set(allCases.map(\.rawValue))
+
+  /// Markers are counters, because every earlier release refuses a store with an unknown counter. Its error message
+  /// quotes the key, so the key states the remedy.
+  static let bucket = ShardIDBlock.bucket
+  private static let keyPrefix = "requires-newer-millrace-for-"
+  static let markerValue = Array("1".utf8)
+
+  var key: String { Self.keyPrefix + rawValue }
+
+  /// Returns the name of the feature that a key of `bucket` marks, or nil if the key is not a marker.
+  package static func name(ofKey key: String) -> String? {
+    key.hasPrefix(keyPrefix) ? String(key.dropFirst(keyPrefix.count)) : nil
+  }
+
+  static func describeUnknown(_ name: String) -> String {
+    "the store uses the feature \"\(name)\", which this version of Millrace does not support"
+  }
+}
+
+extension CatalogLoadError {
+  /// A description of the problem if the catalog is intact, but uses a feature of a later release.
+  package var unknownFeature: String? {
+    guard case .document(let key, _) = self else { return nil }
+    return Feature.name(ofKey: key).map(Feature.describeUnknown)
+  }
+}
+
+extension CatalogError {
+  /// No request has a field with this name. The public enum has no case for this error, because a new case would
+  /// break exhaustive switches.
+  private static let featureField = "(feature)"
+
+  static func unsupported(_ feature: Feature, by nodes: [NodeID]) -> CatalogError {
+    let names = nodes.map(\.text).joined(separator: ", ")
+    let (subject, object) =
+      nodes.count == 1 ? ("node \(names) runs", "it") : ("nodes \(names) run", "them")
+    return .invalid(
+      field: featureField,
+      reason: "The feature \"\(feature.rawValue)\" requires support on every node, but \(subject) "
+        + "an earlier version of Millrace. Upgrade or stop \(object), and then retry.")
+  }
+
+  /// The message if the change needs a feature that some nodes do not support.
+  package var unsupportedFeature: String? {
+    if case .invalid(Self.featureField, let reason) = self { reason } else { nil }
+  }
+}
+
+extension JSONObject {
+  private static let gatedMember = "gated"
+
+  /// Replaces members with `decoys` that make the entry inactive on a node of an earlier release, which may still be
+  /// running after a partition. The real values move to the member `gated`.
+  mutating func gate(with decoys: JSONObject) {
+    var real = JSONObject()
+    for (name, decoy) in decoys {
+      real[name] = self[name]
+      self[name] = decoy
+    }
+    self[Self.gatedMember] = .object(real)
+  }
+
+  /// Returns the object with the real values that `gate` moved, or nil if it has none.
+  var ungated: JSONObject? {
+    guard let real = self[Self.gatedMember]?.asObject else { return nil }
+    var object = self
+    for (name, value) in real { object[name] = value }
+    return object
+  }
+}

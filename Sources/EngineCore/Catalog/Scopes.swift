@@ -1,0 +1,156 @@
+// The permissions of a token. A scope such as `streams:read:orders.*` grants one action on matching names.
+import Wire
+
+/// A set of actions that scopes can grant.
+public struct Rights: OptionSet, Hashable, Sendable {
+  public let rawValue: UInt16
+  public init(rawValue: UInt16) { self.rawValue = rawValue }
+
+  public static let readStreams = Rights(rawValue: 1)
+  public static let appendToStreams = Rights(rawValue: 2)
+  public static let manageStreams = Rights(rawValue: 4)
+  public static let consumeSubscriptions = Rights(rawValue: 8)
+  public static let manageSubscriptions = Rights(rawValue: 16)
+  public static let connectors = Rights(rawValue: 32)
+  public static let cluster = Rights(rawValue: 64)
+  public static let metrics = Rights(rawValue: 128)
+  /// Grants every action, including token management.
+  public static let admin = Rights(rawValue: 256)
+  /// Runs ad-hoc SQL. The statement also needs the right to read each of its streams.
+  package static let runSQL = Rights(rawValue: 512)
+  /// Creates, controls and deletes continuous queries and views.
+  package static let manageQueries = Rights(rawValue: 1 << 11)
+  /// Creates a stream by appending to it.
+  package static let createStreams = Rights(rawValue: 1 << 13)
+
+  public static let any = Rights(rawValue: 1023).union([.manageQueries, .createStreams])
+  public static let anyOfStreams: Rights = [.readStreams, .appendToStreams, .manageStreams]
+  public static let anyOfSubscriptions: Rights = [.consumeSubscriptions, .manageSubscriptions]
+
+  /// Each right's name in a scope, and whether the scope must also have a name pattern.
+  public static let words: [(right: Rights, word: String, isNamed: Bool)] = [
+    (.readStreams, "streams:read", true), (.appendToStreams, "streams:append", true),
+    (.createStreams, "streams:create", true), (.manageStreams, "streams:manage", true),
+    (.consumeSubscriptions, "subscriptions:consume", true),
+    (.manageSubscriptions, "subscriptions:manage", true),
+    (.manageQueries, "queries:manage", true),
+    (.connectors, "connectors:admin", false), (.cluster, "cluster:admin", false),
+    (.metrics, "metrics:read", false), (.runSQL, "sql:run", false), (.admin, "admin", false),
+  ]
+
+  /// The names of the rights in this set.
+  public var words: [String] { Self.words.filter { contains($0.right) }.map(\.word) }
+}
+
+/// One action and the resource names that it applies to.
+public struct Scope: Hashable, Sendable {
+  /// Contains exactly one right.
+  public let right: Rights
+  /// An exact name, or a prefix followed by `*`. Nil for a right that does not apply to named resources.
+  public let pattern: String?
+
+  /// Parses a scope such as `streams:read:orders.*`. Returns nil for an unknown action or an invalid pattern.
+  public init?(_ text: String) {
+    for (right, word, isNamed) in Rights.words {
+      guard isNamed else {
+        guard text == word else { continue }
+        (self.right, pattern) = (right, nil)
+        return
+      }
+      guard text.hasPrefix(word + ":") else { continue }
+      let pattern = text.dropFirst(word.count + 1)
+      let beginning = pattern.hasSuffix("*") ? pattern.dropLast() : pattern
+      guard
+        pattern == "*" || ResourceName.isValid(String(beginning))
+          || ResourceName.isSystemStream(String(pattern)) && Self.auditRights.contains(right)
+      else { return nil }
+      (self.right, self.pattern) = (right, String(pattern))
+      return
+    }
+    return nil
+  }
+
+  /// The rights that can be granted on a system stream.
+  static let auditRights: Rights = [.readStreams, .manageStreams]
+
+  public var text: String { right.words[0] + (pattern.map { ":" + $0 } ?? "") }
+
+  fileprivate func covers(_ name: String) -> Bool {
+    guard let pattern else { return true }
+    return pattern.utf8.last == UInt8(ascii: "*")
+      ? name.utf8.starts(with: pattern.utf8.dropLast()) : name == pattern
+  }
+}
+
+/// All permissions of a client.
+public struct Scopes: Sendable, Equatable {
+  public static let countMax = 64
+  /// The limit on the combined length of the scopes, because nodes forward them in an HTTP header.
+  public static let bytesMax = 8 << 10
+
+  public let all: [Scope]
+  /// The rights that are granted for all names.
+  private let everywhere: Rights
+  private let anywhere: Rights
+  /// Whether all system streams are accessible. `unasked` lists only the scopes that nodes of every release can parse.
+  private var coversSystemStreams = false
+
+  public init(_ all: [Scope]) {
+    self.all = all
+    let isAdmin = all.contains { $0.right == .admin }
+    everywhere =
+      isAdmin
+      ? Rights(rawValue: .max)
+      : Rights(all.filter { $0.pattern == nil || $0.pattern == "*" }.map(\.right))
+    anywhere = isAdmin ? everywhere : Rights(all.map(\.right))
+  }
+
+  public static let everything = Scopes([Scope("admin")].compactMap { $0 })
+  /// The scopes of every client while authentication is disabled.
+  public static let unasked = {
+    let audit = Scope.auditRights.words.compactMap { Scope("\($0):\(ResourceName.auditStream)") }
+    var scopes = Scopes(everything.all + audit)
+    scopes.coversSystemStreams = true
+    return scopes
+  }()
+  public static let nothing = Scopes([])
+
+  /// Parses space-separated scopes. Returns nil if any of them is invalid.
+  public init?(_ text: String) {
+    let words = text.split(separator: " ")
+    let scopes = words.compactMap { Scope(String($0)) }
+    guard scopes.count == words.count else { return nil }
+    self.init(scopes)
+  }
+
+  public var text: String { all.map(\.text).joined(separator: " ") }
+
+  /// The subset of these permissions that reads streams.
+  public var onlyReading: Scopes {
+    let named = all.filter { $0.right == .readStreams }
+    return Scopes(isAdmin ? [Scope("streams:read:*")].compactMap { $0 } + named : named)
+  }
+
+  public var isAdmin: Bool { everywhere.contains(.admin) }
+
+  /// Whether one of `rights` is granted for at least one name.
+  public func allow(_ rights: Rights) -> Bool { !anywhere.isDisjoint(with: rights) }
+
+  /// Whether one of `rights` is granted for all names.
+  public func allowAlways(_ rights: Rights) -> Bool { !everywhere.isDisjoint(with: rights) }
+
+  /// Whether a scope names `right` itself for `name`. `admin` does not count.
+  package func mention(_ right: Rights, on name: String) -> Bool {
+    all.contains { $0.right == right && $0.covers(name) }
+  }
+
+  /// Whether one of `rights` is granted for `name`. A system stream requires a scope with its exact name; neither `*`
+  /// nor `admin` covers it.
+  public func allow(_ rights: Rights, on name: String) -> Bool {
+    if ResourceName.isSystemStream(name) {
+      if coversSystemStreams { return !rights.isDisjoint(with: Scope.auditRights) }
+      return all.contains { rights.contains($0.right) && $0.pattern == name }
+    }
+    return allowAlways(rights) || all.contains { rights.contains($0.right) && $0.covers(name) }
+  }
+}

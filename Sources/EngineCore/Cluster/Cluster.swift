@@ -1,0 +1,203 @@
+// The Engine's cluster state: this node's ID, the current view and the placement of shards.
+import Synchronization
+import Wire
+
+/// The configuration that makes an Engine a node of a cluster.
+public struct ClusterConfiguration: Sendable {
+  public var node: NodeID
+  public var peers: any PeerNetwork
+  /// How long a call searches for a shard's owner. It must exceed the time to detect a dead node and take over its
+  /// shards.
+  public var maxWait = Duration.seconds(15)
+  /// The length of an owner's lease. An owner may serve reads for this long after the log last confirmed its ownership.
+  /// A new owner waits this long unless the previous one released the shard.
+  public var ownerTerm = Duration.milliseconds(400)
+  public var balancing = BalancingSettings()
+  /// The details to publish in the store. If nil, the node publishes nothing and does not check for other nodes.
+  public var identity: NodeIdentity?
+  /// Called on every node, from any thread, for each shard that is moved to balance the load.
+  public var moved: @Sendable (MovedShard) -> Void = { _ in }
+  public init(node: NodeID, peers: any PeerNetwork) {
+    self.node = node
+    self.peers = peers
+  }
+
+  @available(*, deprecated, renamed: "maxWait")
+  public var patience: Duration {
+    get { maxWait }
+    set { maxWait = newValue }
+  }
+}
+
+package final class Cluster: Sendable {
+  private struct State {
+    var quorum = QuorumCheck()
+    var map = PlacementMap(serial: 0, nodes: [])
+    var pins = PinnedShards()
+    /// The reason that this node may not own shards, or nil if it may.
+    var refusal: String? = "the cluster nodes have not discovered each other yet"
+    var watchers: [@Sendable () -> Void] = []
+    /// All reachable nodes, including draining ones.
+    var present: [NodeID] = []
+    /// The highest peer protocol version that all nodes support.
+    var messages = 1
+    var lastView: ClusterView?
+  }
+  package let node: NodeID
+  package let peers: any PeerNetwork
+  let maxWait: Duration
+  let ownerTerm: Duration
+  package let epochs: NodeEpochs
+  package let balancing: BalancingSettings
+  package let moved: @Sendable (MovedShard) -> Void
+  package let stats = BalancingStats()
+  package let shards = ShardIndex()
+  package let presence: NodePresence?
+  private let state = Mutex(State())
+
+  init(_ configuration: ClusterConfiguration, epochs: NodeEpochs) {
+    node = configuration.node
+    peers = configuration.peers
+    maxWait = configuration.maxWait
+    ownerTerm = configuration.ownerTerm
+    balancing = configuration.balancing
+    moved = configuration.moved
+    self.epochs = epochs
+    presence = configuration.identity.map { NodePresence(configuration.node, $0, epochs.current) }
+  }
+
+  package func home(of shard: Shard) -> Engine.Home {
+    let (map, refusal) = state.withLock { ($0.map, $0.refusal) }
+    if let refusal { return .nowhere(refusal) }
+    guard let index = map.node(of: shard) else {
+      return .nowhere("no node is available to own shards")
+    }
+    return map.nodes[index] == node ? .here : .node(map.nodes[index])
+  }
+
+  /// Groups `shards` by owner, and keeps their order.
+  func groupedByOwner(_ shards: [Shard]) -> [(home: Engine.Home, shards: [Shard])] {
+    var groups: [(home: Engine.Home, shards: [Shard])] = []
+    for shard in shards {
+      let home = home(of: shard)
+      if let index = groups.firstIndex(where: { $0.home == home }) {
+        groups[index].shards.append(shard)
+      } else {
+        groups.append((home, [shard]))
+      }
+    }
+    return groups
+  }
+
+  /// The reason that this node is not serving, or nil.
+  package var refusal: String? { state.withLock { $0.refusal } }
+
+  /// Applies a view. Returns the watchers to notify, or nil if the placement did not change.
+  /// - Parameters:
+  ///   - objection: A reason that this node must not serve with the view.
+  ///   - features: The features in use. A node that lacks one of them owns no shards.
+  ///   - isNews: False when the last view is reapplied, which has no effect if a newer one has arrived.
+  package func apply(
+    _ view: ClusterView, conflict: String? = nil, features: [String] = [], isNew: Bool = true
+  ) -> [@Sendable () -> Void]? {
+    state.withLock { state in
+      if !isNew, state.lastView != view { return nil }
+      state.lastView = view
+      state.present = view.nodes.map(\.id)
+      state.messages = view.nodes.map(\.messages).min() ?? 1
+      if let conflict {
+        defer { state.refusal = conflict }
+        return state.refusal == conflict ? nil : state.watchers
+      }
+      guard state.quorum.accepts(view) else {
+        let refusal =
+          "this node can reach only \(view.nodes.count) of the cluster's nodes, which is not a "
+          + "quorum"
+        defer { state.refusal = refusal }
+        return state.refusal == refusal ? nil : state.watchers
+      }
+      let nodes = view.nodes.filter {
+        !$0.isDraining && !$0.isCutOff && $0.features.isSuperset(of: features)
+      }.map(\.id)
+      if state.refusal == nil, nodes == state.map.nodes { return nil }
+      state.refusal = nil
+      state.map = PlacementMap(
+        serial: state.map.serial + 1, nodes: nodes, pins: state.pins.pins)
+      return state.watchers
+    }
+  }
+
+  /// Applies `pins` unless a newer revision is known. Returns the watchers to notify, or nil if nothing moved.
+  package func apply(_ pins: PinnedShards) -> [@Sendable () -> Void]? {
+    state.withLock { state in
+      guard pins.revision > state.pins.revision else { return nil }
+      let isNew = pins.pins != state.pins.pins
+      state.pins = pins
+      if !isNew { return nil }
+      state.map = PlacementMap(
+        serial: state.map.serial + 1, nodes: state.map.nodes, pins: pins.pins)
+      return state.watchers
+    }
+  }
+
+  /// The latest pinned shards that this node knows.
+  package var pins: PinnedShards { state.withLock { $0.pins } }
+
+  /// The nodes that can own shards, sorted by ID. Empty while this node is not serving.
+  package var ownerNodes: [NodeID] { state.withLock { $0.refusal == nil ? $0.map.nodes : [] } }
+
+  /// The most recent view, even if it lacked a quorum.
+  package var lastView: ClusterView? { state.withLock { $0.lastView } }
+
+  /// A version number that changes whenever a shard may have moved.
+  package var placement: UInt64 { state.withLock { $0.map.serial } }
+
+  /// Whether every node can order a producer's requests. Nodes of version 0.1 cannot, so ordering is off while one is
+  /// present.
+  var supportsOrdering: Bool { state.withLock { $0.messages >= 2 } }
+
+  /// The error for a producer's request until the first view arrives. If the request waited for its owners instead, it
+  /// would reach them without ordering information.
+  var orderingError: AppendError? {
+    state.withLock { state in
+      state.lastView == nil ? state.refusal.map { .unavailable($0, applied: .no) } : nil
+    }
+  }
+
+  /// The other reachable nodes.
+  package var others: [NodeID] { state.withLock { $0.present.filter { $0 != node } } }
+
+  func watch(_ watcher: @escaping @Sendable () -> Void) {
+    state.withLock { $0.watchers.append(watcher) }
+  }
+}
+
+/// Finds a shard by its ID, for calls from other nodes.
+package final class ShardIndex: Sendable {
+  package struct Entry: Sendable {
+    package var shard: Shard
+    /// The name of the shard's stream, or nil for a journal or a connector log.
+    package var stream: String?
+  }
+  private let entries = Mutex<[ShardID: Entry]>([:])
+
+  package subscript(_ id: ShardID) -> Entry? { entries.withLock { $0[id] } }
+
+  /// Sorted by ID.
+  package var all: [Shard] { unordered.map(\.shard).sorted { $0.id < $1.id } }
+  package var unordered: [Entry] { entries.withLock { Array($0.values) } }
+
+  /// Adds the shards of a created resource, or removes those of a deleted one. An update never changes the shards.
+  /// `stream` is the resource's name if it is a stream.
+  func replace(_ before: [Shard]?, with now: [Shard]?, of stream: String?) {
+    entries.withLock { entries in
+      switch (before, now) {
+      case (nil, let now?):
+        for shard in now { entries[shard.id] = Entry(shard: shard, stream: stream) }
+      case (let before?, nil):
+        for shard in before { entries[shard.id] = nil }
+      default: break
+      }
+    }
+  }
+}

@@ -1,0 +1,93 @@
+// Distinguishes the cursors that are still valid after a restore from those that point past the restored records.
+import Wire
+
+/// The restores of one stream, oldest first.
+///
+/// A restored stream gives the offsets of lost records to new ones. A cursor that points beyond the restored tails
+/// therefore carries the ID of that restore in place of the stream's incarnation.
+///
+/// Invariants: there are at most `restoresMax` restores, and each has one tail per shard.
+/// - SeeAlso: docs/decisions/017-restores.md
+public struct RestoreHistory: Sendable, Equatable {
+  private struct Restore: Equatable {
+    /// Allocated like a shard ID, so that it differs from every incarnation.
+    var id: UInt64
+    var tails: [Offset]
+  }
+
+  public enum Validity: Sendable, Equatable {
+    case valid
+    /// The cursor had passed records that a restore lost. `restoredTails` has one offset per position of the cursor.
+    case beyondRestore(restoredTails: [Offset])
+    /// The cursor belongs to another stream, or to a restore that the history does not contain.
+    case unknown
+  }
+
+  private static let restoresMax = 16
+  private var restores: [Restore] = []
+
+  public init() {}
+
+  public var isEmpty: Bool { restores.isEmpty }
+
+  package mutating func record(id: UInt64, tails: [Offset]) {
+    // Without records since the previous restore, no valid cursor carries its ID.
+    if restores.last?.tails == tails { restores.removeLast() }
+    restores.append(Restore(id: id, tails: tails))
+    guard restores.count > Self.restoresMax else { return }
+    // The earliest tails stay, because they limit the cursors that carry the incarnation. The earliest ID is forgotten.
+    let second = restores.remove(at: 1)
+    restores[0].id = second.id
+  }
+
+  /// The cursor for `place` in the stream that has this history and `incarnation`.
+  public func cursor(incarnation: UInt64, place: Cursor.Place, isEnded: Bool = false) -> Cursor {
+    var cursor = Cursor(incarnation: incarnation, place: place, isEnded: isEnded)
+    for restore in restores {
+      guard Self.tails(of: restore, exceededBy: cursor) != nil else { break }
+      cursor.incarnation = restore.id
+    }
+    return cursor
+  }
+
+  public func validity(of cursor: Cursor, incarnation: UInt64) -> Validity {
+    guard let next = ([incarnation] + restores.map(\.id)).firstIndex(of: cursor.incarnation)
+    else { return .unknown }
+    for restore in restores[next...] {
+      if let tails = Self.tails(of: restore, exceededBy: cursor) {
+        return .beyondRestore(restoredTails: tails)
+      }
+    }
+    return .valid
+  }
+
+  /// The restored tails of the cursor's shards, if the cursor is beyond any of them.
+  private static func tails(of restore: Restore, exceededBy cursor: Cursor) -> [Offset]? {
+    let tails = cursor.shardIndex.map { Array(restore.tails.dropFirst($0).prefix(1)) }
+    return zip(cursor.positions, tails ?? restore.tails).contains { $0 > $1 }
+      ? tails ?? restore.tails : nil
+  }
+
+  // MARK: Storage
+
+  func store(in document: inout JSONValue) {
+    guard !restores.isEmpty, var object = document.asObject else { return }
+    object["restores"] = .array(
+      restores.map { restore in
+        [
+          "id": .string(String(restore.id)),
+          "tails": .array(restore.tails.map { .string($0.description) }),
+        ]
+      })
+    document = .object(object)
+  }
+
+  init(in stream: StoredFields, shardCount: Int) throws(CatalogLoadError) {
+    guard stream["restores"] != nil else { return }
+    for fields in try stream.array("restores", { StoredFields(name: stream.name, value: $0) }) {
+      let tails = try fields.array("tails") { $0.asString.flatMap(UInt64.init).map { Offset($0) } }
+      guard tails.count == shardCount else { throw stream.damage("restores") }
+      restores.append(Restore(id: try fields.unsigned("id"), tails: tails))
+    }
+  }
+}

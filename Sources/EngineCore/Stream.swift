@@ -1,0 +1,128 @@
+// The configuration of a stream, and the immutable snapshot of its catalog entry.
+import Wire
+
+/// The configuration of a stream.
+public struct StreamSpec: Sendable, Equatable {
+  public var shardCount: Int
+  public var retention: Retention
+  public var labels: [String: String]
+  public var limits: Limits
+  package var lifecycle = StreamLifecycle()
+  public init(
+    shardCount: Int = 1, retention: Retention = Retention(age: .seconds(7 * 86_400), bytes: nil),
+    labels: [String: String] = [:], limits: Limits = [:]
+  ) {
+    self.shardCount = shardCount
+    self.retention = retention
+    self.labels = labels
+    self.limits = limits
+  }
+}
+
+/// An optional field of a request. `.set(nil)` represents an explicit null.
+public enum Field<Value: Sendable & Equatable>: Sendable, Equatable {
+  case absent
+  case set(Value)
+}
+
+extension Field {
+  /// Overwrites `value` if the field is set.
+  public func patch(_ value: inout Value) {
+    if case .set(let wanted) = self { value = wanted }
+  }
+}
+
+/// Collects the names of the request fields that differ from an existing resource.
+public struct FieldDifferences {
+  public var names: [String] = []
+  public init() {}
+
+  public mutating func compare<Value>(_ field: Field<Value>, with value: Value, _ name: String) {
+    if case .set(let wanted) = field, wanted != value { names.append(name) }
+  }
+}
+
+/// The stream fields of a request. PUT creates a stream with them or compares them, and PATCH applies them.
+public struct StreamFields: Sendable, Equatable {
+  public var shardCount: Field<Int> = .absent
+  public var retentionAge: Field<Duration?> = .absent
+  public var retentionBytes: Field<Int?> = .absent
+  /// For PUT, all labels. For PATCH, the labels to change, where nil removes one.
+  public var labels: Field<[String: String?]> = .absent
+  public var limits: Field<LimitChanges> = .absent
+  package var lifecycle = LifecycleFields()
+  public init() {}
+}
+
+/// A snapshot of a stream's catalog entry. An update creates a new instance that shares the shards.
+public final class Stream: Sendable {
+  public let name: String
+  /// Distinguishes this stream from every earlier and later stream with the same name.
+  public let incarnation: UInt64
+  public let spec: StreamSpec
+  public let createdAt: Timestamp
+  /// The revision of the catalog entry, from which the ETag is derived.
+  public let revision: Revision
+  public let shards: [Shard]
+  /// Nil if the stream has no limits.
+  public let quota: Quota?
+  public let restores: RestoreHistory
+  /// The view whose changes this stream holds. Nothing else may append to such a stream.
+  package let view: ContinuousQuery?
+  /// When the expiry was set. With an idle TTL, it advances to the time of a recent use.
+  package let usedAt: Timestamp
+  /// Nil unless the stream is in the catalog.
+  let schedule: ExpirySchedule?
+
+  public convenience init(
+    name: String, incarnation: UInt64, spec: StreamSpec, createdAt: Timestamp, revision: Revision,
+    shards: [Shard], quota: Quota? = nil
+  ) {
+    self.init(
+      name: name, incarnation: incarnation, spec: spec, createdAt: createdAt, revision: revision,
+      shards: shards, quota: quota, restores: RestoreHistory())
+  }
+
+  init(
+    name: String, incarnation: UInt64, spec: StreamSpec, createdAt: Timestamp, revision: Revision,
+    shards: [Shard], quota: Quota?, restores: RestoreHistory, view: ContinuousQuery? = nil,
+    usedAt: Timestamp? = nil,
+    schedule: ExpirySchedule? = nil
+  ) {
+    self.view = view
+    self.usedAt = usedAt ?? createdAt
+    self.schedule = schedule
+    self.restores = restores
+    self.name = name
+    self.incarnation = incarnation
+    self.spec = spec
+    self.createdAt = createdAt
+    self.revision = revision
+    self.shards = shards
+    self.quota = quota
+  }
+
+  /// Returns a stream of one shard that is not in the catalog, to build frames for a stream that does not exist yet.
+  /// Nothing may be appended to its shard.
+  package static func placeholder(
+    _ name: String, _ lifecycle: StreamLifecycle = StreamLifecycle(), on executor: any Executor
+  ) -> Stream {
+    var spec = StreamSpec()
+    spec.lifecycle = lifecycle
+    let shard = Shard(
+      id: ShardID(0), index: 0, shardCount: 1, executor: executor,
+      summary: ShardSummary(earliest: .zero, tail: .zero, bytes: 0))
+    return Stream(
+      name: name, incarnation: 0, spec: spec, createdAt: Timestamp(milliseconds: 0),
+      revision: Revision(0), shards: [shard])
+  }
+
+  public var version: EntryVersion {
+    EntryVersion(incarnation: incarnation, revision: revision)
+  }
+
+  /// Returns the shard for a key hash. The hash space is divided into equal ranges.
+  public func shard(forKeyHash hash: UInt64) -> Shard {
+    shards[KeyHash.shardIndex(of: hash, shardCount: shards.count)]
+  }
+}

@@ -1,0 +1,74 @@
+// Opens the shards that no request has opened since a restart or failover, so that retention applies to them.
+import EngineCore
+import Wire
+
+/// A cluster's store knows a shard's records only while the shard is open, so the retention sweep finds nothing to
+/// trim in a closed one. There is one opener per lane, confined to that lane.
+///
+/// Shards without a log stay closed, because opening one would create a NATS stream for it.
+package final class IdleShardOpener {
+  /// Limits the takeovers that compete with requests after a failover.
+  private static let concurrentMax = 8
+  /// Another node can create a log without a change of placement here, while the nodes' views differ.
+  private static let recheckInterval = Duration.seconds(600)
+
+  private weak var engine: Engine?
+  private let lane: any Executor
+  /// Shards that had no log when they were checked, which was under `checked.placement` and after `checked.since`.
+  private var withoutLog: Set<ShardID> = []
+  private var checked = (placement: UInt64(0), since: Duration.zero)
+
+  package init(_ engine: Engine, on lane: any Executor) {
+    self.engine = engine
+    self.lane = lane
+  }
+
+  /// Schedules the next round. Rounds do not overlap, and end when the Engine stops.
+  package func schedule() {
+    guard let engine, !engine.hasStopped else { return }
+    let opener = Confined(self, to: lane)
+    lane.schedule(after: engine.settings.retentionInterval) { opener.value.startRound() }
+  }
+
+  private func startRound() {
+    guard let engine, let cluster = engine.services.cluster else { return }
+    let now = engine.services.time.monotonic
+    if cluster.placement != checked.placement || now - checked.since > Self.recheckInterval {
+      withoutLog = []
+      checked = (cluster.placement, now)
+    }
+    let streams =
+      engine.streams(prefix: "", after: nil, limit: .max)
+      + engine.connectors(prefix: "", after: nil, limit: .max).map(\.log)
+    let shards = streams.filter { $0.spec.retention != Retention(age: nil, bytes: nil) }
+      .flatMap(\.shards).filter { $0.executor === lane && needsOpening($0) }
+    open(shards[...])
+  }
+
+  private func needsOpening(_ shard: Shard) -> Bool {
+    guard let engine, !engine.hasStopped, !shard.isRemoved else { return false }
+    if shard.local.value.owner?.isOpen == true {
+      withoutLog.remove(shard.id)
+      return false
+    }
+    return !withoutLog.contains(shard.id) && engine.home(of: shard) == .here
+  }
+
+  private func open(_ shards: ArraySlice<Shard>) {
+    guard let engine, !engine.hasStopped, !shards.isEmpty else { return schedule() }
+    let batch = shards.prefix(Self.concurrentMax)
+    let opener = Confined(self, to: lane)
+    let all = JoinAll<Void>(batch.count) { _ in opener.value.open(shards.dropFirst(batch.count)) }
+    for (index, shard) in batch.enumerated() {
+      engine.services.log.hasLog(shard.id) { hasLog in
+        let opener = opener.value
+        if hasLog == false { opener.withoutLog.insert(shard.id) }
+        // After a failure, the next round tries again.
+        guard hasLog == true, opener.needsOpening(shard), let engine = opener.engine else {
+          return all.finish(index)
+        }
+        engine.owner(of: shard).whenOpen { _ in all.finish(index) }
+      }
+    }
+  }
+}

@@ -1,0 +1,152 @@
+// Applies changes of membership and pinned shards, and releases the shards that have moved to other nodes.
+import EngineCore
+import Wire
+
+extension Engine {
+  /// Applies a new view. Shards that moved away finish their in-flight work and are released. Shards that moved here
+  /// are opened on demand.
+  public func apply(_ view: ClusterView) { placement?.apply(view, isNew: true) }
+
+  @available(*, deprecated, renamed: "apply")
+  public func take(_ view: ClusterView) { apply(view) }
+
+  /// Calls `then` once this node has released every shard that another node owns.
+  public func whenLetGo(on executor: any Executor, _ then: @escaping @Sendable () -> Void) {
+    guard let placement else { return executor.execute(then) }
+    placement.whenReleased(then)
+  }
+
+  private var placement: PlacementMonitor? {
+    services.cluster.map { PlacementMonitor(engine: self, cluster: $0) }
+  }
+}
+
+/// Timers and watchers refer to the Engine weakly, so that they do not keep it alive.
+package struct PlacementMonitor: Sendable {
+  package let engine: Engine
+  package let cluster: Cluster
+
+  package init(engine: Engine, cluster: Cluster) {
+    self.engine = engine
+    self.cluster = cluster
+  }
+
+  private var services: OwnerServices { engine.services }
+
+  private static let stallStep = Duration.milliseconds(250)
+
+  /// Shorter than the time after which other nodes declare this one dead.
+  private static let stallMax = Duration.seconds(2)
+
+  /// Starts watching the pinned shards, the other nodes' heartbeats and stalls, and starts balancing.
+  package func start() {
+    engine.meta.watch(PinnedShards.bucket) { [weak engine, cluster] change in
+      guard let engine else { return }
+      Self(engine: engine, cluster: cluster)
+        .apply(PinnedShards(decoding: change.value, revision: change.revision))
+    }
+    // The store serves this list from memory. No watcher needs to be notified at startup.
+    if let record = (try? engine.meta.list(PinnedShards.bucket))?.first {
+      _ = cluster.apply(PinnedShards(decoding: record.value, revision: record.revision))
+    }
+    Balancer(engine, cluster).start()
+    if let presence = cluster.presence {
+      presence.start(meta: engine.meta, time: services.time)
+      scheduleHeartbeat(presence)
+    }
+    watchStalls(since: nil)
+  }
+
+  /// Runs `body` on the first lane after `delay`, unless the Engine has stopped.
+  private func schedule(after delay: Duration, _ body: @escaping @Sendable (Self) -> Void) {
+    engine.lanes[0].schedule(after: delay) { [weak engine, cluster] in
+      if let engine, !engine.hasStopped { body(Self(engine: engine, cluster: cluster)) }
+    }
+  }
+
+  private func scheduleHeartbeat(_ presence: NodePresence) {
+    schedule(after: .seconds(1)) { monitor in
+      // Reevaluate the view: a conflicting node may have stopped, or one that started concurrently may have appeared.
+      if let view = monitor.cluster.lastView { monitor.apply(view, isNew: false) }
+      if monitor.cluster.refusal == nil { presence.tick(in: monitor.engine) }
+      monitor.scheduleHeartbeat(presence)
+    }
+  }
+
+  /// Detects a stall of this process, during which other nodes may have taken over its shards and returned them. No
+  /// view reports that, so every shard is released and later reopened.
+  private func watchStalls(since last: Duration?) {
+    schedule(after: Self.stallStep) { monitor in
+      let now = monitor.services.time.monotonic
+      if let last, now - last > Self.stallMax { monitor.releaseShards(evenIfHere: true) }
+      monitor.watchStalls(since: now)
+    }
+  }
+
+  func apply(_ view: ClusterView, isNew: Bool) {
+    services.log.setNodeCount(view.nodes.count)
+    let gate = engine.catalog.features
+    let conflict = gate.refusal ?? cluster.presence?.conflict(to: view, at: services.time.monotonic)
+    guard
+      let watchers = cluster.apply(view, conflict: conflict, features: gate.enabled, isNew: isNew)
+    else { return }
+    if let conflict { services.notice("this node is not serving requests yet: \(conflict)") }
+    releaseShards()
+    for watcher in watchers { watcher() }
+  }
+
+  /// Applies a change of the pinned shards.
+  func apply(_ pins: PinnedShards) {
+    let before = cluster.pins.pins
+    guard let watchers = cluster.apply(pins) else { return }
+    releaseShards()
+    for watcher in watchers { watcher() }
+    for pin in pins.pins where !before.contains(pin) {
+      guard let entry = cluster.shards[pin.shard], let stream = entry.stream else { continue }
+      cluster.moved(MovedShard(stream: stream, index: entry.shard.index, node: pin.node))
+    }
+  }
+
+  private func awaitRelease(
+    on lane: any Executor, _ done: @escaping @Sendable () -> Void
+  ) {
+    lane.execute { [self] in
+      let isOpen = cluster.shards.all.contains {
+        $0.executor === lane && $0.local.value.owner?.isOpen == true
+          && cluster.home(of: $0) != .here
+      }
+      guard isOpen else { return done() }
+      lane.schedule(after: .milliseconds(10)) { [self] in
+        awaitRelease(on: lane, done)
+      }
+    }
+  }
+
+  private func releaseShards(evenIfHere: Bool = false) {
+    // Subscriptions stop first, so that their in-flight writes still reach their journals.
+    for subscription in engine.subscriptions(prefix: "", after: nil, limit: .max)
+    where evenIfHere || cluster.home(of: subscription.journal) != .here {
+      services.mailboxes.queue(to: subscription.journal.executor) {
+        subscription.local.owner?.moveAway()
+      }
+    }
+    for shard in cluster.shards.all {
+      services.mailboxes.queue(to: shard.executor) {
+        let local = shard.local.value
+        if evenIfHere || cluster.home(of: shard) != .here {
+          local.owner?.release()
+          local.keys = nil
+          local.sequences?.close()
+          local.sequences = nil
+        }
+        local.tail?.placementChanged()
+      }
+    }
+  }
+  func whenReleased(_ then: @escaping @Sendable () -> Void) {
+    let all = JoinAll<Void>(engine.lanes.count) { _ in then() }
+    for (index, lane) in engine.lanes.enumerated() {
+      awaitRelease(on: lane) { all.finish(index) }
+    }
+  }
+}

@@ -1,0 +1,66 @@
+// Periodically trims the records that have exceeded their stream's retention.
+import EngineCore
+import Wire
+
+/// Each lane has one sweeper for its shards. A sweep covers the streams and then the connector logs.
+package struct RetentionSweeper: Sendable {
+  private weak let engine: Engine?
+  private let lane: any Executor
+
+  package init(_ engine: Engine, on lane: any Executor) {
+    self.engine = engine
+    self.lane = lane
+  }
+
+  /// Schedules the next sweep. Sweeps do not overlap, and end when the Engine stops.
+  package func schedule() {
+    guard let engine else { return }
+    lane.schedule(after: engine.settings.retentionInterval) { sweepStreams(after: nil) }
+  }
+
+  /// Checks one slice of the streams per job, so that other work on the lane can run in between.
+  private func sweepStreams(after name: String?) {
+    guard let engine, !engine.hasStopped else { return }
+    lane.note("looking for streams with expired records")
+    let slice = engine.streams(prefix: "", after: name, limit: engine.settings.retentionSlice)
+    for stream in slice { trimExpired(stream, engine) }
+    guard slice.count == engine.settings.retentionSlice, let last = slice.last else {
+      return sweepConnectorLogs(after: nil)
+    }
+    lane.execute { sweepStreams(after: last.name) }
+  }
+
+  private func sweepConnectorLogs(after name: String?) {
+    guard let engine, !engine.hasStopped else { return }
+    let slice = engine.connectors(prefix: "", after: name, limit: engine.settings.retentionSlice)
+    for connector in slice { trimExpired(connector.log, engine) }
+    guard slice.count == engine.settings.retentionSlice, let last = slice.last else {
+      return schedule()
+    }
+    lane.execute { sweepConnectorLogs(after: last.name) }
+  }
+
+  private func trimExpired(_ stream: Stream, _ engine: Engine) {
+    guard stream.spec.retention != Retention(age: nil, bytes: nil) else { return }
+    for shard in stream.shards
+    where shard.executor === lane && !shard.isRemoved && engine.home(of: shard) == .here {
+      let policy = stream.spec.retention.share(of: stream.shards.count)
+      let now = engine.clock.retentionTime(forAge: policy.age)
+      guard let before = engine.services.log.expired(shard.id, policy: policy, now: now),
+        before > shard.earliest
+      else { continue }
+      engine.owner(of: shard).trim(before: before, on: lane) { [lane] result in
+        guard case .success(let earliest) = result else { return }
+        engine.router?.announceTrim(of: shard, earliest: earliest, on: lane) {}
+      }
+    }
+  }
+
+}
+
+extension Retention {
+  /// Returns the retention of one shard, which gets an equal share of the size limit.
+  func share(of shardCount: Int) -> Retention {
+    Retention(age: age, bytes: bytes.map { $0 / shardCount })
+  }
+}

@@ -1,0 +1,208 @@
+// The gateway state that all event loops share, and the checks that run before a request body is read.
+import Logging
+import NIOCore
+import Synchronization
+import Wire
+
+/// The code of higher modules that the gateway calls. `Gateway.init` in the module Gateway supplies it.
+package struct GatewayHandlers: Sendable {
+  package typealias StreamFinder =
+    @Sendable (
+      _ name: String, StreamFields, any Executor,
+      _ reply: @escaping @Sendable (Result<Stream, CatalogError>) -> Void
+    ) -> Void
+  package typealias InboxCheck =
+    @Sendable (RequestHead, _ name: String, _ contentLength: Int?, () -> RequestOrigin, Gateway)
+    throws(Problem) -> Void
+
+  let routes: [Route]
+  /// Applies an inbox's checks to a request whose body has not been read yet.
+  let admitToInbox: InboxCheck
+  /// Replies with a stream, and creates it if it does not exist.
+  package let findOrCreateStream: StreamFinder
+
+  package init(
+    routes: [Route], admitToInbox: @escaping InboxCheck, findOrCreateStream: @escaping StreamFinder
+  ) {
+    self.routes = routes
+    self.admitToInbox = admitToInbox
+    self.findOrCreateStream = findOrCreateStream
+  }
+}
+
+/// The entry point for HTTP requests. Creates one `GatewayLoop` for each event loop.
+public final class Gateway: Sendable {
+  public let engine: Engine
+  public let configuration: GatewayConfiguration
+  public let clock: any TimeSource
+  public let logger: Logger
+  package let router: Router
+  let browserRules: BrowserRules
+  /// The counters of all event loops, which `/metrics` sums.
+  package let metrics: GatewayMetrics
+  package let tickets = UnusedTickets()
+  package let audit: AuditTrail
+  package let compressionPool: CompressionPool
+  private let server = Mutex<HTTPServer?>(nil)
+  private let signed = Mutex<SignedTokens?>(nil)
+  private let peers = Mutex<PeerServices?>(nil)
+  private let loops = Mutex<[Confined<GatewayLoop>]>([])
+  private let isDraining = Atomic<Bool>(false)
+  private let isStarting = Atomic<Bool>(false)
+  private let isLeaving = Atomic<Bool>(false)
+  /// Counts the responses that `admit` sends, which belong to no `GatewayLoop`.
+  private let earlyMetrics: LoopMetrics
+  /// Supplies additional samples for `/metrics`, such as process metrics.
+  package let otherMetrics: @Sendable () -> [MetricSample]
+  let loopWatch: StallMonitor
+  package let handlers: GatewayHandlers
+  /// The state that higher modules keep for this gateway.
+  package let attachments = TypeMap()
+
+  package init(
+    _ handlers: GatewayHandlers, engine: Engine, configuration: GatewayConfiguration,
+    clock: any TimeSource, logger: Logger, loopWatch: StallMonitor,
+    otherMetrics: @escaping @Sendable () -> [MetricSample]
+  ) {
+    self.handlers = handlers
+    self.loopWatch = loopWatch
+    self.engine = engine
+    self.configuration = configuration
+    self.clock = clock
+    self.logger = logger
+    self.otherMetrics = otherMetrics
+    let routes = handlers.routes
+    router = Router(configuration.metricsAreOpen ? routes.map(\.withOpenMetrics) : routes)
+    browserRules = BrowserRules(configuration)
+    metrics = GatewayMetrics(routes: routes)
+    audit = AuditTrail(
+      engine, isAlwaysOn: configuration.alwaysAudits || configuration.alwaysRequiresAuthentication,
+      clock: clock, logger: logger, findStream: handlers.findOrCreateStream)
+    compressionPool = CompressionPool(threadCount: configuration.compressionThreads)
+    earlyMetrics = metrics.makeLoop()
+  }
+
+  /// Attaches the HTTP server, whose counters appear in `/metrics`.
+  public func attach(_ server: HTTPServer) {
+    self.server.withLock { $0 = server }
+    attachedPeers?.clients.directory.certificates = server.certificates
+  }
+  package var attachedServer: HTTPServer? { server.withLock { $0 } }
+
+  /// Attaches the JWT verifier. Call this before serving requests. Without it, every JWT is rejected.
+  public func attach(_ signed: SignedTokens) { self.signed.withLock { $0 = signed } }
+  package var signedTokens: SignedTokens? { signed.withLock { $0 } }
+
+  package func attach(_ services: PeerServices) {
+    services.clients.directory.certificates = attachedServer?.certificates
+    peers.withLock { $0 = services }
+  }
+  var attachedPeers: PeerServices? { peers.withLock { $0 } }
+
+  /// Returns the request handler for one event loop. Call this once per loop, and use the result only on that loop.
+  public func handler(
+    on eventLoop: any EventLoop, executor: any Executor
+  ) -> (any Exchange) -> Void {
+    let loop = GatewayLoop(gateway: self, eventLoop: eventLoop, executor: executor)
+    audit.start(on: executor)
+    loops.withLock { $0.append(Confined(loop, to: executor)) }
+    return { exchange in loop.handle(exchange) }
+  }
+
+  /// While true, `/readyz` fails. A server listens before it starts its webhooks, connectors and queries.
+  package func setStarting(_ value: Bool) { isStarting.store(value, ordering: .releasing) }
+  /// The reason that `/readyz` reports while the server is starting, or nil.
+  package var startupReason: String? {
+    isStarting.load(ordering: .acquiring) ? "the server is starting" : nil
+  }
+
+  /// Makes `/readyz` fail, so that load balancers stop sending traffic. All other requests are still served.
+  public func leave() { isLeaving.store(true, ordering: .releasing) }
+  /// The reason that `/readyz` reports after `leave()`, or nil.
+  package var shutdownReason: String? {
+    isLeaving.load(ordering: .acquiring) ? "the server is about to shut down" : nil
+  }
+
+  /// Begins shutdown: tells live readers when to reconnect, completes long polls and rejects new requests. Returns
+  /// after every event loop has done so.
+  public func drain() async {
+    isDraining.store(true, ordering: .releasing)
+    for loop in loops.withLock({ $0 }) {
+      await withCheckedContinuation { continuation in
+        loop.executor.execute {
+          loop.value.drain()
+          continuation.resume()
+        }
+      }
+    }
+  }
+
+  /// Checks a request before its body is read, so that the client need not upload a body that would be rejected.
+  /// - Returns: The error response, or nil to continue. The checks run again when the request is handled.
+  public func admit(
+    _ head: RequestHead, contentLength: Int?, origin: () -> RequestOrigin
+  ) -> BufferedResponse? {
+    // Rejecting early saves nothing if there is no body.
+    if contentLength == 0 { return nil }
+    let headInfo = headInfo(of: head)
+    if head.isHTTP2, headInfo.isForPeers, attachedPeers != nil,
+      PeerServer.admits(head, contentLength: contentLength)
+    {
+      return nil
+    }
+    do throws(Problem) {
+      try checkBrowserRules(head, headInfo)
+      if isDraining.load(ordering: .relaxed), !engine.isClustered { throw Problem.stopping }
+      // Reading a small body is cheaper than authenticating twice.
+      if let contentLength, contentLength <= Self.smallBodyBytes, !headInfo.hasExpectation {
+        return nil
+      }
+      if let route = try route(of: head, headInfo) {
+        if route.traits.contains(.verifiesSender), route.method == "POST", let name = headInfo.name
+        {
+          try handlers.admitToInbox(head, name, contentLength, origin, self)
+        }
+        let access = try authenticateEarly(head, at: route)
+        if route.resource == .stream, route.needs == .appendToStreams, let name = headInfo.name {
+          try checkAppendLimits(head, to: name, access)
+        }
+      }
+      return nil
+    } catch {
+      earlyMetrics.count(route: nil, status: error.status)
+      let origin = origin()
+      AuditedCall.begin(head, origin, headInfo.route, of: self)?
+        .end(.none, error.status, code: error.errorCode.rawValue)
+      var response = error.answer(requestID: origin.requestID)
+      response.headers = browserRules.withCORS(response.headers, for: head)
+      return response
+    }
+  }
+
+  private static let smallBodyBytes = 64 << 10
+
+  /// Keeps the stream of an authorized append from expiring while the request's body arrives. The handler cannot do
+  /// that, because it runs only when the body is complete.
+  package func holdStream(awaitingBodyOf head: RequestHead) -> StreamHold? {
+    let headInfo = headInfo(of: head)
+    guard let route = headInfo.route, route.resource == .stream, route.needs == .appendToStreams,
+      let stream = headInfo.name.flatMap(engine.stream(named:)),
+      stream.spec.lifecycle.idleTTL != nil, let access = try? authenticateEarly(head, at: route),
+      access.scopes.allow(.appendToStreams, on: stream.name)
+    else { return nil }
+    return StreamHold(stream)
+  }
+
+  /// Whether the request's handler consumes the body while it is still arriving.
+  public func takesOpenBody(_ head: RequestHead) -> Bool {
+    let headInfo = headInfo(of: head)
+    return !headInfo.isSimpleJSONAppend && headInfo.route?.traits.contains(.acceptsOpenBody) == true
+      && (head.method == "PUT"
+        || (head.method == "POST" && AppendField.requestsStreaming(head.query)))
+  }
+
+  /// Whether the response counts towards the memory limit for unread responses. Administrative responses do not.
+  public func isBulk(_ head: RequestHead) -> Bool {
+    !head.isHEAD && headInfo(of: head).route?.traits.contains(.isBulk) == true
+  }
+}

@@ -1,0 +1,114 @@
+// Converts between the protocol's bodies and records, in JSON mode and in byte mode.
+import GatewayCore
+import NIOCore
+import Wire
+
+/// How a stream's content type makes the protocol treat its data.
+package enum DurableMode: Hashable, Sendable {
+  /// Each record is one message, and a read returns an array.
+  case json
+  /// Reads concatenate the values. The two cases differ in where large bodies are cut and in their encoding in events.
+  case text, binary
+
+  init(contentType: String) {
+    self = contentType == ReadFormat.json ? .json : contentType.hasPrefix("text/") ? .text : .binary
+  }
+
+  /// Writes one record of a response. In JSON mode, the caller adds the brackets.
+  func write(_ record: RecordView, isFirst: Bool, into buffer: inout ByteBuffer) {
+    guard self == .json else {
+      buffer.writeBytes(record.value)
+      // The native API stores the lines of NDJSON as JSON records, without their line feeds.
+      if record.contentType == nil { buffer.writeStaticString("\n") }
+      return
+    }
+    if !isFirst { buffer.writeStaticString(",") }
+    guard let contentType = record.contentType else {
+      buffer.writeBytes(record.value)
+      return
+    }
+    buffer.writeStaticString("{\"content_type\":")
+    JSONText.writeEscapedString(contentType, into: &buffer)
+    buffer.writeStaticString(",\"value_base64\":\"")
+    Base64.encode(record.value, into: &buffer)
+    buffer.writeStaticString("\"}")
+  }
+}
+
+extension Stream {
+  /// A native stream without a fixed content type is served as JSON.
+  package var durableContentType: String { spec.lifecycle.contentType ?? ReadFormat.json }
+  package var durableMode: DurableMode { DurableMode(contentType: durableContentType) }
+}
+
+/// The body of a request that creates or appends. It can be parsed on any thread.
+package struct DurableBody: Sendable {
+  package let bytes: ByteBuffer
+  package let headers: AppendHeaders
+  package let target: AppendTarget
+
+  package init(bytes: ByteBuffer, headers: AppendHeaders, target: AppendTarget) {
+    self.bytes = bytes
+    self.headers = headers
+    self.target = target
+  }
+
+  /// Returns the body as one frame, or nil if it contains no data, like the JSON body `[]`.
+  /// - Parameter isDeduplicated: Whether the frame carries the producer in `headers`.
+  package func batch(isDeduplicated: Bool) throws(Problem) -> AppendBatch? {
+    guard bytes.readableBytes > 0 else { return nil }
+    let (limits, mode) = (target.limits, target.stream.durableMode)
+    var body = try limits.inflated(
+      bytes, encoding: headers.contentEncoding, bytesMax: limits.bodyBytesMax)
+    guard body.readableBytes > 0 else { return nil }
+    if mode == .json { try body.skipByteOrderMark() }
+    let extras =
+      isDeduplicated ? try headers.extras(for: body, keyPointer: nil, shard: nil, limits) : .none
+    if mode == .json {
+      guard Self.isArray(body) else {
+        return try target.batch(json: body, extras: extras, expectedTail: nil)
+      }
+      if body.readableBytesView.lazy.filter({ !Self.isSpace($0) }).elementsEqual("[]".utf8) {
+        return nil
+      }
+    }
+    return try target.batch(extras: extras, bytesHint: body.readableBytes) {
+      partitioner throws(Problem) in
+      try body.withUnsafeReadableBytes { bytes throws(Problem) in
+        guard mode == .json else {
+          return try cut(bytes, isText: mode == .text, into: &partitioner)
+        }
+        try AppendBody(
+          format: .json, headers: headers, keyPointer: nil, isSplit: true, limits: limits
+        ).read(bytes, into: &partitioner)
+      }
+    }
+  }
+
+  static func isArray(_ body: ByteBuffer) -> Bool {
+    body.withUnsafeReadableBytes { $0.first { !isSpace($0) } == UInt8(ascii: "[") }
+  }
+
+  private static func isSpace(_ byte: UInt8) -> Bool {
+    byte == 0x20 || byte == 0x0a || byte == 0x0d || byte == 0x09
+  }
+
+  /// Adds `bytes` as records of at most the record limit. Text is cut between UTF-8 characters.
+  private func cut(
+    _ bytes: UnsafeRawBufferPointer, isText: Bool, into partitioner: inout RecordPartitioner
+  ) throws(Problem) {
+    let characterBytesMax = 4
+    var parts = RecordParts(target.limits)
+    parts.setContentType(target.stream.durableContentType.utf8)
+    let bytesMax = max(characterBytesMax, target.limits.recordBytesMax - parts.byteCount)
+    var start = 0
+    while start < bytes.count {
+      var end = min(bytes.count, start + bytesMax)
+      if isText, end < bytes.count {
+        end = (end - characterBytesMax + 1...end).last { bytes[$0] & 0xc0 != 0x80 } ?? end
+      }
+      try partitioner.add(UnsafeRawBufferPointer(rebasing: bytes[start..<end]), parts)
+      start = end
+    }
+  }
+}

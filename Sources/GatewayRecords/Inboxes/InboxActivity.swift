@@ -1,0 +1,198 @@
+// Counts an inbox's requests on this node, keeps its latest rejections, and applies its rate limits.
+import DequeModule
+import GatewayCore
+import NIOCore
+import Synchronization
+import Wire
+
+/// Why a request to an inbox was not stored. The problem never quotes a secret or a signature.
+package struct InboxRejection: Error, Sendable {
+  package enum Reason: String, CaseIterable {
+    case missingSignature = "missing_signature"
+    case invalidSignature = "invalid_signature"
+    case invalidTimestamp = "invalid_timestamp"
+    case tooLarge = "too_large"
+    case rateLimited = "rate_limited"
+    case invalidBody = "invalid_body"
+    case quotaFull = "quota_full"
+    case deduplicationFull = "deduplication_full"
+    case streamNotFound = "stream_not_found"
+    case unavailable
+  }
+
+  let reason: Reason
+  let problem: Problem
+
+  /// Creates the rejection of a sender that could not be verified.
+  init(_ reason: Reason, _ detail: String) {
+    var problem = Problem(.invalidSignature, detail, facts: [("reason", .text(reason.rawValue))])
+    problem.headers = [("www-authenticate", "Signature")]
+    (self.reason, self.problem) = (reason, problem)
+  }
+
+  init(_ problem: Problem) {
+    var problem = problem
+    reason =
+      switch problem.errorCode {
+      case .rateLimited: .rateLimited
+      case .quotaFull: .quotaFull
+      case .idempotencyFull: .deduplicationFull
+      case .streamNotFound: .streamNotFound
+      case _ where problem.status == 413: .tooLarge
+      default: problem.status == 400 || problem.status == 415 ? .invalidBody : .unavailable
+      }
+    if reason == .deduplicationFull {
+      problem.detail =
+        "The shard has reached its limit on delivery IDs, which are kept for three days. Retry "
+        + "later, or raise --delivery-ids-max."
+    }
+    self.problem = problem
+  }
+}
+
+package struct InboxCounts: Sendable {
+  var accepted = 0
+  var duplicates = 0
+  var rejected: [InboxRejection.Reason: Int] = [:]
+
+  /// The metrics for the sum of all inboxes. There are none until an inbox has received a request.
+  package var samples: [MetricSample] {
+    if accepted + duplicates == 0, rejected.isEmpty { return [] }
+    return [("accepted", accepted), ("duplicate", duplicates)].map { result, count in
+      MetricSample(
+        "millrace_inbox_events_total", .counter, "Verified webhooks that inboxes acknowledged.",
+        labels: [("result", result)], value: Double(count))
+    }
+      + InboxRejection.Reason.allCases.map { reason in
+        MetricSample(
+          "millrace_inbox_rejections_total", .counter, "Requests that inboxes rejected, by reason.",
+          labels: [("reason", reason.rawValue)], value: Double(rejected[reason] ?? 0))
+      }
+  }
+}
+
+/// Thread-safe. Unverified requests never use up a limit that verified requests need.
+///
+/// Invariants: `latest` has at most `latestPerReasonMax` entries per reason, so that junk cannot displace the failures
+/// of the real sender. `failures` and `verifiedAddresses` have at most `addressesMax` entries.
+package final class InboxActivity: Sendable {
+  private struct Entry {
+    let time: Timestamp
+    let status: Int
+    let detail: String
+    let address: String?
+    let requestID: String
+  }
+
+  private struct State {
+    var counts = InboxCounts()
+    var latest: [InboxRejection.Reason: Deque<Entry>] = [:]
+    var requests = TokenBucket()
+    /// The bytes of large bodies that each address has had hashed without success.
+    var failures: [String: TokenBucket] = [:]
+    var verifiedAddresses: Set<String> = []
+  }
+
+  private static let latestPerReasonMax = 20
+  private static let addressesMax = 256
+  private static let failureRate = TokenBucket.Rate(perSecond: 4 << 20)
+  private let state = Mutex(State())
+
+  /// Checks the inbox's rate limit.
+  /// - Parameter isVerified: Whether to count the request as well.
+  func admit(limit: Int?, isVerified: Bool, at now: Duration) throws(InboxRejection) {
+    guard let limit else { return }
+    let rate = TokenBucket.Rate(perSecond: limit)
+    let wait = state.withLock { state -> Duration? in
+      let wait = state.requests.wait(of: rate, at: now)
+      if wait == nil, isVerified { state.requests.take(of: rate, at: now) }
+      return wait
+    }
+    guard let wait else { return }
+    var problem = Problem(
+      .rateLimited, "The inbox is limited to \(limit) requests per second. Retry later.",
+      facts: Problem.limit("requests_per_second", limit))
+    problem.retryAfter = wait
+    throw InboxRejection(problem)
+  }
+
+  /// Charges the hashing of a large body to its address, unless that address has sent a verified request.
+  func admitHashing(_ bytes: Int, from address: String, at now: Duration) throws(InboxRejection) {
+    let wait = state.withLock { state -> Duration? in
+      if state.verifiedAddresses.contains(address) { return nil }
+      if state.failures.count >= Self.addressesMax, state.failures[address] == nil {
+        state.failures = [:]
+      }
+      var bucket = state.failures[address] ?? TokenBucket()
+      let wait = bucket.wait(of: Self.failureRate, at: now)
+      if wait == nil { bucket.take(bytes, of: Self.failureRate, at: now) }
+      state.failures[address] = bucket
+      return wait
+    }
+    guard let wait else { return }
+    var problem = Problem(
+      .rateLimited,
+      "This address has sent too many large requests that could not be verified. Retry later.")
+    problem.retryAfter = wait
+    throw InboxRejection(problem)
+  }
+
+  /// Whether any address is being charged for hashing.
+  var isChargingAddresses: Bool { state.withLock { !$0.failures.isEmpty } }
+
+  func noteVerified(_ address: String) {
+    state.withLock { state in
+      guard state.failures.removeValue(forKey: address) != nil else { return }
+      if state.verifiedAddresses.count >= Self.addressesMax { state.verifiedAddresses = [] }
+      state.verifiedAddresses.insert(address)
+    }
+  }
+
+  func count(isDuplicate: Bool, of gateway: Gateway) {
+    func add(to counts: inout InboxCounts) {
+      if isDuplicate { counts.duplicates += 1 } else { counts.accepted += 1 }
+    }
+    state.withLock { add(to: &$0.counts) }
+    gateway.records.inboxCounts.withLock { add(to: &$0) }
+  }
+
+  func record(_ rejection: InboxRejection, from origin: RequestOrigin, of gateway: Gateway) {
+    let reason = rejection.reason
+    let entry = Entry(
+      time: gateway.clock.now, status: rejection.problem.status,
+      detail: String(decoding: rejection.problem.detail.utf8.prefix(500), as: UTF8.self),
+      address: origin.address?.ipAddress, requestID: origin.requestID)
+    state.withLock { state in
+      state.counts.rejected[reason, default: 0] += 1
+      if state.latest[reason]?.count == Self.latestPerReasonMax {
+        state.latest[reason]?.removeFirst()
+      }
+      state.latest[reason, default: []].append(entry)
+    }
+    gateway.records.inboxCounts.withLock { $0.rejected[reason, default: 0] += 1 }
+  }
+
+  /// This node's part of the response to `GET /v1/inboxes/{inbox}/rejections`.
+  package var report: JSONValue {
+    let (counts, latest) = state.withLock { ($0.counts, $0.latest) }
+    let items = latest.flatMap { reason, entries in
+      entries.reversed().map { entry -> JSONValue in
+        [
+          "time": .time(entry.time), "reason": .string(reason.rawValue),
+          "status": .int(entry.status), "detail": .string(entry.detail),
+          "address": entry.address.map { .string($0) } ?? .null,
+          "request_id": .string(entry.requestID),
+        ]
+      }
+    }
+    return [
+      "accepted": .int(counts.accepted), "duplicates": .int(counts.duplicates),
+      "rejected": .object(JSONObject(counts.rejected.map { ($0.key.rawValue, .int($0.value)) })),
+      "items": .array(items),
+    ]
+  }
+}
+
+extension Inbox {
+  package var localActivity: InboxActivity { activity.get { InboxActivity() } }
+}

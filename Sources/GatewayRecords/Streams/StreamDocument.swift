@@ -1,0 +1,77 @@
+// Parses and builds the JSON representation of a stream.
+import GatewayCore
+import NIOCore
+import Wire
+
+package enum StreamDocument {
+  static let shardsMax = 1024
+  static let labelNameBytesMax = 63
+  /// Counted in Unicode scalars, as in JSON Schema.
+  static let labelValueCharactersMax = 255
+
+  package static func entityTag(of stream: Stream) -> String { EntityTags.tag(of: stream.version) }
+
+  package static func value(_ stream: Stream) -> JSONObject {
+    let spec = stream.spec
+    var document: JSONObject = [
+      "name": .string(stream.name), "incarnation": "\(stream.incarnation)",
+      "shards": .int(spec.shardCount),
+      "retention": [
+        "age": spec.retention.age.map(JSONValue.duration) ?? .null,
+        "bytes": spec.retention.bytes.map { .string(String($0)) } ?? .null,
+      ],
+      "labels": .strings(spec.labels),
+    ]
+    if let limits = LimitsDocument.value(spec.limits) { document["limits"] = limits }
+    LifecycleDocument.write(stream, into: &document)
+    document["created_at"] = .time(stream.createdAt)
+    return document
+  }
+
+  /// Parses the body of a PUT or PATCH. In a PATCH, a null label is removed.
+  package static func fields(of body: JSONValue?, isPatch: Bool, now: Timestamp) throws(Problem)
+    -> StreamFields
+  {
+    var fields = StreamFields()
+    guard let body else { return fields }
+    let object = try JSONFields(
+      body, known: ["shards", "retention", "labels", "limits"] + LifecycleDocument.names)
+    fields.lifecycle = try LifecycleDocument.fields(in: object, now: now)
+    if let shards = try object.integer("shards", in: 1...shardsMax) {
+      fields.shardCount = .set(shards)
+    }
+    if let retention = try object.object("retention", known: ["age", "bytes"]) {
+      fields.retentionAge = try retention.durationOrNull("age")
+      fields.retentionBytes = try retention.bytesOrNull("bytes")
+    }
+    if let labels = try object.object("labels", known: nil) {
+      fields.labels = .set(try self.labels(labels, allowsRemoval: isPatch))
+    }
+    fields.limits = try LimitsDocument.changes(in: object, LimitKind.ofStreams)
+    return fields
+  }
+
+  package static func labels(
+    _ object: JSONFields, allowsRemoval: Bool
+  ) throws(Problem) -> [String: String?] {
+    var labels: [String: String?] = [:]
+    try object.forEach { name, value, pointer throws(Problem) in
+      guard (1...labelNameBytesMax).contains(name.utf8.count), ResourceName.isValid(name) else {
+        throw JSONFields.badValue(
+          pointer,
+          "a label name must be a valid resource name of at most \(labelNameBytesMax) bytes.")
+      }
+      switch value {
+      case .string(let text):
+        guard text.unicodeScalars.count <= labelValueCharactersMax else {
+          throw JSONFields.badValue(
+            pointer, "a label value can have at most \(labelValueCharactersMax) characters.")
+        }
+        labels[name] = .some(text)
+      case .null where allowsRemoval: labels[name] = .some(nil)
+      default: throw JSONFields.wrongType(pointer, "a string", isNull: value == .null)
+      }
+    }
+    return labels
+  }
+}

@@ -1,0 +1,227 @@
+// Serves the live rows of a view: a snapshot, and then the changes that follow it.
+import GatewayCore
+import NIOCore
+import Wire
+
+/// A snapshot pins no state, so a slow client costs nothing but its connection. Each page is read at the view's latest
+/// commit instead. After the last page, the reader sends those changes up to that page's offset which came too late
+/// for their own page. The client's copy then equals the view at that offset, where a `TailReader` takes over. If the
+/// client falls so far behind that changes are trimmed, it gets a new snapshot.
+///
+/// Must be used only on the request's event loop.
+final class LiveRows: SteppedProducer {
+  /// The event ID during a snapshot. A client that reconnects with it gets a new snapshot.
+  static let snapshotID = "snapshot"
+  private static let pageBytesMax = 256 << 10
+  private static let pageRowsMax = 5000
+
+  /// The rows with keys after those of the previous range, which were all read at one offset of the changes.
+  private struct KeyRange {
+    /// The last key, or nil if the range has no upper bound.
+    var end: ByteBuffer?
+    var offset: Offset
+  }
+
+  private let request: Request
+  private let reader: ViewReader
+  private let format: LiveFormat
+  /// The keys to follow, in byte order, or nil for all rows.
+  private let keys: [ByteBuffer]?
+  /// The pages of the current snapshot, in key order.
+  private var ranges: [KeyRange] = []
+  var blocked: [() -> Void] = []
+  private var isStarted = false
+  private var isClosed = false
+
+  init(_ request: Request, _ reader: ViewReader, format: LiveFormat, keys: [ByteBuffer]?) {
+    self.request = request
+    self.reader = reader
+    self.format = format
+    self.keys = keys?.sorted {
+      $0.readableBytesView.lexicographicallyPrecedes($1.readableBytesView)
+    }
+  }
+
+  var exchange: any Exchange { request.exchange }
+  var settings: TailSettings { hub.settings }
+  private var hub: TailHub { request.loop.tails }
+  private var changes: Shard { reader.stream.shards[0] }
+  private var headers: Headers { (format == .lines ? ReadFormat.lines : .events).liveHeaders }
+
+  private func cursor(at offset: Offset, isEnded: Bool = false) -> Cursor {
+    reader.cursor(at: offset, mark: format == .lines ? nil : request.access.mark, isEnded: isEnded)
+  }
+
+  /// Continues from `cursor` if the changes after it are available, and otherwise sends a snapshot.
+  func start(from cursor: Cursor?, fresh: Bool) {
+    if request.isHead { return request.respondHead(200, headers) }
+    listen()
+    request.staysOpen()
+    guard let cursor else { return readPage(fresh: fresh) }
+    refresh { [self] in
+      guard let offset = reader.offset(of: cursor),
+        (changes.earliest...changes.tail).contains(offset)
+      else { return readPage(fresh: fresh) }
+      open(id: self.cursor(at: offset).encoded())
+      follow(from: offset)
+    }
+  }
+
+  // MARK: The snapshot
+
+  private func restart() {
+    ranges = []
+    isClosed = false
+    listen()
+    request.staysOpen()
+    proceed { [self] in readPage() }
+  }
+
+  private func readPage(fresh: Bool = false) {
+    let key = keys?[ranges.count]
+    let selection: RowsRequest.Selection =
+      key.map { .key($0) }
+      ?? .page(after: ranges.last?.end, rowsMax: Self.pageRowsMax, bytesMax: Self.pageBytesMax)
+    reader.read(RowsRequest(selection), fresh: fresh) { [self] result in
+      guard !isClosed else { return }
+      switch result {
+      case .failure(let problem): fail(problem)
+      case .success(let page):
+        if ranges.isEmpty { announceSnapshot() }
+        write(page.rows)
+        let hasMore = keys.map { ranges.count + 1 < $0.count } ?? page.hasMore
+        ranges.append(
+          KeyRange(end: hasMore ? key ?? page.rows.last?.key : nil, offset: page.changes))
+        guard !hasMore else { return proceed { [self] in readPage() } }
+        let offsets = ranges.map(\.offset)
+        refresh { [self] in
+          correct(offsets.reduce(page.changes, min)..<offsets.reduce(page.changes, max))
+        }
+      }
+    }
+  }
+
+  private func announceSnapshot() {
+    let id = Self.snapshotID + (request.access.mark.map { ".\($0)" } ?? "")
+    open(id: id)
+    exchange.write(BodyChunk { RowEvents(format).write("snapshot", [:], id: id, into: &$0) })
+  }
+
+  private func write(_ rows: [OutputRecord]) {
+    guard let chunk = RowEvents(format).chunk(of: rows) else { return }
+    hub.metrics.countServed(records: rows.count, bytes: chunk.bytes.readableBytes)
+    exchange.write(chunk)
+  }
+
+  /// Sends the changes at `offsets` that happened after the page with their key was read.
+  private func correct(_ offsets: Range<Offset>) {
+    guard !offsets.isEmpty else { return finishSnapshot(at: offsets.upperBound) }
+    let confined = Confined(self, to: hub.executor)
+    hub.source.read(
+      changes, from: offsets.lowerBound, bytesMax: Self.pageBytesMax, on: hub.executor
+    ) { outcome in
+      // A read can reply at once, and a long run of such replies would overflow the stack.
+      confined.executor.execute { confined.value.correct(offsets, with: outcome) }
+    }
+  }
+
+  private func correct(_ offsets: Range<Offset>, with outcome: ReadOutcome) {
+    guard !isClosed else { return }
+    switch outcome {
+    case .frames(let chunk):
+      var missed: [OutputRecord] = []
+      chunk.forEachRecord(from: offsets.lowerBound) { record in
+        guard record.offset < offsets.upperBound else { return false }
+        guard let key = record.key.map({ ByteBuffer(bytes: $0) }), keys?.contains(key) != false,
+          record.offset >= offsetOfPage(with: key)
+        else { return true }
+        missed.append(OutputRecord(key: key, value: ByteBuffer(bytes: record.value)))
+        return true
+      }
+      write(missed)
+      proceed { [self] in correct(min(chunk.end, offsets.upperBound)..<offsets.upperBound) }
+    case .trimmed: restart()
+    case .failed(let error): fail(Problem(error))
+    case .atTail, .beyondTail:
+      fail(Problem(.ownerMoved, "The latest changes of the view are not available yet. Reconnect."))
+    }
+  }
+
+  private func offsetOfPage(with key: ByteBuffer) -> Offset {
+    var (low, high) = (0, ranges.count - 1)
+    while low < high {
+      let middle = (low + high) / 2
+      let isBefore = ranges[middle].end?.readableBytesView
+        .lexicographicallyPrecedes(key.readableBytesView)
+      if isBefore == true { low = middle + 1 } else { high = middle }
+    }
+    return ranges[low].offset
+  }
+
+  private func finishSnapshot(at offset: Offset) {
+    let data: JSONValue = ["cursor": .string(reader.cursor(at: offset).encoded())]
+    let id = cursor(at: offset).encoded()
+    exchange.write(BodyChunk { RowEvents(format).write("ready", data, id: id, into: &$0) })
+    follow(from: offset)
+  }
+
+  // MARK: The changes
+
+  private func follow(from offset: Offset) {
+    if hub.isDraining { return fail(.stopping) }
+    close()
+    let tail = TailRequest(
+      stream: reader.stream, shardIndex: nil, format: format,
+      filter: keys.map { RecordFilter(anyKeyOf: $0.map { Array(buffer: $0) }) },
+      mark: cursor(at: offset).mark, onGap: { [self] in restart() })
+    TailReader(tail, from: [offset], exchange, on: hub).start()
+  }
+
+  // MARK: The response
+
+  /// Updates this node's offsets of the changes, which another node may own.
+  private func refresh(then proceed: @escaping () -> Void) {
+    let confined = Confined((self, proceed), to: hub.executor)
+    hub.source.refresh([changes], on: hub.executor) { error in
+      let (rows, proceed) = confined.value
+      guard !rows.isClosed else { return }
+      if let error { rows.fail(Problem(LogError(error))) } else { proceed() }
+    }
+  }
+
+  private func open(id: String) {
+    guard !isStarted else { return }
+    isStarted = true
+    request.start(200, headers)
+    guard format != .lines else { return }
+    exchange.write(
+      BodyChunk { buffer in
+        buffer.writeString("id: \(id)\n")
+        LiveEventEncoder.writeOpen(
+          ["view": reader.stream.name], heartbeat: settings.heartbeatInterval,
+          retry: settings.reconnectDelay, into: &buffer)
+      })
+  }
+
+  /// Runs `step` once the client is ready for more, unless the server is stopping.
+  private func proceed(with step: @escaping () -> Void) {
+    if hub.isDraining { return fail(.stopping) }
+    whenWritable { [self] in hub.isDraining ? fail(.stopping) : step() }
+  }
+
+  private func fail(_ problem: Problem) {
+    close()
+    guard isStarted else { return ReadHandlers.fail(request, isEvents: format != .lines, problem) }
+    guard changes.isRemoved, format != .lines else { return interrupt(problem, as: format) }
+    let end = cursor(at: changes.tail, isEnded: true)
+    exchange.write(BodyChunk { LiveEventEncoder.writeEnd(.deleted, at: end, into: &$0) })
+    exchange.finish()
+  }
+
+  func close() {
+    isClosed = true
+    blocked = []
+    ranges = []
+    exchange.removeCallbacks()
+  }
+}

@@ -1,0 +1,164 @@
+// Handles the routes that read the rows of a view. Every node serves them, and fetches rows from the view's owner.
+import GatewayCore
+import NIOCore
+import Wire
+
+package enum RowHandlers {
+  private static let parameters = ["fresh", "live", "cursor", "event", "lastEventId", "ticket"]
+  private static let pageBytesMax = 4 << 20
+
+  /// `GET /v1/views/{view}/rows`.
+  package static func list(_ request: Request) throws(Problem) {
+    let query = try request.query(["page_size", "page_token"] + parameters)
+    if try followIfLive(request, query, keys: nil) { return }
+    let (page, reader) = (try Page(query), try ViewReader(request))
+    let selection = RowsRequest.Selection.page(
+      after: page.after.map { ByteBuffer(string: $0) }, rowsMax: page.size, bytesMax: pageBytesMax)
+    reader.read(RowsRequest(selection), fresh: try query.flag("fresh") ?? false) { result in
+      switch result {
+      case .failure(let problem): request.fail(problem)
+      case .success(let found):
+        request.loop.metrics.countRead(records: found.rows.count)
+        let next = found.hasMore ? found.rows.last?.key.map { String(buffer: $0) } : nil
+        let cursor = reader.cursor(at: found.changes).encoded()
+        request.respondJSON(headers: Request.noStore) { buffer in
+          page.write(found.rows, next: next, members: ["cursor": .string(cursor)], into: &buffer) {
+            $0.write(into: &$1)
+          }
+        }
+      }
+    }
+  }
+
+  /// `GET /v1/views/{view}/rows/{key}`.
+  package static func get(_ request: Request) throws(Problem) {
+    let query = try request.query(parameters)
+    guard let key = PercentCoding.decoded(request.rawSecondParameter, plusIsSpace: false) else {
+      throw Problem(
+        .badName,
+        "The key has invalid percent-encoding or is not valid UTF-8. Write a literal % as %25.",
+        facts: [("name", .text(request.rawSecondParameter))])
+    }
+    let keys = storedKeys(for: key)
+    if try followIfLive(request, query, keys: keys) { return }
+    let reader = try ViewReader(request)
+    func find(_ keys: ArraySlice<ByteBuffer>, fresh: Bool) {
+      guard let first = keys.first else { return request.fail(missingRow(key, of: reader)) }
+      reader.read(RowsRequest(.key(first)), fresh: fresh) { result in
+        switch result {
+        case .failure(let problem): request.fail(problem)
+        case .success(let found):
+          guard let row = found.rows.first else { return find(keys.dropFirst(), fresh: false) }
+          request.loop.metrics.countRead(records: 1)
+          let cursor = (ReadHeader.cursor, reader.cursor(at: found.changes).encoded())
+          request.respondJSON(headers: Request.noStore + [cursor]) {
+            $0.writeImmutableBuffer(row.value)
+          }
+        }
+      }
+    }
+    find(keys[...], fresh: try query.flag("fresh") ?? false)
+  }
+
+  /// Returns the keys that `text` can mean, in order of preference.
+  ///
+  /// A view quotes a text key that looks like JSON, to keep the groups `5` and `"5"` apart, but a client that asks for
+  /// `5` wants whichever exists.
+  private static func storedKeys(for text: String) -> [ByteBuffer] {
+    // URLs cannot have these path segments, so clients quote them.
+    if text == "\".\"" || text == "\"..\"" {
+      return [ByteBuffer(string: text.filter { $0 == "." })]
+    }
+    let exact = ByteBuffer(string: text)
+    let isJSON = exact.withUnsafeReadableBytes { (try? JSONScanner.value($0)) != nil }
+    guard isJSON else { return [exact] }
+    // JSON encoders differ in their spaces and escapes.
+    let compact = (try? JSONValue.parse(text)).flatMap { $0.asArray == nil ? nil : $0.text() }
+    let others = [compact, JSONValue.string(text).text()].compactMap {
+      $0.map(ByteBuffer.init(string:))
+    }
+    return [exact] + others.filter { $0 != exact }
+  }
+
+  private static func missingRow(_ key: String, of reader: ViewReader) -> Problem {
+    Problem(
+      .rowNotFound,
+      "The view \"\(reader.stream.name)\" has no row with this key. The key is the value of the "
+        + "GROUP BY term, or a JSON array if there are several terms or none. To include the "
+        + "latest records, add ?fresh=true.",
+      facts: [("view", .text(reader.stream.name)), ("key", .text(key))])
+  }
+
+  // MARK: Live
+
+  /// Starts a live response and returns true if the client asked for one.
+  private static func followIfLive(_ request: Request, _ query: Query, keys: [ByteBuffer]?)
+    throws(Problem) -> Bool
+  {
+    guard let format = try liveFormat(request, query) else {
+      for name in ["cursor", "event", "lastEventId"] where query[name] != nil {
+        throw Query.invalid(name, "This parameter requires live=sse or live=ndjson.")
+      }
+      return false
+    }
+    for name in ["page_size", "page_token"] where query[name] != nil {
+      throw Query.invalid(name, "This parameter does not apply to a live read.")
+    }
+    var fresh = try query.flag("fresh") ?? false
+    var cursor = try query["cursor"].map { text throws(Problem) in
+      try ReadQuery.cursor(text, "cursor")
+    }
+    if format != .lines, let last = request.head.headers["last-event-id"] ?? query["lastEventId"],
+      !last.isEmpty
+    {
+      // The part after the dot binds the ID to a ticket.
+      let id = String(last.prefix { $0 != "." })
+      cursor = id == LiveRows.snapshotID ? nil : try ReadQuery.cursor(id, "Last-Event-ID")
+      // A browser gives up after an error status, which it would get if the view were paused meanwhile.
+      fresh = false
+    }
+    if format != .lines, cursor?.isEnded == true {
+      request.respond(204, Headers(), nil)
+      return true
+    }
+    let rows = LiveRows(request, try ViewReader(request), format: format, keys: keys)
+    do throws(Problem) {
+      if !request.isHead { try request.countLive() }
+      rows.start(from: cursor, fresh: fresh)
+    } catch {
+      request.refuse(error)
+    }
+    return true
+  }
+
+  private static func liveFormat(_ request: Request, _ query: Query) throws(Problem) -> LiveFormat?
+  {
+    let offered = [ReadFormat.json, ReadFormat.eventStream]
+    let accepted = MediaRange.best(
+      of: offered, type: { $0 }, for: request.head.headers.all("accept"))
+    let live = query["live"] ?? (accepted == ReadFormat.eventStream ? "sse" : nil)
+    guard live != nil || accepted != nil else {
+      throw Problem(
+        .notAcceptable,
+        "Rows are available as \(offered.joined(separator: " or ")), or with live=ndjson. For "
+          + "other formats, select from the view with POST /v1/sql.",
+        facts: [("offered", .text(offered.joined(separator: ", ")))])
+    }
+    guard var format = try LiveFormat(parameter: live) else { return nil }
+    if let text = query["event"] {
+      guard let name = EventFormat.Name(rawValue: text), format != .lines || name == .record else {
+        throw Query.invalid("event", "The value must be record, or message with live=sse.")
+      }
+      if format != .lines { format = .events(EventFormat(name: name)) }
+    }
+    return format
+  }
+}
+
+extension LiveFormat {
+  /// Parses the value of `live`. Returns nil if there is none.
+  package init?(parameter: String?) throws(Problem) {
+    guard let parameter else { return nil }
+    self = try ReadFormat(accept: [], live: parameter) == .lines ? .lines : .events(EventFormat())
+  }
+}

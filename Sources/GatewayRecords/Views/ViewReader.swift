@@ -1,0 +1,91 @@
+// Reads the rows of one view for a request, on any node.
+import GatewayCore
+import NIOCore
+import QueryRuntime
+import Wire
+
+/// Must be used only on the request's event loop.
+package struct ViewReader {
+  /// The stream of the view's changes, which has one shard.
+  let stream: Stream
+  private let view: ContinuousQuery
+  private let queries: Queries
+  private let executor: any Executor
+
+  /// Creates a reader of the view that the request's path names.
+  init(_ request: Request) throws(Problem) {
+    let name = try request.name()
+    guard
+      let reader = try request.engine.stream(named: name).flatMap({ stream throws(Problem) in
+        try ViewReader(of: stream, request)
+      })
+    else { throw request.missing(.view, name) }
+    self = reader
+  }
+
+  /// Returns nil unless `stream` belongs to a view.
+  package init?(of stream: Stream, _ request: Request) throws(Problem) {
+    guard let view = stream.view else { return nil }
+    self.stream = stream
+    self.view = view
+    queries = try request.queries()
+    executor = request.executor
+  }
+
+  /// - Parameter fresh: Whether to wait until the view includes the present tails of its inputs.
+  package func read(
+    _ rows: RowsRequest, fresh: Bool, then: @escaping (Result<ViewRows, Problem>) -> Void
+  ) {
+    let (confined, name) = (Confined(then, to: executor), view.name)
+    queries.rows(of: view, rows, fresh: fresh, on: executor) { result in
+      confined.value(result.mapError { Problem($0, of: name) })
+    }
+  }
+
+  package func release(snapshot: Int) {
+    queries.release(snapshot: snapshot, of: view, on: executor)
+  }
+
+  func cursor(at offset: Offset, mark: String? = nil, isEnded: Bool = false) -> Cursor {
+    ReadScope(
+      incarnation: stream.incarnation, shardIndex: nil, mark: mark, restores: stream.restores
+    )
+    .cursor(at: [offset], isEnded: isEnded)
+  }
+
+  /// Returns nil if the cursor belongs to another stream, or to changes that were lost in a restore.
+  func offset(of cursor: Cursor) -> Offset? {
+    try? ReadTarget(stream, nil, ReadQuery()).offsets(of: cursor).first
+  }
+}
+
+extension Problem {
+  fileprivate init(_ failure: RowsFailure, of view: String) {
+    let facts = [(name: "view", value: Fact.text(view))]
+    switch failure {
+    case .notFound: self.init(.viewNotFound, "The view \"\(view)\" was deleted.", facts: facts)
+    case .stopped(let reason): self.init(.viewStopped, reason, facts: facts)
+    case .unavailable(let reason): self.init(.ownerUnavailable, reason, facts: facts)
+    }
+  }
+}
+
+extension ContinuousQuery.Kind {
+  /// The plural in API paths and commands.
+  package var collection: String { self == .view ? "views" : "queries" }
+  package var notFound: ErrorCode { self == .view ? .viewNotFound : .queryNotFound }
+}
+
+extension Request {
+  /// Creates the 404 problem for a query or view that does not exist.
+  package func missing(_ kind: ContinuousQuery.Kind, _ name: String) -> Problem {
+    let other: ContinuousQuery.Kind = kind == .view ? .query : .view
+    let advice =
+      may(.manageQueries, name) && engine.query(other, named: name) != nil
+      ? "the \(other.rawValue) with this name is at /v1/\(other.collection)/\(name)"
+      : "create it with PUT /v1/\(kind.collection)/\(name)"
+    return Problem(
+      kind.notFound, "The \(kind.rawValue) \"\(name)\" does not exist; \(advice).",
+      facts: [(kind.rawValue, .text(name))])
+  }
+}

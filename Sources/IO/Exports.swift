@@ -1,0 +1,4 @@
+// Re-exports the lower modules whose names belong to the interface of IO.
+@_exported import ConnectorRuntime
+@_exported import QueryRuntime
+@_exported import RunJournals

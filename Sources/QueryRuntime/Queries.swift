@@ -1,0 +1,157 @@
+// The operations on continuous queries and views that need more than the catalog. The Gateway calls them.
+//
+// `QueryPlacement` keeps a `QueryRunner` for each query that this node owns, which starts one `QueryRun` after another.
+// A run gets its steps from a `StepSource`, has a SQL worker evaluate them, and commits them like a source connector.
+import EngineCore
+import NIOCore
+import Wire
+
+/// Thread-safe. Every method replies on the executor that it is given.
+package final class Queries: Sendable {
+  package let services: QueryServices
+  package let placement: QueryPlacement
+
+  package var engine: Engine { services.engine }
+  package var runner: any ContinuousRunner { services.runner }
+
+  /// - Parameter warn: Writes a warning to the server's log, on any thread.
+  package init(
+    engine: Engine, runner: any ContinuousRunner, clock: any TimeSource,
+    tuning: QueryTuning = QueryTuning(), warn: @escaping @Sendable (String) -> Void
+  ) {
+    services = QueryServices(
+      engine: engine, runner: runner, clock: clock, tuning: tuning, warn: warn)
+    placement = QueryPlacement(services)
+  }
+
+  /// Starts all existing queries and views, and watches for changes.
+  package func start() {
+    engine.handleQueryCalls { [weak placement] message, executor, reply in
+      guard let placement, let call = RowsCall(message) else {
+        return executor.execute { reply(ByteBuffer()) }
+      }
+      placement.answer(call, on: executor) { reply(RowsCall.encode($0)) }
+    }
+    placement.start()
+  }
+
+  /// Stops all runs, and returns once their positions are stored.
+  package func drain() async {
+    await withCheckedContinuation { continuation in placement.drain { continuation.resume() } }
+  }
+
+  // MARK: Validating
+
+  /// Checks that the statement can be maintained. The caller must authorize `ContinuousPlan.inputs`.
+  package func validate(
+    _ settings: QuerySettings, on executor: any Executor,
+    reply: @escaping @Sendable (Result<ContinuousPlan, SQLError>) -> Void
+  ) {
+    runner.validate(settings.definition) { result in executor.execute { reply(result) } }
+  }
+
+  /// A view's stream repeats a row whenever it changes, so aggregating or windowing it would count rows many times.
+  package func misusedView(in plan: ContinuousPlan) -> CatalogError? {
+    let sources = plan.inputs.filter { $0.role != .latest }.map(\.stream)
+    guard let name = sources.first(where: { engine.stream(named: $0)?.view != nil }) else {
+      return nil
+    }
+    let isAlsoJoined = plan.inputs.contains { $0.role == .latest && $0.stream == name }
+    guard plan.kind == .view || plan.usesEventTime || isAlsoJoined else { return nil }
+    return .invalid(
+      field: "sql",
+      reason: "\"\(name)\" is a view, and its changes cannot feed a view, a window, an interval "
+        + "join or a join with itself. Read the view's own input, or join it with "
+        + "{\"latest\":true}."
+    )
+  }
+
+  // MARK: Status
+
+  /// Returns the last known status, or nil if the query does not run on this node. It is cheap.
+  package func localStatus(of query: ContinuousQuery) -> QueryStatus? {
+    guard var status = placement.status(of: query) else { return nil }
+    let tails = query.spec.inputs.map { engine.stream(of: $0.stream)?.shards.map(\.tail) ?? [] }
+    status.lag = status.position?.lag(behind: tails)
+    return status
+  }
+
+  /// Like `localStatus`, but reflects all earlier changes of the query, and the current tails of its inputs.
+  package func status(
+    of query: ContinuousQuery, on executor: any Executor,
+    reply: @escaping @Sendable (QueryStatus?) -> Void
+  ) {
+    let shards = query.spec.inputs.flatMap { engine.stream(of: $0.stream)?.shards ?? [] }
+    engine.refresh(shards, within: .seconds(1), on: executor) { [self] error in
+      placement.withRunner(of: query) { [self] _ in
+        var status = localStatus(of: query)
+        if error != nil { status?.lag = nil }
+        executor.execute { [status] in reply(status) }
+      }
+    }
+  }
+
+  package var metrics: [MetricSample] {
+    QueryMetrics.samples(
+      engine.allQueries.compactMap { query in localStatus(of: query).map { (query, $0) } },
+      services.totals.snapshot)
+  }
+
+  // MARK: Rows
+
+  /// Reads rows of a view, on any node. A snapshot is lost if the view restarts, and the next page then has other
+  /// `changes`.
+  /// - Parameter fresh: Whether to wait until the view includes every record that was appended before this call.
+  package func rows(
+    of view: ContinuousQuery, _ request: RowsRequest, fresh: Bool, on executor: any Executor,
+    reply: @escaping @Sendable (Result<ViewRows, RowsFailure>) -> Void
+  ) {
+    placement.rows(of: view, request, isFresh: fresh, on: executor, reply: reply)
+  }
+
+  package func release(snapshot: Int, of view: ContinuousQuery, on executor: any Executor) {
+    placement.release(snapshot: snapshot, of: view, on: executor)
+  }
+
+  // MARK: Previews and live statements
+
+  /// Replies with a source of steps for a statement without a journal. Call it on `executor`.
+  /// - Parameter endsAtTails: Whether to stop at the current tails and then close all windows, as a preview does.
+  package func openSource(
+    _ settings: QuerySettings, _ plan: ContinuousPlan, endsAtTails: Bool, on executor: any Executor,
+    reply: @escaping (Result<StepSource, CatalogError>) -> Void
+  ) {
+    if let error = misusedView(in: plan) { return reply(.failure(error)) }
+    var streams: [Stream] = []
+    for input in plan.inputs {
+      guard let stream = engine.stream(named: input.stream) else {
+        return reply(.failure(.noStream(input.stream, field: "sql")))
+      }
+      streams.append(stream)
+    }
+    let found = executor.confine { [self, streams] (results: [Result<[Offset], CatalogError>]) in
+      do throws(CatalogError) {
+        var starts: [(offsets: [Offset], isSeeded: Bool)] = []
+        for (index, result) in results.enumerated() {
+          starts.append(
+            (try result.get(), plan.inputs[index].role == .latest && streams[index].view != nil))
+        }
+        let source = StepSource(
+          settings.definition, plan, streams: streams, at: InputPosition(starts: starts),
+          endsAtTails: endsAtTails, services: services, on: executor
+        ) { [placement] in placement.rows(of: $0, $1, isFresh: $2, on: executor, reply: $3) }
+        reply(.success(source))
+      } catch {
+        reply(.failure(error))
+      }
+    }
+    let all = JoinAll(streams.count, then: found)
+    let now = services.clock.now
+    for (index, input) in plan.inputs.enumerated() {
+      engine.findOffsets(of: settings.start(of: input, now: now), in: streams[index], on: executor)
+      {
+        all.finish(index, $0)
+      }
+    }
+  }
+}

@@ -1,0 +1,221 @@
+// Keeps a runner for each query and view whose journal this node owns, and removes the state files of the others.
+import EngineCore
+import Synchronization
+import Wire
+
+package final class QueryPlacement: Sendable {
+  private final class Slot: Sendable {
+    final class Holder {
+      var runner: QueryRunner?
+      /// Removes the state file after the query has moved away.
+      var cleanup: ScheduledJob?
+    }
+    let holder: Confined<Holder>
+    /// Nil while the query has no runner on this node.
+    let status = Mutex<QueryStatus?>(nil)
+    init(_ query: ContinuousQuery) { holder = Confined(Holder(), to: query.journal.executor) }
+  }
+
+  private let services: QueryServices
+  private let slots = Mutex<[UInt64: Slot]>([:])
+  private let isStopping = Atomic(false)
+
+  private var engine: Engine { services.engine }
+
+  init(_ services: QueryServices) { self.services = services }
+
+  /// Starts the existing queries and views, and follows the catalog and the cluster.
+  func start() {
+    engine.watchQueries { [weak self] before, now in
+      if let now { self?.update(now) } else if let before { self?.remove(before) }
+    }
+    engine.watchPlacement { [weak self] in self?.updateAll() }
+    updateAll()
+    services.runner.listStates { [weak self] names in
+      guard let self else { return }
+      let queries = Dictionary(engine.allQueries.map { ($0.stateName, $0) }) { first, _ in first }
+      for name in names {
+        guard let query = queries[name] else {
+          services.runner.removeState(named: name)
+          continue
+        }
+        withHolder(of: query) { [self] slot in
+          if slot.holder.value.runner == nil { scheduleCleanup(of: query, slot) }
+        }
+      }
+    }
+  }
+
+  private func updateAll() { engine.allQueries.forEach(update) }
+
+  private func withHolder(of query: ContinuousQuery, _ body: @escaping @Sendable (Slot) -> Void) {
+    let slot = slots.withLock { slots -> Slot? in
+      // A deleted query is marked before `remove` runs, so its slot cannot come back.
+      guard !query.journal.isRemoved else { return nil }
+      let slot = slots[query.incarnation] ?? Slot(query)
+      slots[query.incarnation] = slot
+      return slot
+    }
+    guard let slot else { return }
+    slot.holder.executor.execute { [self] in
+      if !isStopping.load(ordering: .acquiring), !query.journal.isRemoved { body(slot) }
+    }
+  }
+
+  private func update(_ listed: ContinuousQuery) {
+    withHolder(of: listed) { [self] slot in
+      // A listing can arrive after a newer change.
+      guard let query = engine.query(listed.kind, named: listed.name),
+        query.incarnation == listed.incarnation
+      else { return }
+      let holder = slot.holder.value
+      guard engine.home(of: query.journal) == .here else {
+        guard let runner = holder.runner.take() else { return }
+        runner.stop(.unavailable("The view has moved to another node."))
+        slot.status.withLock { $0 = nil }
+        return scheduleCleanup(of: query, slot)
+      }
+      if let runner = holder.runner { return runner.update(to: query) }
+      holder.cleanup.take()?.cancel()
+      let executor = slot.holder.executor
+      holder.runner = QueryRunner(query, services: services) {
+        [weak self] view, request, isFresh, reply in
+        self?.rows(of: view, request, isFresh: isFresh, on: executor, reply: reply)
+      } publish: { [weak slot] status in
+        slot?.status.withLock { $0 = status }
+      }
+      holder.runner?.start()
+    }
+  }
+
+  private func scheduleCleanup(of query: ContinuousQuery, _ slot: Slot) {
+    slot.holder.value.cleanup?.cancel()
+    slot.holder.value.cleanup = slot.holder.executor.schedule(after: services.tuning.movedStateKept)
+    {
+      [runner = services.runner, name = query.stateName] in
+      if slot.holder.value.runner == nil { runner.removeState(named: name) }
+    }
+  }
+
+  private func remove(_ query: ContinuousQuery) {
+    guard let slot = slots.withLock({ $0.removeValue(forKey: query.incarnation) }) else { return }
+    slot.holder.executor.execute { [runner = services.runner] in
+      let holder = slot.holder.value
+      guard holder.runner != nil || holder.cleanup != nil else { return }
+      holder.cleanup.take()?.cancel()
+      holder.runner.take()?.stop(.notFound)
+      runner.removeState(named: query.stateName)
+    }
+  }
+
+  /// Calls `body` on the journal's executor after earlier catalog changes, with nil if the query does not run here.
+  package func withRunner(
+    of query: ContinuousQuery, _ body: @escaping @Sendable (QueryRunner?) -> Void
+  ) {
+    query.journal.executor.execute { [self] in
+      body(slots.withLock { $0[query.incarnation] }?.holder.value.runner)
+    }
+  }
+
+  func status(of query: ContinuousQuery) -> QueryStatus? {
+    slots.withLock { $0[query.incarnation] }?.status.withLock { $0 }
+  }
+
+  /// Stops all runs, and calls `then` on any thread once their positions are in their journals.
+  func drain(then: @escaping @Sendable () -> Void) {
+    isStopping.store(true, ordering: .releasing)
+    let slots = slots.withLock { slots in slots.sorted { $0.key < $1.key }.map(\.value) }
+    guard !slots.isEmpty else { return then() }
+    let all = JoinAll<Void>(slots.count) { _ in then() }
+    for (index, slot) in slots.enumerated() {
+      slot.holder.executor.execute {
+        guard let runner = slot.holder.value.runner.take() else { return all.finish(index, ()) }
+        var isFinished = false
+        let finish = slot.holder.executor.confine { (_: Void) in
+          if !isFinished { all.finish(index, ()) }
+          isFinished = true
+        }
+        // Nothing is lost without the last position, so an unresponsive store does not delay the shutdown.
+        slot.holder.executor.schedule(after: .seconds(2)) { finish(()) }
+        runner.drain { finish(()) }
+      }
+    }
+  }
+
+  // MARK: Rows
+
+  typealias RowsReply = @Sendable (Result<ViewRows, RowsFailure>) -> Void
+
+  /// Reads from the node that runs the view, and replies on `executor`.
+  func rows(
+    of view: ContinuousQuery, _ request: RowsRequest, isFresh: Bool, on executor: any Executor,
+    reply: @escaping RowsReply
+  ) {
+    let call = RowsCall(
+      view: view.name, incarnation: view.incarnation, action: .read(request, isFresh: isFresh))
+    let deliver: RowsReply = { result in executor.execute { reply(result) } }
+    switch engine.home(of: view.journal) {
+    case .here: readHere(view, request, isFresh: isFresh, reply: deliver)
+    case .nowhere(let reason): deliver(.failure(.unavailable("No node runs the view: \(reason).")))
+    case .node(let node):
+      let time = services.tuning.readWaitMax + .seconds(2)
+      engine.callQueries(on: node, call.encoded, within: time, on: executor) { result in
+        reply(
+          result.mapError {
+            .unavailable("The node \(node), which runs the view, is unreachable: \($0.reason).")
+          }
+          .flatMap(RowsCall.decodeResult))
+      }
+    }
+  }
+
+  func release(snapshot: Int, of view: ContinuousQuery, on executor: any Executor) {
+    guard case .node(let node) = engine.home(of: view.journal) else {
+      return withRunner(of: view) { $0?.release(snapshot: snapshot) }
+    }
+    let call = RowsCall(
+      view: view.name, incarnation: view.incarnation, action: .release(snapshot: snapshot))
+    engine.callQueries(on: node, call.encoded, within: .seconds(2), on: executor) { _ in }
+  }
+
+  /// Handles another node's call, and replies on `executor`.
+  func answer(_ call: RowsCall, on executor: any Executor, reply: @escaping RowsReply) {
+    let deliver: RowsReply = { result in executor.execute { reply(result) } }
+    guard let view = engine.query(.view, named: call.view), view.incarnation == call.incarnation
+    else {
+      return deliver(.failure(.unavailable("The node that runs the view does not know it yet.")))
+    }
+    switch call.action {
+    case .read(let request, let isFresh): readHere(view, request, isFresh: isFresh, reply: deliver)
+    case .release(let snapshot):
+      withRunner(of: view) { $0?.release(snapshot: snapshot) }
+      deliver(.success(ViewRows(rows: [], hasMore: false, changes: .zero)))
+    }
+  }
+
+  private func readHere(
+    _ view: ContinuousQuery, _ request: RowsRequest, isFresh: Bool, reply: @escaping RowsReply
+  ) {
+    // Only the source counts, because a change of a lookup table does not change any row.
+    let use = isFresh ? view.spec.inputs.first?.stream : nil
+    let source = use.flatMap(engine.stream(of:))
+    if let use, source == nil {
+      return reply(.failure(.stopped("The view's input stream \"\(use.name)\" was deleted.")))
+    }
+    engine.refresh(source?.shards ?? [], on: view.journal.executor) { [self] error in
+      if let error {
+        return reply(.failure(.unavailable("The tail of the view's input is unknown: \(error).")))
+      }
+      let tails = source.map { [$0.shards.map(\.tail)] } ?? []
+      withRunner(of: view) { runner in
+        guard let runner else {
+          return reply(
+            .failure(
+              view.journal.isRemoved
+                ? .notFound : .unavailable("The view is starting or moving to another node.")))
+        }
+        runner.read(RowReads.Read(request: request, tails: tails, reply: reply))
+      }
+    }
+  }
+}

@@ -1,0 +1,465 @@
+// One run of a query or view: recovers from the journal, and then evaluates and commits one step at a time.
+//
+// A step is evaluated in an open transaction of the state file. Its state changes, output and position are then written
+// to the journal as one group, the output is copied to its shards, and the file is committed last. The file is
+// therefore never ahead of the journal, and committed steps are never evaluated again.
+import EngineCore
+import NIOCore
+import RunJournals
+import Wire
+
+/// Confined to the journal's executor. Any failure ends the run, and `QueryRunner` starts the next one.
+final class QueryRun {
+  /// What exists once the journal has been recovered.
+  private struct Log {
+    let journal: RunJournal
+    let writer: SourceWriter
+  }
+
+  private enum Phase {
+    /// Recovering the journal and the state, or removing the rows of the previous generation.
+    case opening
+    case idle
+    /// Waiting for the `StepSource`.
+    case reading
+    case evaluating
+    /// The step is being written, and its output may already be visible.
+    case writing
+    case ended
+  }
+
+  /// Called after each commit and whenever `isReady` or `isBusy` may have changed.
+  var changed: () -> Void = {}
+  /// Called at most once.
+  var failed: (QueryFailure) -> Void = { _ in }
+  /// Receives a description of what was skipped.
+  var skipped: (String) -> Void = { _ in }
+  /// Receives the result of each committed step.
+  var stepped: (StepResult) -> Void = { _ in }
+  /// The input or window to skip. It is cleared when it has been used or the run has caught up.
+  var skip: QueryFailure.Skip?
+
+  /// The last committed progress of the current generation.
+  private(set) var progress: QueryProgress?
+  private(set) var plan: ContinuousPlan?
+  private(set) var size = StateSize()
+  /// Whether a step has been committed. Until then `size` can be that of an outdated file, and a view without GROUP BY
+  /// may lack its row.
+  private(set) var hasStepped = false
+
+  private let query: ContinuousQuery
+  private let settings: QuerySettings
+  private let services: QueryServices
+  private let readRows: StepSource.RowsReader
+  private let executor: any Executor
+  private var phase = Phase.opening
+  private var wantsSteps = false
+  private var log: Log?
+  private var loader: StateLoader?
+  private var source: StepSource?
+  /// Continues once the commit in flight is durable.
+  private var whenDurable: (() -> Void)?
+  private var lastStepBytes = 0
+  private var keylessShard = 0
+
+  private var engine: Engine { services.engine }
+
+  init(
+    _ query: ContinuousQuery, _ settings: QuerySettings, services: QueryServices,
+    readRows: @escaping StepSource.RowsReader
+  ) {
+    self.query = query
+    self.settings = settings
+    self.services = services
+    self.readRows = readRows
+    executor = query.journal.executor
+  }
+
+  /// Whether the state is loaded.
+  var isReady: Bool { phase != .opening && phase != .ended }
+  /// Whether a step is in progress.
+  var isBusy: Bool { phase == .evaluating || phase == .writing }
+  /// The session, unless a read now could return rows that are older than changes which clients have seen.
+  var readableSession: (any ContinuousSession)? {
+    isReady && phase != .writing ? loader?.session : nil
+  }
+
+  /// Starts or stops taking steps. A step that is in progress is completed.
+  func setStepping(_ isStepping: Bool) {
+    wantsSteps = isStepping
+    if !isStepping, phase == .reading { phase = .idle }
+    proceed()
+  }
+
+  /// Ends the run. The next one recovers a commit that is in flight.
+  func stop() {
+    log?.writer.abandon()
+    close()
+  }
+
+  /// Ends the run, and calls `then` once its position is in the journal or that has failed.
+  func drain(then: @escaping () -> Void) {
+    let writer = log?.writer
+    close()
+    guard let writer else { return then() }
+    writer.failed = { _ in then() }
+    writer.finish(nil, then: then)
+  }
+
+  private func close() {
+    phase = .ended
+    source?.stop()
+    loader?.close()
+    (source, loader, log, whenDurable) = (nil, nil, nil, nil)
+  }
+
+  private func fail(_ failure: QueryFailure) {
+    guard phase != .ended else { return }
+    stop()
+    failed(failure)
+  }
+
+  /// Returns a callback that does nothing once the run has ended.
+  private func resume<Value: Sendable>(
+    _ body: @escaping (QueryRun, Value) -> Void
+  ) -> @Sendable (Value) -> Void {
+    executor.confine { [weak self] in if let self, phase != .ended { body(self, $0) } }
+  }
+
+  // MARK: Recovery
+
+  func start() {
+    // Another node may have created the streams so recently that this one does not know them.
+    guard engine.isClustered else { return openJournal() }
+    engine.refreshCatalog(
+      on: executor,
+      then: resume { run, error in
+        guard let error else { return run.openJournal() }
+        run.fail(.temporary("The catalog cannot be read: \(error)."))
+      })
+  }
+
+  private var output: Stream? { engine.output(of: query) }
+  private var deadLetters: Stream? { query.spec.deadLetter.flatMap(engine.stream(of:)) }
+
+  private func openJournal() {
+    let streams = [output, deadLetters?.name == output?.name ? nil : deadLetters]
+    // A reset does not hide the previous generation's position, because a view must first remove its rows.
+    RunOpener.begin(
+      JournalOwner(query, engine: engine), generation: 0,
+      targets: streams.flatMap { $0?.shards ?? [] }, engine: engine, on: executor
+    ) { [weak self] result in
+      guard let self, phase != .ended else { return }
+      switch result {
+      case .success(let opened): recovered(opened)
+      case .failure(let failure): fail(QueryFailure(failure))
+      }
+    }
+  }
+
+  private func recovered(_ opened: OpenedRun) {
+    // In a cluster, a former run could commit directly to a target that has lost this run's claim by moving.
+    let writer = SourceWriter(
+      opened, allowsDirectCommits: !engine.isClustered, engine: engine, on: executor)
+    writer.journalDelay = services.tuning.journalDelay
+    writer.failed = { [weak self] in self?.fail(QueryFailure($0)) }
+    writer.committed = { [weak self] records, _ in
+      if records > 0 { self?.whenDurable.take()?() }
+    }
+    log = Log(journal: opened.journal, writer: writer)
+    guard let stored = opened.position.map(QueryProgress.init) ?? initialProgress() else {
+      return fail(.damagedJournal("this version cannot read its position"))
+    }
+    guard stored.generation <= query.spec.generation else {
+      return fail(.temporary("Another node has reset the \(query.kind.rawValue)."))
+    }
+    opened.journal.retain(from: stored.state.stored?.start)
+    guard stored.generation < query.spec.generation else {
+      return load(stored) { $0.ready(stored) }
+    }
+    guard query.kind == .view else { return startGeneration(after: stored) }
+    load(stored) { $0.removeRows(stored) }
+  }
+
+  private func initialProgress() -> QueryProgress {
+    let starts = query.spec.inputs.map { input in
+      let isLatest = settings.definition.joins.contains {
+        $0.kind == .latest && $0.stream == input.stream.name
+      }
+      return (input.start, isLatest && engine.stream(of: input.stream)?.view != nil)
+    }
+    return QueryProgress(generation: query.spec.generation, input: InputPosition(starts: starts))
+  }
+
+  private func load(_ progress: QueryProgress, then: @escaping (QueryRun) -> Void) {
+    guard let end = log?.journal.latest?.upperBound else { return }
+    loader?.close()
+    loader = StateLoader(
+      query, settings.definition, upTo: progress, journalEnd: end, services: services)
+    loader?.load { [weak self] error in
+      self?.fail(QueryFailure(error))
+    } reply: { [weak self] result in
+      guard let self else { return }
+      switch result {
+      case .failure(let failure): fail(failure)
+      case .success(let opening):
+        (plan, size) = (opening.plan, opening.size)
+        then(self)
+      }
+    }
+  }
+
+  private func ready(_ progress: QueryProgress) {
+    let shards = query.spec.inputs.map(\.start.count)
+    guard plan?.inputs.map(\.stream) == query.spec.inputs.map(\.stream.name),
+      progress.input.tables.map(\.offsets.count) == shards
+    else { return fail(.damagedJournal("its position does not match the statement's inputs")) }
+    self.progress = progress
+    phase = .idle
+    changed()
+    proceed()
+  }
+
+  // MARK: Resetting
+
+  /// Appends a removal for each row of the previous generation, so that the view's changes still add up to its rows.
+  private func removeRows(_ progress: QueryProgress) {
+    let page = RowsRequest.Selection.page(
+      after: progress.clearedThrough, rowsMax: 50_000, bytesMax: services.tuning.stepBytes)
+    loader?.session?.rows(
+      RowsRequest(page),
+      reply: resume { run, result in
+        switch result {
+        case .failure(let error): run.fail(QueryFailure(error))
+        case .success(let page): run.remove(page.rows, progress)
+        }
+      })
+  }
+
+  private func remove(_ rows: [OutputRecord], _ before: QueryProgress) {
+    guard let last = rows.last, let output, var frames = makeFrames() else {
+      return startGeneration(after: before)
+    }
+    let null = ByteBuffer(staticString: "null")
+    frames.add(
+      output: rows.map { OutputRecord(key: $0.key, value: null) }, to: output, keylessShard: 0)
+    var progress = before
+    progress.clearedThrough = last.key
+    progress.changes += rows.count
+    write(frames, progress) { $0.removeRows(progress) }
+  }
+
+  private func startGeneration(after before: QueryProgress) {
+    guard var frames = makeFrames() else { return }
+    var progress = initialProgress()
+    progress.changes = before.changes
+    frames.add(state: [])
+    log?.journal.retain(from: before.state.stored?.start)
+    write(frames, progress) { run in run.load(progress) { $0.ready(progress) } }
+  }
+
+  // MARK: Steps
+
+  private func proceed() {
+    guard phase == .idle, let progress else { return }
+    guard wantsSteps else { return source.take()?.stop() ?? () }
+    do throws(QueryFailure) {
+      if source == nil { source = try makeSource(at: progress.input) }
+    } catch {
+      return fail(error)
+    }
+    phase = .reading
+    source?.skipsGaps = skip == .gap
+    source?.next(isForced: progress.state.sweep != nil) { [weak self] event in
+      guard let self else { return }
+      switch event {
+      case .step(let step): evaluate(step, after: progress)
+      case .failed(let failure): fail(QueryFailure(failure))
+      case .caughtUp:
+        (phase, skip) = (.idle, nil)
+        source?.wait { [weak self] in self?.proceed() }
+      }
+    }
+  }
+
+  private func makeSource(at position: InputPosition) throws(QueryFailure) -> StepSource? {
+    _ = try outputs()
+    var streams: [Stream] = []
+    for input in query.spec.inputs {
+      guard let stream = engine.stream(of: input.stream) else {
+        throw .deleted(input.stream.name, role: "input")
+      }
+      streams.append(stream)
+    }
+    return plan.map {
+      StepSource(
+        settings.definition, $0, streams: streams, at: position, endsAtTails: false,
+        services: services, on: executor, readRows: readRows)
+    }
+  }
+
+  /// Looks up the current versions, because the streams' limits can change.
+  private func outputs() throws(QueryFailure) -> (output: Stream, deadLetters: Stream?) {
+    guard let output else { throw .deleted(query.spec.into?.name ?? query.name, role: "output") }
+    let deadLetters = deadLetters
+    if deadLetters == nil, let use = query.spec.deadLetter {
+      throw .deleted(use.name, role: "dead-letter")
+    }
+    return (output, deadLetters)
+  }
+
+  private func evaluate(_ planned: ContinuousStep, after progress: QueryProgress) {
+    phase = .evaluating
+    var step = planned
+    step.skipsFailedWindow = skip == .window
+    if hasStepped {
+      step.sweep = progress.state.sweepRequest(
+        stateBytes: size.bytes, lastStepBytes: lastStepBytes, services.tuning)
+    }
+    // An otherwise idle query has no output that a larger part would delay.
+    if step.batches.isEmpty { step.sweep?.bytesMax = services.tuning.stepBytes / 4 }
+    loader?.session?.step(
+      step,
+      reply: resume { [step] run, result in
+        do throws(QueryFailure) {
+          try run.commit(step, result.mapError(QueryFailure.init).get(), after: progress)
+        } catch {
+          run.fail(error)
+        }
+      })
+  }
+
+  private func commit(
+    _ step: ContinuousStep, _ result: StepResult, after before: QueryProgress
+  ) throws(QueryFailure) {
+    guard let source, let journal = log?.journal, let end = journal.latest?.upperBound,
+      var frames = makeFrames()
+    else { return }
+    let (output, deadLetters) = try outputs()
+    let counts = QueryCounts(recordsIn: source.advance(result), result)
+    var skips = source.skipped.map(\.message) + [result.skippedWindow].compactMap { $0 }
+    source.skipped = []
+    let changesState = !result.changes.isEmpty || result.sweep != nil
+    // Write a skip to the journal at once, because a later run would not repeat it.
+    if changesState || !skips.isEmpty { frames.add(state: result.changes) }
+    keylessShard += 1
+    frames.add(output: result.output, to: output, keylessShard: keylessShard)
+    let changes = result.output.count - frames.oversized.count
+    if let deadLetters {
+      frames.add(
+        deadLetters: result.rejected, of: step, inputs: source.streams, from: query, to: deadLetters
+      )
+    }
+    skips += try dropOversized(in: frames)
+    try checkIsOpen(output, role: "output", for: frames)
+    if let deadLetters { try checkIsOpen(deadLetters, role: "dead-letter", for: frames) }
+    let holds = try reserveStorage(for: frames, in: [output, deadLetters].compactMap { $0 })
+
+    var progress = before
+    progress.input = source.position
+    progress.counts.add(counts)
+    if query.kind == .view { progress.changes += changes }
+    let bytes = frames.frames.isEmpty ? 0 : frames.byteCount + Self.groupOverheadBytes
+    let hasStatePart = frames.frames.first?.shard == query.journal.id
+    let isMarked = changesState || hasStatePart && before.state.stored != nil
+    progress.state.record(
+      bytes: bytes, mark: isMarked ? StateMark(offset: end, epoch: journal.epoch) : nil,
+      sweep: result.sweep)
+    lastStepBytes = max(0, bytes - (step.sweep?.bytesMax ?? 0))
+    journal.retain(from: before.state.stored?.start ?? progress.state.stored?.start)
+    phase = .writing
+    write(frames, progress) { [skips] run in
+      withExtendedLifetime(holds) {}
+      run.services.totals.count(step: counts)
+      if result.sweep == .finished { run.services.totals.count(\.sweeps) }
+      run.finishStep(progress, result, skips: skips)
+    }
+  }
+
+  /// The approximate size of the annexes of a group.
+  private static let groupOverheadBytes = 400
+
+  /// Throws unless the records that did not fit may be skipped.
+  private func dropOversized(in frames: StepFrames) throws(QueryFailure) -> [String] {
+    guard let first = frames.oversized.first else { return [] }
+    let message =
+      "A record of \(first.bytes) bytes for the stream \"\(first.stream)\" does not fit into the "
+      + "store's limit of \(engine.frameBytesMax) bytes for one batch."
+    guard skip == .oversizedRecords else {
+      throw QueryFailure(
+        message: message + " Use :resume?skip=true to continue without it.", skip: .oversizedRecords
+      )
+    }
+    return [message]
+  }
+
+  /// Fails before the journal holds a step that can never be copied, which would keep the state from being loaded.
+  private func checkIsOpen(_ stream: Stream, role: String, for frames: StepFrames)
+    throws(QueryFailure)
+  {
+    let closed = Set(stream.shards.lazy.filter { $0.finalTail != nil }.map(\.id))
+    guard frames.frames.contains(where: { closed.contains($0.shard) }) else { return }
+    throw .closed("The \(role) stream \"\(stream.name)\"")
+  }
+
+  private func reserveStorage(
+    for frames: StepFrames, in streams: [Stream]
+  ) throws(QueryFailure) -> [Quota.Hold?] {
+    var holds: [Quota.Hold?] = []
+    for (index, stream) in streams.enumerated() where index == 0 || stream.name != streams[0].name {
+      let shards = Set(stream.shards.map(\.id))
+      let bytes = frames.frames.reduce(0) {
+        $0 + (shards.contains($1.shard) ? $1.builder.byteCount : 0)
+      }
+      guard bytes > 0 else { continue }
+      do throws(StorageQuotaExceeded) {
+        holds.append(
+          try engine.reserveStorage(bytes, in: stream, for: .query(query.name), on: executor))
+      } catch {
+        throw QueryFailure(message: "A quota is exhausted: \(error), and then resume.")
+      }
+    }
+    return holds
+  }
+
+  private func finishStep(_ progress: QueryProgress, _ result: StepResult, skips: [String]) {
+    // Calls run in order, so the next step and reads of rows need not wait for the reply.
+    loader?.session?.commit(
+      progress.version,
+      reply: resume { run, error in if let error { run.fail(QueryFailure(error)) } })
+    (self.progress, size, phase, hasStepped) = (progress, result.size, .idle, true)
+    if !skips.isEmpty, skip != .gap { skip = nil }
+    skips.forEach(skipped)
+    stepped(result)
+    changed()
+    proceed()
+  }
+
+  // MARK: Writing
+
+  private func makeFrames() -> StepFrames? {
+    log.map {
+      StepFrames(
+        journal: query.journal.id, extras: $0.writer.extras,
+        storeFrameBytesMax: engine.frameBytesMax)
+    }
+  }
+
+  /// Commits `frames` with `progress`. Without frames, the position is written later, because a run that starts from an
+  /// earlier one repeats no output.
+  private func write(
+    _ frames: StepFrames, _ progress: QueryProgress, then: @escaping (QueryRun) -> Void
+  ) {
+    guard let log else { return }
+    guard !frames.frames.isEmpty else {
+      // A query that has neither read nor closed anything writes nothing.
+      if progress != self.progress { log.writer.commit([], progress.encoded) }
+      return then(self)
+    }
+    whenDurable = { [unowned self] in
+      log.journal.retain(from: progress.state.stored?.start)
+      then(self)
+    }
+    log.writer.commit(frames.frames, progress.encoded)
+  }
+}

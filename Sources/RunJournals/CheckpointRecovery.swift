@@ -1,0 +1,82 @@
+// Determines from earlier runs' checkpoints where to resume, and which frames still have to be copied to their targets.
+import NIOCore
+import Wire
+
+/// Performs no I/O. The caller adds the entries that it reads.
+package struct CheckpointRecovery {
+  /// The number of the latest complete commit.
+  private(set) var commit: UInt64 = 0
+  /// False if the latest commit is only in a target shard, where retention can remove it.
+  private(set) var isInJournal = true
+  private var generation: UInt64 = 0
+  private var newest: ByteBuffer?
+  private var finishedRun: RunCheckpoint.Finished?
+  /// When the latest commit became durable, or nil if there is none.
+  package private(set) var committedAt: Timestamp?
+  /// The parts of the latest complete group in the journal.
+  private(set) var group: [RunJournal.Entry] = []
+  private var pendingParts: [RunJournal.Entry] = []
+
+  /// Adds journal entries. The caller must add all of them, in order.
+  mutating func add(journal entries: [RunJournal.Entry]) {
+    for entry in entries {
+      if let part = entry.checkpoint.part {
+        // A group that a crash left incomplete is discarded when the next group starts.
+        if part.index == 0 || pendingParts.last?.checkpoint.commit != entry.checkpoint.commit {
+          pendingParts = []
+        }
+        pendingParts.append(entry)
+        guard entry.checkpoint.isLastPart else { continue }
+        group = pendingParts
+        pendingParts = []
+      } else {
+        // All earlier groups had been copied when this checkpoint was written.
+        group = []
+      }
+      add(entry)
+    }
+  }
+
+  /// Handles a trim that occurred during the read. Later entries never continue an incomplete group from before the
+  /// gap, even if they have its commit number, because the next run counts on from the last complete commit.
+  mutating func skipTrimmed() { pendingParts = [] }
+
+  /// Whether any run has written a checkpoint.
+  package var hasCheckpoint: Bool { committedAt != nil }
+
+  private mutating func add(_ entry: RunJournal.Entry) {
+    let checkpoint = entry.checkpoint
+    committedAt = entry.timestamp
+    commit = checkpoint.commit
+    generation = checkpoint.generation
+    newest = checkpoint.position
+    finishedRun = checkpoint.finished
+  }
+
+  /// Returns the last run if it completed successfully and belongs to `generation`.
+  package func finished(of generation: UInt64) -> RunCheckpoint.Finished? {
+    self.generation == generation ? finishedRun : nil
+  }
+
+  /// Returns the position to resume from, or nil if `generation` has no commit and must start from the beginning.
+  package func position(of generation: UInt64) -> ByteBuffer? {
+    self.generation == generation ? newest : nil
+  }
+
+  /// Adds the last frame that the connector appended to a target shard. The frame determines the position only if it is
+  /// newer than everything in the journal.
+  mutating func add(target entry: RunJournal.Entry) {
+    guard entry.checkpoint.part == nil, entry.checkpoint.commit > commit else { return }
+    add(entry)
+    isInJournal = false
+  }
+
+  /// Returns the parts of the latest group that never reached their target.
+  /// - Parameter last: Returns the sequence of this connector's last frame in a target, or nil if there is none.
+  func missing(_ last: (ShardID) -> UInt64?) -> [RunJournal.Entry] {
+    group.filter { entry in
+      guard let part = entry.checkpoint.part else { return false }
+      return last(part.target).map { part.sequence > $0 } ?? true
+    }
+  }
+}

@@ -1,0 +1,281 @@
+// Commits the records of a source or query atomically with its position.
+import EngineCore
+import NIOCore
+import Wire
+
+/// Records for one shard, to which a sequence and a checkpoint can still be added.
+package struct TargetFrame {
+  /// The journal's own ID for state, which stays in the journal and must precede the other frames of its commit.
+  package var shard: ShardID
+  package var builder: FrameBuilder
+
+  package init(shard: ShardID, builder: FrameBuilder) {
+    self.shard = shard
+    self.builder = builder
+  }
+}
+
+/// Confined to one executor. Each run of a source has its own writer.
+package final class SourceWriter {
+  /// Called when commits become durable. Both counts are 0 for a state without records.
+  package var committed: (_ records: Int, _ bytes: Int) -> Void = { _, _ in }
+  /// Called at most once, when the writer can no longer write.
+  package var failed: (CheckpointFailure) -> Void = { _ in }
+  /// How long a state can exist only in a target shard, where retention can remove it, before it is journaled.
+  package var journalDelay = Duration.seconds(5)
+
+  private typealias Queue = CommitQueue<ShardID, TargetFrame>
+  private static let groupBytesMax = 16 << 20
+
+  private let engine: Engine
+  private let executor: any Executor
+  private let journal: RunJournal
+  private let appenders: [ShardID: SequencedAppender]
+  private var sequences: [ShardID: UInt64]
+  private var queue = Queue(groupBytesMax: SourceWriter.groupBytesMax)
+  private let allowsDirectCommits: Bool
+  private var positions: [UInt64: ByteBuffer] = [:]
+  private var lastCommit: UInt64
+  /// The latest durable commit and the source's position after it.
+  private var durable: (commit: UInt64, position: ByteBuffer?)
+  /// A state that arrived after the last commit and has no records.
+  private var stateWithoutRecords: ByteBuffer?
+  /// Whether `durable` holds a state without records, which becomes durable only when it is journaled.
+  private var hasUnjournaledState = false
+  private var isJournaled = true
+  private var isJournaling = false
+  private var journalTimer: ScheduledJob?
+  private var whenIdle: (() -> Void)?
+  private var runFinished: RunCheckpoint.Finished?
+  private var hasFailed = false
+
+  /// - Parameter allowsDirectCommits: Whether a commit of one frame may bypass the journal.
+  package init(
+    _ run: OpenedRun, allowsDirectCommits: Bool = true, engine: Engine, on executor: any Executor
+  ) {
+    self.allowsDirectCommits = allowsDirectCommits
+    self.engine = engine
+    self.executor = executor
+    journal = run.journal
+    appenders = run.appenders
+    sequences = run.sequences
+    lastCommit = run.commit
+    durable = (run.commit, run.position)
+  }
+
+  /// The source's position after the latest durable commit.
+  package var position: ByteBuffer? { durable.position }
+  /// The size of the records that are not durable yet.
+  package var bytes: Int { queue.bytes }
+  /// The metadata with which to build the frames for `commit`.
+  package var extras: FrameExtras { journal.extras }
+
+  /// Commits `frames` together with `states`, the position to resume from. Commits become durable in call order.
+  package func commit(_ frames: [TargetFrame], _ states: ByteBuffer) {
+    guard !hasFailed else { return }
+    guard !frames.isEmpty else {
+      stateWithoutRecords = states
+      return settleIfIdle()
+    }
+    stateWithoutRecords = nil
+    lastCommit += 1
+    positions[lastCommit] = states
+    queue.add(
+      Queue.Commit(
+        frames: frames.map { ($0.shard, $0, $0.builder.valuesBytes) }, number: lastCommit,
+        needsJournal: !allowsDirectCommits || frames[0].shard == journal.owner.journal.id))
+    start()
+  }
+
+  /// Calls `then` once all commits are durable and the last position is in the journal.
+  /// - Parameter finished: Set if the run completed successfully.
+  package func finish(_ finished: RunCheckpoint.Finished?, then: @escaping () -> Void) {
+    whenIdle = then
+    runFinished = finished
+    if finished != nil { isJournaled = false }
+    settleIfIdle()
+  }
+
+  private func start() {
+    while !hasFailed, let step = queue.next() {
+      switch step {
+      case .direct(let commit): appendDirectly(commit)
+      case .group(let commits): appendGroup(commits)
+      }
+    }
+  }
+
+  private func nextSequence(in shard: ShardID) -> UInt64 {
+    let next = (sequences[shard] ?? 0) + 1
+    sequences[shard] = next
+    return next
+  }
+
+  private func appender(of shard: ShardID) -> SequencedAppender {
+    guard let appender = appenders[shard] else {
+      preconditionFailure("\(shard) is not a target shard")
+    }
+    return appender
+  }
+
+  // MARK: Single-frame commits, which carry the state in the frame
+
+  private func appendDirectly(_ commit: Queue.Commit) {
+    var frame = commit.frames[0].frame
+    let checkpoint = journal.checkpoint(commit.number, position: positions[commit.number])
+    let sequence = nextSequence(in: frame.shard)
+    let records = frame.builder.count
+    let draft = frame.builder.finish(sequence: sequence, annex: checkpoint.encoded)
+    appender(of: frame.shard).append(draft, sequence: sequence) { [self] result in
+      switch result {
+      case .success: finished([commit], records: records)
+      case .failure(let error): fail(CheckpointFailure(error))
+      }
+    }
+  }
+
+  // MARK: Multi-frame commits, which are written to the journal first
+
+  private func appendGroup(_ commits: [Queue.Commit]) {
+    guard let number = commits.last?.number else {
+      preconditionFailure("a group must have commits")
+    }
+    var frames = commits.flatMap { $0.frames.map(\.frame) }
+    let records = frames.reduce(0) { $0 + $1.builder.count }
+    let previous = journal.owner.keepsState ? journal.latest?.lowerBound : nil
+    let count = frames.count
+    let stateParts = frames.prefix { $0.shard == journal.owner.journal.id }.count
+    var written: [Range<Offset>] = []
+    for index in frames.indices {
+      let shard = frames[index].shard
+      let part = RunCheckpoint.Part(
+        index: UInt64(index), count: UInt64(count), target: shard,
+        sequence: index < stateParts ? 0 : nextSequence(in: shard), previous: previous)
+      let checkpoint = journal.checkpoint(
+        number, part: part, position: index == count - 1 ? positions[number] : nil)
+      journal.append(&frames[index].builder, checkpoint) { [self] result in
+        switch result {
+        case .failure(let error): fail(CheckpointFailure(error))
+        case .success(let appended):
+          written.append(appended.offsets)
+          guard written.count == count else { return }
+          let (start, end) = (written[0].lowerBound, appended.offsets.upperBound)
+          copy((written.dropFirst(stateParts).first?.lowerBound ?? end)..<end, []) { [self] in
+            guard !hasFailed else { return }
+            journal.completed(start..<end, lastFrameAt: appended.offsets.lowerBound)
+            finished(commits, records: records)
+          }
+        }
+      }
+    }
+  }
+
+  /// Reads the `remaining` parts of the group back from the journal, as recovery would, and copies it to its targets.
+  private func copy(
+    _ remaining: Range<Offset>, _ entries: [RunJournal.Entry], then: @escaping () -> Void
+  ) {
+    guard !hasFailed else { return }
+    guard !remaining.isEmpty else {
+      return GroupCopy.copy(entries, journal, to: { appenders[$0] }) { [self] failure in
+        if let failure { return fail(failure) }
+        then()
+      }
+    }
+    let state = Confined((self, entries, then), to: executor)
+    let (start, end) = (remaining.lowerBound, remaining.upperBound)
+    engine.read(journal.owner.journal, from: start, bytesMax: Self.groupBytesMax, on: executor) {
+      outcome in
+      let (this, before, then) = state.value
+      switch outcome {
+      case .frames(let chunk):
+        do throws(LogError) {
+          // Any frames after the group belong to a later run.
+          let entries = try RunJournal.Entry.entries(
+            in: chunk, from: start, generation: this.journal.generation
+          ).filter { $0.offsets.lowerBound < end }
+          this.copy(min(chunk.end, end)..<end, before + entries, then: then)
+        } catch {
+          this.fail(.read(error))
+        }
+      // A later run has completed the group and trimmed it.
+      case .trimmed: this.fail(.fenced)
+      case .atTail, .beyondTail:
+        this.fail(.read(.lost("the journal ends before a group that it has acknowledged")))
+      case .failed(let error): this.fail(.read(error))
+      }
+    }
+  }
+
+  // MARK: Completion
+
+  private func finished(_ commits: [Queue.Commit], records: Int) {
+    guard !hasFailed, let last = commits.last else { return }
+    queue.finish(commits)
+    durable = (last.number, positions[last.number])
+    for commit in commits { positions[commit.number] = nil }
+    isJournaled = false
+    committed(records, commits.reduce(0) { $0 + $1.bytes })
+    start()
+    settleIfIdle()
+  }
+
+  private func settleIfIdle() {
+    guard queue.isIdle, !isJournaling, !hasFailed else { return }
+    if let position = stateWithoutRecords {
+      stateWithoutRecords = nil
+      if durable.position != position {
+        durable.position = position
+        hasUnjournaledState = true
+        isJournaled = false
+      }
+    }
+    if isJournaled {
+      journalTimer?.cancel()
+      journalTimer = nil
+      let then = whenIdle
+      whenIdle = nil
+      then?()
+    } else if whenIdle != nil {
+      checkpoint()
+    } else if journalTimer == nil {
+      let writer = Confined(self, to: executor)
+      journalTimer = executor.schedule(after: journalDelay) {
+        writer.value.journalTimer = nil
+        writer.value.checkpoint()
+      }
+    }
+  }
+
+  /// Writes the latest state to the journal, so that it survives the removal of the frame that carried it.
+  private func checkpoint() {
+    guard !isJournaled, !isJournaling, queue.isIdle, !hasFailed else { return }
+    isJournaled = true
+    isJournaling = true
+    journal.append(
+      journal.checkpoint(durable.commit, finished: runFinished, position: durable.position)
+    ) {
+      [self] result in
+      isJournaling = false
+      if case .failure(let error) = result { return fail(CheckpointFailure(error)) }
+      // If the writer was abandoned in the meantime, its owner may no longer exist.
+      guard !hasFailed else { return }
+      if hasUnjournaledState {
+        hasUnjournaledState = false
+        committed(0, 0)
+      }
+      settleIfIdle()
+    }
+  }
+
+  /// Stops writing. The next run recovers any commits that are in flight.
+  package func abandon() {
+    hasFailed = true
+    journalTimer?.cancel()
+  }
+
+  private func fail(_ failure: CheckpointFailure) {
+    guard !hasFailed else { return }
+    abandon()
+    failed(failure)
+  }
+}

@@ -1,0 +1,4 @@
+// Re-exports the lower modules whose names belong to the interface of Storage.
+@_exported import StorageCore
+@_exported import StorageEmbedded
+@_exported import StorageJetStream

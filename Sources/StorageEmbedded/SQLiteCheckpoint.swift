@@ -1,0 +1,302 @@
+// The SQLite implementation of `CheckpointStore`.
+import NIOCore
+import StorageCore
+import Wire
+
+public final class SQLiteCheckpoint: CheckpointStore {
+  /// The number of batches per producer and shard that can be deduplicated.
+  private static let producerStampsKept = 5
+  private let database: SQLiteDatabase
+
+  /// Opens or creates the database. The first commit creates the tables, so a file without them reveals that the
+  /// original was lost. With `readOnly`, the file must exist and `commit` fails.
+  public init(path: String, readOnly: Bool = false) throws(MetaError) {
+    database = try SQLiteDatabase(path: path, readOnly: readOnly)
+  }
+
+  private static let schema = """
+    CREATE TABLE IF NOT EXISTS lane (id INTEGER PRIMARY KEY CHECK (id = 1), log_sequence INTEGER);
+    CREATE TABLE IF NOT EXISTS shards (
+      shard INTEGER PRIMARY KEY, earliest INTEGER, tail INTEGER, last_timestamp INTEGER,
+      epoch INTEGER);
+    CREATE TABLE IF NOT EXISTS write_states (shard INTEGER PRIMARY KEY, state BLOB);
+    CREATE TABLE IF NOT EXISTS segments (
+      shard INTEGER, base_offset INTEGER, end_offset INTEGER, bytes INTEGER,
+      first_timestamp INTEGER, last_timestamp INTEGER,
+      PRIMARY KEY (shard, base_offset)) WITHOUT ROWID;
+    CREATE TABLE IF NOT EXISTS producers (
+      shard INTEGER, producer TEXT, start INTEGER, end INTEGER, timestamp INTEGER,
+      digest_high INTEGER, digest_low INTEGER, producer_epoch INTEGER, sequence INTEGER,
+      PRIMARY KEY (shard, producer, start)) WITHOUT ROWID;
+    CREATE INDEX IF NOT EXISTS producers_by_time ON producers (timestamp);
+    CREATE TABLE IF NOT EXISTS keys (
+      shard INTEGER, start INTEGER, end INTEGER, timestamp INTEGER,
+      digest_high INTEGER, digest_low INTEGER, key TEXT,
+      PRIMARY KEY (shard, start)) WITHOUT ROWID;
+    CREATE INDEX IF NOT EXISTS keys_by_time ON keys (timestamp);
+    """
+
+  public func close() { database.close() }
+
+  public func load() throws(MetaError) -> CheckpointState {
+    var state = CheckpointState()
+    // This index is created last. Version 0.1.0 did not create the schema atomically and could crash partway.
+    let lastIndex = try database.prepare("SELECT 1 FROM sqlite_schema WHERE name = 'keys_by_time'")
+    guard try lastIndex.step() else {
+      state.isNew = true
+      return state
+    }
+    let lane = try database.prepare("SELECT log_sequence FROM lane")
+    while try lane.step() { state.logSequence = lane.unsigned(0) }
+    let shards = try database.prepare(
+      "SELECT shard, earliest, tail, last_timestamp, epoch FROM shards ORDER BY shard")
+    while try shards.step() {
+      state.shards.append(
+        ShardCheckpoint(
+          shard: ShardID(shards.unsigned(0)), earliest: Offset(shards.unsigned(1)),
+          tail: Offset(shards.unsigned(2)),
+          lastTimestamp: Timestamp(milliseconds: shards.integer(3)),
+          epoch: Epoch(shards.unsigned(4))))
+    }
+    let writeStates = try writeStates()
+    for index in state.shards.indices {
+      if let found = writeStates[state.shards[index].shard] {
+        state.shards[index].writeState = found
+      }
+    }
+    let segments = try database.prepare(
+      """
+      SELECT shard, base_offset, end_offset, bytes, first_timestamp, last_timestamp FROM segments
+      ORDER BY shard, base_offset
+      """)
+    while try segments.step() {
+      state.segments.append(
+        SegmentCheckpoint(
+          shard: ShardID(segments.unsigned(0)), baseOffset: Offset(segments.unsigned(1)),
+          endOffset: Offset(segments.unsigned(2)), bytes: Int(segments.integer(3)),
+          firstTimestamp: Timestamp(milliseconds: segments.integer(4)),
+          lastTimestamp: Timestamp(milliseconds: segments.integer(5))))
+    }
+    state.stampedShards = try stampedShards()
+    return state
+  }
+
+  private func writeStates() throws(MetaError) -> [ShardID: WriteState] {
+    // Earlier releases did not create this table.
+    let table = try database.prepare("SELECT 1 FROM sqlite_schema WHERE name = 'write_states'")
+    guard try table.step() else { return [:] }
+    var states: [ShardID: WriteState] = [:]
+    let rows = try database.prepare("SELECT shard, state FROM write_states")
+    while try rows.step() {
+      guard let state = WriteState(decoding: rows.bytes(1)) else {
+        throw .failed("the write state of shard \(rows.unsigned(0)) is corrupt")
+      }
+      states[ShardID(rows.unsigned(0))] = state
+    }
+    return states
+  }
+
+  /// Skips from shard to shard through the primary keys, so the cost does not depend on a shard's number of rows.
+  private func stampedShards() throws(MetaError) -> [ShardID] {
+    var found: Set<ShardID> = []
+    for table in ["producers", "keys"] {
+      let next = try database.prepare(
+        "SELECT shard FROM \(table) WHERE shard > ? ORDER BY shard LIMIT 1")
+      var shard = Int64.min
+      while true {
+        try next.bind(.integer(shard))
+        guard try next.step() else { break }
+        shard = next.integer(0)
+        next.reset()
+        found.insert(ShardID(UInt64(bitPattern: shard)))
+      }
+    }
+    return found.sorted()
+  }
+
+  public func stamps(of shard: ShardID) throws(MetaError) -> [StampedRange] {
+    // A frame with both a producer sequence and an idempotency key has two rows, which are merged here.
+    let rows = try database.prepare(
+      """
+      SELECT start, end, timestamp, digest_high, digest_low,
+        producer, producer_epoch, sequence, NULL
+      FROM producers WHERE shard = ?1
+      UNION ALL
+      SELECT start, end, timestamp, digest_high, digest_low, NULL, NULL, NULL, key
+      FROM keys WHERE shard = ?1
+      ORDER BY 1
+      """)
+    try rows.bind(.unsigned(shard.rawValue))
+    var stamps: [StampedRange] = []
+    while try rows.step() {
+      let start = Offset(rows.unsigned(0))
+      if stamps.last?.offsets.lowerBound != start {
+        stamps.append(
+          StampedRange(
+            extras: FrameExtras(
+              digest: BodyDigest(high: rows.unsigned(3), low: rows.unsigned(4))),
+            offsets: start..<Offset(rows.unsigned(1)),
+            timestamp: Timestamp(milliseconds: rows.integer(2))))
+      }
+      let last = stamps.count - 1
+      if rows.isNull(8) {
+        stamps[last].extras.producer = ProducerStamp(
+          id: rows.text(5), epoch: rows.unsigned(6), sequence: rows.unsigned(7))
+      } else {
+        let key = rows.text(8)
+        stamps[last].extras.idempotencyKey = key
+        stamps[last].timestamp = stamps[last].timestamp.earlier(by: Self.timestampShift(of: key))
+      }
+    }
+    return stamps
+  }
+
+  public func commit(_ change: CheckpointChange) throws(MetaError) {
+    try database.transaction { () throws(MetaError) in
+      try database.run(Self.schema)
+      try remove(change)
+      try write(change.shards)
+      try write(change.segments)
+      try write(change.stamps)
+      try deleteExpired(change)
+      let lane = try database.prepare("INSERT OR REPLACE INTO lane VALUES (1, ?)")
+      try lane.bind(.unsigned(change.logSequence))
+      try lane.run()
+    }
+  }
+
+  private func remove(_ change: CheckpointChange) throws(MetaError) {
+    if !change.removedShards.isEmpty {
+      for table in ["shards", "write_states", "segments", "producers", "keys"] {
+        let delete = try database.prepare("DELETE FROM \(table) WHERE shard = ?")
+        for shard in change.removedShards {
+          try delete.bind(.unsigned(shard.rawValue))
+          try delete.run()
+        }
+      }
+    }
+    let delete = try database.prepare("DELETE FROM segments WHERE shard = ? AND base_offset = ?")
+    for (shard, baseOffset) in change.removedSegments {
+      try delete.bind(.unsigned(shard.rawValue), .unsigned(baseOffset.rawValue))
+      try delete.run()
+    }
+  }
+
+  private func write(_ shards: [ShardCheckpoint]) throws(MetaError) {
+    let put = try database.prepare("INSERT OR REPLACE INTO shards VALUES (?, ?, ?, ?, ?)")
+    for row in shards {
+      try put.bind(
+        .unsigned(row.shard.rawValue), .unsigned(row.earliest.rawValue),
+        .unsigned(row.tail.rawValue), .integer(row.lastTimestamp.milliseconds),
+        .unsigned(row.epoch.rawValue))
+      try put.run()
+    }
+    let putState = try database.prepare("INSERT OR REPLACE INTO write_states VALUES (?, ?)")
+    for row in shards where !row.writeState.isEmpty {
+      var encoded = ByteBuffer()
+      row.writeState.write(into: &encoded)
+      try putState.bind(.unsigned(row.shard.rawValue), .bytes(Array(encoded.readableBytesView)))
+      try putState.run()
+    }
+  }
+
+  private func write(_ segments: [SegmentCheckpoint]) throws(MetaError) {
+    let put = try database.prepare("INSERT OR REPLACE INTO segments VALUES (?, ?, ?, ?, ?, ?)")
+    for row in segments {
+      try put.bind(
+        .unsigned(row.shard.rawValue), .unsigned(row.baseOffset.rawValue),
+        .unsigned(row.endOffset.rawValue), .integer(Int64(row.bytes)),
+        .integer(row.firstTimestamp.milliseconds), .integer(row.lastTimestamp.milliseconds))
+      try put.run()
+    }
+  }
+
+  private func write(_ stamps: [(shard: ShardID, stamp: StampedRange)]) throws(MetaError) {
+    try writeKeys(stamps)
+    let putProducer = try database.prepare(
+      "INSERT OR REPLACE INTO producers VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)")
+    let prune = try database.prepare(
+      """
+      DELETE FROM producers WHERE shard = ?1 AND producer = ?2 AND start < (
+        SELECT start FROM producers WHERE shard = ?1 AND producer = ?2
+        ORDER BY start DESC LIMIT 1 OFFSET \(Self.producerStampsKept - 1))
+      """)
+    for (shard, stamp) in lastOfEachProducer(stamps) {
+      guard let producer = stamp.extras.producer, let digest = stamp.extras.digest else { continue }
+      try putProducer.bind(
+        .unsigned(shard.rawValue), .text(producer.id),
+        .unsigned(stamp.offsets.lowerBound.rawValue),
+        .unsigned(stamp.offsets.upperBound.rawValue), .integer(stamp.timestamp.milliseconds),
+        .unsigned(digest.high), .unsigned(digest.low), .unsigned(producer.epoch),
+        .unsigned(producer.sequence))
+      try putProducer.run()
+      try prune.bind(.unsigned(shard.rawValue), .text(producer.id))
+      try prune.run()
+    }
+  }
+
+  /// Inserts many rows with each statement, which saves a third of the time per row.
+  private func writeKeys(_ stamps: [(shard: ShardID, stamp: StampedRange)]) throws(MetaError) {
+    let (columns, rowsMax) = (7, 64)
+    func insert(rows: Int) throws(MetaError) -> SQLiteStatement {
+      let values = repeatElement("(?, ?, ?, ?, ?, ?, ?)", count: rows).joined(separator: ", ")
+      return try database.prepare("INSERT OR REPLACE INTO keys VALUES \(values)")
+    }
+    var full: SQLiteStatement?
+    var values: [SQLiteValue] = []
+    for (shard, stamp) in stamps {
+      guard let key = stamp.extras.idempotencyKey, let digest = stamp.extras.digest else {
+        continue
+      }
+      values += [
+        .unsigned(shard.rawValue), .unsigned(stamp.offsets.lowerBound.rawValue),
+        .unsigned(stamp.offsets.upperBound.rawValue),
+        .integer((stamp.timestamp + Self.timestampShift(of: key)).milliseconds),
+        .unsigned(digest.high), .unsigned(digest.low), .text(key),
+      ]
+      guard values.count == columns * rowsMax else { continue }
+      if full == nil { full = try insert(rows: rowsMax) }
+      try full?.bind(all: values)
+      try full?.run()
+      values.removeAll(keepingCapacity: true)
+    }
+    if values.isEmpty { return }
+    let rest = try insert(rows: values.count / columns)
+    try rest.bind(all: values)
+    try rest.run()
+  }
+
+  /// Omits entries that later ones in the same change would evict, so that a busy producer costs only five rows.
+  private func lastOfEachProducer(
+    _ stamps: [(shard: ShardID, stamp: StampedRange)]
+  ) -> [(shard: ShardID, stamp: StampedRange)] {
+    struct ShardProducer: Hashable {
+      var shard: ShardID
+      var producer: String
+    }
+    var later: [ShardProducer: Int] = [:]
+    var kept: [(shard: ShardID, stamp: StampedRange)] = []
+    for (shard, stamp) in stamps.reversed() {
+      guard let producer = stamp.extras.producer?.id else { continue }
+      let count = later[ShardProducer(shard: shard, producer: producer), default: 0]
+      guard count < Self.producerStampsKept else { continue }
+      later[ShardProducer(shard: shard, producer: producer)] = count + 1
+      kept.append((shard, stamp))
+    }
+    return kept.reversed()
+  }
+
+  /// Delivery keys are stored with a later timestamp, so that one range of the index holds all expired keys.
+  private static func timestampShift(of key: String) -> Duration {
+    DeliveryKey.matches(key) ? DeliveryKey.extraRetention : .zero
+  }
+
+  private func deleteExpired(_ change: CheckpointChange) throws(MetaError) {
+    let keys = try database.prepare("DELETE FROM keys WHERE timestamp < ?")
+    try keys.bind(.integer(change.keysSince.milliseconds))
+    try keys.run()
+    let producers = try database.prepare("DELETE FROM producers WHERE timestamp < ?")
+    try producers.bind(.integer(change.producersSince.milliseconds))
+    try producers.run()
+  }
+}

@@ -1,0 +1,119 @@
+// Overwrites the records of deleted and trimmed shards in a lane's write-ahead log files.
+//
+// Log files are reused, so on a quiet server they would keep old records indefinitely. A pass marks every file, then
+// fills each one with zeros as soon as a checkpoint has freed it. The active file is sealed early for that purpose.
+import NIOCore
+import StorageCore
+import Wire
+
+/// Invariant: at most one file is being erased, and that file is free and pinned, so no commit can select it.
+final class WALEraser {
+  /// Retention and subscriptions trim all the time, so trims wait this many times longer than deletions.
+  static let trimDelayFactor = 20
+
+  private unowned let lane: Lane
+  /// When the next pass begins, on the monotonic clock, and its timer.
+  private var next: (due: Duration, timer: ScheduledJob)?
+  private var stepTimer: ScheduledJob?
+  private var isErasingFile = false
+  private var sealsAfterCommit = false
+
+  init(_ lane: Lane) { self.lane = lane }
+
+  func cancelTimers() {
+    next?.timer.cancel()
+    stepTimer?.cancel()
+  }
+
+  func commitSucceeded() {
+    if sealsAfterCommit { sealActiveFile() }
+  }
+
+  /// Ensures that a pass begins within `delayFactor` times `options.erasureDelay`.
+  func schedule(delayFactor: Int = 1) {
+    guard let delay = lane.options.erasureDelay.map({ $0 * delayFactor }), !lane.isClosing else {
+      return
+    }
+    let due = lane.context.time.monotonic + delay
+    if let next, next.due <= due { return }
+    next?.timer.cancel()
+    let confined = lane.confined
+    next = (due, lane.executor.schedule(after: delay) { confined.value.eraser.beginPass() })
+  }
+
+  private func beginPass() {
+    next = nil
+    // Frames of a removed shard that are still queued may go to a file that this pass does not cover.
+    if lane.checkpoints.hasQueuedFramesOfRemovedShards { schedule() }
+    for index in lane.log.files.indices { lane.log.files[index].needsErasure = true }
+    advance()
+  }
+
+  /// Takes the next step of the current pass, if there is one.
+  func advance() {
+    guard !lane.isClosing, !isErasingFile, lane.log.files.contains(where: \.needsErasure) else {
+      return
+    }
+    // The free files come first, so that commits have an erased file to continue in.
+    if let file = lane.log.files.firstIndex(where: {
+      $0.needsErasure && $0.state == .free && $0.pins == 0
+    }) {
+      return erase(file)
+    }
+    guard stepTimer == nil else { return }
+    advanceLater()
+    if !lane.committer.isCommitting { sealActiveFile() } else { sealsAfterCommit = true }
+  }
+
+  private func advanceLater() {
+    guard stepTimer == nil, !lane.isClosing else { return }
+    stepTimer = lane.executor.schedule(after: lane.options.retryDelay) { [lane = lane.confined] in
+      lane.value.eraser.stepTimer = nil
+      lane.value.eraser.advance()
+    }
+  }
+
+  /// Must not be called while a commit is in flight.
+  private func sealActiveFile() {
+    sealsAfterCommit = false
+    // While checkpoints fail, a sealed file is not freed, and its remaining room is needed for trims.
+    guard !lane.checkpoints.isFailing, !lane.isClosing else { return }
+    if let active = lane.log.active, lane.log.files[active].needsErasure { lane.log.sealActive() }
+    lane.checkpoints.request(mayPostpone: true)
+  }
+
+  private func erase(_ index: Int) {
+    isErasingFile = true
+    lane.log.files[index].pins += 1
+    let handle = lane.log.files[index].handle
+    lane.context.checkpointExecutor.executeGivingWay { [lane = lane.confined] in
+      let isErased = (try? Self.overwriteWithZeros(handle.file)) != nil
+      lane.executor.execute { lane.value.eraser.erased(handle, isErased) }
+    }
+  }
+
+  private func erased(_ handle: SharedFile, _ isErased: Bool) {
+    isErasingFile = false
+    guard let index = lane.log.files.firstIndex(where: { $0.handle === handle }) else { return }
+    lane.log.files[index].pins -= 1
+    lane.log.files[index].needsErasure = !isErased
+    lane.committer.resumeIfStalled()
+    if isErased { advance() } else { advanceLater() }
+  }
+
+  /// Blocks. The first group header stays: it has no records, and recovery needs it to keep generations increasing.
+  private static func overwriteWithZeros(_ file: any DiskFile) throws(DiskError) {
+    let chunkBytes = 256 << 10
+    let zeros = ByteBuffer(repeating: 0, count: chunkBytes)
+    let size = try file.size()
+    var chunk = ByteBuffer()
+    for start in stride(from: 0, to: size, by: chunkBytes) {
+      let position = max(start, GroupHeader.bytes)
+      chunk.clear()
+      let count = try file.read(at: position, count: start + chunkBytes - position, into: &chunk)
+      let blank = zeros.getSlice(at: 0, length: count)!
+      if chunk != blank { try file.writePaced(blank, at: position) }
+    }
+    try file.sync()
+  }
+}

@@ -1,0 +1,285 @@
+// The log store of a cluster, in which each shard is a replicated log with a single writer.
+import StorageCore
+import Synchronization
+import Wire
+
+/// A shard's state is known only after it is opened here, so `recovered` is empty and only the owner can read.
+public final class JetStreamStore: LogStore {
+  private let logs: any ReplicatedLogs
+  private let options: JetStreamOptions
+  private let loops: [Confined<StoreLoop>]
+  private let counters = JetStreamCounters()
+
+  /// - Parameter loops: at least one. Shard `s` belongs to `loops[s % loops.count]`.
+  /// - Parameter readers: one executor per loop that verifies fetched frames. The loops themselves may be used.
+  /// - Parameter random: generates message IDs, which must be unique across nodes and restarts. Seed it from the
+  ///   system.
+  public init(
+    _ logs: any ReplicatedLogs, options: JetStreamOptions, loops: [any Executor],
+    readers: [any Executor], time: any TimeSource, random: Random
+  ) {
+    precondition(!loops.isEmpty && readers.count == loops.count, "each loop has a reader")
+    self.logs = logs
+    self.options = options
+    var random = random
+    self.loops = zip(loops, readers).map { [counters] loop, reader in
+      let storeLoop = StoreLoop(
+        logs: logs, options: options, executor: loop, reader: reader, loopCount: loops.count,
+        time: time, random: Random(seed: random.next()), counters: counters)
+      return Confined(storeLoop, to: loop)
+    }
+  }
+
+  private func loop(of shard: ShardID) -> Confined<StoreLoop> {
+    loops[Int(shard.rawValue % UInt64(loops.count))]
+  }
+
+  public func executor(of shard: ShardID) -> any Executor { loop(of: shard).executor }
+
+  public var recovered: [ShardID: ShardSummary] { [:] }
+
+  public func open(
+    _ shard: ShardID, epoch: Epoch, client: any LogClient,
+    reply: @escaping @Sendable (Result<ShardRecovery, LogError>) -> Void
+  ) {
+    let loop = loop(of: shard)
+    guard !loop.value.isClosing else { return loop.executor.execute { reply(.failure(.gone)) } }
+    loop.value.shard(shard).open(epoch: epoch, client: client, reply: reply)
+  }
+
+  public var frameBytesMax: Int { options.frameBytesMax }
+
+  public func append(_ frame: Frame) {
+    guard let shard = loop(of: frame.shard).value.shards[frame.shard] else {
+      preconditionFailure("shard \(frame.shard) was not opened")
+    }
+    shard.append(frame)
+  }
+
+  public func room(for shard: ShardID) -> Int {
+    let queued = loop(of: shard).value.shards[shard]?.queuedBytes ?? 0
+    return min(
+      options.shardQueueBytesMax - queued,
+      options.queueBytesMax - counters.queuedBytes.load(ordering: .relaxed))
+  }
+
+  public func trim(_ shard: ShardID, before: Offset, epoch: Epoch) {
+    guard let open = loop(of: shard).value.shards[shard] else {
+      preconditionFailure("shard \(shard) was not opened")
+    }
+    open.trim(before: before, epoch: epoch)
+  }
+
+  /// Records expire in whole index ranges of about 256 KiB, or a quarter of the size limit or an eighth of the age
+  /// limit if that is less. In a log of many GiB, a range is about 1/4000 of the log.
+  public func expired(_ shard: ShardID, policy: Retention, now: Timestamp) -> Offset? {
+    loop(of: shard).value.shards[shard]?.expired(policy, now: now)
+  }
+
+  public func read(
+    _ shard: ShardID, from: Offset, bytesMax: Int, on executor: any Executor,
+    reply: @escaping @Sendable (ReadOutcome) -> Void
+  ) {
+    guard let open = loop(of: shard).value.shards[shard] else {
+      return executor.execute { reply(.failed(.notOpen)) }
+    }
+    open.reader.read(from: from, bytesMax: bytesMax, on: executor, reply: reply)
+  }
+
+  public func find(
+    _ time: Timestamp, in shard: ShardID, on executor: any Executor,
+    reply: @escaping @Sendable (Result<Offset, LogError>) -> Void
+  ) {
+    guard let open = loop(of: shard).value.shards[shard] else {
+      return executor.execute { reply(.failure(.notOpen)) }
+    }
+    open.reader.find(time, on: executor, reply: reply)
+  }
+
+  public func release(_ shard: ShardID, reply: @escaping @Sendable () -> Void) {
+    let loop = loop(of: shard)
+    guard let open = loop.value.shards[shard] else { return loop.executor.execute(reply) }
+    open.release {
+      // Deferred, so that a caller that is waiting to reopen the shard runs first.
+      loop.executor.execute {
+        loop.value.forget(shard)
+        reply()
+      }
+    }
+  }
+
+  public func remove(_ shard: ShardID) { loop(of: shard).value.remove(shard) }
+
+  public func close(reply: @escaping @Sendable () -> Void) {
+    let all = JoinAll<Void>(loops.count) { _ in reply() }
+    for (index, loop) in loops.enumerated() {
+      loop.executor.execute { loop.value.close { all.finish(index) } }
+    }
+  }
+
+  public func hasLog(_ shard: ShardID, reply: @escaping @Sendable (Bool?) -> Void) {
+    let names = ShardLogNames(shard)
+    logs.last(names.log, subject: names.snapshots, on: executor(of: shard)) { result in
+      switch result {
+      case .success: reply(true)
+      case .failure(.noLog): reply(false)
+      case .failure: reply(nil)
+      }
+    }
+  }
+
+  public func setNodeCount(_ count: Int) { logs.capacity?.setNodeCount(count) }
+
+  public var storageLimit: String? { logs.capacity?.explanation }
+
+  public var unready: String? { logs.unready }
+
+  public var warnings: [String] {
+    let absent = logs.absentServers
+    let limits = logs.capacity?.warnings ?? []
+    guard !absent.isEmpty else { return limits }
+    return limits + [
+      "\(absent.joined(separator: ", ")) \(absent.count == 1 ? "is" : "are") unreachable; writes "
+        + "fail if a majority of the NATS servers that store the records is unreachable"
+    ]
+  }
+
+  public var remarks: [String] { logs.neighbourRemark.map { [$0] } ?? [] }
+
+  public var servers: LogServers? { logs.servers }
+
+  public var metrics: [MetricSample] {
+    counters.samples + (logs.capacity?.samples ?? []) + [
+      MetricSample(
+        "millrace_cluster_log_absent_servers", .gauge,
+        "NATS servers that store records and are unreachable.",
+        value: Double(logs.absentServers.count))
+    ]
+  }
+}
+
+extension LogError {
+  /// The shard is not open on this node, and the epoch of its current owner is unknown.
+  static let notOpen = LogError.fenced(by: Epoch(0))
+}
+
+/// The shards of one event loop, and the state that they share.
+final class StoreLoop {
+  let logs: any ReplicatedLogs
+  let options: JetStreamOptions
+  let executor: any Executor
+  let reader: any Executor
+  let time: any TimeSource
+  let counters: JetStreamCounters
+  var random: Random
+  private(set) var shards: [ShardID: ReplicatedShard] = [:]
+  private(set) var isClosing = false
+  /// The frames that this node wrote most recently.
+  var recent: FrameCache
+  /// The frames that were most recently fetched from the servers.
+  var history: FrameCache
+
+  init(
+    logs: any ReplicatedLogs, options: JetStreamOptions, executor: any Executor,
+    reader: any Executor, loopCount: Int, time: any TimeSource, random: Random,
+    counters: JetStreamCounters
+  ) {
+    self.logs = logs
+    self.options = options
+    self.executor = executor
+    self.reader = reader
+    self.time = time
+    self.random = random
+    self.counters = counters
+    recent = FrameCache(bytesMax: options.recentBytesMax / loopCount)
+    history = FrameCache(bytesMax: options.historyBytesMax / loopCount)
+  }
+
+  var confined: Confined<StoreLoop> { Confined(self, to: executor) }
+  var createdLogs: CreatedLogRegistry { CreatedLogRegistry(logs: logs, executor: executor) }
+
+  func shard(_ id: ShardID) -> ReplicatedShard {
+    if let known = shards[id] { return known }
+    let shard = ReplicatedShard(id, loop: self)
+    shards[id] = shard
+    return shard
+  }
+
+  /// Discards a released shard, unless it has been reopened.
+  func forget(_ id: ShardID) {
+    guard let shard = shards[id], shard.isInactive else { return }
+    shard.reader.failReaders(.notOpen)
+    drop(id)
+  }
+
+  private func drop(_ id: ShardID) {
+    shards[id] = nil
+    recent.drop(id)
+    history.drop(id)
+  }
+
+  func remove(_ id: ShardID) {
+    let shard = shards[id]
+    drop(id)
+    shard?.remove()
+    removeLog(of: id, backoff: JitteredBackoff(seed: random.next()), triesLeft: 30)
+  }
+
+  /// A log that remains after a long outage is found later, when the logs are compared with the catalog.
+  private func removeLog(of shard: ShardID, backoff: JitteredBackoff, triesLeft: Int) {
+    let loop = Confined(self, to: executor)
+    logs.remove(ShardLogNames(shard).log, on: executor) { result in
+      if case .success = result { return loop.value.createdLogs.remove(shard) }
+      guard case .failure(.undecided) = result, triesLeft > 0 else { return }
+      var backoff = backoff
+      let delay = backoff.next()
+      loop.executor.schedule(after: delay) { [backoff] in
+        loop.value.removeLog(of: shard, backoff: backoff, triesLeft: triesLeft - 1)
+      }
+    }
+  }
+
+  /// Releases all shards in the order of their IDs.
+  func close(_ done: @escaping () -> Void) {
+    precondition(!isClosing, "a store is closed once")
+    isClosing = true
+    var left = shards.count
+    guard left > 0 else { return done() }
+    for shard in shards.values.sorted(by: { $0.id < $1.id }) {
+      shard.release { [self] in
+        shard.reader.failReaders(.gone)
+        drop(shard.id)
+        left -= 1
+        if left == 0 { done() }
+      }
+    }
+  }
+}
+
+// The size limits and timeouts of `JetStreamStore`.
+
+public struct JetStreamOptions: Sendable {
+  /// The size of the largest frame, which must fit into one NATS message.
+  public var frameBytesMax = 4 << 20
+  /// The limit for batching frames into one message. In measurements, 256 KiB gave three quarters of the throughput of
+  /// 1 MiB at a quarter of the latency.
+  public var messageBytes = 256 << 10
+  /// The limits on queued bytes, per shard and in total.
+  public var shardQueueBytesMax = 16 << 20
+  public var queueBytesMax = 256 << 20
+  /// A state snapshot is written after this many bytes, which limits how much the next owner must replay.
+  public var stateEveryBytes = 64 << 20
+  /// A snapshot is also written once this many trimmed bytes cannot be purged without one.
+  public var stateAfterTrimBytes = 4 << 20
+  /// The total sizes of the caches of written frames and of fetched frames.
+  public var recentBytesMax = 64 << 20
+  public var historyBytesMax = 64 << 20
+  /// The size of each fetch from the servers.
+  public var fetchBytes = 4 << 20
+  /// If an append's outcome is unknown for this long, the shard fails until it is reopened. JetStream needs up to 9
+  /// seconds to replace a leader.
+  public var lostAfter = Duration.seconds(20)
+  /// The interval at which an idle owner checks whether it has been fenced.
+  public var lookEvery = Duration.seconds(2)
+  public init() {}
+}

@@ -1,0 +1,125 @@
+// Applies a subscription's filter to fetched records, and keeps the results for their deliveries.
+import EngineCore
+import Wire
+
+/// The outcome of one filter for a range of a shard's records.
+struct Evaluation {
+  let spec: FilterSpec
+  let range: Range<Offset>
+  private let matches: [FilterResult.Match]
+  private let failures: [FilterResult.Failure]
+  /// The approximate size in memory.
+  let byteCount: Int
+
+  /// The length limit of a dead letter's reason, in Unicode scalars.
+  private static let reasonLengthMax = 255
+
+  init(_ spec: FilterSpec, from start: Offset, _ result: FilterResult) {
+    self.spec = spec
+    range = start..<result.end
+    matches = result.matches
+    failures = result.failures.map { failure in
+      let reason = "filter_error: \(failure.message)".unicodeScalars.prefix(Self.reasonLengthMax)
+      return FilterResult.Failure(offset: failure.offset, message: String(reason))
+    }
+    byteCount =
+      matches.reduce(0) { $0 + MemoryLayout.stride(ofValue: $1) + ($1.value?.readableBytes ?? 0) }
+      + failures.count * Self.reasonLengthMax
+  }
+
+  func matches(in offsets: Range<Offset>) -> ArraySlice<FilterResult.Match> {
+    let first = matches.partitionPoint { $0.offset < offsets.lowerBound }
+    return matches[first..<matches.partitionPoint { $0.offset < offsets.upperBound }]
+  }
+
+  /// Each failure's message is the reason for its dead letter.
+  func failures(in offsets: Range<Offset>) -> ArraySlice<FilterResult.Failure> {
+    let first = failures.partitionPoint { $0.offset < offsets.lowerBound }
+    return failures[first..<failures.partitionPoint { $0.offset < offsets.upperBound }]
+  }
+}
+
+/// The filter is applied twice. `admit` keeps records that do not match out of the dispatcher's queues, and each
+/// delivery checks its records again. The second step normally finds the result of the first in the chunk cache. It
+/// evaluates the records again if the filter has changed or the result was evicted.
+package final class SubscriptionFilter {
+  /// The limits of one call of `admit`, which keep a pass and its change set small.
+  private static let admittedRecordsMax = 1 << 16
+  private static let admittedFailuresMax = 1000
+
+  /// The retry state after an evaluation failed for a reason other than a record.
+  package private(set) var retry = RetryState()
+
+  private let session: DispatchSession
+  private let owner: SubscriptionOwner
+  private let runner: FilterRunner
+
+  init(_ session: DispatchSession) {
+    self.session = session
+    owner = session.owner
+    runner = FilterRunner(session.engine, on: owner.executor)
+  }
+
+  var spec: FilterSpec? { owner.subscription.spec.filter }
+
+  func tick(_ now: Duration) { retry.tick(now) }
+
+  /// Forgets the failures of the previous filter.
+  func specChanged() { retry = RetryState() }
+
+  /// Returns the cached result of the current filter that includes the record at `offset`.
+  func evaluation(_ shard: Int, at offset: Offset) -> Evaluation? {
+    guard let evaluation = session.cache.evaluation(shard, at: offset), evaluation.spec == spec
+    else { return nil }
+    return evaluation
+  }
+
+  /// Evaluates the first records of `range` and caches the result. Calls `then` later, with nil if the evaluation
+  /// failed, the filter has changed or the session was closed.
+  func evaluate(
+    _ spec: FilterSpec, _ chunk: FrameChunk, _ range: Range<Offset>, shard: Int,
+    then: @escaping (Evaluation?) -> Void
+  ) {
+    runner.evaluate(spec, chunk: chunk, range: range, shard: shard) { [self] outcome in
+      guard session.isOpen, spec == self.spec else { return then(nil) }
+      switch outcome {
+      case .success(let result):
+        retry.succeed()
+        owner.stats.filterDiagnostics.add(result, shard: shard)
+        let evaluation = Evaluation(spec, from: range.lowerBound, result)
+        session.cache.put(chunk, shard, evaluation: evaluation)
+        then(evaluation)
+      case .failure(let error):
+        // The evaluations of several shards fail together, which counts as one failure.
+        if !retry.isBackingOff {
+          retry.fail(error.message, now: owner.services.time.monotonic, owner.tuning)
+        }
+        then(nil)
+      }
+    }
+  }
+
+  /// Passes `offsets` to the dispatcher, but stops after `matchesMax` matches. The records after the last one that a
+  /// consumer asked for thus stay unsettled, and a changed filter applies to them.
+  /// - Returns: The end of the admitted records and the number of matches among them.
+  func admit(
+    _ offsets: Range<Offset>, of chunk: FrameChunk, _ evaluation: Evaluation, to cursor: CursorID,
+    matchesMax: Int
+  ) -> (end: Offset, matches: Int) {
+    let start = offsets.lowerBound
+    var end = min(offsets.upperBound, start + Self.admittedRecordsMax)
+    if let last = evaluation.matches(in: start..<end).dropFirst(matchesMax - 1).first {
+      end = last.offset + 1
+    }
+    if let last = evaluation.failures(in: start..<end).dropFirst(Self.admittedFailuresMax).first {
+      end = last.offset
+    }
+    let matches = evaluation.matches(in: start..<end).map(\.offset)
+    let needsKeys = session.dispatcher.policy.ordering == .key
+    session.dispatcher.arrived(
+      cursor, start..<end, keys: needsKeys ? chunk.keyHashes(of: start..<end) : [],
+      matches: matches, failures: evaluation.failures(in: start..<end), now: owner.now)
+    owner.stats.markChanged()
+    return (end, matches.count)
+  }
+}
