@@ -33,10 +33,18 @@ class TidyTests(unittest.TestCase):
         self.assert_fine(tidy.check_imports, {"Sources/Gateway/A.swift": "// A.\nimport Engine\n"})
         self.assert_fine(tidy.check_imports, {"Sources/Wire/A.swift": "// import Engine\n"})
 
+    def test_the_diagram_allows_only_imports_along_its_arrows(self):
+        page = "## Modules\n\n```mermaid\nflowchart TD\n  Top --> Left & Right\n  Left --> Base\n```\n"
+        self.assertEqual(
+            tidy.read_diagram(page),
+            {"Top": {"Left", "Right", "Base"}, "Left": {"Base"}, "Right": set(), "Base": set()})
+        sideways = {"Sources/QueryRuntime/A.swift": "// A.\nimport ConnectorRuntime\n"}
+        self.assert_caught(tidy.check_imports, sideways, "QueryRuntime imports ConnectorRuntime")
+
     def test_a_c_library_stays_in_its_folder(self):
         text = "// A.\nimport COpenSSL\n"
         self.assert_caught(tidy.check_imports, {"Sources/Gateway/Handlers/A.swift": text}, "COpenSSL")
-        self.assert_fine(tidy.check_imports, {"Sources/Gateway/Transport/A.swift": text})
+        self.assert_fine(tidy.check_imports, {"Sources/HTTPTransport/Server/A.swift": text})
 
     def test_an_unknown_room_is_caught(self):
         self.assert_caught(tidy.check_modules, {"Sources/Utils/A.swift": GOOD}, "no module")
@@ -44,7 +52,7 @@ class TidyTests(unittest.TestCase):
     def test_only_offline_tools_may_name_storage_implementations(self):
         rule, use = tidy.check_storage_interfaces, "// A.\nlet lane: Lane\n"
         for folder in ("Embedded", "JetStream"):
-            store = {f"Sources/Storage/{folder}/Lane.swift": "// A.\npackage final class Lane {}\n"}
+            store = {f"Sources/Storage{folder}/Lane.swift": "// A.\npackage final class Lane {}\n"}
             self.assert_caught(rule, {**store, "Sources/Engine/Catalog/A.swift": use}, "Lane belongs")
             self.assert_fine(rule, {**store, "Sources/Engine/A.swift": "// Lane\n"})
             for tool in ("Inspection", "Migration"):

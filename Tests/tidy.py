@@ -19,51 +19,42 @@ COLUMNS_MAX = 120  # of comments, scripts and C, which no formatter here looks a
 # What is longer, because it cannot be understood apart.
 LONG_FILES = {}
 
-# Who may import whom among the house's own modules (docs/architecture.md).
-MODULES = {
-    "Wire": set(),
-    "Membership": {"Wire"},
-    "Storage": {"Wire"},
-    "SQL": {"Wire"},
-    "Engine": {"Wire", "Storage"},
-    "IO": {"Wire", "Engine"},
-    "Gateway": {"Wire", "Engine", "IO"},
-    "CLI": {"Wire"},
-    "millrace": {"Wire", "Membership", "Engine", "IO", "Gateway", "CLI", "SQL"},
-}
+# The page whose module diagram decides which module may import which.
+ARCHITECTURE = "docs/architecture.md"
 
 # The folders that may import a C library.
 C_MODULES = {
     "CJansson": ["Sources/Wire/"],
-    "CZlib": ["Sources/Wire/", "Sources/Gateway/Compression/"],
-    "CZstd": ["Sources/Gateway/Compression/"],
-    "COpenSSL": ["Sources/Wire/", "Sources/Gateway/Transport/"],
+    "CZlib": ["Sources/Wire/", "Sources/GatewayCore/Compression/"],
+    "CZstd": ["Sources/GatewayCore/Compression/"],
+    "COpenSSL": ["Sources/Wire/", "Sources/HTTPTransport/Server/"],
     # Checksums; the calls that glibc hides.
     "CPlatform": [
-        "Sources/Wire/", "Sources/Storage/Embedded/", "Sources/Gateway/Webhooks/", "Sources/Membership/Driver/",
-        "Sources/millrace/Member/", "Sources/IO/Processes/", "Sources/CLI/Consume/", "Sources/SQL/"],
-    "CCurl": ["Sources/Gateway/Webhooks/", "Sources/CLI/Core/"],
-    "CNghttp2": ["Sources/Gateway/Transport/", "Sources/Gateway/Peers/"],
-    "CSQLite": ["Sources/Storage/Embedded/", "Sources/SQL/"],
-    "CNats": ["Sources/Storage/JetStream/"],
+        "Sources/Wire/", "Sources/StorageCore/", "Sources/StorageEmbedded/", "Sources/Storage/",
+        "Sources/HTTPTransport/Client/", "Sources/Membership/Driver/", "Sources/IO/ProcessGuard.swift",
+        "Sources/millrace/Member/", "Sources/ConnectorRuntime/Processes/", "Sources/CLI/Consume/", "Sources/SQL/"],
+    "CCurl": ["Sources/HTTPTransport/Client/", "Sources/CLICore/Core/"],
+    "CNghttp2": ["Sources/HTTPTransport/Server/", "Sources/GatewayCore/Peers/"],
+    "CSQLite": ["Sources/StorageEmbedded/", "Sources/SQLCore/", "Sources/SQL/"],
+    "CNats": ["Sources/StorageJetStream/"],
 }
 
 # Files where the compiler's check of concurrency is off, and what holds in its place.
 UNCHECKED_SENDABLE = {
-    "Sources/Storage/Embedded/SQLiteDatabase.swift": "owns a C pointer; its store's one thread calls it",
-    "Sources/Storage/Embedded/ThreadExecutor.swift": "owns a pthread mutex that guards all that changes",
-    "Sources/Storage/JetStream/NatsConnection.swift": "owns a natsConnection, locked by libnats",
-    "Sources/Storage/Interfaces/Executor.swift": "Confined checks at run time",
-    "Sources/Gateway/Webhooks/OutboundTransfer.swift": "two C strings, immutable, never freed",
+    "Sources/StorageEmbedded/SQLiteDatabase.swift": "owns a C pointer; its store's one thread calls it",
+    "Sources/StorageCore/ThreadExecutor.swift": "owns a pthread mutex that guards all that changes",
+    "Sources/StorageJetStream/NatsConnection.swift": "owns a natsConnection, locked by libnats",
+    "Sources/StorageCore/Executor.swift": "Confined checks at run time",
+    "Sources/HTTPTransport/Client/OutboundTransfer.swift": "two C strings, immutable, never freed",
     "Sources/Wire/Crypto/AES256GCM.swift": "owns an OpenSSL context, which a Mutex guards",
     "Sources/Wire/Crypto/Digest.swift": "caches an immutable OpenSSL algorithm",
     "Sources/Wire/Crypto/KeyDerivation.swift": "caches an immutable OpenSSL algorithm",
     "Sources/Wire/Crypto/HMACKey.swift": "owns an immutable OpenSSL context",
     "Sources/Wire/Gzip.swift": "owns a z_stream; the one job that reads an upload calls it",
     "Sources/Wire/Crypto/Signatures.swift": "owns an EVP_PKEY, immutable once made",
-    "Sources/Gateway/Transport/TLSContext.swift": "owns an immutable SSL_CTX",
-    "Sources/Gateway/Transport/TLSSession.swift": "owns an immutable BIO_METHOD",
-    "Sources/Gateway/Transport/TrustStore.swift": "owns an immutable X509_STORE",
+    "Sources/HTTPTransport/Server/TLSContext.swift": "owns an immutable SSL_CTX",
+    "Sources/HTTPTransport/Server/TLSSession.swift": "owns an immutable BIO_METHOD",
+    "Sources/HTTPTransport/Server/TrustStore.swift": "owns an immutable X509_STORE",
 }
 
 # Patterns that source code may not hold, why, and what to write instead.
@@ -150,6 +141,22 @@ def imports(text):
             yield number, found.group(1)
 
 
+def read_diagram(page):
+    """Maps each module of the diagram to all modules that it may import, directly or through others."""
+    diagram = re.search(r"## Modules\n.*?```mermaid\n(.*?)```", page, re.S).group(1)
+    direct = {}
+    for user, used in re.findall(r"(?m)^ *(\w+) --> (.*)$", diagram):
+        direct.setdefault(user, set()).update(used.split(" & "))
+
+    def below(module):
+        return {lower for used in direct.get(module, ()) for lower in {used} | below(used)}
+
+    return {module: below(module) for module in set(direct).union(*direct.values())}
+
+
+MODULES = read_diagram((pathlib.Path(__file__).resolve().parent.parent / ARCHITECTURE).read_text(encoding="utf-8"))
+
+
 def check_imports(house):
     for name, text in house.sources().items():
         own = name.split("/")[1]
@@ -169,21 +176,21 @@ def check_storage_interfaces(house):
     declaration = r"(?m)^(?:public|package) (?:final )?(?:struct|class|enum|actor|protocol|typealias) (\w+)"
     types = set()
     for name, text in house.sources().items():
-        if name.startswith(("Sources/Storage/Embedded/", "Sources/Storage/JetStream/")):
+        if name.startswith(("Sources/StorageEmbedded/", "Sources/StorageJetStream/")):
             types.update(re.findall(declaration, text))
     offline_tools = ("Sources/Engine/Inspection/", "Sources/Engine/Migration/")
     for name, text in house.sources().items():
         if name.startswith("Sources/Engine/") and not name.startswith(offline_tools):
             for number, line in enumerate(code_only(text).split("\n"), 1):
                 for found in sorted(types.intersection(re.findall(r"\w+", line))):
-                    yield f"{name}:{number}: {found} belongs to a storage implementation; use Storage/Interfaces"
+                    yield f"{name}:{number}: {found} belongs to a storage implementation; use StorageCore"
 
 
 def check_modules(house):
     for name in house.sources():
         own = name.split("/")[1]
         if own not in MODULES and own not in C_MODULES:
-            yield f"{name}: Sources/{own} is no module that is known; list it in Tests/tidy.py"
+            yield f"{name}: Sources/{own} is no module that is known; add it to the diagram in {ARCHITECTURE}"
 
 
 def check_first_line(house):

@@ -19,9 +19,9 @@ OTHERS = ("connectors/tests", "clients/python/tests")
 TOUCHED = {
     "Sources/Membership/": [f"{ACCEPTANCE}/test_member*.py", f"{ACCEPTANCE}/cluster/test_*.py"],
     "Sources/Console/": [f"{ACCEPTANCE}/console/test_*.py", f"{ACCEPTANCE}/test_browser.py"],
-    "Sources/IO/": [f"{ACCEPTANCE}/test_connector*.py"],
+    "Sources/ConnectorRuntime/": [f"{ACCEPTANCE}/test_connector*.py"],
     **dict.fromkeys(
-        ["Sources/Engine/Cluster/", "Sources/Storage/JetStream/"],
+        ["Sources/EngineCore/Cluster/", "Sources/EngineServices/Cluster/", "Sources/StorageJetStream/"],
         [f"{ACCEPTANCE}/**/test_*.py", "Tests/faults/test_*.py"]),
     "Package.": [f"{ACCEPTANCE}/**/test_*.py"],
     "Sources/": [f"{ACCEPTANCE}/**/test_*.py"],

@@ -18,8 +18,8 @@ RULES = [
     for group in yaml.safe_load(path.read_text(encoding="utf-8"))["groups"] for rule in group["rules"]]
 # What a server by itself has not: nodes over NATS, and a provider of keys.
 ELSEWHERE = {
-    "millrace_cluster_log_absent_servers": "Sources/Storage/JetStream/JetStreamStore.swift",
-    "millrace_jwt_keys_age_seconds": "Sources/Gateway/Access/KeyFetcher.swift"}
+    "millrace_cluster_log_absent_servers": "Sources/StorageJetStream/JetStreamStore.swift",
+    "millrace_jwt_keys_age_seconds": "Sources/GatewayCore/Access/KeyFetcher.swift"}
 
 
 @pytest.mark.parametrize("rule", RULES)

@@ -87,7 +87,7 @@ def test_openapi_scopes_are_those_of_the_code():
 
 
 def test_openapi_parameters_of_reads_are_those_of_the_code():
-    source = (ROOT / "Sources/Gateway/Read/ReadQuery.swift").read_text(encoding="utf-8")
+    source = (ROOT / "Sources/GatewayRecords/Read/ReadQuery.swift").read_text(encoding="utf-8")
     names = re.search(r"static let parameters = \[(.*?)\]", source, re.S).group(1)
     taken = set(re.findall(r'"(\w+)"', names))
     for _, operation, _ in operations():
@@ -97,7 +97,7 @@ def test_openapi_parameters_of_reads_are_those_of_the_code():
 
 
 def test_openapi_problems_are_the_table_of_the_code():
-    source = (ROOT / "Sources/Gateway/ErrorCode.swift").read_text(encoding="utf-8")
+    source = (ROOT / "Sources/GatewayCore/ErrorCode.swift").read_text(encoding="utf-8")
     body = re.search(r"enum ErrorCode.*?\n}", source, re.S).group(0)
     names = {case: name or case for case, name in re.findall(r'case (\w+)(?: = "(\w+)")?', body)}
     rows = re.findall(r'case \.(\w+):\s*Row\(\s*(\d+),\s*"([^"]+)"(, retryable: true)?\s*\)', source)
@@ -113,7 +113,7 @@ def test_openapi_facts_are_those_of_the_code():
     """Every member that a problem is given somewhere is in the schema."""
     known = set(CONTRACT["components"]["schemas"]["Problem"]["properties"])
     given = set()
-    for path in (ROOT / "Sources/Gateway").rglob("*.swift"):
+    for path in (ROOT / "Sources").glob("Gateway*/**/*.swift"):
         given |= set(re.findall(r'\(\s*"([a-z_]+)",\s*\.(?:text|number|list|json|long)\(', path.read_text()))
     assert given - known == set()
 

@@ -5,6 +5,7 @@ import Wire
 
 extension NodeLoad {
   init(_ message: ByteBuffer) throws(PeerDecodingError) {
+    self.init()
     var reader = PeerReader(message)
     total = try reader.count()
     busiest = try reader.list { reader throws(PeerDecodingError) in

@@ -169,8 +169,8 @@ final class MessageReader: LiveReader {
 final class MessageHub: LiveReaders<MessageReader> {
   private var pulls = SlotList<PullResponse>()
 
-  init(on executor: any Executor, metrics: LoopMetrics, settings: TailSettings) {
-    super.init(.messages, on: executor, metrics: metrics, settings: settings)
+  convenience init(on executor: any Executor, metrics: LoopMetrics, settings: TailSettings) {
+    self.init(.messages, on: executor, metrics: metrics, settings: settings)
   }
 
   func add(_ pull: PullResponse) {

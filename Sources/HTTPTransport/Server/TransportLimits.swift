@@ -55,7 +55,7 @@ public struct TransportLimits: Sendable, Equatable {
 }
 
 extension TransportLimits {
-  /// Larger append bodies are parsed off the event loop, because they can take over a millisecond. Parsing 4 MiB of records
-  /// with keys took 50 ms.
+  /// Larger append bodies are parsed off the event loop, because they can take over a millisecond. Parsing 4 MiB of
+  /// records with keys took 50 ms.
   package static let longBodyBytes = 128 << 10
 }

@@ -145,3 +145,10 @@ private let megabyte = 1 << 20
     #expect(throws: PeerDecodingError.self) { try NodeLoad(ByteBuffer(bytes: [1, 9, 9])) }
   }
 }
+
+extension NodeLoad {
+  fileprivate init(total: Int, busiest: [Part] = []) {
+    self.init()
+    (self.total, self.busiest) = (total, busiest)
+  }
+}

@@ -5,6 +5,7 @@ import Wire
 
 @testable import Engine
 @testable import Gateway
+@testable import GatewayCore
 @testable import GatewayRecords
 @testable import HTTPTransport
 
