@@ -88,7 +88,8 @@ let package = Package(
       "GatewayCore", .speed,
       ["EngineCore", "HTTPTransport", "CNghttp2", "CZlib", "CZstd", nio, posix, logging]),
     module(
-      "GatewayRecords", .speed, ["GatewayCore", "SubscriptionRuntime", "QueryRuntime", nio, deque]),
+      "GatewayRecords", .speed,
+      ["GatewayCore", "EngineServices", "SubscriptionRuntime", "QueryRuntime", nio, deque]),
     module(
       "Gateway", .none,
       ["GatewayRecords", "WebhookDelivery", "IO", "CDocuments", nio, posix, deque, logging]),

@@ -171,6 +171,7 @@ def test_a_server_that_stops_says_how_far_it_got(fresh):
     server.process.send_signal(signal.SIGTERM)
     status, document = upload.answer()
     assert (status, document["code"], document["lines"], document["appended"]) == (503, "stopping", 3, 3), document
+    assert "not applied" not in document["detail"] and document["detail"].endswith("Resume from line 4.")
     assert server.process.wait(PATIENCE) == 0
 
 

@@ -65,11 +65,6 @@ extension JSONValue {
     }
     return .object(members)
   }
-
-  /// Looks up a dotted path such as `retention.age`.
-  func at(_ path: String) -> JSONValue? {
-    path.split(separator: ".").reduce(self as JSONValue?) { $0?[String($1)] }
-  }
 }
 
 /// A table column and the function that computes its cells.

@@ -60,6 +60,11 @@ extension JSONValue {
     case .real: text()
     }
   }
+
+  /// Looks up a dotted path such as `retention.age`.
+  package func at(_ path: String) -> JSONValue? {
+    path.split(separator: ".").reduce(self as JSONValue?) { $0?[String($1)] }
+  }
 }
 
 extension FileFault {

@@ -81,15 +81,3 @@ enum MonitoringHandlers {
     ])
   }
 }
-
-extension JSONValue {
-  /// The rate per second for `count` events in one sampling interval.
-  static func rate(perInterval count: Int) -> JSONValue {
-    quotient(count, Int(RecentAppends.interval.components.seconds))
-  }
-
-  static func quotient(_ dividend: Int, _ divisor: Int) -> JSONValue {
-    dividend.isMultiple(of: divisor)
-      ? .int(dividend / divisor) : .real(Double(dividend) / Double(divisor))
-  }
-}

@@ -29,7 +29,7 @@ enum StatsHandlers {
       }
     request.respond(page, found.rows, next: found.hasMore ? next : nil, members: members) { row in
       var document = StreamDocument.value(row.stream)
-      if let stats = row.stats { document["stats"] = Self.document(stats) }
+      if let stats = row.stats { document["stats"] = stats.document }
       return document
     }
   }
@@ -78,19 +78,8 @@ enum StatsHandlers {
       request.engine.stats(of: [stream], on: request.executor) { stats, _ in reply(stats[0]) }
     }
     var document = StreamDocument.value(stream)
-    document["stats"] = Self.document(stats)
+    document["stats"] = stats.document
     request.show(document, of: .stream, stream.name, stream.version)
-  }
-
-  private static func document(_ stats: StreamStats) -> JSONValue {
-    [
-      "records": "\(stats.records)", "bytes": "\(max(0, stats.bytes))",
-      "last_record_at": stats.lastRecordAt.map(JSONValue.time) ?? .null,
-      "records_per_second": .quotient(stats.appends.recordsPerKilosecond, 1000),
-      "bytes_per_second": .quotient(stats.appends.bytesPerKilosecond, 1000),
-      "history": .array(stats.appends.history.map { .rate(perInterval: $0) }),
-      "complete": .bool(stats.isComplete),
-    ]
   }
 
   // MARK: Subscriptions

@@ -36,7 +36,7 @@ final class ResultWriter {
     case .json:
       guard count > 0 else { return }
       if rowCount > 0 { held.writeStaticString(",") }
-      holdWithCommas(encoded)
+      held.writeWithCommas(lines: encoded)
       guard held.readableBytes > StatementRequest.documentBytesMax else { return }
       throw Problem(
         .sqlLimitExceeded,
@@ -45,7 +45,7 @@ final class ResultWriter {
     case .events:
       guard count > 0 else { return }
       held.writeStaticString("event: rows\ndata: [")
-      holdWithCommas(encoded)
+      held.writeWithCommas(lines: encoded)
       held.writeStaticString("]\n\n")
     case .ndjson, .csv: held.writeImmutableBuffer(encoded)
     }
@@ -127,18 +127,6 @@ final class ResultWriter {
     held.writeString("event: \(name)\ndata: ")
     data.write(into: &held)
     held.writeStaticString("\n\n")
-  }
-
-  /// Holds lines of JSON as the elements of an array.
-  private func holdWithCommas(_ lines: ByteBuffer) {
-    let start = held.readableBytes
-    held.writeImmutableBuffer(lines)
-    held.moveWriterIndex(to: held.writerIndex - 1)
-    held.withUnsafeMutableReadableBytes { bytes in
-      for index in start..<bytes.count where bytes[index] == 0x0a {
-        bytes[index] = UInt8(ascii: ",")
-      }
-    }
   }
 
   /// The rows are copied as text, because parsing them would round large numbers.

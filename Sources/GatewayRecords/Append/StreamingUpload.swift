@@ -385,8 +385,8 @@ final class StreamingUpload {
     problem.facts += [("appended", .number(appended)), ("lines", .number(lines))]
     if lines > 0 {
       // This sentence is true only for ordinary appends.
-      let nothing = " The request was not applied; retry later."
-      if problem.detail.hasSuffix(nothing) { problem.detail.removeLast(nothing.count) }
+      for nothing in ["later", "it"].map({ " The request was not applied; retry \($0)." })
+      where problem.detail.hasSuffix(nothing) { problem.detail.removeLast(nothing.count) }
       problem.detail =
         "\(problem.detail) The first \(lines == 1 ? "line was" : "\(lines) lines were") processed. "
         + hint(problem)

@@ -116,3 +116,17 @@ struct PageBody {
     return isOversized ? buffer.withUnsafeReadableBytes { ByteBuffer(bytes: $0) } : buffer
   }
 }
+
+extension ByteBuffer {
+  /// Writes lines of JSON as the elements of an array.
+  package mutating func writeWithCommas(lines: ByteBuffer) {
+    let start = readableBytes
+    writeImmutableBuffer(lines)
+    moveWriterIndex(to: writerIndex - 1)
+    withUnsafeMutableReadableBytes { bytes in
+      for index in start..<bytes.count where bytes[index] == 0x0a {
+        bytes[index] = UInt8(ascii: ",")
+      }
+    }
+  }
+}

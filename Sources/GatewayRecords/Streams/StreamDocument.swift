@@ -1,4 +1,5 @@
 // Parses and builds the JSON representation of a stream.
+import EngineServices
 import GatewayCore
 import NIOCore
 import Wire
@@ -73,5 +74,30 @@ package enum StreamDocument {
       }
     }
     return labels
+  }
+}
+
+extension StreamStats {
+  package var document: JSONValue {
+    [
+      "records": "\(records)", "bytes": "\(Swift.max(0, bytes))",
+      "last_record_at": lastRecordAt.map(JSONValue.time) ?? .null,
+      "records_per_second": .quotient(appends.recordsPerKilosecond, 1000),
+      "bytes_per_second": .quotient(appends.bytesPerKilosecond, 1000),
+      "history": .array(appends.history.map { .rate(perInterval: $0) }),
+      "complete": .bool(isComplete),
+    ]
+  }
+}
+
+extension JSONValue {
+  package static func quotient(_ dividend: Int, _ divisor: Int) -> JSONValue {
+    dividend.isMultiple(of: divisor)
+      ? .int(dividend / divisor) : .real(Double(dividend) / Double(divisor))
+  }
+
+  /// The rate per second for `count` events in one sampling interval.
+  package static func rate(perInterval count: Int) -> JSONValue {
+    quotient(count, Int(RecentAppends.interval.components.seconds))
   }
 }

@@ -1,11 +1,11 @@
 // Prints the rows of a SQL result as a table, JSON lines or CSV.
 import ArgumentParser
 
-struct RowPrinter {
-  enum Format: EnumerableFlag {
+package struct RowPrinter {
+  package enum Format: EnumerableFlag, Sendable {
     case table, json, csv
 
-    static func help(for value: Format) -> ArgumentHelp? {
+    package static func help(for value: Format) -> ArgumentHelp? {
       switch value {
       case .table: "Print an aligned table. This is the default on a terminal."
       case .json: "Print each row as one line of JSON. This is the default for a pipe or a file."
@@ -15,7 +15,7 @@ struct RowPrinter {
     }
 
     /// Rejects the formats that cannot show the changes that `--follow` prints.
-    func validate(follows: Bool) throws {
+    package func validate(follows: Bool) throws {
       if follows, self != .json { throw ValidationError("--follow prints only JSON lines.") }
     }
   }
@@ -28,15 +28,15 @@ struct RowPrinter {
   private var tableRows: [[JSONSlice]] = []
   private var hasPrintedTable = false
 
-  init(_ format: Format) { self.format = format }
+  package init(_ format: Format) { self.format = format }
 
   /// - Parameter columns: The names as JSON strings.
-  mutating func begin(columns: [JSONSlice]) {
+  package mutating func begin(columns: [JSONSlice]) {
     self.columns = columns
     if format == .csv { writeCSV([columns]) }
   }
 
-  mutating func add(rows: [[JSONSlice]]) {
+  package mutating func add(rows: [[JSONSlice]]) {
     switch format {
     case .csv: writeCSV(rows)
     case .json: Terminal.output.write(json: rows.flatMap(object))
@@ -48,7 +48,7 @@ struct RowPrinter {
     }
   }
 
-  mutating func finish() {
+  package mutating func finish() {
     if format == .table, !tableRows.isEmpty || !hasPrintedTable { writeTable() }
   }
 

@@ -2,8 +2,8 @@
 import NIOCore
 import Wire
 
-struct StatementClient {
-  let client: Client
+package struct StatementClient {
+  package let client: Client
   /// The text of a JSON object.
   private let parameters: String?
   /// The fields of a continuous query.
@@ -11,7 +11,7 @@ struct StatementClient {
   private let follows: Bool
   private let format: RowPrinter.Format
 
-  init(
+  package init(
     _ client: Client, parameters: String?, fields: JSONObject, follows: Bool,
     format: RowPrinter.Format
   ) {
@@ -22,7 +22,7 @@ struct StatementClient {
     self.format = format
   }
 
-  func run(_ statement: String) throws(CommandError) {
+  package func run(_ statement: String) throws(CommandError) {
     var request = ClientRequest("POST", ClientRequest.path("sql"), isIdempotent: true)
     request.headers = [("content-type", "application/json"), ("accept", "text/event-stream")]
     request.body = ByteBuffer(

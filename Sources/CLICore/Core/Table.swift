@@ -1,14 +1,14 @@
 // Prints aligned tables.
 
 /// A table with a title row, whose columns are as wide as their longest cell.
-struct Table {
+package struct Table {
   private let titles: [String]
   private var rows: [[String]] = []
   /// The indices of the right-aligned columns.
   private let right: Set<Int>
 
   /// - Parameter titles: a leading `>` aligns the column to the right.
-  init(_ titles: [String]) {
+  package init(_ titles: [String]) {
     right = Set(titles.indices.filter { titles[$0].hasPrefix(">") })
     self.titles = titles.map { $0.hasPrefix(">") ? String($0.dropFirst()) : $0 }
   }
@@ -18,13 +18,13 @@ struct Table {
     right = rightAligned
   }
 
-  mutating func add(_ row: [String]) {
+  package mutating func add(_ row: [String]) {
     precondition(row.count == titles.count, "a row has a cell for each column")
     rows.append(
       row.map { Terminal.output.escaped($0.isEmpty ? "-" : $0, keepingLineBreaks: false) })
   }
 
-  func write(to terminal: Terminal = .output) {
+  package func write(to terminal: Terminal = .output) {
     let widths = titles.indices.map { column in
       ([titles] + rows).map { $0[column].count }.max() ?? 0
     }

@@ -1,18 +1,18 @@
 // Splits the server's event streams into events.
 
 /// Parses server-sent events as this server writes them: one line for each field, and one `data` line for each event.
-struct EventParser {
+package struct EventParser {
   private var line: [UInt8] = []
   private var name = ""
   private var data: JSONSlice?
   private var id: String?
   /// The ID of the last complete event that had one.
-  private(set) var lastID: String?
+  package private(set) var lastID: String?
 
-  init(lastID: String? = nil) { self.lastID = lastID }
+  package init(lastID: String? = nil) { self.lastID = lastID }
 
   /// Returns the events that `bytes` complete.
-  mutating func receive(_ bytes: [UInt8]) -> [(name: String, data: JSONSlice)] {
+  package mutating func receive(_ bytes: [UInt8]) -> [(name: String, data: JSONSlice)] {
     var events: [(name: String, data: JSONSlice)] = []
     var remainder = bytes[...]
     while let end = remainder.firstIndex(of: 0x0a) {
@@ -38,7 +38,7 @@ struct EventParser {
 
 extension ServerProblem {
   /// Parses the data of a `problem` event.
-  init(event data: JSONSlice) {
+  package init(event data: JSONSlice) {
     let status = data["status"].flatMap { Int($0.text) } ?? 500
     self.init(Response(status: status, body: Array(data.bytes)))
   }
