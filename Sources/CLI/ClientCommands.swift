@@ -26,7 +26,8 @@ public enum ClientCommands {
   /// The token commands that always use HTTP. The first one, `list`, is the default.
   public static var tokens: [any ParsableCommand.Type] {
     [
-      TokensList.self, ShowCommand<TokenKind>.self, TokensChange.self, TokensRotate.self,
+      TokensList.self, ShowCommand<TokenKind>.self, TokensResources.self, TokensChange.self,
+      TokensRotate.self,
       DeleteCommand<TokenKind>.self,
     ]
   }

@@ -35,6 +35,7 @@ public final class Engine: Sendable {
   let connectorChanges: ConnectorChanges
   let queryChanges: QueryChanges
   let queryCalls = WatcherBox<QueryCallHandler>()
+  let stateSizeSource = WatcherBox<StateSizeSource>()
   let runEpochs = RunEpochs()
   private let isStopping = Atomic<Bool>(false)
   package let chunkCacheBudget = CacheBudget()

@@ -8,6 +8,8 @@ public struct StreamSpec: Sendable, Equatable {
   public var labels: [String: String]
   public var limits: Limits
   package var lifecycle = StreamLifecycle()
+  /// The name of the token that created the stream. Nil if authentication was off, or before version 0.3.
+  package var createdBy: String?
   public init(
     shardCount: Int = 1, retention: Retention = Retention(age: .seconds(7 * 86_400), bytes: nil),
     labels: [String: String] = [:], limits: Limits = [:]
@@ -51,6 +53,8 @@ public struct StreamFields: Sendable, Equatable {
   public var labels: Field<[String: String?]> = .absent
   public var limits: Field<LimitChanges> = .absent
   package var lifecycle = LifecycleFields()
+  /// Applies only to a new stream.
+  package var createdBy: String?
   public init() {}
 }
 

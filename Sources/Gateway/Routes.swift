@@ -29,6 +29,10 @@ enum Routes {
       "POST", "/v1/streams/{stream}:close", "closeStream", CloseHandler.close, on: .stream,
       needs: .appendToStreams),
     Route(
+      "GET", "/v1/streams/{stream}/resources", "listStreamResources",
+      async: RelatedResources.ofStream,
+      .refreshesCatalog, on: .stream, needs: .anyOfStreams),
+    Route(
       "GET", "/v1/streams/{stream}/shards", "listShards", async: StreamHandlers.shards, on: .stream,
       needs: .anyOfStreams),
     Route(
@@ -315,7 +319,7 @@ enum Routes {
       "GET", "/v1/cluster", "getCluster", ClusterHandlers.get, .servesWhileStopping,
       needs: .cluster),
     Route(
-      "GET", "/v1/cluster/nodes", "listNodes", ClusterHandlers.nodes, .servesWhileStopping,
+      "GET", "/v1/cluster/nodes", "listNodes", async: ClusterHandlers.nodes, .servesWhileStopping,
       needs: .cluster),
     Route(
       "GET", "/v1/cluster/nodes/{node}/shards", "listNodeShards", async: ClusterHandlers.shards,
@@ -344,6 +348,9 @@ enum Routes {
     Route(
       "DELETE", "/v1/tokens/{token}", "deleteToken", async: TokenHandlers.delete, .refreshesCatalog,
       needs: .admin),
+    Route(
+      "GET", "/v1/tokens/{token}/resources", "listTokenResources", RelatedResources.ofToken,
+      .refreshesCatalog, needs: .admin),
     Route(
       "POST", "/v1/tokens/{token}/secrets:rotate", "rotateToken", async: TokenHandlers.rotate,
       .refreshesCatalog, needs: .admin),

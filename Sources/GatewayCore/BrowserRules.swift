@@ -134,7 +134,7 @@ package struct BrowserRules: Sendable {
   static let exposedHeaders =
     "ETag, Location, Millrace-Cursor, Millrace-Up-To-Date, RateLimit, RateLimit-Policy, "
     + "Request-Id, Retry-After, Millrace-Skipped, Millrace-Skipped-Count, Millrace-Warnings, "
-    + "Millrace-Closed"
+    + "Millrace-Closed, Millrace-View-State"
 
   private static let exposedDurableHeaders =
     "ETag, Location, Producer-Epoch, Producer-Expected-Seq, Producer-Received-Seq, Producer-Seq, "

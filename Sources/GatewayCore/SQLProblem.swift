@@ -9,7 +9,7 @@ extension Problem {
       case .invalid: .invalidSQL
       case .unknownStream: .sqlUnknownStream
       case .failed: .sqlFailed
-      case .limitExceeded: .sqlLimitExceeded
+      case .limitExceeded, .diskFull: .sqlLimitExceeded
       case .busy: .sqlBusy
       case .unavailable: .sqlUnavailable
       }

@@ -6,18 +6,19 @@ extension Queries {
   /// Creates the query or view, or checks that the existing one has the same settings.
   package func ensure(
     _ kind: ContinuousQuery.Kind, _ name: String, _ settings: QuerySettings, _ plan: ContinuousPlan,
-    createOnly: Bool, on executor: any Executor,
+    createOnly: Bool, client: String? = nil, on executor: any Executor,
     reply: @escaping CatalogReply<Ensured<ContinuousQuery>>
   ) {
     if let error = misusedView(in: plan) { return executor.execute { reply(.failure(error)) } }
     engine.ensureQuery(
-      kind, name, draft(settings, plan), createOnly: createOnly,
+      kind, name, draft(settings, plan, client), createOnly: createOnly,
       differences: { settings.differences(from: $0.spec.settings) }, on: executor, reply: reply)
   }
 
   /// Starts over from `start` with an empty state, and with the streams that now have the names in the statement.
   package func reset(
-    _ query: ContinuousQuery, ifRevision: Revision?, on executor: any Executor,
+    _ query: ContinuousQuery, ifRevision: Revision?, client: String? = nil,
+    on executor: any Executor,
     reply: @escaping CatalogReply<ContinuousQuery>
   ) {
     guard let settings = try? QuerySettings(query.spec.settings, kind: query.kind) else {
@@ -31,7 +32,8 @@ extension Queries {
       case .success(let plan):
         if let error = misusedView(in: plan) { return reply(.failure(error)) }
         engine.reset(
-          query, to: draft(settings, plan), ifRevision: ifRevision, on: executor, reply: reply)
+          query, to: draft(settings, plan, client), ifRevision: ifRevision, on: executor,
+          reply: reply)
       }
     }
   }
@@ -51,12 +53,14 @@ extension Queries {
     }
   }
 
-  private func draft(_ settings: QuerySettings, _ plan: ContinuousPlan) -> QueryDraft {
+  private func draft(_ settings: QuerySettings, _ plan: ContinuousPlan, _ client: String?)
+    -> QueryDraft
+  {
     let now = services.clock.now
     return QueryDraft(
       settings: settings.document,
       inputs: plan.inputs.map { ($0.stream, settings.start(of: $0, now: now)) },
       into: settings.into,
-      deadLetter: settings.deadLetter)
+      deadLetter: settings.deadLetter, client: client)
   }
 }

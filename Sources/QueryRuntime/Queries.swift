@@ -27,10 +27,19 @@ package final class Queries: Sendable {
   /// Starts all existing queries and views, and watches for changes.
   package func start() {
     engine.handleQueryCalls { [weak placement] message, executor, reply in
+      if let placement, let call = SummaryCall(message) {
+        return placement.answer(call) { summaries in
+          executor.execute { reply(SummaryCall.encode(summaries)) }
+        }
+      }
       guard let placement, let call = RowsCall(message) else {
         return executor.execute { reply(ByteBuffer()) }
       }
-      placement.answer(call, on: executor) { reply(RowsCall.encode($0)) }
+      placement.answer(call, on: executor) { reply(call.encode($0)) }
+    }
+    engine.provideStateSizes { [weak self] queries, executor, then in
+      guard let self else { return then() }
+      summaries(of: queries, on: executor) { _ in then() }
     }
     placement.start()
   }
@@ -87,6 +96,68 @@ package final class Queries: Sendable {
         var status = localStatus(of: query)
         if error != nil { status?.lag = nil }
         executor.execute { [status] in reply(status) }
+      }
+    }
+  }
+
+  /// Replies on `executor` with a summary of each query, by incarnation, from the node that runs it. A query is omitted
+  /// if that node does not respond or runs version 0.2.
+  package func summaries(
+    of queries: [ContinuousQuery], on executor: any Executor,
+    reply: @escaping @Sendable ([UInt64: QuerySummary]) -> Void
+  ) {
+    ask(queries, at: queries.map { engine.home(of: $0.journal) }, preloads: false, on: executor) {
+      [engine] summaries in
+      for query in queries where engine.home(of: query.journal) != .here {
+        guard let summary = summaries[query.incarnation], !summary.isLoading else { continue }
+        query.stateSize.bytes = summary.stateBytes
+      }
+      reply(summaries)
+    }
+  }
+
+  /// Has the nodes load the state of the queries that will move when this node starts or stops draining. Call it
+  /// repeatedly until it replies, on `executor`, that no state remains to be loaded.
+  package func prepareMove(
+    draining isDraining: Bool, on executor: any Executor,
+    reply: @escaping @Sendable (_ remaining: Int) -> Void
+  ) {
+    let (all, cluster) = (engine.allQueries, engine.services.cluster)
+    let owners = cluster?.plannedOwners(of: all.map(\.journal), whenDraining: isDraining) ?? []
+    let homes: [Engine.Home?] = owners.map { $0.map { $0 == cluster?.node ? .here : .node($0) } }
+    let moving = zip(all, homes).compactMap { query, home in
+      home.flatMap { $0 == engine.home(of: query.journal) ? nil : (query: query, home: $0) }
+    }
+    ask(moving.map(\.query), at: moving.map(\.home), preloads: true, on: executor) {
+      reply($0.values.count(where: \.isLoading))
+    }
+  }
+
+  private func ask(
+    _ queries: [ContinuousQuery], at homes: [Engine.Home], preloads: Bool,
+    on executor: any Executor,
+    reply: @escaping @Sendable ([UInt64: QuerySummary]) -> Void
+  ) {
+    var calls: [(home: Engine.Home, call: SummaryCall)] = []
+    for (query, home) in zip(queries, homes) {
+      if let index = calls.firstIndex(where: { $0.home == home }) {
+        calls[index].call.incarnations.append(query.incarnation)
+      } else {
+        calls.append((home, SummaryCall(incarnations: [query.incarnation], preloads: preloads)))
+      }
+    }
+    guard !calls.isEmpty else { return executor.execute { reply([:]) } }
+    let all = JoinAll<[UInt64: QuerySummary]>(calls.count) { parts in
+      executor.execute { reply(parts.reduce(into: [:]) { $0.merge($1) { first, _ in first } }) }
+    }
+    for (index, (home, call)) in calls.enumerated() {
+      switch home {
+      case .here: placement.answer(call) { all.finish(index, $0) }
+      case .nowhere: all.finish(index, [:])
+      case .node(let node):
+        engine.callQueries(on: node, call.encoded, within: .seconds(2), on: executor) {
+          all.finish(index, (try? SummaryCall.decodeResult($0.get())) ?? [:])
+        }
       }
     }
   }

@@ -44,8 +44,13 @@ enum QueryMetrics {
         "state_rebuilds", "State files that were rebuilt from their journals.", totals.rebuilds),
       counter("journal_compactions", "Completed compactions of journals.", totals.sweeps),
     ]
-    samples += gauges("failed", "1 if the query or view has failed and must be resumed.") {
+    samples += gauges("failed", "1 if the query or view has failed.") {
       $0.state == .failed ? 1 : 0
+    }
+    samples += gauges(
+      "rejected_ratio", "The share of the last 1,000 input records that were rejected."
+    ) {
+      $0.recentRejections.rejected / max($0.recentRejections.records, 1)
     }
     samples += gauges("lag_records", "Input records that have not been processed.") {
       $0.lag.map(Double.init)

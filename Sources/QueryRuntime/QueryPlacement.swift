@@ -7,6 +7,7 @@ package final class QueryPlacement: Sendable {
   private final class Slot: Sendable {
     final class Holder {
       var runner: QueryRunner?
+      var preloader: StatePreloader?
       /// Removes the state file after the query has moved away.
       var cleanup: ScheduledJob?
     }
@@ -48,15 +49,18 @@ package final class QueryPlacement: Sendable {
 
   private func updateAll() { engine.allQueries.forEach(update) }
 
-  private func withHolder(of query: ContinuousQuery, _ body: @escaping @Sendable (Slot) -> Void) {
-    let slot = slots.withLock { slots -> Slot? in
+  private func slot(of query: ContinuousQuery) -> Slot? {
+    slots.withLock { slots -> Slot? in
       // A deleted query is marked before `remove` runs, so its slot cannot come back.
       guard !query.journal.isRemoved else { return nil }
       let slot = slots[query.incarnation] ?? Slot(query)
       slots[query.incarnation] = slot
       return slot
     }
-    guard let slot else { return }
+  }
+
+  private func withHolder(of query: ContinuousQuery, _ body: @escaping @Sendable (Slot) -> Void) {
+    guard let slot = slot(of: query) else { return }
     slot.holder.executor.execute { [self] in
       if !isStopping.load(ordering: .acquiring), !query.journal.isRemoved { body(slot) }
     }
@@ -71,12 +75,13 @@ package final class QueryPlacement: Sendable {
       let holder = slot.holder.value
       guard engine.home(of: query.journal) == .here else {
         guard let runner = holder.runner.take() else { return }
-        runner.stop(.unavailable("The view has moved to another node."))
+        runner.stop(.interrupted("The view has moved to another node."))
         slot.status.withLock { $0 = nil }
         return scheduleCleanup(of: query, slot)
       }
       if let runner = holder.runner { return runner.update(to: query) }
       holder.cleanup.take()?.cancel()
+      holder.preloader.take()?.close()
       let executor = slot.holder.executor
       holder.runner = QueryRunner(query, services: services) {
         [weak self] view, request, isFresh, reply in
@@ -103,6 +108,7 @@ package final class QueryPlacement: Sendable {
       let holder = slot.holder.value
       guard holder.runner != nil || holder.cleanup != nil else { return }
       holder.cleanup.take()?.cancel()
+      holder.preloader.take()?.close()
       holder.runner.take()?.stop(.notFound)
       runner.removeState(named: query.stateName)
     }
@@ -121,6 +127,40 @@ package final class QueryPlacement: Sendable {
     slots.withLock { $0[query.incarnation] }?.status.withLock { $0 }
   }
 
+  /// Replies on any thread with this node's part of a `SummaryCall`. A query that this node does not know is omitted.
+  func answer(_ call: SummaryCall, reply: @escaping @Sendable ([UInt64: QuerySummary]) -> Void) {
+    let wanted = Set(call.incarnations)
+    let queries = engine.allQueries.filter { wanted.contains($0.incarnation) }
+    guard call.preloads, !queries.isEmpty else {
+      return reply(
+        Dictionary(uniqueKeysWithValues: queries.map { ($0.incarnation, summary(of: $0)) }))
+    }
+    let all = JoinAll<Bool>(queries.count) { isReady in
+      let summaries = isReady.map { QuerySummary(state: .starting, isLoading: !$0, stateBytes: 0) }
+      reply(Dictionary(uniqueKeysWithValues: zip(queries.map(\.incarnation), summaries)))
+    }
+    for (index, query) in queries.enumerated() {
+      query.journal.executor.execute { [self] in all.finish(index, preload(query)) }
+    }
+  }
+
+  func summary(of query: ContinuousQuery) -> QuerySummary {
+    let status = status(of: query) ?? QueryStatus()
+    return QuerySummary(
+      state: status.state, isLoading: status.isLoading, stateBytes: query.stateSize.bytes)
+  }
+
+  /// Returns whether nothing remains to be loaded. Call it on the journal's executor.
+  private func preload(_ query: ContinuousQuery) -> Bool {
+    guard !isStopping.load(ordering: .acquiring), let slot = slot(of: query),
+      slot.holder.value.runner == nil
+    else { return true }
+    let preloader = slot.holder.value.preloader ?? StatePreloader(services)
+    slot.holder.value.preloader = preloader
+    scheduleCleanup(of: query, slot)
+    return preloader.poll(query)
+  }
+
   /// Stops all runs, and calls `then` on any thread once their positions are in their journals.
   func drain(then: @escaping @Sendable () -> Void) {
     isStopping.store(true, ordering: .releasing)
@@ -129,6 +169,7 @@ package final class QueryPlacement: Sendable {
     let all = JoinAll<Void>(slots.count) { _ in then() }
     for (index, slot) in slots.enumerated() {
       slot.holder.executor.execute {
+        slot.holder.value.preloader.take()?.close()
         guard let runner = slot.holder.value.runner.take() else { return all.finish(index, ()) }
         var isFinished = false
         let finish = slot.holder.executor.confine { (_: Void) in
@@ -146,8 +187,28 @@ package final class QueryPlacement: Sendable {
 
   typealias RowsReply = @Sendable (Result<ViewRows, RowsFailure>) -> Void
 
-  /// Reads from the node that runs the view, and replies on `executor`.
+  private static let interruptionMax = Duration.seconds(3)
+
+  /// Reads from the node that runs the view, and replies on `executor`. A read that a move interrupts is repeated.
   func rows(
+    of view: ContinuousQuery, _ request: RowsRequest, isFresh: Bool,
+    until deadline: Duration? = nil,
+    on executor: any Executor, reply: @escaping RowsReply
+  ) {
+    attemptRead(of: view, request, isFresh: isFresh, on: executor) { [self] result in
+      guard case .failure(.interrupted(let reason)) = result else { return reply(result) }
+      let now = services.clock.monotonic
+      let deadline = deadline ?? now + Self.interruptionMax
+      guard now < deadline, !isStopping.load(ordering: .acquiring) else {
+        return reply(.failure(.unavailable(reason)))
+      }
+      executor.schedule(after: .milliseconds(20)) { [self] in
+        rows(of: view, request, isFresh: isFresh, until: deadline, on: executor, reply: reply)
+      }
+    }
+  }
+
+  private func attemptRead(
     of view: ContinuousQuery, _ request: RowsRequest, isFresh: Bool, on executor: any Executor,
     reply: @escaping RowsReply
   ) {
@@ -156,13 +217,13 @@ package final class QueryPlacement: Sendable {
     let deliver: RowsReply = { result in executor.execute { reply(result) } }
     switch engine.home(of: view.journal) {
     case .here: readHere(view, request, isFresh: isFresh, reply: deliver)
-    case .nowhere(let reason): deliver(.failure(.unavailable("No node runs the view: \(reason).")))
+    case .nowhere(let reason): deliver(.failure(.interrupted("No node runs the view: \(reason).")))
     case .node(let node):
       let time = services.tuning.readWaitMax + .seconds(2)
       engine.callQueries(on: node, call.encoded, within: time, on: executor) { result in
         reply(
           result.mapError {
-            .unavailable("The node \(node), which runs the view, is unreachable: \($0.reason).")
+            .interrupted("The node \(node), which runs the view, is unreachable: \($0.reason).")
           }
           .flatMap(RowsCall.decodeResult))
       }
@@ -183,7 +244,7 @@ package final class QueryPlacement: Sendable {
     let deliver: RowsReply = { result in executor.execute { reply(result) } }
     guard let view = engine.query(.view, named: call.view), view.incarnation == call.incarnation
     else {
-      return deliver(.failure(.unavailable("The node that runs the view does not know it yet.")))
+      return deliver(.failure(.interrupted("The node that runs the view does not know it yet.")))
     }
     switch call.action {
     case .read(let request, let isFresh): readHere(view, request, isFresh: isFresh, reply: deliver)
@@ -212,7 +273,7 @@ package final class QueryPlacement: Sendable {
           return reply(
             .failure(
               view.journal.isRemoved
-                ? .notFound : .unavailable("The view is starting or moving to another node.")))
+                ? .notFound : .interrupted("The view is starting or moving to another node.")))
         }
         runner.read(RowReads.Read(request: request, tails: tails, reply: reply))
       }

@@ -23,28 +23,35 @@ final class QueryRun {
     /// Waiting for the `StepSource`.
     case reading
     case evaluating
-    /// The step is being written, and its output may already be visible.
-    case writing
+    /// The step is being written to the journal.
+    case journaling
+    /// The step's output is being copied, and may already be visible.
+    case copying
     case ended
   }
 
   /// Called after each commit and whenever `isReady` or `isBusy` may have changed.
   var changed: () -> Void = {}
+  /// Called before the run opens the state file.
+  var willLoad: () -> Void = {}
   /// Called at most once.
   var failed: (QueryFailure) -> Void = { _ in }
   /// Receives a description of what was skipped.
   var skipped: (String) -> Void = { _ in }
   /// Receives the result of each committed step.
-  var stepped: (StepResult) -> Void = { _ in }
+  var stepped: (StepResult, QueryCounts) -> Void = { _, _ in }
   /// The input or window to skip. It is cleared when it has been used or the run has caught up.
   var skip: QueryFailure.Skip?
+  /// The approximate size of the input of the next step.
+  var stepBytes: Int
 
   /// The last committed progress of the current generation.
   private(set) var progress: QueryProgress?
+  /// The end of the journal's part that `progress` includes.
+  private var journalEnd = Offset.zero
   private(set) var plan: ContinuousPlan?
   private(set) var size = StateSize()
-  /// Whether a step has been committed. Until then `size` can be that of an outdated file, and a view without GROUP BY
-  /// may lack its row.
+  /// Whether a step has been committed. Until then a view without GROUP BY may lack its row.
   private(set) var hasStepped = false
 
   private let query: ContinuousQuery
@@ -73,16 +80,22 @@ final class QueryRun {
     self.services = services
     self.readRows = readRows
     executor = query.journal.executor
+    stepBytes = services.tuning.stepBytes
   }
 
   /// Whether the state is loaded.
   var isReady: Bool { phase != .opening && phase != .ended }
   /// Whether a step is in progress.
-  var isBusy: Bool { phase == .evaluating || phase == .writing }
+  var isBusy: Bool { phase == .evaluating || phase == .journaling || phase == .copying }
+  var committed: CommittedProgress? {
+    progress.map { CommittedProgress(progress: $0, journalEnd: journalEnd) }
+  }
   /// The session, unless a read now could return rows that are older than changes which clients have seen.
   var readableSession: (any ContinuousSession)? {
-    isReady && phase != .writing ? loader?.session : nil
+    isReady && phase != .copying ? loader?.session : nil
   }
+
+  var warnings: [String] { (plan?.warnings ?? []) + (source?.staleViews.values.sorted() ?? []) }
 
   /// Starts or stops taking steps. A step that is in progress is completed.
   func setStepping(_ isStepping: Bool) {
@@ -163,6 +176,7 @@ final class QueryRun {
       opened, allowsDirectCommits: !engine.isClustered, engine: engine, on: executor)
     writer.journalDelay = services.tuning.journalDelay
     writer.failed = { [weak self] in self?.fail(QueryFailure($0)) }
+    writer.willCopy = { [weak self] in if self?.phase == .journaling { self?.phase = .copying } }
     writer.committed = { [weak self] records, _ in
       if records > 0 { self?.whenDurable.take()?() }
     }
@@ -171,7 +185,7 @@ final class QueryRun {
       return fail(.damagedJournal("this version cannot read its position"))
     }
     guard stored.generation <= query.spec.generation else {
-      return fail(.temporary("Another node has reset the \(query.kind.rawValue)."))
+      return fail(.superseded("Another node has reset the \(query.kind.rawValue)."))
     }
     opened.journal.retain(from: stored.state.stored?.start)
     guard stored.generation < query.spec.generation else {
@@ -193,7 +207,9 @@ final class QueryRun {
 
   private func load(_ progress: QueryProgress, then: @escaping (QueryRun) -> Void) {
     guard let end = log?.journal.latest?.upperBound else { return }
+    willLoad()
     loader?.close()
+    journalEnd = end
     loader = StateLoader(
       query, settings.definition, upTo: progress, journalEnd: end, services: services)
     loader?.load { [weak self] error in
@@ -270,6 +286,7 @@ final class QueryRun {
     }
     phase = .reading
     source?.skipsGaps = skip == .gap
+    source?.stepBytes = stepBytes
     source?.next(isForced: progress.state.sweep != nil) { [weak self] event in
       guard let self else { return }
       switch event {
@@ -353,7 +370,8 @@ final class QueryRun {
     skips += try dropOversized(in: frames)
     try checkIsOpen(output, role: "output", for: frames)
     if let deadLetters { try checkIsOpen(deadLetters, role: "dead-letter", for: frames) }
-    let holds = try reserveStorage(for: frames, in: [output, deadLetters].compactMap { $0 })
+    let holds = try reserveStorage(
+      for: frames, in: [output, deadLetters].compactMap { $0 }, growingTo: result.size)
 
     var progress = before
     progress.input = source.position
@@ -367,12 +385,12 @@ final class QueryRun {
       sweep: result.sweep)
     lastStepBytes = max(0, bytes - (step.sweep?.bytesMax ?? 0))
     journal.retain(from: before.state.stored?.start ?? progress.state.stored?.start)
-    phase = .writing
+    phase = .journaling
     write(frames, progress) { [skips] run in
       withExtendedLifetime(holds) {}
       run.services.totals.count(step: counts)
       if result.sweep == .finished { run.services.totals.count(\.sweeps) }
-      run.finishStep(progress, result, skips: skips)
+      run.finishStep(progress, result, counts, skips: skips)
     }
   }
 
@@ -387,7 +405,8 @@ final class QueryRun {
       + "store's limit of \(engine.frameBytesMax) bytes for one batch."
     guard skip == .oversizedRecords else {
       throw QueryFailure(
-        message: message + " Use :resume?skip=true to continue without it.", skip: .oversizedRecords
+        message: message + " Use :resume?skip=true to continue without it.", remedy: .skip,
+        skip: .oversizedRecords
       )
     }
     return [message]
@@ -402,8 +421,9 @@ final class QueryRun {
     throw .closed("The \(role) stream \"\(stream.name)\"")
   }
 
+  /// The change of the state's size is counted with the first stream, so that a step which frees space can always run.
   private func reserveStorage(
-    for frames: StepFrames, in streams: [Stream]
+    for frames: StepFrames, in streams: [Stream], growingTo next: StateSize
   ) throws(QueryFailure) -> [Quota.Hold?] {
     var holds: [Quota.Hold?] = []
     for (index, stream) in streams.enumerated() where index == 0 || stream.name != streams[0].name {
@@ -411,26 +431,33 @@ final class QueryRun {
       let bytes = frames.frames.reduce(0) {
         $0 + (shards.contains($1.shard) ? $1.builder.byteCount : 0)
       }
-      guard bytes > 0 else { continue }
+      let stateBytes = index == 0 ? next.bytes - size.bytes : 0
+      guard bytes > 0 || stateBytes > 0 else { continue }
       do throws(StorageQuotaExceeded) {
         holds.append(
-          try engine.reserveStorage(bytes, in: stream, for: .query(query.name), on: executor))
+          try engine.reserveStorage(
+            bytes, in: stream, for: .query(query.name), stateBytes: stateBytes,
+            creator: query.createdBy, on: executor))
       } catch {
-        throw QueryFailure(message: "A quota is exhausted: \(error), and then resume.")
+        throw QueryFailure(error)
       }
     }
     return holds
   }
 
-  private func finishStep(_ progress: QueryProgress, _ result: StepResult, skips: [String]) {
+  private func finishStep(
+    _ progress: QueryProgress, _ result: StepResult, _ counts: QueryCounts, skips: [String]
+  ) {
     // Calls run in order, so the next step and reads of rows need not wait for the reply.
     loader?.session?.commit(
       progress.version,
       reply: resume { run, error in if let error { run.fail(QueryFailure(error)) } })
     (self.progress, size, phase, hasStepped) = (progress, result.size, .idle, true)
+    journalEnd = log?.journal.latest?.upperBound ?? journalEnd
+    stepBytes = min(2 * stepBytes, services.tuning.stepBytes)
     if !skips.isEmpty, skip != .gap { skip = nil }
     skips.forEach(skipped)
-    stepped(result)
+    stepped(result, counts)
     changed()
     proceed()
   }

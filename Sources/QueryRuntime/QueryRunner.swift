@@ -3,19 +3,31 @@ import EngineCore
 import Wire
 
 /// Confined to the journal's executor. A paused or failed query keeps a run that takes no steps, so that its position
-/// is known and a view's rows stay readable.
+/// is known and a view's rows stay readable. While no run can load the state, `standby` does that instead.
 ///
 /// A failure is not stored. After a restart the query tries again, and fails again if the cause remains.
+///
+/// Invariant: `standby` is nil while a run has the state file open.
 package final class QueryRunner {
+  /// A shortage is checked this often, which is much cheaper than a run.
+  private static let shortageInterval = Duration.seconds(1)
+  /// After this many checks a run starts anyway, because the cause may have changed.
+  private static let shortageChecksMax = 60
+  /// A query that has just moved may fail a few times while its shards follow.
+  private static let arrivalRetriesMax = 4
+
   private(set) var query: ContinuousQuery
   let reads: RowReads
   private let services: QueryServices
   private let readRows: StepSource.RowsReader
   private let publish: (QueryStatus) -> Void
   private var run: QueryRun?
+  private var standby: ReadOnlyState?
   private var status = QueryStatus()
   /// The reason that the query is stopped until it is resumed.
   private var failure: QueryFailure?
+  /// The last temporary failure, until a run has recovered from it.
+  private var setback: QueryFailure?
   private var skip: QueryFailure.Skip?
   /// The number of consecutive runs that ended with a temporary error.
   private var retries = 0
@@ -23,6 +35,7 @@ package final class QueryRunner {
   private var lastSkip: String?
   private var lastRejection: String?
 
+  private var engine: Engine { services.engine }
   private var executor: any Executor { query.journal.executor }
   private var isStepping: Bool { failure == nil && !query.spec.isPaused }
 
@@ -38,18 +51,22 @@ package final class QueryRunner {
   }
 
   /// Replaces the current run.
-  func start() {
+  func start(withSmallSteps: Bool = false) {
     endRun()
     guard let settings = try? QuerySettings(query.spec.settings, kind: query.kind) else {
-      return ended(QueryFailure(message: "The settings are corrupt or need a newer version."))
+      return ended(.unreadableSettings)
     }
     let run = QueryRun(query, settings, services: services, readRows: readRows)
     self.run = run
     run.skip = skip
+    if withSmallSteps || setback?.exceededQuota != nil {
+      run.stepBytes = min(run.stepBytes, services.tuning.smallStepBytes)
+    }
     run.changed = { [weak self] in self?.changed() }
+    run.willLoad = { [weak self] in self?.standby.take()?.close() }
     run.failed = { [weak self] in self?.ended($0) }
     run.skipped = { [weak self] in self?.skipped($0) }
-    run.stepped = { [weak self] in self?.stepped($0) }
+    run.stepped = { [weak self] in self?.stepped($0, $1) }
     run.setStepping(isStepping)
     changed()
     run.start()
@@ -62,9 +79,9 @@ package final class QueryRunner {
       run?.setStepping(isStepping)
       return changed()
     }
-    (status, failure, skip, retries, lastSkip, lastRejection) = (
-      QueryStatus(), nil, nil, 0, nil, nil
-    )
+    (status, failure, setback, skip, retries) = (QueryStatus(), nil, nil, nil, 0)
+    (lastSkip, lastRejection) = (nil, nil)
+    standby.take()?.close()
     start()
   }
 
@@ -72,7 +89,7 @@ package final class QueryRunner {
   package func resume(skipping: Bool) {
     guard failure != nil || run == nil else { return }
     skip = skipping ? failure?.skip : nil
-    (failure, retries, status.lastError) = (nil, 0, nil)
+    (failure, setback, retries, status.lastError) = (nil, nil, 0, nil)
     guard let run else { return start() }
     run.skip = skip
     run.setStepping(isStepping)
@@ -82,6 +99,7 @@ package final class QueryRunner {
   /// - Parameter reason: The error for the reads that are waiting.
   func stop(_ reason: RowsFailure) {
     endRun()
+    standby.take()?.close()
     reads.failAll(reason)
   }
 
@@ -97,41 +115,79 @@ package final class QueryRunner {
     run.take()?.stop()
   }
 
-  // MARK: Events of the run
+  // MARK: Failures
 
   private func ended(_ reason: QueryFailure) {
-    let wasReady = run?.progress != nil
+    let committed = run?.committed
+    let couldBeSmaller = run.map { $0.stepBytes > services.tuning.smallStepBytes } ?? false
     if let run { skip = run.skip }
     endRun()
-    if status.lastError?.message != reason.message, failure == nil {
-      let verb = reason.isTemporary ? "will retry" : "has failed"
-      services.warn("the \(query.kind.rawValue) \(query.name) \(verb): \(reason.message)")
-    }
-    if failure == nil { status.lastError = (reason.message, services.clock.now) }
-    guard reason.isTemporary else {
+    // A large step may never fit, although the quota has room for some of its records.
+    if reason.exceededQuota != nil, couldBeSmaller { return start(withSmallSteps: true) }
+    if failure == nil { report(reason) }
+    if reason.isTemporary {
+      setback = reason
+      retries += 1
+      services.totals.count(\.retries)
+      let delay = services.tuning.backoff.delay(afterFailures: retries)
+      scheduleRetry(after: isShortOfSpace ? Self.shortageInterval : delay)
+    } else {
       let wasFailed = failure != nil
-      (failure, skip) = (failure ?? reason, nil)
-      return wasReady && !wasFailed ? start() : changed()
+      (failure, setback, skip) = (failure ?? reason, nil, nil)
+      if committed != nil, !wasFailed { return start() }
     }
-    retries += 1
-    services.totals.count(\.retries)
-    let retry = executor.confine { [weak self] (_: Void) in
-      if self?.retryTimer != nil { self?.start() }
-    }
-    retryTimer = executor.schedule(after: services.tuning.backoff.delay(afterFailures: retries)) {
-      retry(())
+    if reason.isSuperseded {
+      standby.take()?.close()
+    } else if standby == nil || standby?.failure != nil {
+      standby?.close()
+      standby = ReadOnlyState(query, services: services) { [weak self] in self?.changed() }
+      standby?.load(upTo: committed)
     }
     changed()
   }
 
-  private func skipped(_ description: String) {
-    lastSkip = "Skipped on request: \(description)"
-    services.warn("the \(query.kind.rawValue) \(query.name) skipped on request: \(description)")
+  private func report(_ reason: QueryFailure) {
+    let isRepeated =
+      status.lastError?.message == reason.message
+      || reason.isShortage && setback?.isShortage == true
+    if !isRepeated {
+      let verb = reason.isTemporary ? "will retry" : "has failed"
+      services.warn("the \(query.kind.rawValue) \(query.name) \(verb): \(reason.redactedMessage)")
+    }
+    status.lastError = QueryStatus.LastError(
+      message: reason.message, redactedMessage: reason.redactedMessage, at: services.clock.now)
   }
 
-  private func stepped(_ result: StepResult) {
-    retries = 0
+  /// Whether the last run lacked space that is known to be still missing.
+  private var isShortOfSpace: Bool {
+    if let rejection = setback?.exceededQuota {
+      return !engine.hasRoom(after: rejection, on: executor)
+    }
+    return setback?.remedy == .freeSpace && engine.isStoreUnavailable
+  }
+
+  private func scheduleRetry(after delay: Duration, checks: Int = 0) {
+    let retry = executor.confine { [weak self] (_: Void) in
+      guard let self, retryTimer != nil else { return }
+      guard checks < Self.shortageChecksMax, isShortOfSpace else { return start() }
+      scheduleRetry(after: Self.shortageInterval, checks: checks + 1)
+    }
+    retryTimer = executor.schedule(after: delay) { retry(()) }
+  }
+
+  // MARK: Progress
+
+  private func skipped(_ description: String) {
+    lastSkip = "Skipped on request: \(description)"
+    // The description of a window can quote records.
+    services.warn("the \(query.kind.rawValue) \(query.name) skipped on request; see its warnings")
+  }
+
+  private func stepped(_ result: StepResult, _ counts: QueryCounts) {
+    (retries, setback) = (0, nil)
     status.fields.merge(result.fields)
+    status.recentRejections.add(
+      records: counts.recordsIn, rejected: counts.rejected, at: services.clock.now)
     guard let record = result.rejected.last else { return }
     lastRejection =
       "The last rejected record (\(record.reason.name)) was offset \(record.offset) in shard "
@@ -140,9 +196,10 @@ package final class QueryRunner {
 
   private func changed() {
     if let run, let progress = run.progress {
-      (status.position, status.counts, status.size) = (progress.input, progress.counts, run.size)
-      status.notes = (run.plan?.warnings ?? []) + [lastSkip, lastRejection].compactMap { $0 }
-      if !isStepping { retries = 0 }
+      show(progress, run.size, run.plan, warnings: run.warnings)
+      if !isStepping { (retries, setback) = (0, nil) }
+    } else if case .loaded(let progress, let opening) = standby?.phase {
+      show(progress, opening.size, opening.plan, warnings: opening.plan.warnings)
     }
     status.state =
       if failure != nil {
@@ -150,12 +207,32 @@ package final class QueryRunner {
       } else if query.spec.isPaused, run?.isBusy != true {
         .paused
       } else if retries > 0 {
-        .backoff
+        setback?.exceededQuota == nil ? .backoff : .failed
       } else {
         run?.isReady == true ? .running : .starting
       }
+    status.remedy = (failure ?? setback)?.remedy
+    if run?.isReady == true && retries == 0 || failure != nil || setback?.isShortage == true
+      || retries > Self.arrivalRetriesMax
+    {
+      status.isLoading = false
+    }
     publish(status)
     serveReads()
+  }
+
+  private func show(
+    _ progress: QueryProgress, _ size: StateSize, _ plan: ContinuousPlan?, warnings: [String]
+  ) {
+    if status.position == nil {
+      // Only the totals survive a restart.
+      status.recentRejections.add(
+        records: progress.counts.recordsIn, rejected: progress.counts.rejected,
+        at: services.clock.now)
+    }
+    (status.position, status.counts, status.size) = (progress.input, progress.counts, size)
+    status.notes = warnings + [lastSkip, lastRejection].compactMap { $0 }
+    query.stateSize.bytes = plan?.isStateless == true ? 0 : size.bytes
   }
 
   // MARK: Rows
@@ -165,17 +242,30 @@ package final class QueryRunner {
     serveReads()
   }
 
+  /// The error for reads that need the view to advance, or nil if they can wait for that.
+  private var standstill: RowsFailure? {
+    let reason = (failure ?? setback)?.redactedMessage ?? ""
+    return switch status.state {
+    case .failed: .stopped("The view has failed. \(reason)")
+    case .paused: .stopped("The view is paused.")
+    case .backoff where isShortOfSpace: .unavailable("The view is waiting for space. \(reason)")
+    case .backoff, .starting, .running: nil
+    }
+  }
+
   private func serveReads() {
-    let stop: String? =
-      if let failure {
-        "The view has failed. \(failure.message)"
-      } else {
-        status.state == .paused ? "The view is paused." : nil
-      }
-    if let stop, run == nil, retryTimer == nil { return reads.failAll(.stopped(stop)) }
-    guard let session = run?.readableSession, let position = run?.progress?.input else { return }
-    let isCurrent = run?.hasStepped == true || stop != nil
-    reads.serve(from: session, at: isCurrent ? position : nil, stoppedBecause: stop)
+    let (stop, state) = (standstill, status.state)
+    if let session = run?.readableSession, let position = run?.progress?.input {
+      let isCurrent = run?.hasStepped == true || stop != nil
+      reads.serve(from: session, in: state, at: isCurrent ? position : nil, stoppedBecause: stop)
+    } else if let session = standby?.session {
+      reads.serve(from: session, in: state, at: nil, stoppedBecause: stop)
+    } else if run == nil, let reason = standby?.failure,
+      failure != nil || setback?.isShortage == true
+    {
+      reads.failAll(
+        stop ?? .unavailable("The view's rows cannot be loaded. \(reason.redactedMessage)"))
+    }
   }
 
   func release(snapshot: Int) { reads.release(snapshot: snapshot) }

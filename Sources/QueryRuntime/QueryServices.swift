@@ -7,6 +7,8 @@ import Wire
 package struct QueryTuning: Sendable {
   /// The approximate size of the input of one step.
   package var stepBytes = 4 << 20
+  /// The size of a step's input after a quota has rejected a larger one. Each step that fits doubles it.
+  package var smallStepBytes = 16 << 10
   /// A journal below this size is not compacted.
   package var journalBytesMin = 4 << 20
   /// The least that a step of a sweep restates. It is small, because the step's output waits for it.

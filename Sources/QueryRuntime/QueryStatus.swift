@@ -1,6 +1,5 @@
-// The status of a query or view, and the reasons that it stops.
+// The status of a query or view.
 import EngineCore
-import RunJournals
 import Wire
 
 package struct QueryStatus: Sendable {
@@ -11,8 +10,27 @@ package struct QueryStatus: Sendable {
     /// A temporary error occurred, and the query will retry.
     case backoff
     case paused
-    /// The query stopped for the reason in `lastError`, and continues when it is resumed.
+    /// The query stopped for the reason in `lastError`, and continues once its `remedy` has been applied.
     case failed
+
+    /// Whether a view's rows have stopped following its input.
+    package var isStale: Bool { self != .starting && self != .running }
+
+    /// Returns nil unless the state is stale.
+    package func warning(aboutView name: String) -> String? {
+      guard isStale else { return nil }
+      let condition =
+        self == .paused
+        ? "is paused" : self == .failed ? "has failed" : "is retrying after an error"
+      return "The view \"\(name)\" \(condition), so its rows may be out of date."
+    }
+  }
+
+  package struct LastError: Sendable {
+    /// Can quote input records.
+    package var message: String
+    package var redactedMessage: String
+    package var at: Timestamp
   }
 
   package var state = State.starting
@@ -20,9 +38,14 @@ package struct QueryStatus: Sendable {
   package var lag: Int?
   /// The counts of the current generation.
   package var counts = QueryCounts()
+  package var recentRejections = RejectionShare()
   package var size = StateSize()
   /// The reason for `failed` or `backoff`, or the last temporary error.
-  package var lastError: (message: String, at: Timestamp)?
+  package var lastError: LastError?
+  /// What ends the state `failed` or `backoff`.
+  package var remedy: QueryRemedy?
+  /// Whether the query has arrived on this node, and has neither loaded its state nor run into a lasting error.
+  var isLoading = true
   /// Nil until the journal has been read.
   var position: InputPosition?
   /// What the statement has seen since it started on this node.
@@ -41,82 +64,31 @@ package struct QueryStatus: Sendable {
       Timestamp(milliseconds: min($0, Self.endOfTimeMilliseconds))
     }
   }
+
   package var warnings: [String] { notes + fields.warnings.filter { !notes.contains($0) } }
 }
 
-/// The reason that a run ended.
-struct QueryFailure: Error, Equatable {
-  /// The input or window that `:resume?skip=true` skips.
-  enum Skip { case gap, window, oversizedRecords }
-
-  /// One or more complete sentences.
-  var message: String
-  /// Whether a new run is started after a backoff. Otherwise the query fails until it is resumed.
-  var isTemporary = false
-  var skip: Skip?
-
-  static func temporary(_ message: String) -> QueryFailure {
-    QueryFailure(message: message, isTemporary: true)
-  }
-
-  static func damagedJournal(_ reason: String) -> QueryFailure {
-    QueryFailure(
-      message: "The journal is corrupt: \(reason). Restore a backup, or delete this query or view "
-        + "and create it again.")
-  }
-
-  static func deleted(_ stream: String, role: String) -> QueryFailure {
-    QueryFailure(
-      message: "The \(role) stream \"\(stream)\" was deleted or has expired. Create it again, and "
-        + "then use :reset to start over with the new stream.")
-  }
-
-  /// - Parameter subject: Names the stream, as the start of a sentence.
-  static func closed(_ subject: String) -> QueryFailure {
-    QueryFailure(
-      message: "\(subject) is closed, and accepts no more records. Create a query or view that "
-        + "writes to another stream, or delete the stream, create it again and use :reset.")
-  }
+/// The part of a status that other nodes need.
+package struct QuerySummary: Sendable {
+  package var state: QueryStatus.State
+  package var isLoading: Bool
+  var stateBytes: Int
 }
 
-extension QueryFailure {
-  init(_ error: SQLError) {
-    let isTemporary = error.kind == .unavailable || error.kind == .busy
-    self.init(message: error.message, isTemporary: isTemporary, skip: isTemporary ? nil : .window)
-  }
+/// Estimates how many of the last thousand input records were rejected.
+package struct RejectionShare: Sendable {
+  private static let recordsMax = 1000.0
 
-  init(_ failure: InputFailure) {
-    switch failure {
-    case .deleted(let stream): self = .deleted(stream, role: "input")
-    case .trimmed:
-      self.init(
-        message: failure.message + " Use :resume?skip=true to continue without them.", skip: .gap)
-    case .damaged: self.init(message: failure.message + " Use :reset to start over.")
-    case .unavailable: self = .temporary(failure.message)
-    }
-  }
+  package private(set) var records = 0.0
+  package private(set) var rejected = 0.0
+  package private(set) var lastRejectionAt: Timestamp?
 
-  init(_ failure: CheckpointFailure) {
-    switch failure {
-    case .refused(let reason): self = .temporary("The run was not granted: \(reason).")
-    case .fenced: self = .temporary("Another run has taken over.")
-    case .stopping: self = .temporary("The server is shutting down.")
-    // The next run finds out which stream it was.
-    case .streamGone, .shortened: self = .temporary("An output stream was deleted.")
-    case .append(.tooLarge(let bytes, let bytesMax)):
-      self.init(
-        message: "A batch of \(bytes) bytes exceeds the store's limit of \(bytesMax). Raise "
-          + "max_payload in the configuration of every NATS server, and then resume.")
-    case .append(let error) where error.isCausedByClose:
-      self = .closed("The output or dead-letter stream")
-    case .append(let error): self = .temporary("A write failed: \(error).")
-    case .read(.damaged(let file, let position, let reason)):
-      self = .damagedJournal("\(file), byte \(position): \(reason)")
-    case .read(let error): self = .temporary("The journal cannot be read: \(error).")
-    }
+  mutating func add(records added: Int, rejected addedRejections: Int, at now: Timestamp) {
+    guard added > 0 || addedRejections > 0 else { return }
+    if addedRejections > 0 { lastRejectionAt = now }
+    let newWeight = min(1, Self.recordsMax / Double(max(added, 1)))
+    let oldWeight = min(1, (Self.recordsMax - Double(added) * newWeight) / max(records, 1))
+    records = records * oldWeight + Double(added) * newWeight
+    rejected = min(records, rejected * oldWeight + Double(addedRejections) * newWeight)
   }
-}
-
-extension AppendError {
-  fileprivate var isCausedByClose: Bool { if case .closed = rejection { true } else { false } }
 }

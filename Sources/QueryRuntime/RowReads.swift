@@ -9,6 +9,8 @@ package struct ViewRows: Sendable {
   package var hasMore: Bool
   /// The offset in the view's stream of the first change that the rows do not include.
   package var changes: Offset
+  /// The view's state at the time of the read.
+  package var state = QueryStatus.State.running
 }
 
 package enum RowsFailure: Error, Sendable, Equatable {
@@ -18,12 +20,14 @@ package enum RowsFailure: Error, Sendable, Equatable {
   case stopped(String)
   /// A later attempt may succeed.
   case unavailable(String)
+  /// The view is moving or restarting. `QueryPlacement` repeats the read for a while, and then reports `unavailable`.
+  case interrupted(String)
 
   /// One or more complete sentences.
   package var message: String {
     switch self {
     case .notFound: "The view does not exist."
-    case .stopped(let message), .unavailable(let message): message
+    case .stopped(let message), .unavailable(let message), .interrupted(let message): message
     }
   }
 }
@@ -66,15 +70,16 @@ final class RowReads {
   /// Runs the reads whose tails `position` has reached. Without a position, only those without tails run.
   /// - Parameter stop: Set if the position will not advance, which fails the other reads.
   func serve(
-    from session: any ContinuousSession, at position: InputPosition?, stoppedBecause stop: String?
+    from session: any ContinuousSession, in state: QueryStatus.State, at position: InputPosition?,
+    stoppedBecause stop: RowsFailure?
   ) {
     let all = waiting
     waiting = []
     for entry in all {
       if entry.read.tails.isEmpty || position?.lag(behind: entry.read.tails) == 0 {
-        run(entry.read, in: session)
+        run(entry.read, in: session, state)
       } else if let stop {
-        entry.read.reply(.failure(.stopped(stop)))
+        entry.read.reply(.failure(stop))
       } else {
         waiting.append(entry)
       }
@@ -94,7 +99,7 @@ final class RowReads {
     session.release(snapshot: snapshot)
   }
 
-  private func run(_ read: Read, in session: any ContinuousSession) {
+  private func run(_ read: Read, in session: any ContinuousSession, _ state: QueryStatus.State) {
     if let snapshot = read.request.snapshot {
       snapshots[snapshot]?.timer.cancel()
       let release = executor.confine { [weak self] (_: Void) in self?.release(snapshot: snapshot) }
@@ -104,8 +109,10 @@ final class RowReads {
     }
     session.rows(read.request) { result in
       read.reply(
-        result.map { ViewRows(rows: $0.rows, hasMore: $0.hasMore, changes: $0.version.changes) }
-          .mapError { .unavailable($0.message) })
+        result.map {
+          ViewRows(rows: $0.rows, hasMore: $0.hasMore, changes: $0.version.changes, state: state)
+        }
+        .mapError { $0.kind == .unavailable ? .interrupted($0.message) : .unavailable($0.message) })
     }
   }
 

@@ -11,9 +11,13 @@ struct RowsCall {
   var view: String
   var incarnation: UInt64
   var action: Action
+  /// False if the caller runs version 0.2, which cannot decode a state or an interruption.
+  var acceptsState = true
 
   private enum Tag: UInt8 { case key = 1, page, release }
-  private enum ResultTag: UInt8 { case rows = 1, notFound, stopped, unavailable }
+  private enum ResultTag: UInt8 {
+    case rows = 1, notFound, stopped, unavailable, interrupted, rowsWithState
+  }
 
   var encoded: ByteBuffer {
     var buffer = ByteBuffer(integer: incarnation)
@@ -31,11 +35,13 @@ struct RowsCall {
       }
       buffer.writeInteger(UInt8(isFresh ? 1 : 0))
       if let snapshot = request.snapshot { buffer.writeInteger(snapshot) }
+      // Version 0.2 ignores this byte, which announces `acceptsState`.
+      buffer.writeInteger(UInt8(1))
     }
     return buffer
   }
 
-  static func encode(_ result: Result<ViewRows, RowsFailure>) -> ByteBuffer {
+  func encode(_ result: Result<ViewRows, RowsFailure>) -> ByteBuffer {
     var buffer = ByteBuffer()
     switch result {
     case .failure(let failure):
@@ -44,12 +50,14 @@ struct RowsCall {
         case .notFound: .notFound
         case .stopped: .stopped
         case .unavailable: .unavailable
+        case .interrupted: acceptsState ? .interrupted : .unavailable
         }
       buffer.writeInteger(tag.rawValue)
       buffer.writeString(failure.message)
     case .success(let page):
-      buffer.writeMultipleIntegers(
-        ResultTag.rows.rawValue, page.changes.rawValue, UInt8(page.hasMore ? 1 : 0))
+      buffer.writeInteger((acceptsState ? ResultTag.rowsWithState : .rows).rawValue)
+      if acceptsState { buffer.write(optional: ByteBuffer(string: page.state.rawValue)) }
+      buffer.writeMultipleIntegers(page.changes.rawValue, UInt8(page.hasMore ? 1 : 0))
       for row in page.rows {
         buffer.write(optional: row.key)
         buffer.write(optional: row.value)
@@ -61,16 +69,22 @@ struct RowsCall {
   static func decodeResult(_ response: ByteBuffer) -> Result<ViewRows, RowsFailure> {
     var buffer = response
     let unreadable = RowsFailure.unavailable("The node that runs the view is not ready.")
-    switch buffer.readInteger().flatMap(ResultTag.init) {
+    let tag = buffer.readInteger().flatMap(ResultTag.init)
+    switch tag {
     case nil: return .failure(unreadable)
     case .notFound: return .failure(.notFound)
     case .stopped: return .failure(.stopped(String(buffer: buffer)))
     case .unavailable: return .failure(.unavailable(String(buffer: buffer)))
-    case .rows:
+    case .interrupted: return .failure(.interrupted(String(buffer: buffer)))
+    case .rows, .rowsWithState:
+      let state = (tag == .rows ? nil : buffer.readOptional() ?? nil).flatMap {
+        QueryStatus.State(rawValue: String(buffer: $0))
+      }
       guard let (changes, hasMore) = buffer.readMultipleIntegers(as: (UInt64, UInt8).self) else {
         return .failure(unreadable)
       }
-      var page = ViewRows(rows: [], hasMore: hasMore == 1, changes: Offset(changes))
+      var page = ViewRows(
+        rows: [], hasMore: hasMore == 1, changes: Offset(changes), state: state ?? .running)
       while buffer.readableBytes > 0 {
         guard let key = buffer.readOptional(), case let value?? = buffer.readOptional() else {
           return .failure(unreadable)
@@ -98,6 +112,7 @@ extension RowsCall {
       tag == .key
       ? .key(key ?? ByteBuffer()) : .page(after: key, rowsMax: first, bytesMax: bytesMax)
     action = .read(RowsRequest(selection, snapshot: buffer.readInteger()), isFresh: isFresh == 1)
+    acceptsState = buffer.readableBytes > 0
   }
 }
 

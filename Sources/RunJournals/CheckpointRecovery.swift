@@ -13,6 +13,8 @@ package struct CheckpointRecovery {
   private var finishedRun: RunCheckpoint.Finished?
   /// When the latest commit became durable, or nil if there is none.
   package private(set) var committedAt: Timestamp?
+  /// The offset in the journal after the latest complete group or checkpoint.
+  package private(set) var journalEnd = Offset.zero
   /// The parts of the latest complete group in the journal.
   private(set) var group: [RunJournal.Entry] = []
   private var pendingParts: [RunJournal.Entry] = []
@@ -34,6 +36,7 @@ package struct CheckpointRecovery {
         group = []
       }
       add(entry)
+      journalEnd = entry.offsets.upperBound
     }
   }
 

@@ -19,6 +19,8 @@ package struct TargetFrame {
 package final class SourceWriter {
   /// Called when commits become durable. Both counts are 0 for a state without records.
   package var committed: (_ records: Int, _ bytes: Int) -> Void = { _, _ in }
+  /// Called when a group is durable in the journal, before its records can become visible in their targets.
+  package var willCopy: () -> Void = {}
   /// Called at most once, when the writer can no longer write.
   package var failed: (CheckpointFailure) -> Void = { _ in }
   /// How long a state can exist only in a target shard, where retention can remove it, before it is journaled.
@@ -159,6 +161,7 @@ package final class SourceWriter {
         case .success(let appended):
           written.append(appended.offsets)
           guard written.count == count else { return }
+          willCopy()
           let (start, end) = (written[0].lowerBound, appended.offsets.upperBound)
           copy((written.dropFirst(stateParts).first?.lowerBound ?? end)..<end, []) { [self] in
             guard !hasFailed else { return }

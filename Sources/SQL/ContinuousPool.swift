@@ -19,12 +19,13 @@ package final class ContinuousPool: ContinuousRunner {
       memoryBytesMax: limits.queryMemoryBytesMax,
       memoryLimitText: "\(ByteCount.format(limits.queryMemoryBytesMax)) (--query-memory-bytes-max)",
       timeLimitText: "\(DurationText.format(limits.queryTimeout)) per step (--query-timeout)",
-      directory: directory, temporaryBytesMax: limits.temporaryBytesMax, isLowPriority: true,
+      directory: directory, temporaryBytesMax: limits.temporaryBytesMax,
+      reservedDiskBytes: limits.reservedDiskBytes, isLowPriority: true,
       continuous: .init(
         stateBytesMax: limits.queryStateBytesMax, recordBytesMax: limits.recordBytesMax,
         timeLimit: limits.queryTimeout))
     let context = ContinuousContext(
-      profile: WorkerProfile(name: "continuous", setup: setup, directories: nil, warn: host.warn),
+      profile: WorkerProfile(name: "continuous", setup: setup, directories: nil, host: host),
       limits: limits, directory: StateDirectory(path: directory))
     context.directory.removeTemporaryFiles()
     self.context = context

@@ -30,7 +30,7 @@ package final class FilterPool: FilterEvaluator {
       timeLimitText: runner.limitText)
     pool = WorkerPool(
       FilterQueue(workersMax: limits.filterWorkersMax),
-      profile: WorkerProfile(name: "filters", setup: setup, directories: nil, warn: host.warn),
+      profile: WorkerProfile(name: "filters", setup: setup, directories: nil, host: host),
       workersMax: limits.filterWorkersMax, idleTimeout: limits.idleTimeout,
       perform: { runner.perform($0, on: $1, in: $2) },
       reject: { work, error, pool in

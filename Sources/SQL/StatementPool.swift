@@ -1,5 +1,4 @@
 // Runs ad-hoc statements in worker processes, one statement per worker.
-import DequeModule
 import Synchronization
 import Wire
 
@@ -10,8 +9,7 @@ package enum StatementOutcome: String, CaseIterable, Sendable {
 }
 
 package final class StatementPool: StatementRunner {
-  /// A burst, such as the statements of a dashboard, waits for workers within these limits.
-  private static let waitingMax = 64
+  /// A burst, such as the statements of a dashboard, waits this long for workers.
   private static let waitMax = Duration.seconds(3)
 
   private let pool: WorkerPool<StatementQueue>
@@ -30,86 +28,77 @@ package final class StatementPool: StatementRunner {
       memoryLimitText:
         "\(ByteCount.format(limits.statementMemoryBytesMax)) (--sql-memory-bytes-max)",
       timeLimitText: "\(DurationText.format(limits.statementTimeout)) (--sql-timeout)",
-      temporaryBytesMax: limits.temporaryBytesMax, isLowPriority: true)
+      temporaryBytesMax: limits.temporaryBytesMax, reservedDiskBytes: limits.reservedDiskBytes,
+      isLowPriority: true)
     pool = WorkerPool(
-      StatementQueue(),
+      StatementQueue(runningMax: limits.statementsMax, pausedMax: limits.pausedStatementsMax),
       profile: WorkerProfile(
-        name: "statements", setup: setup, directories: directories, warn: host.warn),
-      workersMax: limits.statementsMax, idleTimeout: limits.idleTimeout,
-      perform: { job, worker, _ in
-        job.finish(StatementSession.run(job, on: worker, limits: limits))
+        name: "statements", setup: setup, directories: directories, host: host),
+      workersMax: limits.statementsMax + limits.pausedStatementsMax,
+      idleTimeout: limits.idleTimeout,
+      perform: { job, worker, pool in
+        let result = StatementSession.run(job, on: worker, limits: limits)
+        job.finish(result)
+        pool.withQueue { $0.release(job) }
       },
-      reject: { job, error, _ in host.later { job.finish(.failure(error)) } })
+      reject: { job, error, pool in
+        pool.withQueue { $0.release(job) }
+        host.later { job.finish(.failure(error)) }
+      })
   }
 
   package var outcomes: [StatementOutcome: Int] { pool.withQueue { $0.outcomes } }
-  package var runningStatements: Int { min(pool.withQueue { $0.admitted }, limits.statementsMax) }
+  package var runningStatements: Int { pool.withQueue { $0.runningCount } }
+  package var pausedStatements: Int { pool.withQueue { $0.pausedCount } }
   package var workers: WorkerStatistics { pool.profile.statistics.withLock { $0 } }
 
   package func run(
     _ statement: SQLStatement, delegate: any StatementDelegate
   ) -> any RunningStatement {
-    let isAdmitted = pool.withQueue { $0.admit(limit: limits.statementsMax + Self.waitingMax) }
-    let job = StatementJob(statement, delegate: delegate) { [pool] job, outcome in
-      if isAdmitted { pool.withQueue { $0.release(job, outcome) } }
+    let job = StatementJob(statement, delegate: delegate) { [pool] job, isPaused in
+      pool.withQueue { $0.setPaused(isPaused, job, now: .monotonicNow) }
+      if isPaused { pool.dispatch() }
+    } ended: { [pool] job, outcome in
+      pool.withQueue { $0.count(outcome, of: job) }
     }
-    let busy = SQLError(
+    guard pool.withQueue({ $0.add(job) }) else {
+      host.later { [busy] in job.finish(.failure(busy)) }
+      return job
+    }
+    pool.dispatch()
+    watch(job, remaining: Self.waitMax)
+    return job
+  }
+
+  /// While `job` waits, ends paused statements whose workers it needs, and rejects it when its time is up.
+  private func watch(_ job: StatementJob, remaining: Duration) {
+    let interval = Duration.milliseconds(100)
+    host.after(interval) { [self, weak job] in
+      guard let job, pool.withQueue({ $0.isWaiting(job) }) else { return }
+      guard remaining > interval else {
+        if pool.withQueue({ $0.withdraw(job) }) { job.finish(.failure(busy)) }
+        return
+      }
+      pool.withQueue { $0.evict(now: .monotonicNow) }?.abort(evicted)
+      watch(job, remaining: remaining - interval)
+    }
+  }
+
+  private var busy: SQLError {
+    SQLError(
       .busy,
       "The limit of \(limits.statementsMax) concurrent statements (--sql-statements-max) is "
         + "reached. Retry when one of them has finished.")
-    guard isAdmitted else {
-      host.later { job.finish(.failure(busy)) }
-      return job
-    }
-    let mustWait = pool.withQueue {
-      $0.waiting.append(job)
-      return $0.admitted > limits.statementsMax
-    }
-    pool.dispatch()
-    if mustWait {
-      host.after(Self.waitMax) { [pool, weak job] in
-        guard let job, pool.withQueue({ $0.withdraw(job) }) else { return }
-        job.finish(.failure(busy))
-      }
-    }
-    return job
+  }
+
+  private var evicted: SQLError {
+    SQLError(
+      .limitExceeded,
+      "The statement was ended to make room for another one, because more than "
+        + "\(limits.pausedStatementsMax) statements were waiting for slow or rate-limited clients "
+        + "(--sql-paused-statements-max). Read faster, or run fewer statements at once.")
   }
 
   /// Call this when the server stops. The workers themselves end with the server's process.
   package func removeDirectories() { pool.profile.directories?.removeAll() }
-}
-
-/// Statements start in the order of their arrival.
-private struct StatementQueue: WorkQueue {
-  var waiting = Deque<StatementJob>()
-  /// The number of waiting and running statements.
-  private(set) var admitted = 0
-  private(set) var outcomes: [StatementOutcome: Int] = [:]
-
-  var hasRunnableWork: Bool { !waiting.isEmpty }
-
-  mutating func take() -> StatementJob? { waiting.popFirst() }
-
-  mutating func admit(limit: Int) -> Bool {
-    guard admitted < limit else {
-      outcomes[.rejected, default: 0] += 1
-      return false
-    }
-    admitted += 1
-    return true
-  }
-
-  /// Returns false if the statement is no longer waiting.
-  @discardableResult
-  mutating func withdraw(_ job: StatementJob) -> Bool {
-    guard let index = waiting.firstIndex(where: { $0 === job }) else { return false }
-    waiting.remove(at: index)
-    return true
-  }
-
-  mutating func release(_ job: StatementJob, _ outcome: StatementOutcome) {
-    withdraw(job)
-    admitted -= 1
-    outcomes[outcome, default: 0] += 1
-  }
 }

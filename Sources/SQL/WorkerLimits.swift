@@ -7,7 +7,11 @@ package struct WorkerLimits: Sendable {
   package var outputTimeout = Duration.seconds(300)
   package var statementMemoryBytesMax = 256 << 20
   package var temporaryBytesMax = 1 << 30
+  /// The free disk space below which the server rejects appends. Temporary files stay well above it.
+  package var reservedDiskBytes = 0
   package var statementsMax = 4
+  /// The additional statements that may wait for their clients or their rate limits.
+  package var pausedStatementsMax = 32
   /// The CPU time for a batch of up to 1 MiB. A larger batch gets proportionally more.
   package var filterTimeout = Duration.milliseconds(100)
   package var filterMemoryBytesMax = 16 << 20
@@ -32,6 +36,8 @@ package struct WorkerHost: Sendable {
   let after: @Sendable (Duration, @escaping @Sendable () -> Void) -> Void
   /// Logs a warning, which never contains SQL text or records.
   let warn: @Sendable (String) -> Void
+  /// Watches the workers of all pools.
+  let memoryGuard = MemoryGuard()
 
   package init(
     later: @escaping @Sendable (@escaping @Sendable () -> Void) -> Void,

@@ -78,6 +78,8 @@ struct ShardWriter {
   /// Why the writer has ended, or nil while it is active.
   private(set) var end: LogError?
   private var isReleasing = false
+  /// Whether the snapshot that marks the release has been written or rejected.
+  private var hasTriedFinalSnapshot = false
 
   private var pendingSnapshot: PendingSnapshot?
   /// The log's `position` when a snapshot was last rejected, or -1. The next attempt waits for more writes.
@@ -218,7 +220,8 @@ struct ShardWriter {
   private var isSnapshotDue: Bool {
     let snapshot = state.snapshot
     let written = state.position - snapshot.position
-    if isReleasing { return queue.isEmpty && written > 0 && snapshotRejectedAt < state.position }
+    // Even without new records, only the final snapshot spares the next owner the wait for this one's lease.
+    if isReleasing { return queue.isEmpty && !hasTriedFinalSnapshot }
     // Trimmed records can be purged only after a snapshot covers them.
     if isStorageLow, state.keptFrom > max(snapshot.position, snapshotRejectedKeptFrom) {
       return true
@@ -232,6 +235,7 @@ struct ShardWriter {
   }
 
   private mutating func beginSnapshot() {
+    if isReleasing { hasTriedFinalSnapshot = true }
     state.forgetIdleProducers()
     let parts = state.parts(bytesMax: limits.frameBytesMax - SnapshotPart.headerBytes)
     pendingSnapshot = PendingSnapshot(

@@ -9,13 +9,17 @@ struct SQLPools: Sendable {
   let continuous: ContinuousPool
 
   /// Starts no process. The data directory must already be locked.
-  init(_ configuration: Configuration, executor: any Executor, logger: Logger) {
+  init(_ configuration: Configuration, lanes: [any Executor], logger: Logger) {
+    let executor = lanes[0]
     let host = WorkerHost(
       later: { executor.execute($0) },
       after: { delay, job in executor.execute { _ = executor.schedule(after: delay, job) } },
       warn: { logger.warning("\($0)") })
     var limits = configuration.sql.workerLimits
     limits.recordBytesMax = configuration.recordBytesMax
+    if case .file = configuration.storeLocation {
+      limits.reservedDiskBytes = configuration.store.reserveBytes * lanes.count
+    }
     filters = FilterPool(limits, host: host)
     statements = StatementPool(limits, directory: "\(configuration.data)/sql-temp", host: host)
     continuous = ContinuousPool(limits, directory: "\(configuration.data)/sql-state", host: host)
@@ -54,7 +58,11 @@ struct SQLPools: Sendable {
     let running = MetricSample(
       "millrace_sql_statements_running", .gauge, "SQL statements that are running.",
       value: Double(statements.runningStatements))
-    return [running]
+    let paused = MetricSample(
+      "millrace_sql_statements_paused", .gauge,
+      "SQL statements that wait for a slow or rate-limited client.",
+      value: Double(statements.pausedStatements))
+    return [running, paused]
       + StatementOutcome.allCases.map {
         MetricSample(
           "millrace_sql_statements_total", .counter, "SQL statements that have ended, by outcome.",

@@ -69,7 +69,7 @@ final class Server: Sendable {
     if let recovery = store.recovery {
       Self.logRecovery(recovery, store.catalog.shardNames, logger)
     }
-    sql = SQLPools(configuration, executor: lanes[0], logger: logger)
+    sql = SQLPools(configuration, lanes: lanes, logger: logger)
     engine = try await Self.openEngine(
       store, configuration, cluster: cluster?.engineConfiguration, filters: sql.filters,
       lanes: lanes, clock: clock, logger: logger)
@@ -108,7 +108,7 @@ final class Server: Sendable {
     connectors.start()
     queries.start()
     gateway.setStarting(false)
-    try await cluster?.join(engine, port: http.port, superseded: superseded)
+    try await cluster?.join(engine, queries, port: http.port, superseded: superseded)
   }
 
   private static func listen(

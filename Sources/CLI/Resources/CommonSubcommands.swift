@@ -11,10 +11,19 @@ protocol ResourceKind {
   static var deletionEffect: String { get }
   /// The help text of `--force`, or nil if the server has no check to override.
   static var forceHelp: String? { get }
+  /// Returns a warning about what the deletion will break without an error, if there is anything.
+  static func deletionWarning(for name: String, _ response: ResponseOptions) throws(CommandError)
+    -> String?
+  /// Returns the fields that `show` adds to the server's response, except with `--json`.
+  static func details(of name: String, _ client: Client) throws(CommandError) -> JSONObject
 }
 
 extension ResourceKind {
   static var forceHelp: String? { nil }
+  static func deletionWarning(for name: String, _ response: ResponseOptions) throws(CommandError)
+    -> String?
+  { nil }
+  static func details(of name: String, _ client: Client) throws(CommandError) -> JSONObject { [:] }
   static var withArticle: String { ("aeiou".contains(singular.first!) ? "an " : "a ") + singular }
 }
 
@@ -23,6 +32,38 @@ enum StreamKind: ResourceKind {
   static let singular = "stream"
   static let deletionEffect = "and all its records"
   static let forceHelp: String? = "Delete the stream even if subscriptions or connectors use it."
+
+  static func deletionWarning(for name: String, _ response: ResponseOptions) throws(CommandError)
+    -> String?
+  {
+    let inboxes = try users(of: name, response.client()).filter { $0["type"] == "inbox" }
+    guard !inboxes.isEmpty else { return nil }
+    let names = inboxes.prefix(10).map { $0["name"]?.displayText ?? "" }.joined(separator: ", ")
+    return
+      "without this stream, \(inboxes.count == 1 ? "the inbox" : "the inboxes") \(names) will "
+      + "reject every event"
+  }
+
+  static func details(of name: String, _ client: Client) throws(CommandError) -> JSONObject {
+    let users = try users(of: name, client)
+    var details = JSONObject()
+    for (field, access) in [("written_by", "write"), ("read_by", "read")] {
+      let names = users.filter { $0["access"]?.asArray?.contains(.string(access)) == true }
+        .map { "\($0["type"]?.displayText ?? "") \($0["name"]?.displayText ?? "")" }
+      if !names.isEmpty { details[field] = .string(names.joined(separator: ", ")) }
+    }
+    return details
+  }
+
+  /// Returns nothing if the stream is missing, or if the server is too old to list its users.
+  private static func users(of name: String, _ client: Client) throws(CommandError) -> [JSONValue] {
+    do throws(CommandError) {
+      return try client.list(ClientRequest.path("streams", name, "resources"))
+    } catch {
+      guard error.problem != nil, error.code != ExitCodes.unreachable else { throw error }
+      return []
+    }
+  }
 }
 
 enum SubscriptionKind: ResourceKind {
@@ -56,7 +97,12 @@ struct ShowCommand<K: ResourceKind>: ClientCommand {
   @OptionGroup var response: ResponseOptions
 
   func execute() throws(CommandError) {
-    try response.show(ClientRequest("GET", ClientRequest.path(K.collection, name)))
+    let client = try response.client()
+    var result = try client.send(ClientRequest("GET", ClientRequest.path(K.collection, name)))
+    if !response.json, case let details = try K.details(of: name, client), !details.isEmpty {
+      result.body = Array(try client.parsed(result).merging(adding: details).text().utf8)
+    }
+    try response.show(result, client, none: "There are no results.")
   }
 }
 
@@ -76,6 +122,7 @@ struct DeleteCommand<K: ResourceKind>: ClientCommand {
 
   func execute() throws(CommandError) {
     let server = try response.serverOptions.server()
+    if let warning = try K.deletionWarning(for: name, response) { Messages.warning(warning) }
     if !force { try confirmation.confirm("Delete \(K.singular) \"\(name)\" on \(server.url)?") }
     let query = force && K.forceHelp != nil ? [(name: "force", value: "true")] : []
     // A repeated request would report that the resource does not exist.

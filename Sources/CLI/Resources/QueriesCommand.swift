@@ -135,11 +135,17 @@ struct ContinuousResume<K: ContinuousKind>: ClientCommand {
   @OptionGroup var response: ResponseOptions
 
   func execute() throws(CommandError) {
-    try response.show(
+    let client = try response.client()
+    let result = try client.send(
       ClientRequest(
         "POST", ClientRequest.path(K.collection, "\(name):resume"),
-        query: skip ? [("skip", "true")] : [],
-        isIdempotent: !skip))
+        query: skip ? [("skip", "true")] : [], isIdempotent: !skip))
+    try response.show(result, client, none: "")
+    let status = try client.parsed(result)
+    guard status["state"] == "failed" else { return }
+    throw CommandError(
+      "the \(K.singular) has failed again: \(status.at("last_error.message")?.displayText ?? "")",
+      hint: "For the next step, run: millrace problems")
   }
 }
 

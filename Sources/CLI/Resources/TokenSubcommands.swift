@@ -23,6 +23,22 @@ struct TokensList: ClientCommand {
   }
 }
 
+struct TokensResources: ClientCommand {
+  static let configuration = CommandConfiguration(
+    commandName: "resources", abstract: "List what a token created, even after it was deleted.",
+    discussion: ExitCodes.help)
+
+  @Argument(help: "Token name.") var name: String
+  @OptionGroup var response: ResponseOptions
+
+  func execute() throws(CommandError) {
+    try response.list(
+      ClientRequest.path("tokens", name, "resources"),
+      [Column("TYPE", "type"), Column("NAME", "name")],
+      none: "No existing resource was created by this token.")
+  }
+}
+
 struct TokensChange: ClientCommand {
   static let configuration = CommandConfiguration(
     commandName: "change",

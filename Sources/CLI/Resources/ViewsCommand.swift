@@ -63,6 +63,16 @@ struct RowReading: ParsableArguments {
 
   var query: [(name: String, value: String)] { fresh ? [("fresh", "true")] : [] }
 
+  /// Warns if the response has rows that no longer follow the view's input.
+  static func warnIfStale(_ response: Response, of name: String) -> Bool {
+    guard let state = response["millrace-view-state"] else { return false }
+    Messages.warning(
+      "the rows may be out of date, because the view's state is \(state); see `millrace views "
+        + "show \(name)`"
+    )
+    return true
+  }
+
   /// Prints the rows at `path` and their changes, and reconnects without a gap, until the view is deleted.
   func follow(_ path: String) throws(CommandError) {
     let client = Client(try serverOptions.server())
@@ -91,6 +101,12 @@ struct RowReading: ParsableArguments {
             hasSnapshot = true
           case "problem":
             problem = Response(status: ServerProblem(event: data).status, body: Array(data.bytes))
+          case "status":
+            if let message = data["message"]?.text {
+              Messages.warning(message)
+            } else {
+              Messages.notice("the view is running again")
+            }
           case "end": isDeleted = true
           default: break
           }
@@ -134,9 +150,11 @@ struct ViewsRows: ClientCommand {
     var printer = RowPrinter(format ?? (Terminal.output.isTerminal ? .table : .json))
     var query = reading.query
     var hasRows = false
+    var hasWarned = false
     repeat {
       let response = try client.send(
         ClientRequest("GET", path, query: query + [("page_size", "1000")]))
+      hasWarned = hasWarned || RowReading.warnIfStale(response, of: name)
       let page = JSONSlice(response.body)
       guard let items = page["items"]?.elements else {
         throw CommandError("the response from \(client.server.url) is not from a Millrace server")
@@ -172,8 +190,9 @@ struct ViewsGet: ClientCommand {
     let path = ClientRequest.path("views", name, "rows") + "/" + ClientRequest.escaped(segment)
     if reading.follow { return try reading.follow(path) }
     let client = Client(try reading.serverOptions.server())
-    Terminal.output.write(
-      json: try client.send(ClientRequest("GET", path, query: reading.query)).body)
+    let response = try client.send(ClientRequest("GET", path, query: reading.query))
+    _ = RowReading.warnIfStale(response, of: name)
+    Terminal.output.write(json: response.body)
   }
 }
 

@@ -24,12 +24,15 @@ package struct ConfirmationOptions: ParsableArguments {
   var yes = false
 
   /// Asks a yes-or-no question in a terminal, and returns at once in scripts.
-  /// Call it before creating a `Client`, whose signal handler would keep Ctrl-C from ending the prompt.
   /// - Throws: unless the user answers yes.
   package func confirm(_ question: String) throws(CommandError) {
     let terminal = Terminal.error
     guard !yes, isatty(STDIN_FILENO) == 1, terminal.isTerminal else { return }
     terminal.write("\(terminal.escaped(question, keepingLineBreaks: false)) [y/N] ")
+    // The signal handler of a `Client` would keep Ctrl-C from ending the prompt.
+    var (standard, previous) = (sigaction(), sigaction())
+    sigaction(SIGINT, &standard, &previous)
+    defer { sigaction(SIGINT, &previous, nil) }
     let reply = readLine()?.lowercased().filter { !$0.isWhitespace }
     guard reply == "y" || reply == "yes" else {
       throw CommandError(

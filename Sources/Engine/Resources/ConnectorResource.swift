@@ -6,6 +6,8 @@ public struct ConnectorDraft: Sendable {
   /// Each stream's name, with the request field to report in errors, such as `streams.0.stream`.
   public var streams: [(field: String, name: String)]
   public var settings: JSONValue
+  /// Applies only to a new connector.
+  package var createdBy: String?
   public init(streams: [(field: String, name: String)], settings: JSONValue) {
     self.streams = streams
     self.settings = settings
@@ -63,7 +65,7 @@ extension Engine {
         reply(
           bound.map { spec in
             var document = connector.document
-            document.spec = spec
+            (document.spec.streams, document.spec.settings) = (spec.streams, spec.settings)
             return document
           })
       }
@@ -95,7 +97,10 @@ extension ResourceChange {
       reply(
         claimed.map { streams in
           let uses = Dictionary(grouping: known + streams.map(\.use), by: \.name)
-          return ConnectorSpec(streams: wanted.map { uses[$0.name]![0] }, settings: draft.settings)
+          var spec = ConnectorSpec(
+            streams: wanted.map { uses[$0.name]![0] }, settings: draft.settings)
+          spec.createdBy = draft.createdBy
+          return spec
         })
     }
   }

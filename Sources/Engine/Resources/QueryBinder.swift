@@ -57,12 +57,14 @@ struct QueryBinder: Sendable {
         let uses = streams.map(\.use)
         let spec = QuerySpec(
           settings: draft.settings, inputs: inputs, into: draft.into == nil ? nil : uses.first,
-          deadLetter: draft.deadLetter == nil ? nil : uses.last)
+          deadLetter: draft.deadLetter == nil ? nil : uses.last, createdBy: draft.client)
         reply(.success(spec))
       }
       change.forEach(outputs[...], reply: finish) { output, reply in
+        var fields = StreamFields()
+        fields.createdBy = draft.client
         engine.ensureStream(
-          output.name, StreamFields(), createOnly: false, on: change.executor,
+          output.name, fields, createOnly: false, on: change.executor,
           reply: onSuccess(else: reply) { _ in change.claim(output, reply: reply) })
       }
     }

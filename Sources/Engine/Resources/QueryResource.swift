@@ -7,15 +7,18 @@ package struct QueryDraft: Sendable {
   package var inputs: [(stream: String, start: SubscriptionStart)]
   package var into: String?
   package var deadLetter: String?
+  /// The token of the request, which becomes the creator of everything that the request creates.
+  package var client: String?
 
   package init(
     settings: JSONValue, inputs: [(stream: String, start: SubscriptionStart)], into: String?,
-    deadLetter: String?
+    deadLetter: String?, client: String?
   ) {
     self.settings = settings
     self.inputs = inputs
     self.into = into
     self.deadLetter = deadLetter
+    self.client = client
   }
 }
 
@@ -114,7 +117,9 @@ extension ResourceChange {
             reply(view.map { _ in document })
           }
         }
-        try draftStream(StreamSpec(), reply: addView)
+        var streamSpec = StreamSpec()
+        streamSpec.createdBy = spec?.createdBy
+        try draftStream(streamSpec, reply: addView)
       })
   }
 

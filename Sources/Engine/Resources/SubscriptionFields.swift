@@ -13,6 +13,8 @@ public struct SubscriptionFields: Sendable, Equatable {
   public var delivery: Field<DeliveryFields> = .absent
   package var filter = FilterFields()
   package var delay: Field<Duration?> = .absent
+  /// Applies only to a new subscription.
+  package var createdBy: String?
   public init() {}
 }
 

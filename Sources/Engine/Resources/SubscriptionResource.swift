@@ -119,6 +119,7 @@ extension ResourceChange {
     guard case .set(let stream) = fields.stream else { throw .missing(field: "stream") }
     var spec = SubscriptionSpec(
       stream: stream, streamIncarnation: 0, start: .earliest, startPlaces: [])
+    spec.createdBy = fields.createdBy
     if case .set(let start) = fields.start { spec.start = start }
     if case .set(let ordering) = fields.ordering { spec.ordering = ordering }
     try fields.patch(&spec, freshSecret: freshSecret, now: catalog.time.now)

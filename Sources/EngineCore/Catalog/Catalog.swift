@@ -245,7 +245,7 @@ package final class Catalog: Sendable {
       .filter { $0.streamReferences.contains { $0.refers(to: stream) } }
   }
 
-  private func user(_ kind: ResourceKind, named name: String) -> (any StreamUser)? {
+  package func user(_ kind: ResourceKind, named name: String) -> (any StreamUser)? {
     switch kind {
     case .subscription: subscriptions.entry(named: name)
     case .connector: connectors.entry(named: name)

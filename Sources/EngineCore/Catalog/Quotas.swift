@@ -70,9 +70,10 @@ public struct Quota: Sendable {
   }
   public let subject: Subject
   public let limits: Limits
-  fileprivate let use: Use
+  package let queriesMax: Int?
+  let use: Use
 
-  fileprivate final class Use: Sendable {
+  final class Use: Sendable {
     struct State {
       var requests = TokenBucket()
       /// The buckets for request bodies and for response bodies.
@@ -87,14 +88,17 @@ public struct Quota: Sendable {
       var measuredAt: Duration?
       /// The names of streams that are being created.
       var newStreams: Set<String> = []
+      /// The number of queries and views that are being created.
+      var newQueries = 0
     }
     let state = Mutex(State())
   }
 
-  /// Returns nil if `limits` is empty.
+  /// Returns nil if there are no limits.
   /// - Parameter before: The quota of the previous revision, whose usage is carried over.
-  init?(_ limits: Limits, of subject: Subject, before: Quota?) {
-    guard !limits.isEmpty else { return nil }
+  init?(_ limits: Limits, of subject: Subject, before: Quota?, queriesMax: Int? = nil) {
+    guard !limits.isEmpty || queriesMax != nil else { return nil }
+    self.queriesMax = queriesMax
     self.subject = subject
     self.limits = limits
     use = before?.use ?? Use()
@@ -207,202 +211,6 @@ public struct Quota: Sendable {
         rests.append(Rest(limit: .liveConnections, max: max, left: Swift.max(0, max - state.live)))
       }
       return rests
-    }
-  }
-}
-
-// MARK: - Storage
-
-extension Quota {
-  /// A reservation of bytes or of a stream name for one request. Releasing the object ends the reservation.
-  public final class Hold: Sendable {
-    private let use: Use
-    private let bytes: Int
-    private let stream: String?
-
-    fileprivate init(_ use: Use, bytes: Int = 0, stream: String? = nil) {
-      self.use = use
-      self.bytes = bytes
-      self.stream = stream
-    }
-
-    deinit {
-      use.state.withLock { state in
-        state.heldBytes -= bytes
-        if let stream { state.newStreams.remove(stream) }
-      }
-    }
-  }
-
-  /// Reverts `Engine.countStored` for bytes that will not be appended.
-  func refundStored(_ bytes: Int) {
-    use.state.withLock { state in state.storedBytes = state.storedBytes.map { max(0, $0 - bytes) } }
-  }
-}
-
-extension Scopes {
-  /// Returns the prefixes and exact names for which one of `rights` is granted. No two results overlap.
-  package func names(_ rights: Rights) -> (prefixes: [String], exactNames: [String]) {
-    if allowAlways(rights) { return ([""], []) }
-    let patterns = Set(all.filter { rights.contains($0.right) }.compactMap(\.pattern)).sorted()
-    var prefixes: [String] = []
-    // In sorted order, a prefix comes before the longer patterns that it covers.
-    for pattern in patterns where pattern.hasSuffix("*") {
-      let prefix = String(pattern.dropLast())
-      if !prefixes.contains(where: prefix.hasPrefix) { prefixes.append(prefix) }
-    }
-    let exactNames = patterns.filter { name in
-      !name.hasSuffix("*") && !prefixes.contains(where: name.hasPrefix)
-    }
-    return (prefixes, exactNames)
-  }
-}
-
-extension Engine {
-  /// Reserves one of the token's `streams` quota for creating `name`. Returns nil if no reservation is needed. The
-  /// quota counts every stream that `scopes` can manage, regardless of which token created it.
-  public func holdStream(
-    _ name: String, _ quota: Quota, _ scopes: Scopes
-  ) throws(Quota.Refusal) -> Quota.Hold? {
-    try StorageLimit(.streams, of: quota, self)?.holdStream(name, scopes)
-  }
-
-  /// Reserves `bytes` of the stream's `stored_bytes` limit for an append. Returns nil if the stream has no such limit.
-  /// The limit is exact on a single server. In a cluster, the sizes of remote shards may be a second old.
-  public func holdRoom(
-    for bytes: Int, in stream: Stream, on executor: any Executor
-  ) throws(Quota.Refusal) -> Quota.Hold? {
-    try StorageLimit(.storedBytes, of: stream.quota, self)?.hold(bytes, in: stream, on: executor)
-  }
-
-  /// Rejects an append before its body arrives if `stream` is full. In a cluster, only `holdRoom` checks the limit.
-  public func checkRoom(in stream: Stream) throws(Quota.Refusal) {
-    try StorageLimit(.storedBytes, of: stream.quota, self)?.checkNotFull(stream)
-  }
-
-  /// Counts `bytes` against the token's `stored_bytes` limit, which covers all streams that `scopes` can append to.
-  /// Their size is measured once a second, or every 10 seconds in a cluster, where that requires calls to other nodes.
-  public func countStored(
-    _ bytes: Int, _ quota: Quota, _ scopes: Scopes, on executor: any Executor
-  ) throws(Quota.Refusal) {
-    try StorageLimit(.storedBytes, of: quota, self)?.count(bytes, scopes, on: executor)
-  }
-}
-
-/// Enforces one `streams` or `stored_bytes` limit against the contents of the catalog.
-private struct StorageLimit: Sendable {
-  private let engine: Engine
-  private let use: Quota.Use
-  private let kind: LimitKind
-  private let max: Int
-
-  /// Returns nil if the quota has no limit of this kind.
-  init?(_ kind: LimitKind, of quota: Quota?, _ engine: Engine) {
-    guard let quota, let max = quota.limits[kind] else { return nil }
-    (self.engine, use, self.kind, self.max) = (engine, quota.use, kind, max)
-  }
-
-  /// The suggested wait is 10 seconds, because without a trim no space is freed before the next retention sweep.
-  private var rejection: Quota.Refusal { Quota.Refusal(limit: kind, max: max, wait: .seconds(10)) }
-
-  func holdStream(_ name: String, _ scopes: Scopes) throws(Quota.Refusal) -> Quota.Hold? {
-    guard engine.stream(named: name) == nil else { return nil }
-    return try use.state.withLock { state throws(Quota.Refusal) in
-      // A concurrent request has reserved this name, and only one of the two can create the stream.
-      if state.newStreams.contains(name) { return nil }
-      var names = state.newStreams
-      forEachStream(scopes, [.manageStreams, .createStreams]) { stream in
-        names.insert(stream.name)
-        return names.count < max
-      }
-      guard names.count < max else { throw rejection }
-      state.newStreams.insert(name)
-      return Quota.Hold(use, stream: name)
-    }
-  }
-
-  func hold(_ bytes: Int, in stream: Stream, on executor: any Executor) throws(Quota.Refusal)
-    -> Quota.Hold
-  {
-    if engine.isClustered, isMeasurementDue(after: .seconds(1)) {
-      engine.refresh(stream.shards, within: .seconds(5), on: executor) { _ in }
-    }
-    return try use.state.withLock { state throws(Quota.Refusal) in
-      let stored = stream.shards.reduce(state.heldBytes) { $0 + $1.bytes }
-      guard stored + bytes <= max else { throw rejection }
-      state.heldBytes += bytes
-      return Quota.Hold(use, bytes: bytes)
-    }
-  }
-
-  func checkNotFull(_ stream: Stream) throws(Quota.Refusal) {
-    if !engine.isClustered, stream.shards.reduce(0, { $0 + $1.bytes }) >= max { throw rejection }
-  }
-
-  func count(_ bytes: Int, _ scopes: Scopes, on executor: any Executor) throws(Quota.Refusal) {
-    if isMeasurementDue(after: .seconds(engine.isClustered ? 10 : 1)) {
-      measure(scopes, on: executor)
-    }
-    try use.state.withLock { state throws(Quota.Refusal) in
-      let stored = state.storedBytes ?? 0
-      guard stored + bytes <= max else { throw rejection }
-      state.storedBytes = stored + bytes
-    }
-  }
-
-  /// Returns true, and restarts the interval, if the stored size is due to be measured again.
-  private func isMeasurementDue(after interval: Duration) -> Bool {
-    let now = engine.services.time.monotonic
-    return use.state.withLock { state in
-      if let last = state.measuredAt, now - last < interval { return false }
-      state.measuredAt = now
-      return true
-    }
-  }
-
-  private func measure(_ scopes: Scopes, on executor: any Executor) {
-    let findShards: @Sendable () -> [Shard] = {
-      var shards: [Shard] = []
-      forEachStream(scopes, .appendToStreams) { stream in
-        shards += stream.shards
-        return true
-      }
-      return shards
-    }
-    let store: @Sendable ([Shard]) -> Void = { shards in
-      let stored = shards.reduce(0) { $0 + $1.bytes }
-      use.state.withLock { $0.storedBytes = stored }
-    }
-    if engine.isClustered {
-      let shards = findShards()
-      engine.refresh(shards, within: .seconds(5), on: executor) { _ in store(shards) }
-    } else if engine.catalog.streams.count > engine.settings.retentionSlice,
-      use.state.withLock({ $0.storedBytes != nil })
-    {
-      engine.settings.background { store(findShards()) }
-    } else {
-      store(findShards())
-    }
-  }
-
-  /// Calls `body` with each stream on which `scopes` grant one of `rights`, until it returns false.
-  private func forEachStream(_ scopes: Scopes, _ rights: Rights, _ body: (Stream) -> Bool) {
-    let (prefixes, exactNames) = scopes.names(rights)
-    for name in exactNames {
-      if let stream = engine.stream(named: name), !body(stream) { return }
-    }
-    for prefix in prefixes {
-      var after: String?
-      while true {
-        let page = engine.streams(
-          prefix: prefix, after: after, limit: engine.settings.retentionSlice)
-        // A wildcard does not cover the system streams.
-        for stream in page where !ResourceName.isSystemStream(stream.name) && !body(stream) {
-          return
-        }
-        guard page.count == engine.settings.retentionSlice, let last = page.last else { break }
-        after = last.name
-      }
     }
   }
 }

@@ -54,6 +54,7 @@ package struct StoredStream: DirectoryDocument {
       "labels": .object(JSONObject(labels)),
     ]
     spec.lifecycle.store(in: &members)
+    members.storeCreator(spec.createdBy)
     if let usedAt { members["used_at"] = .integer(usedAt.milliseconds) }
     var document = JSONValue.object(members)
     spec.limits.store(in: &document)
@@ -80,6 +81,7 @@ package struct StoredStream: DirectoryDocument {
         bytes: try kept.optional("bytes") { $0.asString.flatMap { Int($0) } }),
       labels: try reader.texts("labels"), limits: try Limits(in: reader))
     spec.lifecycle = try StreamLifecycle(in: reader)
+    spec.createdBy = try reader.creator()
     usedAt = try reader.optional("used_at", \.asInteger).map(Timestamp.init(milliseconds:))
     restores = try RestoreHistory(in: reader, shardCount: shards.count)
     if let stored = reader["view"] {
@@ -92,6 +94,7 @@ extension StreamFields {
   /// The spec of a new stream: these fields, with defaults for those that are absent.
   package var spec: StreamSpec {
     var spec = StreamSpec()
+    spec.createdBy = createdBy
     shardCount.patch(&spec.shardCount)
     patch(&spec)
     return spec
@@ -190,6 +193,7 @@ package struct StoredSubscription: DirectoryDocument {
       "state": Self.encoded(spec.state),
     ]
     spec.filter?.write(into: &document)
+    document.storeCreator(spec.createdBy)
     if let delay = spec.delay { document["delay_ms"] = .integer(delay.milliseconds) }
     // No stream has the incarnation 0, so an earlier release cannot resume or change the subscription.
     if !features.isEmpty { document.gate(with: ["stream_incarnation": "0", "state": "paused"]) }
@@ -254,6 +258,7 @@ extension StoredSubscription {
     spec.maxDeliveries = Int(try reader.integer("max_deliveries"))
     spec.backoff = try reader.durations("backoff_ms")
     spec.deadLetter = try reader.optional("dead_letter", \.asString)
+    spec.createdBy = try reader.creator()
     spec.delay = try reader.optional("delay_ms") { $0.asInteger.map { .milliseconds($0) } }
     spec.filter = FilterSpec(
       condition: try reader.optional("where", \.asString),
@@ -360,6 +365,7 @@ package struct StoredConnector: DirectoryDocument {
         }),
       "settings": spec.settings,
     ]
+    document.storeCreator(spec.createdBy)
     if !features.isEmpty {
       // No stream has the incarnation 0, so an earlier release cannot run the connector.
       let deleted = spec.streams.map {
@@ -394,6 +400,7 @@ package struct StoredConnector: DirectoryDocument {
     }
     guard let settings = reader["settings"] else { throw reader.damage("settings") }
     spec = ConnectorSpec(streams: streams, settings: settings)
+    spec.createdBy = try reader.creator()
   }
 }
 
@@ -461,6 +468,8 @@ package struct StoredFields {
     return texts
   }
 
+  func creator() throws(CatalogLoadError) -> String? { try optional("created_by", \.asString) }
+
   func durations(_ field: String) throws(CatalogLoadError) -> [Duration] {
     try array(field) { $0.asInteger.map { .milliseconds($0) } }
   }
@@ -475,5 +484,12 @@ extension StoredFields {
     } catch {
       throw .document(key: name, reason: "\(error)")
     }
+  }
+}
+
+extension JSONObject {
+  /// Adds the field `created_by` to a stored document or a response, if the creator is known.
+  package mutating func storeCreator(_ token: String?) {
+    if let token { self["created_by"] = .string(token) }
   }
 }

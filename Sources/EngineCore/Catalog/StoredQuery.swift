@@ -26,7 +26,8 @@ package struct StoredQuery: DirectoryDocument {
   ) -> ContinuousQuery {
     ContinuousQuery(
       kind: kind, name: name, spec: spec, createdAt: createdAt, revision: revision,
-      journal: before?.journal ?? maker.shards([journal])[0])
+      journal: before?.journal ?? maker.shards([journal])[0],
+      stateSize: before?.stateSize ?? StateSizeCell())
   }
 
   package var encoded: [UInt8] { Array(value.text().utf8) }
@@ -40,7 +41,7 @@ package struct StoredQuery: DirectoryDocument {
       object["start"] = .array(input.start.map { .string($0.description) })
       return JSONValue.object(object)
     }
-    return [
+    var document: JSONObject = [
       "created_at": .integer(createdAt.milliseconds),
       "journal": .string(journal.description),
       "settings": spec.settings,
@@ -50,6 +51,8 @@ package struct StoredQuery: DirectoryDocument {
       "paused": .bool(spec.isPaused),
       "generation": .string(String(spec.generation)),
     ]
+    document.storeCreator(spec.createdBy)
+    return .object(document)
   }
 }
 
@@ -77,7 +80,7 @@ extension StoredQuery {
       spec: QuerySpec(
         settings: settings, inputs: inputs, into: try reader.optional("into", use),
         deadLetter: try reader.optional("dead_letter", use), isPaused: isPaused,
-        generation: try reader.unsigned("generation")),
+        generation: try reader.unsigned("generation"), createdBy: try reader.creator()),
       createdAt: Timestamp(milliseconds: try reader.integer("created_at")),
       journal: ShardID(try reader.unsigned("journal")))
   }

@@ -3,7 +3,7 @@ import Synchronization
 import Wire
 
 /// The raw values appear in messages to clients and to other nodes.
-package enum ResourceKind: String, Sendable {
+package enum ResourceKind: String, Sendable, CaseIterable {
   case stream, subscription, connector, query, view, inbox, token
 
   /// The kinds whose streams can be deleted only by force.
@@ -31,7 +31,7 @@ package struct StreamReference: Sendable, Equatable {
     self.init(access, use.name, incarnation: use.incarnation, field: field)
   }
 
-  func refers(to stream: Stream) -> Bool {
+  package func refers(to stream: Stream) -> Bool {
     name == stream.name && (incarnation == nil || incarnation == stream.incarnation)
   }
 }
@@ -40,7 +40,13 @@ package struct StreamReference: Sendable, Equatable {
 package protocol StreamUser: Sendable {
   var resourceKind: ResourceKind { get }
   var name: String { get }
+  var createdBy: String? { get }
   var streamReferences: [StreamReference] { get }
+}
+
+extension StreamUser {
+  /// The names of the streams that the resource reads.
+  package var inputs: [String] { streamReferences.filter { $0.access == .read }.map(\.name) }
 }
 
 extension SubscriptionSpec {
@@ -53,6 +59,7 @@ extension SubscriptionSpec {
 
 extension Subscription: StreamUser {
   package var resourceKind: ResourceKind { .subscription }
+  package var createdBy: String? { spec.createdBy }
   package var streamReferences: [StreamReference] { spec.streamReferences }
 }
 
@@ -65,6 +72,7 @@ extension StreamReference.Access {
 
 extension Connector: StreamUser {
   package var resourceKind: ResourceKind { .connector }
+  package var createdBy: String? { spec.createdBy }
   package var streamReferences: [StreamReference] {
     let access = StreamReference.Access(ofConnectorWith: spec.settings)
     return spec.streams.map { StreamReference(access, $0, field: "streams") }
@@ -73,6 +81,7 @@ extension Connector: StreamUser {
 
 extension ContinuousQuery: StreamUser {
   package var resourceKind: ResourceKind { ResourceKind(kind) }
+  package var createdBy: String? { spec.createdBy }
   /// A view's own stream is not listed, because it is part of the view.
   package var streamReferences: [StreamReference] {
     spec.inputs.map { StreamReference(.read, $0.stream, field: "sql") }
@@ -84,6 +93,7 @@ extension ContinuousQuery: StreamUser {
 
 extension Inbox: StreamUser {
   package var resourceKind: ResourceKind { .inbox }
+  package var createdBy: String? { spec.createdBy }
   package var streamReferences: [StreamReference] {
     [StreamReference(.write, spec.stream, field: "stream")]
   }
@@ -94,20 +104,37 @@ extension Stream {
   package var use: ConnectorSpec.Use { ConnectorSpec.Use(name: name, incarnation: incarnation) }
 }
 
-/// Indexes the catalog by stream. Thread-safe.
+/// Indexes the catalog by stream and by creator. Thread-safe.
 ///
-/// Invariant: no list in `users` or `claims` is empty.
+/// Invariant: no list in `users`, `created` or `claims` is empty.
 package final class CatalogLedger: Sendable {
   private struct Use: Hashable {
     var stream: String
     var kind: ResourceKind
   }
+  private struct Creation: Hashable {
+    var token: String
+    var kind: ResourceKind
+  }
+
   private struct State {
     var shardCount = 0
     var views = NameList()
     var users: [Use: NameList] = [:]
     /// The resources whose pending changes will use each stream. A name appears once per claim.
     var claims: [Use: [String]] = [:]
+    var created: [Creation: NameList] = [:]
+
+    mutating func setCreator(
+      of name: String, _ kind: ResourceKind, from old: String?, to new: String?
+    ) {
+      guard old != new else { return }
+      if let key = old.map({ Creation(token: $0, kind: kind) }) {
+        created[key]?.remove(name)
+        if created[key]?.isEmpty == true { created[key] = nil }
+      }
+      if let new { created[Creation(token: new, kind: kind), default: NameList()].insert(name) }
+    }
   }
   private let state = Mutex(State())
   private let changes = Atomic<Int>(0)
@@ -122,7 +149,11 @@ package final class CatalogLedger: Sendable {
   func replace(_ before: Stream?, with now: Stream?) {
     changes.wrappingAdd(1, ordering: .releasing)
     forks.replace(before, with: now)
-    state.withLock { $0.shardCount += (now?.shards.count ?? 0) - (before?.shards.count ?? 0) }
+    state.withLock { state in
+      state.shardCount += (now?.shards.count ?? 0) - (before?.shards.count ?? 0)
+      guard let name = (now ?? before)?.name else { return }
+      state.setCreator(of: name, .stream, from: before?.spec.createdBy, to: now?.spec.createdBy)
+    }
   }
 
   func replace<User: StreamUser>(_ before: User?, with now: User?) {
@@ -140,6 +171,7 @@ package final class CatalogLedger: Sendable {
       for stream in used.subtracting(gone) {
         state.users[Use(stream: stream, kind: kind), default: NameList()].insert(name)
       }
+      state.setCreator(of: name, kind, from: before?.createdBy, to: now?.createdBy)
       if kind == .view, before == nil { state.views.insert(name) }
       if kind == .view, now == nil { state.views.remove(name) }
     }
@@ -151,12 +183,22 @@ package final class CatalogLedger: Sendable {
   }
 
   /// Returns the names of up to `limit` resources of `kind` that use `stream`, in order.
-  func users(
+  package func users(
     of stream: String, _ kind: ResourceKind, prefix: String, after: String?, limit: Int
   ) -> [String] {
     state.withLock { state in
       let users = state.users[Use(stream: stream, kind: kind)]
       return users?.page(prefix: prefix, after: after, limit: limit) ?? []
+    }
+  }
+
+  /// Returns the names of up to `limit` resources of `kind` that `token` created, in order.
+  package func created(
+    by token: String, _ kind: ResourceKind, after: String? = nil, limit: Int = .max
+  ) -> [String] {
+    state.withLock { state in
+      state.created[Creation(token: token, kind: kind)]?.page(
+        prefix: "", after: after, limit: limit) ?? []
     }
   }
 

@@ -22,6 +22,8 @@ public struct TokenSpec: Sendable, Equatable {
   public var labels: [String: String] = [:]
   public var limits: Limits = [:]
   public var keys: [TokenKey] = []
+  /// The limit `queries`. It is not in `limits`, because a new case of `LimitKind` would break exhaustive switches.
+  package var queriesMax: Int?
 
   package init(
     scopes: Scopes = Scopes.nothing, expiresAt: Timestamp? = nil, labels: [String: String] = [:],
@@ -42,6 +44,7 @@ public struct TokenFields: Sendable, Equatable {
   /// For PUT, all labels. For PATCH, the labels to change, where nil removes a label.
   public var labels: Field<[String: String?]> = .absent
   public var limits: Field<LimitChanges> = .absent
+  package var queriesMax: Field<Int?> = .absent
   private static let labelsMax = 64
   public init() {}
 
@@ -49,6 +52,7 @@ public struct TokenFields: Sendable, Equatable {
     scopes.patch(&spec.scopes)
     expiresAt.patch(&spec.expiresAt)
     spec.limits.patch(limits)
+    queriesMax.patch(&spec.queriesMax)
     if case .set(let changes) = labels {
       for (label, value) in changes { spec.labels[label] = value }
       guard spec.labels.count <= Self.labelsMax else {
@@ -63,6 +67,7 @@ public struct TokenFields: Sendable, Equatable {
     different.compare(scopes, with: spec.scopes, "scopes")
     different.compare(expiresAt, with: spec.expiresAt, "expires_at")
     different.compare(limits, with: spec.limits)
+    different.compare(queriesMax, with: spec.queriesMax, "limits.queries")
     if case .set(let wanted) = labels, wanted.compactMapValues({ $0 }) != spec.labels {
       different.names.append("labels")
     }
@@ -93,7 +98,9 @@ public final class Token: DirectoryEntry {
     spec = document.spec
     createdAt = document.createdAt
     self.revision = revision
-    quota = Quota(document.spec.limits, of: .token(document.name), before: before?.quota)
+    quota = Quota(
+      document.spec.limits, of: .token(document.name), before: before?.quota,
+      queriesMax: document.spec.queriesMax)
   }
 
   public var version: EntryVersion { EntryVersion(incarnation: incarnation, revision: revision) }
@@ -156,6 +163,7 @@ package struct StoredToken: DirectoryDocument {
         }),
     ]
     spec.limits.store(in: &document)
+    if let max = spec.queriesMax { document = document.merging(["limits": ["queries": "\(max)"]]) }
     return Array(document.text().utf8)
   }
 
@@ -177,6 +185,11 @@ package struct StoredToken: DirectoryDocument {
     spec.scopes = Scopes(try reader.array("scopes") { $0.asString }.compactMap { Scope($0) })
     spec.labels = try reader.texts("labels")
     spec.limits = try Limits(in: reader)
+    spec.queriesMax = try reader["limits"].flatMap { limits throws(CatalogLoadError) in
+      try StoredFields(name: name, value: limits).optional("queries") {
+        $0.asString.flatMap { Int($0) }
+      }
+    }
     for secret in try reader.array("secrets", { StoredFields(name: name, value: $0) }) {
       guard let hash = Base64.decode(try secret.text("sha256")), hash.count == Digest.sha256Bytes
       else { throw reader.damage("secrets") }

@@ -33,6 +33,8 @@ package final class Cluster: Sendable {
   private struct State {
     var quorum = QuorumCheck()
     var map = PlacementMap(serial: 0, nodes: [])
+    /// The map before the last change of placement.
+    var previousMap: PlacementMap?
     var pins = PinnedShards()
     /// The reason that this node may not own shards, or nil if it may.
     var refusal: String? = "the cluster nodes have not discovered each other yet"
@@ -73,6 +75,22 @@ package final class Cluster: Sendable {
       return .nowhere("no node is available to own shards")
     }
     return map.nodes[index] == node ? .here : .node(map.nodes[index])
+  }
+
+  /// Returns the other node that owned the shard before the last change of placement, if it is still reachable.
+  func formerOwner(of shard: Shard) -> NodeID? {
+    let (map, present) = state.withLock { ($0.previousMap, $0.present) }
+    return map?.uncachedOwner(of: shard).flatMap { $0 != node && present.contains($0) ? $0 : nil }
+  }
+
+  /// Returns the owner that each shard will have once this node has started or stopped draining. Returns nil if the
+  /// placement cannot be predicted, or if no other node owns shards.
+  package func plannedOwners(of shards: [Shard], whenDraining isDraining: Bool) -> [NodeID?]? {
+    let others = ownerNodes.filter { $0 != node }
+    guard !others.isEmpty else { return nil }
+    let map = PlacementMap(
+      serial: 0, nodes: isDraining ? others : (others + [node]).sorted(), pins: pins.pins)
+    return shards.map(map.uncachedOwner)
   }
 
   /// Groups `shards` by owner, and keeps their order.
@@ -121,6 +139,11 @@ package final class Cluster: Sendable {
       }.map(\.id)
       if state.refusal == nil, nodes == state.map.nodes { return nil }
       state.refusal = nil
+      // A node that has just started owns what the others owned without it.
+      state.previousMap =
+        state.map.nodes.isEmpty
+        ? PlacementMap(serial: 0, nodes: nodes.filter { $0 != node }, pins: state.pins.pins)
+        : state.map
       state.map = PlacementMap(
         serial: state.map.serial + 1, nodes: nodes, pins: state.pins.pins)
       return state.watchers
@@ -134,6 +157,7 @@ package final class Cluster: Sendable {
       let isNew = pins.pins != state.pins.pins
       state.pins = pins
       if !isNew { return nil }
+      state.previousMap = state.map
       state.map = PlacementMap(
         serial: state.map.serial + 1, nodes: state.map.nodes, pins: pins.pins)
       return state.watchers

@@ -23,6 +23,8 @@ package enum PeerCall: Sendable {
   /// Reports that a producer's request was permanently rejected by these shards, or before it reached any (nil).
   case refused(ProducerStamp, by: [Int]?, atHome: Bool)
   case producerHistory(String)
+  /// Asks the shard's former owner to respond once it has released the shard.
+  case awaitRelease
 
   /// The longest accepted timeout, in milliseconds.
   private static let timeMax: UInt64 = 3_600_000
@@ -87,6 +89,7 @@ package enum PeerCall: Sendable {
     case .producerHistory(let producer):
       name(14)
       buffer.writePeer(producer)
+    case .awaitRelease: name(15)
     }
     return buffer
   }
@@ -133,6 +136,7 @@ package enum PeerCall: Sendable {
         by: try reader.optional { reader throws(PeerDecodingError) in try reader.counts() },
         atHome: try reader.byte() == 1)
     case 14: return .producerHistory(try reader.text())
+    case 15: return .awaitRelease
     default: throw PeerDecodingError()
     }
   }

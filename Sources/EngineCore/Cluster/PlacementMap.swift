@@ -34,6 +34,12 @@ final class PlacementMap: Sendable {
     return node
   }
 
+  /// Returns the shard's owner in a map that is not the current one.
+  func uncachedOwner(of shard: Shard) -> NodeID? {
+    guard !nodes.isEmpty else { return nil }
+    return nodes[pinned[shard.id] ?? node(shard.id, index: shard.index, of: shard.shardCount)]
+  }
+
   /// Returns the owner by hash, ignoring pins. The shards of a stream have consecutive IDs, and `index` is the shard's
   /// index among them.
   func node(_ id: ShardID, index: Int, of count: Int) -> Int {

@@ -16,6 +16,8 @@ public struct ConnectorSpec: Sendable, Equatable {
   public var streams: [Use]
   /// The settings that the IO module interprets. The Engine only stores them.
   public var settings: JSONValue
+  /// The name of the token that created the connector. Nil if authentication was off, or before version 0.3.
+  package var createdBy: String?
   public init(streams: [Use], settings: JSONValue) {
     self.streams = streams
     self.settings = settings

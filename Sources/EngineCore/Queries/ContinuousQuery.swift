@@ -1,4 +1,5 @@
 // The catalog entry of a continuous query or a view, and the Engine's lookups of it.
+import Synchronization
 import Wire
 
 package struct QuerySpec: Sendable, Equatable {
@@ -22,10 +23,13 @@ package struct QuerySpec: Sendable, Equatable {
   package var isPaused = false
   /// The number of resets.
   package var generation: UInt64 = 0
+  /// The name of the token that created the query or view. Nil if authentication was off, or before version 0.3.
+  package var createdBy: String?
 
   package init(
     settings: JSONValue, inputs: [Input] = [], into: ConnectorSpec.Use? = nil,
-    deadLetter: ConnectorSpec.Use? = nil, isPaused: Bool = false, generation: UInt64 = 0
+    deadLetter: ConnectorSpec.Use? = nil, isPaused: Bool = false, generation: UInt64 = 0,
+    createdBy: String? = nil
   ) {
     self.settings = settings
     self.inputs = inputs
@@ -33,6 +37,7 @@ package struct QuerySpec: Sendable, Equatable {
     self.deadLetter = deadLetter
     self.isPaused = isPaused
     self.generation = generation
+    self.createdBy = createdBy
   }
 }
 
@@ -53,10 +58,11 @@ package final class ContinuousQuery: Sendable {
   package let revision: Revision
   /// The shard that stores the steps. The query runs on the node that owns it (`Engine.home(of:)`).
   package let journal: Shard
+  package let stateSize: StateSizeCell
 
   init(
     kind: Kind, name: String, spec: QuerySpec, createdAt: Timestamp, revision: Revision,
-    journal: Shard
+    journal: Shard, stateSize: StateSizeCell
   ) {
     self.kind = kind
     self.name = name
@@ -64,15 +70,29 @@ package final class ContinuousQuery: Sendable {
     self.createdAt = createdAt
     self.revision = revision
     self.journal = journal
+    self.stateSize = stateSize
   }
 
   /// Distinguishes this query or view from all others, including earlier and later ones with the same name.
   package var incarnation: UInt64 { journal.id.rawValue }
   package var version: EntryVersion { EntryVersion(incarnation: incarnation, revision: revision) }
 
+  /// The name of the stream that receives the results.
+  package var outputName: String { spec.into?.name ?? name }
+
   /// The producer ID with which it appends to every shard. Clients cannot use this prefix.
   package var producer: String { Self.producerPrefix + String(incarnation) }
   static let producerPrefix = "_query."
+}
+
+/// The last size of a query's state that this node has learned, for quotas. All revisions share one. Thread-safe.
+package final class StateSizeCell: Sendable {
+  private let value = Atomic(0)
+
+  package var bytes: Int {
+    get { value.load(ordering: .relaxed) }
+    set { value.store(newValue, ordering: .relaxed) }
+  }
 }
 
 extension Engine {

@@ -1,4 +1,4 @@
-// Carries requests between the runners of queries and views on different nodes. The IO module encodes them.
+// Carries requests between the runners of queries and views on different nodes. QueryRuntime encodes them.
 import NIOCore
 import Wire
 
@@ -15,6 +15,21 @@ extension Engine {
   /// Sets the handler for the requests that other nodes send with `callQueries`.
   package func handleQueryCalls(_ handler: @escaping QueryCallHandler) {
     queryCalls.watcher = handler
+  }
+
+  /// Updates `stateSize` of the queries that run on other nodes, and calls `then` on any thread.
+  package typealias StateSizeSource =
+    @Sendable ([ContinuousQuery], any Executor, _ then: @escaping @Sendable () -> Void) -> Void
+
+  package func provideStateSizes(_ source: @escaping StateSizeSource) {
+    stateSizeSource.watcher = source
+  }
+
+  func refreshStateSizes(
+    of queries: [ContinuousQuery], on executor: any Executor, then: @escaping @Sendable () -> Void
+  ) {
+    guard let source = stateSizeSource.watcher else { return then() }
+    source(queries, executor, then)
   }
 
   /// Sends `request` to the handler on `node`. The response is empty if that node has no handler yet.

@@ -257,7 +257,20 @@ package final class ShardOwner: LogClient, StoppableOwner {
       state = .opening(queue)
     case .closed:
       state = .opening([then])
-      openLog()
+      openAfterRelease()
+    }
+  }
+
+  /// Lets a former owner that is still running release the shard first. A takeover would fence its release, and would
+  /// then have to wait for its whole lease.
+  private func openAfterRelease() {
+    guard let cluster = services.cluster, let former = cluster.formerOwner(of: shard) else {
+      return openLog()
+    }
+    let owner = Confined(self, to: shard.executor)
+    let message = PeerCall.awaitRelease.message(of: shard.id, within: cluster.ownerTerm)
+    cluster.peers.call(former, message, within: cluster.ownerTerm, on: shard.executor) { _ in
+      if case .opening = owner.value.state { owner.value.openLog() }
     }
   }
 

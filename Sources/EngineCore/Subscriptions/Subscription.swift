@@ -81,6 +81,8 @@ public struct SubscriptionSpec: Sendable, Equatable {
   package var filter: FilterSpec?
   /// How long after its append a record becomes available for delivery. Never zero.
   package var delay: Duration?
+  /// The name of the token that created the subscription. Nil if authentication was off, or before version 0.3.
+  package var createdBy: String?
 
   public init(
     stream: String, streamIncarnation: UInt64, start: SubscriptionStart, startPlaces: [Offset]

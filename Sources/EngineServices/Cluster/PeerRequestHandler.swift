@@ -55,6 +55,11 @@ private struct PeerRequestHandler: Sendable {
       return executor.execute { reply(PeerResponse.failed(undecodable)) }
     }
     let (time, call) = (request.time, request.call)
+    if case .awaitRelease = call, let shard = services.cluster?.shards[request.shard]?.shard {
+      return awaitRelease(of: shard, until: services.time.monotonic + time) {
+        executor.execute { reply(PeerResponse.done { _ in }) }
+      }
+    }
     guard let entry = entry(of: request.shard) else {
       return executor.execute { reply(PeerResponse.elsewhere()) }
     }
@@ -66,6 +71,18 @@ private struct PeerRequestHandler: Sendable {
       answer(call, entry, engine.owner(of: shard), until: deadline, on: executor) { message in
         mailboxes.post(to: executor) { reply(message) }
       }
+    }
+  }
+
+  private func awaitRelease(
+    of shard: Shard, until deadline: Duration, after delay: Duration = .zero,
+    then: @escaping @Sendable () -> Void
+  ) {
+    shard.executor.schedule(after: delay) { [self] in
+      guard shard.local.value.owner?.isOpen == true, services.time.monotonic < deadline else {
+        return then()
+      }
+      awaitRelease(of: shard, until: deadline, after: .milliseconds(4), then: then)
     }
   }
 
@@ -147,6 +164,7 @@ private struct PeerRequestHandler: Sendable {
       owner.history(
         of: producer,
         answer { buffer, history in buffer.writePeer(optional: history) { $1.write(into: &$0) } })
+    case .awaitRelease: reply(PeerResponse.done { _ in })
     case .follow:
       reply(
         PeerResponse.failed(

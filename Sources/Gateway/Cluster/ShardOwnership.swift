@@ -1,4 +1,4 @@
-// Counts the shards, subscriptions and connectors that each node owns.
+// Counts the shards, subscriptions, connectors and queries that each node owns.
 import Wire
 
 public struct ShardOwnership: Sendable, Equatable {
@@ -7,6 +7,8 @@ public struct ShardOwnership: Sendable, Equatable {
     public var shards = 0
     public var subscriptions = 0
     public var connectors = 0
+    /// Queries and views.
+    package var queries = 0
     public var isEmpty: Bool { self == Counts() }
     public init() {}
   }
@@ -29,6 +31,7 @@ public struct ShardOwnership: Sendable, Equatable {
     }
     Self.forEach(engine.subscriptions) { count(engine.home(of: $0.journal), &own, \.subscriptions) }
     Self.forEach(engine.connectors) { count(engine.home(of: $0.journal), &own, \.connectors) }
+    for query in engine.allQueries { count(engine.home(of: query.journal), &own, \.queries) }
     if !own.isEmpty { nodes[here] = own }
   }
 

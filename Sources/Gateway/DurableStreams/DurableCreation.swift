@@ -115,6 +115,7 @@ struct DurableCreation {
     }
     try request.holdStream(name)
     var fields = StreamFields()
+    fields.createdBy = request.access.holder
     // The default retention would delete the beginning of a long conversation.
     fields.retentionAge = .set(nil)
     fields.lifecycle.contentType = .set(lifecycle.contentType)

@@ -12,6 +12,8 @@ extension ResourceKind {
     }
   }
 
+  func path(_ name: String) -> String { "/v1/\(collection)/\(name)" }
+
   func problem(_ error: CatalogError) -> Problem {
     switch self {
     case .stream: Problem(error, of: .stream)
@@ -66,7 +68,7 @@ extension Request {
     isCreated: Bool = false, caching: [(name: String, value: String)] = noStore
   ) {
     var headers = [("etag", EntityTags.tag(of: version))] + caching
-    if isCreated { headers.append(("location", "/v1/\(kind.collection)/\(name)")) }
+    if isCreated { headers.append(("location", kind.path(name))) }
     respond(document, status: isCreated ? 201 : 200, headers: headers)
   }
 }

@@ -1,7 +1,7 @@
 // A condition that needs an operator's attention, as listed by `/v1/problems`.
 import Wire
 
-struct HealthProblem: Sendable, Equatable {
+struct HealthProblem: Sendable {
   /// The raw values are part of the API.
   enum Kind: String, Sendable, CaseIterable {
     case webhookFailing = "webhook_failing"
@@ -17,6 +17,9 @@ struct HealthProblem: Sendable, Equatable {
     case queryFailed = "query_failed"
     case queryRetrying = "query_retrying"
     case queryLagging = "query_lagging"
+    case queryRejecting = "query_rejecting"
+    case inboxRejecting = "inbox_rejecting"
+    case inboxStreamUnusable = "inbox_stream_unusable"
     case connectorFailed = "connector_failed"
     case connectorRetrying = "connector_retrying"
     case diskFull = "disk_full"
@@ -37,7 +40,7 @@ struct HealthProblem: Sendable, Equatable {
   struct Resource: Sendable, Hashable {
     enum Kind: String, Sendable {
       case subscription, connector, node
-      case query, view
+      case query, view, inbox
       case natsServer = "nats_server"
     }
     var kind: Kind
@@ -56,10 +59,16 @@ struct HealthProblem: Sendable, Equatable {
   var since: Timestamp
   var message: String
   var nextStep: String
+  var action: ProblemAction?
+  /// Replaces `message` for a client that may read the records that it can quote.
+  var quoting: (message: String, isAllowed: @Sendable (Scopes) -> Bool)?
   /// Whether every node observes this problem. Only the node that responds to the client then reports it.
   var isShared = false
-  /// The system stream that the resource reads, if it is a subscription to one.
-  var systemStream: String?
+  /// The stream of an inbox, or the system stream that a subscription reads.
+  var stream: String?
+
+  static let hiddenDetail =
+    "The error can quote records, so it requires the scope streams:read for the input."
 
   var identity: Identity { Identity(kind: kind, resource: resource) }
 
@@ -67,20 +76,24 @@ struct HealthProblem: Sendable, Equatable {
     switch resource.kind {
     case .subscription:
       scopes.allow(.anyOfSubscriptions, on: resource.name)
-        && systemStream.map { scopes.allow(.readStreams, on: $0) } ?? true
+        && stream.map { scopes.allow(.readStreams, on: $0) } ?? true
     case .query: scopes.allow(.manageQueries, on: resource.name)
     case .view: scopes.allow(.anyOfViews, on: resource.name)
+    case .inbox: stream.map { scopes.allow(.anyOfStreams, on: $0) } ?? false
     case .connector: scopes.allow(.connectors)
     case .node, .natsServer: scopes.allow(.monitoring)
     }
   }
 
-  var document: JSONValue {
-    [
+  func document(for scopes: Scopes) -> JSONValue {
+    let message = quoting.flatMap { $0.isAllowed(scopes) ? $0.message : nil } ?? message
+    var document: JSONObject = [
       "kind": .string(kind.rawValue), "severity": .string(severity.rawValue),
       "resource": ["type": .string(resource.kind.rawValue), "name": .string(resource.name)],
       "since": .time(since), "message": .string(message), "next_step": .string(nextStep),
     ]
+    if let action { document["action"] = action.document }
+    return .object(document)
   }
 
   /// Formats a duration in its largest unit, such as "3 hours".

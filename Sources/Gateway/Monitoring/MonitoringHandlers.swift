@@ -9,7 +9,10 @@ enum MonitoringHandlers {
     let (answers, unanswered) = await request.askNodes(.problems(scopes))
     var missing = unanswered
     var items = gateway.monitor.problems.ofServer(gateway)
-      .filter { $0.isShared && $0.isVisible(to: scopes) }.map(\.document)
+      .filter { $0.isShared && $0.isVisible(to: scopes) }.map { $0.document(for: scopes) }
+    items += await InboxHealth.problems(from: answers.map(\.answer), request).map {
+      $0.document(for: scopes)
+    }
     var total = items.count
     for (node, answer) in answers {
       items += answer["items"]?.asArray ?? []

@@ -47,8 +47,9 @@ final class NodeProblems: Sendable {
           !gateway.engine.ownership.isServing
           || findings.unknown.contains { scopes.allow(.anyOfSubscriptions, on: $0) }
         reply([
-          "items": .array(visible.prefix(Self.listedMax).map(\.document)),
+          "items": .array(visible.prefix(Self.listedMax).map { $0.document(for: scopes) }),
           "total": .int(visible.count), "partial": .bool(isPartial),
+          "rejecting_inboxes": InboxHealth.localRejections(visibleTo: scopes, gateway),
         ])
       }
     }
@@ -117,7 +118,8 @@ final class NodeProblems: Sendable {
       gateway.attachedQueries?.localStatus(of: query).map { (query, $0) }
     }
     return queryHealth.withLock {
-      $0.problems(of: statuses, now: gateway.clock.monotonic, wall: gateway.clock.now)
+      $0.problems(
+        of: statuses, gateway.engine, now: gateway.clock.monotonic, wall: gateway.clock.now)
     }
   }
 
@@ -130,25 +132,49 @@ final class NodeProblems: Sendable {
       connectors, on: { $0.journal.executor }, each: { runtime.currentView(of: $0, reply: $1) },
       then: { (views: [ConnectorView?]) in
         let now = gateway.clock.now
-        reply(zip(connectors, views).compactMap { HealthProblem($1, of: $0.name, now: now) })
+        reply(
+          zip(connectors, views).compactMap { HealthProblem($1, of: $0, gateway.engine, now: now) })
       })
   }
 }
 
 extension HealthProblem {
   /// Returns nil unless the connector has failed or is retrying after a failure.
-  fileprivate init?(_ view: ConnectorView?, of name: String, now: Timestamp) {
+  fileprivate init?(
+    _ view: ConnectorView?, of connector: Connector, _ engine: Engine, now: Timestamp
+  ) {
     guard let view, view.state == "failed" || view.state == "backoff" else { return nil }
-    let hasFailed = view.state == "failed"
-    let reason = view.lastFailure.map { " " + Self.sentence($0.failure.message) } ?? ""
+    let (name, hasFailed) = (connector.name, view.state == "failed")
+    let summary =
+      hasFailed
+      ? "The connector has failed and will not be retried."
+      : "The last run of the connector failed, and it will be retried."
     let logs = "See its output with `millrace connectors logs \(name)`"
     self.init(
       kind: hasFailed ? .connectorFailed : .connectorRetrying,
       severity: hasFailed ? .critical : .warning, resource: .init(kind: .connector, name: name),
-      since: view.lastFailure?.at ?? now,
-      message: (hasFailed
-        ? "The connector has failed and will not be retried."
-        : "The last run of the connector failed, and it will be retried.") + reason,
-      nextStep: logs + (hasFailed ? ", and then correct its configuration." : "."))
+      since: view.lastFailure?.at ?? now, message: summary, nextStep: logs + ".")
+    if let reason = view.lastFailure?.failure.message {
+      let inputs = connector.inputs
+      quoting = (
+        "\(summary) \(Self.sentence(reason))",
+        { scopes in inputs.allSatisfy { scopes.allow(.readStreams, on: $0) } }
+      )
+    }
+    let isBroken = connector.streamReferences.contains { reference in
+      guard let stream = engine.stream(named: reference.name), reference.refers(to: stream) else {
+        return true
+      }
+      return reference.access == .write && stream.isClosed
+    }
+    if isBroken {
+      nextStep =
+        "A stream of the connector was deleted or closed. Delete the connector with "
+        + "`millrace connectors delete \(name)`, and create it again."
+      action = .delete(.connector, name)
+    } else if hasFailed {
+      nextStep = logs + ", and then correct its configuration, or fix the cause and restart it."
+      action = .restart(connector: name)
+    }
   }
 }

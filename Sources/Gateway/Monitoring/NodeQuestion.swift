@@ -10,6 +10,8 @@ enum NodeQuestion: Sendable {
   case problems(Scopes)
   /// Asks for the counts and latest rejections of an inbox.
   case inboxActivity(String)
+  /// Asks when each of the inboxes last accepted an event.
+  case inboxesAccepted([String])
   /// Asks for the statistics of those of the subscriptions that the node owns.
   case subscriptions([(name: String, incarnation: UInt64)])
   /// Asks for the status of those of the queries and views, by incarnation, that the node runs.
@@ -25,6 +27,7 @@ enum NodeQuestion: Sendable {
       switch self {
       case .history(let points): ["history": .int(points)]
       case .inboxActivity(let name): ["inbox_activity": .string(name)]
+      case .inboxesAccepted(let names): ["inboxes_accepted": .array(names.map(JSONValue.string))]
       case .problems(let scopes): ["problems": .string(scopes.text)]
       case .subscriptions(let all):
         ["subscriptions": .array(all.map { [.string($0.name), "\($0.incarnation)"] })]
@@ -46,6 +49,8 @@ enum NodeQuestion: Sendable {
       self = .problems(scopes)
     } else if let name = document["inbox_activity"]?.asString {
       self = .inboxActivity(name)
+    } else if let names = document["inboxes_accepted"]?.asTexts {
+      self = .inboxesAccepted(names)
     } else if let all = document["subscriptions"]?.asArray {
       self = .subscriptions(
         all.map { ($0[0]?.asString ?? "", $0[1]?.asString.flatMap { UInt64($0) } ?? 0) })
@@ -68,6 +73,7 @@ enum NodeQuestion: Sendable {
       gateway.monitor.problems.answer(for: scopes, gateway, on: executor, reply: reply)
     case .inboxActivity(let name):
       reply(gateway.engine.inbox(named: name)?.localActivity.report ?? [:])
+    case .inboxesAccepted(let names): reply(InboxHealth.localAcceptances(of: names, gateway.engine))
     case .queries(let wanted): reply(QueryDocument.localStatuses(of: wanted, gateway))
     case .subscriptions(let wanted):
       let subscriptions = wanted.compactMap { name, incarnation in

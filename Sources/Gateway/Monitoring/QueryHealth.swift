@@ -19,48 +19,155 @@ struct QueryHealth: Sendable {
 
   /// - Parameter now: The monotonic time.
   mutating func problems(
-    of statuses: [(query: ContinuousQuery, status: QueryStatus)], now: Duration, wall: Timestamp
+    of statuses: [(query: ContinuousQuery, status: QueryStatus)], _ engine: Engine, now: Duration,
+    wall: Timestamp
   ) -> [HealthProblem] {
     let earlier = marks
     marks = [:]
-    return statuses.compactMap { query, status in
-      let (noun, command) = (query.kind.rawValue, "millrace \(query.kind.collection)")
-      let resource = HealthProblem.Resource(
-        kind: query.kind == .view ? .view : .query, name: query.name)
-      let reason = status.lastError.map { " " + HealthProblem.sentence($0.message) } ?? ""
+    return statuses.flatMap { query, status -> [HealthProblem] in
+      let subject = QueryProblemBuilder(query: query, status: status, engine: engine, now: wall)
       switch status.state {
-      case .paused: return nil
-      case .failed:
-        return HealthProblem(
-          kind: .queryFailed, severity: .critical, resource: resource,
-          since: status.lastError?.at ?? wall, message: "The \(noun) has stopped.\(reason)",
-          nextStep: "Correct the cause, and then run `\(command) resume \(query.name)`.")
-      case .backoff:
-        return HealthProblem(
-          kind: .queryRetrying, severity: .warning, resource: resource,
-          since: status.lastError?.at ?? wall,
-          message: "The \(noun) is retrying after an error.\(reason)",
-          nextStep: "If this continues, see `\(command) show \(query.name)` and the server's log.")
+      case .paused: return []
+      case .failed, .backoff: return [subject.error, subject.rejections].compactMap { $0 }
       case .starting, .running:
-        let run = Run(incarnation: query.incarnation, generation: query.spec.generation)
-        guard let lag = status.lag, lag > 0 else { return nil }
-        var pending = (earlier[run] ?? []).filter { $0.records > status.counts.recordsIn }
-        if pending.count < Self.marksMax,
-          pending.last.map({ now - $0.at >= Self.markInterval }) ?? true
-        {
-          pending.append((status.counts.recordsIn + lag, now))
-        }
-        marks[run] = pending
-        guard let oldest = pending.first, now - oldest.at >= Self.waitMax else { return nil }
-        return HealthProblem(
-          kind: .queryLagging, severity: .warning, resource: resource, since: wall,
-          message: "The \(noun) is \(HealthProblem.count(lag, "record")) behind its input, and the "
-            + "oldest has waited for at least \(HealthProblem.text(now - oldest.at)).",
-          nextStep:
-            "Check with `\(command) show \(query.name)` whether the lag is falling. If it is "
-            + "not, simplify the statement or split its input."
-        )
+        let wait = oldestWait(of: query, status, earlier: earlier, now: now)
+        return [
+          wait.flatMap { $0 < Self.waitMax ? nil : subject.lag(waitingFor: $0) },
+          subject.rejections,
+        ].compactMap { $0 }
       }
     }
+  }
+
+  /// Returns how long the oldest unprocessed record has waited at least, or nil if there is none.
+  private mutating func oldestWait(
+    of query: ContinuousQuery, _ status: QueryStatus,
+    earlier: [Run: [(records: Int, at: Duration)]], now: Duration
+  ) -> Duration? {
+    let run = Run(incarnation: query.incarnation, generation: query.spec.generation)
+    guard let lag = status.lag, lag > 0 else { return nil }
+    var pending = (earlier[run] ?? []).filter { $0.records > status.counts.recordsIn }
+    if pending.count < Self.marksMax, pending.last.map({ now - $0.at >= Self.markInterval }) ?? true
+    {
+      pending.append((status.counts.recordsIn + lag, now))
+    }
+    marks[run] = pending
+    return pending.first.map { now - $0.at }
+  }
+}
+
+/// Describes the problems of one query or view.
+private struct QueryProblemBuilder {
+  private static let rejectedShareMin = 0.1
+  private static let rejectedRecordsMin = 5.0
+  /// How long rejections are reported after the last one.
+  private static let reportingTime = Duration.seconds(86_400)
+
+  let query: ContinuousQuery
+  let status: QueryStatus
+  let engine: Engine
+  let now: Timestamp
+
+  private var noun: String { query.kind.rawValue }
+
+  private func command(_ name: String, _ flags: String = "") -> String {
+    "`millrace \(query.kind.collection) \(name) \(query.name)\(flags)`"
+  }
+
+  private func problem(
+    _ kind: HealthProblem.Kind, _ severity: HealthProblem.Severity, _ message: String, next: String
+  ) -> HealthProblem {
+    HealthProblem(
+      kind: kind, severity: severity,
+      resource: .init(kind: query.kind == .view ? .view : .query, name: query.name),
+      since: now, message: message, nextStep: next)
+  }
+
+  var error: HealthProblem {
+    let hasFailed = status.state == .failed
+    let summary = hasFailed ? "The \(noun) has stopped." : "The \(noun) is retrying after an error."
+    let (next, action) = remedy
+    var problem = problem(
+      hasFailed ? .queryFailed : .queryRetrying,
+      hasFailed || status.remedy == .freeSpace ? .critical : .warning,
+      summary, next: next)
+    problem.action = action
+    guard let error = status.lastError else { return problem }
+    let inputs = query.inputs
+    problem.since = error.at
+    problem.message += " " + HealthProblem.sentence(error.redactedMessage)
+    problem.quoting = (
+      "\(summary) \(HealthProblem.sentence(error.message))",
+      { scopes in inputs.allSatisfy { scopes.allow(.readStreams, on: $0) } }
+    )
+    return problem
+  }
+
+  private var remedy: (next: String, action: ProblemAction?) {
+    switch status.remedy {
+    case nil, .retry:
+      return ("If this continues, see \(command("show")) and the server's log.", nil)
+    case .freeSpace: return ("Free storage space. The \(noun) then continues automatically.", nil)
+    case .freeQuota(let rejection):
+      return (
+        "Trim streams or delete views, or raise limits.stored_bytes with PATCH "
+          + "\(rejection.path). The \(noun) "
+          + "then continues automatically.", nil
+      )
+    case .skip:
+      return (
+        "To continue without these records, run \(command("resume", " --skip")).", .skip(query)
+      )
+    case .reset:
+      let missing = Set(query.inputs).filter {
+        engine.stream(named: $0).map(engine.hasExpired) ?? true
+      }.sorted()
+      let creations = missing.map { "`millrace streams create \($0)`, " }.joined()
+      return (
+        "To start over with an empty state, run "
+          + "\(creations)\(missing.isEmpty ? "" : "and then ")\(command("reset")).",
+        .reset(query, creating: missing)
+      )
+    case .raiseLimit:
+      return (
+        "Raise the reported limit. The \(noun) continues after a restart or "
+          + "\(command("resume")). Otherwise "
+          + "replace it with one that needs less.", nil
+      )
+    case .replace:
+      return (
+        "Delete the \(noun) with \(command("delete")), correct the cause, and create it again.",
+        .delete(query.resourceKind, query.name)
+      )
+    }
+  }
+
+  func lag(waitingFor wait: Duration) -> HealthProblem {
+    problem(
+      .queryLagging, .warning,
+      "The \(noun) is \(HealthProblem.count(status.lag ?? 0, "record")) behind its input, and the "
+        + "oldest has waited for at least \(HealthProblem.text(wait)).",
+      next: "Check with \(command("show")) whether the lag is falling. If it is "
+        + "not, simplify the statement or split its input.")
+  }
+
+  var rejections: HealthProblem? {
+    let recent = status.recentRejections
+    guard let last = recent.lastRejectionAt, now - last < Self.reportingTime,
+      recent.rejected >= max(Self.rejectedRecordsMin, recent.records * Self.rejectedShareMin)
+    else { return nil }
+    let percent = Int((100 * recent.rejected / recent.records).rounded())
+    let fate =
+      query.spec.deadLetter.map { "The stream \($0.name) has them." }
+      ?? "It has no dead-letter stream."
+    let isLate = 2 * status.counts.rejected(as: .late) > status.counts.rejected
+    return problem(
+      .queryRejecting, .warning,
+      "The \(noun) rejected \(percent)% of its last "
+        + "\(HealthProblem.count(Int(recent.records.rounded()), "record")). \(fate)",
+      next:
+        "See the last reason with \(command("show")). Then correct the producer, or create the "
+        + "\(noun) again with "
+        + (isLate ? "a larger lateness." : "a statement that accepts these records."))
   }
 }

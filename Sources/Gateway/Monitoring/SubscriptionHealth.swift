@@ -15,6 +15,8 @@ struct SubscriptionHealth: Sendable {
   /// Nil if the stream was deleted or the values are unknown.
   let summary: SubscriptionSummary?
   var webhook: WebhookStatus?
+  /// The name of the dead-letter stream if no stream has that name.
+  var missingDeadLetterStream: String?
 
   /// Replies on any thread with those of `subscriptions` that this node owns.
   static func collect(
@@ -29,7 +31,10 @@ struct SubscriptionHealth: Sendable {
           zip(owned, summaries).map {
             SubscriptionHealth(
               subscription: $0, isStreamDeleted: engine.source(of: $0) == nil, summary: $1,
-              webhook: webhooks[$0.incarnation])
+              webhook: webhooks[$0.incarnation],
+              missingDeadLetterStream: $0.spec.deadLetter.flatMap {
+                engine.stream(named: $0) == nil ? $0 : nil
+              })
           })
       }
     }
@@ -61,12 +66,12 @@ struct SubscriptionHealth: Sendable {
 
   private func problem(
     _ kind: HealthProblem.Kind, _ severity: HealthProblem.Severity, since: Timestamp,
-    _ message: String, next: String
+    _ message: String, next: String, action: ProblemAction? = nil
   ) -> HealthProblem {
     HealthProblem(
       kind: kind, severity: severity, resource: .init(kind: .subscription, name: subscription.name),
-      since: since, message: message, nextStep: next,
-      systemStream: ResourceName.systemStreams.first { $0 == subscription.spec.stream })
+      since: since, message: message, nextStep: next, action: action,
+      stream: ResourceName.systemStreams.first { $0 == subscription.spec.stream })
   }
 
   private func command(_ name: String, _ flags: String = "") -> String {
@@ -79,13 +84,15 @@ struct SubscriptionHealth: Sendable {
       return problem(
         .subscriptionStreamDeleted, .warning, since: now,
         "The stream \(subscription.spec.stream) was deleted, so nothing more will be delivered.",
-        next: "Delete the subscription with \(command("delete")).")
+        next: "Delete the subscription with \(command("delete")).",
+        action: .delete(.subscription, subscription.name))
     }
     if case .disabled(let reason, let at) = subscription.spec.state {
       return problem(
         .subscriptionDisabled, .critical, since: at,
         "The server has stopped delivery. " + HealthProblem.sentence(reason),
-        next: "Fix the cause, and then run \(command("resume")).")
+        next: "Fix the cause, and then run \(command("resume")).",
+        action: .resume(.subscription, subscription.name))
     }
     guard subscription.spec.state == .active, let summary else { return nil }
     if let failure = summary.filterFailure {
@@ -98,6 +105,13 @@ struct SubscriptionHealth: Sendable {
     }
     if let block = summary.blockedBy {
       let detail = SubscriptionStatusDocument.block(block)["detail"]?.asString ?? ""
+      if case .deadLetter = block, let stream = missingDeadLetterStream {
+        return problem(
+          .subscriptionBlocked, .critical, since: now,
+          "Delivery is blocked. " + HealthProblem.sentence(detail),
+          next: "Create the dead-letter stream with `millrace streams create \(stream)`.",
+          action: .create(stream: stream))
+      }
       let isWindow = if case .window = block { true } else { false }
       return problem(
         .subscriptionBlocked, .critical, since: now,
@@ -172,11 +186,15 @@ struct SubscriptionHealth: Sendable {
 
   private func filterMistake(_ now: Timestamp) -> HealthProblem? {
     guard let mistake = summary?.filterMistake else { return nil }
-    return problem(
-      .filterMatchesNothing, .warning, since: now,
-      "The SQL filter has skipped every record so far. " + mistake,
+    let message = "The SQL filter has skipped every record so far."
+    var problem = problem(
+      .filterMatchesNothing, .warning, since: now, message,
       next: "Correct the filter with \(command("change", " --where CONDITION")), and then run "
         + "\(command("seek", " --to earliest")) to read the stream again.")
+    problem.quoting = (
+      "\(message) \(mistake)", { [subscription] in subscription.mayBeQuoted(to: $0) }
+    )
+    return problem
   }
 
   private func missedRecords(_ now: Timestamp) -> HealthProblem? {
@@ -203,5 +221,12 @@ extension Gateway {
         for (webhook, status) in zip(webhooks, statuses) { found[webhook.incarnation] = status }
         reply(found)
       })
+  }
+}
+
+extension Subscription {
+  /// Whether a client with `scopes` can get the subscription's records anyway.
+  func mayBeQuoted(to scopes: Scopes) -> Bool {
+    scopes.allow(.readStreams, on: spec.stream) || scopes.allow(.consumeSubscriptions, on: name)
   }
 }

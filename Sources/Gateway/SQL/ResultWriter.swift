@@ -14,6 +14,8 @@ final class ResultWriter {
   private var held = ByteBuffer()
   private var rowCount = 0
   private(set) var isStarted = false
+  /// Returns the warnings for the header of a response that starts before its statement has ended.
+  var earlyWarnings: () -> [String] = { [] }
 
   init(_ request: Request, _ format: ResultFormat) {
     self.request = request
@@ -116,6 +118,10 @@ final class ResultWriter {
     if !isStarted {
       isStarted = true
       request.compressing?.compressesStream = format != .events
+      var headers = headers
+      if format != .events {
+        headers.fields += FilterReportHeaders().fields(warnings: earlyWarnings())
+      }
       request.start(200, headers)
     }
     let chunk = BodyChunk(bytesHint: held.readableBytes) { $0.writeImmutableBuffer(held) }

@@ -30,9 +30,12 @@ final class ViewTable: RowTable {
   private var pinnedAt: Offset?
   private var positions: [Int: Position] = [:]
   private var isReleased = false
+  /// Called with a warning if the view is not following its input.
+  private let warn: (String) -> Void
 
   /// - Parameter time: The value of `_time`.
-  init(_ reader: ViewReader, fresh: Bool, time: Timestamp) {
+  init(_ reader: ViewReader, fresh: Bool, time: Timestamp, warn: @escaping (String) -> Void) {
+    self.warn = warn
     self.reader = reader
     self.fresh = fresh
     self.time = time
@@ -53,6 +56,9 @@ final class ViewTable: RowTable {
           guard page.changes == pinnedAt ?? page.changes else {
             let detail = "The view \"\(scan.stream)\" restarted during the statement. Run it again."
             return .failure(Problem(.sqlUnavailable, detail))
+          }
+          if pinnedAt == nil, let warning = page.state.warning(aboutView: scan.stream) {
+            warn(warning)
           }
           pinnedAt = page.changes
           positions[scan.id] = Position(

@@ -47,7 +47,10 @@ final class StatementExecution: SteppedProducer {
 
   func start(on runner: any StatementRunner) {
     let confined = Confined(self, to: request.executor)
-    running = runner.run(parsed.statement, delegate: Relay(execution: confined))
+    var statement = parsed.statement
+    statement.client = request.access.holder
+    writer.earlyWarnings = { [source] in source.staleViewWarnings }
+    running = runner.run(statement, delegate: Relay(execution: confined))
     listen()
     exchange.onInputEnd = { [self] in
       request.executor.schedule(after: Self.halfCloseGrace) { confined.value.failIfUnstarted() }
@@ -68,7 +71,7 @@ final class StatementExecution: SteppedProducer {
   }
 
   private func next(_ scan: TableScan, reply: @escaping @Sendable (ScanBatch?) -> Void) {
-    whenWritable { [self] in
+    whenClientIsReady { [self] in
       source.next(scan, scopes: (authorization?.access ?? request.access).scopes) { [self] result in
         switch result {
         case .success(let batch): reply(batch)
@@ -80,7 +83,17 @@ final class StatementExecution: SteppedProducer {
 
   private func add(rows: ByteBuffer, count: Int, resume: @escaping @Sendable () -> Void) {
     do throws(Problem) { try writer.add(rows: rows, count: count) } catch { return fail(error) }
-    if running != nil { whenWritable(resume) }
+    if running != nil { whenClientIsReady(resume) }
+  }
+
+  /// Like `whenWritable`, and lets other statements run during the wait.
+  private func whenClientIsReady(_ step: @escaping () -> Void) {
+    guard isSlow else { return step() }
+    running?.setPaused(true)
+    blocked.append { [self] in
+      running?.setPaused(false)
+      step()
+    }
   }
 
   private func finish(_ result: Result<FieldObservations, SQLError>) {
@@ -95,7 +108,8 @@ final class StatementExecution: SteppedProducer {
       close()
       writer.finish(
         source.totals,
-        warnings: parsed.warnings + [source.trimWarning].compactMap { $0 }
+        warnings: parsed.warnings + source.staleViewWarnings
+          + [source.trimWarning].compactMap { $0 }
           + (preview?.warnings ?? fields.warnings),
         elapsed: request.loop.gateway.clock.monotonic - request.arrivalTime)
     }

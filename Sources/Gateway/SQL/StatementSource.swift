@@ -22,6 +22,7 @@ final class StatementSource {
   private let preview: QueryPreview.Results?
   private var scanned = ScanTotals()
   private var trimmedCount = 0
+  private(set) var staleViewWarnings: [String] = []
 
   /// - Parameter fresh: Whether views first catch up with their inputs.
   init(_ request: Request, fresh: Bool = false, preview: QueryPreview.Results? = nil) {
@@ -127,7 +128,9 @@ final class StatementSource {
     }
     do throws(Problem) {
       if let reader = try ViewReader(of: stream, request) {
-        rowTables[name] = ViewTable(reader, fresh: fresh, time: request.loop.gateway.clock.now)
+        rowTables[name] = ViewTable(reader, fresh: fresh, time: request.loop.gateway.clock.now) {
+          [weak self] in self?.staleViewWarnings.append($0)
+        }
         return reply(nil)
       }
     } catch {

@@ -45,6 +45,7 @@ final class TemporaryQuery {
   private var plan: ContinuousPlan?
   private var source: StepSource?
   private(set) var session: (any ContinuousSession)?
+  private var staleViewWarnings: [String] = []
   private var stepCount: Int64 = 0
   private var fields = FieldObservations()
   private var rejections: [RejectedRecord.Reason: (count: Int, first: String)] = [:]
@@ -64,7 +65,7 @@ final class TemporaryQuery {
 
   /// Likely mistakes, and the rejected records so far.
   var warnings: [String] {
-    (plan?.warnings ?? []) + fields.warnings
+    (plan?.warnings ?? []) + fields.warnings + staleViewWarnings
       + RejectedRecord.Reason.allCases.compactMap { reason in
         rejections[reason].map {
           "Rejected \(HealthProblem.count($0.count, "record")) (\(reason.name)). "
@@ -148,9 +149,24 @@ final class TemporaryQuery {
       guard let consumer else { return source.stop() }
       self.source = source
       for stream in source.streams { stream.beginUse() }
+      watchViews(source.streams.compactMap(\.view))
       consumer.opened(plan)
       takeStep()
     }
+  }
+
+  /// Keeps `staleViewWarnings` up to date while the query runs.
+  private func watchViews(_ views: [ContinuousQuery]) {
+    guard !views.isEmpty else { return }
+    let again = relay { [self] (_: Void) in watchViews(views) }
+    queries.summaries(
+      of: views, on: request.executor,
+      reply: relay { [self] summaries in
+        staleViewWarnings = views.compactMap {
+          summaries[$0.incarnation]?.state.warning(aboutView: $0.name)
+        }
+        request.executor.schedule(after: .seconds(1)) { again(()) }
+      })
   }
 
   private func takeStep() {

@@ -53,6 +53,35 @@ extension Request {
     }
   }
 
+  /// Reserves the quota for the streams that a query or view will create, and for itself if it is new. The caller must
+  /// keep the result until they exist.
+  /// - Throws: `quota_full`
+  package func holdQuery(isNew: Bool, streams: [String]) throws(Problem) -> [Quota.Hold] {
+    // A forwarded request carries only the name of its token.
+    guard let token = access.basis?.token ?? access.holder.flatMap(engine.token(named:)),
+      let quota = token.quota
+    else { return [] }
+    var holds: [Quota.Hold?] = []
+    if isNew, let max = quota.queriesMax {
+      guard let hold = engine.holdQuery(quota, of: token.name, access.scopes) else {
+        var problem = Problem(
+          .quotaFull,
+          "The token \(token.name) is limited to \(max) queries and views. Delete one first.",
+          facts: Problem.limit("queries", max) + [("token", .text(token.name))])
+        problem.retryAfter = .seconds(10)
+        throw problem
+      }
+      holds.append(hold)
+    }
+    for name in streams {
+      let hold = try quota.check { () throws(Quota.Refusal) in
+        try engine.holdStream(name, quota, access.scopes)
+      }
+      holds.append(hold)
+    }
+    return holds.compactMap { $0 }
+  }
+
   /// Counts a live stream or long poll against the token's live connections until it ends.
   /// - Throws: `quota_full`
   package func countLive() throws(Problem) { try metered?.enter() }
@@ -130,11 +159,12 @@ extension Problem {
         "is limited to \(max) \(isStream ? "appends" : "requests") per second"
       case .bytesPerSecond: "is limited to \(max) bytes per second"
       case .liveConnections: "is limited to \(max) live connections; close one first"
-      case .streams: "cannot create a stream while it can manage \(max) or more streams"
+      case .streams:
+        "cannot create a stream while it can manage or has created \(max) or more streams"
       case .storedBytes:
         isStream
           ? "is limited to \(max) stored bytes; trim it or wait for retention to remove records"
-          : "is limited to \(max) stored bytes in its streams; trim them to append again"
+          : "is limited to \(max) stored bytes in its streams and views; trim them to append again"
       }
     let isRate = refusal.limit == .requestsPerSecond || refusal.limit == .bytesPerSecond
     self.init(
@@ -198,7 +228,7 @@ enum RateLimitFields {
 
 /// Converts limits to and from JSON, such as `{"requests_per_second":100,"bytes_per_second":"1048576"}`.
 package enum LimitsDocument {
-  private static let countMax = 1_000_000_000
+  package static let countMax = 1_000_000_000
 
   /// Returns nil if there are no limits.
   package static func value(_ limits: Limits) -> JSONValue? {
@@ -213,9 +243,9 @@ package enum LimitsDocument {
 
   /// Parses the field `limits` of `document`. A null value removes that limit.
   package static func changes(
-    in document: JSONFields, _ kinds: [LimitKind]
+    in document: JSONFields, _ kinds: [LimitKind], allowing others: [String] = []
   ) throws(Problem) -> Field<LimitChanges> {
-    guard let object = try document.object("limits", known: kinds.map(\.rawValue))
+    guard let object = try document.object("limits", known: kinds.map(\.rawValue) + others)
     else { return .absent }
     var changes: LimitChanges = [:]
     for kind in kinds {

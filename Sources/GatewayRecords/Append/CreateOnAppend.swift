@@ -23,6 +23,7 @@ struct CreateOnAppend {
     guard try query.flag("create") ?? hasScope else { return nil }
     try request.require([.createStreams, .manageStreams], on: name)
     try LifecycleDocument.rejectProtocolHeaders(of: request, use: "query parameter")
+    fields.createdBy = request.access.holder
     fields.lifecycle = try LifecycleDocument.fields(in: query, now: request.loop.gateway.clock.now)
   }
 

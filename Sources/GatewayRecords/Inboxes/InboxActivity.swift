@@ -7,7 +7,7 @@ import Wire
 
 /// Why a request to an inbox was not stored. The problem never quotes a secret or a signature.
 package struct InboxRejection: Error, Sendable {
-  package enum Reason: String, CaseIterable {
+  package enum Reason: String, CaseIterable, Sendable {
     case missingSignature = "missing_signature"
     case invalidSignature = "invalid_signature"
     case invalidTimestamp = "invalid_timestamp"
@@ -71,6 +71,17 @@ package struct InboxCounts: Sendable {
   }
 }
 
+/// The requests that an inbox has rejected on this node since it last accepted one.
+package struct RejectionStreak: Sendable {
+  /// The number of consecutive rejections that make an inbox a problem.
+  package static let length = 5
+
+  /// The times of the last `length` rejections, oldest first.
+  package var times: [Timestamp]
+  /// The reason for the last one.
+  package var reason: InboxRejection.Reason
+}
+
 /// Thread-safe. Unverified requests never use up a limit that verified requests need.
 ///
 /// Invariants: `latest` has at most `latestPerReasonMax` entries per reason, so that junk cannot displace the failures
@@ -91,6 +102,8 @@ package final class InboxActivity: Sendable {
     /// The bytes of large bodies that each address has had hashed without success.
     var failures: [String: TokenBucket] = [:]
     var verifiedAddresses: Set<String> = []
+    var acceptedAt: Timestamp?
+    var streak: RejectionStreak?
   }
 
   private static let latestPerReasonMax = 20
@@ -152,7 +165,11 @@ package final class InboxActivity: Sendable {
     func add(to counts: inout InboxCounts) {
       if isDuplicate { counts.duplicates += 1 } else { counts.accepted += 1 }
     }
-    state.withLock { add(to: &$0.counts) }
+    let now = gateway.clock.now
+    state.withLock { state in
+      add(to: &state.counts)
+      (state.acceptedAt, state.streak) = (now, nil)
+    }
     gateway.records.inboxCounts.withLock { add(to: &$0) }
   }
 
@@ -168,9 +185,14 @@ package final class InboxActivity: Sendable {
         state.latest[reason]?.removeFirst()
       }
       state.latest[reason, default: []].append(entry)
+      let earlier = state.streak?.times.suffix(RejectionStreak.length - 1) ?? []
+      state.streak = RejectionStreak(times: earlier + [entry.time], reason: reason)
     }
     gateway.records.inboxCounts.withLock { $0.rejected[reason, default: 0] += 1 }
   }
+
+  package var acceptedAt: Timestamp? { state.withLock { $0.acceptedAt } }
+  package var streak: RejectionStreak? { state.withLock { $0.streak } }
 
   /// This node's part of the response to `GET /v1/inboxes/{inbox}/rejections`.
   package var report: JSONValue {

@@ -134,6 +134,8 @@ enum ReadHeader {
   static let upToDate = "millrace-up-to-date"
   /// The stream is closed, and no records follow those of this response.
   static let closed = "millrace-closed"
+  /// The state of a view whose rows have stopped following its input.
+  static let viewState = "millrace-view-state"
   static let skipped = "millrace-skipped"
   static let skippedCount = "millrace-skipped-count"
   static let warnings = "millrace-warnings"

@@ -1,6 +1,7 @@
 // Serves the live rows of a view: a snapshot, and then the changes that follow it.
 import GatewayCore
 import NIOCore
+import QueryRuntime
 import Wire
 
 /// A snapshot pins no state, so a slow client costs nothing but its connection. Each page is read at the view's latest
@@ -14,6 +15,8 @@ final class LiveRows: SteppedProducer {
   static let snapshotID = "snapshot"
   private static let pageBytesMax = 256 << 10
   private static let pageRowsMax = 5000
+  private static let changesMissing = Problem(
+    .ownerMoved, "The latest changes of the view are not available yet. Reconnect.")
 
   /// The rows with keys after those of the previous range, which were all read at one offset of the changes.
   private struct KeyRange {
@@ -32,6 +35,8 @@ final class LiveRows: SteppedProducer {
   var blocked: [() -> Void] = []
   private var isStarted = false
   private var isClosed = false
+  /// The view's state as the client knows it.
+  private var reportedState = QueryStatus.State.running
 
   init(_ request: Request, _ reader: ViewReader, format: LiveFormat, keys: [ByteBuffer]?) {
     self.request = request
@@ -88,6 +93,7 @@ final class LiveRows: SteppedProducer {
       case .failure(let problem): fail(problem)
       case .success(let page):
         if ranges.isEmpty { announceSnapshot() }
+        report(page.state)
         write(page.rows)
         let hasMore = keys.map { ranges.count + 1 < $0.count } ?? page.hasMore
         ranges.append(
@@ -143,7 +149,7 @@ final class LiveRows: SteppedProducer {
     case .trimmed: restart()
     case .failed(let error): fail(Problem(error))
     case .atTail, .beyondTail:
-      fail(Problem(.ownerMoved, "The latest changes of the view are not available yet. Reconnect."))
+      fail(Self.changesMissing)
     }
   }
 
@@ -169,6 +175,8 @@ final class LiveRows: SteppedProducer {
 
   private func follow(from offset: Offset) {
     if hub.isDraining { return fail(.stopping) }
+    // The rows can include a commit whose changes could not be appended yet.
+    guard offset <= changes.tail else { return fail(Self.changesMissing) }
     close()
     let tail = TailRequest(
       stream: reader.stream, shardIndex: nil, format: format,
@@ -193,6 +201,7 @@ final class LiveRows: SteppedProducer {
     guard !isStarted else { return }
     isStarted = true
     request.start(200, headers)
+    request.loop.service(ViewStateWatcher.self).add(self, of: reader.view)
     guard format != .lines else { return }
     exchange.write(
       BodyChunk { buffer in
@@ -201,6 +210,20 @@ final class LiveRows: SteppedProducer {
           ["view": reader.stream.name], heartbeat: settings.heartbeatInterval,
           retry: settings.reconnectDelay, into: &buffer)
       })
+  }
+
+  /// Whether the response is still open. A `TailReader` may have taken it over.
+  var isOpen: Bool { exchange.onClose != nil }
+
+  /// Sends a `status` event if the view has stopped or resumed following its input.
+  func report(_ state: QueryStatus.State) {
+    guard state != reportedState, state != .starting, !isSlow else { return }
+    reportedState = state
+    var data: JSONObject = ["state": .string(state.rawValue)]
+    if let warning = state.warning(aboutView: reader.stream.name) {
+      data["message"] = .string(warning)
+    }
+    exchange.write(BodyChunk { RowEvents(format).write("status", .object(data), into: &$0) })
   }
 
   /// Runs `step` once the client is ready for more, unless the server is stopping.

@@ -1,6 +1,7 @@
 // Handles the routes that read the rows of a view. Every node serves them, and fetches rows from the view's owner.
 import GatewayCore
 import NIOCore
+import QueryRuntime
 import Wire
 
 package enum RowHandlers {
@@ -21,8 +22,10 @@ package enum RowHandlers {
         request.loop.metrics.countRead(records: found.rows.count)
         let next = found.hasMore ? found.rows.last?.key.map { String(buffer: $0) } : nil
         let cursor = reader.cursor(at: found.changes).encoded()
-        request.respondJSON(headers: Request.noStore) { buffer in
-          page.write(found.rows, next: next, members: ["cursor": .string(cursor)], into: &buffer) {
+        var members: JSONObject = ["cursor": .string(cursor)]
+        if found.state.isStale { members["view_state"] = .string(found.state.rawValue) }
+        request.respondJSON(headers: Request.noStore + found.stateHeader) { buffer in
+          page.write(found.rows, next: next, members: members, into: &buffer) {
             $0.write(into: &$1)
           }
         }
@@ -43,15 +46,17 @@ package enum RowHandlers {
     if try followIfLive(request, query, keys: keys) { return }
     let reader = try ViewReader(request)
     func find(_ keys: ArraySlice<ByteBuffer>, fresh: Bool) {
-      guard let first = keys.first else { return request.fail(missingRow(key, of: reader)) }
-      reader.read(RowsRequest(.key(first)), fresh: fresh) { result in
+      reader.read(RowsRequest(.key(keys[keys.startIndex])), fresh: fresh) { result in
         switch result {
         case .failure(let problem): request.fail(problem)
         case .success(let found):
-          guard let row = found.rows.first else { return find(keys.dropFirst(), fresh: false) }
+          guard let row = found.rows.first else {
+            if keys.count > 1 { return find(keys.dropFirst(), fresh: false) }
+            return request.fail(missingRow(key, of: reader, in: found))
+          }
           request.loop.metrics.countRead(records: 1)
           let cursor = (ReadHeader.cursor, reader.cursor(at: found.changes).encoded())
-          request.respondJSON(headers: Request.noStore + [cursor]) {
+          request.respondJSON(headers: Request.noStore + [cursor] + found.stateHeader) {
             $0.writeImmutableBuffer(row.value)
           }
         }
@@ -80,13 +85,19 @@ package enum RowHandlers {
     return [exact] + others.filter { $0 != exact }
   }
 
-  private static func missingRow(_ key: String, of reader: ViewReader) -> Problem {
-    Problem(
+  private static func missingRow(_ key: String, of reader: ViewReader, in rows: ViewRows) -> Problem
+  {
+    var problem = Problem(
       .rowNotFound,
       "The view \"\(reader.stream.name)\" has no row with this key. The key is the value of the "
         + "GROUP BY term, or a JSON array if there are several terms or none. To include the "
         + "latest records, add ?fresh=true.",
       facts: [("view", .text(reader.stream.name)), ("key", .text(key))])
+    if let warning = rows.state.warning(aboutView: reader.stream.name) {
+      problem.detail += " " + warning
+    }
+    problem.headers = rows.stateHeader
+    return problem
   }
 
   // MARK: Live
@@ -160,5 +171,11 @@ extension LiveFormat {
   package init?(parameter: String?) throws(Problem) {
     guard let parameter else { return nil }
     self = try ReadFormat(accept: [], live: parameter) == .lines ? .lines : .events(EventFormat())
+  }
+}
+
+extension ViewRows {
+  fileprivate var stateHeader: [(name: String, value: String)] {
+    state.isStale ? [(ReadHeader.viewState, state.rawValue)] : []
   }
 }

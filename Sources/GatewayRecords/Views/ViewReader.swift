@@ -8,7 +8,7 @@ import Wire
 package struct ViewReader {
   /// The stream of the view's changes, which has one shard.
   let stream: Stream
-  private let view: ContinuousQuery
+  let view: ContinuousQuery
   private let queries: Queries
   private let executor: any Executor
 
@@ -65,7 +65,8 @@ extension Problem {
     switch failure {
     case .notFound: self.init(.viewNotFound, "The view \"\(view)\" was deleted.", facts: facts)
     case .stopped(let reason): self.init(.viewStopped, reason, facts: facts)
-    case .unavailable(let reason): self.init(.ownerUnavailable, reason, facts: facts)
+    case .unavailable(let reason), .interrupted(let reason):
+      self.init(.ownerUnavailable, reason, facts: facts)
     }
   }
 }

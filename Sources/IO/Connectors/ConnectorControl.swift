@@ -193,7 +193,9 @@ extension Connectors {
         let settings = ConnectorSettings(
           type: typeName, sealedConfig: vault.seal(config, for: name),
           work: try fields.work(of: kind), schedule: fields.schedule.value ?? .continuous)
-        return ConnectorDraft(streams: settings.streamsUsed, settings: settings.document)
+        var draft = ConnectorDraft(streams: settings.streamsUsed, settings: settings.document)
+        draft.createdBy = fields.createdBy
+        return draft
       }, on: runExecutor.executor
     ) { [self] result in
       switch result {

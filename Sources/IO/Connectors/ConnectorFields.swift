@@ -17,6 +17,8 @@ public struct ConnectorFields: Sendable {
   public var primaryKey: Field<[[String]]> = .absent
   public var schema: Field<JSONValue> = .absent
   package var filter = FilterFields()
+  /// Applies only to a new connector.
+  package var createdBy: String?
   public init() {}
 }
 

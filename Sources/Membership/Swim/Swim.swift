@@ -131,7 +131,10 @@ public struct Swim: Sendable {
     case .leave:
       identity.cancelConflictCheck()
       if departure == nil { departure = Departure(&node) }
-    case .setMetadata(let metadata): identity.updateProfile(&node) { $0.metadata = metadata }
+    case .setMetadata(let metadata):
+      identity.updateProfile(&node) { $0.metadata = metadata }
+      // Requests wait while the nodes disagree about who is draining.
+      gossiper.expedite()
     case .setKeyring(let keyring): identity.rotate(to: keyring, &node)
     case .join(let endpoints): joiner.addContacts(endpoints, &node)
     }

@@ -49,12 +49,15 @@ package final class StepSource {
   /// Whether to skip trimmed records instead of failing. Each such range is added to `skipped`.
   var skipsGaps = false
   var skipped: [InputFailure] = []
+  /// The approximate size of the input of the next step.
+  var stepBytes: Int
+  /// A warning for each joined view that was paused or had failed when a step last used it, by name.
+  private(set) var staleViews: [String: String] = [:]
 
   private let engine: Engine
   private let clock: any TimeSource
   private let executor: any Executor
   private let readRows: RowsReader
-  private let stepBytes: Int
   private let endsAtTails: Bool
   private let feed: InputFeed
   private var planner: StepPlanner
@@ -260,6 +263,12 @@ package final class StepSource {
         if case .failure(.unavailable(let reason)) = result {
           return source.finish(.failed(.unavailable("view \(view.name): \(reason.dropLast())")))
         }
+        source.staleViews[view.name] =
+          switch result {
+          case .success(let page): page.state.warning(aboutView: view.name)
+          case .failure:
+            "The view \"\(view.name)\" is paused or has failed, so its rows may be out of date."
+          }
         source.awaitFresh(views.dropFirst(), then: then)
       })
   }
@@ -296,6 +305,10 @@ package final class StepSource {
         switch result {
         case .failure(let failure):
           source.finish(.failed(.unavailable("view \(stream.name): \(failure.message.dropLast())")))
+        case .success(let page)
+        where after != nil && page.changes < source.position.tables[input].offsets[0]:
+          // The changes that are read afterwards would not bring this page up to date.
+          source.finish(.failed(.unavailable("view \(stream.name) has older rows than before")))
         case .success(let page):
           let rows = ScanBatch(rows: page.rows, startingAt: .zero, time: source.clock.now)
           let step = ContinuousStep(

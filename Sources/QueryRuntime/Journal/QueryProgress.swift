@@ -146,6 +146,13 @@ extension QueryProgress {
     )
   }
 
+  /// The version of a file whose replay is in progress. Its state can be incomplete, because a sweep has not ended.
+  var intermediateVersion: StateVersion {
+    var version = version
+    version.checkpoint.writeInteger(UInt8(1))
+    return version
+  }
+
   private static func checkpoint(epoch: UInt64, _ changes: Offset) -> ByteBuffer {
     var buffer = ByteBuffer(integer: epoch)
     buffer.writeInteger(changes.rawValue)
@@ -161,6 +168,8 @@ extension StateVersion {
       offset: Offset(UInt64(step - 1)),
       epoch: checkpoint.getInteger(at: checkpoint.readerIndex) ?? 0)
   }
+
+  var isIntermediate: Bool { checkpoint.readableBytes > 16 }
 
   /// The tail of a view's stream at this version.
   var changes: Offset { Offset(checkpoint.getInteger(at: checkpoint.readerIndex + 8) ?? 0) }

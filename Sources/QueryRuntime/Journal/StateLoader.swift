@@ -22,6 +22,10 @@ final class StateLoader {
   private var reply: Reply?
   private var replay: StateReplay
   private var uncommittedBytes = 0
+  /// Whether to use a file that is behind the journal if the disk is too full to bring it up to date.
+  var acceptsOlderFile = false
+  private var isWritingImpossible = false
+  private var hasCommittedPart = false
   /// Identifies the current session, so that events of an earlier one are ignored.
   private var attempt = 0
 
@@ -77,6 +81,9 @@ final class StateLoader {
 
   private func recover(_ opening: SessionOpening, wasDiscarded: Bool) {
     switch progress.state.recovery(ofFileAt: opening.version.mark) {
+    case .current where opening.version == progress.version: finish(.success(opening))
+    case .current where isWritingImpossible, .replay where isWritingImpossible:
+      finish(.success(opening))
     case .current: commit(opening)
     case .replay(let mark):
       replay = StateReplay(journal: query.journal.id, after: mark)
@@ -129,9 +136,9 @@ final class StateLoader {
       if uncommittedBytes >= Self.commitBytes,
         let reached = replay.position.flatMap(QueryProgress.init)
       {
-        uncommittedBytes = 0
+        (uncommittedBytes, hasCommittedPart) = (0, true)
         // If this commit fails, so does the next call.
-        session?.commit(reached.version) { _ in }
+        session?.commit(reached.intermediateVersion) { _ in }
       }
       return read(from: next, opening)
     }
@@ -144,7 +151,7 @@ final class StateLoader {
     session?.replay(
       Array(batch),
       reply: resume { loader, error in
-        if let error { return loader.finish(.failure(QueryFailure(error))) }
+        if let error { return loader.writeFailed(error, opening) }
         loader.apply(changes.dropFirst(batch.count), next: next, opening)
       })
   }
@@ -153,8 +160,27 @@ final class StateLoader {
     session?.commit(
       progress.version,
       reply: resume { loader, error in
-        loader.finish(error.map { .failure(QueryFailure($0)) } ?? .success(opening))
+        if let error { return loader.writeFailed(error, opening) }
+        // Only an opening reports the size, which a replay has changed.
+        guard opening.version.mark == loader.progress.version.mark else {
+          return loader.open(isDiscarding: false)
+        }
+        loader.finish(.success(opening))
       })
+  }
+
+  /// The failure has closed the session, and has rolled the file back to its last commit.
+  private func writeFailed(_ error: SQLError, _ opening: SessionOpening) {
+    let isUsable =
+      !opening.version.isIntermediate
+      && (opening.version.mark != nil || progress.state.stored == nil)
+    guard error.kind == .diskFull, acceptsOlderFile, isUsable, !isWritingImpossible,
+      !hasCommittedPart
+    else {
+      return finish(.failure(QueryFailure(error)))
+    }
+    isWritingImpossible = true
+    open(isDiscarding: false)
   }
 }
 

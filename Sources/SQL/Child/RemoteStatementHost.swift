@@ -26,6 +26,7 @@ final class RemoteStatementHost: StatementHost {
     {
       outcome = .failure(violation)
     }
+    _ = TemporaryFileQuota.takeSpill()
     while !requested.isEmpty { try receiveBatch() }
     worker.send(WorkerMessage(.finished) { $0.put(outcome) })
   }
@@ -42,6 +43,7 @@ final class RemoteStatementHost: StatementHost {
   }
 
   func next(_ scan: TableScan) throws(SQLError) -> ScanBatch? {
+    reportSpill()
     if arrived[scan.id] == nil, !requested.contains(scan.id) { request(scan) }
     try communicate { () throws(MessageFailure) in
       while arrived[scan.id] == nil { try receiveBatch() }
@@ -66,7 +68,13 @@ final class RemoteStatementHost: StatementHost {
 
   /// Blocks while the socket is full, which is how a slow client slows the statement down.
   func rows(_ encoded: ByteBuffer, count: Int) {
+    reportSpill()
     worker.send(WorkerMessage(.rows) { $0.put(count) }, attachments: [encoded])
+  }
+
+  /// Called before each wait, during which the server must watch the free space on the statement's behalf.
+  private func reportSpill() {
+    if TemporaryFileQuota.takeSpill() { worker.send(WorkerMessage(.spilled)) }
   }
 
   private func request(_ scan: TableScan) {

@@ -44,7 +44,8 @@ package final class SQLWorker {
     let setup: WorkerSetup = try first.body.take()
     SQLEngine.configureProcess(temporaryDirectory: setup.directory == nil ? nil : ".")
     SQLEngine.describeLimits(memory: setup.memoryLimitText, time: setup.timeLimitText)
-    TemporaryFileQuota.install(bytesMax: setup.temporaryBytesMax)
+    TemporaryFileQuota.install(
+      bytesMax: setup.temporaryBytesMax, appendReserveBytes: setup.reservedDiskBytes)
     let outcome = Result { () throws(SQLError) in try Sandbox.enter(setup) }
     send(WorkerMessage(.ready) { $0.put(outcome) })
     guard case .success = outcome else { throw .closed }

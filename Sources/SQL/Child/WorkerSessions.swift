@@ -7,6 +7,7 @@ final class WorkerSessions {
   private let limits: ContinuousLimits
   private let memoryBytesMax: Int
   private var sessions: [Int: ContinuousEngine] = [:]
+  private var temporarySessions: Set<Int> = []
 
   init(_ limits: ContinuousLimits, memoryBytesMax: Int) {
     self.limits = limits
@@ -17,9 +18,17 @@ final class WorkerSessions {
   func perform(session id: Int, _ call: ContinuousCall) -> WorkerMessage {
     // The heap limit is for the whole process, so the other sessions must not count against it.
     SQLEngine.limitMemory(toBytes: SQLEngine.memoryUsedBytes + memoryBytesMax)
+    if case .open(_, _, isTemporary: true) = call { temporarySessions.insert(id) }
+    TemporaryFileQuota.setStateIsLasting(!temporarySessions.contains(id))
     let outcome = Result { () throws(SQLError) in try result(of: call, session: id) }
-    let violation = TemporaryFileQuota.takeViolation()
-    if case .failure = outcome, call.isFatalOnFailure { sessions[id] = nil }
+    var violation = TemporaryFileQuota.takeViolation()
+    if case .failure(let error) = outcome {
+      violation?.isSkippable = error.isSkippable
+      if call.isFatalOnFailure { sessions[id] = nil }
+    }
+    if sessions[id] == nil { temporarySessions.remove(id) }
+    // Closing a file can fail to write too, which must not be reported for the next call.
+    _ = TemporaryFileQuota.takeViolation()
     // Page caches only speed up their sessions, so all of them together get the memory of one step.
     if SQLEngine.memoryUsedBytes > memoryBytesMax {
       for (other, session) in sessions where other != id { session.releaseMemory() }

@@ -183,7 +183,7 @@ final class ContinuousSupervisor {
           + "the statement, use smaller windows, or raise the limit.")
     case .moved:
       SQLError(.unavailable, "The statement is moving to a worker for slow statements.")
-    case .cancelled, .slowClient, .stalled, .protocolError, .crashed: .workerEnded
+    case .cancelled, .slowClient, .diskFull, .stalled, .protocolError, .crashed: .workerEnded
     }
   }
 }

@@ -12,14 +12,17 @@ final class StatementJob: RunningStatement {
   let statement: SQLStatement
   private let state: Mutex<State>
   private let ended: @Sendable (StatementJob, StatementOutcome) -> Void
+  private let paused: @Sendable (StatementJob, Bool) -> Void
 
-  /// - Parameter ended: Called before the delegate learns of the end, so that its client can start another statement.
+  /// - Parameter ended: Called before the delegate learns of the end.
   init(
     _ statement: SQLStatement, delegate: any StatementDelegate,
+    paused: @escaping @Sendable (StatementJob, Bool) -> Void,
     ended: @escaping @Sendable (StatementJob, StatementOutcome) -> Void
   ) {
     self.statement = statement
     state = Mutex(State(delegate: delegate))
+    self.paused = paused
     self.ended = ended
   }
 
@@ -37,13 +40,24 @@ final class StatementJob: RunningStatement {
     last.wakeup?.signal()
   }
 
+  func setPaused(_ isPaused: Bool) { paused(self, isPaused) }
+
+  /// Ends a running statement from any thread.
+  func abort(_ error: SQLError) {
+    let wakeup = state.withLock { $0.wakeup }
+    finish(.failure(error))
+    wakeup?.signal()
+  }
+
   /// Does nothing if the statement has been cancelled.
   func finish(_ result: Result<FieldObservations, SQLError>) {
     guard let delegate = end().delegate else { return }
     switch result {
     case .success: ended(self, .succeeded)
     case .failure(let error) where error.kind == .busy: ended(self, .rejected)
-    case .failure(let error): ended(self, error.kind == .limitExceeded ? .limitExceeded : .failed)
+    case .failure(let error) where error.kind == .limitExceeded || error.kind == .diskFull:
+      ended(self, .limitExceeded)
+    case .failure: ended(self, .failed)
     }
     delegate.finish(result)
   }

@@ -31,6 +31,7 @@ struct StatementSession {
   private var scans: [Int: TableScan] = [:]
   private var hasColumns = false
   private var hasReceivedMessage = false
+  private var hasTemporaryFiles = false
 
   /// Blocks until the statement ends.
   static func run(
@@ -78,6 +79,7 @@ struct StatementSession {
       case .close:
         // The scan is unknown if a prefetch has already reached its end.
         if let scan = scans.removeValue(forKey: try field(of: &message)) { delegate.close(scan) }
+      case .spilled: hasTemporaryFiles = true
       case .columns where !hasColumns:
         hasColumns = true
         delegate.columns(try field(of: &message))
@@ -144,6 +146,7 @@ struct StatementSession {
   private func checkLimits() throws(Interruption) -> any StatementDelegate {
     guard let delegate = job.delegate else { throw Interruption(.cancelled) }
     guard outputTime <= limits.outputTimeout else { throw Interruption(.slowClient) }
+    if hasTemporaryFiles, worker.isDiskLow { throw Interruption(.diskFull) }
     // The worker can keep computing while the server waits for the client, so its CPU time is limited as well.
     let runTime = max(.monotonicNow - start - outputTime, worker.cpuTime - startCPUTime)
     guard runTime <= limits.statementTimeout else { throw Interruption(.timeout) }
@@ -179,6 +182,7 @@ struct StatementSession {
         "The statement waited more than \(DurationText.format(limits.outputTimeout)) in total for "
           + "the client to read its rows (--sql-output-timeout). Read faster, or select fewer rows."
       )
+    case .diskFull: .noTemporarySpace
     case .cancelled, .moved, .stalled, .protocolError, .crashed:
       SQLError(
         .unavailable,

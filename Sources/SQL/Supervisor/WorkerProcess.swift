@@ -12,10 +12,12 @@ final class WorkerProcess {
 
   var socket: MessageSocket
   private let id: pid_t
+  private let memoryGuard: MemoryGuard
   private var clock: clockid_t = 0
 
   /// - Parameter pool: Shown in the process list.
-  init(pool: String, messageBytesMax: Int) throws(SQLError) {
+  init(pool: String, messageBytesMax: Int, memoryGuard: MemoryGuard) throws(SQLError) {
+    self.memoryGuard = memoryGuard
     var ends: [CInt] = [-1, -1]
     guard socketpair(AF_UNIX, CInt(SOCK_STREAM.rawValue | SOCK_CLOEXEC.rawValue), 0, &ends) == 0
     else { throw .cannotStartWorker("socketpair") }
@@ -31,6 +33,7 @@ final class WorkerProcess {
     setsockopt(ends[0], SOL_SOCKET, SO_SNDBUF, &size, socklen_t(MemoryLayout<CInt>.size))
     socket = MessageSocket(ends[0], bodyBytesMax: messageBytesMax)
     clock_getcpuclockid(id, &clock)
+    memoryGuard.add(id)
   }
 
   /// The CPU time that the process has used, according to the kernel.
@@ -39,6 +42,7 @@ final class WorkerProcess {
   /// Kills and reaps the process. Call this exactly once.
   /// - Returns: The signal that ended the process, or nil if it exited.
   func end() -> CInt? {
+    memoryGuard.remove(id)
     kill(id, SIGKILL)
     close(socket.descriptor)
     var status: CInt = 0

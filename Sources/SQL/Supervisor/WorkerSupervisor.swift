@@ -12,6 +12,8 @@ package enum WorkerKillReason: String, CaseIterable, Sendable {
   case cancelled
   /// The client took too long to read the result.
   case slowClient = "slow_client"
+  /// The statement's temporary files occupied space that appends needed.
+  case diskFull = "disk_full"
   /// A slow continuous statement delayed others, and continues on a worker for slow statements.
   case moved
   /// The worker neither responded nor used CPU time.
@@ -38,18 +40,20 @@ final class WorkerProfile: Sendable {
   /// Nil if the pool's workers need no files, or share the directory in `setup`.
   let directories: WorkerDirectories?
   let warn: @Sendable (String) -> Void
+  let memoryGuard: MemoryGuard
   let statistics = Mutex(WorkerStatistics())
   /// Set once a worker has been found to run without Landlock.
   let lacksLandlock = Atomic(false)
 
   init(
     name: String, setup: WorkerSetup, directories: WorkerDirectories?,
-    warn: @escaping @Sendable (String) -> Void
+    host: WorkerHost
   ) {
     self.name = name
     self.setup = setup
     self.directories = directories
-    self.warn = warn
+    warn = host.warn
+    memoryGuard = host.memoryGuard
   }
 }
 
@@ -69,6 +73,13 @@ final class WorkerSupervisor {
 
   var hasWorker: Bool { process != nil }
   var cpuTime: Duration { process?.cpuTime ?? .zero }
+
+  /// Whether the disk of the worker's directory is about to reach the space that is reserved for appends.
+  var isDiskLow: Bool {
+    var status = statvfs()
+    guard let directory, statvfs(directory, &status) == 0, status.f_blocks > 0 else { return false }
+    return status.f_bavail * status.f_frsize < profile.setup.reservedDiskBytes / 4 * 5
+  }
 
   // MARK: - Starting and ending
 
@@ -102,7 +113,9 @@ final class WorkerSupervisor {
     // No valid message is larger than what the worker can build in its memory, with room for escapes. The result of a
     // step is built outside that memory.
     let messageBytesMax = setup.continuous == nil ? 2 * setup.memoryBytesMax + (64 << 20) : .max
-    process = try WorkerProcess(pool: profile.name, messageBytesMax: min(messageBytesMax, 1 << 30))
+    process = try WorkerProcess(
+      pool: profile.name, messageBytesMax: min(messageBytesMax, 1 << 30),
+      memoryGuard: profile.memoryGuard)
     profile.statistics.withLock {
       $0.running += 1
       $0.started += 1
@@ -159,7 +172,7 @@ final class WorkerSupervisor {
       profile.warn("\(worker) exited unexpectedly" + (signal.map { " (signal \($0))" } ?? ""))
     case .protocolError: profile.warn("killed \(worker), because it sent an invalid message")
     case .stalled: profile.warn("killed \(worker), because it stopped running")
-    case .timeout, .cancelled, .slowClient, .moved: break
+    case .timeout, .cancelled, .slowClient, .diskFull, .moved: break
     }
   }
 

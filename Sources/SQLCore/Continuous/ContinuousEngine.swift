@@ -88,7 +88,7 @@ package final class ContinuousEngine {
       throw SQLError(
         .limitExceeded,
         "The statement exceeded the time limit of \(DurationText.format(timeLimit)) for one step. "
-          + "Raise --query-timeout and resume, or resume with skip=true.")
+          + "Raise --query-timeout, or simplify the statement.")
     }
     var result = output.finish()
     if let sweep = step.sweep { result.sweep = try state.sweep(sweep) }

@@ -15,6 +15,8 @@ package struct WorkerSetup: MessageField, Sendable {
   /// The only directory in which the worker may create files. Nil if it may create none.
   package var directory: String?
   package var temporaryBytesMax = 0
+  /// The free disk space below which the server rejects appends.
+  package var reservedDiskBytes = 0
   package var isLowPriority = false
   package var usesLandlock = true
   /// Set for the workers of continuous queries and views, which keep state files in `directory`.
@@ -22,7 +24,8 @@ package struct WorkerSetup: MessageField, Sendable {
 
   package init(
     memoryBytesMax: Int, memoryLimitText: String, timeLimitText: String, directory: String? = nil,
-    temporaryBytesMax: Int = 0, isLowPriority: Bool = false, usesLandlock: Bool = true,
+    temporaryBytesMax: Int = 0, reservedDiskBytes: Int = 0, isLowPriority: Bool = false,
+    usesLandlock: Bool = true,
     continuous: ContinuousLimits? = nil
   ) {
     self.memoryBytesMax = memoryBytesMax
@@ -30,6 +33,7 @@ package struct WorkerSetup: MessageField, Sendable {
     self.timeLimitText = timeLimitText
     self.directory = directory
     self.temporaryBytesMax = temporaryBytesMax
+    self.reservedDiskBytes = reservedDiskBytes
     self.isLowPriority = isLowPriority
     self.usesLandlock = usesLandlock
     self.continuous = continuous
@@ -68,6 +72,7 @@ extension WorkerSetup {
     body.put(timeLimitText)
     body.put(directory)
     body.put(temporaryBytesMax)
+    body.put(reservedDiskBytes)
     body.put(isLowPriority)
     body.put(usesLandlock)
     body.put(continuous)
@@ -76,7 +81,8 @@ extension WorkerSetup {
   package init(from body: inout ByteBuffer) throws(MessageFailure) {
     try self.init(
       memoryBytesMax: body.take(), memoryLimitText: body.take(), timeLimitText: body.take(),
-      directory: body.take(), temporaryBytesMax: body.take(), isLowPriority: body.take(),
+      directory: body.take(), temporaryBytesMax: body.take(), reservedDiskBytes: body.take(),
+      isLowPriority: body.take(),
       usesLandlock: body.take(), continuous: body.take(ContinuousLimits?.self))
   }
 }
@@ -87,10 +93,12 @@ extension SQLError: MessageField {
     body.put(message)
     body.writeInteger(clause.rawValue)
     body.put(position)
+    body.put(isSkippable)
   }
 
   package init(from body: inout ByteBuffer) throws(MessageFailure) {
     try self.init(body.readCase(), body.take(), in: body.readCase(), at: body.take(Int?.self))
+    isSkippable = try body.take()
   }
 }
 

@@ -11,6 +11,8 @@ package struct WorkerMessage {
     case setup, check, evaluate, statement, opened, batch, call
     // From the worker.
     case ready, filtered, open, next, close, columns, rows, finished, returned
+    /// From the worker: the statement has written temporary files.
+    case spilled
   }
 
   package var kind: Kind

@@ -82,8 +82,8 @@ package struct RowsPage: Sendable {
 ///
 /// `step` and `replay` work inside a transaction that lasts until `commit`. If one of these three fails, the session
 /// is closed, its transaction is rolled back, and later calls fail as `unavailable`. After an error of the kind
-/// `unavailable` or `busy`, the caller opens a new session and replays the journal from that session's version. Any
-/// other kind is the statement's own failure, which the same step would repeat.
+/// `unavailable`, `busy` or `diskFull`, the caller opens a new session and replays the journal from that session's
+/// version. Any other kind is the statement's own failure, which the same step would repeat.
 package protocol ContinuousSession: AnyObject, Sendable {
   /// Evaluates one step. The previous step or replay must have been followed by `commit`.
   func step(

@@ -15,6 +15,8 @@ package struct SQLError: Error, Sendable, Equatable {
     case busy
     /// A worker could not start or exited for another reason. A later attempt may succeed.
     case unavailable
+    /// The disk has too little space for temporary files or state. A later attempt may succeed.
+    case diskFull
   }
 
   /// The text that an error refers to.
@@ -28,6 +30,8 @@ package struct SQLError: Error, Sendable, Equatable {
   package var clause: Clause
   /// The zero-based position of the error in the clause's text, in Unicode scalars.
   package var position: Int?
+  /// Whether a continuous query can continue by dropping the window or record that failed.
+  package var isSkippable = false
 
   package init(
     _ kind: Kind, _ message: String, in clause: Clause = .statement, at position: Int? = nil

@@ -18,6 +18,8 @@ package struct SQLStatement: Sendable {
   package var format: RowFormat
   /// If set, a result with more rows is an error.
   package var rowsMax: Int?
+  /// The name of the client's token. It is not sent to the worker.
+  package var client: String?
 
   package init(text: String, parameters: [UInt8]?, format: RowFormat, rowsMax: Int?) {
     self.text = text
@@ -77,6 +79,8 @@ package protocol StatementDelegate: AnyObject, Sendable {
 package protocol RunningStatement: AnyObject, Sendable {
   /// Stops the statement and frees its worker. May be called on any thread and more than once.
   func cancel()
+  /// Reports whether the delegate is withholding a reply for its client's sake. Other statements can run meanwhile.
+  func setPaused(_ isPaused: Bool)
 }
 
 /// Runs read-only statements outside the server process.

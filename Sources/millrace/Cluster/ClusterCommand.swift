@@ -42,26 +42,38 @@ struct ClusterDrain: ParsableCommand {
   static let configuration = CommandConfiguration(
     commandName: "drain",
     abstract:
-      "Move all shards, subscriptions and connectors off a node, and assign it no new ones.",
+      "Move all shards, subscriptions, connectors and queries off a node, and assign it no new "
+      + "ones.",
     discussion:
       "A drained node still accepts requests. It is assigned work again after it is resumed or "
       + "restarted.")
 
   @OptionGroup var options: ClusterClientOptions
   @Argument(help: "Node name, as shown by `millrace cluster status`.") var node: String
-  @Flag(help: "Wait until the node is fully drained.") var wait = false
+  @Flag(help: "Wait until the node is fully drained, and its views are served again.") var wait =
+    false
 
   func run() throws {
     let client = try send("drain", to: node, options)
     Console.output("\(node) is draining\n")
     guard wait else { return }
-    while true {
-      guard let status = try client.nodes().first(where: { $0["id"]?.asString == node }) else {
+    for attempt in 1... {
+      let nodes = try client.nodes()
+      guard let status = nodes.first(where: { $0["id"]?.asString == node }) else {
         throw failure("\(node) is no longer a member of the cluster")
       }
-      let counts = ["shards", "subscriptions", "connectors"].map { status[$0]?.asInteger ?? 0 }
-      if counts.allSatisfy({ $0 == 0 }) { break }
-      try client.wait(.milliseconds(500))
+      let owned = ["shards", "subscriptions", "connectors", "queries"].reduce(0) {
+        $0 + (status[$1]?.asInteger ?? 0)
+      }
+      let loading = nodes.reduce(0) { $0 + ($1["queries_loading"]?.asInteger ?? 0) }
+      if owned + loading == 0 { break }
+      if attempt.isMultiple(of: 25) {
+        Console.error(
+          "waiting until the other nodes have loaded the state of "
+            + "\((status["queries"]?.asInteger ?? 0) + loading) queries and views\n"
+        )
+      }
+      try client.wait(.milliseconds(200))
     }
     Console.output("\(node) is drained\n")
   }

@@ -8,6 +8,8 @@ import Wire
 
 /// Confined to its event loop.
 final class ClusterLifecycle {
+  private static let preparationMax = Duration.seconds(600)
+
   private let state: MemberState
   private let keys: KeyWatch?
   private let events: ClusterEvents
@@ -30,6 +32,12 @@ final class ClusterLifecycle {
   private var addresses: [NodeID: PeerAddress] = [:]
   private var homes: ShardOwnership?
   private var left: [() -> Void] = []
+  /// The monotonic time at which the pending move goes ahead, even if some state has not been loaded.
+  private var moveDeadline = Duration.zero
+  private var isPollingMove = false
+  private var whenMoved: [() -> Void] = []
+  /// The last state of each other node that was reported as an event.
+  private var drainingNodes: Set<NodeID> = []
   /// For how many seconds the store's reachability has differed from what this node announces.
   private var secondsOfStoreMismatch = 0
   /// When each node that lacks a feature in use was last told to drain.
@@ -59,6 +67,9 @@ final class ClusterLifecycle {
     self.hooks = hooks
     self.show = show
     attributes = endpoints.attributes
+    // A node takes over queries only after it has loaded their state.
+    if hooks.hasQueries() { (attributes.isDraining, attributes.isPreparingMove) = (true, true) }
+    moveDeadline = clock.monotonic + Self.preparationMax
     setup.metadata = attributes.metadata
     do throws(SocketFailure) {
       let sockets = try BoundSockets(endpoints.bind)
@@ -97,6 +108,8 @@ final class ClusterLifecycle {
     switch event {
     case .joined(let member):
       guard let attributes = NodeAttributes(member.profile.metadata) else { break }
+      drainingNodes.remove(NodeID(member.id.text))
+      if attributes.wantsDraining { drainingNodes.insert(NodeID(member.id.text)) }
       add("joined", member, ["address": .string(attributes.address.description)])
     case .suspected(let member, let accuser):
       add("suspected", member, accuser.map { ["by": .string($0.text)] } ?? [:])
@@ -104,9 +117,12 @@ final class ClusterLifecycle {
     case .died(let member): add("died", member)
     case .left(let member): add("left", member)
     case .updated(let member):
-      let isDraining = NodeAttributes(member.profile.metadata)?.isDraining
-      let before = settled?.nodes.first { $0.id.text == member.id.text }?.isDraining
-      guard let isDraining, let before, isDraining != before else { break }
+      let node = NodeID(member.id.text)
+      guard member.id != setup.id,
+        let isDraining = NodeAttributes(member.profile.metadata)?.wantsDraining,
+        isDraining != drainingNodes.contains(node)
+      else { break }
+      drainingNodes.formSymmetricDifference([node])
       add(isDraining ? "draining" : "resumed", member)
     case .view: viewChanges += 1
     case .superseded(let claim, let endpoint):
@@ -148,6 +164,7 @@ final class ClusterLifecycle {
       settled = view
       hooks.update(view)
     }
+    pollMove()
     show(
       snapshot.report(
         cluster: setup.label, viewChanges: viewChanges, now: (MemberDriver.now, clock.now)))
@@ -266,7 +283,7 @@ final class ClusterLifecycle {
       let known = NodeAttributes(member.profile.metadata)
     else { return respond(.failure(.unknown)) }
     guard member.status.isPresent else { return respond(.failure(.notThere)) }
-    if isDraining, !known.isDraining {
+    if isDraining, !known.wantsDraining {
       let snapshot = MembershipSnapshot(
         own: setup.id, members: Array(core.members), view: core.view)
       let report = snapshot.report(
@@ -274,8 +291,10 @@ final class ClusterLifecycle {
       guard report.hasHeir(of: node) else { return respond(.failure(.noHeir)) }
     }
     guard id == setup.id else { return hooks.setDraining(node, isDraining, executor, reply) }
-    if attributes.isDraining != isDraining {
-      attributes.isDraining = isDraining
+    if attributes.wantsDraining != isDraining {
+      attributes.isPreparingMove = attributes.isDraining != isDraining && hooks.hasQueries()
+      if !attributes.isPreparingMove { attributes.isDraining = isDraining }
+      moveDeadline = clock.monotonic + Self.preparationMax
       driver.perform(.setMetadata(attributes.metadata))
       events.add(isDraining ? "draining" : "resumed", node, at: clock.now)
       logger.notice(
@@ -287,6 +306,47 @@ final class ClusterLifecycle {
     respond(.success(()))
   }
 
+  /// Calls `done` once the pending move, if any, has been announced, which takes at most `time`.
+  func whenMoved(within time: Duration, done: @escaping () -> Void) {
+    guard driver != nil, attributes.isPreparingMove else { return done() }
+    moveDeadline = min(moveDeadline, clock.monotonic + time)
+    whenMoved.append(done)
+  }
+
+  /// Asks how many queries are not ready for the pending move, and announces the move when none remains.
+  private func pollMove() {
+    guard driver != nil, attributes.isPreparingMove else {
+      while let done = whenMoved.popLast() { done() }
+      return
+    }
+    guard settled != nil, !isPollingMove else { return }
+    isPollingMove = true
+    let (lifecycle, isDraining) = (Confined(self, to: executor), attributes.wantsDraining)
+    hooks.prepareMove(isDraining, executor) {
+      lifecycle.value.polledMove(isDraining, remaining: $0)
+    }
+  }
+
+  private func polledMove(_ isDraining: Bool, remaining: Int) {
+    guard let driver, attributes.isPreparingMove, attributes.wantsDraining == isDraining,
+      remaining == 0 || clock.monotonic >= moveDeadline
+    else {
+      loop.assumeIsolated().scheduleTask(in: .milliseconds(50)) { [self] in
+        isPollingMove = false
+        pollMove()
+      }
+      return
+    }
+    if remaining > 0 {
+      logger.warning(
+        "moving queries and views whose state has not been loaded in time",
+        metadata: ["count": "\(remaining)"])
+    }
+    (attributes.isDraining, attributes.isPreparingMove, isPollingMove) = (isDraining, false, false)
+    driver.perform(.setMetadata(attributes.metadata))
+    publish()
+  }
+
   func leave(done: @escaping () -> Void) {
     guard let driver else { return done() }
     left.append(done)
@@ -296,6 +356,7 @@ final class ClusterLifecycle {
   private func stopped(_ reason: StopReason) {
     keeper.flush()
     isOver = true
+    pollMove()
     if reason == .superseded { hooks.superseded() }
     for done in left { done() }
     left = []

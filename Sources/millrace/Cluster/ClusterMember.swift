@@ -26,6 +26,10 @@ struct ClusterHooks: Sendable {
   var features: @Sendable () -> [String] = { [] }
   /// Returns the current ownership of shards, subscriptions and connectors.
   var homes: @Sendable () -> ShardOwnership
+  var hasQueries: @Sendable () -> Bool
+  /// Like `Queries.prepareMove`.
+  var prepareMove:
+    @Sendable (_ isDraining: Bool, any Executor, @escaping @Sendable (Int) -> Void) -> Void
   /// Asks another node to start or stop draining.
   var setDraining: @Sendable (NodeID, _ isDraining: Bool, any Executor, @escaping Reply) -> Void
 }
@@ -145,6 +149,11 @@ final class ClusterMember: ClusterSource {
       }
     }
     guard isDraining else { return true }
+    let (lifecycle, start) = (lifecycle, SystemTime().monotonic)
+    await withCheckedContinuation { continuation in
+      executor.execute { lifecycle.value.whenMoved(within: time / 2) { continuation.resume() } }
+    }
+    let time = time - (SystemTime().monotonic - start)
     return await withCheckedContinuation { continuation in
       let race = Race { continuation.resume(returning: $0) }
       let timer = executor.schedule(after: time) { race.end(false) }

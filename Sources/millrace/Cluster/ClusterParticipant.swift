@@ -1,6 +1,7 @@
 // Connects membership and the peer clients to the Engine and the Gateway.
 import Engine
 import Gateway
+import IO
 import Logging
 import NIOCore
 import Wire
@@ -65,7 +66,7 @@ final class ClusterParticipant: Sendable {
 
   /// Announces this node to the cluster. The HTTP server must already be listening on `port`.
   func join(
-    _ engine: Engine, port: Int, superseded: @escaping @Sendable () -> Void
+    _ engine: Engine, _ queries: Queries, port: Int, superseded: @escaping @Sendable () -> Void
   ) async throws(StartFailure) {
     guard case .nats(let store) = configuration.storeLocation else {
       preconditionFailure("a cluster shares its store")
@@ -78,7 +79,8 @@ final class ClusterParticipant: Sendable {
         addresses: { peers.know($0) },
         keys: { peers.use(Self.secret($0, of: store.name)) }, superseded: superseded,
         isStoreUnavailable: { engine.isStoreUnavailable }, features: { engine.features },
-        homes: { ShardOwnership(engine, here: node) },
+        homes: { ShardOwnership(engine, here: node) }, hasQueries: { !engine.allQueries.isEmpty },
+        prepareMove: { queries.prepareMove(draining: $0, on: $1, reply: $2) },
         setDraining: { NodeServer.setDraining($0, isDraining: $1, by: peers, on: $2, reply: $3) }))
   }
 

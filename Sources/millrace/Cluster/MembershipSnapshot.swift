@@ -23,13 +23,20 @@ extension PeerAddress {
 struct NodeAttributes: Sendable, Equatable {
   var address: PeerAddress
   var zone: String?
+  /// Whether the node owns no shards.
   var isDraining = false
+  /// Whether `isDraining` is about to change, and waits until the state of the affected queries has been loaded.
+  var isPreparingMove = false
   /// Whether the node has been unable to reach the store for several seconds.
   var isStoreUnavailable = false
   var version: String
   /// The names of the gated features that the node supports.
   var features = Feature.names
 
+  /// Whether the node is meant to own no shards.
+  var wantsDraining: Bool { isDraining != isPreparingMove }
+
+  private static let preparing = "preparing"
   private static let address = "http"
   private static let zone = "zone"
   private static let draining = "draining"
@@ -42,6 +49,7 @@ struct NodeAttributes: Sendable, Equatable {
     pairs.append((Self.features, features.sorted().joined(separator: ",")))
     if let zone { pairs.append((Self.zone, zone)) }
     if isDraining { pairs.append((Self.draining, "true")) }
+    if isPreparingMove { pairs.append((Self.preparing, "true")) }
     if isStoreUnavailable { pairs.append((Self.store, "away")) }
     do throws(MetadataError) {
       return try Metadata(pairs: pairs.map { (name: $0.0, value: $0.1) })
@@ -57,6 +65,7 @@ extension NodeAttributes {
     guard let address = metadata[Self.address].flatMap({ PeerAddress(url: $0) }) else { return nil }
     self.init(
       address: address, zone: metadata[Self.zone], isDraining: metadata[Self.draining] == "true",
+      isPreparingMove: metadata[Self.preparing] == "true",
       isStoreUnavailable: metadata[Self.store] == "away", version: metadata[Self.version] ?? "",
       features: Set((metadata[Self.features] ?? "").split(separator: ",").map(String.init)))
   }
@@ -113,8 +122,8 @@ struct MembershipSnapshot {
         let age = (now.monotonic - member.since).milliseconds
         var report = NodeReport(
           id: NodeID(member.id.text),
-          status: .init(member.status, isDraining: attributes.isDraining),
-          isDraining: attributes.isDraining && member.status.isPresent,
+          status: .init(member.status, isDraining: attributes.wantsDraining),
+          isDraining: attributes.wantsDraining && member.status.isPresent,
           generation: member.claim.generation, incarnation: UInt64(member.claim.incarnation),
           address: attributes.address.description, zone: attributes.zone,
           version: attributes.version,

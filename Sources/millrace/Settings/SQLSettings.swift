@@ -31,6 +31,12 @@ struct SQLSettings: Sendable, Equatable {
       \.sql.statementsMax, in: 1...256))
   var statementsMax: Int = WorkerLimits().statementsMax
   @Declared(
+    .count(
+      "sql-paused-statements-max",
+      "Maximum number of additional SQL statements that wait for a slow or rate-limited client.",
+      \.sql.pausedStatementsMax, in: 1...1024))
+  var pausedStatementsMax: Int = WorkerLimits().pausedStatementsMax
+  @Declared(
     .duration(
       "sql-idle-timeout", "Stop an SQL worker that has been idle for this long.",
       \.sql.idleTimeout, in: .milliseconds(100) ... .seconds(86_400)))
@@ -83,6 +89,7 @@ struct SQLSettings: Sendable, Equatable {
     limits.statementMemoryBytesMax = memoryBytesMax
     limits.temporaryBytesMax = temporaryBytesMax
     limits.statementsMax = statementsMax
+    limits.pausedStatementsMax = pausedStatementsMax
     limits.idleTimeout = idleTimeout
     limits.filterTimeout = filterTimeout
     limits.filterMemoryBytesMax = filterMemoryBytesMax

@@ -33,7 +33,8 @@ enum TokenHandlers {
   private static func show(
     _ token: Token, isCreated: Bool = false, secret: TokenSecret? = nil, _ request: Request
   ) {
-    let document = TokenDocument.value(token, secret: secret)
+    var document = TokenDocument.value(token, secret: secret)
+    RelatedResources.add(createdBy: token.name, to: &document, request.engine)
     request.show(document, of: .token, token.name, token.version, isCreated: isCreated)
   }
 
@@ -125,6 +126,9 @@ enum TokenDocument {
         }),
     ]
     if let limits = LimitsDocument.value(token.spec.limits) { document["limits"] = limits }
+    if let max = token.spec.queriesMax {
+      document["limits"] = (document["limits"] ?? [:]).merging(["queries": .int(max)])
+    }
     if let secret { document["secret"] = .string(secret.text) }
     return document
   }
@@ -134,7 +138,12 @@ enum TokenDocument {
     var fields = TokenFields()
     guard let body else { return fields }
     let object = try JSONFields(body, known: ["scopes", "expires_at", "labels", "limits"])
-    fields.limits = try LimitsDocument.changes(in: object, LimitKind.allCases)
+    fields.limits = try LimitsDocument.changes(
+      in: object, LimitKind.allCases, allowing: ["queries"])
+    if let limits = try object.object("limits", known: nil), let value = limits["queries"] {
+      fields.queriesMax = .set(
+        value == .null ? nil : try limits.integer("queries", in: 1...LimitsDocument.countMax))
+    }
     if let value = object["scopes"] { fields.scopes = .set(try scopes(value)) }
     if let value = object["expires_at"] {
       guard value != .null else {

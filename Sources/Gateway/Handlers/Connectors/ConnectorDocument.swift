@@ -130,6 +130,7 @@ enum ConnectorDocument {
     document["desired_state"] = settings.isPaused ? "paused" : "running"
     document["node"] = .string(node)
     write(view, of: settings, now: now, into: &document)
+    document.storeCreator(connector.spec.createdBy)
     document["created_at"] = .time(connector.createdAt)
     return document
   }
@@ -167,5 +168,16 @@ enum ConnectorDocument {
     document["lag"] = view?.lag.map { .string(String($0)) } ?? .null
     if view?.isAtClosedEnd == true { document["closed"] = true }
     document["guarantee"] = view?.isAtLeastOnce == true ? "at_least_once" : "exactly_once"
+  }
+}
+
+extension ConnectorView {
+  /// Hides the error of a sink from a client that may not read its stream, because the program can quote records.
+  func shown(to scopes: Scopes, of connector: Connector) -> ConnectorView {
+    guard lastFailure != nil, !connector.inputs.allSatisfy({ scopes.allow(.readStreams, on: $0) })
+    else { return self }
+    var view = self
+    view.lastFailure?.failure.message = HealthProblem.hiddenDetail
+    return view
   }
 }

@@ -10,7 +10,8 @@ enum ConnectorHandlers {
     _ = try request.query([])
     let name = try request.name()
     let createOnly = try request.createsOnly()
-    let fields = try await request.document(ConnectorParser.fields)
+    var fields = try await request.document(ConnectorParser.fields)
+    fields.createdBy = request.access.holder
     try request.requireStreams(of: fields)
     try await request.check(fields.filter)
     try await respond(to: request) {
@@ -89,7 +90,8 @@ enum ConnectorHandlers {
       connectors.view(of: shown.connector) { reply($0) }
     }
     return ConnectorDocument.value(
-      shown, view, node: request.loop.configuration.nodeName, now: request.loop.gateway.clock.now)
+      shown, view?.shown(to: request.access.scopes, of: shown.connector),
+      node: request.loop.configuration.nodeName, now: request.loop.gateway.clock.now)
   }
 
   /// `GET /v1/connectors/{connector}/state`: returns the checkpoint from which the connector resumes.

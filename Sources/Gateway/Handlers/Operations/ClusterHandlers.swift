@@ -33,13 +33,34 @@ enum ClusterHandlers {
   }
 
   /// `GET /v1/cluster/nodes`.
-  static func nodes(_ request: Request) throws(Problem) {
+  nonisolated(nonsending) static func nodes(_ request: Request) async throws(Problem) {
     let page = try Page(try request.query(["page_size", "page_token"]))
     let report = request.loop.gateway.cluster.report
     let ownership = request.loop.gateway.monitor.shardOwnership(request.engine, here: report.node)
     let found = report.nodes.filter { node in page.after.map { node.id.text > $0 } ?? true }
     let (listed, next) = page.cut(found) { $0.id.text }
-    request.respond(page, listed, next: next) { document(of: $0, ownership) }
+    let loading =
+      report.nodes.contains(where: \.isDraining)
+      ? await loadingQueries(request, here: report.node) : [:]
+    request.respond(page, listed, next: next) { node in
+      var document = document(of: node, ownership)
+      if let count = loading[node.id.text] { document["queries_loading"] = .int(count) }
+      return document
+    }
+  }
+
+  /// Counts the queries and views that are still loading their state, by node.
+  nonisolated(nonsending) private static func loadingQueries(_ request: Request, here: NodeID) async
+    -> [String: Int]
+  {
+    guard let queries = request.loop.gateway.attachedQueries else { return [:] }
+    let all = request.engine.allQueries
+    let summaries = await request.wait {
+      queries.summaries(of: all, on: request.executor, reply: $0)
+    }
+    let nodes = all.filter { summaries[$0.incarnation]?.isLoading == true }
+      .compactMap { request.engine.home(of: $0.journal).name(here.text) }
+    return Dictionary(nodes.map { ($0, 1) }, uniquingKeysWith: +)
   }
 
   /// `GET /v1/cluster/nodes/{node}/shards`.
@@ -72,11 +93,13 @@ enum ClusterHandlers {
   }
 
   private static func document(of counts: ShardOwnership.Counts) -> JSONObject {
-    [
+    var document: JSONObject = [
       "shards": .int(counts.shards),
       "subscriptions": .int(counts.subscriptions),
       "connectors": .int(counts.connectors),
     ]
+    if counts.queries > 0 { document["queries"] = .int(counts.queries) }
+    return document
   }
 
   private static func document(of node: NodeReport, _ ownership: ShardOwnership) -> JSONObject {

@@ -3,6 +3,9 @@ import IO
 import Wire
 
 enum QueryDocument {
+  /// A member of the status that only nodes exchange.
+  private static let redactedError = "redacted_error"
+
   /// - Parameter status: The result of `fields(of:node:)` on the node that runs the query.
   static func value(_ query: ContinuousQuery, status: JSONObject, for request: Request)
     -> JSONObject
@@ -15,9 +18,20 @@ enum QueryDocument {
     let inputs = query.spec.inputs.map(\.stream.name).filter { seen.insert($0).inserted }
     document["inputs"] = .array(inputs.map(JSONValue.string))
     document["desired_state"] = query.spec.isPaused ? "paused" : "running"
-    // Warnings can quote input records.
-    let showsWarnings = inputs.allSatisfy { request.may(.readStreams, $0) }
-    for (name, value) in status where name != "warnings" || showsWarnings { document[name] = value }
+    var status = status
+    let redacted = status[redactedError]
+    status[redactedError] = nil
+    // Warnings and errors can quote input records.
+    if !inputs.allSatisfy({ request.may(.readStreams, $0) }) {
+      status["warnings"] = nil
+      if var error = status["last_error"]?.asObject {
+        // A node of version 0.2 sends no redacted message.
+        error["message"] = redacted ?? .string(HealthProblem.hiddenDetail)
+        status["last_error"] = .object(error)
+      }
+    }
+    for (name, value) in status { document[name] = value }
+    document.storeCreator(query.createdBy)
     document["created_at"] = .time(query.createdAt)
     return document
   }
@@ -36,6 +50,7 @@ enum QueryDocument {
         ?? .null,
       "warnings": .array(status.warnings.map(JSONValue.string)),
     ]
+    if let error = status.lastError { fields[redactedError] = .string(error.redactedMessage) }
     if let node { fields["node"] = .string(node) }
     return fields
   }

@@ -18,13 +18,16 @@ struct QueryHandlers {
     let settings = try await request.document(bytesMax: StatementRequest.bodyBytesMax) {
       body throws(Problem) in try QuerySettings(parsing: body ?? [:], kind: kind)
     }
-    for output in [kind == .view ? name : settings.into, settings.deadLetter] {
-      if let output { try request.require(.appendToStreams, on: output) }
-    }
+    let outputs = [kind == .view ? name : settings.into, settings.deadLetter].compactMap { $0 }
+    for output in outputs { try request.require(.appendToStreams, on: output) }
     let plan = try await request.call { request.plan(settings, with: queries, then: $0) }
+    let isNew = request.engine.query(kind, named: name) == nil
+    let holds = try request.holdQuery(isNew: isNew, streams: isNew ? outputs : [])
+    defer { withExtendedLifetime(holds) {} }
     let outcome = try await request.change(resource) {
       queries.ensure(
-        kind, name, settings, plan, createOnly: createOnly, on: request.executor, reply: $0)
+        kind, name, settings, plan, createOnly: createOnly, client: request.access.holder,
+        on: request.executor, reply: $0)
     }
     switch outcome {
     case .created(let query): try await show(query, isCreated: true, request)
@@ -68,8 +71,12 @@ struct QueryHandlers {
   nonisolated(nonsending) func reset(_ request: Request) async throws(Problem) {
     _ = try request.query([])
     let (query, queries) = (try findToRun(request), try request.queries())
+    // A reset creates the output streams that are missing.
+    let holds = try request.holdQuery(isNew: false, streams: outputs(of: query))
+    defer { withExtendedLifetime(holds) {} }
     try await change(query, request) {
-      queries.reset(query, ifRevision: $0, on: request.executor, reply: $1)
+      queries.reset(
+        query, ifRevision: $0, client: request.access.holder, on: request.executor, reply: $1)
     }
   }
 
@@ -81,14 +88,15 @@ struct QueryHandlers {
     return query
   }
 
+  private func outputs(of query: ContinuousQuery) -> [String] {
+    [query.outputName, query.spec.deadLetter?.name].compactMap { $0 }
+  }
+
   /// Finds the query for an action that makes it read and write streams, which the client must be allowed to do too.
   private func findToRun(_ request: Request) throws(Problem) -> ContinuousQuery {
     let query = try find(request)
     for input in query.spec.inputs { try request.require(.readStreams, on: input.stream.name) }
-    for output in [kind == .view ? query.name : query.spec.into?.name, query.spec.deadLetter?.name]
-    {
-      if let output { try request.require(.appendToStreams, on: output) }
-    }
+    for output in outputs(of: query) { try request.require(.appendToStreams, on: output) }
     try request.requireNoFields()
     return query
   }

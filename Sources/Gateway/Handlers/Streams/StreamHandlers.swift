@@ -12,12 +12,13 @@ enum StreamHandlers {
     try LifecycleDocument.rejectProtocolHeaders(of: request, use: "field")
     let createOnly = try request.createsOnly()
     let (limits, now) = (request.limits, request.loop.gateway.clock.now)
-    let fields = try await request.document(bytesMax: limits.documentBytesMax) {
+    var fields = try await request.document(bytesMax: limits.documentBytesMax) {
       body throws(Problem) in
       let fields = try StreamDocument.fields(of: body, isPatch: false, now: now)
       if case .set(let labels) = fields.labels { try checkCount(labels.count, limits) }
       return fields
     }
+    fields.createdBy = request.access.holder
     try request.holdStream(name)
     let outcome = try await request.change(.stream) {
       request.engine.ensureStream(

@@ -33,7 +33,15 @@ enum DeliveryListHandlers {
       request.engine.deadLetters(
         of: subscription, after: page.after, limit: page.size, on: request.executor, reply: $0)
     }
-    request.respond(page, list.items, next: list.next) { $0.document }
+    // Consumers and filters supply reasons, which can quote records.
+    let isHidden =
+      (subscription.spec.webhook == nil || subscription.spec.filter != nil)
+      && !subscription.mayBeQuoted(to: request.access.scopes)
+    request.respond(page, list.items, next: list.next) { deadLetter in
+      var document = deadLetter.document
+      if isHidden { document["reason"] = .string(HealthProblem.hiddenDetail) }
+      return document
+    }
   }
 
   /// - Parameter tokenParts: The number of colon-separated integers in the list's page tokens.

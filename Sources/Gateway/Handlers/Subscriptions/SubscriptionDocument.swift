@@ -32,6 +32,7 @@ enum SubscriptionDocument {
     if !isReplaced, case .disabled(let reason, let at) = spec.state {
       document["disabled"] = ["reason": .string(reason), "at": .time(at)]
     }
+    document.storeCreator(spec.createdBy)
     document["created_at"] = .time(subscription.createdAt)
     return document
   }

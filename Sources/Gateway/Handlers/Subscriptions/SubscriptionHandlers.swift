@@ -11,10 +11,11 @@ enum SubscriptionHandlers {
     let name = try request.name()
     let createOnly = try request.createsOnly()
     let egress = request.loop.configuration.egressPolicy
-    let fields = try await request.document(bytesMax: request.limits.documentBytesMax) {
+    var fields = try await request.document(bytesMax: request.limits.documentBytesMax) {
       body throws(Problem) in
       try SubscriptionDocument.fields(of: body, isPatch: false, egress)
     }
+    fields.createdBy = request.access.holder
     try request.requireStreams(of: fields)
     try await request.check(fields.filter)
     if fields.stream == .set(ResourceName.webhookEventsStream) {

@@ -36,7 +36,9 @@ enum SubscriptionStateHandlers {
         request.engine.status(of: subscription, on: request.executor, reply: $0)
       }
       switch result {
-      case .success(let status): members["status"] = SubscriptionStatusDocument.value(status)
+      case .success(var status):
+        if !subscription.mayBeQuoted(to: request.access.scopes) { status.filterWarnings = [] }
+        members["status"] = SubscriptionStatusDocument.value(status)
       case .failure(.streamReplaced): break
       case .failure(let error): throw Problem(error)
       }

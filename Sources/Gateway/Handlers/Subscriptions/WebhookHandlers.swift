@@ -24,9 +24,13 @@ enum WebhookHandlers {
       }
     }
     let (shown, next) = page.cut(found, key: AttemptDocument.id(of:))
+    let mayQuote = subscription.mayBeQuoted(to: request.access.scopes)
     request.respondJSON(headers: Request.noStore, bytesHint: 512 * shown.count + 64) { buffer in
-      page.write(shown, next: next, into: &buffer) {
-        AttemptDocument.value($0).write(into: &$1)
+      page.write(shown, next: next, into: &buffer) { attempt, buffer in
+        var attempt = attempt
+        // An endpoint's error page can quote the records that it rejected.
+        if attempt.error != nil, !mayQuote { attempt.answer = nil }
+        AttemptDocument.value(attempt).write(into: &buffer)
       }
     }
   }

@@ -53,7 +53,7 @@ struct Emitter {
         "\(subject) from \(EventTime.format(window.lowerBound)) to "
         + "\(EventTime.format(window.upperBound)) failed. \(Self.explain(error))"
       guard skipsFailure else {
-        throw SQLError(
+        throw Self.skippable(
           error.kind == .limitExceeded ? .limitExceeded : .failed,
           "\(description) To drop this window, resume with skip=true.")
       }
@@ -75,7 +75,7 @@ struct Emitter {
       if !error.isCausedByRecord {
         guard skipsFailure || !hasRun else { return false }
         guard skipsFailure else {
-          throw SQLError(
+          throw Self.skippable(
             .limitExceeded,
             "The join failed for the record at offset \(row.offset) of shard \(row.shard). "
               + "\(Self.explain(error)) To reject this record, resume with skip=true.")
@@ -91,6 +91,12 @@ struct Emitter {
   /// Whether the step can continue after the error.
   private func isStatementFailure(_ error: SQLError) -> Bool {
     (error.isCausedByRecord || error.kind == .limitExceeded) && state.isInTransaction
+  }
+
+  private static func skippable(_ kind: SQLError.Kind, _ message: String) -> SQLError {
+    var error = SQLError(kind, message)
+    error.isSkippable = true
+    return error
   }
 
   private static func explain(_ error: SQLError) -> String {

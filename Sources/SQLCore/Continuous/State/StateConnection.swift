@@ -83,8 +83,7 @@ final class StateConnection {
     case SQLITE_CORRUPT, SQLITE_NOTADB, SQLITE_ERROR: throw markCorrupt()
     case SQLITE_NOMEM: throw .outOfMemory
     case SQLITE_FULL:
-      throw SQLError(
-        .limitExceeded, "The disk has no space for the state file. Free disk space, then resume.")
+      throw SQLError(.diskFull, "The disk has no space for the state file. Free disk space.")
     default: throw Self.unusable(status)
     }
   }

@@ -1,0 +1,117 @@
+// Finds the inboxes that cannot store events or that reject every request.
+import IO
+import Wire
+
+/// Any node can receive an inbox's requests, so the node that responds to the client combines what all have seen.
+enum InboxHealth {
+  /// How long rejections are reported after the last one.
+  private static let reportingTime = Duration.seconds(86_400)
+
+  /// This node's current streaks of rejections, for its answer to `NodeQuestion.problems`.
+  static func localRejections(visibleTo scopes: Scopes, _ gateway: Gateway) -> JSONValue {
+    let now = gateway.clock.now
+    let streaks = gateway.engine.inboxes(prefix: "", after: nil).compactMap { inbox -> JSONValue? in
+      guard inbox.isVisible(to: scopes), let streak = inbox.localActivity.streak,
+        let last = streak.times.last, now - last < reportingTime
+      else { return .none }
+      return [
+        "name": .string(inbox.name), "reason": .string(streak.reason.rawValue),
+        "times": .array(streak.times.map { .integer($0.milliseconds) }),
+      ]
+    }
+    return .array(streaks)
+  }
+
+  /// This node's answer to `NodeQuestion.inboxesAccepted`: when each inbox last accepted an event.
+  static func localAcceptances(of names: [String], _ engine: Engine) -> JSONValue {
+    .array(
+      names.map {
+        engine.inbox(named: $0)?.localActivity.acceptedAt.map { .integer($0.milliseconds) } ?? .null
+      })
+  }
+
+  /// - Parameter answers: Every node's answer to `NodeQuestion.problems`.
+  nonisolated(nonsending) static func problems(from answers: [JSONValue], _ request: Request) async
+    -> [HealthProblem]
+  {
+    let (engine, scopes, now) = (
+      request.engine, request.access.scopes, request.loop.gateway.clock.now
+    )
+    let unusable = try? await request.compute { () throws(Problem) in
+      engine.inboxes(prefix: "", after: nil).compactMap {
+        $0.isVisible(to: scopes) ? unusableStream(of: $0, engine, now) : nil
+      }
+    }
+    var problems = unusable ?? []
+    let listed = Set(problems.map(\.resource.name))
+    var rejections: [String: [(time: Int64, reason: String)]] = [:]
+    for streak in answers.flatMap({ $0["rejecting_inboxes"]?.asArray ?? [] }) {
+      guard let name = streak["name"]?.asString, !listed.contains(name) else { continue }
+      let times = streak["times"]?.asArray?.compactMap(\.asInteger) ?? []
+      rejections[name, default: []] += times.map { ($0, streak["reason"]?.asString ?? "") }
+    }
+    let suspects = rejections.filter { $0.value.count >= RejectionStreak.length }.keys.sorted()
+    guard !suspects.isEmpty else { return problems }
+    let acceptances = await request.askNodes(.inboxesAccepted(suspects)).answers.map(\.answer)
+    for (index, name) in suspects.enumerated() {
+      let accepted = acceptances.compactMap { $0[index]?.asInteger }.max() ?? .min
+      let later = (rejections[name] ?? []).filter { $0.time > accepted }.sorted {
+        $0.time < $1.time
+      }
+      guard later.count >= RejectionStreak.length, let inbox = engine.inbox(named: name) else {
+        continue
+      }
+      problems.append(
+        rejecting(
+          inbox, since: Timestamp(milliseconds: later[0].time),
+          reason: later[later.count - 1].reason))
+    }
+    return problems
+  }
+
+  private static func unusableStream(of inbox: Inbox, _ engine: Engine, _ now: Timestamp)
+    -> HealthProblem?
+  {
+    let name = inbox.spec.stream
+    var problem = HealthProblem(
+      kind: .inboxStreamUnusable, severity: .critical,
+      resource: .init(kind: .inbox, name: inbox.name),
+      since: now,
+      message: "The stream \(name) was deleted or has expired, so the inbox rejects every event.",
+      nextStep: "Create the stream with `millrace streams create \(name)`, or delete the inbox.",
+      action: .create(stream: name), stream: name)
+    guard let stream = engine.stream(named: name), !engine.hasExpired(stream) else {
+      return problem
+    }
+    guard stream.isClosed || stream.view != nil else { return nil }
+    problem.message =
+      "The stream \(name) \(stream.isClosed ? "is closed" : "belongs to a view"), so the inbox "
+      + "rejects every event."
+    problem.nextStep =
+      "Delete the inbox with `millrace inboxes delete \(inbox.name)`, and create it again with "
+      + "another stream."
+    problem.action = .delete(.inbox, inbox.name)
+    return problem
+  }
+
+  private static func rejecting(_ inbox: Inbox, since: Timestamp, reason: String) -> HealthProblem {
+    let remedy =
+      switch InboxRejection.Reason(rawValue: reason) {
+      case .missingSignature, .invalidSignature, .invalidTimestamp:
+        "check that the sender uses the inbox's scheme and its current secret"
+      case .quotaFull: "trim the stream or raise the quota"
+      case .tooLarge, .rateLimited, .deduplicationFull: "raise the reported limit"
+      case .invalidBody, .streamNotFound, .unavailable, nil: "fix the reported cause"
+      }
+    return HealthProblem(
+      kind: .inboxRejecting, severity: .warning, resource: .init(kind: .inbox, name: inbox.name),
+      since: since,
+      message:
+        "The inbox has rejected its last \(RejectionStreak.length) requests or more. The "
+        + "latest reason is \(reason).",
+      nextStep:
+        "See the details with `millrace inboxes rejections \(inbox.name)`, and \(remedy). The "
+        + "problem ends "
+        + "with the next accepted event.", stream: inbox.spec.stream)
+  }
+}

@@ -1,0 +1,56 @@
+// Encodes the calls with which a node asks about the queries of another, or has it preload their state.
+import NIOCore
+import Wire
+
+/// The messages are JSON, so that a later version can add fields. Version 0.2 responds with an empty message.
+struct SummaryCall {
+  /// Takes the place of the incarnation in a `RowsCall`, which is never zero.
+  private static let prefix: UInt64 = 0
+
+  var incarnations: [UInt64]
+  /// Whether the receiver is about to take these queries over. It then reports the progress of loading their state.
+  var preloads: Bool
+
+  var encoded: ByteBuffer {
+    var buffer = ByteBuffer(integer: Self.prefix)
+    let document: JSONValue = [
+      "queries": .array(incarnations.map { "\($0)" }), "preload": .bool(preloads),
+    ]
+    document.write(into: &buffer)
+    return buffer
+  }
+
+  static func encode(_ summaries: [UInt64: QuerySummary]) -> ByteBuffer {
+    var document = JSONObject()
+    for (incarnation, summary) in summaries.sorted(by: { $0.key < $1.key }) {
+      document["\(incarnation)"] = [
+        "state": .string(summary.state.rawValue), "loading": .bool(summary.isLoading),
+        "state_bytes": .int(summary.stateBytes),
+      ]
+    }
+    return ByteBuffer(string: JSONValue.object(document).text())
+  }
+
+  static func decodeResult(_ response: ByteBuffer) -> [UInt64: QuerySummary] {
+    var summaries: [UInt64: QuerySummary] = [:]
+    for (key, value) in (try? JSONValue.parse(response))?.asObject ?? [:] {
+      guard let incarnation = UInt64(key),
+        let state = value["state"]?.asString.flatMap(QueryStatus.State.init)
+      else { continue }
+      summaries[incarnation] = QuerySummary(
+        state: state, isLoading: value["loading"] == true,
+        stateBytes: Int(value["state_bytes"]?.asInteger ?? 0))
+    }
+    return summaries
+  }
+}
+
+extension SummaryCall {
+  init?(_ message: ByteBuffer) {
+    var buffer = message
+    guard buffer.readInteger() == Self.prefix, let document = try? JSONValue.parse(buffer),
+      let texts = document["queries"]?.asTexts
+    else { return nil }
+    self.init(incarnations: texts.compactMap { UInt64($0) }, preloads: document["preload"] == true)
+  }
+}
