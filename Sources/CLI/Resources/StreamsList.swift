@@ -53,17 +53,26 @@ struct StreamsList: ClientCommand {
   }
 
   func execute() throws(CommandError) {
-    guard search == nil, !stats, sort == nil, !reverse, limit == nil else { return try listFound() }
-    // These requests also work with servers that have no statistics in their lists.
+    guard isPlain else { return try listFound() }
+    do throws(CommandError) {
+      if !response.json { return try listFound() }
+    } catch {
+      guard error.problem?.code == "unknown_field" else { throw error }
+    }
+    // A server without statistics in its lists needs a request for each stream.
     try response.list(
       ClientRequest.path("streams"), query: [("prefix", prefix)],
       Self.columns + [
         Column(">RECORDS", "records"),
         Column(">SIZE") { $0["bytes"]?.asCount.map(Readable.bytes) ?? "" },
-      ], none: "There are no streams. Create one with: millrace streams create NAME"
+      ], none: Self.noStreams
     ) { statistics, streams throws(CommandError) in try statistics.addSizes(to: streams) }
   }
 
+  private static let noStreams =
+    "There are no streams. Create one with: millrace streams create NAME"
+
+  private var isPlain: Bool { search == nil && !stats && sort == nil && !reverse && limit == nil }
   private var isSortedByStats: Bool { sort != nil && sort != .name }
 
   private func listFound() throws(CommandError) {
@@ -72,7 +81,7 @@ struct StreamsList: ClientCommand {
       let page = lastPage.merging(adding: ["items": .array(items), "next_page_token": .null])
       Terminal.output.write(json: Array(page.text().utf8))
     } else if items.isEmpty {
-      Terminal.error.write("No stream matches.\n")
+      Terminal.error.write(isPlain ? Self.noStreams + "\n" : "No stream matches.\n")
     } else {
       var columns =
         Self.columns + [
