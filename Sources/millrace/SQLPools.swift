@@ -1,5 +1,6 @@
 // Creates the pools of SQL workers, and exports their metrics.
 import Engine
+import Glibc
 import Logging
 import SQL
 
@@ -17,12 +18,26 @@ struct SQLPools: Sendable {
       warn: { logger.warning("\($0)") })
     var limits = configuration.sql.workerLimits
     limits.recordBytesMax = configuration.recordBytesMax
-    if case .file = configuration.storeLocation {
-      limits.reservedDiskBytes = configuration.store.reserveBytes * lanes.count
+    func limitsFor(_ directory: String) -> WorkerLimits {
+      guard case .file = configuration.storeLocation,
+        Self.isOnSameDisk(directory, as: configuration.data)
+      else { return limits }
+      var shared = limits
+      shared.reservedDiskBytes = configuration.store.reserveBytes * lanes.count
+      return shared
     }
+    let temporary = "\(configuration.data)/sql-temp"
+    let states = "\(configuration.data)/sql-state"
     filters = FilterPool(limits, host: host)
-    statements = StatementPool(limits, directory: "\(configuration.data)/sql-temp", host: host)
-    continuous = ContinuousPool(limits, directory: "\(configuration.data)/sql-state", host: host)
+    statements = StatementPool(limitsFor(temporary), directory: temporary, host: host)
+    continuous = ContinuousPool(limitsFor(states), directory: states, host: host)
+  }
+
+  /// A directory that does not exist yet will be created inside `parent`.
+  private static func isOnSameDisk(_ directory: String, as parent: String) -> Bool {
+    var (first, second) = (stat(), stat())
+    return stat(directory, &first) != 0 || stat(parent, &second) != 0
+      || first.st_dev == second.st_dev
   }
 
   var samples: [MetricSample] { workerSamples + statementSamples + filterSamples }

@@ -158,6 +158,7 @@ package final class Catalog: Sendable {
   }
 
   /// Does for the entries that were loaded at startup what the directories' watchers do for later ones.
+  @_optimize(none)  // The optimizer of Swift 6.3.1 crashes on this function.
   private func registerStoredEntries(
     in index: ShardIndex?, _ registerQuery: Directory<ContinuousQuery>.Watcher
   ) {
