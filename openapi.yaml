@@ -27,6 +27,10 @@ info:
     **Validation.** The server rejects a request that has an unknown query parameter or body field. No part of such a
     request is applied.
 
+    **Compatibility.** New releases add fields to responses, events and errors, and clients must ignore fields that they
+    do not know. Lists of values also grow, such as error codes, states, event names, resource types and action names.
+    The schema of such a value lists the known values and also accepts any other string, and clients must do the same.
+
     **Errors.** Every error response is an `application/problem+json` document (RFC 9457) with the
     [Problem](#/components/schemas/Problem) schema. Its `applied` field reports whether the request took effect.
     `x-problem-codes` lists all error codes. In addition to the statuses listed for it, any operation can return the
@@ -134,7 +138,6 @@ paths:
               schema:
                 type: object
                 required: [items, next_page_token]
-                additionalProperties: false
                 properties:
                   items:
                     type: array
@@ -316,7 +319,6 @@ paths:
               schema:
                 type: object
                 required: [items]
-                additionalProperties: false
                 properties:
                   items:
                     type: array
@@ -346,7 +348,6 @@ paths:
               schema:
                 type: object
                 required: [closed, shards]
-                additionalProperties: false
                 properties:
                   closed: { description: Always true., type: boolean }
                   shards:
@@ -355,13 +356,43 @@ paths:
                     items:
                       type: object
                       required: [shard, tail]
-                      additionalProperties: false
                       properties:
                         shard: { type: integer, minimum: 0 }
                         tail: { $ref: "#/components/schemas/Offset" }
         "400": { $ref: "#/components/responses/Problem" }
         "404": { $ref: "#/components/responses/Problem" }
         "409": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+
+  /v1/streams/{stream}/resources:
+    parameters:
+      - $ref: "#/components/parameters/stream"
+    get:
+      operationId: listStreamResources
+      security: [{ token: [streams:read] }, { token: [streams:append] }, { token: [streams:manage] }]
+      tags: [streams]
+      summary: List the readers and writers of a stream
+      description: |
+        Returns the queries, views, connectors, inboxes and subscriptions that read or write the stream. Resources that
+        the token cannot access are omitted.
+      parameters:
+        - $ref: "#/components/parameters/pageSize"
+        - $ref: "#/components/parameters/pageToken"
+      responses:
+        "200":
+          description: A page of resources.
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [items, next_page_token]
+                properties:
+                  items:
+                    type: array
+                    items: { $ref: "#/components/schemas/StreamResource" }
+                  next_page_token: { $ref: "#/components/schemas/NextPageToken" }
+        "400": { $ref: "#/components/responses/Problem" }
+        "404": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
 
   /v1/streams/{stream}/shards:
@@ -384,7 +415,6 @@ paths:
               schema:
                 type: object
                 required: [items, next_page_token]
-                additionalProperties: false
                 properties:
                   items:
                     type: array
@@ -734,7 +764,6 @@ paths:
               schema:
                 type: object
                 required: [events, cursor, up_to_date]
-                additionalProperties: false
                 properties:
                   events:
                     type: array
@@ -839,7 +868,6 @@ paths:
               schema:
                 type: object
                 required: [records, scanned_records, remaining_records, older, newer, has_older, has_newer]
-                additionalProperties: false
                 properties:
                   records:
                     type: array
@@ -1295,7 +1323,6 @@ paths:
               schema:
                 type: object
                 required: [items, next_page_token]
-                additionalProperties: false
                 properties:
                   items:
                     type: array
@@ -1318,6 +1345,8 @@ paths:
         is set. The streams `into` and `dead_letter` are created if they do not exist.
 
         The token also needs `streams:read` for every input and `streams:append` for every output.
+
+        Exceeding the token's limit `queries` or `streams` returns 429 `quota_full`.
 
         A statement that cannot be maintained correctly returns 422 `invalid_sql` with advice. The settings cannot be
         changed later. This operation is idempotent: if the query exists, the server returns 200 if the settings match,
@@ -1447,6 +1476,7 @@ paths:
       description: |
         Discards the state and position of the query, which then runs again from `start`. Earlier output is not removed,
         so the output stream receives those results a second time. The token needs the same scopes as for creating it.
+        Recreating a missing stream beyond the token's limit `streams` returns 429 `quota_full`.
       responses:
         "200": { $ref: "#/components/responses/Query" }
         "400": { $ref: "#/components/responses/Problem" }
@@ -1477,7 +1507,6 @@ paths:
               schema:
                 type: object
                 required: [items, next_page_token]
-                additionalProperties: false
                 properties:
                   items:
                     type: array
@@ -1501,6 +1530,8 @@ paths:
 
         The token also needs `streams:read` for every input, and `streams:append` for the name of the view and for its
         dead-letter stream. If an ordinary stream has the name, the server returns 409 `stream_in_use`.
+
+        Exceeding the token's limit `queries` or `streams` returns 429 `quota_full`.
 
         A statement that cannot be maintained correctly returns 422 `invalid_sql` with advice. The settings cannot be
         changed later. This operation is idempotent: if the view exists, the server returns 200 if the settings match,
@@ -1621,6 +1652,7 @@ paths:
       description: |
         Discards the rows of the view and computes them again from `start`. Records that have left the input stream no
         longer count. The token needs the same scopes as for creating it.
+        Recreating a missing stream beyond the token's limit `streams` returns 429 `quota_full`.
       responses:
         "200": { $ref: "#/components/responses/View" }
         "400": { $ref: "#/components/responses/Problem" }
@@ -1641,6 +1673,9 @@ paths:
         Returns a page of rows, sorted by the bytes of their keys. Each page shows the view at one moment. To filter or
         sort rows, use the view as a table in [SQL](#/paths/~1v1~1sql/post).
 
+        A view that is not running returns its last committed rows. The response then has `Millrace-View-State`, and a
+        SQL statement over the view has a warning.
+
         With `live=sse`, `live=ndjson` or `Accept: text/event-stream`, the response has all current rows and then every
         later change, with no gap. To keep a copy of the view, handle these events:
 
@@ -1649,14 +1684,16 @@ paths:
         - `record` has a `key` and a `value`. Store the value under the key, or remove the key if the value is `null`.
           A change also has the other fields of a record. With `event=message`, this event is named `message`.
         - `ready` ends the snapshot. Your copy now equals the view at `cursor`, and the changes continue from there.
+        - `status` reports that the view has stopped or is running again. Its `state` is `paused`, `failed`, `backoff`
+          or `running`, and it may have a `message`. It is not sent while the view keeps running.
         - `problem` reports an error just before the server closes the connection.
         - `end` means that the view was deleted. A client that reconnects after this event receives 204.
 
         A client that reconnects with `Last-Event-ID` or `cursor` receives only the changes that it missed. If they are
         no longer available, the server sends a new snapshot instead, and may do so in the middle of a response.
 
-        NDJSON has the lines `{"snapshot":{}}` and `{"ready":{"cursor":"…"}}` among its records. Blank lines are
-        heartbeats.
+        NDJSON has the lines `{"snapshot":{}}`, `{"ready":{"cursor":"…"}}` and `{"status":{"state":"…"}}` among its
+        records. Blank lines are heartbeats.
       parameters:
         - $ref: "#/components/parameters/pageSize"
         - $ref: "#/components/parameters/pageToken"
@@ -1670,18 +1707,20 @@ paths:
       responses:
         "200":
           description: A page of rows, or a live response.
+          headers:
+            Millrace-View-State: { $ref: "#/components/headers/ViewState" }
           content:
             application/json:
               schema:
                 type: object
                 required: [items, next_page_token, cursor]
-                additionalProperties: false
                 properties:
                   items:
                     type: array
                     items: { $ref: "#/components/schemas/ViewRow" }
                   next_page_token: { $ref: "#/components/schemas/NextPageToken" }
                   cursor: { description: The position in the view's stream of changes at which this page was read., type: string }
+                  view_state: { $ref: "#/components/schemas/StaleViewState" }
             application/x-ndjson:
               schema: { description: One event per line., type: string }
             text/event-stream:
@@ -1730,6 +1769,7 @@ paths:
             Millrace-Cursor:
               description: The position in the view's stream of changes at which the row was read.
               schema: { type: string }
+            Millrace-View-State: { $ref: "#/components/headers/ViewState" }
           content:
             application/json:
               schema: { type: object }
@@ -1740,7 +1780,13 @@ paths:
               schema: { $ref: "#/components/schemas/RowEvent" }
         "204": { description: The event stream has ended permanently. Do not reconnect. }
         "400": { $ref: "#/components/responses/Problem" }
-        "404": { $ref: "#/components/responses/Problem" }
+        "404":
+          description: The view or the row does not exist.
+          headers:
+            Millrace-View-State: { $ref: "#/components/headers/ViewState" }
+          content:
+            application/problem+json:
+              schema: { $ref: "#/components/schemas/Problem" }
         "406": { $ref: "#/components/responses/Problem" }
         "409": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
@@ -1773,7 +1819,6 @@ paths:
               schema:
                 type: object
                 required: [items, next_page_token]
-                additionalProperties: false
                 properties:
                   items:
                     type: array
@@ -1975,7 +2020,6 @@ paths:
               schema:
                 type: object
                 required: [secret, created_at, previous]
-                additionalProperties: false
                 properties:
                   secret: { $ref: "#/components/schemas/Secret" }
                   created_at: { $ref: "#/components/schemas/Time" }
@@ -1985,7 +2029,6 @@ paths:
                       - type: "null"
                       - type: object
                         required: [created_at, expires_at]
-                        additionalProperties: false
                         properties:
                           created_at: { $ref: "#/components/schemas/Time" }
                           expires_at:
@@ -2079,7 +2122,6 @@ paths:
               schema:
                 type: object
                 required: [items, next_page_token]
-                additionalProperties: false
                 properties:
                   items:
                     type: array
@@ -2115,7 +2157,6 @@ paths:
               schema:
                 type: object
                 required: [url, headers, body_cut]
-                additionalProperties: false
                 properties:
                   url: { type: string }
                   headers:
@@ -2328,7 +2369,6 @@ paths:
               schema:
                 type: object
                 required: [items, next_page_token]
-                additionalProperties: false
                 properties:
                   items:
                     type: array
@@ -2359,7 +2399,6 @@ paths:
               schema:
                 type: object
                 required: [items, next_page_token]
-                additionalProperties: false
                 properties:
                   items:
                     type: array
@@ -2390,7 +2429,6 @@ paths:
               schema:
                 type: object
                 required: [items, next_page_token]
-                additionalProperties: false
                 properties:
                   items:
                     type: array
@@ -2437,7 +2475,6 @@ paths:
               schema:
                 type: object
                 required: [items]
-                additionalProperties: false
                 properties:
                   items:
                     description: One entry for each shard that has records to replay.
@@ -2516,14 +2553,12 @@ paths:
               schema:
                 type: object
                 required: [items]
-                additionalProperties: false
                 properties:
                   items:
                     type: array
                     items:
                       type: object
                       required: [shard, offset]
-                      additionalProperties: false
                       properties:
                         shard: { type: integer, minimum: 0 }
                         offset: { $ref: "#/components/schemas/Offset" }
@@ -2604,7 +2639,6 @@ paths:
               schema:
                 type: object
                 required: [items, next_page_token]
-                additionalProperties: false
                 properties:
                   items:
                     type: array
@@ -2674,7 +2708,6 @@ paths:
               schema:
                 type: object
                 required: [status, message]
-                additionalProperties: false
                 properties:
                   status: { enum: [succeeded, failed] }
                   message: { description: The reason why the check failed., type: [string, "null"] }
@@ -2706,7 +2739,6 @@ paths:
               schema:
                 type: object
                 required: [streams]
-                additionalProperties: false
                 properties:
                   streams: { type: array, items: { type: object } }
         "400": { $ref: "#/components/responses/Problem" }
@@ -2739,7 +2771,6 @@ paths:
               schema:
                 type: object
                 required: [items, next_page_token]
-                additionalProperties: false
                 properties:
                   items:
                     type: array
@@ -2948,7 +2979,6 @@ paths:
               schema:
                 type: object
                 required: [checkpoint]
-                additionalProperties: false
                 properties:
                   checkpoint:
                     description: |
@@ -3017,7 +3047,6 @@ paths:
               schema:
                 type: object
                 required: [items, next_page_token]
-                additionalProperties: false
                 properties:
                   items:
                     type: array
@@ -3046,14 +3075,12 @@ paths:
               schema:
                 type: object
                 required: [items, next_page_token]
-                additionalProperties: false
                 properties:
                   items:
                     type: array
                     items:
                       type: object
                       required: [stream, shards]
-                      additionalProperties: false
                       properties:
                         stream: { $ref: "#/components/schemas/StreamName" }
                         shards: { description: The indexes of the shards that the node owns., type: array, items: { type: integer, minimum: 0 } }
@@ -3156,7 +3183,6 @@ paths:
               schema:
                 type: object
                 required: [items, next_page_token]
-                additionalProperties: false
                 properties:
                   items:
                     type: array
@@ -3330,7 +3356,6 @@ paths:
               schema:
                 type: object
                 required: [accepted, duplicates, rejected, items, missing_nodes]
-                additionalProperties: false
                 properties:
                   accepted: { description: The number of stored events., type: integer }
                   duplicates: { description: The number of retries that were deduplicated., type: integer }
@@ -3380,7 +3405,6 @@ paths:
                 anyOf:
                   - $ref: "#/components/schemas/Appended"
                   - type: object
-                    additionalProperties: false
                     properties:
                       challenge: { type: string }
         "400": { $ref: "#/components/responses/Problem" }
@@ -3433,7 +3457,6 @@ paths:
               schema:
                 type: object
                 required: [items, next_page_token]
-                additionalProperties: false
                 properties:
                   items:
                     type: array
@@ -3566,6 +3589,36 @@ paths:
         "412": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
 
+  /v1/tokens/{token}/resources:
+    parameters:
+      - $ref: "#/components/parameters/token"
+    get:
+      operationId: listTokenResources
+      security: [{ token: [admin] }]
+      tags: [tokens]
+      summary: List the resources that a token created
+      description: |
+        Returns the existing resources that the token created, even after the token has been revoked. The list is empty
+        for an unknown name.
+      parameters:
+        - $ref: "#/components/parameters/pageSize"
+        - $ref: "#/components/parameters/pageToken"
+      responses:
+        "200":
+          description: A page of resources.
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [items, next_page_token]
+                properties:
+                  items:
+                    type: array
+                    items: { $ref: "#/components/schemas/TokenResource" }
+                  next_page_token: { $ref: "#/components/schemas/NextPageToken" }
+        "400": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+
   /v1/tokens/{token}/secrets:rotate:
     parameters:
       - $ref: "#/components/parameters/token"
@@ -3618,7 +3671,6 @@ paths:
               schema:
                 type: object
                 required: [authentication, name, scopes, expires_at, server]
-                additionalProperties: false
                 properties:
                   authentication: { description: Whether the server requires a token., type: boolean }
                   name: { description: The name of the token or the subject of the JWT. Null while authentication is off., type: [string, "null"] }
@@ -3632,7 +3684,6 @@ paths:
                   server:
                     type: object
                     required: [version, mode, node, time]
-                    additionalProperties: false
                     properties:
                       version: { type: [string, "null"] }
                       mode: { enum: [standalone, cluster] }
@@ -3651,8 +3702,8 @@ paths:
         Lists the conditions that need attention on all nodes, critical ones first and then the oldest first. A problem
         disappears when its cause ends. The list can be a few seconds old.
 
-        Any valid token is accepted. Problems of a subscription, query, view or connector require a scope for it. Problems
-        of nodes, disks and NATS require `metrics:read` or `cluster:admin`.
+        Any valid token is accepted. Problems of a subscription, query, view, connector or inbox require a scope for it.
+        Problems of nodes, disks and NATS require `metrics:read` or `cluster:admin`.
       responses:
         "200":
           description: The current problems.
@@ -3661,7 +3712,6 @@ paths:
               schema:
                 type: object
                 required: [items, total, missing_nodes]
-                additionalProperties: false
                 properties:
                   items:
                     description: The first 1,000 problems.
@@ -3694,7 +3744,6 @@ paths:
               schema:
                 type: object
                 required: [interval, points, missing_nodes]
-                additionalProperties: false
                 properties:
                   interval: { description: The time between two points., $ref: "#/components/schemas/Duration" }
                   points:
@@ -3755,7 +3804,6 @@ paths:
               schema:
                 type: object
                 required: [ticket, url, expires_at]
-                additionalProperties: false
                 properties:
                   ticket: { type: string }
                   url: { description: The path with the ticket as a query parameter. You can append more parameters with `&`., type: string }
@@ -3808,7 +3856,6 @@ paths:
               schema:
                 type: object
                 required: [status]
-                additionalProperties: false
                 properties: { status: { const: ok } }
         "400": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
@@ -3828,7 +3875,6 @@ paths:
               schema:
                 type: object
                 required: [status]
-                additionalProperties: false
                 properties:
                   status: { const: ok }
                   warnings:
@@ -3922,11 +3968,7 @@ paths:
       summary: View the API reference
       description: Returns this document as an HTML page.
       responses:
-        "200": &html
-          description: An HTML page.
-          content:
-            text/html:
-              schema: { type: string }
+        "200": { $ref: "#/components/responses/HTMLPage" }
         "304": { $ref: "#/components/responses/FileUnchanged" }
         "400": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
@@ -3939,7 +3981,7 @@ paths:
       summary: View the home page
       description: Returns the console, so that opening the server's address in a browser shows it.
       responses:
-        "200": *html
+        "200": { $ref: "#/components/responses/HTMLPage" }
         "304": { $ref: "#/components/responses/FileUnchanged" }
         "400": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
@@ -3954,7 +3996,7 @@ paths:
         Returns the web console, which shows problems, streams, subscriptions, connectors, nodes and tokens. The server
         ignores the query string, which only the page's script reads.
       responses:
-        "200": *html
+        "200": { $ref: "#/components/responses/HTMLPage" }
         "304": { $ref: "#/components/responses/FileUnchanged" }
         "400": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
@@ -3967,7 +4009,7 @@ paths:
       summary: View the console by file name
       description: Returns the same page as `/console`.
       responses:
-        "200": *html
+        "200": { $ref: "#/components/responses/HTMLPage" }
         "304": { $ref: "#/components/responses/FileUnchanged" }
         "400": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
@@ -3987,7 +4029,7 @@ paths:
       summary: View a page of the console
       description: Returns the console, opened at this page.
       responses:
-        "200": *html
+        "200": { $ref: "#/components/responses/HTMLPage" }
         "304": { $ref: "#/components/responses/FileUnchanged" }
         "400": { $ref: "#/components/responses/Problem" }
         "404": { $ref: "#/components/responses/Problem" }
@@ -4014,7 +4056,7 @@ paths:
       summary: View a resource in the console
       description: Returns the console, opened at this resource.
       responses:
-        "200": *html
+        "200": { $ref: "#/components/responses/HTMLPage" }
         "304": { $ref: "#/components/responses/FileUnchanged" }
         "400": { $ref: "#/components/responses/Problem" }
         "404": { $ref: "#/components/responses/Problem" }
@@ -4453,6 +4495,9 @@ components:
       schema: { enum: [gzip, x-gzip, identity, ""] }
 
   headers:
+    ViewState:
+      description: Present only if the view is not running, so its rows may be stale.
+      schema: { $ref: "#/components/schemas/StaleViewState" }
     StreamNextOffset:
       description: The offset at which to continue reading. Offsets are opaque, and sort as text.
       schema: { type: string }
@@ -4476,6 +4521,11 @@ components:
       schema: { type: string }
 
   responses:
+    HTMLPage:
+      description: An HTML page.
+      content:
+        text/html:
+          schema: { type: string }
     Query:
       description: The settings and status of the query.
       headers: { ETag: { $ref: "#/components/headers/ETag" } }
@@ -4559,7 +4609,7 @@ components:
       description: The retention policy. The oldest records are deleted when either limit is reached.
       type: object
       additionalProperties: false
-      properties:
+      properties: &retention
         age:
           description: The maximum age of a record. The default is 7d. Null means no age limit.
           anyOf:
@@ -4570,6 +4620,10 @@ components:
           anyOf:
             - { type: string, pattern: "^([1-9][0-9]{0,17}|[1-8][0-9]{18}|[1-9][0-9]{0,8}(KiB|MiB|GiB))$" }
             - { type: "null" }
+    RetentionResponse:
+      description: The response form of `Retention`.
+      type: object
+      properties: *retention
     CountLimit:
       description: Null (the default) means no limit.
       anyOf: [{ type: integer, minimum: 1, maximum: 1000000000 }, { type: "null" }]
@@ -4585,7 +4639,7 @@ components:
         other clients.
       type: object
       additionalProperties: false
-      properties:
+      properties: &tokenLimits
         requests_per_second:
           description: |
             The maximum request rate. After one idle second, a client can send this many requests in a burst. Requests
@@ -4603,25 +4657,33 @@ components:
           $ref: "#/components/schemas/CountLimit"
         streams:
           description: |
-            The token cannot create a stream if this many streams that it can manage already exist, regardless of who
-            created them.
+            The token cannot create a stream if this many streams that it can manage or has created already exist. The
+            output, dead-letter and view streams of its queries and views count too.
+          $ref: "#/components/schemas/CountLimit"
+        queries:
+          description: The maximum number of queries and views that the token has created.
           $ref: "#/components/schemas/CountLimit"
         stored_bytes:
           description: |
-            The maximum total size of the streams that the token can append to, regardless of who wrote the records.
+            The maximum total size of the streams that the token can append to, regardless of who wrote the records,
+            and of its forks and the outputs and state (`state_bytes`) of its queries and views.
             Usage is checked once per second, or every ten seconds in a cluster. The limit also holds back dead letters
             and source records for these streams, if the token has a scope for that subscription or for connectors.
           $ref: "#/components/schemas/BytesLimit"
       examples:
         - { requests_per_second: 100, bytes_per_second: "1048576", live_connections: 10, streams: 20,
             stored_bytes: "10737418240" }
+    TokenLimitsResponse:
+      description: The response form of `TokenLimits`.
+      type: object
+      properties: *tokenLimits
     StreamLimits:
       description: |
         Rate limits and a quota for appends to the stream over HTTP, from all clients combined. Each node enforces the
         rates separately.
       type: object
       additionalProperties: false
-      properties:
+      properties: &streamLimits
         requests_per_second: { $ref: "#/components/schemas/CountLimit" }
         bytes_per_second: { $ref: "#/components/schemas/BytesLimit" }
         stored_bytes:
@@ -4630,6 +4692,10 @@ components:
             `retention.bytes` deletes the oldest records. In a cluster, the measured size can be up to one second out of
             date. The quota also applies to dead letters and to the records of source connectors.
           $ref: "#/components/schemas/BytesLimit"
+    StreamLimitsResponse:
+      description: The response form of `StreamLimits`.
+      type: object
+      properties: *streamLimits
     LabelName:
       type: string
       pattern: "^[A-Za-z0-9][A-Za-z0-9._~-]{0,62}$"
@@ -4691,7 +4757,6 @@ components:
     SQLResult:
       type: object
       required: [columns, rows, row_count, scanned, elapsed, warnings]
-      additionalProperties: false
       properties:
         columns: { type: array, items: { type: string } }
         rows:
@@ -4703,7 +4768,6 @@ components:
           description: The records and stored bytes that the statement read.
           type: object
           required: [records, bytes]
-          additionalProperties: false
           properties:
             records: { type: string, pattern: "^[0-9]+$" }
             bytes: { type: string, pattern: "^[0-9]+$" }
@@ -4726,11 +4790,17 @@ components:
       additionalProperties:
         type: object
         additionalProperties: false
-        properties:
+        properties: &queryJoin
           latest: { description: "The table has the newest record of each key, or the rows of a view. A `null` value deletes its key.", type: boolean }
           before: { description: The table has the records from this long before the source record., $ref: "#/components/schemas/DurationOrZero" }
           after: { description: The table has the records until this long after the source record., $ref: "#/components/schemas/DurationOrZero" }
           stream: { description: "The stream, if its name differs from that of the table, as in a self-join.", $ref: "#/components/schemas/StreamName" }
+    QueryJoinsResponse:
+      description: The response form of `QueryJoins`.
+      type: object
+      additionalProperties:
+        type: object
+        properties: *queryJoin
     QueryOutput:
       description: The stream that receives one record for each result row.
       $ref: "#/components/schemas/Name"
@@ -4743,11 +4813,15 @@ components:
         Use `size` for tumbling windows, `size` and `every` for hopping windows, or `gap` and `by` for sessions.
       type: object
       additionalProperties: false
-      properties:
+      properties: &queryWindow
         size: { $ref: "#/components/schemas/Duration" }
         every: { $ref: "#/components/schemas/Duration" }
         gap: { description: The inactivity that ends a session., $ref: "#/components/schemas/Duration" }
         by: { description: A SQL expression. Each of its values has its own sessions., type: string }
+    QueryWindowResponse:
+      description: The response form of `QueryWindow`.
+      type: object
+      properties: *queryWindow
     QueryTime:
       description: |
         A SQL expression that gives the event time of a record in milliseconds or RFC 3339, or an object with one
@@ -4797,21 +4871,20 @@ components:
         if the node that runs it did not respond.
       type: object
       required: [name, incarnation, sql, inputs, desired_state, state, created_at]
-      additionalProperties: false
       properties:
         name: { $ref: "#/components/schemas/Name" }
         incarnation: { $ref: "#/components/schemas/UInt64" }
         sql: { type: string }
         into: { $ref: "#/components/schemas/QueryOutput" }
         key: { $ref: "#/components/schemas/QueryKey" }
-        window: { $ref: "#/components/schemas/QueryWindow" }
+        window: { $ref: "#/components/schemas/QueryWindowResponse" }
         time: { $ref: "#/components/schemas/QueryTime" }
         lateness: { $ref: "#/components/schemas/QueryLateness" }
         idle: { $ref: "#/components/schemas/QueryIdle" }
         keep: { $ref: "#/components/schemas/ViewKeep" }
         start: { $ref: "#/components/schemas/QueryStart" }
-        join: { $ref: "#/components/schemas/QueryJoins" }
-        dead_letter: { $ref: "#/components/schemas/DeadLetter" }
+        join: { $ref: "#/components/schemas/QueryJoinsResponse" }
+        dead_letter: { $ref: "#/components/schemas/DeadLetterResponse" }
         inputs:
           description: The streams and views that the statement reads.
           type: array
@@ -4821,10 +4894,11 @@ components:
           description: |
             - `starting`: The state is being loaded or rebuilt.
             - `running`: Records are processed as they arrive.
-            - `backoff`: A temporary error occurred, and the server will retry.
+            - `backoff`: A temporary error such as a full disk occurred, and the server will retry.
             - `paused`: Nothing is processed until `:resume`.
-            - `failed`: Processing stopped for the reason in `last_error`, and continues after `:resume`.
-          enum: [starting, running, backoff, paused, failed, unknown]
+            - `failed`: Processing stopped for the reason in `last_error`, and continues after `:resume`. If the reason
+              is a quota, processing continues automatically once there is room.
+          anyOf: [{ enum: [starting, running, backoff, paused, failed, unknown] }, { type: string }]
         node: { description: The node that runs it., type: string }
         lag:
           description: The number of input records that have not been processed. Null while it is unknown.
@@ -4843,30 +4917,32 @@ components:
         last_error:
           type: [object, "null"]
           required: [message, at]
-          additionalProperties: false
           properties:
-            message: { type: string }
+            message: { description: Replaced by a generic sentence if it could quote records that the token may not read., type: string }
             at: { $ref: "#/components/schemas/Time" }
         warnings:
           description: Likely mistakes, such as a field that occurs in no record. Absent unless the token may read every input.
           type: array
           items: { type: string }
+        created_by: { $ref: "#/components/schemas/CreatedBy" }
         created_at: { $ref: "#/components/schemas/Time" }
     ViewRow:
       type: object
       required: [key, value]
-      additionalProperties: false
       properties:
         key: { type: string }
         value: { description: One field for each result column., type: object }
       examples:
         - { key: u1, value: { user: u1, n: 2, spent: 15.5 } }
+    StaleViewState:
+      description: The state of a view that is not running, so its rows may be stale. Absent for a running view.
+      anyOf: [{ enum: [paused, failed, backoff] }, { type: string }]
     RowEvent:
       description: One server-sent event of a view's rows. `data` is JSON text.
       type: object
       required: [event, data]
       properties:
-        event: { enum: [open, snapshot, record, message, ready, checkpoint, problem, end] }
+        event: { anyOf: [{ enum: [open, snapshot, record, message, ready, status, checkpoint, problem, end] }, { type: string }] }
         data: { type: string }
         id: { description: The value from which to resume after this event., type: string }
         retry: { description: The number of milliseconds that the client should wait before reconnecting., type: integer }
@@ -4892,15 +4968,19 @@ components:
       description: Either a request header or a JSON pointer into the body.
       type: object
       additionalProperties: false
-      properties:
+      properties: &inboxSource
         header: { type: string }
         pointer: { type: string }
+    InboxSourceResponse:
+      description: The response form of `InboxSource`.
+      type: object
+      properties: *inboxSource
     InboxHMAC:
       description: The signature format of the scheme `hmac`.
       type: object
       required: [header]
       additionalProperties: false
-      properties:
+      properties: &inboxHMAC
         header: { description: The header that contains the signature., type: string }
         algorithm: { description: The default is `sha256`., type: string, enum: [sha1, sha256, sha512] }
         encoding: { description: The default is `hex`., type: string, enum: [hex, base64] }
@@ -4910,12 +4990,21 @@ components:
         signed_content:
           description: What is signed if there is a timestamp. The default is `{timestamp}.{body}`.
           type: string
+    InboxHMACResponse:
+      description: The response form of `InboxHMAC`.
+      type: object
+      required: [header]
+      properties: *inboxHMAC
     InboxLimits:
       type: object
       additionalProperties: false
-      properties:
+      properties: &inboxLimits
         body_bytes: { description: The maximum body size. The default is the server's record size limit., type: string }
         requests_per_second: { description: The maximum rate of verified requests on each node., type: integer, minimum: 1 }
+    InboxLimitsResponse:
+      description: The response form of `InboxLimits`.
+      type: object
+      properties: *inboxLimits
     InboxSettings:
       type: object
       required: [stream, scheme]
@@ -4957,24 +5046,24 @@ components:
       description: Optional settings are present only if they were set.
       type: object
       required: [name, stream, path, scheme, secrets, created_by, created_at]
-      additionalProperties: false
       properties:
         name: { $ref: "#/components/schemas/Name" }
         stream: { $ref: "#/components/schemas/Name" }
         path:
           description: The path for the sender. For the scheme `url`, it includes the secret only when `secret` is present.
           type: string
-        scheme: { $ref: "#/components/schemas/InboxScheme" }
-        hmac: { $ref: "#/components/schemas/InboxHMAC" }
+        scheme:
+          anyOf: [{ $ref: "#/components/schemas/InboxScheme" }, { type: string }]
+        hmac: { $ref: "#/components/schemas/InboxHMACResponse" }
         tolerance:
           description: How far a signed timestamp may differ from the server's clock, from 1s to 3d. The default is 5m.
           $ref: "#/components/schemas/Duration"
         delivery_id:
           description: Where the ID that deduplicates retries is. The default depends on the scheme.
-          $ref: "#/components/schemas/InboxSource"
+          $ref: "#/components/schemas/InboxSourceResponse"
         event_type:
           description: Where the event type is. The default depends on the scheme.
-          $ref: "#/components/schemas/InboxSource"
+          $ref: "#/components/schemas/InboxSourceResponse"
         headers:
           description: The request headers to store as record headers.
           type: array
@@ -4982,14 +5071,13 @@ components:
           items: { type: string }
         key_pointer: { description: A JSON pointer to the record key. An event without that value has no key., type: string }
         raw: { description: Store the exact bytes and the signature headers instead of JSON., type: boolean }
-        limits: { $ref: "#/components/schemas/InboxLimits" }
+        limits: { $ref: "#/components/schemas/InboxLimitsResponse" }
         secrets:
           description: The timestamps of the secrets that are currently valid, newest first.
           type: array
           items:
             type: object
             required: [created_at, expires_at]
-            additionalProperties: false
             properties:
               created_at: { $ref: "#/components/schemas/Time" }
               expires_at: { type: [string, "null"] }
@@ -4999,13 +5087,15 @@ components:
     InboxRejection:
       type: object
       required: [time, reason, status, detail, address, request_id]
-      additionalProperties: false
       properties:
         time: { $ref: "#/components/schemas/Time" }
         reason:
           type: string
-          enum: [missing_signature, invalid_signature, invalid_timestamp, too_large, rate_limited, invalid_body, quota_full,
-                 deduplication_full, stream_not_found, unavailable]
+          anyOf:
+            - enum:
+                [missing_signature, invalid_signature, invalid_timestamp, too_large, rate_limited, invalid_body,
+                 quota_full, deduplication_full, stream_not_found, unavailable]
+            - { type: string }
         status: { description: The HTTP status of the response., type: integer }
         detail: { type: string }
         address: { description: The IP address that connected to the server., type: [string, "null"] }
@@ -5032,7 +5122,6 @@ components:
     Token:
       type: object
       required: [id, scopes, expires_at, labels, created_at, secrets]
-      additionalProperties: false
       properties:
         id: { $ref: "#/components/schemas/Name" }
         scopes: { $ref: "#/components/schemas/Scopes" }
@@ -5040,7 +5129,7 @@ components:
         labels: { type: object, additionalProperties: { type: string } }
         limits:
           description: Present only if the token has limits.
-          $ref: "#/components/schemas/TokenLimits"
+          $ref: "#/components/schemas/TokenLimitsResponse"
         created_at: { $ref: "#/components/schemas/Time" }
         secrets:
           description: The timestamps of the secrets that are currently valid, newest first.
@@ -5048,20 +5137,50 @@ components:
           items:
             type: object
             required: [created_at, expires_at]
-            additionalProperties: false
             properties:
               created_at: { $ref: "#/components/schemas/Time" }
               expires_at: *tokenEnd
+        resources:
+          description: The first 100 resources that the token created. Absent if there are none, and in lists of tokens.
+          type: array
+          items: { $ref: "#/components/schemas/TokenResource" }
+        more_resources: { description: Present and true if the token created more resources than `resources` lists., type: boolean }
         secret:
           description: |
             The secret to send as the bearer token. It is returned only when the token is created or rotated, because
             the server stores only its hash.
           type: string
           pattern: "^mr_[0-9a-z]{47}$"
+    CreatedBy:
+      description: |
+        The name of the token that created the resource, or `jwt:SUBJECT` for a JWT. Absent if authentication was off, or
+        if a release that did not record the token created the resource.
+      type: string
+    TokenResource:
+      description: A resource that a token created.
+      type: object
+      required: [type, name]
+      properties:
+        type:
+          anyOf: [{ enum: [query, view, connector, inbox, subscription, stream] }, { type: string }]
+        name: { type: string }
+      examples:
+        - { type: view, name: spend }
+    StreamResource:
+      description: A resource that reads or writes a stream. A view writes its own stream.
+      type: object
+      required: [type, name, access]
+      properties:
+        type:
+          anyOf: [{ enum: [query, view, connector, inbox, subscription] }, { type: string }]
+        name: { type: string }
+        access: { type: array, items: { enum: [read, write] } }
+        created_by: { $ref: "#/components/schemas/CreatedBy" }
+      examples:
+        - { type: subscription, name: billing, access: [read], created_by: shop }
     Stream:
       type: object
       required: [name, incarnation, shards, retention, labels, created_at]
-      additionalProperties: false
       properties:
         name: { $ref: "#/components/schemas/StreamName" }
         incarnation:
@@ -5069,14 +5188,14 @@ components:
           $ref: "#/components/schemas/UInt64"
         shards: { type: integer, minimum: 1, maximum: 1024 }
         retention:
-          allOf: [ { $ref: "#/components/schemas/Retention" } ]
+          allOf: [ { $ref: "#/components/schemas/RetentionResponse" } ]
           required: [age, bytes]
         labels:
           type: object
           additionalProperties: { type: string }
         limits:
           description: Present only if the stream has limits.
-          $ref: "#/components/schemas/StreamLimits"
+          $ref: "#/components/schemas/StreamLimitsResponse"
         created_at: { $ref: "#/components/schemas/Time" }
         stats: { $ref: "#/components/schemas/StreamStats" }
         content_type: { description: Present only if the stream has a fixed content type., type: string }
@@ -5090,7 +5209,6 @@ components:
       description: Present with `stats=true`.
       type: object
       required: [records, bytes, last_record_at, records_per_second, bytes_per_second, history, complete]
-      additionalProperties: false
       properties:
         records: { description: The number of retained records., $ref: "#/components/schemas/UInt64" }
         bytes: { description: The stored size of the retained records., $ref: "#/components/schemas/UInt64" }
@@ -5114,14 +5232,13 @@ components:
     SubscriptionStats:
       type: object
       required: [backlog, in_flight, consumers, blocked_by, dead_letters, dropped, missed]
-      additionalProperties: false
       properties:
         backlog: { $ref: "#/components/schemas/Backlog" }
         in_flight: { type: integer, minimum: 0 }
         consumers: { type: integer, minimum: 0 }
         blocked_by:
           description: The `reason` in the subscription's `status.blocked_by`, or null.
-          enum: [window, dead_letter, journal, log, filter, null]
+          anyOf: [{ enum: [window, dead_letter, journal, log, filter] }, { type: string }, { type: "null" }]
         dead_letters: { description: Counted since the subscription was created., $ref: "#/components/schemas/UInt64" }
         dropped: { $ref: "#/components/schemas/UInt64" }
         missed: { $ref: "#/components/schemas/UInt64" }
@@ -5134,7 +5251,6 @@ components:
       items:
         type: object
         required: [node, reason]
-        additionalProperties: false
         properties:
           node: { description: The name of the node. Null unless the token has `metrics:read` or `cluster:admin`., type: [string, "null"] }
           reason:
@@ -5142,13 +5258,12 @@ components:
               - `unreachable`: The node is down or did not respond in time.
               - `unsupported`: The node runs an older version.
               - `not_ready`: The node has no quorum, or is still loading the data.
-            enum: [unreachable, unsupported, not_ready]
+            anyOf: [{ enum: [unreachable, unsupported, not_ready] }, { type: string }]
     HistoryPoint:
       type: object
       required:
         [time, appended_records_per_second, appended_bytes_per_second, read_records_per_second, read_bytes_per_second,
          stored_bytes, free_bytes, complete]
-      additionalProperties: false
       properties:
         time: { description: The end of the interval., $ref: "#/components/schemas/Time" }
         appended_records_per_second: { type: number, minimum: 0 }
@@ -5167,7 +5282,6 @@ components:
     HealthProblem:
       type: object
       required: [kind, severity, resource, since, message, next_step]
-      additionalProperties: false
       properties:
         kind:
           description: |
@@ -5176,7 +5290,10 @@ components:
             - `subscription`: `webhook_failing`, `subscription_disabled`, `subscription_stream_deleted`,
               `subscription_blocked`, `subscription_stuck`, `lag_growing`, `dead_letters`, `records_dropped`,
               `records_missed` and `filter_matches_nothing`.
-            - `query` and `view`: `query_failed`, `query_retrying` and `query_lagging`.
+            - `query` and `view`: `query_failed`, `query_retrying`, `query_lagging` and `query_rejecting` (at least 10%
+              and at least 5 of the last 1,000 records were rejected; listed for up to 24 hours).
+            - `inbox`: `inbox_rejecting` (5 consecutive requests were rejected; ends with the next accepted event) and
+              `inbox_stream_unusable` (its stream is deleted, expired, closed or a view).
             - `connector`: `connector_failed` and `connector_retrying`.
             - `node`: `disk_full`, `disk_filling`, `data_corrupt`, `checkpoints_failing`, `storage_warning`,
               `clock_step`, `jwt_keys_stale`, `node_not_ready`, `node_down` and `node_unreachable`.
@@ -5187,13 +5304,31 @@ components:
         resource:
           type: object
           required: [type, name]
-          additionalProperties: false
           properties:
-            type: { enum: [subscription, query, view, connector, node, nats_server] }
+            type: { anyOf: [{ enum: [subscription, query, view, connector, inbox, node, nats_server] }, { type: string }] }
             name: { type: string }
         since: { description: "When the problem began, or else when the server first noticed it.", $ref: "#/components/schemas/Time" }
-        message: { description: What is wrong., type: string }
+        message: { description: What is wrong. Replaced by a generic sentence if it could quote records that the token may not read., type: string }
         next_step: { description: What to do about it., type: string }
+        action:
+          description: |
+            The next step as API requests, if there are any. A problem that ends automatically once disk space or quota
+            is freed has no action.
+          type: object
+          required: [name, destructive, requests]
+          properties:
+            name:
+              anyOf: [{ enum: [resume, skip, reset, restart, delete, create_stream] }, { type: string }]
+            destructive: { description: True if the action discards data or state., type: boolean }
+            requests:
+              description: The requests to send, in order and without a body.
+              type: array
+              items:
+                type: object
+                required: [method, path]
+                properties:
+                  method: { type: string, examples: [POST] }
+                  path: { type: string, examples: ["/v1/views/spend:reset"] }
       examples:
         - { kind: webhook_failing, severity: warning, resource: { type: subscription, name: billing },
             since: "2026-01-01T00:00:00.000Z", message: The last 5 requests to the webhook endpoint failed.,
@@ -5201,7 +5336,6 @@ components:
     Shard:
       type: object
       required: [shard, key_range, earliest, tail, bytes, owner, epoch]
-      additionalProperties: false
       properties:
         shard: { type: integer, minimum: 0 }
         key_range:
@@ -5232,7 +5366,6 @@ components:
     Trimmed:
       type: object
       required: [shard, earliest]
-      additionalProperties: false
       properties:
         shard: { type: integer, minimum: 0 }
         earliest: { $ref: "#/components/schemas/Offset" }
@@ -5250,6 +5383,14 @@ components:
         - type: object
           required: [stream]
           additionalProperties: false
+          properties:
+            stream: { $ref: "#/components/schemas/Name" }
+        - { type: "null" }
+    DeadLetterResponse:
+      description: The response form of `DeadLetter`.
+      anyOf:
+        - type: object
+          required: [stream]
           properties:
             stream: { $ref: "#/components/schemas/Name" }
         - { type: "null" }
@@ -5356,16 +5497,16 @@ components:
       description: How records are delivered. All fields except `type` apply only to webhooks.
       type: object
       additionalProperties: false
-      properties:
-        type: &del_type { enum: [pull, webhook], default: pull }
-        url: &del_url
+      properties: &delivery
+        type: { enum: [pull, webhook], default: pull }
+        url:
           description: |
             The `http` or `https` URL of the endpoint, without user information or a fragment. Required for a webhook.
             Non-public addresses are rejected unless `--webhook-allow` permits them. For a host name, the server checks
             the resolved address when it connects.
           type: string
           maxLength: 2048
-        format: &del_format
+        format:
           description: |
             The format of the request body.
 
@@ -5374,37 +5515,37 @@ components:
             - `batch`: An array of CloudEvents.
           enum: [record, cloudevents, batch]
           default: record
-        secret: &del_secret
+        secret:
           description: |
             The signing secret. If omitted, the server generates one and returns it once. Other responses show `****`.
           anyOf:
             - { $ref: "#/components/schemas/Secret" }
             - { $ref: "#/components/schemas/HiddenSecret" }
-        timeout: &del_timeout
+        timeout:
           description: The timeout for one attempt, from 100ms to 2m.
           allOf: [ { $ref: "#/components/schemas/Duration" } ]
           default: 15s
-        concurrency: &del_concurrency
+        concurrency:
           description: The maximum number of concurrent attempts.
           type: integer
           minimum: 1
           maximum: 256
           default: 8
-        rate_limit: &del_rate_limit
+        rate_limit:
           description: The maximum number of attempts per second. Null (the default) means no limit.
           type: [integer, "null"]
           minimum: 1
           maximum: 1000000
-        batch: &del_batch
+        batch:
           type: object
           additionalProperties: false
-          properties:
+          properties: &deliveryBatch
             max_records: { type: integer, minimum: 1, maximum: 1000, default: 100 }
             linger:
               description: How long to wait for more records before sending a batch that is not full. At most 1m.
               allOf: [ { $ref: "#/components/schemas/DurationOrZero" } ]
               default: 100ms
-        retry: &del_retry
+        retry:
           description: |
             The retry delays after the first failure, the second failure, and so on, with up to 20% jitter in either
             direction. If the last retry fails, the record is dead-lettered. Each delay is at most 7d.
@@ -5412,7 +5553,7 @@ components:
           maxItems: 32
           items: { $ref: "#/components/schemas/DurationOrZero" }
           default: [5s, 5m, 30m, 2h, 5h, 10h, 14h, 20h, 24h]
-        disable_after: &del_disable_after
+        disable_after:
           description: |
             The server disables the subscription if all attempts fail for this long, from 1m to 365d. Null turns this
             check off.
@@ -5432,23 +5573,23 @@ components:
           maxProperties: 32
           propertyNames: { $ref: "#/components/schemas/HeaderName" }
           additionalProperties: { $ref: "#/components/schemas/HeaderValue" }
+    DeliveryResponse:
+      description: The response form of `Delivery`.
+      type: object
+      properties:
+        <<: *delivery
+        type: { anyOf: [{ enum: [pull, webhook] }, { type: string }] }
+        format: { anyOf: [{ enum: [record, cloudevents, batch] }, { type: string }] }
+        batch:
+          type: object
+          properties: *deliveryBatch
+        auth: { $ref: "#/components/schemas/WebhookAuthResponse" }
+        tls: { $ref: "#/components/schemas/WebhookTLSResponse" }
     DeliveryPatch:
       type: object
       additionalProperties: false
       properties:
-        type: *del_type
-        url: *del_url
-        format: *del_format
-        secret: *del_secret
-        timeout: *del_timeout
-        concurrency: *del_concurrency
-        rate_limit: *del_rate_limit
-        batch: *del_batch
-        retry: *del_retry
-        disable_after: *del_disable_after
-        secret_url: { $ref: "#/components/schemas/SecretURL" }
-        auth: { $ref: "#/components/schemas/WebhookAuth" }
-        tls: { $ref: "#/components/schemas/WebhookTLS" }
+        <<: *delivery
         headers:
           type: object
           maxProperties: 64
@@ -5470,7 +5611,7 @@ components:
         that changes `token_url` or the origin of `url` must provide the secret again.
       type: [object, "null"]
       additionalProperties: false
-      properties:
+      properties: &webhookAuth
         type: { enum: [basic, oauth2] }
         username: { type: [string, "null"], maxLength: 4096 }
         password: { type: [string, "null"], maxLength: 4096 }
@@ -5482,16 +5623,26 @@ components:
           enum: [basic, body, null]
         scope: { type: [string, "null"], minLength: 1, maxLength: 4096 }
         audience: { type: [string, "null"], minLength: 1, maxLength: 4096 }
+    WebhookAuthResponse:
+      description: The response form of `WebhookAuth`.
+      type: [object, "null"]
+      properties:
+        <<: *webhookAuth
+        type: { anyOf: [{ enum: [basic, oauth2] }, { type: string }] }
     WebhookTLS:
       description: |
         A client `certificate` with its unencrypted `key`, and additional `ca` certificates to trust, as PEM text.
         They apply to the endpoint and the token endpoint. The key is hidden and updated like the secrets of `auth`.
       type: [object, "null"]
       additionalProperties: false
-      properties:
+      properties: &webhookTLS
         certificate: { type: [string, "null"], minLength: 1, maxLength: 32768 }
         key: { type: [string, "null"], minLength: 1, maxLength: 32768 }
         ca: { type: [string, "null"], minLength: 1, maxLength: 32768 }
+    WebhookTLSResponse:
+      description: The response form of `WebhookTLS`.
+      type: [object, "null"]
+      properties: *webhookTLS
     HeaderName:
       type: string
       pattern: "^[A-Za-z0-9!#$%&'*+.^_`|~-]{1,128}$"
@@ -5504,7 +5655,6 @@ components:
       required:
         [name, incarnation, stream, stream_incarnation, start, ordering, max_in_flight, dead_letter,
          delivery, state, created_at]
-      additionalProperties: false
       properties:
         name: { $ref: "#/components/schemas/Name" }
         incarnation:
@@ -5529,22 +5679,22 @@ components:
         backoff:
           type: array
           items: { $ref: "#/components/schemas/DurationOrZero" }
-        dead_letter: { $ref: "#/components/schemas/DeadLetter" }
+        dead_letter: { $ref: "#/components/schemas/DeadLetterResponse" }
         delivery:
-          allOf: [ { $ref: "#/components/schemas/Delivery" } ]
+          allOf: [ { $ref: "#/components/schemas/DeliveryResponse" } ]
           required: [type]
         state:
           description: |
             The state `disabled` means that the server stopped delivery, and the field `disabled` gives the reason. The
             state `stream_replaced` means that the stream was deleted, and the subscription can only be deleted.
-          enum: [active, paused, disabled, stream_replaced]
+          anyOf: [{ enum: [active, paused, disabled, stream_replaced] }, { type: string }]
         disabled:
           type: object
           required: [reason, at]
-          additionalProperties: false
           properties:
             reason: { description: A human-readable explanation., type: string }
             at: { $ref: "#/components/schemas/Time" }
+        created_by: { $ref: "#/components/schemas/CreatedBy" }
         created_at: { $ref: "#/components/schemas/Time" }
         status: { $ref: "#/components/schemas/SubscriptionStatus" }
         webhook: { $ref: "#/components/schemas/WebhookStatus" }
@@ -5561,10 +5711,9 @@ components:
     Attempt:
       type: object
       required: [id, cause, status, webhook_id, records, delivery, started_at, latency]
-      additionalProperties: false
       properties:
         id: { type: string }
-        cause: { enum: [delivery, resend, test] }
+        cause: { anyOf: [{ enum: [delivery, resend, test] }, { type: string }] }
         status: { description: An attempt succeeds if the endpoint returns a 2xx status., enum: [succeeded, failed] }
         webhook_id: { description: The value of the `webhook-id` header. It is the same for every attempt to deliver these records., type: string }
         records:
@@ -5573,7 +5722,6 @@ components:
           items:
             type: object
             required: [shard, offsets]
-            additionalProperties: false
             properties:
               shard: { type: integer, minimum: 0 }
               offsets: { type: array, minItems: 1, items: { $ref: "#/components/schemas/Offset" } }
@@ -5587,7 +5735,7 @@ components:
         latency: { type: string, pattern: "^[0-9]+ms$" }
         http_status: { description: The status that the endpoint returned. Omitted if there was no response., type: integer, minimum: 100, maximum: 999 }
         error: { description: A human-readable description of the failure. Omitted if the attempt succeeded., type: string }
-        answer: { description: "The first 4 KiB of the response body, if it is text.", type: string }
+        answer: { description: "The first 4 KiB of the response body, if it is text. For a failed attempt, omitted unless the token may read the stream.", type: string }
         answer_base64: { description: "The first 4 KiB of the response body in base64, if it is not text.", type: string, contentEncoding: base64 }
         answer_cut: { description: True if the response body was truncated., type: boolean }
         next_attempt: { $ref: "#/components/schemas/Time" }
@@ -5600,7 +5748,6 @@ components:
       description: The current delivery status of a webhook.
       type: object
       required: [circuit, concurrency, in_flight, consecutive_failures]
-      additionalProperties: false
       properties:
         circuit:
           description: |
@@ -5620,7 +5767,6 @@ components:
           description: The last failed attempt since the server started.
           type: object
           required: [at, error]
-          additionalProperties: false
           properties:
             at: { $ref: "#/components/schemas/Time" }
             http_status: { type: integer }
@@ -5637,7 +5783,7 @@ components:
             `stream` precedes a stream's first record, and `closed` follows its last. `removed` means that it was deleted,
             expired or is no longer readable. `gap` reports trimmed records, and `restored` that a restore from a backup
             lost records that the reader had received.
-          enum: [record, stream, closed, removed, gap, restored]
+          anyOf: [{ enum: [record, stream, closed, removed, gap, restored] }, { type: string }]
         stream:
           description: The stream's name. Null for a stream under a prefix that was removed between two requests.
           type: [string, "null"]
@@ -5647,7 +5793,6 @@ components:
     Record:
       type: object
       required: [shard, offset, timestamp]
-      additionalProperties: false
       properties:
         shard: { type: integer, minimum: 0 }
         offset: { $ref: "#/components/schemas/Offset" }
@@ -5666,7 +5811,6 @@ components:
     Page:
       type: object
       required: [records, cursor, up_to_date]
-      additionalProperties: false
       properties:
         records:
           type: array
@@ -5693,7 +5837,6 @@ components:
     SkippedRecord:
       type: object
       required: [shard, offset, message]
-      additionalProperties: false
       properties:
         shard: { type: integer, minimum: 0 }
         offset: { $ref: "#/components/schemas/Offset" }
@@ -5705,7 +5848,7 @@ components:
       type: object
       required: [event, data]
       properties:
-        event: { enum: [open, record, message, batch, gap, checkpoint, skipped, warning, problem, end] }
+        event: { anyOf: [{ enum: [open, record, message, batch, gap, checkpoint, skipped, warning, problem, end] }, { type: string }] }
         data: { type: string }
         id: { description: The cursor from which to resume after this event., type: string }
         retry: { description: The number of milliseconds that the client should wait before reconnecting., type: integer }
@@ -5763,7 +5906,6 @@ components:
     Appended:
       type: object
       required: [appended, duplicate, ranges]
-      additionalProperties: false
       properties:
         appended: { description: The number of records. It is 0 only for an upload that contained no records., type: integer, minimum: 0 }
         repeated:
@@ -5782,7 +5924,6 @@ components:
           items:
             type: object
             required: [shard, start, end]
-            additionalProperties: false
             properties:
               shard: { type: integer, minimum: 0 }
               start: { $ref: "#/components/schemas/Offset" }
@@ -5809,7 +5950,6 @@ components:
     Backlog:
       type: object
       required: [records, oldest_age]
-      additionalProperties: false
       properties:
         records:
           description: The number of unsettled records up to the tail (the consumer lag).
@@ -5829,11 +5969,10 @@ components:
         - $ref: "#/components/schemas/DurationOrZero"
         - type: "null"
     DeliveryState:
-      enum: [active, paused, disabled]
+      anyOf: [{ enum: [active, paused, disabled] }, { type: string }]
     Message:
       type: object
       required: [ack_id, delivery, record]
-      additionalProperties: false
       properties:
         ack_id: { $ref: "#/components/schemas/AckID" }
         delivery:
@@ -5865,7 +6004,6 @@ components:
     Pulled:
       type: object
       required: [messages, backlog, state]
-      additionalProperties: false
       properties:
         messages:
           type: array
@@ -5928,14 +6066,12 @@ components:
     Settled:
       type: object
       required: [results]
-      additionalProperties: false
       properties:
         results:
           type: array
           items:
             type: object
             required: [ack_id, status]
-            additionalProperties: false
             properties:
               ack_id: { $ref: "#/components/schemas/AckID" }
               status: { enum: [ok, stale] }
@@ -5946,16 +6082,15 @@ components:
       type: object
       required: [event, data]
       properties:
-        event: { enum: [open, message, problem, end] }
+        event: { anyOf: [{ enum: [open, message, problem, end] }, { type: string }] }
         data: { type: string }
         retry: { description: The number of milliseconds that the client should wait before reconnecting., type: integer }
     Consumer:
       type: object
       required: [consumer, kind, in_flight, waiting, max_in_flight, since, last_seen]
-      additionalProperties: false
       properties:
         consumer: { description: The name of the consumer. Empty if the consumer did not provide one., type: string }
-        kind: { enum: [pull, sse, webhook] }
+        kind: { anyOf: [{ enum: [pull, sse, webhook] }, { type: string }] }
         in_flight: { type: integer, minimum: 0 }
         waiting: { description: True if the consumer is ready to receive messages., type: boolean }
         max_in_flight:
@@ -5970,7 +6105,6 @@ components:
     InFlight:
       type: object
       required: [ack_id, shard, offset, delivery, consumer, deadline]
-      additionalProperties: false
       properties:
         ack_id: { $ref: "#/components/schemas/AckID" }
         shard: { type: integer, minimum: 0 }
@@ -5988,12 +6122,11 @@ components:
     GivenUp:
       type: object
       required: [shard, offset, deliveries, reason, at, place]
-      additionalProperties: false
       properties:
         shard: { type: integer, minimum: 0 }
         offset: { $ref: "#/components/schemas/Offset" }
         deliveries: { type: integer, minimum: 0 }
-        reason: { type: string }
+        reason: { description: Replaced by a generic sentence if it could quote records that the token may not read., type: string }
         at: { $ref: "#/components/schemas/Time" }
         place:
           description: |
@@ -6002,7 +6135,6 @@ components:
           anyOf:
             - type: object
               required: [shard, offset]
-              additionalProperties: false
               properties:
                 shard: { type: integer, minimum: 0 }
                 offset: { $ref: "#/components/schemas/Offset" }
@@ -6025,7 +6157,6 @@ components:
       description: The progress of a replay in one shard.
       type: object
       required: [id, shard, only, place, end, left]
-      additionalProperties: false
       properties:
         id: { $ref: "#/components/schemas/UInt64" }
         shard: { type: integer, minimum: 0 }
@@ -6045,7 +6176,6 @@ components:
       description: The current delivery status of the subscription.
       type: object
       required: [backlog, in_flight, consumers, blocked_by, counts, shards, gaps, replays]
-      additionalProperties: false
       properties:
         backlog: { $ref: "#/components/schemas/Backlog" }
         in_flight: { type: integer, minimum: 0 }
@@ -6063,9 +6193,8 @@ components:
           anyOf:
             - type: object
               required: [reason, detail]
-              additionalProperties: false
               properties:
-                reason: { enum: [window, dead_letter, journal, log, filter] }
+                reason: { anyOf: [{ enum: [window, dead_letter, journal, log, filter] }, { type: string }] }
                 detail: { type: string }
             - { type: "null" }
         counts:
@@ -6074,7 +6203,6 @@ components:
             since the subscription was created.
           type: object
           required: [acked, redeliveries, dead_letters, dropped, missed]
-          additionalProperties: false
           properties:
             acked: { $ref: "#/components/schemas/UInt64" }
             redeliveries: { $ref: "#/components/schemas/UInt64" }
@@ -6087,7 +6215,6 @@ components:
           items:
             type: object
             required: [shard, floor, tail, settled_above]
-            additionalProperties: false
             properties:
               shard: { type: integer, minimum: 0 }
               floor: { description: All records below this offset are settled (the committed offset)., $ref: "#/components/schemas/Offset" }
@@ -6099,7 +6226,6 @@ components:
           items:
             type: object
             required: [shard, from, to, reason]
-            additionalProperties: false
             properties:
               shard: { type: integer, minimum: 0 }
               from: { $ref: "#/components/schemas/Offset" }
@@ -6112,17 +6238,17 @@ components:
         warnings:
           description: |
             Likely mistakes in `where` or `select`, and the first error that they raised. They cover the records that were
-            evaluated since the filter was changed or the subscription's node started. Absent if there are none.
+            evaluated since the filter was changed or the subscription's node started. Absent if there are none, or
+            if the token may not read the stream.
           type: array
           items: { type: string }
         closed: { description: "Present and true if the stream is closed and all of its records are settled.", type: boolean }
     Cluster:
       type: object
       required: [id, store, node, view, shards, without_owner, reason, unready]
-      additionalProperties: false
       properties:
         id: { description: "The name of the cluster, which is the same on all nodes. Null for a standalone server.", type: [string, "null"] }
-        store: { description: "The storage backend. `file` is the local disk, and `nats` is NATS JetStream.", enum: [file, nats] }
+        store: { description: "The storage backend. `file` is the local disk, and `nats` is NATS JetStream.", anyOf: [{ enum: [file, nats] }, { type: string }] }
         node: { description: The node that produced this response., type: string }
         view:
           description: |
@@ -6131,21 +6257,20 @@ components:
           anyOf:
             - type: object
               required: [id, nodes]
-              additionalProperties: false
               properties:
                 id: { type: string, pattern: "^[0-9a-f]{16}$" }
                 nodes: { type: array, items: { type: string } }
             - { type: "null" }
         shards: { description: The total number of shards in all streams., type: integer, minimum: 0 }
         without_owner:
-          description: The number of shards, subscriptions and connectors that currently have no owner node.
+          description: The number of shards, subscriptions, connectors and queries that currently have no owner node.
           type: object
           required: [shards, subscriptions, connectors]
-          additionalProperties: false
           properties:
             shards: { type: integer, minimum: 0 }
             subscriptions: { type: integer, minimum: 0 }
             connectors: { type: integer, minimum: 0 }
+            queries: { description: Queries and views. Absent if zero., type: integer, minimum: 0 }
         reason: { description: The reason why the resources in `without_owner` have no owner., type: [string, "null"] }
         unready: { description: "The reason why this node cannot accept appends, or null if it is ready.", type: [string, "null"] }
         warnings: { description: "Conditions that an operator should fix even though this node is still serving requests, as in `/readyz`.", type: array, items: { type: string } }
@@ -6159,7 +6284,6 @@ components:
           anyOf:
             - type: object
               required: [total, copies, absent]
-              additionalProperties: false
               properties:
                 total: { description: "The number of servers with JetStream enabled, or null if it is not yet known.", type: [integer, "null"], minimum: 1 }
                 copies: { description: The number of servers that store each record (the replication factor)., type: integer, minimum: 1 }
@@ -6183,7 +6307,6 @@ components:
         - shards
         - subscriptions
         - connectors
-      additionalProperties: false
       properties:
         id: { type: string }
         status:
@@ -6195,8 +6318,8 @@ components:
             - `dead`: The node has not responded for long enough to be considered failed.
             - `leaving`: The node is handing its work over to other nodes.
             - `left`: The node shut down gracefully.
-          enum: [alive, suspect, dead, leaving, left]
-        draining: { type: boolean }
+          anyOf: [{ enum: [alive, suspect, dead, leaving, left] }, { type: string }]
+        draining: { description: Also true while the state of queries is being loaded before a planned move., type: boolean }
         reaches_store: { description: False if the node cannot append to NATS. Other nodes then take over its work., type: boolean }
         address: { description: "The HTTP URL of the node, or null if it does not advertise one.", type: [string, "null"] }
         zone: { type: [string, "null"] }
@@ -6207,6 +6330,11 @@ components:
         shards: { description: The number of stream shards that the node owns., type: integer, minimum: 0 }
         subscriptions: { type: integer, minimum: 0 }
         connectors: { type: integer, minimum: 0 }
+        queries: { description: The number of queries and views that the node owns. Absent if zero., type: integer, minimum: 0 }
+        queries_loading:
+          description: The number of queries and views whose state this node is still loading. Present only while a node drains.
+          type: integer
+          minimum: 0
       examples:
         - { id: n2, status: alive, draining: false, address: "http://10.0.0.8:8420", zone: b, version: 0.1.0,
             generation: "1767225600000", incarnation: "3", since: "2026-01-01T00:00:00.000Z", shards: 6,
@@ -6224,21 +6352,11 @@ components:
       required: [event, data]
       properties:
         event:
-          enum:
-            - open
-            - joined
-            - suspected
-            - refuted
-            - died
-            - left
-            - draining
-            - resumed
-            - view
-            - ownership
-            - moved
-            - superseded
-            - gap
-            - problem
+          anyOf:
+            - enum:
+                [open, joined, suspected, refuted, died, left, draining, resumed, view, ownership, moved, superseded,
+                 gap, problem]
+            - { type: string }
         data: { type: string }
         id: { type: string }
         retry: { description: The number of milliseconds that the client should wait before reconnecting., type: integer }
@@ -6262,7 +6380,7 @@ components:
       type: object
       required: [name, stream]
       additionalProperties: false
-      properties:
+      properties: &sourceStream
         name: { description: The name of the stream in the source., type: string }
         namespace: { description: The namespace in the source. Required if several namespaces have a stream with this name., type: [string, "null"] }
         stream: { description: The Millrace stream that receives the records., $ref: "#/components/schemas/Name" }
@@ -6277,6 +6395,11 @@ components:
             The fields that form the record key. Records with the same key go to the same shard, in order. If null, the
             source's default is used.
           oneOf: [{ $ref: "#/components/schemas/MemberPaths" }, { type: "null" }]
+    SourceStreamResponse:
+      description: The response form of `SourceStream`.
+      type: object
+      required: [name, stream]
+      properties: *sourceStream
     Schedule:
       description: |
         When the connector runs.
@@ -6328,11 +6451,15 @@ components:
       required:
         [name, incarnation, type, kind, config, schedule, desired_state, node, state, next_run_at, restarts,
          last_error, checkpoint, records, bytes, bad_lines, lag, guarantee, created_at]
-      additionalProperties: false
       properties:
         <<: *connectorSettings
         name: { $ref: "#/components/schemas/Name" }
         incarnation: { $ref: "#/components/schemas/UInt64" }
+        streams:
+          description: For a source, the streams to import.
+          type: array
+          minItems: 1
+          items: { $ref: "#/components/schemas/SourceStreamResponse" }
         kind: { enum: [source, destination] }
         config:
           description: |
@@ -6347,7 +6474,7 @@ components:
             - `backoff`: The last run failed, and the connector is waiting to retry.
             - `completed`: The last run finished, and the connector is waiting for its next scheduled run, if any.
             - `failed`: The last run failed, and a retry cannot succeed until the cause is fixed.
-          enum: [created, checking, running, backoff, paused, completed, failed]
+          anyOf: [{ enum: [created, checking, running, backoff, paused, completed, failed] }, { type: string }]
         node: { description: The node that runs the connector., type: string }
         next_run_at:
           oneOf: [{ $ref: "#/components/schemas/Time" }, { type: "null" }]
@@ -6361,16 +6488,14 @@ components:
         last_error:
           type: [object, "null"]
           required: [type, message, at]
-          additionalProperties: false
           properties:
-            type: { enum: [config_error, transient_error, system_error] }
-            message: { type: string }
+            type: { anyOf: [{ enum: [config_error, transient_error, system_error] }, { type: string }] }
+            message: { description: Replaced by a generic sentence if it could quote records that the token may not read., type: string }
             at: { $ref: "#/components/schemas/Time" }
         checkpoint:
           description: The time and age of the last durable checkpoint.
           type: [object, "null"]
           required: [at, age]
-          additionalProperties: false
           properties:
             at: { $ref: "#/components/schemas/Time" }
             age: { type: string, examples: [3s] }
@@ -6399,6 +6524,7 @@ components:
             receive records again after a crash. Destinations that deduplicate records by `id`, such as those included
             with Millrace, still store each record only once.
           enum: [exactly_once, at_least_once]
+        created_by: { $ref: "#/components/schemas/CreatedBy" }
         created_at: { $ref: "#/components/schemas/Time" }
         closed: { description: "Present and true if the stream of a continuous destination is closed and all of its records are confirmed.", type: boolean }
     WebhookEvent:
@@ -6407,10 +6533,9 @@ components:
         repeats the type. After a crash, an event can appear again with the same `id`.
       type: object
       required: [id, type, time, subscription, stream]
-      additionalProperties: false
       properties:
         id: { type: string }
-        type: { enum: [webhook.disabled, webhook.dead_lettered, webhook.dropped, webhook.events_omitted] }
+        type: { anyOf: [{ enum: [webhook.disabled, webhook.dead_lettered, webhook.dropped, webhook.events_omitted] }, { type: string }] }
         time: { type: string, format: date-time }
         subscription: { type: string }
         stream: { description: The subscription's stream., type: string }
@@ -6475,7 +6600,8 @@ components:
         type: { type: string, format: uri, examples: ["urn:millrace:problem:tail_moved"] }
         title: { type: string }
         status: { type: integer }
-        code: { $ref: "#/components/schemas/ProblemCode" }
+        code:
+          anyOf: [{ $ref: "#/components/schemas/ProblemCode" }, { type: string }]
         detail: { type: string }
         retryable:
           description: True if a retry of the same request may succeed.
@@ -6496,7 +6622,7 @@ components:
           $ref: "#/components/schemas/UInt64"
         clause:
           description: For SQL errors, the text that `position` refers to. `ticket` is the condition that a ticket pins.
-          enum: [sql, where, select, ticket]
+          anyOf: [{ enum: [sql, where, select, ticket] }, { type: string }]
         limit: { description: The name of the limit that was exceeded., type: string }
         max: { description: The maximum value that the limit allows., $ref: "#/components/schemas/UInt64" }
         fields: { description: The fields whose values differ from the existing settings., type: array, items: { type: string } }
@@ -6560,7 +6686,8 @@ components:
               applied: { enum: ["no", maybe, "yes"] }
               start: { $ref: "#/components/schemas/Offset" }
               end: { $ref: "#/components/schemas/Offset" }
-              code: { $ref: "#/components/schemas/ProblemCode" }
+              code:
+                anyOf: [{ $ref: "#/components/schemas/ProblemCode" }, { type: string }]
       examples:
         - { type: "urn:millrace:problem:tail_moved", title: Shard tail does not match If-Match,
             status: 412, code: tail_moved,

@@ -25,6 +25,9 @@ import yaml
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent))
 from demo import ROOT, Server  # noqa: E402
 
+sys.path.append(str(ROOT / "Tests/AcceptanceTests"))
+import strict_openapi  # noqa: E402
+
 # What schemathesis checks, as far as it can know. Left out: `positive_data_acceptance` (a cursor or a place that is a
 # string is not therefore one of ours), and `missing_required_header` and `object_level_authorization` (no header is
 # required, nothing is anybody's own).
@@ -127,9 +130,11 @@ def check(server, extent):
         settings = pathlib.Path(directory) / "schemathesis.toml"
         settings.write_text(SETTINGS.format(
             token=server.token, checks="\n".join(f"{name}.enabled = true" for name in CHECKS)))
+        description = pathlib.Path(directory) / "openapi.json"
+        description.write_text(json.dumps(strict_openapi.load()))
         return subprocess.run(
             [sys.executable, "-m", "schemathesis.cli", "--config-file", settings, "run",
-             ROOT / "openapi.yaml", "--url", server.url, *extent,
+             description, "--url", server.url, *extent,
              "--suppress-health-check", "all", "--warnings", "off", "--no-color", "--max-failures", "20"],
             cwd=directory,
             env={**os.environ, "PYTHONPATH": str(ROOT / "Tests"), "SCHEMATHESIS_HOOKS": "contract_hooks"},

@@ -5,13 +5,17 @@ import time
 import jsonschema
 
 from server import PATIENCE, TimedOut
-from test_openapi import CONTRACT
+from strict_openapi import resolve
+from test_openapi import STRICT
 
 
 def conforming(document, path, method="get"):
     """Returns `document` after checking it against the operation's 200 response in openapi.yaml."""
-    schema = CONTRACT["paths"][path][method]["responses"]["200"]["content"]["application/json"]["schema"]
-    jsonschema.Draft202012Validator({**schema, "components": CONTRACT["components"]}).validate(document)
+    response = STRICT["paths"][path][method]["responses"]["200"]
+    if "$ref" in response:
+        response = resolve(STRICT, response["$ref"])
+    schema = response["content"]["application/json"]["schema"]
+    jsonschema.Draft202012Validator({**schema, "components": STRICT["components"]}).validate(document)
     return document
 
 

@@ -413,6 +413,7 @@ LIST: Way = lambda client: Ask(query=client.any("", "?page_size=1", "?page_size=
 HOOK: Way = lambda client: Ask(names={"subscription": client.some("subscription")})  # noqa: E731
 TRY: Way = lambda client: Ask({"config": {"behaviour": client.any("count", "no such")}})  # noqa: E731
 WAYS: dict[str, tuple[int, Way]] = {
+    "listStreamResources": (1, LIST), "listTokenResources": (1, LIST),
     "listStreams": (1, LIST), "ensureStream": (4, ensure_stream), "getStream": (1, PLAIN), "listShards": (1, LIST),
     "changeStream": (2, lambda client: Ask({"labels": {"a": client.any("1", "2", None)}})),
     "deleteStream": (2, lambda client: Ask(query=client.any("", "?force=true"), names=client.own("stream"))),

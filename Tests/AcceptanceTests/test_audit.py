@@ -17,13 +17,13 @@ from consumers import until
 from server import BINARY, EventReader, Server
 from signers import Signer
 from test_full_disk import TMPFS, ballast, fill, small_disk, wait_for  # noqa: F401
-from test_openapi import CONTRACT, operations
+from test_openapi import STRICT, operations
 from tokens import PLACES, Tokens, bearer, call
 
 TRAIL = "/v1/streams/_audit"
 NAMING = ["streams:read:_audit", "streams:manage:_audit", "metrics:read"]
 ENTRY = {"$schema": "https://json-schema.org/draft/2020-12/schema", "$ref": "#/components/schemas/AuditEntry",
-         "components": CONTRACT["components"]}
+         "components": STRICT["components"]}
 
 
 def administrative():

@@ -7,15 +7,13 @@ import subprocess
 
 import jsonschema
 import pytest
-import yaml
 
-from server import BINARY, ROOT
-
-CONTRACT = yaml.load((ROOT / "openapi.yaml").read_text(encoding="utf-8"), getattr(yaml, "CSafeLoader", yaml.SafeLoader))
+from server import BINARY
+from test_openapi import STRICT
 
 
 def conforms(document, schema):
-    rooted = {"$ref": f"#/components/schemas/{schema}", "components": CONTRACT["components"]}
+    rooted = {"$ref": f"#/components/schemas/{schema}", "components": STRICT["components"]}
     jsonschema.Draft202012Validator(rooted).validate(document)
 
 

@@ -52,6 +52,11 @@ def test_openapi_python_client_appends_and_reads(server, stream, generated, tmp_
     refused = append.sync("is-not-there", client=client, body=models.Envelope(records=batch))
     assert refused.code == models.ProblemCode.STREAM_NOT_FOUND
 
+    # A later release can send fields and values that this client does not know.
+    later = models.Problem.from_dict({**refused.to_dict(), "code": "added", "added": 1})
+    assert (later.code, later["added"]) == ("added", 1)
+    assert models.TokenResource.from_dict({"type": "added", "name": "a"}).type_ == "added"
+
 
 @pytest.mark.long
 def test_openapi_generator_appends_and_reads(server, stream, generated):

@@ -7,10 +7,14 @@ import jsonschema
 import pytest
 import yaml
 
+import strict_openapi
+
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 TEXT = (ROOT / "openapi.yaml").read_text(encoding="utf-8")
 # Each process that collects tests reads it: libyaml does that in an eighth of the time.
 CONTRACT = yaml.load(TEXT, getattr(yaml, "CSafeLoader", yaml.SafeLoader))
+STRICT = strict_openapi.load()
+"""The description to validate responses with. Unlike `CONTRACT`, it rejects undocumented fields and values."""
 METHODS = {"get", "put", "post", "patch", "delete", "head", "options", "trace"}
 
 
@@ -143,7 +147,7 @@ def test_openapi_every_operation_says_what_failures_look_like():
 
 def examples():
     """Every example beside a schema, with a name for it."""
-    for path, part in walk(CONTRACT):
+    for path, part in walk(STRICT):
         if not isinstance(part, dict):
             continue
         if "schema" in part and "example" in part:
@@ -158,8 +162,43 @@ def test_openapi_examples_match_their_schemas(path, schema, example):
     if schema is True:
         return
     rooted = {"$schema": "https://json-schema.org/draft/2020-12/schema", "allOf": [schema]}
-    rooted["components"] = CONTRACT["components"]
+    rooted["components"] = STRICT["components"]
     jsonschema.Draft202012Validator(rooted).validate(example)
+
+
+def test_no_response_schema_forbids_unknown_fields():
+    schemas = strict_openapi.response_schemas(CONTRACT)
+    assert CONTRACT["components"]["schemas"]["Stream"] in schemas
+    assert [schema for schema in schemas
+            if schema.get("additionalProperties") is False or schema.get("unevaluatedProperties") is False] == []
+
+
+def test_request_bodies_forbid_unknown_fields():
+    schemas = strict_openapi.reachable(CONTRACT, strict_openapi.of_operations(CONTRACT, "requestBody"))
+    # A CloudEvent can have extension attributes.
+    assert [schema for schema in schemas if {"type", "properties"} <= schema.keys()
+            and "additionalProperties" not in schema and schema is not CONTRACT["components"]["schemas"]["CloudEvent"]] == []
+
+
+@pytest.mark.parametrize("name, change", [
+    ("Stream", {"added": 1}),
+    ("Stream", {"retention": {"age": "7d", "bytes": None, "added": 1}}),
+    ("Problem", {"added": 1}),
+    ("Problem", {"code": "added"}),
+    ("AuditEntry", {"added": 1}),
+    ("Node", {"status": "added"}),
+    ("HealthProblem", {"resource": {"type": "added", "name": "a"}}),
+    ("HealthProblem", {"action": {"name": "added", "destructive": False, "requests": []}}),
+])
+def test_an_undocumented_field_or_value_is_valid_for_clients_but_fails_our_tests(name, change):
+    def is_valid(description, document):
+        schema = {"$ref": f"#/components/schemas/{name}", "components": description["components"]}
+        return jsonschema.Draft202012Validator(schema).is_valid(document)
+
+    example = CONTRACT["components"]["schemas"][name]["examples"][0]
+    assert is_valid(STRICT, example)
+    assert is_valid(CONTRACT, example | change)
+    assert not is_valid(STRICT, example | change)
 
 
 def test_openapi_is_served_as_written(server):

@@ -10,12 +10,12 @@ from consumers import status, subscribe, take, until
 from every_node import EveryNode
 from receiver import Hook
 from server import drawn_seed
-from test_openapi import CONTRACT
+from test_openapi import STRICT
 from test_streams import problem
 from tokens import Tokens
 
 EVENTS = "_webhook_events"
-EVENT = {"$ref": "#/components/schemas/WebhookEvent", "components": CONTRACT["components"]}
+EVENT = {"$ref": "#/components/schemas/WebhookEvent", "components": STRICT["components"]}
 
 
 @pytest.fixture
