@@ -4955,6 +4955,9 @@ components:
       minItems: 1
       maxItems: 64
       items: { $ref: "#/components/schemas/Scope" }
+    InboxSchemeResponse:
+      description: A value of `InboxScheme`, or one that a later release adds.
+      anyOf: [{ $ref: "#/components/schemas/InboxScheme" }, { type: string }]
     InboxScheme:
       description: How the sender is verified.
       type: string
@@ -5052,8 +5055,7 @@ components:
         path:
           description: The path for the sender. For the scheme `url`, it includes the secret only when `secret` is present.
           type: string
-        scheme:
-          anyOf: [{ $ref: "#/components/schemas/InboxScheme" }, { type: string }]
+        scheme: { $ref: "#/components/schemas/InboxSchemeResponse" }
         hmac: { $ref: "#/components/schemas/InboxHMACResponse" }
         tolerance:
           description: How far a signed timestamp may differ from the server's clock, from 1s to 3d. The default is 5m.
@@ -6600,8 +6602,7 @@ components:
         type: { type: string, format: uri, examples: ["urn:millrace:problem:tail_moved"] }
         title: { type: string }
         status: { type: integer }
-        code:
-          anyOf: [{ $ref: "#/components/schemas/ProblemCode" }, { type: string }]
+        code: { $ref: "#/components/schemas/ProblemCodeResponse" }
         detail: { type: string }
         retryable:
           description: True if a retry of the same request may succeed.
@@ -6686,13 +6687,15 @@ components:
               applied: { enum: ["no", maybe, "yes"] }
               start: { $ref: "#/components/schemas/Offset" }
               end: { $ref: "#/components/schemas/Offset" }
-              code:
-                anyOf: [{ $ref: "#/components/schemas/ProblemCode" }, { type: string }]
+              code: { $ref: "#/components/schemas/ProblemCodeResponse" }
       examples:
         - { type: "urn:millrace:problem:tail_moved", title: Shard tail does not match If-Match,
             status: 412, code: tail_moved,
             detail: "If-Match does not match the tail of the shard, which is 1046.", retryable: false,
             applied: "no", request_id: 5f2c1a9b0d3e4f60, tail: "1046" }
+    ProblemCodeResponse:
+      description: A value of `ProblemCode`, or one that a later release adds.
+      anyOf: [{ $ref: "#/components/schemas/ProblemCode" }, { type: string }]
     ProblemCode:
       type: string
       enum:

@@ -78,3 +78,7 @@ def test_openapi_generator_appends_and_reads(server, stream, generated):
     assert records.read_stream(stream, cursor=page.cursor).records == []
     with pytest.raises(module("exceptions").NotFoundException, match="stream_not_found"):
         records.append_to_stream("is-not-there", value)
+
+    # A later release can send fields and values that this client does not know.
+    problem = {**server.get("/v1/streams/is-not-there").json, "code": "added", "added": 1}
+    assert module("models.problem").Problem.from_dict(problem).code.actual_instance == "added"
