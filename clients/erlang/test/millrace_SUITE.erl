@@ -132,7 +132,10 @@ views_are_managed_read_and_followed(Config) ->
     Next = fun(ready, Acc) -> {ok, Acc}; (Event, _) -> {stop, Event} end,
     ?assertMatch(
         {ok, {row, <<"e">>, _}, _}, millrace_views:follow(here, <<"current">>, Next, none, #{cursor => Cursor})),
+    ?assertEqual({ok, current}, millrace_views:staleness(here, <<"current">>)),
     ?assertMatch({ok, #{<<"desired_state">> := <<"paused">>}}, millrace_views:pause(here, View)),
+    ?assertEqual({ok, {stale, <<"paused">>}}, millrace_views:staleness(here, <<"current">>)),
+    ?assertEqual({ok, [<<"a/b">>, <<"d">>, <<"e">>]}, millrace_views:fold_rows(here, <<"current">>, Keys, [], #{})),
     ?assertMatch({ok, #{<<"desired_state">> := <<"running">>}}, millrace_views:resume(here, View)),
     {ok, _} = millrace_views:reset(here, View),
     ?assertMatch({ok, [#{<<"name">> := <<"current">>}]}, millrace_views:list(here, view)),

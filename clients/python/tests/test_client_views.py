@@ -86,3 +86,37 @@ def test_a_follower_equals_the_view_across_changes_resumption_and_trimming(clien
     change(10)
     client.call("POST", f"/v1/streams/{name}:trim", {"before": "tail"})
     assert until_ready(client.follow_view(name, cursor=cursor))[0] == 1
+
+
+def test_reading_a_paused_view_returns_its_rows_and_warns_once(client, stream, caplog):
+    name = f"{stream}.paused"
+    client.append(stream, {"k": "a"})
+    client.create_view(name, f'SELECT count(*) AS n FROM "{stream}" GROUP BY k')
+    assert client.get_row(name, "a", fresh=True) == {"n": 1}
+    assert caplog.messages == []
+    client.pause_view(name)
+    warning = f"the view {name} has the state paused, so its rows may be stale"
+    assert client.get_row(name, "a") == {"n": 1}
+    assert caplog.messages == [warning]
+    assert list(client.rows(name)) == [("a", {"n": 1})]
+    assert caplog.messages == [warning]
+    events = client.follow_view(name)
+    assert [next(events).kind for _ in range(3)] == ["snapshot", "row", "ready"]
+    assert caplog.messages == [warning] * 2
+
+
+def test_a_token_has_a_query_limit_and_its_resources_are_listed(own):
+    own.create("s")
+    with millrace.Client(own.url) as client:
+        root = client.create_token("root", ["admin"])["secret"]
+    with millrace.Client(own.url, token=root) as admin:
+        secret = admin.create_token("app", ["queries:manage:*", "streams:read:*", "streams:append:*"],
+                                    limits={"queries": 1})["secret"]
+        with millrace.Client(own.url, token=secret, retry_for=0) as client:
+            assert client.create_view("v", "SELECT count(*) FROM s")["created_by"] == "app"
+            with pytest.raises(millrace.RateLimited, match="quota_full"):
+                client.create_view("w", "SELECT count(*) FROM s")
+        admin.delete_token("app")
+        assert {"type": "view", "name": "v"} in list(admin.list_token_resources("app"))
+        assert list(admin.list_stream_resources("s")) == [
+            {"type": "view", "name": "v", "access": ["read"], "created_by": "app"}]

@@ -8,7 +8,7 @@
 -module(millrace_views).
 
 -export([ensure/3, status/2, list/2, pause/2, resume/2, resume/3, reset/2, delete/2]).
--export([row/3, row/4, fold_rows/5, follow/5]).
+-export([staleness/2, row/3, row/4, fold_rows/5, follow/5]).
 -export_type([resource/0, event/0]).
 
 -type resource() :: {query | view, Name :: binary()}.
@@ -60,6 +60,16 @@ reset(Client, Resource) -> call(Client, post, Resource, <<":reset">>, none).
 %% @doc Deletes a query but not its output, or a view with its rows.
 -spec delete(term(), resource()) -> result().
 delete(Client, Resource) -> call(Client, delete, Resource, [], none).
+
+%% @doc Returns `current' if the view is running. Otherwise its rows may be stale, and the result has its state, such as
+%% `<<"paused">>', `<<"failed">>' or `<<"backoff">>'.
+-spec staleness(term(), binary()) -> {ok, current | {stale, binary()}} | {error, millrace:failure()}.
+staleness(Client, View) ->
+    case call(Client, get, {view, View}, <<"/rows?page_size=1">>, none) of
+        {ok, #{<<"view_state">> := State}} -> {ok, {stale, State}};
+        {ok, #{<<"items">> := _}} -> {ok, current};
+        Other -> failure(Other)
+    end.
 
 %% @doc Returns one row, or the error `row_not_found'. `Key' is the `GROUP BY' value, or a list of several.
 -spec row(term(), binary(), millrace_json:json()) -> result().

@@ -550,8 +550,10 @@ class Client:
     close_stream = _waiting(AsyncClient.close_stream)
     delete_stream = _waiting(AsyncClient.delete_stream)
     list_streams = _listing(AsyncClient.list_streams)
+    list_stream_resources = _listing(AsyncClient.list_stream_resources)
     create_token = _waiting(AsyncClient.create_token)  # type: ignore[arg-type]
     delete_token = _waiting(AsyncClient.delete_token)
+    list_token_resources = _listing(AsyncClient.list_token_resources)
     create_ticket = _waiting(AsyncClient.create_ticket)
     create_ticket_for_many = _waiting(AsyncClient.create_ticket_for_many)
     create_connector = _waiting(AsyncClient.create_connector)  # type: ignore[arg-type]

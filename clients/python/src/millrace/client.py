@@ -75,6 +75,7 @@ class AsyncClient:
         self._dumps = dumps
         self._tracing = Tracing() if tracing else None
         self._producers: weakref.WeakSet[Producer] = weakref.WeakSet()
+        self._stale_views = views.StaleViews()
         self._consumers: weakref.WeakValueDictionary[int, Consumer] = weakref.WeakValueDictionary()
 
     async def __aenter__(self) -> AsyncClient:
@@ -406,6 +407,8 @@ class AsyncClient:
     async def get_row(self, view: str, key: Any, *, fresh: bool = False) -> dict[str, Any] | None:
         """Returns one row of a view, or None if there is no such row.
 
+        Like `rows`, this method logs a warning if it returns rows of a view that is not running.
+
         Args:
             key: The `key` of a row, its `GROUP BY` value, or a tuple of several. Without `GROUP BY`, pass `()`.
             fresh: Whether to wait until the view includes all earlier appends.
@@ -413,11 +416,15 @@ class AsyncClient:
         if not (isinstance(key, str) and key):
             key = json.dumps(key, ensure_ascii=False, separators=(",", ":"))
         try:
-            return await self.call("GET", f"/v1/views/{name(view)}/rows/{name(key)}{'?fresh=true' if fresh else ''}")
+            response = await self._transport.call(
+                "GET", f"/v1/views/{name(view)}/rows/{name(key)}{'?fresh=true' if fresh else ''}")
         except NotFound as problem:
             if problem.code != "row_not_found":
                 raise
             return None
+        self._stale_views.report(view, response.headers.get("Millrace-View-State"))
+        row: dict[str, Any] = self._transport.loads(response.body)
+        return row
 
     async def rows(self, view: str, *, fresh: bool = False, page: int = 1000) -> AsyncIterator[views.Row]:
         """Lists the rows in the order of their keys: `async for key, value in client.rows("spend")`.
@@ -426,6 +433,7 @@ class AsyncClient:
         """
         check_integer("page", page, 1, 1000)
         async for document in views.pages(self._transport, f"/v1/views/{name(view)}", page=page, fresh=fresh):
+            self._stale_views.report(view, document.get("view_state"))
             for item in document["items"]:
                 yield views.Row(item["key"], item["value"])
 
@@ -463,6 +471,10 @@ class AsyncClient:
         """Lists the streams whose names start with `prefix`: `async for stream in client.list_streams()`."""
         return self._list("streams", {"prefix": prefix} if prefix else {})
 
+    def list_stream_resources(self, stream: str) -> AsyncIterator[dict[str, Any]]:
+        """Lists the queries, views, connectors, inboxes and subscriptions that read or write a stream."""
+        return self._list(f"streams/{name(stream)}/resources", {})
+
     # Access
 
     async def create_token(self, token: str, scopes: Sequence[str], **settings: Any) -> dict[str, Any]:
@@ -474,6 +486,10 @@ class AsyncClient:
     async def delete_token(self, token: str) -> None:
         """Revokes a token."""
         await self._delete(f"/v1/tokens/{name(token)}")
+
+    def list_token_resources(self, token: str) -> AsyncIterator[dict[str, Any]]:
+        """Lists the resources that a token created, even after the token has been revoked."""
+        return self._list(f"tokens/{name(token)}/resources", {})
 
     async def create_ticket(self, stream: str, *, ttl: str = "60s", where: str | None = None) -> str:
         """Returns a single-use URL with which a browser's EventSource can read the stream without a token.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import urllib.parse
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -12,6 +13,8 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
     from .transport import Transport
+
+logger = logging.getLogger("millrace")
 
 
 class Row(NamedTuple):
@@ -48,6 +51,21 @@ class ViewEvent(NamedTuple):
             rows[self.key] = self.value
 
 
+class StaleViews:
+    """Logs a warning when a view is found not to be running, once for each change of its state."""
+
+    def __init__(self) -> None:
+        self._states: dict[str, str] = {}
+
+    def report(self, view: str, state: str | None) -> None:
+        """`state` is None if the view is running."""
+        if state is None:
+            self._states.pop(view, None)
+        elif self._states.get(view) != state:
+            self._states[view] = state
+            logger.warning("the view %s has the state %s, so its rows may be stale", view, state)
+
+
 async def pages(transport: Transport, path: str, *, page: int, fresh: bool) -> AsyncIterator[dict[str, Any]]:
     query: dict[str, Any] = {"page_size": page, **({"fresh": "true"} if fresh else {})}
     while True:
@@ -72,6 +90,7 @@ async def follow(transport: Transport, view: str, path: str, cursor: str | None,
             async for document in pages(transport, path, page=page, fresh=False):
                 if cursor is None:
                     cursor = document["cursor"]
+                    StaleViews().report(view, document.get("view_state"))
                     yield ViewEvent("snapshot")
                 for item in document["items"]:
                     yield ViewEvent("row", item["key"], item["value"])
