@@ -109,8 +109,21 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "The {{ $labels.kind }} {{ $labels.name }} has stopped."
-          description: "`millrace problems` shows the reason and the command that resumes it."
+          description: >-
+            `millrace problems` shows the reason and the next step. If the reason is a quota, processing continues
+            automatically once there is room.
           runbook: docs/monitoring.md#millracequeryfailed
+      - alert: MillraceQueryRejecting
+        # The ratio does not change while the input is idle, so the alert also requires recent rejections on the node.
+        expr: >-
+          millrace_query_rejected_ratio >= 0.1
+          and on (job, instance) sum by (job, instance) (increase(millrace_query_records_rejected_total[1d])) >= 5
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The {{ $labels.kind }} {{ $labels.name }} rejects at least 10% of its recent input records."
+          description: Rejected records are missing from its results. `millrace problems` shows the reason.
+          runbook: docs/monitoring.md#millracequeryrejecting
       - alert: MillraceQueryBehind
         expr: min_over_time(millrace_query_lag_records[15m]) > 10000 and delta(millrace_query_lag_records[15m]) >= 0
         for: 5m

@@ -185,6 +185,8 @@ networkPolicy:
   from: []
 
 # The resources of the server and, unless jobs.resources is set, of the Jobs.
+# Keep a memory limit. Kubernetes kills all processes of a container when one runs out of memory, so the server kills its
+# largest SQL worker first, at 7/8 of the limit. This protection needs cgroup v2 and does not work without a limit.
 resources:
   requests: {cpu: 250m, memory: 512Mi}
   limits: {memory: 2Gi}
