@@ -118,6 +118,10 @@ transport-matrix: deps-test build ## Run the same requests over every kind of co
 	SEED=$(SEED) SEEDS=$(SEEDS) $(if $(LONG),MILLRACE_LONG=1) .venv/bin/python -m pytest -q -rfEs -n 4 \
 	  Tests/AcceptanceTests/transport $(if $(TEST),-k "$(TEST)")
 
+composition: deps-test build ## Check a random graph of resources under faults (SEED=42, SEEDS=1, CLUSTER=1, ROUNDS=, JOBS=3 seeds at a time)
+	SEED=$(SEED) SEEDS=$(SEEDS) COMPOSITION_ROUNDS=$(ROUNDS) .venv/bin/python -m pytest -q -rfE -n $(or $(JOBS),3) \
+	  --maxschedchunk 1 Tests/AcceptanceTests/composition -k $(if $(CLUSTER),test_three_nodes,test_one_server)
+
 round-trip: deps-test build ## Append random batches and read them back in every format (SEED=42, SECONDS=60, CLUSTER=1)
 	.venv/bin/python Tests/AcceptanceTests/round_trip.py --seed $(SEED) --seconds $(SECONDS) $(if $(CLUSTER),--cluster)
 
@@ -150,4 +154,4 @@ demo-connectors: build ## Load a third-party source into PostgreSQL through a st
 
 .PHONY: help deps deps-python deps-test build package image run cluster test test-one test-changed test-often \
   test-long sim member-sim simulators simulations tidy fmt api api-long faults upgrade-test round-trip soak member-long \
-  connectors-long lint compat-test transport-matrix fuzz pictures bench demo demo-connectors
+  connectors-long lint compat-test transport-matrix composition fuzz pictures bench demo demo-connectors

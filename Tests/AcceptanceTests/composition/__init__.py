@@ -1,0 +1,16 @@
+"""The composition test: every resource makes progress, is paused, or is listed as a problem whose action works.
+
+`runner` builds a random `graph` of resources for two `tenants` on a `deployment`, and applies `events` while records
+flow. After each round, `checks` compares every output with the `model` and resolves the listed problems.
+
+To add an event, write a function in `events`. To add a kind of resource, subclass `resource.Resource`, as `producers`,
+`queries` and `consumers` do, and list the class in `graph`.
+
+SEED selects the first seed and SEEDS the number of seeds. A seed fixes the graph and the events, but not their timing.
+COMPOSITION_ROUNDS changes the length of a run, and COMPOSITION_PATIENCE the seconds that a wait may take.
+"""
+
+import pytest
+
+pytest.register_assert_rewrite(
+    *(f"{__name__}.{module}" for module in ("checks", "consumers", "model", "producers", "queries", "tenants")))

@@ -1,0 +1,58 @@
+"""HTTP requests with a token, and waiting for conditions."""
+
+import http.client
+import json
+import os
+import time
+
+from server import PATIENCE, Answer, TimedOut
+
+WAIT_SECONDS = float(os.environ.get("COMPOSITION_PATIENCE", PATIENCE))
+POLL_SECONDS = 0.15
+CONNECTION_ERRORS = (OSError, http.client.HTTPException)
+
+
+def wait_until(condition, description):
+    """Returns the first true result of `condition`. `description` may be a function, which is called on a timeout."""
+    deadline = time.monotonic() + WAIT_SECONDS
+    while not (result := condition()):
+        if time.monotonic() > deadline:
+            text = description() if callable(description) else description
+            raise TimedOut(f"Waited {WAIT_SECONDS:.0f} s for {text}")
+        time.sleep(POLL_SECONDS)
+    return result
+
+
+class Client:
+    def __init__(self, deployment, secret=None):
+        self.deployment, self.secret = deployment, secret
+
+    def send(self, method, path, body=None, headers=None, port=None):
+        """Sends one request. If the connection fails, the result has the status 0 and the outcome is unknown."""
+        headers = {"Content-Type": "application/json", **(headers or {})} if body is not None else {}
+        if self.secret:
+            headers["Authorization"] = f"Bearer {self.secret}"
+        connection = http.client.HTTPConnection("127.0.0.1", port or self.deployment.port, timeout=WAIT_SECONDS)
+        try:
+            connection.request(method, path, json.dumps(body) if isinstance(body, dict) else body, headers)
+            response = connection.getresponse()
+            return Answer(response.status, response.getheaders(), response.read())
+        except CONNECTION_ERRORS as error:
+            return Answer(0, [], repr(error).encode())
+        finally:
+            connection.close()
+
+    def call(self, method, path, body=None, expect=(200, 201, 204)):
+        """Sends an idempotent request, and retries it while the deployment is starting or failing over."""
+        responses = []
+
+        def is_final():
+            responses.append(self.send(method, path, body))
+            return not self.deployment.is_transient(responses[-1])
+
+        wait_until(is_final, lambda: f"{method} {path}, which returns {responses[-1]}")
+        assert responses[-1].status in expect, f"{method} {path} returned {responses[-1]}"
+        return responses[-1]
+
+    def get(self, path):
+        return self.call("GET", path).json

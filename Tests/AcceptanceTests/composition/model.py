@@ -1,0 +1,91 @@
+"""The model: what each stream contains, and what a reader of it must output.
+
+Each record has a unique `id` and names its `writer`. The test reads every record before it trims it. Each resource is
+compared with the copy of its own input, and producers with what was sent, so together the checks cover every path.
+"""
+
+import collections
+from typing import NamedTuple
+
+
+class Entry(NamedTuple):
+    """Identifies a record of a reader's input."""
+
+    shard: int
+    offset: int
+    id: int
+
+
+class Log:
+    """The test's copy of one incarnation of a stream, including the records that were trimmed."""
+
+    def __init__(self):
+        self.values: dict[Entry, dict] = {}
+        self.tails = collections.Counter()
+        self.trimmed: set[Entry] = set()
+        self.is_closed = False
+        self.is_deleted = False
+        """If true, the copy may lack the last records of the stream."""
+
+    def add(self, shard, offset, value):
+        assert offset == self.tails[shard], f"Shard {shard} skips or repeats an offset"
+        self.values[Entry(shard, offset, value["id"])] = value
+        self.tails[shard] += 1
+
+    def written_by(self, writer):
+        return {entry: value for entry, value in self.values.items() if value["writer"] == writer}
+
+    def may_have_had(self, entry):
+        return self.is_deleted and entry.offset >= self.tails[entry.shard]
+
+
+class Filter(NamedTuple):
+    """Drops the IDs that are multiples of `modulus`."""
+
+    modulus: int
+
+    @property
+    def sql(self):
+        return f"id % {self.modulus} <> 0"
+
+    def accepts(self, entry):
+        return entry.id % self.modulus != 0
+
+
+class Reading:
+    """One pass of a reader over a log, from the earliest record that exists when the pass starts."""
+
+    def __init__(self, log, where=None):
+        self.log, self.where = log, where
+        self.excluded = set(log.trimmed)
+
+    @property
+    def expected(self):
+        """The entries to process, in the order of their shards' offsets."""
+        return [
+            entry for entry in self.log.values
+            if entry not in self.excluded and (self.where is None or self.where.accepts(entry))]
+
+    def missing(self, output):
+        """Returns the expected entries that `output` lacks, and fails if it has any others."""
+        expected = set(self.expected)
+        unexpected = sorted(entry for entry in set(output) - expected if not self.log.may_have_had(entry))
+        assert not unexpected, "The output has records that the model does not"
+        return expected - set(output)
+
+
+def duplicates(items):
+    return sorted(item for item, count in collections.Counter(items).items() if count > 1)
+
+
+def totals(entries):
+    """The rows of a view, as {(shard, parity): (count, sum)}."""
+    rows = {}
+    for entry in entries:
+        count, total = rows.get((entry.shard, entry.id % 2), (0, 0))
+        rows[entry.shard, entry.id % 2] = count + 1, total + entry.id
+    return rows
+
+
+def describe_missing(items):
+    return f"lacks {len(items)} records, such as {sorted(items)[:3]}" if items else None

@@ -1,0 +1,137 @@
+"""The interface of a node in the graph, and streams."""
+
+from .model import Log
+
+
+class Resource:
+    """Something that a tenant creates over the API. The object outlives deletions, so that it can be created again.
+
+    A check calls `sample` on every resource, then reads the streams, and then calls `compare`. An output is therefore
+    never newer than the copy of the input that it is compared with.
+    """
+
+    type: str
+    """The resource type in `/v1/problems`."""
+    collection: str
+    is_pausable = True
+
+    def __init__(self, graph, tenant, stream):
+        """`stream` is the stream that the resource reads, or that a producer writes."""
+        self.graph, self.tenant, self.stream = graph, tenant, stream
+        self.name = f"{tenant.name}.{type(self).__name__.lower()}{graph.next_number()}"
+        self.exists = self.is_paused = False
+        self.status = {}
+
+    def __str__(self):
+        return self.name
+
+    @property
+    def path(self):
+        return f"/v1/{self.collection}/{self.name}"
+
+    def settings(self):
+        """Resets the model for a new incarnation, and returns the body that creates it."""
+        raise NotImplementedError
+
+    def create(self):
+        document = self.tenant.create("PUT", self.path, self.settings()).json
+        assert document["created_by"] == self.tenant.token, document
+        self.exists, self.is_paused = True, False
+
+    def delete(self):
+        self.exists = False
+        self.tenant.client.call("DELETE", self.path, expect=(204, 404))
+
+    def set_paused(self, is_paused):
+        self.tenant.client.call("POST", f"{self.path}:{'pause' if is_paused else 'resume'}")
+        self.is_paused = is_paused
+
+    def produce(self):
+        """Sends new records, if this is a producer."""
+
+    def work(self):
+        """Does what the resource's client would do without new records, such as pulling or retrying."""
+
+    def sample(self):
+        """Reads the status and the output."""
+        self.status = self.tenant.client.get(self.path)
+
+    def compare(self):
+        """Returns None if the output equals the model, or else what is missing. Fails if the output is wrong."""
+        raise NotImplementedError
+
+    def misreport(self):
+        """Describes a status that contradicts the sample. Neither a pause nor a listed problem excuses that."""
+
+    def claims_completion(self):
+        """Whether the status says that nothing is left to do, so that a missing record is lost and not late."""
+        return False
+
+    def before_action(self, name):
+        """Updates the model with the loss that a problem's action accepts."""
+
+    def after_action(self, name):
+        if name == "delete":
+            self.exists = False
+
+    def before_backup(self):
+        """Notes what a restore must keep."""
+
+    def after_restore(self):
+        """Updates the model with the loss of everything after `before_backup`. The server is not running."""
+
+    def close(self):
+        """Releases what the test itself runs for the resource."""
+
+
+class Stream:
+    """A stream name, and the `log` of its latest incarnation."""
+
+    def __init__(self, graph, tenant, depth):
+        """`depth` is the number of queries between the producers and this stream."""
+        self.tenant, self.depth = tenant, depth
+        self.name = f"{tenant.name}.stream{graph.next_number()}"
+        self.path = f"/v1/streams/{self.name}"
+        self.shards = graph.rng.choice([1, 2])
+        self.log, self.cursor = Log(), None
+        self.log.is_deleted = True
+
+    def __str__(self):
+        return self.name
+
+    @property
+    def exists(self):
+        return not self.log.is_deleted
+
+    @property
+    def is_writable(self):
+        return self.exists and not self.log.is_closed
+
+    def create(self):
+        self.tenant.create("PUT", self.path, {"shards": self.shards})
+        self.discover()
+
+    def discover(self):
+        """Starts a new log if the stream was created again, which a query or a problem's action can also do."""
+        if not self.exists and self.tenant.client.call("GET", self.path, expect=(200, 404)).status == 200:
+            self.log, self.cursor = Log(), None
+
+    def delete(self):
+        self.tenant.client.call("DELETE", f"{self.path}?force=true", expect=(204, 404))
+        self.log.is_deleted = True
+
+    def read(self):
+        while self.exists:
+            page = self.tenant.client.get(f"{self.path}/records" + (f"?cursor={self.cursor}" if self.cursor else ""))
+            for record in page["records"]:
+                self.log.add(record["shard"], int(record["offset"]), record["value"])
+            self.cursor = page["cursor"]
+            if page["up_to_date"]:
+                return
+
+    def trim(self):
+        """Trims every record that the test has read."""
+        self.read()
+        for shard, tail in self.log.tails.items():
+            self.tenant.client.call("POST", f"{self.path}/shards/{shard}:trim", {"before": str(tail)})
+        self.log.trimmed = set(self.log.values)
