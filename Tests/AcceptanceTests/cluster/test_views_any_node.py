@@ -1,9 +1,12 @@
 """Every node of a cluster serves every query and view, whichever node runs it."""
 
+import concurrent.futures
 import contextlib
 import itertools
+import json
+import threading
 
-from asking import until
+from asking import millrace, until
 from query_api import Replica, append, create, row_path, rows, wait_for, wait_for_records
 from server import Server
 
@@ -70,3 +73,36 @@ def test_closing_an_input_on_any_node_closes_the_last_window(cluster):
     assert server.request("POST", "/v1/streams/jobs:close").status == 200
     for name in names:
         assert [record["value"] for record in wait_for_records(server, name, 1)] == [{"n": 10}]
+
+
+def test_a_planned_move_loads_the_state_first_and_fails_no_read(cluster):
+    server = AnyNode(cluster)
+    server.create("users")
+    create(server, "views", "current", "SELECT * FROM users GROUP BY _key")
+    append(server, "users", [{"id": number, "bio": "x" * 300} for number in range(5000)], key="id")
+    assert server.get("/v1/views/current/rows/5?fresh=true").status == 200
+    owner = server.get("/v1/views/current").json["node"]
+    other = next(node for node in cluster.nodes if node is not cluster[owner])
+    reader, is_done = AnyNode(cluster), threading.Event()
+
+    def read():
+        statuses = set()
+        while not is_done.wait(0.01):
+            statuses.add(reader.get("/v1/views/current/rows/5").status)
+        return statuses
+
+    with concurrent.futures.ThreadPoolExecutor(1) as pool:
+        statuses = pool.submit(read)
+        try:
+            assert millrace(other, "drain", owner, "--wait").returncode == 0
+            view = json.loads(other.call("GET", "/v1/views/current")[1])
+            assert (view["state"], view["state_rows"]) == ("running", "5000") and view["node"] != owner
+            append(server, "users", [{"id": "new"}], key="id")
+        finally:
+            millrace(other, "resume", owner)
+            try:
+                wait_for(server, "/v1/views/current", lambda view: (view["node"], view["state_rows"]) == (owner, "5001"))
+            finally:
+                is_done.set()
+        assert statuses.result() == {200}
+    until(lambda: server.request("DELETE", "/v1/views/current").status == 204, "the view is deleted")

@@ -1,0 +1,133 @@
+"""A view that does not follow its input says so to every reader, and each problem's action resolves it."""
+
+import contextlib
+import json
+import shutil
+
+import pytest
+
+from cli import Cli
+from monitoring import problems, wait_for_kinds
+from query_api import append, create, rows, wait_for, wait_for_records
+from server import EventReader
+
+
+@pytest.fixture
+def server(fresh):
+    server = fresh().start()
+    server.create("moves")
+    append(server, "moves", [{"item": "cup", "n": 1}])
+    create(server, "views", "stock", "SELECT item, sum(n) AS n FROM moves GROUP BY item")
+    assert rows(server, "stock") == {"cup": {"item": "cup", "n": 1}}
+    return server
+
+
+def find(server, *expected):
+    return wait_for_kinds(lambda: problems(server), set(expected))
+
+
+def perform(server, problem):
+    for request in problem["action"]["requests"]:
+        response = server.request(request["method"], request["path"])
+        assert response.status < 300, response
+
+
+def test_every_reader_learns_that_a_view_is_paused(server, tmp_path):
+    path = "/v1/views/stock/rows"
+    assert "millrace-view-state" not in server.get(path).headers and "view_state" not in server.get(path).json
+    with contextlib.closing(EventReader(server, path)) as earlier:
+        earlier.take(1, "ready")
+        assert server.request("POST", "/v1/views/stock:pause").status == 200
+        assert earlier.take(1, "status")[0]["state"] == "paused"
+        with contextlib.closing(EventReader(server, path + "/cup")) as later:
+            assert [later.next()[0] for _ in range(5)] == ["open", "snapshot", "status", "record", "ready"]
+
+        assert server.get(path).json["view_state"] == "paused"
+        for suffix, status in (("", 200), ("/cup", 200), ("/tray", 404)):
+            response = server.get(path + suffix)
+            assert (response.status, response.headers["millrace-view-state"]) == (status, "paused")
+        assert "is paused" in server.request("POST", "/v1/sql", "SELECT * FROM stock").json["warnings"][0]
+        large = "WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM c LIMIT 90000) SELECT item, i FROM stock CROSS JOIN c"
+        assert "is paused" in server.request("POST", "/v1/sql?format=csv", large).headers["millrace-warnings"]
+        cli = Cli(tmp_path, server)
+        for command in (("views", "rows", "stock"), ("views", "get", "stock", "cup"), ("sql", "SELECT * FROM stock")):
+            done = cli.run(*command)
+            assert "paused" in done.error and "cup" in done.output
+
+        assert server.request("POST", "/v1/views/stock:resume").status == 200
+        assert earlier.take(1, "status") == [{"state": "running"}]
+        append(server, "moves", [{"item": "cup", "n": 1}])
+        assert earlier.take(1)[0]["value"]["n"] == 2
+
+
+def test_the_action_of_a_view_without_its_input_makes_it_run(server, tmp_path):
+    connection = server.connection()
+    connection.request("GET", "/v1/views/stock/rows?live=ndjson")
+    with contextlib.closing(connection.getresponse()) as live:
+        assert server.request("DELETE", "/v1/streams/moves?force=true").status == 204
+        while "status" not in (line := json.loads(live.readline().strip() or "{}")):
+            pass
+        assert line["status"]["state"] == "failed"
+    assert "failed again" in Cli(tmp_path, server).run("views", "resume", "stock", code=1).error
+    problem = find(server, ("query_failed", "stock"))["query_failed"]
+    assert problem["action"]["destructive"] and "`millrace views reset stock`" in problem["next_step"]
+    perform(server, problem)
+    append(server, "moves", [{"item": "tray", "n": 2}])
+    assert rows(server, "stock") == {"tray": {"item": "tray", "n": 2}}
+    find(server)
+
+
+def test_the_action_of_a_query_with_a_gap_skips_it(server):
+    create(server, "queries", "copy", "SELECT n FROM moves", into="copies")
+    wait_for_records(server, "copies", 1)
+    assert server.request("POST", "/v1/queries/copy:pause").status == 200
+    append(server, "moves", [{"item": "cup", "n": 2}])
+    rows(server, "stock")
+    assert server.request("POST", "/v1/streams/moves:trim", {"before": "tail"}).status == 200
+    append(server, "moves", [{"item": "cup", "n": 3}])
+    assert server.request("POST", "/v1/queries/copy:resume").status == 200
+    perform(server, find(server, ("query_failed", "copy"))["query_failed"])
+    assert [record["value"]["n"] for record in wait_for_records(server, "copies", 2)] == [1, 3]
+    find(server)
+
+
+def test_a_query_that_rejects_many_records_is_a_problem_until_they_are_valid_again(server):
+    server.create("events")
+    create(server, "queries", "parse", "SELECT json(text) AS value FROM events", into="parsed")
+    append(server, "events", [{"text": "1"}, {"text": "{"}] * 10)
+    assert "50%" in find(server, ("query_rejecting", "parse"))["query_rejecting"]["message"]
+    assert server.stop() == 0
+    server.start()
+    find(server, ("query_rejecting", "parse"))
+    append(server, "events", [{"text": "1"}] * 200)
+    find(server)
+
+
+def test_an_inbox_is_a_problem_while_it_rejects_everything_or_has_no_stream(server, tmp_path):
+    server.create("forms")
+    path = server.request("PUT", "/v1/inboxes/hook", {"stream": "forms", "scheme": "url"}).json["path"]
+    for _ in range(2):
+        assert [server.request("POST", "/hooks/hook?secret=wrong", {}).status for _ in range(4)] == [401] * 4
+        assert server.request("POST", path, {}).status == 200
+    find(server)
+    assert [server.request("POST", "/hooks/hook?secret=wrong", {}).status for _ in range(5)] == [401] * 5
+    find(server, ("inbox_rejecting", "hook"))
+    assert server.request("POST", path, {}).status == 200
+    find(server)
+
+    cli = Cli(tmp_path, server)
+    assert "inbox hook" in cli.run("streams", "show", "forms").output
+    assert "the inbox hook will reject" in cli.run("streams", "delete", "forms").error
+    perform(server, find(server, ("inbox_stream_unusable", "hook"))["inbox_stream_unusable"])
+    assert server.request("POST", path, {}).status == 200
+    find(server)
+
+
+def test_a_paused_view_reports_its_size_after_its_state_was_rebuilt(server):
+    before = server.request("POST", "/v1/views/stock:pause").json
+    assert server.stop() == 0
+    shutil.rmtree(server.directory / "data/sql-state")
+    server.start()
+    assert len(server.get("/v1/views/stock/rows").json["items"]) == 1
+    after = wait_for(server, "/v1/views/stock", lambda view: view["lag"] == "0")
+    assert (after["state_rows"], after["state_bytes"]) == ("1", before["state_bytes"])
