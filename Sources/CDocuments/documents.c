@@ -304,6 +304,12 @@ static const millrace_console_file files[] = {
   {"ui/pairs.js", (const unsigned char[]){
 #embed "../Console/ui/pairs.js" suffix(,)
   0}},
+  {"ui/problems.js", (const unsigned char[]){
+#embed "../Console/ui/problems.js" suffix(,)
+  0}},
+  {"ui/related.js", (const unsigned char[]){
+#embed "../Console/ui/related.js" suffix(,)
+  0}},
   {"ui/resource.js", (const unsigned char[]){
 #embed "../Console/ui/resource.js" suffix(,)
   0}},

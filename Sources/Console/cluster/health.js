@@ -3,7 +3,7 @@ import { h } from "../core/dom.js";
 import { ago, plural } from "../core/format.js";
 import { badge, facts, notice, section, withCode } from "../ui/basics.js";
 
-/** @typedef {{shards: number, subscriptions: number, connectors: number}} Work */
+/** @typedef {{shards: number, subscriptions: number, connectors: number, queries?: number}} Work */
 /**
  * @typedef {object} Cluster
  * @property {string | null} id
@@ -20,19 +20,20 @@ import { badge, facts, notice, section, withCode } from "../ui/basics.js";
  */
 /**
  * @typedef {Work & {id: string, status: "alive" | "suspect" | "dead" | "leaving" | "left", draining: boolean,
- *   reaches_store?: boolean, address: string | null, zone: string | null, version: string | null, since: string}}
- *   ClusterNode
+ *   reaches_store?: boolean, address: string | null, zone: string | null, version: string | null, since: string,
+ *   queries_loading?: number}} ClusterNode
  */
 
 /**
  * "4 shards, 1 connector", or "" if there is no work.
  * @param {Work} work
  */
-export function describeWork({ shards, subscriptions, connectors }) {
+export function describeWork({ shards, subscriptions, connectors, queries }) {
   return [
     shards && plural(shards, "shard"),
     subscriptions && plural(subscriptions, "subscription"),
     connectors && plural(connectors, "connector"),
+    queries && plural(queries, "query or view", "queries or views"),
   ]
     .filter(Boolean)
     .join(", ");
@@ -66,6 +67,22 @@ export function nodeNotice({ id, status, since, reaches_store: reachesStore }) {
     status === "alive" &&
     reachesStore === false &&
     notice("bad", `Node ${id} cannot write to NATS. Check the network between them.`)
+  );
+}
+
+/**
+ * Says which nodes are loading the state of queries. The server reports that only while a node drains.
+ * @param {ClusterNode[]} nodes
+ */
+export function loadingNotices(nodes) {
+  return nodes.map(({ id, queries_loading: loading }) =>
+    loading
+      ? notice(
+          "info",
+          `Node ${id} is loading the state of ${plural(loading, "query or view", "queries or views")}. `,
+          "Wait for that before you stop a draining node.",
+        )
+      : null,
   );
 }
 
@@ -112,6 +129,7 @@ export function healthNotices(cluster, nodes) {
     "div",
     { class: "notices" },
     problems,
+    loadingNotices(nodes),
     isCluster &&
       cluster.view &&
       !unready &&

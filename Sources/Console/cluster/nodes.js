@@ -11,16 +11,19 @@ import { confirmDialog } from "../ui/dialog.js";
 import { allItems, listView, pageRequest, retained } from "../ui/resource.js";
 import { table } from "../ui/table.js";
 import { view } from "../ui/view.js";
-import { describeWork, nodeNotice } from "./health.js";
+import { describeWork, loadingNotices, nodeNotice } from "./health.js";
 
 /** @typedef {import("./health.js").ClusterNode} ClusterNode */
 
-/** @param {ClusterNode} node */
-function statusBadge(node) {
+/** @param {ClusterNode} node @param {ClusterNode[]} nodes */
+function statusBadge(node, nodes) {
   if (node.status === "dead") return badge("Down", "bad");
   if (node.status === "left") return badge("Left");
   if (node.status === "suspect") return badge("Not responding", "warn");
-  if (node.status === "leaving" || node.draining) return badge(describeWork(node) ? "Draining" : "Drained", "info");
+  if (node.status === "leaving" || node.draining) {
+    const isBusy = describeWork(node) || nodes.some(other => other.queries_loading);
+    return badge(isBusy ? "Draining" : "Drained", "info");
+  }
   return node.reaches_store === false ? badge("Cannot reach NATS", "bad") : badge("Alive", "good");
 }
 
@@ -61,7 +64,7 @@ export function nodesTable(cluster, nodes, refresh) {
     key: node => node.id,
     columns: [
       { title: "Node", grow: true, cell: ({ id }) => h("a", { href: href("cluster", id), title: id }, id) },
-      { title: "Status", cell: statusBadge },
+      { title: "Status", cell: node => statusBadge(node, nodes) },
       { title: "Since", secondary: true, cell: node => ago(node.since) },
       {
         title: "Address",
@@ -84,6 +87,13 @@ export function nodesTable(cluster, nodes, refresh) {
       },
       { title: "Subscriptions", numeric: true, secondary: true, cell: node => count(node.subscriptions) },
       { title: "Connectors", numeric: true, secondary: true, cell: node => count(node.connectors) },
+      {
+        title: "Queries",
+        numeric: true,
+        secondary: true,
+        cell: ({ queries = 0, queries_loading: loading }) =>
+          count(queries) + (loading ? ` (${count(loading)} loading)` : ""),
+      },
       {
         title: "Actions",
         hideTitle: true,
@@ -132,7 +142,7 @@ export function nodePage({ name, signal }) {
         top,
         pageHeader({
           ...title,
-          badges: node && statusBadge(node),
+          badges: node && statusBadge(node, nodes),
           actions: node && drainButton(node, refresh, false),
           description: [node?.address, node?.zone && `zone ${node.zone}`, node?.version && `version ${node.version}`]
             .filter(Boolean)
@@ -146,10 +156,12 @@ export function nodePage({ name, signal }) {
         );
       return [
         nodeNotice(node),
+        loadingNotices(node.draining ? nodes : [node]),
         stats([
           { label: "Shards", value: count(node.shards) },
           { label: "Subscriptions", value: count(node.subscriptions) },
           { label: "Connectors", value: count(node.connectors) },
+          { label: "Queries and views", value: count(node.queries ?? 0) },
           { label: "Status changed", value: ago(node.since) },
         ]),
         retain(lifetime => shardsSection(name, lifetime)),

@@ -9,6 +9,7 @@ import { button, emptyState, facts, notice, section, stats, tabs, toast } from "
 import { curlButton } from "../ui/copy.js";
 import { confirmDialog } from "../ui/dialog.js";
 import { jsonView } from "../ui/json-view.js";
+import { creatorFact } from "../ui/related.js";
 import { resourcePage, retained } from "../ui/resource.js";
 import { filterFacts } from "../ui/sql.js";
 import { table } from "../ui/table.js";
@@ -142,6 +143,7 @@ function summary(connector) {
             repaired !== "0" && ["Repaired records", count(repaired)],
             error && ["Last error", ago(error.at)],
             ["Created", ago(connector.created_at)],
+            creatorFact(connector),
           ]),
         ),
       ),

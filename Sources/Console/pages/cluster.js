@@ -23,6 +23,7 @@ function standalone(cluster, node) {
       { label: "Shards", value: count(node.shards) },
       { label: "Subscriptions", value: count(node.subscriptions) },
       { label: "Connectors", value: count(node.connectors) },
+      { label: "Queries and views", value: count(node.queries ?? 0) },
     ]),
     section(
       { title: "This server" },

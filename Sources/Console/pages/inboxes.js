@@ -9,6 +9,8 @@ import { codeBlock, curlButton } from "../ui/copy.js";
 import { confirmDialog, formDialog } from "../ui/dialog.js";
 import { field } from "../ui/form.js";
 import { conditional, nameField, nameFrom, showSections, streamField } from "../ui/inputs.js";
+import { watchProblems } from "../ui/problems.js";
+import { creatorFact } from "../ui/related.js";
 import { listView, pageRequest, resourcePage, retained } from "../ui/resource.js";
 import { showSecret } from "../ui/secret.js";
 import { table } from "../ui/table.js";
@@ -233,7 +235,8 @@ function settings(inbox) {
       ["Stored headers", inbox.headers?.join(", ") || "None"],
       ["Current secret", ["Set ", ago(inbox.secrets[0].created_at)]],
       inbox.secrets[1] && ["Previous secret", ["Expires ", ago(inbox.secrets[1].expires_at)]],
-      ["Created", [fullTime(inbox.created_at), inbox.created_by && ` by ${inbox.created_by}`]],
+      ["Created", fullTime(inbox.created_at)],
+      creatorFact(inbox),
     ]),
   );
 }
@@ -250,7 +253,9 @@ export default function inboxes(route) {
     route,
     request,
     parent: { title: "Inboxes", href: href("inboxes") },
+    /** @returns {import("../core/dom.js").Child} */
     render: (/** @type {Inbox} */ inbox) => [
+      problems.notices(),
       section(
         { title: "URL" },
         codeBlock(location.origin + inbox.path + (inbox.scheme === "url" ? "?secret=SECRET" : ""), "Copy the URL"),
@@ -270,5 +275,6 @@ export default function inboxes(route) {
       ],
     }),
   });
+  const problems = watchProblems({ type: "inbox", name }, signal, page);
   return page.nodes;
 }

@@ -9,32 +9,13 @@ import { noStreamsState, refreshIntervalMs, streamTable } from "../streams/strea
 import { badge, button, missingNodesNotice, notice, pageHeader, section, segments, withCode } from "../ui/basics.js";
 import { chart } from "../ui/chart.js";
 import { curlButton } from "../ui/copy.js";
+import { actionButton } from "../ui/problems.js";
+import { RESOURCE_TYPES, typeTitle } from "../ui/related.js";
 import { view } from "../ui/view.js";
 
-/**
- * @typedef {object} Problem
- * @property {string} kind
- * @property {"critical" | "warning"} severity
- * @property {{type: string, name: string}} resource
- * @property {string} since
- * @property {string} message
- * @property {string} next_step
- */
+/** @typedef {import("../ui/problems.js").Problem} Problem */
 
 const PROBLEMS_SHOWN_AT_FIRST = 8;
-
-/**
- * For each type of resource, its title and the page that manages it.
- * @type {Record<string, [string, string]>}
- */
-const RESOURCES = {
-  subscription: ["Subscription", "subscriptions"],
-  query: ["Query", "queries"],
-  view: ["View", "views"],
-  connector: ["Connector", "connectors"],
-  node: ["Node", "cluster"],
-  nats_server: ["NATS server", "cluster"],
-};
 
 /** @param {import("../core/router.js").Route} route */
 export default function overviewPage({ query, signal }) {
@@ -54,7 +35,7 @@ function fixLink({ kind, resource: { type, name } }) {
   if (kind.startsWith("disk_") && canOpen("streams")) {
     return button("Review largest streams", href("streams", "", { sort: "bytes" }), { small: true });
   }
-  const page = RESOURCES[type]?.[1];
+  const page = RESOURCE_TYPES[type]?.page;
   if (!page || !canOpen(page)) return null;
   if (page === "cluster") return button("Open cluster", href(page), { small: true });
   const attempts = can("subscriptions:manage", name) ? "attempts" : null;
@@ -62,8 +43,8 @@ function fixLink({ kind, resource: { type, name } }) {
   return button(`Open ${type}`, href(page, name, { tab }), { small: true, label: `Open ${type} ${name}` });
 }
 
-/** @param {Problem} problem */
-function problemItem(problem) {
+/** @param {Problem} problem @param {() => unknown} refresh */
+function problemItem(problem, refresh) {
   const { kind, severity, resource, since, message } = problem;
   return h(
     "li",
@@ -75,17 +56,13 @@ function problemItem(problem) {
       h(
         "div",
         { class: "problem-title" },
-        h(
-          "h3",
-          { class: "truncate", title: resource.name },
-          `${RESOURCES[resource.type]?.[0] ?? resource.type} ${resource.name}`,
-        ),
+        h("h3", { class: "truncate", title: resource.name }, `${typeTitle(resource)} ${resource.name}`),
         h("span", { class: "muted small" }, "began ", ago(since)),
       ),
       h("p", null, withCode(message)),
       h("p", { class: "muted" }, withCode(problem.next_step)),
     ),
-    fixLink(problem),
+    h("div", { class: "actions" }, actionButton(problem, refresh), fixLink(problem)),
   );
 }
 
@@ -113,7 +90,7 @@ function problems(signal) {
           h(
             "ul",
             { class: "problems card" },
-            (showsAll ? items : items.slice(0, PROBLEMS_SHOWN_AT_FIRST)).map(problemItem),
+            (showsAll ? items : items.slice(0, PROBLEMS_SHOWN_AT_FIRST)).map(item => problemItem(item, list.refresh)),
           ),
         total > PROBLEMS_SHOWN_AT_FIRST &&
           h(

@@ -8,6 +8,7 @@ import { LIMITS, createToken, editToken, pathOf, revokeToken, rotateToken } from
 import { describeScope } from "../tokens/scopes.js";
 import { badge, button, emptyState, facts, pageHeader, section } from "../ui/basics.js";
 import { curlButton } from "../ui/copy.js";
+import { REFERENCE_COLUMNS, referenceKey } from "../ui/related.js";
 import { listView, pageRequest, resourcePage } from "../ui/resource.js";
 import { searchBox, table } from "../ui/table.js";
 
@@ -142,6 +143,29 @@ function tokenDetails({ scopes, limits = {}, labels, secrets, expires_at: expiry
   ];
 }
 
+/**
+ * The list stays available after the token is revoked, so it does not depend on the token's details.
+ * @param {import("../core/router.js").Route} route
+ */
+function createdResources({ name, signal }) {
+  const request = pageRequest(`${pathOf(name)}/resources`);
+  return section(
+    {
+      title: "Created resources",
+      description: "Revoking a token does not stop or delete the resources that it created.",
+      actions: curlButton(request, { small: true }),
+    },
+    listView({
+      signal,
+      label: "Created resources",
+      load: attempt => call(request, attempt),
+      key: referenceKey,
+      columns: REFERENCE_COLUMNS,
+      empty: () => emptyState("No resources", "No existing resource names this token as its creator."),
+    }).node,
+  );
+}
+
 /** @param {import("../core/router.js").Route} route */
 export default function tokens(route) {
   if (!route.name) return tokenList(route);
@@ -163,5 +187,5 @@ export default function tokens(route) {
       ],
     }),
   });
-  return page.nodes;
+  return [page.nodes, createdResources(route)];
 }

@@ -63,11 +63,14 @@ export function actions(kind, { name, state, desired_state: desired, into }, eta
         toast(`Deleted the ${kind.noun} ${name}.`);
       },
     });
+  // Without a key, `update` would turn Reset into Delete, or the reverse, when this button comes and goes.
+  const skipButton = button("Skip and resume", skip);
+  skipButton.dataset.key = "skip";
   return [
     desired === "paused" || state === "failed"
       ? button("Resume", () => call(post("resume")).then(refresh), { icon: "play", kind: "primary" })
       : button("Pause", pause, { icon: "pause" }),
-    state === "failed" && button("Skip and resume", skip),
+    state === "failed" && skipButton,
     button("Reset", reset),
     button("Delete", remove, { kind: "danger" }),
   ];

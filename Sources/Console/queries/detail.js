@@ -6,6 +6,8 @@ import { href } from "../core/router.js";
 import { can } from "../core/session.js";
 import { facts, notice, section, stats, withCode } from "../ui/basics.js";
 import { curlButton } from "../ui/copy.js";
+import { watchProblems } from "../ui/problems.js";
+import { creatorFact } from "../ui/related.js";
 import { resourcePage, retained } from "../ui/resource.js";
 import { warningsNotice } from "../ui/sql.js";
 import { actions } from "./actions.js";
@@ -29,18 +31,24 @@ const SETTINGS = {
 /** @param {string} name */
 const streamLink = name => (can("streams:read", name) ? h("a", { href: href("streams", name) }, name) : name);
 
-/** @param {Kind} kind @param {Query} query */
-function notices({ noun }, { state, last_error: error, warnings }) {
+/** @param {Kind} kind @param {Query} query @param {ReturnType<typeof watchProblems>} problems */
+function notices({ noun }, { state, last_error: error, warnings }, problems) {
   return [
     error &&
       (state === "failed" || state === "backoff") &&
       notice(
         state === "failed" ? "bad" : "warn",
-        state === "failed" ? `The ${noun} stopped ` : "The server is retrying after an error ",
-        ago(error.at),
-        ": ",
-        withCode(error.message),
+        h(
+          "p",
+          null,
+          state === "failed" ? `The ${noun} stopped ` : "The server is retrying after an error ",
+          ago(error.at),
+          ": ",
+          withCode(error.message),
+        ),
+        problems.nextStep(state === "failed" ? "query_failed" : "query_retrying"),
       ),
+    problems.notices(["query_failed", "query_retrying"]),
     state === "paused" && notice("info", `The ${noun} is paused. Records wait in its inputs until you resume.`),
     state === "unknown" && notice("warn", `The node that runs this ${noun} did not respond.`),
     warningsNotice(warnings ?? []),
@@ -86,6 +94,7 @@ function definition(kind, query) {
       query.watermark && ["Watermark", fullTime(query.watermark)],
       query.node && ["Node", query.node],
       ["Created", ago(query.created_at)],
+      creatorFact(query),
     ]),
   );
 }
@@ -96,6 +105,10 @@ export function detailPage(kind, route) {
   const request = { path: pathOf(kind, route.name) };
   /** @type {() => Promise<unknown>} */
   const refresh = () => page.refresh();
+  /** @type {ReturnType<typeof rowsPanel> | undefined} */
+  let rows;
+  /** @type {Query | undefined} */
+  let rendered;
   const page = resourcePage({
     route,
     parent: { title: kind.title, href: href(kind.page) },
@@ -104,12 +117,16 @@ export function detailPage(kind, route) {
       badges: stateBadge(query),
       actions: [curlButton(request), can("queries:manage", query.name) && actions(kind, query, etag, refresh)],
     }),
-    render: query => [
-      notices(kind, query),
-      headline(kind, query),
-      kind === VIEW && can("streams:read", query.name) && retain(signal => rowsPanel(query, signal)),
-      definition(kind, query),
-    ],
+    /** @returns {import("../core/dom.js").Child} */
+    render(query) {
+      const showsRows = kind === VIEW && can("streams:read", query.name);
+      const panel = showsRows && retain(signal => (rows = rowsPanel(query, signal, refresh)).node);
+      // A redraw repeats a state that may be older than the one that the rows have reported.
+      if (query !== rendered && query.state !== "unknown") rows?.showState(query.state);
+      rendered = query;
+      return [notices(kind, query, problems), headline(kind, query), panel, definition(kind, query)];
+    },
   });
+  const problems = watchProblems({ type: kind.noun, name: route.name }, route.signal, page);
   return page.nodes;
 }

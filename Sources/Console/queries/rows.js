@@ -6,7 +6,7 @@ import { count, plural } from "../core/format.js";
 import { RawJSON, parse, stringify } from "../core/json.js";
 import { follow } from "../core/live.js";
 import { rememberQuery } from "../core/router.js";
-import { badge, emptyState, section } from "../ui/basics.js";
+import { badge, emptyState, notice, section } from "../ui/basics.js";
 import { curlButton } from "../ui/copy.js";
 import { cut } from "../ui/json-view.js";
 import { pageRequest } from "../ui/resource.js";
@@ -22,6 +22,16 @@ const ROWS_SHOWN = 50;
 const COLUMNS_SHOWN = 30;
 const CELL_LENGTH_MAX = 200;
 const REDRAW_MS = 200;
+
+/**
+ * The states in which a view does not follow its inputs. A view that failed for lack of space continues by itself.
+ * @type {Record<string, [import("../ui/basics.js").Tone, string] | undefined>}
+ */
+const STALE_STATES = {
+  paused: ["warn", "is paused"],
+  failed: ["bad", "has failed"],
+  backoff: ["warn", "is retrying after an error"],
+};
 
 /** @param {string} key @param {unknown} value @returns {Row} */
 function rowOf(key, value) {
@@ -74,11 +84,15 @@ function rowTable(rows, sort) {
   ];
 }
 
-/** @param {string} path @param {AbortSignal} signal */
-function pagedRows(path, signal) {
+/** @param {string} path @param {AbortSignal} signal @param {(state: string) => void} showState */
+function pagedRows(path, signal, showState) {
   return view({
     signal,
-    load: attempt => call(pageRequest(path), attempt),
+    async load(attempt) {
+      const page = await call(pageRequest(path), attempt);
+      showState(page.view_state ?? "running");
+      return page;
+    },
     render: ({ items, next_page_token: next }) => [
       rowTable(items.map((/** @type {any} */ { key, value }) => rowOf(key, value))),
       pager(next, "This view is too large to follow live, so the page is refreshed every five seconds."),
@@ -86,11 +100,18 @@ function pagedRows(path, signal) {
   }).node;
 }
 
-/** @param {import("./model.js").Query} view @param {AbortSignal} signal */
-export function rowsPanel({ name, state_rows: size }, signal) {
+/**
+ * The page must also pass each state that it loads to `showState`, because a live connection gets no event for a view
+ * that resumed while the connection was closed.
+ * @param {import("./model.js").Query} view
+ * @param {AbortSignal} signal
+ * @param {() => unknown} onStatus Runs when the live connection reports a new state.
+ */
+export function rowsPanel({ name, state_rows: size }, signal, onStatus) {
   const path = pathOf(VIEW, name, "/rows");
   const request = { path, query: { live: "sse" } };
   const status = h("span", { role: "status" });
+  const staleness = h("div", { role: "status", hidden: true });
   const content = h("div", { class: "stack" }, loadingState());
   const live = childController(signal);
   const query = new URLSearchParams(location.search);
@@ -107,6 +128,13 @@ export function rowsPanel({ name, state_rows: size }, signal) {
       draw();
     },
   };
+
+  /** @param {string} state */
+  function showState(state) {
+    const stale = STALE_STATES[state];
+    staleness.hidden = !stale;
+    update(staleness, stale && notice(stale[0], `These rows may be out of date, because the view ${stale[1]}.`));
+  }
 
   function draw() {
     timer = 0;
@@ -127,9 +155,16 @@ export function rowsPanel({ name, state_rows: size }, signal) {
     replace(content, replacement);
   }
 
+  const showPages = () => stop(pagedRows(path, signal, showState));
+
   /** @param {string} event @param {any} data */
   function onEvent(event, data) {
     if (event === "end") return stop(emptyState("The view was deleted", "It has no rows any more."));
+    if (event === "status") {
+      showState(data.state);
+      onStatus();
+      return;
+    }
     if (event === "ready") isReady = true;
     if (event === "snapshot") {
       rows.clear();
@@ -143,16 +178,16 @@ export function rowsPanel({ name, state_rows: size }, signal) {
         rows.set(data.key, { ...rowOf(data.key, parse(text)), characters: text.length });
         characters += text.length;
       }
-      if (rows.size > LIVE_ROWS_MAX || characters > LIVE_CHARACTERS_MAX) return stop(pagedRows(path, signal));
+      if (rows.size > LIVE_ROWS_MAX || characters > LIVE_CHARACTERS_MAX) return showPages();
     }
     if (!timer) timer = setTimeout(draw, event === "ready" ? 0 : REDRAW_MS);
   }
 
-  if (Number(size) > LIVE_ROWS_MAX) stop(pagedRows(path, signal));
+  if (Number(size) > LIVE_ROWS_MAX) showPages();
   else
     follow(request, live.signal, {
       onEvent,
       onState: state => replace(status, state === "live" ? badge("Live", "good") : badge("Reconnecting", "warn")),
     }).catch(error => live.signal.aborted || stop(errorState(error)));
-  return section({ title: "Rows", actions: [status, curlButton(request)] }, content);
+  return { node: section({ title: "Rows", actions: [status, curlButton(request)] }, staleness, content), showState };
 }

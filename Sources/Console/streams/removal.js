@@ -1,15 +1,18 @@
 // The dialogs that trim and delete a stream.
-import { call } from "../core/api.js";
+import { ApiError, call } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { bytes, count, fullTime, plural } from "../core/format.js";
 import { serverNow } from "../core/session.js";
 import { toast } from "../ui/basics.js";
 import { confirmDialog, formDialog } from "../ui/dialog.js";
 import { field } from "../ui/form.js";
+import { allItems } from "../ui/resource.js";
 import { offsetField, readOffset, readTime, showFieldsFor, timeField } from "./position.js";
 import { explainConflict, loadForChange } from "./settings.js";
 
 /** @typedef {import("../ui/form.js").Values} Values */
+
+const INBOXES_SHOWN = 10;
 
 /**
  * Asks what to trim, and then confirms with the numbers from a dry run.
@@ -113,7 +116,27 @@ function listed(names, total) {
 }
 
 /**
- * Asks a second time if subscriptions, queries, views or connectors use the stream.
+ * Returns a warning if inboxes write to the stream. The server deletes such a stream without asking again.
+ * @param {string} address The path of the stream.
+ */
+async function inboxWarning(address) {
+  try {
+    const names = (await allItems(`${address}/resources`)).filter(({ type }) => type === "inbox").map(({ name }) => name);
+    return (
+      names.length > 0 && [
+        h("strong", null, `${plural(names.length, "inbox", "inboxes")} will reject every event`),
+        ` until you create the stream again: ${listed(names.slice(0, INBOXES_SHOWN), names.length)}.`,
+      ]
+    );
+  } catch (error) {
+    if (!(error instanceof ApiError)) throw error;
+    return `The console could not check whether inboxes write to this stream. ${error.message}`;
+  }
+}
+
+/**
+ * Names the inboxes that write to the stream, and asks a second time if subscriptions, queries, views or connectors
+ * use it.
  * @param {string} name
  * @param {() => unknown} onDelete
  */
@@ -136,6 +159,7 @@ export async function deleteStream(name, onDelete) {
         h("strong", null, `${complete ? "" : "at least "}${plural(records, "record")}`),
         ` (${bytes(size)}) will be deleted.`,
       ],
+      await inboxWarning(address),
       "Appends to it will fail, and live readers will be disconnected.",
       "This cannot be undone. A new stream with the same name starts empty.",
     ],

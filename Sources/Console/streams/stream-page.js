@@ -1,14 +1,16 @@
-// The page of one stream: its statistics, and tabs for its records, shards, subscriptions and settings.
+// The page of one stream: its statistics, and tabs for its records, shards, readers and writers, and settings.
 import { ApiError, call, path } from "../core/api.js";
 import { childController, imported } from "../core/connection.js";
 import { h, replace, update } from "../core/dom.js";
-import { ago, bytes, compact, count, duration, fullTime, plural } from "../core/format.js";
+import { ago, bytes, compact, count, fullTime } from "../core/format.js";
 import { href, navigate } from "../core/router.js";
 import { can } from "../core/session.js";
 import { canOpen } from "../core/shell.js";
-import { badge, button, emptyState, facts, missingNodesNotice, pageHeader, stats, tabs } from "../ui/basics.js";
+import { badge, button, emptyState, facts, pageHeader, stats, tabs } from "../ui/basics.js";
 import { sparkline } from "../ui/chart.js";
 import { curlButton } from "../ui/copy.js";
+import { REFERENCE_COLUMNS, creatorLink, referenceKey } from "../ui/related.js";
+import { listView, pageRequest } from "../ui/resource.js";
 import { pager, table } from "../ui/table.js";
 import { view } from "../ui/view.js";
 import { recordsTab } from "./records.js";
@@ -22,10 +24,12 @@ export function streamPage({ name, query, signal }) {
   const available = [
     can("streams:read", name) && { id: "records", title: "Records" },
     { id: "shards", title: "Shards" },
-    canOpen("subscriptions") && { id: "subscriptions", title: "Subscriptions" },
+    { id: "resources", title: "Readers and writers" },
     { id: "settings", title: "Settings" },
   ].flatMap(item => (item ? [item] : []));
-  const tab = available.find(({ id }) => id === query.get("tab"))?.id ?? available[0].id;
+  // Earlier releases had a tab for subscriptions only.
+  const wanted = query.get("tab") === "subscriptions" ? "resources" : query.get("tab");
+  const tab = available.find(({ id }) => id === wanted)?.id ?? available[0].id;
   const header = h("div");
   const panel = h("div", { class: "stack" });
   /**
@@ -75,7 +79,7 @@ export function streamPage({ name, query, signal }) {
     if (!stream) replace(panel);
     else if (tab === "records") replace(panel, recordsTab(stream, query, panelVisit.signal, summary.refresh));
     else if (tab === "shards") replace(panel, shardsTab(name, query, panelVisit.signal));
-    else if (tab === "subscriptions") replace(panel, subscriptionsTab(name, query, panelVisit.signal));
+    else if (tab === "resources") replace(panel, resourcesTab(name, panelVisit.signal));
   }
 
   const summary = view({
@@ -184,54 +188,35 @@ function shardsTab(name, query, signal) {
   return [tabToolbar(request, "Each shard (partition) numbers its records separately."), list.node];
 }
 
-/** @param {string} name @param {URLSearchParams} query @param {AbortSignal} signal */
-function subscriptionsTab(name, query, signal) {
-  const request = {
-    path: "/v1/subscriptions",
-    query: { stream: name, stats: true, page_token: query.get("page_token") },
-  };
-  const list = view({
+/** @param {string[]} access */
+function accessText(access) {
+  return !access.includes("write") ? "Reads" : access.includes("read") ? "Reads and writes" : "Writes";
+}
+
+/** @param {string} name @param {AbortSignal} signal */
+function resourcesTab(name, signal) {
+  const request = pageRequest(path`/v1/streams/${name}/resources`);
+  const lagLink = () =>
+    canOpen("subscriptions") &&
+    h("a", { href: href("subscriptions", "", { stream: name }) }, "Subscriptions of this stream, with their lag");
+  const list = listView({
     signal,
-    load: loading => call(request, loading),
-    /** @param {{items: Record<string, any>[], next_page_token: string, missing_nodes?: any[]}} page */
-    render: page =>
-      page.items.length === 0
-        ? emptyState(
-            "No subscriptions",
-            "No subscription that your token can access uses this stream.",
-            button("Go to subscriptions", href("subscriptions", "", { stream: name })),
-          )
-        : [
-            missingNodesNotice(page.missing_nodes),
-            table({
-              label: "Subscriptions",
-              rows: page.items,
-              key: item => item.name,
-              columns: [
-                {
-                  title: "Name",
-                  grow: true,
-                  cell: item => h("a", { href: href("subscriptions", item.name), title: item.name }, item.name),
-                },
-                {
-                  title: "Use",
-                  secondary: true,
-                  cell: item => (item.stream === name ? "Reads this stream" : "Sends dead letters here"),
-                },
-                {
-                  title: "Lag",
-                  numeric: true,
-                  cell: item => (item.stats ? plural(item.stats.backlog.records, "record") : "–"),
-                },
-                {
-                  title: "Oldest",
-                  numeric: true,
-                  cell: item => (item.stats?.backlog.oldest_age ? duration(item.stats.backlog.oldest_age) : "–"),
-                },
-              ],
-            }),
-            pager(page.next_page_token),
-          ],
+    label: "Readers and writers",
+    load: async loading => ({ ...(await call(request, loading)), summary: lagLink() }),
+    key: (/** @type {{type: string, name: string, access: string[], created_by?: string}} */ row) => referenceKey(row),
+    columns: [
+      ...REFERENCE_COLUMNS,
+      { title: "Access", cell: ({ access }) => accessText(access) },
+      {
+        title: "Created by",
+        secondary: true,
+        cell: ({ created_by: creator }) => h("div", { class: "clipped" }, creator ? creatorLink(creator) : "–"),
+      },
+    ],
+    empty: () => emptyState("No readers or writers", "No resource that your token can access uses this stream."),
   });
-  return [tabToolbar(request, "The subscriptions (consumer groups) that use this stream."), list.node];
+  return [
+    tabToolbar(request, "The queries, views, connectors, inboxes and subscriptions that use this stream."),
+    list.node,
+  ];
 }

@@ -45,6 +45,7 @@ import { badge } from "../ui/basics.js";
  * @property {{stream: string} | null} dead_letter
  * @property {{type: "pull" | "webhook"} & Record<string, any>} delivery
  * @property {string} created_at
+ * @property {string} [created_by]
  * @property {Status} [status]
  * @property {WebhookStatus} [webhook]
  * @property {{backlog: Backlog, in_flight: number, consumers: number, blocked_by: string | null, dead_letters: string,

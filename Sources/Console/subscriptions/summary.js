@@ -2,6 +2,7 @@
 import { h } from "../core/dom.js";
 import { ago, count, plural } from "../core/format.js";
 import { badge, button, facts, section } from "../ui/basics.js";
+import { creatorFact } from "../ui/related.js";
 import { filterFacts } from "../ui/sql.js";
 import { table } from "../ui/table.js";
 import { describeCredentials } from "./credentials.js";
@@ -83,6 +84,7 @@ function settings({ delivery, ordering, start, dead_letter: deadLetter, ...rest 
         !isPull && ["Disabled after", delivery.disable_after ? `${delivery.disable_after} of failures` : "Never"],
         ["Dead-letter stream", deadLetter ? streamLink(deadLetter.stream) : "None"],
         ["Created", ago(rest.created_at)],
+        creatorFact(rest),
       ]),
     ),
   );

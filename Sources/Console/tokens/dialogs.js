@@ -2,6 +2,7 @@
 import { ApiError, call, path } from "../core/api.js";
 import { mergePatch } from "../core/documents.js";
 import { h } from "../core/dom.js";
+import { plural } from "../core/format.js";
 import { href, navigate } from "../core/router.js";
 import { caller, refreshCaller, serverNow, signIn } from "../core/session.js";
 import { notice, toast } from "../ui/basics.js";
@@ -21,6 +22,8 @@ import { scopeEditor } from "./scopes.js";
  * @property {Record<string, string | number | null>} [limits]
  * @property {string} created_at
  * @property {{created_at: string, expires_at: string | null}[]} secrets
+ * @property {import("../ui/related.js").Reference[]} [resources] The first 100 resources that the token created.
+ * @property {boolean} [more_resources]
  */
 
 const DAY_MS = 86_400_000;
@@ -30,6 +33,7 @@ export const LIMITS = [
   { key: "bytes_per_second", label: "Bytes per second", isSize: true },
   { key: "live_connections", label: "Live connections" },
   { key: "streams", label: "Streams" },
+  { key: "queries", label: "Queries and views" },
   { key: "stored_bytes", label: "Stored bytes", isSize: true },
 ];
 
@@ -226,7 +230,7 @@ export function rotateToken({ id }, refresh) {
  * @param {Token} token
  * @param {string} etag
  */
-export function revokeToken({ id }, etag) {
+export function revokeToken({ id, resources = [], more_resources: hasMore }, etag) {
   const force = field({
     name: "force",
     type: "checkbox",
@@ -249,6 +253,12 @@ export function revokeToken({ id }, etag) {
     request,
     consequences: [
       "Within one second, its clients are rejected and their open connections end. This cannot be undone.",
+      resources.length > 0 && [
+        "The token created ",
+        h("strong", null, `${hasMore ? "more than " : ""}${plural(resources.length, "resource")}`),
+        ". Its queries, views, subscriptions, connectors and inboxes keep running, and its streams are kept. ",
+        "If the token has leaked, review them and delete those that you do not trust.",
+      ],
       id === caller.name && "You are signed in with this token, so you will be signed out.",
     ],
     submit: values =>

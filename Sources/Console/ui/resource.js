@@ -53,7 +53,7 @@ export function resourcePage({ route, parent, request, header, render }) {
       return render(data, etag);
     },
   });
-  return { nodes: [top, content.node], refresh: content.refresh };
+  return { nodes: [top, content.node], refresh: content.refresh, redraw: content.redraw };
 }
 
 /**
@@ -130,7 +130,7 @@ export function pageRequest(path, query) {
 /**
  * Reads all pages of a list that is known to be short.
  * @param {string} path
- * @param {AbortSignal} signal
+ * @param {AbortSignal} [signal]
  * @returns {Promise<any[]>}
  */
 export async function allItems(path, signal) {

@@ -5,7 +5,7 @@ import shutil
 import pytest
 from playwright.sync_api import expect
 
-from connectors import wait
+from connectors import ConnectorServer, wait
 from console.form_source import MARKUP
 from server import BINARY
 
@@ -29,20 +29,34 @@ def cluster():
 
 def test_drain_a_node_and_see_failures_in_a_cluster(console, cluster):
     wait(lambda: cluster["n1"].call("PUT", "/v1/streams/orders", {"shards": 12}, timeout=60)[0] in (200, 201))
+    view = {"sql": "SELECT count(*) AS n FROM orders"}
+    wait(lambda: cluster["n1"].call("PUT", "/v1/views/totals", view, timeout=60)[0] in (200, 201))
     page = console.open(cluster["n1"], "/console/cluster")
     console.see("The cluster is healthy. 1 more node can fail")
     console.see("n3 joined the cluster.")
     console.screenshot("cluster")
     node = console.rows("Nodes").filter(has=page.get_by_role("link", name="n2"))
+    expect(console.rows("Nodes").locator("td:nth-last-child(2)").filter(has_text="1")).to_have_count(1)
     console.click("Drain n2")
     expect(console.dialog).to_contain_text("The other nodes take over its")
     console.click("Drain")
     expect(node).to_contain_text("Drained")
     console.see("n2 is handing over its work.")
+
+    # A small view loads too quickly to be seen, so the test adds that to the response.
+    nodes = page.request.get(cluster["n1"].url + "/v1/cluster/nodes").json()
+    nodes["items"][0] |= {"queries": 3, "queries_loading": 2}
+    page.route("**/v1/cluster/nodes?*", lambda route: route.fulfill(json=nodes))
+    page.reload()
+    console.see("Node n1 is loading the state of 2 queries or views.")
+    console.see("3 (2 loading)")
+    expect(node).to_contain_text("Draining")
+    console.screenshot("cluster-loading")
+    page.unroute("**/v1/cluster/nodes?*")
     console.click("Resume n2")
     expect(node).to_contain_text("Alive")
     console.click("n2")
-    expect(console.rows("Owned shards")).to_contain_text("orders")
+    expect(console.rows("Owned shards")).to_contain_text(["orders"])
     console.screenshot("cluster-node")
 
     page.go_back()
@@ -66,6 +80,46 @@ def test_the_pages_describe_a_single_server_without_tokens(console, server):
     console.click("Audit log")
     console.see("No entries yet")
     console.screenshot("audit-empty")
+
+
+def test_resources_and_their_token_link_to_each_other_also_after_it_is_revoked(console):
+    with ConnectorServer(kinds=["source-odd"]) as server:
+        server.create("orders")
+        root = server.request("PUT", "/v1/tokens/root", {"scopes": ["admin"]}).json["secret"]
+        shop = server.request("PUT", "/v1/tokens/shop", {"scopes": ["admin"]}, bearer(root)).json["secret"]
+        resources = {
+            "queries/copy": {"sql": "SELECT n FROM orders", "into": "copies"},
+            "views/totals": {"sql": "SELECT count(*) AS n FROM orders"},
+            "subscriptions/billing": {"stream": "orders"},
+            "connectors/import": {
+                "type": "source-odd", "config": {"behaviour": "nothing"}, "schedule": "once",
+                "streams": [{"name": "numbers", "stream": "orders"}]}}
+        for path, settings in resources.items():
+            response = server.request("PUT", f"/v1/{path}", settings, bearer(shop))
+            assert response.status == 201, response
+        page = console.open(server, "/console/tokens/shop", root)
+        created = console.rows("Created resources")
+        for path in resources:
+            created.locator(f'a[href="/console/{path}"]').click()
+            page.locator("dt:text-is('Created by') + dd").get_by_role("link", name="shop").click()
+
+        console.click("Edit")
+        page.get_by_text("Limits and labels").click()
+        console.fill({"Queries and views": "7"})
+        with page.expect_request(lambda request: request.method == "PATCH") as patch:
+            console.click("Save")
+        assert patch.value.post_data_json == {"limits": {"queries": 7}}
+        console.see("Queries and views7")
+        console.screenshot("token-resources")
+
+        console.click("Revoke")
+        expect(console.dialog).to_contain_text("keep running")
+        console.fill({"Type shop to confirm": "shop"})
+        console.click("Revoke")
+        expect(console.rows("Tokens")).to_have_count(1)
+        page.go_back()
+        console.see("Token not found")
+        expect(created.filter(has_text="billing")).to_be_visible()
 
 
 @pytest.mark.long

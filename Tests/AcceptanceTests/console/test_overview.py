@@ -5,6 +5,8 @@ import subprocess
 import pytest
 from playwright.sync_api import expect
 
+from console.form_source import MARKUP
+
 
 def test_an_empty_server_offers_a_command_that_creates_a_stream(console, fresh):
     server = fresh().start()
@@ -18,17 +20,56 @@ def test_an_empty_server_offers_a_command_that_creates_a_stream(console, fresh):
     console.see("Records per second")
 
 
-def test_a_problem_links_to_the_page_that_fixes_it(console, fresh):
+def test_a_problem_links_to_its_resource_and_offers_its_action(console, fresh):
     server = fresh().start()
     server.create("orders")
     assert server.request("PUT", "/v1/subscriptions/billing", {"stream": "orders"}).status == 201
+    assert server.request("PUT", "/v1/inboxes/shop", {"stream": "orders", "scheme": "github"}).status == 201
     assert server.request("DELETE", "/v1/streams/orders?force=true").status == 204
     page = console.open(server)
-    problem = page.locator(".problems li")
-    expect(problem).to_contain_text("Subscription billing")
-    expect(problem).to_contain_text(server.get("/v1/problems").json["items"][0]["message"])
-    expect(problem.get_by_role("link")).to_have_attribute("href", "/console/subscriptions/billing")
+    problems = page.locator(".problems li")
+    expect(problems.get_by_role("heading")).to_have_text(["Inbox shop", "Subscription billing"])
+    expect(problems).to_contain_text([item["message"] for item in server.get("/v1/problems").json["items"]])
+    expect(problems.last.get_by_role("link")).to_have_attribute("href", "/console/subscriptions/billing")
     console.check_accessibility()
+    console.screenshot("problems")
+
+    console.click("Delete subscription billing")
+    console.fill({"Type billing to confirm": "billing"})
+    assert server.get("/v1/subscriptions/billing").status == 200
+    console.click("Delete")
+    expect(problems).to_have_count(1)
+    console.click("Open inbox shop")
+    expect(page.get_by_role("heading", level=1)).to_have_text("shop")
+    console.see("so the inbox rejects every event")
+    console.screenshot("inbox-problem")
+    console.click("Create stream for inbox shop")
+    expect(page.get_by_text("so the inbox rejects every event")).to_be_hidden()
+    assert server.get("/v1/streams/orders").status == 200
+
+
+def test_an_action_stays_within_the_api_and_stops_at_the_first_error(console, server, name):
+    def problem(resource, *paths):
+        requests = [{"method": "POST", "path": path} for path in paths]
+        return {
+            "kind": "query_failed", "severity": "critical", "resource": {"type": "view", "name": resource},
+            "since": "2026-01-01T00:00:00.000Z", "message": MARKUP, "next_step": MARKUP,
+            "action": {"name": "resume", "destructive": False, "requests": requests}}
+
+    missing = f"/v1/views/{name}:resume"
+    outside = ["/livez", "/v1/../livez", "/v1/%2e%2e/livez", server.url + missing]
+    items = [problem(name, missing, f"/v1/views/{name}:reset")]
+    items += [problem(f"outside-{index}", missing, path) for index, path in enumerate(outside)]
+    page = console.page
+    page.route("**/v1/problems", lambda route: route.fulfill(json={"items": items, "total": 5, "missing_nodes": []}))
+    sent = []
+    page.on("request", lambda request: request.method == "POST" and sent.append(request.url))
+    console.open(server)
+    expect(page.locator(".problems li")).to_contain_text([MARKUP] * 5)
+    expect(page.locator(".problems button")).to_have_count(1)
+    console.click(f"Resume view {name}")
+    expect(page.locator("#toasts .bad")).to_contain_text(name)
+    assert sent == [server.url + missing]
 
 
 @pytest.mark.long

@@ -36,14 +36,70 @@ def test_a_view_is_previewed_created_followed_and_deleted(console, server):
     console.click("Pause")
     console.click("Pause")
     console.see("The view is paused")
+    stale = page.get_by_text("These rows may be out of date, because the view is paused.")
+    expect(stale).to_be_visible()
     console.click("Resume")
     console.see("Running")
+    expect(stale).to_be_hidden()
     query_api.append(server, "page-orders", [{"user": f"u{number}", "total": 1} for number in range(5000)])
     console.see("too large to follow live")
     expect(rows).to_have_count(50)
+    console.click("Pause")
+    console.click("Pause")
+    expect(stale).to_be_visible()
+    console.click("Resume")
+    expect(stale).to_be_hidden()
     confirm(console, "Delete", "page-spend")
     console.see("Deleted the view page-spend")
     assert server.get("/v1/views/page-spend").status == 404
+
+
+def test_live_rows_and_sql_results_say_that_a_view_has_stopped(console, server, stream, name):
+    query_api.append(server, stream, [{"user": "ada"}])
+    query_api.create(server, "views", name, f'SELECT user, count(*) AS n FROM "{stream}" GROUP BY user')
+    page = console.page
+    page.clock.install()
+    console.open(server, f"/console/views/{name}")
+    expect(console.rows("Rows")).to_have_count(1)
+    # With its timers stopped, the page cannot poll, so only the live connection can report the changes.
+    page.clock.pause_at(page.evaluate("Date.now()") / 1000 + 1)
+    stale = page.get_by_text("These rows may be out of date")
+    server.request("POST", f"/v1/views/{name}:pause")
+    expect(stale).to_contain_text("is paused")
+    server.request("POST", f"/v1/views/{name}:resume")
+    expect(stale).to_be_hidden()
+    assert server.request("DELETE", f"/v1/streams/{stream}?force=true").status == 204
+    expect(stale).to_contain_text("has failed")
+    page.clock.resume()
+
+    console.click("SQL")
+    console.fill({"Statement": f'SELECT * FROM "{name}"'})
+    page.keyboard.press("Control+Enter")
+    console.see(f'The view "{name}" has failed, so its rows may be out of date.')
+
+    query_api.wait_for(server, "/v1/problems", lambda found: name in str(found))
+    page.go_back()
+    console.click(f"Reset view {name}")
+    expect(console.dialog).to_contain_text(f"PUT /v1/streams/{stream}")
+    console.screenshot("problem-confirm")
+    assert server.get(f"/v1/streams/{stream}").status == 404
+    console.fill({f"Type {name} to confirm": name})
+    console.click("Reset")
+    console.see("Running")
+    expect(stale).to_be_hidden()
+    server.request("DELETE", f"/v1/views/{name}")
+
+
+def test_a_query_that_exceeds_a_quota_is_said_to_continue_by_itself(console, server, stream, name):
+    server.create(name, {"limits": {"stored_bytes": "1KiB"}})
+    server.append(name, {"text": "x" * 800})
+    query_api.append(server, stream, [{"text": "x" * 800}])
+    query_api.create(server, "queries", name, f'SELECT text FROM "{stream}"', into=name)
+    query_api.wait_for(server, "/v1/problems", lambda found: name in str(found))
+    console.open(server, f"/console/queries/{name}")
+    console.see("The query then continues automatically.")
+    console.screenshot("query-quota")
+    server.request("DELETE", f"/v1/queries/{name}")
 
 
 def test_a_windowed_query_is_created_and_resumed_after_a_failure(console, server):

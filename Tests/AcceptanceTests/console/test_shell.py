@@ -72,7 +72,7 @@ def test_a_revoked_token_leads_back_to_sign_in(console, fresh):
     root = create_token(server, "root", ["admin"])
     page = console.open(server, "/console/streams/orders", create_token(server, "writer", ["streams:append:*"], root))
     expect(page.get_by_role("button", name="Append record")).to_be_visible()
-    expect(page.locator(".tabs a")).to_have_text(["Shards", "Settings"])
+    expect(page.locator(".tabs a")).to_have_text(["Shards", "Readers and writers", "Settings"])
     server.request("DELETE", "/v1/tokens/writer", headers={"Authorization": f"Bearer {root}"})
     console.click("Settings")
     console.see("Sign in to Millrace")

@@ -5,6 +5,8 @@ import time
 import pytest
 from playwright.sync_api import expect
 
+import query_api
+
 
 def test_search_sort_and_paging(console, fresh):
     server = fresh().start()
@@ -100,16 +102,24 @@ def test_trim_previews_its_effect(console, server, stream):
     assert server.read_all(stream) == []
 
 
-def test_delete_needs_the_name_and_lists_the_subscriptions_that_it_breaks(console, fresh):
+def test_delete_needs_the_name_and_lists_the_resources_that_it_breaks(console, fresh):
     server = fresh().start()
     server.create("orders")
     server.append("orders", {"n": 1})
     server.request("PUT", "/v1/subscriptions/billing", {"stream": "orders"})
+    server.request("PUT", "/v1/inboxes/shop", {"stream": "orders", "scheme": "github"})
+    query_api.create(server, "views", "totals", "SELECT count(*) AS n FROM orders")
     console.open(server, "/console/streams/orders?tab=subscriptions")
-    expect(console.rows("Subscriptions")).to_contain_text(["billing"])
+    rows = console.rows("Readers and writers")
+    expect(rows).to_have_text(["totalsViewReads–", "shopInboxWrites–", "billingSubscriptionReads–"])
+    assert [link.get_attribute("href") for link in rows.get_by_role("link").all()] == [
+        "/console/views/totals", "/console/inboxes/shop", "/console/subscriptions/billing"]
+    console.screenshot("stream-resources")
+    server.request("DELETE", "/v1/views/totals")
     console.click("Streams")
     console.click("Delete orders")
     console.see("The stream and its 1 record")
+    console.see("1 inbox will reject every event until you create the stream again: shop.")
     console.fill({"Type orders to confirm": "order"})
     console.click("Delete stream")
     console.see("The name does not match.")

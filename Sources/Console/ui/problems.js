@@ -1,0 +1,161 @@
+// The button that performs a problem's action, and the problems on the page of one resource.
+import { ApiError, call } from "../core/api.js";
+import { poll, sleep } from "../core/connection.js";
+import { h } from "../core/dom.js";
+import { href, navigate } from "../core/router.js";
+import { can } from "../core/session.js";
+import { button, notice, toast, withCode } from "./basics.js";
+import { confirmDialog } from "./dialog.js";
+import { RESOURCE_TYPES, referenceKey } from "./related.js";
+
+/** @typedef {{method: string, path: string}} ActionRequest */
+/**
+ * @typedef {object} Problem
+ * @property {string} kind
+ * @property {"critical" | "warning"} severity
+ * @property {import("./related.js").Reference} resource
+ * @property {string} since
+ * @property {string} message
+ * @property {string} next_step
+ * @property {{name: string, destructive: boolean, requests: ActionRequest[]}} [action]
+ */
+
+/** The server caches the list of problems for about half a second. */
+const CACHE_MS = 600;
+const REFRESH_MS = 5000;
+
+/** @type {Record<string, {title: string, done: string, consequence?: string} | undefined>} */
+const ACTIONS = {
+  resume: { title: "Resume", done: "Resumed" },
+  restart: { title: "Restart", done: "Restarted" },
+  create_stream: { title: "Create stream", done: "Created the stream of" },
+  skip: {
+    title: "Skip and resume",
+    done: "Resumed",
+    consequence: "The window, record or gap that caused the failure will be missing from the results.",
+  },
+  reset: {
+    title: "Reset",
+    done: "Reset",
+    consequence: "Its state is discarded, and it starts again with the records that its inputs still have.",
+  },
+  delete: { title: "Delete", done: "Deleted", consequence: "Its settings and state are deleted permanently." },
+};
+
+/** @type {Record<string, string | undefined>} */
+const RIGHTS = {
+  streams: "streams:manage",
+  queries: "queries:manage",
+  views: "queries:manage",
+  subscriptions: "subscriptions:manage",
+  connectors: "connectors:admin",
+};
+
+/**
+ * Whether a request stays within the API, also after the browser has resolved any `..`, and the caller may send it.
+ * @param {ActionRequest} request
+ */
+function maySend({ path }) {
+  if (!path.startsWith("/v1/")) return false;
+  const [, collection, name] = /^\/v1\/(\w+)\/?([^/:]*)/.exec(new URL(path, location.origin).pathname) ?? [];
+  if (!collection) return false;
+  if (collection === "inboxes") return can("streams:append") || can("streams:manage");
+  return can(RIGHTS[collection] ?? "admin", name);
+}
+
+/**
+ * Returns the button for a problem's action, or null if the problem has none that the caller may perform. The requests
+ * are sent in order, and the first error stops them.
+ * @param {Problem} problem
+ * @param {() => unknown} done Runs after a success, once the server's list of problems reflects it.
+ */
+export function actionButton({ action, resource }, done) {
+  if (!action?.requests.every(maySend)) return null;
+  const { name, destructive, requests } = action;
+  const words = ACTIONS[name] ?? { title: "Fix", done: "Changed" };
+  const subject = `${resource.type} ${resource.name}`;
+  const send = async () => {
+    for (const { method, path } of requests) await call({ method, path });
+  };
+  const finish = async () => {
+    toast(`${words.done} the ${subject}.`);
+    await sleep(CACHE_MS);
+    await done();
+  };
+  const confirm = () =>
+    confirmDialog({
+      title: `${words.title} the ${subject}?`,
+      submitLabel: words.title,
+      typeToConfirm: name === "skip" ? undefined : resource.name,
+      consequences: [
+        words.consequence,
+        name === "reset" && resource.type === "query" && "Its output stream receives those results a second time.",
+        name === "delete" && resource.type === "view" && "Its rows are deleted, and everything that reads them stops.",
+        "This cannot be undone.",
+        ...requests.map(({ method, path }) => ["The console sends ", h("code", null, `${method} ${path}`), "."]),
+      ],
+      submit: send,
+      done: finish,
+    });
+  return button(words.title, destructive ? confirm : () => send().then(finish), {
+    small: true,
+    kind: destructive ? "danger" : undefined,
+    label: `${words.title}${name === "create_stream" ? " for" : ""} ${subject}`,
+  });
+}
+
+/**
+ * Keeps the problems of one resource current. They load separately, so that a slow node does not delay the page.
+ * @param {import("./related.js").Reference} resource
+ * @param {AbortSignal} signal
+ * @param {{redraw: () => unknown, refresh: () => unknown}} page
+ */
+export function watchProblems(resource, signal, page) {
+  /** @type {Problem[]} */
+  let problems = [];
+  async function load() {
+    try {
+      /** @type {{items: Problem[]}} */
+      const { items } = await call({ path: "/v1/problems" }, signal);
+      problems = items.filter(problem => referenceKey(problem.resource) === referenceKey(resource));
+      page.redraw();
+    } catch (error) {
+      // The page's own request reports an outage.
+      if (!(error instanceof ApiError || signal.aborted)) console.error(error);
+    }
+  }
+  poll(signal, REFRESH_MS, load);
+
+  /** @param {Problem} problem */
+  function nextStep(problem) {
+    const done = () => {
+      if (signal.aborted) return;
+      if (problem.action?.name !== "delete") return Promise.all([load(), page.refresh()]);
+      return navigate(href(RESOURCE_TYPES[resource.type]?.page ?? "overview"));
+    };
+    const action = actionButton(problem, done);
+    return [h("p", null, withCode(problem.next_step)), action && h("p", null, action)];
+  }
+
+  return {
+    /**
+     * The next step and the button for the problem of one kind, if the resource has it.
+     * @param {string} kind
+     */
+    nextStep: kind => problems.filter(problem => problem.kind === kind).map(nextStep),
+    /**
+     * A notice for each problem.
+     * @param {string[]} [omitted] The kinds that the page describes by itself.
+     */
+    notices: (omitted = []) =>
+      problems
+        .filter(({ kind }) => !omitted.includes(kind))
+        .map(problem =>
+          notice(
+            problem.severity === "critical" ? "bad" : "warn",
+            h("p", null, withCode(problem.message)),
+            nextStep(problem),
+          ),
+        ),
+  };
+}
