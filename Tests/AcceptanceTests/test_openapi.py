@@ -176,8 +176,9 @@ def test_no_response_schema_forbids_unknown_fields():
 def test_request_bodies_forbid_unknown_fields():
     schemas = strict_openapi.reachable(CONTRACT, strict_openapi.of_operations(CONTRACT, "requestBody"))
     # A CloudEvent can have extension attributes.
+    event = CONTRACT["components"]["schemas"]["CloudEvent"]
     assert [schema for schema in schemas if {"type", "properties"} <= schema.keys()
-            and "additionalProperties" not in schema and schema is not CONTRACT["components"]["schemas"]["CloudEvent"]] == []
+            and "additionalProperties" not in schema and schema is not event] == []
 
 
 @pytest.mark.parametrize("name, change", [
