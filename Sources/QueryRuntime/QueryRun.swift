@@ -67,6 +67,8 @@ final class QueryRun {
   /// Continues once the commit in flight is durable.
   private var whenDurable: (() -> Void)?
   private var lastStepBytes = 0
+  /// The number of records that the last step added to the tables of `latest` joins.
+  private(set) var lastLookupRecords = 0
   private var keylessShard = 0
 
   private var engine: Engine { services.engine }
@@ -354,6 +356,11 @@ final class QueryRun {
     else { return }
     let (output, deadLetters) = try outputs()
     let counts = QueryCounts(recordsIn: source.advance(result), result)
+    lastLookupRecords = step.batches.reduce(0) { count, batch in
+      let range = batch.records.range
+      let isLookup = plan?.inputs[batch.input].role == .latest
+      return count + (isLookup ? range.upperBound.distance(from: range.lowerBound) : 0)
+    }
     var skips = source.skipped.map(\.message) + [result.skippedWindow].compactMap { $0 }
     source.skipped = []
     let changesState = !result.changes.isEmpty || result.sweep != nil
@@ -454,7 +461,8 @@ final class QueryRun {
       reply: resume { run, error in if let error { run.fail(QueryFailure(error)) } })
     (self.progress, size, phase, hasStepped) = (progress, result.size, .idle, true)
     journalEnd = log?.journal.latest?.upperBound ?? journalEnd
-    stepBytes = min(2 * stepBytes, services.tuning.stepBytes)
+    // A step that wrote nothing does not show that a quota has room.
+    if lastStepBytes > 0 { stepBytes = min(2 * stepBytes, services.tuning.stepBytes) }
     if !skips.isEmpty, skip != .gap { skip = nil }
     skips.forEach(skipped)
     stepped(result, counts)

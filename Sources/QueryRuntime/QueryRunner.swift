@@ -186,8 +186,10 @@ package final class QueryRunner {
   private func stepped(_ result: StepResult, _ counts: QueryCounts) {
     (retries, setback) = (0, nil)
     status.fields.merge(result.fields)
+    // A large lookup table must not hide that the source's records are rejected.
     status.recentRejections.add(
-      records: counts.recordsIn, rejected: counts.rejected, at: services.clock.now)
+      records: max(counts.recordsIn - (run?.lastLookupRecords ?? 0), counts.rejected),
+      rejected: counts.rejected, at: services.clock.now)
     guard let record = result.rejected.last else { return }
     lastRejection =
       "The last rejected record (\(record.reason.name)) was offset \(record.offset) in shard "

@@ -40,8 +40,8 @@ enum StreamKind: ResourceKind {
     guard !inboxes.isEmpty else { return nil }
     let names = inboxes.prefix(10).map { $0["name"]?.displayText ?? "" }.joined(separator: ", ")
     return
-      "without this stream, \(inboxes.count == 1 ? "the inbox" : "the inboxes") \(names) will "
-      + "reject every event"
+      "without this stream, \(inboxes.count == 1 ? "the inbox" : "the inboxes") \(names)"
+      + "\(inboxes.count > 10 ? " and \(inboxes.count - 10) more" : "") will reject every event"
   }
 
   static func details(of name: String, _ client: Client) throws(CommandError) -> JSONObject {

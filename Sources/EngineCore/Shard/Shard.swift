@@ -112,7 +112,11 @@ public final class Shard: Sendable {
   func publish(roomAt time: Timestamp) { capacityAt.store(time.milliseconds, ordering: .relaxed) }
   /// The time at which the deduplication table that last rejected a request has capacity again.
   public var roomAt: Timestamp { Timestamp(milliseconds: capacityAt.load(ordering: .relaxed)) }
-  func publishRemoved() { publishedRemoved.store(true, ordering: .releasing) }
+  func publishRemoved() {
+    publishedRemoved.store(true, ordering: .releasing)
+    // The follower of a closed shard on another node has no other way to learn of this.
+    notifyWatchers(of: .close)
+  }
 
   // MARK: Record timestamps
 
@@ -172,6 +176,7 @@ public final class Shard: Sendable {
   /// Calls `notify` on any thread when `finalTail` becomes known, if the caller still retains the result. Check
   /// `finalTail` after this call, because it may be known already. Records before it may still be in flight to
   /// followers. In a cluster, a node learns of the close while it follows the shard, or from `Engine.refresh`.
+  /// `notify` is also called when the shard is removed.
   package func watchClose(_ notify: @escaping @Sendable () -> Void) -> TrimWatch {
     watch(.close, notify)
   }

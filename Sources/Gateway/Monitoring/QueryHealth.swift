@@ -125,7 +125,8 @@ private struct QueryProblemBuilder {
       let creations = missing.map { "`millrace streams create \($0)`, " }.joined()
       return (
         "To start over with an empty state, run "
-          + "\(creations)\(missing.isEmpty ? "" : "and then ")\(command("reset")).",
+          + "\(creations)\(missing.isEmpty ? "" : "and then ")\(command("reset"))."
+          + (missing.isEmpty ? "" : " If a missing input was a view, create that view instead."),
         .reset(query, creating: missing)
       )
     case .raiseLimit:

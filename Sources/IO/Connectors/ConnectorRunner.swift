@@ -367,6 +367,13 @@ final class ConnectorRunner {
           + "\(stream.shards[shard].tail), but was already read up to \(was). Resuming from the "
           + "end of the shard.")
     }
+    let removed = stream.shards.reduce(0) { $0 + $1.earliest.distance(from: .zero) }
+    if position.stream == nil, removed > 0 {
+      log.write(
+        .warn,
+        "The first \(removed) records of the stream were removed by retention before they were read."
+      )
+    }
     let start =
       position.stream
       ?? StreamPosition(incarnation: stream.incarnation, offsets: stream.shards.map(\.earliest))

@@ -101,7 +101,8 @@ def test_a_planned_move_loads_the_state_first_and_fails_no_read(cluster):
         finally:
             millrace(other, "resume", owner)
             try:
-                wait_for(server, "/v1/views/current", lambda view: (view["node"], view["state_rows"]) == (owner, "5001"))
+                wait_for(server, "/v1/views/current",
+                         lambda view: (view["node"], view["state_rows"]) == (owner, "5001"))
             finally:
                 is_done.set()
         assert statuses.result() == {200}

@@ -47,7 +47,8 @@ def test_every_reader_learns_that_a_view_is_paused(server, tmp_path):
             response = server.get(path + suffix)
             assert (response.status, response.headers["millrace-view-state"]) == (status, "paused")
         assert "is paused" in server.request("POST", "/v1/sql", "SELECT * FROM stock").json["warnings"][0]
-        large = "WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM c LIMIT 90000) SELECT item, i FROM stock CROSS JOIN c"
+        large = ("WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM c LIMIT 90000) "
+                 "SELECT item, i FROM stock CROSS JOIN c")
         assert "is paused" in server.request("POST", "/v1/sql?format=csv", large).headers["millrace-warnings"]
         cli = Cli(tmp_path, server)
         for command in (("views", "rows", "stock"), ("views", "get", "stock", "cup"), ("sql", "SELECT * FROM stock")):

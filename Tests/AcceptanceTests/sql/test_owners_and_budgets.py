@@ -19,7 +19,8 @@ class Client(Server):
         self.port, self.tls, self.secret = server.port, None, secret
 
     def request(self, method, path, body=None, headers=None, **options):
-        return super().request(method, path, body, {"Authorization": f"Bearer {self.secret}", **(headers or {})}, **options)
+        headers = {"Authorization": f"Bearer {self.secret}", **(headers or {})}
+        return super().request(method, path, body, headers, **options)
 
 
 def token(admin, name, scopes, **limits):
@@ -165,7 +166,8 @@ def test_errors_quote_records_only_to_tokens_that_may_read_them(server, admin):
     append(admin, "visits", [{"patient": secret, "cost": 2**62}] * 3)
     window = {"gap": "1s", "by": "patient"}
     create(admin, "queries", "costs", "SELECT sum(cost) AS cost FROM visits", window=window, into="costs")
-    assert admin.request("PUT", "/v1/subscriptions/work", {"stream": "visits", "where": "json_extract('{}', patient)"}).status == 201
+    failing = {"stream": "visits", "where": "json_extract('{}', patient)"}
+    assert admin.request("PUT", "/v1/subscriptions/work", failing).status == 201
     assert admin.request("POST", "/v1/subscriptions/work:pull", {"wait": "1s"}).status == 200
     assert admin.request("POST", "/v1/streams/visits:close").status == 200
     operator = token(admin, "operator", ["queries:manage:*", "subscriptions:manage:*"])

@@ -7,12 +7,12 @@ import shutil
 import subprocess
 
 import pytest
-from test_worker_limits import ENDLESS, WIDE_ROWS, last_line, metric, rows, start_statement, start_streaming
 
 import query_api
 from consumers import until
 from query_api import append, create, wait_for
 from test_full_disk import TMPFS, server_on, small_disk  # noqa: F401
+from test_worker_limits import ENDLESS, WIDE_ROWS, last_line, metric, rows, start_statement, start_streaming
 
 MIB = 1 << 20
 
