@@ -123,9 +123,10 @@ class Sink(Consumer):
         return {Entry(row["input_shard"], row["input_offset"], row["id"]) for row in map(json.loads, lines)}
 
     def reports_loss(self, entries):
-        """A destination reports a gap in its log."""
+        """A destination logs each gap. Before its first checkpoint, it logs only the number of records."""
         log = self.tenant.client.call("GET", f"{self.path}/logs?from=-1000").body.decode()
         gaps = [tuple(map(int, gap)) for gap in re.findall(r"Records (\d+) to (\d+) of shard (\d+) were removed", log)]
-        return all(
-            any(shard == entry.shard and first <= entry.offset <= last for first, last, shard in gaps)
-            for entry in entries)
+        outside_gaps = [
+            entry for entry in entries
+            if not any(shard == entry.shard and first <= entry.offset <= last for first, last, shard in gaps)]
+        return len(outside_gaps) <= max(map(int, re.findall(r"The first (\d+) records? of the stream", log)), default=0)
