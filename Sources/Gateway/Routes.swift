@@ -54,11 +54,13 @@ enum Routes {
       [.isBulk, .isCompressible],
       on: .stream, needs: .readStreams),
     Route(
-      "GET", "/v1/streams/{stream}/records", "readStream", ReadHandlers.readStream,
-      [.isBulk, .isCompressible, .servesWhileStopping], on: .stream, needs: .readStreams),
+      "GET", "/v1/streams/{stream}/records", "readStream",
+      ReadHandlers.readStream(exporter: TableExport.start),
+      [.isBulk, .isCompressible, .servesWhileStopping, .exports], on: .stream, needs: .readStreams),
     Route(
-      "GET", "/v1/streams/{stream}/shards/{shard}/records", "readShard", ReadHandlers.readShard,
-      [.isBulk, .isCompressible, .servesWhileStopping], on: .stream, needs: .readStreams),
+      "GET", "/v1/streams/{stream}/shards/{shard}/records", "readShard",
+      ReadHandlers.readShard(exporter: TableExport.start),
+      [.isBulk, .isCompressible, .servesWhileStopping, .exports], on: .stream, needs: .readStreams),
     Route(
       "POST", "/v1/streams/{stream}/records", "appendToStream", AppendHandlers.appendToStream,
       .acceptsOpenBody, on: .stream, needs: .appendToStreams),
@@ -75,6 +77,9 @@ enum Routes {
       "POST", "/v1/sql", "runSQL", StatementExecution.run,
       [.isBulk, .isCompressible, .acceptsForm],
       on: .checkedByHandler, needs: .runSQL),
+    Route(
+      "GET", "/v1/sql", "getSQLResult", StatementExecution.runFromURL,
+      [.isBulk, .isCompressible, .exports], on: .checkedByHandler, needs: .runSQL),
   ]
 
   static let queries: [Route] = [
@@ -124,8 +129,8 @@ enum Routes {
       "POST", "/v1/views/{view}:reset", "resetView", async: QueryHandlers(.view).reset,
       .refreshesCatalog, on: .view, needs: .manageQueries),
     Route(
-      "GET", "/v1/views/{view}/rows", "listRows", RowHandlers.list,
-      [.isBulk, .isCompressible, .servesWhileStopping, .servesOnAnyNode], on: .view,
+      "GET", "/v1/views/{view}/rows", "listRows", RowHandlers.list(exporter: TableExport.start),
+      [.isBulk, .isCompressible, .servesWhileStopping, .servesOnAnyNode, .exports], on: .view,
       needs: .readStreams),
     Route(
       "GET", "/v1/views/{view}/rows/{key}", "getRow", RowHandlers.get,

@@ -100,7 +100,9 @@ public final class GatewayLoop {
   /// Authorizes `request` and then serves it.
   private func authorize(_ request: Request, _ route: Route) throws(Problem) {
     try access.admit(request, to: route)
-    guard let ticket = request.access.ticket else { return try begin(request, route) }
+    guard let ticket = request.access.ticket, !request.probesExport else {
+      return try begin(request, route)
+    }
     // Check the connection quota first, so that a rejected client can retry with the same single-use ticket.
     try request.countLive()
     access.use(ticket, for: request) { [self] in

@@ -94,6 +94,14 @@ package final class Request {
   package var executor: any Executor { loop.executor }
   package var limits: RequestLimits { loop.limits }
   package var isHead: Bool { head.isHEAD }
+  /// Whether the request is the HEAD that a tool sends before it loads a statement's result or an export.
+  package var probesExport: Bool {
+    guard isHead, route?.traits.contains(.exports) == true else { return false }
+    return head.path == StatementURL.path
+      || head.query?.utf8.split(separator: UInt8(ascii: "&")).contains {
+        $0.starts(with: "format=".utf8)
+      } == true
+  }
   /// Whether the method is read-only (RFC 9110 §9.2.1).
   var isSafe: Bool { head.method == "GET" || isHead }
   /// Whether another node forwarded the request. That node authenticated the client and adds the CORS and rate limit

@@ -58,6 +58,9 @@ package final class Route: Sendable {
     /// Responses are compressed for clients that ask for it. Never set this on a route that returns credentials,
     /// because the compressed size can reveal them (BREACH).
     package static let isCompressible = Traits(rawValue: 1 << 12)
+    /// With the parameter `format`, the route returns a whole result for other tools to load. These tools send HEAD
+    /// before GET, so the handler must respond to that HEAD without data or a length, and it does not redeem a ticket.
+    package static let exports = Traits(rawValue: 1 << 25)
   }
 
   /// The route as used by a server whose `/metrics` requires no authentication.

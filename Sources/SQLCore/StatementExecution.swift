@@ -91,15 +91,17 @@ final class StatementRun {
   /// Writes the formats whose columns must be known before the first row.
   private func writeTable(of statement: CompiledStatement, encoder: RowEncoder) throws(SQLError) {
     var layout = ResultLayout(encoder.columns)
-    let isCSV = request.format == .csv
+    let isCSV = request.format.isCSV
     var row = ByteBuffer()
     func write(_ row: RawBytes) throws(SQLError) {
-      try layout.write(row, asCSV: isCSV, into: &output)
+      try layout.write(row, as: request.format, into: &output)
       try finishRow()
     }
     let held = layout.hasStar ? try discoverColumns(of: statement, encoder, &layout) : nil
     try host.columns(layout.names)
-    if isCSV { CSVLine.write(header: layout.names, into: &output) }
+    if isCSV {
+      CSVLine.write(header: layout.names, escapesFormulas: request.format == .csv, into: &output)
+    }
     if var held {
       while let length = held.readInteger(as: Int.self), let row = held.readSlice(length: length) {
         if connection.deadline.hasPassed() { throw .interrupted }

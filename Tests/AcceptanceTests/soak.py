@@ -22,6 +22,7 @@ import socket
 import struct
 import sys
 import time
+import urllib.parse
 from collections import Counter, deque
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, NamedTuple
@@ -345,7 +346,7 @@ def read(client: Client) -> Ask:
         return Ask(query=f"?{form}&from={client.place()}", is_live=True)
     accept = client.any("application/json", "application/x-ndjson", "application/octet-stream;framing=length")
     query = client.any("", "?limit=2", "?from=tail", "?key=u1", "?wait=10ms&from=tail", "?max_bytes=1",
-                       "?from=earliest&where=_offset>1&select=_key")
+                       "?from=earliest&where=_offset>1&select=_key", "?format=csv", "?format=csv&key=u1&limit=2")
     return Ask(headers={"Accept": accept}, query=query)
 
 
@@ -353,6 +354,11 @@ def statement(client: Client) -> Ask:
     columns = client.any("count(*)", "_key, _value", "no_such_function(1)")
     sql = f'SELECT {columns} FROM "{client.some("stream")}"'
     return Ask({"sql": sql}, query="?format=" + client.any("json", "ndjson", "csv", "events"))
+
+
+def statement_in_url(client: Client) -> Ask:
+    ask = statement(client)
+    return Ask(query=f"{ask.query}&{urllib.parse.urlencode(ask.body)}")
 
 
 def ensure_subscription(client: Client) -> Ask:
@@ -456,7 +462,7 @@ WAYS: dict[str, tuple[int, Way]] = {
     "runSQL": (3, statement), "whoami": (1, PLAIN), "listProblems": (1, PLAIN), "getHistory": (1, PLAIN),
     "browseStream": (2, lambda client: Ask(query=client.any("", "?direction=forward", "?where=_offset>1"))),
     "readStreams": (2, lambda client: Ask(query=client.any("?streams=kept,none&limit=50", "?prefix=&from=-1"))),
-    "getLastRecord": (2, PLAIN),
+    "getLastRecord": (2, PLAIN), "getSQLResult": (2, statement_in_url),
     "listNodeShards": (1, LIST), "getAttemptRequest": (2, lambda client: Ask(names=client.attempt)),
     "consolePage": (1, PLAIN), "consoleDetailPage": (1, PLAIN), "consoleAsset": (1, PLAIN),
     # With the first token every request would need one: these find none, and make none.

@@ -139,6 +139,7 @@ struct ViewsRows: ClientCommand {
 
   @Argument(help: "Name of the view.") var name: String
   @Flag(exclusivity: .exclusive) var format: RowPrinter.Format?
+  @OptionGroup var csv: CSVOptions
   @OptionGroup var reading: RowReading
 
   func validate() throws { try format?.validate(follows: reading.follow) }
@@ -147,7 +148,7 @@ struct ViewsRows: ClientCommand {
     let path = ClientRequest.path("views", name, "rows")
     if reading.follow { return try reading.follow(path) }
     let client = Client(try reading.serverOptions.server())
-    var printer = RowPrinter(format ?? (Terminal.output.isTerminal ? .table : .json))
+    var printer = RowPrinter(format ?? (Terminal.output.isTerminal ? .table : .json), csv: csv)
     var query = reading.query
     var hasRows = false
     var hasWarned = false

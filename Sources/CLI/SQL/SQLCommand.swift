@@ -35,6 +35,7 @@ struct SQLCommand: ClientCommand {
       valueName: "NAME=VALUE"))
   var parameters: [String] = []
   @Flag(exclusivity: .exclusive) var format: RowPrinter.Format?
+  @OptionGroup var csv: CSVOptions
   @Flag(
     name: [.short, .long],
     help: """
@@ -57,7 +58,7 @@ struct SQLCommand: ClientCommand {
     if text == nil, isatty(STDIN_FILENO) != 1 { text = try Self.standardInput() }
     let session = StatementClient(
       Client(server), parameters: parameters, fields: fields, follows: follow,
-      format: format ?? (Terminal.output.isTerminal ? .table : .json))
+      printer: RowPrinter(format ?? (Terminal.output.isTerminal ? .table : .json), csv: csv))
     if let text { try session.run(text) } else { try SQLPrompt(session).run() }
   }
 

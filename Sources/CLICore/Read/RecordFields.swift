@@ -95,18 +95,21 @@ struct RecordTemplate {
   }
 }
 
-/// Rows of CSV (RFC 4180) that are safe to open in a spreadsheet.
+/// Rows of CSV (RFC 4180).
 struct RecordCSV {
   let header: String
   private let fields: [RecordField]
+  private let escapesFormulas: Bool
   private var hasWarned = false
 
   /// - Parameter columns: field names, separated by commas.
-  init(columns: String) throws(CommandError) {
+  init(columns: String, escapesFormulas: Bool) throws(CommandError) {
+    self.escapesFormulas = escapesFormulas
     let names = columns.split(separator: ",", omittingEmptySubsequences: false)
       .map { $0.drop(while: \.isWhitespace) }
     fields = try names.map { name throws(CommandError) in try RecordField(name, flag: "--columns") }
-    header = names.map { CSVText.cell(String($0)) }.joined(separator: ",")
+    header = names.map { CSVText.cell(String($0), escapesFormulas: escapesFormulas) }.joined(
+      separator: ",")
   }
 
   mutating func row(_ record: StoredRecord, in stream: String) -> String {
@@ -119,7 +122,8 @@ struct RecordCSV {
         hasWarned = true
         text = bytes.withUnsafeBytes { Base64.encode($0) }
       }
-      cells.append(isNumber ? text ?? "" : CSVText.cell(text ?? ""))
+      cells.append(
+        isNumber ? text ?? "" : CSVText.cell(text ?? "", escapesFormulas: escapesFormulas))
     }
     return CSVText.line(cells)
   }

@@ -27,6 +27,7 @@ package struct OutputOptions: ParsableArguments {
     help: ArgumentHelp(
       "Print CSV with these columns. The fields are \(RecordField.names).", valueName: "FIELD,…"))
   var columns: String?
+  @OptionGroup var csvOptions: CSVOptions
   @Option(
     help: ArgumentHelp(
       "Print a line such as '{key}\\t{value.total}' for each record, with the fields of --columns.",
@@ -70,7 +71,8 @@ package final class RecordPrinter {
       format = .template(try RecordTemplate(template))
     } else if options.csv || options.columns != nil {
       let all = (namesStreams ? "stream," : "") + "shard,offset,timestamp,key,headers,value"
-      let csv = try RecordCSV(columns: options.columns ?? all)
+      let csv = try RecordCSV(
+        columns: options.columns ?? all, escapesFormulas: options.csvOptions.escapesFormulas)
       format = .csv(csv)
       lines = Array(csv.header.utf8) + [0x0a]
     } else if options.raw || options.values {

@@ -24,11 +24,15 @@ package struct RowPrinter {
   private static let tableRowsMax = 1000
 
   private let format: Format
+  private let escapesFormulas: Bool
   private var columns: [JSONSlice] = []
   private var tableRows: [[JSONSlice]] = []
   private var hasPrintedTable = false
 
-  package init(_ format: Format) { self.format = format }
+  package init(_ format: Format, csv: CSVOptions) {
+    self.format = format
+    escapesFormulas = csv.escapesFormulas
+  }
 
   /// - Parameter columns: The names as JSON strings.
   package mutating func begin(columns: [JSONSlice]) {
@@ -59,7 +63,11 @@ package struct RowPrinter {
 
   private func writeCSV(_ rows: [[JSONSlice]]) {
     let lines = rows.map { row in
-      CSVText.line(row.map { $0.isNull ? "" : $0.isNumber ? $0.source : CSVText.cell($0.text) })
+      CSVText.line(
+        row.map {
+          $0.isNull
+            ? "" : $0.isNumber ? $0.source : CSVText.cell($0.text, escapesFormulas: escapesFormulas)
+        })
     }
     let text = lines.joined(separator: "\n") + "\n"
     Terminal.output.write(Terminal.output.isTerminal ? Terminal.output.escaped(text) : text)

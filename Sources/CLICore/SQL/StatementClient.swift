@@ -9,17 +9,18 @@ package struct StatementClient {
   /// The fields of a continuous query.
   private let fields: JSONObject
   private let follows: Bool
-  private let format: RowPrinter.Format
+  /// A printer that has printed nothing. Each statement uses a copy.
+  private let printer: RowPrinter
 
   package init(
     _ client: Client, parameters: String?, fields: JSONObject, follows: Bool,
-    format: RowPrinter.Format
+    printer: RowPrinter
   ) {
     self.fields = fields
     self.follows = follows
     self.client = client
     self.parameters = parameters
-    self.format = format
+    self.printer = printer
   }
 
   package func run(_ statement: String) throws(CommandError) {
@@ -31,7 +32,7 @@ package struct StatementClient {
         + (parameters.map { ",\"params\":\($0)" } ?? "") + "}")
     request.timeout = nil
     if follows { request.query = [("live", "sse")] }
-    let events = ResultEvents(RowPrinter(format))
+    let events = ResultEvents(printer)
     defer { events.progress.clear() }
     do throws(CommandError) {
       _ = try client.send(request, receive: events.receive)

@@ -16,6 +16,8 @@ final class ResultWriter {
   private(set) var isStarted = false
   /// Returns the warnings for the header of a response that starts before its statement has ended.
   var earlyWarnings: () -> [String] = { [] }
+  /// Returns the headers of the read whose records the statement exports.
+  var exportHeaders: () -> [(name: String, value: String)] = { [] }
 
   init(_ request: Request, _ format: ResultFormat) {
     self.request = request
@@ -84,6 +86,9 @@ final class ResultWriter {
     request.exchange.finish()
   }
 
+  /// Responds to HEAD without a length, so that DuckDB loads the result with one GET instead of requesting ranges.
+  func respondHead() { request.respondHead(200, headers) }
+
   /// Reports `problem` as an error response if possible, and otherwise so that the result cannot be taken as complete.
   func fail(_ problem: Problem) {
     guard isStarted else { return request.fail(problem) }
@@ -106,11 +111,12 @@ final class ResultWriter {
 
   private var headers: Headers {
     let isText = format == .csv || format == .events
-    return Headers([
-      ("content-type", format.mediaType + (isText ? "; charset=utf-8" : "")),
-      ("cache-control", "no-store, no-transform"), ("x-accel-buffering", "no"),
-      ("x-content-type-options", "nosniff"), ("vary", "Accept"),
-    ])
+    return Headers(
+      [
+        ("content-type", format.mediaType + (isText ? "; charset=utf-8" : "")),
+        ("cache-control", "no-store, no-transform"), ("x-accel-buffering", "no"),
+        ("x-content-type-options", "nosniff"), ("vary", "Accept"), ("accept-ranges", "none"),
+      ] + exportHeaders())
   }
 
   private func flush() {

@@ -1,4 +1,4 @@
-// Handles `POST /v1/sql`: connects a running statement to its streams and its client.
+// Handles `POST /v1/sql` and `GET /v1/sql`: connects a running statement to its streams and its client.
 import NIOCore
 import Wire
 
@@ -22,6 +22,8 @@ final class StatementExecution: SteppedProducer {
   private var authorization: OpenResponse?
   var blocked: [() -> Void] = []
   private var progressTimer: ScheduledJob?
+  /// If set, the execution ends as soon as the statement has compiled, and passes the names that it reads.
+  private var onCompiled: (([String]) -> Void)?
 
   static func run(_ request: Request) throws(Problem) {
     let parsed = try StatementRequest(request)
@@ -33,21 +35,48 @@ final class StatementExecution: SteppedProducer {
     }
   }
 
-  /// - Parameter preview: The results that the statement selects, in place of streams.
-  init(_ request: Request, _ parsed: StatementRequest, preview: QueryPreview.Results? = nil) {
+  /// `GET /v1/sql`. HEAD checks the statement without computing its result.
+  static func runFromURL(_ request: Request) throws(Problem) {
+    try request.rejectCrossSite()
+    let execution = StatementExecution(request, try StatementRequest(inURLOf: request))
+    guard request.isHead else { return execution.start(on: try request.statements()) }
+    execution.check(on: try request.statements()) { [writer = execution.writer] _ in
+      writer.respondHead()
+    }
+  }
+
+  /// - Parameters:
+  ///   - preview: The results that the statement selects, in place of streams.
+  ///   - export: The records that the statement selects, in place of streams.
+  init(
+    _ request: Request, _ parsed: StatementRequest, preview: QueryPreview.Results? = nil,
+    export: ExportScans? = nil
+  ) {
     self.request = request
     self.parsed = parsed
-    source = StatementSource(request, fresh: parsed.fresh, preview: preview)
+    source = StatementSource(request, fresh: parsed.fresh, preview: preview, export: export)
     self.preview = preview
     writer = ResultWriter(request, parsed.format)
+    guard let export else { return }
+    writer.exportHeaders = { export.headers }
+    export.whenAllowed = { [weak self] in self?.whenClientIsReady($0) }
   }
 
   var exchange: any Exchange { request.exchange }
   var settings: TailSettings { request.loop.tailSettings }
 
+  /// Compiles the statement, binds its parameters and authorizes its streams. Calls `then` with the names of the
+  /// streams and views if all that succeeds, and otherwise fails the request.
+  func check(on runner: any StatementRunner, then: @escaping ([String]) -> Void) {
+    onCompiled = then
+    start(on: runner)
+  }
+
   func start(on runner: any StatementRunner) {
     let confined = Confined(self, to: request.executor)
     var statement = parsed.statement
+    // Only this format reports its columns before it reads records.
+    if onCompiled != nil { statement.format = .object }
     statement.client = request.access.holder
     writer.earlyWarnings = { [source] in source.staleViewWarnings }
     running = runner.run(statement, delegate: Relay(execution: confined))
@@ -57,7 +86,14 @@ final class StatementExecution: SteppedProducer {
     }
     authorization = request.staysOpen()
     authorization?.onEnd = { [weak self] in self?.fail($0) }
-    if parsed.format == .events { scheduleProgress() }
+    if parsed.format == .events, onCompiled == nil { scheduleProgress() }
+  }
+
+  private func set(columns: [String]) {
+    guard let onCompiled else { return writer.set(columns: columns) }
+    let names = source.openedNames
+    close()
+    onCompiled(names)
   }
 
   private func open(_ stream: String, reply: @escaping @Sendable (SQLError?) -> Void) {
@@ -160,7 +196,7 @@ final class StatementExecution: SteppedProducer {
       relay { $0.next(scan, reply: reply) }
     }
     func close(_ scan: TableScan) { relay { $0.source.close(scan.id) } }
-    func columns(_ names: [String]) { relay { $0.writer.set(columns: names) } }
+    func columns(_ names: [String]) { relay { $0.set(columns: names) } }
     func rows(_ encoded: ByteBuffer, count: Int, resume: @escaping @Sendable () -> Void) {
       relay { $0.add(rows: encoded, count: count, resume: resume) }
     }

@@ -1,4 +1,4 @@
-// Parses the body and the response format of `POST /v1/sql`.
+// Parses the statement and the response format of `POST /v1/sql` and `GET /v1/sql`.
 import IO
 import NIOCore
 import Wire
@@ -21,21 +21,25 @@ enum ResultFormat: String, CaseIterable {
     }
   }
 
-  var rowFormat: SQLStatement.RowFormat {
+  func rowFormat(escapesFormulas: Bool) -> SQLStatement.RowFormat {
     switch self {
     case .json, .events: .array
     case .ndjson: .object
-    case .csv: .csv
+    case .csv: escapesFormulas ? .csv : .verbatimCSV
     }
+  }
+
+  fileprivate init(parameter: String) throws(Problem) {
+    guard let format = Self(rawValue: parameter) else {
+      throw Query.invalid("format", "The value must be json, ndjson, csv or events.")
+    }
+    self = format
   }
 
   /// Selects the format by the parameter `format`, or else by `Accept`.
   fileprivate init(of request: Request, _ query: Query) throws(Problem) {
     if let name = query["format"] {
-      guard let format = Self(rawValue: name) else {
-        throw Query.invalid("format", "The value must be json, ndjson, csv or events.")
-      }
-      self = format
+      self = try Self(parameter: name)
       return
     }
     let accept = request.head.sharedHeaders.all("accept")
@@ -67,8 +71,9 @@ struct StatementRequest {
   /// Warnings about the request itself.
   private(set) var warnings: [String] = []
 
+  /// Parses `POST /v1/sql`.
   init(_ request: Request) throws(Problem) {
-    let query = try request.query(["format", "live", "fresh"])
+    let query = try request.query(["format", "live", "fresh", "escape_formulas"])
     live = try LiveFormat(parameter: query["live"])
     guard live == nil || query["format"] == nil else {
       throw Query.invalid("format", "This parameter does not apply to a live statement.")
@@ -99,12 +104,66 @@ struct StatementRequest {
         .invalidSQL,
         "The request has no statement. Send one as the body, such as SELECT count(*) FROM orders.")
     }
-    statement = SQLStatement(
-      text: text, parameters: parameters, format: format.rowFormat,
-      rowsMax: format == .json ? Self.documentRowsMax : nil)
+    statement = Self.statement(
+      text, parameters, format, escapesFormulas: try query.flag("escape_formulas") ?? true)
     guard live != nil || !options.isEmpty else { return }
     options["sql"] = .string(text)
     continuous = try QuerySettings(parsing: .object(options), kind: nil).binding(parameters)
+  }
+
+  /// Parses `GET /v1/sql`.
+  init(inURLOf request: Request) throws(Problem) {
+    let query = try request.query(StatementURL.parameters)
+    try self.init(query, format: try ResultFormat(of: request, query))
+  }
+
+  /// Parses the query string of a statement's URL, which a ticket request contains too.
+  init(_ query: Query) throws(Problem) {
+    try self.init(query, format: try ResultFormat(parameter: query["format"] ?? "json"))
+  }
+
+  private init(_ query: Query, format: ResultFormat) throws(Problem) {
+    let url = StatementURL(query)
+    guard url.sql.utf8.contains(where: { $0 > 0x20 }) else {
+      throw Problem(
+        .invalidSQL,
+        "The request has no statement. Pass one in the parameter `sql`, such as "
+          + "?sql=SELECT+count(*)+FROM+orders.")
+    }
+    self.format = format
+    live = nil
+    fresh = try query.flag("fresh") ?? false
+    statement = Self.statement(
+      url.sql, try url.parameters.map(Self.parameters(inURL:)), format,
+      escapesFormulas: try query.flag("escape_formulas") ?? true)
+  }
+
+  /// Creates a request for all rows of `table`, which must be a valid resource name.
+  init(exporting table: String, as export: ExportFormat, fresh: Bool) {
+    format = export == .ndjson ? .ndjson : .csv
+    live = nil
+    self.fresh = fresh
+    statement = Self.statement(
+      "SELECT * FROM \"\(table)\"", nil, format,
+      escapesFormulas: export != .csv(escapesFormulas: false))
+  }
+
+  private static func statement(
+    _ text: String, _ parameters: [UInt8]?, _ format: ResultFormat, escapesFormulas: Bool
+  ) -> SQLStatement {
+    SQLStatement(
+      text: text, parameters: parameters,
+      format: format.rowFormat(escapesFormulas: escapesFormulas),
+      rowsMax: format == .json ? documentRowsMax : nil)
+  }
+
+  private static func parameters(inURL text: String) throws(Problem) -> [UInt8] {
+    let value = Array(text.utf8).withUnsafeBytes { (try? JSONBody($0).value).map(Array.init) }
+    guard let value, "{[".utf8.contains(value[0]) else {
+      throw Query.invalid(
+        "params", "The value must be a JSON object or array, such as {\"user\":\"ada\"}.")
+    }
+    return value
   }
 
   /// Returns a request for the result of `text` in the same format.

@@ -20,12 +20,19 @@ final class StatementSource {
   private var rowTables: [String: any RowTable] = [:]
   private let fresh: Bool
   private let preview: QueryPreview.Results?
+  /// The only table of a statement that exports the records of a read.
+  private let export: ExportScans?
   private var scanned = ScanTotals()
   private var trimmedCount = 0
   private(set) var staleViewWarnings: [String] = []
 
   /// - Parameter fresh: Whether views first catch up with their inputs.
-  init(_ request: Request, fresh: Bool = false, preview: QueryPreview.Results? = nil) {
+  init(
+    _ request: Request, fresh: Bool = false, preview: QueryPreview.Results? = nil,
+    export: ExportScans? = nil
+  ) {
+    self.export = export
+    rowTables[TableExport.tableName] = export
     self.request = request
     self.fresh = fresh
     self.preview = preview
@@ -34,6 +41,9 @@ final class StatementSource {
       scanned = preview.scanned
     }
   }
+
+  /// The streams and views that have been authorized.
+  var openedNames: [String] { (Array(snapshots.keys) + rowTables.keys).sorted() }
 
   var totals: ScanTotals {
     var totals = scanned
@@ -85,6 +95,7 @@ final class StatementSource {
   /// - Parameter scopes: The client's current scopes, which can be narrower than when the statement started.
   func next(_ scan: TableScan, scopes: Scopes, reply: @escaping StreamScan.Reply) {
     if let preview { return preview.table.next(scan, reply: reply) }
+    if let export { return export.next(scan, reply: reply) }
     let count: StreamScan.Reply = { [self] result in
       switch result {
       case .success(let batch?):

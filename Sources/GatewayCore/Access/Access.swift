@@ -28,6 +28,9 @@ package final class Access: Sendable {
   /// The ticket that must be redeemed before the request is served.
   let ticket: AccessSeal?
 
+  /// Whether the client presented a valid ticket.
+  var isTicket: Bool { if case .ticket = credential { true } else { false } }
+
   private init(_ scopes: Scopes, holder: String?) {
     self.scopes = scopes
     self.holder = holder
@@ -357,7 +360,7 @@ extension Gateway {
       let mark = last.flatMap { last in
         last.lastIndex(of: ".").map { String(last[last.index(after: $0)...]) }
       }
-      let path = StreamSelection.ticketTarget(of: head)
+      let path = StatementURL.ticketTarget(of: head) ?? StreamSelection.ticketTarget(of: head)
       let access = try access(by: .ticket(ticket, path: path), isReturning: mark != nil)
       guard mark.map({ TokenSecret.areEqual($0, access.mark ?? "") }) != false else {
         throw Problem(
@@ -412,14 +415,21 @@ extension Gateway {
     case .ticket(let ticket, let path):
       guard let (seal, token, key) = basis(of: ticket, .ticket, for: path) else {
         throw Problem(
-          unauthenticated: "The ticket is not valid for this path, or its token was revoked.",
+          unauthenticated: StatementURL.isTarget(path)
+            ? "The ticket is not valid for this statement and these parameters, or its token was "
+              + "revoked."
+            : "The ticket is not valid for this path, or its token was revoked.",
           isGuess: true)
       }
       let end = isReturning ? seal.expiresAt + Self.ticketSession : seal.expiresAt
+      var scopes = token.spec.scopes.onlyReading
+      if StatementURL.isTarget(path), token.spec.scopes.allow(.runSQL) {
+        scopes = Scopes(scopes.all + [Scope("sql:run")].compactMap { $0 })
+      }
       access = Access(
-        token, key, by: credential, token.spec.scopes.onlyReading,
+        token, key, by: credential, scopes,
         until: end, mark: key.mark(of: path, condition: seal.condition),
-        ticket: isReturning ? nil : seal, pinnedCondition: seal.condition)
+        ticket: isReturning || seal.isReusable ? nil : seal, pinnedCondition: seal.condition)
     }
     guard access.holds(at: clock.now) else {
       throw Problem(unauthenticated: "The token or ticket has expired.")

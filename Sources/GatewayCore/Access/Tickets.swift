@@ -20,6 +20,8 @@ package struct AccessSeal: Sendable {
   var token: String
   /// The SQL condition that restricts every read with this ticket.
   package var condition: String?
+  /// Whether the ticket is valid for any number of requests until it expires.
+  package var isReusable = false
 
   /// Keeps the encoded seal within the size limit of a cookie.
   static let tokenBytesMax = 2560
@@ -29,6 +31,8 @@ package struct AccessSeal: Sendable {
   /// Replaces the purpose of a ticket that has a condition. Older nodes do not know this value, so they reject the
   /// ticket instead of ignoring the condition.
   private static let pinnedTicket: UInt8 = 3
+  /// Is added to the purpose of a reusable ticket, which older nodes therefore reject.
+  private static let reusableBit: UInt8 = 0x80
   private static let nonceBytes = 16
   private static let codeBytes = 16
 
@@ -42,7 +46,8 @@ package struct AccessSeal: Sendable {
 
   private func head() -> ByteBuffer {
     var head = ByteBuffer()
-    head.writeInteger(condition == nil ? purpose.rawValue : Self.pinnedTicket)
+    let kind = condition == nil ? purpose.rawValue : Self.pinnedTicket
+    head.writeInteger(isReusable ? kind | Self.reusableBit : kind)
     head.writeInteger(expiresAt.milliseconds)
     head.writeBytes(nonce)
     head.writeInteger(UInt8(node.utf8.count))
@@ -80,7 +85,8 @@ package struct AccessSeal: Sendable {
     guard text.utf8.count <= textBytesMax, let bytes = Base64.decode(text, .url) else { return nil }
     var buffer = ByteBuffer(bytes: bytes)
     guard let code = buffer.readBytes(length: codeBytes),
-      let kind = buffer.readInteger(as: UInt8.self),
+      let flaggedKind = buffer.readInteger(as: UInt8.self),
+      case let kind = flaggedKind & ~reusableBit,
       let purpose = kind == pinnedTicket ? .ticket : Purpose(rawValue: kind),
       let expiresAt = buffer.readInteger(as: Int64.self),
       let nonce = buffer.readBytes(length: nonceBytes),
@@ -101,6 +107,7 @@ package struct AccessSeal: Sendable {
       purpose, until: Timestamp(milliseconds: expiresAt), node: node, token: String(buffer: buffer))
     seal.nonce = nonce
     seal.condition = condition
+    seal.isReusable = flaggedKind != kind
     return (seal, code)
   }
 

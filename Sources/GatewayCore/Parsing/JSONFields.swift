@@ -69,6 +69,14 @@ package struct JSONFields {
     return text
   }
 
+  package func flag(_ name: String) throws(Problem) -> Bool? {
+    guard let value = self[name] else { return nil }
+    guard case .bool(let flag) = value else {
+      throw Self.wrongType(Self.pointer(pointer, name), "true or false", isNull: value == .null)
+    }
+    return flag
+  }
+
   package func integer(_ name: String, in range: ClosedRange<Int>) throws(Problem) -> Int? {
     guard let value = self[name] else { return nil }
     let pointer = Self.pointer(pointer, name)

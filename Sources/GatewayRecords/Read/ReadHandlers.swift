@@ -5,21 +5,25 @@ import Wire
 
 package enum ReadHandlers {
   /// `GET /v1/streams/{stream}/records`: reads all shards. Records are ordered only within each shard.
-  package static func readStream(_ request: Request) throws(Problem) {
-    try read(request) { () throws(Problem) in (try request.stream(), nil) }
+  package static func readStream(exporter: @escaping Exporter) -> Route.Handler {
+    { request throws(Problem) in
+      try read(request, exporter) { () throws(Problem) in (try request.stream(), nil) }
+    }
   }
 
   /// `GET /v1/streams/{stream}/shards/{shard}/records`.
-  package static func readShard(_ request: Request) throws(Problem) {
-    try read(request) { () throws(Problem) in
-      let stream = try request.stream()
-      return (stream, try request.shard(of: stream).index)
+  package static func readShard(exporter: @escaping Exporter) -> Route.Handler {
+    { request throws(Problem) in
+      try read(request, exporter) { () throws(Problem) in
+        let stream = try request.stream()
+        return (stream, try request.shard(of: stream).index)
+      }
     }
   }
 
   /// `GET /v1/connectors/{connector}/logs`: a connector's log is an ordinary stream with one shard.
   package static func readLogs(_ request: Request) throws(Problem) {
-    try read(request) { () throws(Problem) in (try request.connector().log, 0) }
+    try read(request, nil) { () throws(Problem) in (try request.connector().log, 0) }
   }
 
   package static func staysOpen(_ request: Request) throws(Problem) -> Bool {
@@ -27,30 +31,40 @@ package enum ReadHandlers {
     return query.isLive || query.wait != nil
   }
 
+  /// - Parameter exporter: Nil for a route without the trait `exports`.
   private static func read(
-    _ request: Request, _ find: () throws(Problem) -> (stream: Stream, shardIndex: Int?)
+    _ request: Request, _ exporter: Exporter?,
+    _ find: () throws(Problem) -> (stream: Stream, shardIndex: Int?)
   ) throws(Problem) {
     _ = try request.name()
     let query = try ReadQuery(request)
+    if query.export != nil { try request.rejectCrossSite() }
     // Check this before looking up the stream. A client that received the end event must get 204 even if the stream was
     // deleted.
     if query.hasEnded { return request.respond(204, Headers(), nil) }
     if request.loop.isDraining { return fail(request, query, .stopping) }
     let (stream, shardIndex) = try find()
     let target = try ReadTarget(stream, shardIndex, query)
+    if request.isHead, let export = query.export { return export.respondToProbe(request) }
     if request.isHead, query.isLive, query.filter.sql == nil {
       return request.respondHead(200, query.format.liveHeaders)
     }
     ReadPlan.resolve(query, target, on: request.loop.tails) { result in
       switch result {
       case .failure(let problem): fail(request, query, problem)
-      case .success(let plan): respond(request, plan)
+      case .success(let plan): respond(request, plan, exporter)
       }
     }
   }
 
-  private static func respond(_ request: Request, _ plan: ReadPlan) {
-    if plan.query.isLive {
+  private static func respond(_ request: Request, _ plan: ReadPlan, _ exporter: Exporter?) {
+    if let exporter, let format = plan.query.export, format != .ndjson {
+      do throws(Problem) {
+        try exporter(request, .records(ExportScans(request, plan)), format)
+      } catch {
+        request.fail(error)
+      }
+    } else if plan.query.isLive {
       if request.isHead { return request.respondHead(200, plan.query.liveHeaders) }
       do throws(Problem) { try request.countLive() } catch { return request.refuse(error) }
       respondLive(request, plan)

@@ -22,6 +22,8 @@ struct ReadQuery {
   var wait: Duration?
   var incarnation: UInt64?
   var events = EventFormat()
+  /// The value of the parameter `format`, which takes precedence over `Accept`.
+  var export: ExportFormat?
 
   static let limitDefault = 1000
   static let limitMax = 10_000
@@ -30,14 +32,19 @@ struct ReadQuery {
 
   static let parameters = [
     "from", "cursor", "limit", "max_bytes", "wait", "key", "until", "live", "event", "batch",
-    "incarnation", "lastEventId", "ticket", "where", "select",
+    "incarnation", "lastEventId", "ticket", "where", "select", "format", "escape_formulas",
   ]
+
+  private static let parametersWithoutExport = parameters.filter {
+    !ExportFormat.parameters.contains($0)
+  }
 
   /// Creates a read of the first page of JSON. Other protocols start from this and set their options.
   init() {}
 
   init(_ request: Request) throws(Problem) {
-    let query = try request.query(Self.parameters)
+    let exports = request.route?.traits.contains(.exports) == true
+    let query = try request.query(exports ? Self.parameters : Self.parametersWithoutExport)
     try self.init(
       query, request.head.headers, waitMax: request.loop.configuration.waitMax,
       clock: request.loop.gateway.clock)
@@ -67,7 +74,9 @@ struct ReadQuery {
   init(_ query: Query, _ headers: Headers, waitMax: Duration, clock: (any TimeSource)? = nil)
     throws(Problem)
   {
-    format = try ReadFormat(accept: headers.all("accept"), live: query["live"])
+    export = try ExportFormat(query)
+    format =
+      export != nil ? .lines : try ReadFormat(accept: headers.all("accept"), live: query["live"])
     isLive = format == .events || query["live"] != nil
     try readStart(query, headers)
     let limit = try query.integer("limit", in: 1...Self.limitMax)
@@ -87,8 +96,9 @@ struct ReadQuery {
     try readEventFormat(query)
     // `wait=0s` is allowed, because it is the default.
     for (name, isSet) in [("max_bytes", bytesMax != nil), ("wait", wait ?? .zero != .zero)]
-    where isLive && isSet {
-      throw Query.invalid(name, "This parameter does not apply to a live read.")
+    where (isLive || isCSV) && isSet {
+      throw Query.invalid(
+        name, "This parameter does not apply to \(isLive ? "a live read" : "CSV").")
     }
   }
 
@@ -168,11 +178,14 @@ struct ReadQuery {
     events.isBatched = try query.flag("batch") ?? false
   }
 
-  /// Whether the response is a bounded page. JSON is always paged, and other formats are if they have a limit or a
-  /// wait.
+  /// Whether the response is a bounded page. JSON is always paged, CSV never is, and other formats are if they have
+  /// a limit or a wait.
   var isPage: Bool {
-    !isLive && (format == .page || filter.remaining != nil || bytesMax != nil || wait != nil)
+    !isLive && !isCSV
+      && (format == .page || filter.remaining != nil || bytesMax != nil || wait != nil)
   }
+
+  private var isCSV: Bool { if case .csv = export { true } else { false } }
 
   /// Whether a ticket restricts the read to the records that match its condition.
   var isPinned: Bool { filter.sql?.spec.pinned != nil }

@@ -9,8 +9,24 @@ package enum RowHandlers {
   private static let pageBytesMax = 4 << 20
 
   /// `GET /v1/views/{view}/rows`.
-  package static func list(_ request: Request) throws(Problem) {
-    let query = try request.query(["page_size", "page_token"] + parameters)
+  package static func list(exporter: @escaping Exporter) -> Route.Handler {
+    { request throws(Problem) in
+      let query = try request.query(
+        ["page_size", "page_token"] + parameters + ExportFormat.parameters)
+      guard let format = try ExportFormat(query) else { return try list(request, query) }
+      try request.rejectCrossSite()
+      for name in ["page_size", "page_token", "cursor", "event", "lastEventId"]
+      where query[name] != nil {
+        throw Query.invalid(
+          name, "This parameter does not apply with `format`, which returns all rows.")
+      }
+      let (name, fresh) = (try ViewReader(request).stream.name, try query.flag("fresh") ?? false)
+      if request.isHead { return format.respondToProbe(request) }
+      try exporter(request, .view(name: name, fresh: fresh), format)
+    }
+  }
+
+  private static func list(_ request: Request, _ query: Query) throws(Problem) {
     if try followIfLive(request, query, keys: nil) { return }
     let (page, reader) = (try Page(query), try ViewReader(request))
     let selection = RowsRequest.Selection.page(
@@ -152,7 +168,7 @@ package enum RowHandlers {
       throw Problem(
         .notAcceptable,
         "Rows are available as \(offered.joined(separator: " or ")), or with live=ndjson. For "
-          + "other formats, select from the view with POST /v1/sql.",
+          + "all rows in one response, add format=ndjson or format=csv.",
         facts: [("offered", .text(offered.joined(separator: ", ")))])
     }
     guard var format = try LiveFormat(parameter: live) else { return nil }

@@ -66,8 +66,9 @@ struct ResultLayout {
   }
 
   /// Writes a row as a line of CSV or as a JSON array.
-  mutating func write(_ row: RawBytes, asCSV: Bool, into buffer: inout ByteBuffer) throws(SQLError)
-  {
+  mutating func write(
+    _ row: RawBytes, as format: SQLStatement.RowFormat, into buffer: inout ByteBuffer
+  ) throws(SQLError) {
     cells.removeAll(keepingCapacity: true)
     var elements = JSONMembers(row)
     for star in stars {
@@ -90,7 +91,9 @@ struct ResultLayout {
         guess = position + 1
       }
     }
-    guard !asCSV else { return CSVLine.write(json: cells, into: &buffer) }
+    guard !format.isCSV else {
+      return CSVLine.write(json: cells, escapesFormulas: format == .csv, into: &buffer)
+    }
     buffer.writeASCII("[")
     for (index, cell) in cells.enumerated() {
       if index > 0 { buffer.writeASCII(",") }

@@ -10,6 +10,10 @@ package struct SQLStatement: Sendable {
     case object
     /// An RFC 4180 line that is safe to open in a spreadsheet. The first row is the header.
     case csv
+    /// Like `csv`, but text that looks like a formula stays unchanged.
+    case verbatimCSV
+
+    package var isCSV: Bool { self == .csv || self == .verbatimCSV }
   }
 
   package var text: String

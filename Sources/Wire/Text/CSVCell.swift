@@ -2,8 +2,11 @@
 import NIOCore
 
 package enum CSVCell {
-  /// Quotes `text` where necessary. Text that a spreadsheet could run as a formula gets a leading apostrophe.
-  package static func write(_ text: UnsafeRawBufferPointer, into buffer: inout ByteBuffer) {
+  /// Quotes `text` where necessary.
+  /// - Parameter escapesFormulas: Whether text that a spreadsheet could run as a formula gets a leading apostrophe.
+  package static func write(
+    _ text: UnsafeRawBufferPointer, escapesFormulas: Bool = true, into buffer: inout ByteBuffer
+  ) {
     let quote = UInt8(ascii: "\"")
     // Some spreadsheets split at semicolons or tabs.
     let needsQuotes =
@@ -12,7 +15,7 @@ package enum CSVCell {
         $0 < 0x20 || $0 == quote || $0 == UInt8(ascii: ",") || $0 == UInt8(ascii: ";")
       }
     if needsQuotes { buffer.writeInteger(quote) }
-    if isFormula(text) { buffer.writeInteger(UInt8(ascii: "'")) }
+    if escapesFormulas, isFormula(text) { buffer.writeInteger(UInt8(ascii: "'")) }
     var rest = text[...]
     while let index = rest.firstIndex(of: quote) {
       buffer.writeBytes(UnsafeRawBufferPointer(rebasing: rest[...index]))

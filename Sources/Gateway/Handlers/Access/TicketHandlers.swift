@@ -1,4 +1,5 @@
-// The routes that authenticate browsers: `POST /v1/tickets` for EventSource, and `/console/session` for the console.
+// The routes that authenticate browsers: `POST /v1/tickets` for EventSource and other clients that cannot send
+// headers, and `/console/session` for the console.
 import NIOCore
 import Wire
 
@@ -8,6 +9,15 @@ enum TicketHandlers {
     "readStream", "readShard", "listRows", "getRow", "readDurableStream",
   ]
 
+  /// With a ticket, a URL of this size stays near the 8 KiB that proxies commonly allow for a request line.
+  private static let statementTargetBytesMax = 7 << 10
+
+  /// How long and how often a ticket can be used.
+  private struct Validity {
+    var ttl: Duration
+    var isReusable: Bool
+  }
+
   /// `POST /v1/tickets {"path":"/v1/streams/orders/records","ttl":"60s","where":"user = 'ada'"}`.
   static func make(_ request: Request) throws(Problem) {
     _ = try request.query([])
@@ -15,14 +25,22 @@ enum TicketHandlers {
       throw Problem(
         .missingField, "The field \"path\" is required.", facts: [("pointer", .text("/path"))])
     }
-    let object = try JSONFields(body, known: ["path", "ttl", "where"])
+    let object = try JSONFields(body, known: ["path", "ttl", "where", "sql", "params", "reusable"])
     guard let path = try object.text("path") else {
       throw Problem(
         .missingField, "The field \"path\" is required.", facts: [("pointer", .text("/path"))])
     }
-    let ttl = try object.duration("ttl", in: Self.ttl) ?? .seconds(60)
+    let validity = Validity(
+      ttl: try object.duration("ttl", in: Self.ttl) ?? .seconds(60),
+      isReusable: try object.flag("reusable") ?? false)
+    if path == StatementURL.path || path.hasPrefix(StatementURL.path + "?") {
+      return try issue(request, forStatementIn: object, path: path, validity)
+    }
+    for name in ["sql", "params"] where object[name] != nil {
+      throw JSONFields.badValue("/\(name)", "this field requires the path \(StatementURL.path).")
+    }
     if path.hasPrefix(StreamSelection.path + "?") {
-      return try issue(request, forStreamsIn: path, ttl: ttl, condition: try object.text("where"))
+      return try issue(request, forStreamsIn: path, validity, condition: try object.text("where"))
     }
     let router = request.loop.gateway.router
     guard let (route, name) = router.find("GET", path), paths.contains(route.operation),
@@ -32,14 +50,14 @@ enum TicketHandlers {
         "/path",
         "the path must be /v1/streams/NAME/records, /v1/stream/PATH, /v1/views/NAME/rows or "
           + "/v1/views/NAME/rows/KEY without a query string, or /v1/records?streams=NAME,NAME or "
-          + "/v1/records?prefix=TEXT.")
+          + "/v1/records?prefix=TEXT, or /v1/sql with a statement in the field `sql`.")
     }
     try request.require(.readStreams, on: name)
     request.audited?.target = path
     guard let condition = try object.text("where"),
       let spec = FilterSpec(pinned: condition, condition: nil, projection: nil)
     else {
-      return try issue(request, path, of: name, ttl: ttl, condition: nil)
+      return try issue(request, path, scopes: reading([name]), validity)
     }
     guard route.resource == .stream else {
       throw JSONFields.badValue(
@@ -60,7 +78,7 @@ enum TicketHandlers {
           problem.facts.append(("pointer", .text("/where")))
           throw problem
         }
-        try issue(request, path, of: name, ttl: ttl, condition: condition)
+        try issue(request, path, scopes: reading([name]), validity, condition: condition)
       } catch {
         request.fail(error)
       }
@@ -69,7 +87,7 @@ enum TicketHandlers {
 
   /// Issues a ticket for a multi-stream read. It is valid only for the list or prefix in `path`.
   private static func issue(
-    _ request: Request, forStreamsIn path: String, ttl: Duration, condition: String?
+    _ request: Request, forStreamsIn path: String, _ validity: Validity, condition: String?
   ) throws(Problem) {
     guard condition == nil else {
       throw JSONFields.badValue("/where", "a multi-stream read cannot have a SQL condition.")
@@ -78,7 +96,85 @@ enum TicketHandlers {
     let selection = try StreamSelection(try Query(query, known: ["streams", "prefix"]))
     try selection.authorize(request)
     request.audited?.target = selection.target
-    try issue(request, selection.target, of: nil, ttl: ttl, condition: nil)
+    try issue(request, selection.target, scopes: request.access.scopes.onlyReading, validity)
+  }
+
+  /// Issues a ticket for one statement with its parameters, after a worker has compiled it and found its streams.
+  private static func issue(
+    _ request: Request, forStatementIn object: JSONFields, path: String, _ validity: Validity
+  ) throws(Problem) {
+    // The audit log must not contain the statement or its parameters.
+    request.audited?.target = StatementURL.path
+    try request.require(.runSQL, on: nil)
+    guard object["where"] == nil else {
+      throw JSONFields.badValue(
+        "/where", "a ticket for a statement cannot have a condition. Add it to the statement.")
+    }
+    let query = try statementQuery(in: object, path: path, request)
+    let parsed = try StatementRequest(query)
+    guard request.access.basis != nil else {
+      throw JSONFields.badValue(
+        "/path",
+        "a ticket cannot restrict a client while authentication is off. Create a token first, or "
+          + "use GET /v1/sql without a ticket.")
+    }
+    let target = StatementURL(query).target
+    guard target.utf8.count <= statementTargetBytesMax else {
+      throw JSONFields.badValue(
+        "/sql",
+        "the statement and its parameters need \(target.utf8.count) bytes in the ticket's URL, "
+          + "but the limit is \(statementTargetBytesMax). Shorten the statement, or move part of "
+          + "it into a view.")
+    }
+    let options = statementOptions.compactMap { name in query[name].map { "&\(name)=\($0)" } }
+    StatementExecution(request, parsed).check(on: try request.statements()) { names in
+      do throws(Problem) {
+        let scopes = Scopes(reading(names).all + [Scope("sql:run")].compactMap { $0 })
+        try issue(request, target, options: options.joined(), scopes: scopes, validity)
+      } catch {
+        request.fail(error)
+      }
+    }
+  }
+
+  /// The parameters of `GET /v1/sql` that the holder of a ticket may change.
+  private static let statementOptions = ["format", "escape_formulas", "fresh"]
+
+  /// Returns the query string of `path`, to which the fields `sql` and `params` are added.
+  private static func statementQuery(in object: JSONFields, path: String, _ request: Request)
+    throws(Problem) -> Query
+  {
+    var text = String(path.dropFirst(StatementURL.path.count + 1))
+    if let sql = try object.text("sql") {
+      let target = StatementURL(sql: sql, parameters: try parameterText(in: request)).target
+      text += "&" + target.dropFirst(StatementURL.path.count + 1)
+    } else if text.isEmpty || object["params"] != nil {
+      throw Problem(
+        .missingField, "The field \"sql\" is required.", facts: [("pointer", .text("/sql"))])
+    }
+    return try Query(text, known: ["sql", "params"] + statementOptions)
+  }
+
+  /// Returns the field `params` as it was sent, so that its numbers stay exact.
+  private static func parameterText(in request: Request) throws(Problem) -> String? {
+    guard let body = try RequestJSON(of: request).bytes() else { return nil }
+    let text = body.withUnsafeReadableBytes { bytes -> String? in
+      guard let object = try? JSONBody(bytes).value else { return nil }
+      var found: String?
+      JSONScanner.forEachMember(in: object) { name, range in
+        if name == "params" { found = String(decoding: object[range], as: UTF8.self) }
+        return true
+      }
+      return found
+    }
+    guard text?.utf8.first.map("{[".utf8.contains) ?? true else {
+      throw JSONFields.wrongType("/params", "an object or an array")
+    }
+    return text
+  }
+
+  private static func reading(_ streams: [String]) -> Scopes {
+    Scopes(streams.compactMap { Scope("streams:read:\($0)") })
   }
 
   private static func checkPinned(_ condition: String, _ request: Request) throws(Problem) {
@@ -96,17 +192,20 @@ enum TicketHandlers {
     }
   }
 
+  /// - Parameter options: Query parameters for the URL that the ticket does not restrict, each after an ampersand.
   private static func issue(
-    _ request: Request, _ path: String, of name: String?, ttl: Duration, condition: String?
+    _ request: Request, _ path: String, options: String = "", scopes: Scopes, _ validity: Validity,
+    condition: String? = nil
   ) throws(Problem) {
     let now = request.loop.gateway.clock.now
-    let end = now + ttl
+    let end = now + validity.ttl
     let ticket = try request.loop.gateway.makeTicket(
-      request.access, path, of: name, condition: condition, until: end, now: now)
+      request.access, path, scopes: scopes, condition: condition, isReusable: validity.isReusable,
+      until: end, now: now)
     request.respondJSON(201, headers: [("cache-control", "no-store")]) {
       JSONValue.object([
         "ticket": .string(ticket),
-        "url": .string("\(path)\(name == nil ? "&" : "?")ticket=\(ticket)"),
+        "url": .string("\(path)\(options)\(path.contains("?") ? "&" : "?")ticket=\(ticket)"),
         "expires_at": .string(RFC3339.text(end)),
       ]).write(into: &$0)
     }
@@ -156,21 +255,20 @@ extension Router {
 // MARK: - Issuing and verifying
 
 extension Gateway {
-  /// - Parameter stream: Nil if `path` selects several streams.
+  /// - Parameter scopes: The scopes that `path` needs. A ticket contains them if its token is a JWT.
   /// - Throws: `overloaded`
   func makeTicket(
-    _ access: Access, _ path: String, of stream: String?, condition: String?, until end: Timestamp,
+    _ access: Access, _ path: String, scopes: Scopes, condition: String?, isReusable: Bool,
+    until end: Timestamp,
     now: Timestamp
   ) throws(Problem) -> String {
     // While authentication is off, tickets are never checked.
     guard let basis = access.basis else { return "none-needed" }
-    let scopes =
-      stream.map { Scopes([Scope("streams:read:\($0)")].compactMap { $0 }) }
-      ?? access.scopes.onlyReading
     let (token, key) = try sealed(basis.token, basis.key, scopes)
     var seal = AccessSeal(.ticket, until: end, node: ownName, token: token)
     seal.condition = condition
-    guard tickets.add(seal, at: now) else {
+    seal.isReusable = isReusable
+    guard isReusable || tickets.add(seal, at: now) else {
       throw Problem(.overloaded, "Too many unused tickets are outstanding. Retry later.")
     }
     return seal.text(key.sealing, for: path)
