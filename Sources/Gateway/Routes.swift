@@ -6,6 +6,10 @@ enum Routes {
     + connectors + inboxes + queries + views
     + cluster + tokens + browsers + monitoring + operation
 
+  private static let readStream = ReadHandlers.readStream(exporter: TableExport.start)
+  private static let readShard = ReadHandlers.readShard(exporter: TableExport.start)
+  private static let listRows = RowHandlers.list(exporter: TableExport.start)
+
   static let streams: [Route] = [
     Route(
       "GET", "/v1/streams", "listStreams", async: StreamHandlers.list, .refreshesCatalog,
@@ -54,12 +58,10 @@ enum Routes {
       [.isBulk, .isCompressible],
       on: .stream, needs: .readStreams),
     Route(
-      "GET", "/v1/streams/{stream}/records", "readStream",
-      ReadHandlers.readStream(exporter: TableExport.start),
+      "GET", "/v1/streams/{stream}/records", "readStream", readStream,
       [.isBulk, .isCompressible, .servesWhileStopping, .exports], on: .stream, needs: .readStreams),
     Route(
-      "GET", "/v1/streams/{stream}/shards/{shard}/records", "readShard",
-      ReadHandlers.readShard(exporter: TableExport.start),
+      "GET", "/v1/streams/{stream}/shards/{shard}/records", "readShard", readShard,
       [.isBulk, .isCompressible, .servesWhileStopping, .exports], on: .stream, needs: .readStreams),
     Route(
       "POST", "/v1/streams/{stream}/records", "appendToStream", AppendHandlers.appendToStream,
@@ -129,7 +131,7 @@ enum Routes {
       "POST", "/v1/views/{view}:reset", "resetView", async: QueryHandlers(.view).reset,
       .refreshesCatalog, on: .view, needs: .manageQueries),
     Route(
-      "GET", "/v1/views/{view}/rows", "listRows", RowHandlers.list(exporter: TableExport.start),
+      "GET", "/v1/views/{view}/rows", "listRows", listRows,
       [.isBulk, .isCompressible, .servesWhileStopping, .servesOnAnyNode, .exports], on: .view,
       needs: .readStreams),
     Route(
