@@ -3591,7 +3591,12 @@ paths:
 
   /v1/tokens/{token}/resources:
     parameters:
-      - $ref: "#/components/parameters/token"
+      - name: token
+        in: path
+        required: true
+        description: The name of the token, or `jwt:SUBJECT` as in `created_by`.
+        schema: { type: string, minLength: 1 }
+        example: ci
     get:
       operationId: listTokenResources
       security: [{ token: [admin] }]

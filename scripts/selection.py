@@ -130,8 +130,9 @@ def touched(files: Iterable[str]) -> Selection:
 
 def python_tests(file: str) -> Iterable[pathlib.Path]:
     path = ROOT / file
-    # The transport tests are a package, whose relative imports the search below does not follow.
-    if path.name == "conftest.py" or path.parent.name == "transport" and not path.name.startswith("test_"):
+    # These tests are packages, whose relative imports the search below does not follow.
+    is_in_package = path.parent.name in ("composition", "transport") and not path.name.startswith("test_")
+    if path.name == "conftest.py" or is_in_package:
         return list(path.parent.rglob("test_*.py"))
     if file not in TOUCHED and path.suffix == ".py" and path in (known := python_files()):
         # A test itself, or what tests import: those that do, by whatever way.

@@ -171,6 +171,13 @@ package final class Request {
     return name
   }
 
+  /// Returns the first path parameter as the name of a token, or as `jwt:SUBJECT`.
+  package func clientName() throws(Problem) -> String {
+    let decoded = PercentCoding.decoded(text(of: headInfo.match.first!), plusIsSpace: false)
+    if let decoded, decoded.hasPrefix(SignedTokenRules.holderPrefix) { return decoded }
+    return try name()
+  }
+
   /// Returns the stream named by the first path parameter.
   package func stream() throws(Problem) -> Stream {
     let name = try name()

@@ -66,6 +66,8 @@ final class QueryRun {
   private var source: StepSource?
   /// Continues once the commit in flight is durable.
   private var whenDurable: (() -> Void)?
+  /// Lets an idle query notice that a stream that it writes was deleted.
+  private var watchedOutputs: [(shard: Shard, watch: Shard.TrimWatch, failure: QueryFailure)] = []
   private var lastStepBytes = 0
   /// The number of records that the last step added to the tables of `latest` joins.
   private(set) var lastLookupRecords = 0
@@ -125,7 +127,7 @@ final class QueryRun {
     phase = .ended
     source?.stop()
     loader?.close()
-    (source, loader, log, whenDurable) = (nil, nil, nil, nil)
+    (source, loader, log, whenDurable, watchedOutputs) = (nil, nil, nil, nil, [])
   }
 
   private func fail(_ failure: QueryFailure) {
@@ -283,6 +285,7 @@ final class QueryRun {
     guard wantsSteps else { return source.take()?.stop() ?? () }
     do throws(QueryFailure) {
       if source == nil { source = try makeSource(at: progress.input) }
+      if let gone = watchedOutputs.first(where: \.shard.isRemoved) { throw gone.failure }
     } catch {
       return fail(error)
     }
@@ -302,7 +305,20 @@ final class QueryRun {
   }
 
   private func makeSource(at position: InputPosition) throws(QueryFailure) -> StepSource? {
-    _ = try outputs()
+    let (output, deadLetters) = try outputs()
+    let wake = resume { (run, _: Void) in
+      if run.watchedOutputs.contains(where: \.shard.isRemoved) { run.proceed() }
+    }
+    // A view's stream is deleted only with the view.
+    watchedOutputs = [
+      (query.kind == .query ? output : nil, "output"), (deadLetters, "dead-letter"),
+    ]
+    .compactMap { [executor] stream, role in
+      stream.map {
+        let watch = $0.shards[0].watchClose { executor.execute { wake(()) } }
+        return ($0.shards[0], watch, .deleted($0.name, role: role))
+      }
+    }
     var streams: [Stream] = []
     for input in query.spec.inputs {
       guard let stream = engine.stream(of: input.stream) else {

@@ -80,7 +80,7 @@ public struct Quota: Sendable {
       var received = TokenBucket()
       var sent = TokenBucket()
       var live = 0
-      /// The bytes reserved by appends that are in flight.
+      /// The bytes reserved by appends that are in flight, or by the state of a token's live statements.
       var heldBytes = 0
       /// The size of a token's streams at the last measurement, plus the bytes that the token has appended since.
       var storedBytes: Int?

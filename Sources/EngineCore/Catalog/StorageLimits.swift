@@ -80,6 +80,16 @@ extension Engine {
     try StorageLimit(.storedBytes, of: stream.quota, self)?.hold(bytes, in: stream, on: executor)
   }
 
+  /// Reserves `bytes` of the token's `stored_bytes` limit for state that the catalog does not know.
+  package func holdTemporaryState(
+    _ bytes: Int, _ quota: Quota, _ scopes: Scopes, on executor: any Executor
+  ) throws(Quota.Refusal) -> Quota.Hold {
+    try countStored(bytes, quota, scopes, on: executor)
+    quota.refundStored(bytes)
+    quota.use.state.withLock { $0.heldBytes += bytes }
+    return Quota.Hold(quota.use, bytes: bytes)
+  }
+
   /// Rejects an append before its body arrives if `stream` is full. In a cluster, only `holdRoom` checks the limit.
   public func checkRoom(in stream: Stream) throws(Quota.Refusal) {
     try StorageLimit(.storedBytes, of: stream.quota, self)?.checkNotFull(stream)
@@ -154,7 +164,7 @@ private struct StorageLimit: Sendable {
     }
     try use.state.withLock { state throws(Quota.Refusal) in
       let stored = state.storedBytes ?? 0
-      guard stored + bytes <= max else { throw rejection }
+      guard stored + state.heldBytes + bytes <= max else { throw rejection }
       state.storedBytes = stored + bytes
     }
   }

@@ -39,7 +39,7 @@ enum RelatedResources {
   /// `GET /v1/tokens/{token}/resources`. The token need not exist, so that the list is available after a revocation.
   static func ofToken(_ request: Request) throws(Problem) {
     let page = try Page(try request.query(["page_size", "page_token"]))
-    let (token, ledger) = (try request.name(), request.engine.catalog.ledger)
+    let (token, ledger) = (try request.clientName(), request.engine.catalog.ledger)
     let found = try entries(after: page.after, limit: page.size + 1) {
       ledger.created(by: token, $0, after: $1, limit: $2)
     }

@@ -35,6 +35,9 @@ final class TemporaryQuerySlots: Sendable {
 /// Authorizes the inputs, and then passes steps from a `StepSource` to a session with temporary state. It stops when
 /// the client disconnects or loses a scope. Must be used only on the request's event loop.
 final class TemporaryQuery {
+  /// A token that has used up its `stored_bytes` can still run statements with this much state.
+  private static let freeStateBytes = 1 << 20
+
   private let request: Request
   private let settings: QuerySettings
   private let queries: Queries
@@ -46,6 +49,8 @@ final class TemporaryQuery {
   private var source: StepSource?
   private(set) var session: (any ContinuousSession)?
   private var staleViewWarnings: [String] = []
+  private var holds: [Quota.Hold] = []
+  private var allowedStateBytes = freeStateBytes
   private var stepCount: Int64 = 0
   private var fields = FieldObservations()
   private var rejections: [RejectedRecord.Reason: (count: Int, first: String)] = [:]
@@ -76,6 +81,7 @@ final class TemporaryQuery {
 
   /// - Throws: `sql_busy`
   func start(_ consumer: any TemporaryQueryConsumer) throws(Problem) {
+    let holds = isPreview ? [] : try request.holdQuery(isNew: true, streams: [])
     guard slots.take() else {
       throw Problem(
         .sqlBusy,
@@ -85,7 +91,7 @@ final class TemporaryQuery {
             : "live statements. Close one, or create a view, which many clients can follow.")
       )
     }
-    self.consumer = consumer
+    (self.consumer, self.holds) = (consumer, holds)
     request.exchange.onClose = { [self] in stop() }
     authorization = request.staysOpen()
     authorization?.onEnd = { [weak self] in self?.fail($0) }
@@ -104,7 +110,7 @@ final class TemporaryQuery {
     for stream in source?.streams ?? [] { stream.endUse() }
     source?.stop()
     session?.close()
-    (source, session) = (nil, nil)
+    (source, session, holds) = (nil, nil, [])
     slots.release()
     request.exchange.onClose = nil
     request.exchange.onDrain = nil
@@ -198,6 +204,7 @@ final class TemporaryQuery {
         case .failure(let error): fail(error)
         case .success(let result):
           count(step, result)
+          do throws(Problem) { try holdState(result.size.bytes) } catch { return fail(error) }
           source?.advance(result)
           stepCount += 1
           session?.commit(
@@ -206,6 +213,14 @@ final class TemporaryQuery {
           consumer?.stepped(result) { [self] in takeStep() }
         }
       })
+  }
+
+  /// Counts the state against the token's `stored_bytes` limit, in amounts that keep the number of holds small.
+  private func holdState(_ bytes: Int) throws(Problem) {
+    guard bytes > allowedStateBytes else { return }
+    let growth = max(bytes - allowedStateBytes, allowedStateBytes / 8)
+    if let hold = try request.holdTemporaryState(growth) { holds.append(hold) }
+    allowedStateBytes += growth
   }
 
   private func count(_ step: ContinuousStep, _ result: StepResult) {

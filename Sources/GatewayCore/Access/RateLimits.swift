@@ -53,6 +53,14 @@ extension Request {
     }
   }
 
+  /// Reserves the quota for the state of a live statement or preview, for as long as the caller keeps the result.
+  package func holdTemporaryState(_ bytes: Int) throws(Problem) -> Quota.Hold? {
+    guard let quota = access.basis?.token.quota else { return nil }
+    return try quota.check { () throws(Quota.Refusal) in
+      try engine.holdTemporaryState(bytes, quota, access.scopes, on: executor)
+    }
+  }
+
   /// Reserves the quota for the streams that a query or view will create, and for itself if it is new. The caller must
   /// keep the result until they exist.
   /// - Throws: `quota_full`

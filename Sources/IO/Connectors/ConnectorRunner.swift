@@ -371,7 +371,8 @@ final class ConnectorRunner {
     if position.stream == nil, removed > 0 {
       log.write(
         .warn,
-        "The first \(removed) records of the stream were removed by retention before they were read."
+        "The first \(removed) records of the stream were removed by retention before they were "
+          + "read."
       )
     }
     let start =

@@ -107,3 +107,15 @@ def test_a_planned_move_loads_the_state_first_and_fails_no_read(cluster):
                 is_done.set()
         assert statuses.result() == {200}
     until(lambda: server.request("DELETE", "/v1/views/current").status == 204, "the view is deleted")
+
+
+def test_every_node_notices_that_an_idle_input_was_deleted(cluster):
+    server, names = AnyNode(cluster), [f"orphan{number}" for number in range(6)]
+    server.create("gone")
+    for name in names:
+        create(server, "views", name, "SELECT count(*) AS n FROM gone")
+        rows(server, name)
+    assert server.request("DELETE", "/v1/streams/gone?force=true").status == 204
+    for name in names:
+        wait_for(server, f"/v1/views/{name}", lambda view: view["state"] == "failed")
+        server.request("DELETE", f"/v1/views/{name}")

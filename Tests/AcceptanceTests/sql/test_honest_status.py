@@ -132,3 +132,12 @@ def test_a_paused_view_reports_its_size_after_its_state_was_rebuilt(server):
     assert len(server.get("/v1/views/stock/rows").json["items"]) == 1
     after = wait_for(server, "/v1/views/stock", lambda view: view["lag"] == "0")
     assert (after["state_rows"], after["state_bytes"]) == ("1", before["state_bytes"])
+
+
+def test_an_idle_query_fails_when_its_output_is_deleted(server, stream):
+    query = f"/v1/queries/{stream}"
+    create(server, "queries", stream, f'SELECT * FROM "{stream}"', into=f"{stream}.copy")
+    wait_for(server, query, lambda status: status["state"] == "running")
+    assert server.request("DELETE", f"/v1/streams/{stream}.copy?force=true").status == 204
+    wait_for(server, query, lambda status: status["state"] == "failed")
+    server.request("DELETE", query)

@@ -177,3 +177,12 @@ def test_errors_quote_records_only_to_tokens_that_may_read_them(server, admin):
         assert response.status == 200 and secret not in response.body.decode(), response
     assert "streams:read" in operator.get("/v1/queries/costs").json["last_error"]["message"]
     assert secret not in server.log_text()
+
+
+def test_a_live_statement_counts_against_the_limits_of_its_token(admin):
+    admin.create("wide")
+    append(admin, "wide", [{"k": f"{n:0500}"} for n in range(8000)])
+    tenant = token(admin, "acme", ["sql:run", "streams:read:wide"], stored_bytes="100KiB")
+    response = tenant.request("POST", "/v1/sql?live=ndjson", {"sql": "SELECT k, count(*) FROM wide GROUP BY k"})
+    assert b"quota_full" in response.body.splitlines()[-1]
+    assert listed(admin, "/v1/tokens/jwt:ada/resources") == []
