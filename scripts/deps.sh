@@ -6,7 +6,7 @@ cd "$(dirname "$0")/.."
 
 build=(
   libnghttp2-dev libssl-dev libjansson-dev libcurl4-openssl-dev libsqlite3-dev libnats-dev zlib1g-dev
-  libzstd-dev pkg-config git make ca-certificates
+  libzstd-dev pkg-config git make ca-certificates tzdata
   # What Swift's own programs need to start and to link.
   g++ libncurses6 libxml2
 )

@@ -121,7 +121,7 @@ class Package:
             f"  * See CHANGELOG.md in the source repository.\n\n -- {maintainer}  {stamp}\n")
         fields = {
             "version": self.version, "architecture": self.architecture, "maintainer": maintainer,
-            "kilobytes": tree.kilobytes, "depends": f"{depends(program, nats)}, ca-certificates",
+            "kilobytes": tree.kilobytes, "depends": f"{depends(program, nats)}, ca-certificates, tzdata",
         }
         files = [path for path in sorted(tree.folder.rglob("*")) if path.is_file()]
         sums = output("md5sum", *(path.relative_to(tree.folder) for path in files), cwd=tree.folder)

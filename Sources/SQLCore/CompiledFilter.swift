@@ -45,12 +45,6 @@ package final class CompiledFilter {
       result.failures += outcome.failures
       // The projection sees a subset of the condition's records.
       observations.records = max(0, observations.records - result.fields.records)
-      for (name, field) in result.fields.fields where observations.fields[name] != nil {
-        result.fields.fields[name]?.isComparedWithText =
-          field.isComparedWithText || observations.fields[name]?.isComparedWithText == true
-        result.fields.fields[name]?.isComparedWithNumber =
-          field.isComparedWithNumber || observations.fields[name]?.isComparedWithNumber == true
-      }
       result.fields.merge(observations)
     }
     result.failures = result.failures.filter { $0.offset < result.end }.sorted {

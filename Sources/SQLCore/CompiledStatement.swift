@@ -6,32 +6,50 @@ final class CompiledStatement {
   static let streamsMax = 32
 
   let connection: SQLConnection
+  /// The statement that runs.
   private(set) var handle: OpaquePointer?
-  private(set) var comparisons: FieldComparisons
+  /// The result columns of the statement as it was written.
+  private(set) var resultColumns: [ResultColumn] = []
   private var schema: SchemaDiscovery
   private var tables: [RecordTable] = []
+  private let parameterKinds: [String: ValueKind]
   private lazy var dashedNames = text.outline.dashedNames
+  private lazy var likelyStrings = Set(text.outline.likelyStrings.map { text.tokens[$0].text })
 
   var text: SQLText { schema.text }
   var columns: TableColumns { schema.columns }
   var usesHeaders: Bool { plans.contains(where: \.usesHeaders) }
   private var plans: some Sequence<ScanPlan> { tables.lazy.flatMap(\.plans) }
 
-  /// - Parameter openStream: Authorizes each stream that the text names.
+  /// - Parameters:
+  ///   - presence: Set for an ad-hoc statement, whose names are bound by the fields that its streams have.
+  ///   - openStream: Authorizes each stream that the text names.
   init(
     _ text: SQLText, on connection: SQLConnection, source: any TableSource,
-    parameterKinds: [String: SQLToken.Kind] = [:], openStream: (String) throws(SQLError) -> Void
+    parameterKinds: [String: ValueKind] = [:], presence: (any FieldPresence)? = nil,
+    openStream: (String) throws(SQLError) -> Void
   ) throws(SQLError) {
     var text = text
     try text.checkTableFunctions()
     try text.checkPitfalls()
     text.makeLiteralsExact(using: connection)
-    text.convertComparedDates()
     self.connection = connection
-    comparisons = FieldComparisons(text.outline, parameterKinds: parameterKinds)
-    connection.comparedPaths = comparisons.paths
+    self.parameterKinds = parameterKinds
     schema = try SchemaDiscovery(text)
-    while let (message, offset) = try prepare() {
+    connection.checks.typesOfField = { [unowned self] name, stream in
+      columns.fields.firstIndex { $0.name == name }.map { types(ofField: $0, in: stream) } ?? []
+    }
+    let binder = presence.flatMap { NameBinder(text, presence: $0) }
+    var hasBoundOuterNames = false
+    while true {
+      guard let (message, offset) = try prepare() else {
+        // This can read records, so it waits until the statement is known to be valid.
+        guard !hasBoundOuterNames, let bindings = try binder?.bindOuterNames(), !bindings.isEmpty
+        else { break }
+        hasBoundOuterNames = true
+        try schema.apply(bindings)
+        continue
+      }
       if connection.deadline.hasPassed() { throw .interrupted }
       if let name = message.removing(prefix: "no such table: ") {
         try addTable(internalName: name, source: source, openStream: openStream)
@@ -40,6 +58,11 @@ final class CompiledStatement {
       } else if let rest = message.removing(prefix: "cannot join using column ") {
         let suffix = " - column not present in both tables"
         try schema.addJoinColumn(reported: String(rest.dropLast(suffix.count)))
+      } else if let name = message.removing(prefix: "ambiguous column name: "),
+        let bindings = try binder?.bind(ambiguous: SQLText.restoringNames(in: name)),
+        !bindings.isEmpty
+      {
+        try schema.apply(bindings)
       } else {
         throw schema.text.explain(message, offset: offset)
       }
@@ -48,9 +71,42 @@ final class CompiledStatement {
       throw text.error("Only SELECT statements are allowed.", at: 0)
     }
     try text.checkLiteralArguments()
+    resultColumns = ResultColumn.all(of: handle)
+    let sql = String(decoding: schema.text.rewritten, as: UTF8.self)
+    try replace(&handle, withRewriteOf: sql, isAdHoc: presence != nil)
   }
 
   deinit { sqlite3_finalize(handle) }
+
+  /// Applies the rules of `StatementRewriter`, which leave `text` and the layout of a view's state as they are.
+  /// - Parameters:
+  ///   - statement: The prepared form of `sql`, which reads this statement's tables.
+  ///   - columnKinds: The kinds of the columns that are not fields.
+  /// - Returns: The kinds of the result columns.
+  @discardableResult
+  func replace(
+    _ statement: inout OpaquePointer?, withRewriteOf sql: String,
+    columnKinds: [String: ValueKind] = [:], isAdHoc: Bool = false
+  ) throws(SQLError) -> [ValueKind] {
+    guard
+      let rewriter = StatementRewriter(
+        sql, columns: columns, declared: parameterKinds.merging(columnKinds) { $1 },
+        isAdHoc: isAdHoc, on: connection)
+    else {
+      connection.checks.notes.insert(StatementRewriter.uncheckedNote)
+      return []
+    }
+    guard let rewritten = rewriter.rewrite() else { return rewriter.resultKinds }
+    var replacement: OpaquePointer?
+    switch sqlite3_prepare_v2(connection.handle, rewritten, -1, &replacement, nil) {
+    case SQLITE_OK:
+      sqlite3_finalize(statement)
+      statement = replacement
+    case SQLITE_ERROR: connection.checks.notes.insert(StatementRewriter.uncheckedNote)
+    case let status: throw connection.takeError(status: status)
+    }
+    return rewriter.resultKinds
+  }
 
   /// Returns whether the statement produced a row. After an error, it must be reset.
   func step() throws(SQLError) -> Bool {
@@ -67,64 +123,75 @@ final class CompiledStatement {
     connection.callbackError = nil
   }
 
-  /// Returns the types that a field has had so far, in any table.
-  func types(ofField field: Int) -> FieldScanner.Types {
+  /// Returns the types that a field has had so far, in one stream or in all.
+  func types(ofField field: Int, in stream: String? = nil) -> FieldScanner.Types {
     var types: FieldScanner.Types = []
-    for plan in plans where plan.slotOfField[field] >= 0 {
-      types.formUnion(plan.scanner.pointee.slots[plan.slotOfField[field]].types)
+    for table in tables where stream == nil || table.stream == stream {
+      for plan in table.plans where plan.slotOfField[field] >= 0 {
+        types.formUnion(plan.scanner.pointee.slots[plan.slotOfField[field]].types)
+      }
     }
     return types
   }
 
   /// Returns the observations since the previous call. A field is listed only if a record was searched for it.
   func takeObservations() -> FieldObservations {
-    var all = FieldObservations()
+    var all = connection.checks.takeObservations()
+    let lookups = all.records
+    all.records = 0
     for plan in plans where plan.scanner.pointee.records > 0 {
-      var observations = FieldObservations()
-      observations.records = plan.scanner.pointee.records
-      for (slot, index) in plan.fields.enumerated() {
-        let name = schema.columns.fields[index].name
-        let types = plan.scanner.pointee.slots[slot].types
-        observations.fields[name] = field(
-          name, types: types, similarName: plan.scanner.pointee.similarNames[slot])
-        observations.notes.formUnion(comparisons.notes(about: name, types: types))
-      }
-      for (name, slot) in zip(plan.hiddenNames, plan.scanner.pointee.slots[plan.fields.count...])
-      where !slot.types.isEmpty {
-        observations.notes.insert(
-          "The stream \(plan.stream) has a field \(name), but that name refers to a result column "
-            + "or to json_each() here. For the field, qualify it with the stream or its alias."
-        )
-      }
+      all.merge(observations(of: plan))
       plan.scanner.pointee.resetObservations()
-      all.merge(observations)
     }
-    all.notes.formUnion(comparisons.notes.union(connection.notes))
+    if all.records == 0 { all.records = lookups }
+    all.notes.formUnion(connection.notes)
     connection.notes = []
-    for index in connection.comparedPaths.indices {
-      if let note = connection.comparedPaths[index].takeNote() { all.notes.insert(note) }
-    }
     return all
   }
 
-  private func field(
-    _ name: String, types: FieldScanner.Types, similarName: String?
-  ) -> FieldObservations.Field {
-    var field = FieldObservations.Field()
-    field.occurred = !types.isEmpty
-    field.wasText = types.contains(.text)
-    field.wasNumber = types.contains(.number)
-    field.isComparedWithText = comparisons.withText.contains(name)
-    field.isComparedWithNumber = comparisons.withNumber.contains(name)
-    guard !field.occurred else { return field }
-    let isLikelyText = comparisons.likelyStrings.contains { text.tokens[$0].text == name }
-    field.similarName =
-      isLikelyText ? "the text '\(name)', in single quotes" : similarName ?? dashedNames[name]
-    return field
+  private func observations(of plan: ScanPlan) -> FieldObservations {
+    var observations = FieldObservations()
+    observations.records = plan.scanner.pointee.records
+    for (slot, index) in plan.fields.enumerated() {
+      let name = columns.fields[index].name
+      let types = plan.scanner.pointee.slots[slot].types
+      var field = FieldObservations.Field()
+      field.occurred = !types.isEmpty
+      if !field.occurred {
+        field.similarName =
+          likelyStrings.contains(name)
+          ? "the text '\(name)', in single quotes"
+          : plan.scanner.pointee.similarNames[slot] ?? dashedNames[name]
+      }
+      // `*` makes a scan look for the fields of the other streams too.
+      let streams = connection.checks.streamsOfField[name] ?? [plan.stream]
+      if streams.count > 1, streams.contains(plan.stream) {
+        observations.fields[FieldObservations.name(ofField: name, in: plan.stream)] = field
+      }
+      field.wasText = types.contains(.text)
+      field.wasNumber = types.contains(.number)
+      let uses = streams.flatMap { connection.checks.uses(ofField: name, in: $0) }
+      field.isComparedWithText = uses.contains(.text)
+      field.isComparedWithNumber = uses.contains(.number)
+      observations.fields[name] = field
+      if types.contains(.roundedNumber) {
+        observations.notes.insert(
+          "The field \(name) contains numbers with more than 17 digits, which are rounded. To keep "
+            + "all digits, select _value->'\(name)'.")
+      }
+    }
+    for (name, slot) in zip(plan.hiddenNames, plan.scanner.pointee.slots[plan.fields.count...])
+    where !slot.types.isEmpty {
+      observations.notes.insert(
+        "The stream \(plan.stream) has a field \(name), but that name refers to a result column "
+          + "or to json_each() here. For the field, qualify it with the stream or its alias.")
+    }
+    return observations
   }
 
   /// Compiles the text with the current columns. Returns SQLite's complaint, or nil on success.
   private func prepare() throws(SQLError) -> (message: String, offset: Int?)? {
+    sqlite3_finalize(handle.take())
     for table in tables { try table.declare(schema.columns) }
     let sql = (schema.text.rewritten + [0]).map { CChar(bitPattern: $0) }
     let status = sqlite3_prepare_v2(connection.handle, sql, Int32(sql.count), &handle, nil)
@@ -167,5 +234,22 @@ final class CompiledStatement {
     // Newer versions of SQLite add advice to a name in double quotes.
     let advice = "\" - should this be a string literal in single-quotes?"
     return name.hasSuffix(advice) ? String(name.dropFirst().dropLast(advice.count)) : name
+  }
+}
+
+/// A column of a prepared statement's result.
+struct ResultColumn {
+  /// The name in SQLite. See `SQLText.restoringNames`.
+  var internalName: String
+  /// The field that the column shows unchanged, if any.
+  var field: Int?
+
+  static func all(of statement: OpaquePointer?) -> [ResultColumn] {
+    (0..<sqlite3_column_count(statement)).map { index in
+      let type = sqlite3_column_decltype(statement, index).map { String(cString: $0) }
+      return ResultColumn(
+        internalName: sqlite3_column_name(statement, index).map { String(cString: $0) } ?? "",
+        field: type.flatMap(TableColumns.field))
+    }
   }
 }

@@ -3,6 +3,9 @@
 // SQLite parses, plans and executes. This module presents records to it as rows:
 //
 // - Text: tokenizes the user's SQL, applies the rules that SQLite does not have, and explains errors.
+// - Syntax: parses a statement, and works out what its names refer to.
+// - Rewriting: corrects or observes what SQLite would silently read in an unexpected way.
+// - Time: parses, orders and formats times, with time zones.
 // - Tables: a virtual table for each stream, whose columns are discovered while the statement is compiled.
 // - JSON: locates fields in stored records without copying them.
 // - Functions: the allowlist, and the functions that replace or extend SQLite's.
@@ -37,6 +40,9 @@ package enum SQLEngine {
     if let temporaryDirectory { setenv("SQLITE_TMPDIR", temporaryDirectory, 1) }
     setenv("TZ", "UTC0", 1)
     tzset()
+    // Both need files, which the sandbox is about to take away.
+    _ = TimeZone.files
+    _ = Digest.sha256(RawBytes(literal: "0"))
   }
 
   /// Limits the heap of all connections in the process, including the state of aggregates.

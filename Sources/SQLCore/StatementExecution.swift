@@ -20,6 +20,7 @@ final class StatementRun {
   private let timeLimit: Duration
   private let connection: SQLConnection
   private let source: StreamSource
+  private var opened: [String: Result<Void, SQLError>] = [:]
   private var output = ByteBuffer()
   private var outputRows = 0
   private var lastSendNanoseconds = Deadline.nowNanoseconds
@@ -31,6 +32,7 @@ final class StatementRun {
     connection = try SQLConnection(isDeterministic: false)
     source = StreamSource(host: host, connection: connection)
     connection.deadline = .wallTime(timeLimit)
+    connection.yieldsOften = true
     var now = timespec()
     clock_gettime(CLOCK_REALTIME, &now)
     connection.statementTime.milliseconds =
@@ -78,14 +80,24 @@ final class StatementRun {
       let waited = Deadline.nowNanoseconds - lastSendNanoseconds
       if outputRows > 0, waited > Self.sendDelayNanoseconds { try send() }
     }
+    // A view numbers its rows differently in a lookup, and these joins recognize a row by its offset.
+    source.usesKeyIndex = !text.tokens.contains { $0.syntax == "right" || $0.syntax == "full" }
+    let fields = StreamFields(of: text, source: source, open: open)
+    defer { fields.close() }
     let statement = try CompiledStatement(
       text, on: connection, source: source, parameterKinds: parameters.kinds(in: text.tokens),
-      openStream: host.open)
+      presence: fields, openStream: open)
     try parameters.bind(to: statement)
     if text.outline.hasSubqueryWithSeveralStreamStars {
       connection.notes.insert(Self.severalStarsNote)
     }
     return statement
+  }
+
+  private func open(_ stream: String) throws(SQLError) {
+    let outcome = opened[stream] ?? Result { () throws(SQLError) in try host.open(stream: stream) }
+    opened[stream] = outcome
+    try outcome.get()
   }
 
   /// Writes the formats whose columns must be known before the first row.

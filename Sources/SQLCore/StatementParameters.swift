@@ -27,12 +27,20 @@ struct StatementParameters {
     }
   }
 
-  /// Returns `.string` or `.number` for the named parameters of those types.
-  func kinds(in tokens: [SQLToken]) -> [String: SQLToken.Kind] {
-    var kinds: [String: SQLToken.Kind] = [:]
+  /// Returns the kinds of the named and numbered parameters that are text or numbers.
+  func kinds(in tokens: [SQLToken]) -> [String: ValueKind] {
+    var kinds: [String: ValueKind] = [:]
     for token in tokens where token.kind == .parameter {
-      guard let first = named[Self.withoutPrefix(token.text)]?.first else { continue }
-      if first <= UInt8(ascii: "9") { kinds[token.text] = first == 0x22 ? .string : .number }
+      let name = Self.withoutPrefix(token.text)
+      let numbered = Int(name).flatMap {
+        positional.indices.contains($0 - 1) ? positional[$0 - 1] : nil
+      }
+      (numbered ?? named[name])?.withUnsafeBytes { json in
+        SQLValue.decoding(json: json) { value in
+          if case .text(let text) = value { kinds[token.text] = ValueKind(text: text.string) }
+          if value.number != nil { kinds[token.text] = .number }
+        }
+      }
     }
     return kinds
   }
@@ -82,7 +90,7 @@ struct StatementParameters {
       }
       if value.first == UInt8(ascii: "["), let use,
         case let before = text.outline.syntax(at: use - 1),
-        before == "like" || FieldComparisons.isComparison(before)
+        before == "like" || StatementOutline.comparisons.contains(before)
       {
         statement.connection.notes.insert(
           "The parameter \(label) is an array, which never equals text or a number.")

@@ -24,6 +24,7 @@ final class StreamScan: HistoryConsumer {
 
   private let hub: TailHub
   private let key: [UInt8]?
+  private let newestCount: Int?
   private var shards: [Shard] = []
   private var starts: [Offset] = []
   private var stops: [Offset] = []
@@ -38,6 +39,7 @@ final class StreamScan: HistoryConsumer {
   init(_ scan: TableScan, of snapshot: StreamSnapshot, on hub: TailHub) {
     self.hub = hub
     key = scan.key
+    newestCount = scan.newestCount.map { max($0, 1) }
     let times = scan.timesMilliseconds
     if scan.offsets.upperBound >= 0, times.upperBound >= 0, times.lowerBound <= Self.timeMax {
       for shard in snapshot.stream.shards where scan.shards.contains(Int64(shard.index)) {
@@ -94,6 +96,12 @@ final class StreamScan: HistoryConsumer {
   private func finishSearch() {
     pendingSearches -= 1
     guard pendingSearches == 0 else { return }
+    if let newestCount {
+      for slot in shards.indices
+      where starts[slot] < stops[slot] && stops[slot].distance(from: starts[slot]) > newestCount {
+        starts[slot] = Offset(stops[slot].rawValue - UInt64(newestCount))
+      }
+    }
     if failure == nil, !shards.isEmpty {
       history = HistoryReader(shards, HistoryScan(from: starts, to: stops), key: key, on: hub)
       history?.consumer = self

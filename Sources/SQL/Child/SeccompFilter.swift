@@ -51,6 +51,7 @@ struct SeccompFilter {
     SystemCall(x86: 28, arm: 233),  // madvise
     SystemCall(x86: 3, arm: 57),  // close
     SystemCall(x86: 202, arm: 98),  // futex
+    SystemCall(x86: 24, arm: 124),  // sched_yield
     SystemCall(x86: 39, arm: 172),  // getpid
     SystemCall(x86: 186, arm: 178),  // gettid
     SystemCall(x86: 318, arm: 278),  // getrandom

@@ -40,9 +40,12 @@ final class ContinuousStatement {
     let text = try Self.checkedText(of: definition)
     parameters = try StatementParameters(json: definition.parameters)
     let catalog = TableCatalog(definition)
+    let bounds: [String: ValueKind] =
+      definition.window == nil ? [:] : [":start": .instant, ":end": .instant]
     compiled = try CompiledStatement(
       text, on: SQLConnection(isDeterministic: true), source: catalog,
-      parameterKinds: parameters.kinds(in: text.tokens), openStream: { _ in })
+      parameterKinds: parameters.kinds(in: text.tokens).merging(bounds) { $1 },
+      openStream: { _ in })
     try parameters.bind(to: compiled, reserved: definition.window == nil ? [] : ["start", "end"])
     inputs = try Self.inputs(of: definition, text: text, tables: Set(catalog.tables.keys))
     tables = inputs.compactMap { catalog.tables[$0.table] }
@@ -62,8 +65,11 @@ final class ContinuousStatement {
   }
 
   /// Prepares SQL that reads the same tables and has the same parameter numbers.
-  func derive(_ sql: String) throws(SQLError) -> DerivedStatement {
-    let derived = try DerivedStatement(sql, on: connection)
+  /// - Parameter columnKinds: The kinds of the columns that are not fields.
+  func derive(_ sql: String, columnKinds: [String: ValueKind] = [:]) throws(SQLError)
+    -> DerivedStatement
+  {
+    let derived = try DerivedStatement(sql, from: compiled, columnKinds: columnKinds)
     try parameters.bind(to: compiled, derived: derived)
     return derived
   }
@@ -167,12 +173,20 @@ private final class TableCatalog: TableSource {
 /// A statement that the engine has built from parts of the user's.
 final class DerivedStatement {
   private(set) var handle: OpaquePointer?
+  private(set) var resultColumns: [ResultColumn] = []
+  private(set) var resultKinds: [ValueKind] = []
   private let connection: SQLConnection
 
-  fileprivate init(_ sql: String, on connection: SQLConnection) throws(SQLError) {
-    self.connection = connection
+  fileprivate init(
+    _ sql: String, from original: CompiledStatement, columnKinds: [String: ValueKind]
+  ) throws(SQLError) {
+    connection = original.connection
     let status = sqlite3_prepare_v2(connection.handle, sql, -1, &handle, nil)
-    guard status != SQLITE_OK else { return }
+    guard status != SQLITE_OK else {
+      resultColumns = ResultColumn.all(of: handle)
+      resultKinds = try original.replace(&handle, withRewriteOf: sql, columnKinds: columnKinds)
+      return
+    }
     let error = connection.takeError(status: status)
     guard error.kind == .failed else { throw error }
     throw SQLError(

@@ -18,6 +18,15 @@ enum AggregateFunctions {
     SQLFunction("min_by", 2, finalize: { ChosenValue.finalize($0) }) {
       FunctionCall.run($0, $1, $2, ChosenValue.minBy)
     },
+    SQLFunction(RewriteFunctions.latest, 3, finalize: { ChosenValue.finalize($0) }) {
+      FunctionCall.run($0, $1, $2, ChosenValue.latest)
+    },
+    SQLFunction(RewriteFunctions.single, 2, finalize: { ChosenValue.finalizeSingle($0) }) {
+      FunctionCall.run($0, $1, $2, ChosenValue.single)
+    },
+    SQLFunction("median", 1, finalize: { FunctionCall.run($0, 0, nil, Percentile.finalize) }) {
+      FunctionCall.run($0, $1, $2, Percentile.step)
+    },
     SQLFunction("percentile", 2, finalize: { FunctionCall.run($0, 0, nil, Percentile.finalize) }) {
       FunctionCall.run($0, $1, $2, Percentile.step)
     },
@@ -34,6 +43,8 @@ enum AggregateFunctions {
 private struct ChosenValue: BitwiseCopyable {
   private var value: OpaquePointer?
   private var rank: OpaquePointer?
+  private var offset: Int64
+  private var hasWarned: Bool
 
   static func first(_ call: FunctionCall) throws(SQLError) {
     guard let state = try call.state(Self.self), state.pointee.value == nil else { return }
@@ -49,6 +60,39 @@ private struct ChosenValue: BitwiseCopyable {
 
   static func maxBy(_ call: FunctionCall) throws(SQLError) { try choose(call, highest: true) }
   static func minBy(_ call: FunctionCall) throws(SQLError) { try choose(call, highest: false) }
+
+  /// `max_by` with an offset that decides between equal times. If that is equal too, the later row wins.
+  static func latest(_ call: FunctionCall) throws(SQLError) {
+    guard sqlite3_value_type(call.arguments[1]) != SQLITE_NULL,
+      let state = try call.state(Self.self)
+    else { return }
+    let offset = sqlite3_value_int64(call.arguments[2])
+    if let best = state.pointee.rank.map(SQLValue.init), !best.precedes(call[1]) {
+      guard !call[1].precedes(best), offset >= state.pointee.offset else { return }
+    }
+    state.pointee.offset = offset
+    try store(call.arguments[0], in: &state.pointee.value)
+    try store(call.arguments[1], in: &state.pointee.rank)
+  }
+
+  /// Warns if the group has several values. The second argument is the probe that names them.
+  static func single(_ call: FunctionCall) throws(SQLError) {
+    guard let state = try call.state(Self.self), !state.pointee.hasWarned else { return }
+    guard let first = state.pointee.value else {
+      return try store(call.arguments[0], in: &state.pointee.value)
+    }
+    guard !SQLValue(first).equals(call[0]) else { return }
+    state.pointee.hasWarned = true
+    call.warn(
+      "\(call.probe(1).label) is neither in GROUP BY nor inside an aggregate, and has several "
+        + "values "
+        + "in one group. The result shows an arbitrary one. Add it to GROUP BY, or use last().")
+  }
+
+  static func finalizeSingle(_ context: OpaquePointer?) {
+    finalize(context)
+    sqlite3_result_int(context, 1)
+  }
 
   static func finalize(_ context: OpaquePointer?) {
     FunctionCall.run(context) { call throws(SQLError) in
@@ -85,7 +129,7 @@ private struct Percentile: BitwiseCopyable {
 
   static func step(_ call: FunctionCall) throws(SQLError) {
     guard let state = try call.state(Self.self) else { return }
-    guard let percent = call[1].number, (0...100).contains(percent),
+    guard let percent = call.count == 1 ? 50 : call[1].number, (0...100).contains(percent),
       state.pointee.numbers.count == 0 || percent == state.pointee.percent
     else {
       throw SQLError(
@@ -99,7 +143,10 @@ private struct Percentile: BitwiseCopyable {
     if case .null = call[0] { return }
     guard let number = call[0].number, number.isFinite else {
       throw SQLError(
-        .failed, "percentile() received a value that is not a number. Use CAST(... AS REAL).")
+        .failed,
+        "\(call.count == 1 ? "median" : "percentile")() received a value that is not a number. "
+          + "Use CAST(... AS REAL)."
+      )
     }
     try state.pointee.numbers.append(element: number)
   }

@@ -39,6 +39,8 @@ struct FunctionCall {
   @inline(always)
   func finish(_ value: SQLValue) { value.setResult(of: context) }
 
+  func warn(_ note: String) { connection.notes.insert(note) }
+
   /// Returns what `write` appends to an empty buffer. The bytes are valid until the next function uses the buffer.
   func build(_ write: (inout ByteBuffer) throws(SQLError) -> Void) throws(SQLError) -> RawBytes {
     let connection = connection
@@ -79,11 +81,24 @@ struct SQLFunction: Sendable {
   /// Set for an aggregate.
   let finalize: Finalizer?
   let step: Step
+  /// Set for an aggregate that is also a window function. Its `finalize` then leaves the state as it is.
+  private(set) var inverse: Step?
+  /// Whether SQLite must call the function for each row, even with constant arguments.
+  private(set) var hasEffects = false
 
-  init(_ name: String, _ arities: Int32..., finalize: Finalizer? = nil, step: Step) {
+  init(
+    _ name: String, _ arities: Int32..., hasEffects: Bool = false, finalize: Finalizer? = nil,
+    step: Step
+  ) {
     self.name = name
     self.arities = arities
+    self.hasEffects = hasEffects
     self.finalize = finalize
     self.step = step
+  }
+
+  init(window name: String, step: Step, inverse: Step, value: Finalizer) {
+    self.init(name, 1, finalize: value, step: step)
+    self.inverse = inverse
   }
 }

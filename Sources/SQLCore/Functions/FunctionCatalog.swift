@@ -5,40 +5,46 @@ import Wire
 enum FunctionCatalog {
   /// The functions that this module implements. Some replace those of SQLite.
   private static let own =
-    JSONFunctions.all + TextFunctions.all + TimeFunctions.all + AggregateFunctions.all
+    JSONFunctions.all + TextFunctions.all + TimeFunctions.all + DateFunctions.all
+    + RegexFunctions.all + NumberFunctions.scalars + RewriteFunctions.all + ownAggregates
+  private static let ownAggregates = AggregateFunctions.all + NumberFunctions.aggregates
 
   private static let builtInScalars = StatementOutline.words(
     """
-    abs acos acosh asin asinh atan atan2 atanh ceil ceiling char coalesce cos cosh date datetime \
-    degrees exp floor format hex ifnull iif instr julianday length likelihood likely ln log log10 \
-    log2 lower ltrim max min mod nullif pi pow power printf quote radians replace round rtrim sign \
-    sin sinh sqrt strftime substr substring tan tanh time trim trunc typeof unicode unixepoch \
-    unlikely upper
+    abs acos acosh asin asinh atan atan2 atanh ceil ceiling char coalesce cos cosh degrees exp \
+    floor format hex ifnull iif instr length likelihood likely ln lower ltrim max min mod nullif \
+    pi pow power printf quote radians replace round rtrim sign sin sinh sqrt substr substring tan \
+    tanh trim trunc typeof unicode unlikely upper
     """)
 
   /// The aggregate and window functions, except `min` and `max`, which are also scalar functions.
   static let aggregates = StatementOutline.words(
     """
-    avg count group_concat sum total cume_dist dense_rank first_value lag last_value lead \
-    nth_value ntile percent_rank rank row_number
+    count group_concat cume_dist dense_rank first_value lag last_value lead nth_value ntile \
+    percent_rank rank row_number
     """
-  ).union(AggregateFunctions.all.map(\.name))
+  ).union(ownAggregates.map(\.name))
 
   static let clockKeywords = StatementOutline.words("current_date current_time current_timestamp")
   /// The functions that read the clock if their time is 'now' or is omitted.
   static let timeFunctions = StatementOutline.words(
-    "date datetime iso julianday ms strftime time tumble unixepoch")
+    "date date_trunc datetime iso julianday ms now strftime time tumble unixepoch")
+  /// The position of the argument that is a time zone or a pattern.
+  static let checkedArguments = [
+    "date_trunc": 2, "iso": 1, "ms": 1, "regexp_extract": 1, "regexp_replace": 1, "tumble": 2,
+  ]
 
   private static let deterministic = builtInScalars.union(aggregates).union(own.map(\.name))
 
   /// The functions of other databases, and what to write instead.
   private static let alternatives = [
-    "now": "ms('now')", "concat": "a || b", "len": "length()", "char_length": "length()",
+    "len": "length()", "char_length": "length()",
     "string_agg": "group_concat()", "array_agg": "json_group_array()", "if": "iif()",
-    "median": "percentile(x, 50)", "date_trunc": "tumble(time, '1h')", "greatest": "max(a, b)",
+    "md5": "sha256()", "list_contains": "array_contains()", "greatest": "max(a, b)",
     "time_bucket": "tumble(time, '1h')", "least": "min(a, b)", "nvl": "coalesce()",
     "arg_max": "max_by()", "arg_min": "min_by()", "regexp_like": "text REGEXP pattern",
-    "regexp_matches": "text REGEXP pattern", "contains": "instr()", "strpos": "instr()",
+    "regexp_matches": "text REGEXP pattern", "contains": "instr() or array_contains()",
+    "strpos": "instr()",
     "starts_with": "LIKE 'prefix%'", "to_timestamp": "iso()", "unnest": "json_each() in FROM",
     "json_each": "json_each() in FROM", "json_tree": "json_tree() in FROM",
     "json_extract_string": "x->>path", "json_value": "x->>path", "extractjsonfield": "x->>path",
@@ -53,15 +59,21 @@ enum FunctionCatalog {
 
   /// - Parameter name: In lowercase.
   static func allows(_ name: String, isDeterministic: Bool) -> Bool {
-    deterministic.contains(name)
+    deterministic.contains(name) || ScanHint.index(inFunctionName: name) != nil
       || (!isDeterministic && (name == "random" || clockKeywords.contains(name)))
   }
+
+  /// Returns a name that users cannot write.
+  static func internalName(_ name: String) -> String { "\(name)\(SQLText.marker)\(SQLText.marker)" }
 
   static func explainUnknown(_ name: String) -> String {
     let folded = name.asciiLowercased
     let hint =
       alternatives[folded].map { " Use \($0)." }
-      ?? Spelling.nearest(to: folded, among: deterministic.sorted()).map {
+      ?? Spelling.nearest(
+        to: folded,
+        among: deterministic.filter { $0.unicodeScalars.last != SQLText.marker }.sorted()
+      ).map {
         " Did you mean \($0)()?"
       }
     return "The function \(name)() is unknown or not allowed.\(hint ?? "")"
@@ -70,13 +82,21 @@ enum FunctionCatalog {
   static func register(on connection: SQLConnection) throws(SQLError) {
     // SQLITE_RESULT_SUBTYPE, which versions before 3.45 neither define nor need.
     let resultSubtype: Int32 = 0x100_0000
-    let flags = SQLITE_UTF8 | SQLITE_DETERMINISTIC | SQLITE_SUBTYPE | resultSubtype
     for function in own {
       let isAggregate = function.finalize != nil
+      let flags = SQLITE_UTF8 | (function.hasEffects ? 0 : SQLITE_DETERMINISTIC)
       for arity in function.arities {
-        let status = sqlite3_create_function(
-          connection.handle, function.name, arity, flags, connection.pointer,
-          isAggregate ? nil : function.step, isAggregate ? function.step : nil, function.finalize)
+        let status =
+          if let inverse = function.inverse {
+            sqlite3_create_window_function(
+              connection.handle, function.name, arity, flags, connection.pointer, function.step,
+              function.finalize, function.finalize, inverse, nil)
+          } else {
+            sqlite3_create_function(
+              connection.handle, function.name, arity, flags | SQLITE_SUBTYPE | resultSubtype,
+              connection.pointer, isAggregate ? nil : function.step,
+              isAggregate ? function.step : nil, function.finalize)
+          }
         guard status == SQLITE_OK else { throw connection.takeError(status: status) }
       }
     }

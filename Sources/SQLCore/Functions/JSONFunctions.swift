@@ -10,6 +10,9 @@ enum JSONFunctions {
     SQLFunction("json_extract", -1) { FunctionCall.run($0, $1, $2, JSONFunctions.extract) },
     SQLFunction("json_type", 1, 2) { FunctionCall.run($0, $1, $2, JSONFunctions.type) },
     SQLFunction("json_array_length", 1, 2) { FunctionCall.run($0, $1, $2, JSONFunctions.length) },
+    SQLFunction("array_contains", 2, 3) {
+      FunctionCall.run($0, $1, $2, JSONFunctions.arrayContains)
+    },
     SQLFunction("json_valid", 1) { FunctionCall.run($0, $1, $2, JSONFunctions.isValid) },
     SQLFunction("json", 1) { FunctionCall.run($0, $1, $2, JSONFunctions.parse) },
     SQLFunction("json_quote", 1) { FunctionCall.run($0, $1, $2, JSONFunctions.quote) },
@@ -52,28 +55,48 @@ enum JSONFunctions {
   }
 
   private static func doubleArrow(_ call: FunctionCall) throws(SQLError) {
-    try withOperand(call) { finish(call, found: $0) }
+    try withOperand(call) { SQLValue.decoding(json: $0, call.finish) }
   }
 
-  /// Sets the result to the SQL value of the JSON text at the path in the second argument.
-  private static func finish(_ call: FunctionCall, found json: RawBytes) {
-    let connection = call.connection
-    if !connection.comparedPaths.isEmpty, case .text(let path) = call[1] {
-      for index in connection.comparedPaths.indices {
-        connection.comparedPaths[index].observe(json, at: path)
-      }
+  /// Returns the value at the path in an argument.
+  /// - Parameter isAbbreviated: Whether the path can also be a name or an index, as for the arrows.
+  @inline(always)
+  static func value(at index: Int, in json: RawBytes, _ call: FunctionCall, isAbbreviated: Bool)
+    throws(SQLError) -> RawBytes?
+  {
+    if isAbbreviated, case .integer(let position) = call[index] {
+      return JSONPath.element(Int(position), of: json)
     }
-    SQLValue.decoding(json: json, call.finish)
+    guard let path = call.text(index) else { return nil }
+    return isAbbreviated
+      ? try JSONPath.locate(abbreviated: path, in: json) : try JSONPath.locate(path, in: json)
   }
 
   private static func withOperand(_ call: FunctionCall, _ body: (RawBytes) -> Void) throws(SQLError)
   {
     try call[0].withDocument { json throws(SQLError) in
-      if case .integer(let index) = call[1] {
-        JSONPath.element(Int(index), of: json).map(body)
-      } else if let path = call.text(1) {
-        try JSONPath.locate(abbreviated: path, in: json).map(body)
+      try value(at: 1, in: json, call, isAbbreviated: true).map(body)
+    }
+  }
+
+  /// Whether an element of the array, or its value at the path in the third argument, equals the second argument.
+  private static func arrayContains(_ call: FunctionCall) throws(SQLError) {
+    if case .null = call[1] { return }
+    try call[0].withDocument { json throws(SQLError) in
+      guard var elements = JSONMembers(json), !elements.isObject else {
+        call.warn("array_contains() returned false for a value that is not an array.")
+        return call.finish(.integer(0))
       }
+      let wanted = call[1]
+      while let element = elements.next() {
+        let part =
+          call.count == 2
+          ? element.value : try value(at: 2, in: element.value, call, isAbbreviated: true)
+        if SQLValue.decoding(json: part ?? .empty, wanted.equals) {
+          return call.finish(.integer(1))
+        }
+      }
+      call.finish(.integer(0))
     }
   }
 
@@ -89,7 +112,7 @@ enum JSONFunctions {
     guard call.count >= 2 else {
       throw SQLError(.failed, "json_extract() requires JSON and a path.")
     }
-    if call.count == 2 { return try withPart(call) { finish(call, found: $0) } }
+    if call.count == 2 { return try withPart(call) { SQLValue.decoding(json: $0, call.finish) } }
     try call[0].withDocument { json throws(SQLError) in
       var array = HeapBytes()
       defer { array.free() }
@@ -200,7 +223,10 @@ enum JSONFunctions {
           try bind(
             call.build { buffer throws(SQLError) in try call.writeJSON(index, into: &buffer) })
         } else if index == 0 || name == "json_patch" {
-          try call[index].withDocument(bind)
+          // SQLite compares names as they are spelled, and edits the first of repeated ones.
+          try call[index].withDocument { json throws(SQLError) in
+            try bind(call.build { $0.writeWithPlainNames(json: json) })
+          }
         } else if let path = call.text(index) {
           try bind(path)
         }

@@ -9,7 +9,9 @@ struct RegexSyntax {
     case assertion(Assertion)
     case sequence([Node])
     case alternatives([Node])
-    case repetition(Node, minimum: Int, maximum: Int?)
+    case repetition(Node, minimum: Int, maximum: Int?, isLazy: Bool)
+    /// Groups are numbered from 1, in the order of their opening parentheses.
+    case group(Node, number: Int)
   }
 
   enum Assertion {
@@ -36,11 +38,12 @@ struct RegexSyntax {
 
   private var rest: ArraySlice<Unicode.Scalar>
   private var ignoresCase = false
+  private var groupCount = 0
 
-  static func parse(_ pattern: String) throws(SQLError) -> Node {
+  static func parse(_ pattern: String, ignoresCase: Bool = false) throws(SQLError) -> Node {
     guard pattern.utf8.count <= 4096 else { throw invalid("it is longer than 4096 bytes") }
     var parser = RegexSyntax(rest: Array(pattern.unicodeScalars)[...])
-    parser.ignoresCase = parser.skip("(?i)")
+    parser.ignoresCase = parser.skip("(?i)") || ignoresCase
     let node = try parser.alternatives(depth: 0)
     guard parser.rest.isEmpty else { throw invalid("a closing parenthesis has no opening one") }
     return node
@@ -81,12 +84,15 @@ struct RegexSyntax {
     case "\\": return .characters(folded(try escape()))
     case "*", "+", "?": throw Self.invalid("a repetition has nothing to repeat")
     case "(":
-      guard skip("?:") || !skip("?") else {
+      let captures = !skip("?:")
+      if captures { groupCount += 1 }
+      let number = groupCount
+      guard !captures || !skip("?") else {
         throw Self.invalid("only (?:...) and a leading (?i) are supported after (?")
       }
       let group = try alternatives(depth: depth + 1)
       guard skip(")") else { throw Self.invalid("a parenthesis is not closed") }
-      return group
+      return captures ? .group(group, number: number) : group
     case let literal: return .characters(folded([literal.value...literal.value]))
     }
   }
@@ -109,9 +115,7 @@ struct RegexSyntax {
     } else if !skip("*") {
       return node
     }
-    // Laziness does not affect whether there is a match.
-    _ = skip("?")
-    return .repetition(node, minimum: minimum, maximum: maximum)
+    return .repetition(node, minimum: minimum, maximum: maximum, isLazy: skip("?"))
   }
 
   private mutating func number() -> Int? {

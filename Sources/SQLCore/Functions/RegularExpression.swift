@@ -2,12 +2,14 @@
 import Wire
 
 final class RegularExpression {
-  private enum Instruction {
+  enum Instruction {
     /// Consumes a character that is in `ranges[start..<end]`.
     case consume(start: Int, end: Int)
     case assert(RegexSyntax.Assertion)
-    /// Continues at the next instruction and at the target.
-    case fork(Int)
+    /// Continues at the next instruction and at the target. The first is preferred, unless the fork is lazy.
+    case fork(Int), lazyFork(Int)
+    /// Notes the position at which a group starts or ends.
+    case save(Int)
     case jump(Int)
     case accept
   }
@@ -15,13 +17,20 @@ final class RegularExpression {
   /// Bounds the work for each character.
   private static let instructionsMax = 4000
 
-  private var program: [Instruction] = []
-  private var ranges: [ClosedRange<UInt32>] = []
+  let ignoresCase: Bool
+  /// The number of groups that a match has, including the whole match.
+  private(set) var groupCount = 1
+  private let capturing: Bool
+  private(set) var program: [Instruction] = []
+  private(set) var ranges: [ClosedRange<UInt32>] = []
   /// Counts visited nodes, because repeating an empty group adds no instruction.
   private var compileSteps = 0
 
-  init(_ pattern: String) throws(SQLError) {
-    try compile(RegexSyntax.parse(pattern))
+  /// - Parameter capturing: Whether `match` will be called.
+  init(_ pattern: String, capturing: Bool = false, ignoresCase: Bool = false) throws(SQLError) {
+    self.capturing = capturing
+    self.ignoresCase = ignoresCase
+    try compile(.group(RegexSyntax.parse(pattern, ignoresCase: ignoresCase), number: 0))
     program.append(.accept)
   }
 
@@ -65,7 +74,8 @@ final class RegularExpression {
           switch program[counter] {
           case .accept: return true
           case .jump(let target): counter = target
-          case .fork(let target):
+          case .save: counter += 1
+          case .fork(let target), .lazyFork(let target):
             pending[pendingCount] = Int32(target)
             pendingCount += 1
             counter += 1
@@ -92,7 +102,7 @@ final class RegularExpression {
 
   /// Decodes the character at `position`, which is nil at the end. An invalid byte is U+FFFD.
   @inline(always)
-  private static func character(in text: RawBytes, at position: Int) -> (UInt32?, length: Int) {
+  static func character(in text: RawBytes, at position: Int) -> (UInt32?, length: Int) {
     guard position < text.count, let base = text.baseAddress else { return (nil, 0) }
     let bytes = base.assumingMemoryBound(to: UInt8.self) + position
     guard bytes[0] >= 0x80 else { return (UInt32(bytes[0]), 1) }
@@ -123,7 +133,13 @@ final class RegularExpression {
       }
       try compile(nodes[nodes.count - 1])
       for exit in exits { program[exit] = .jump(program.count) }
-    case .repetition(let node, let minimum, let maximum):
+    case .group(let node, let number):
+      guard capturing, number < Self.groupsMax else { return try compile(node) }
+      groupCount = max(groupCount, number + 1)
+      program.append(.save(2 * number))
+      try compile(node)
+      program.append(.save(2 * number + 1))
+    case .repetition(let node, let minimum, let maximum, let isLazy):
       for _ in 0..<minimum { try compile(node) }
       var forks: [Int] = []
       for _ in minimum..<(maximum ?? minimum + 1) {
@@ -131,7 +147,7 @@ final class RegularExpression {
         try compile(node)
       }
       if maximum == nil { program.append(.jump(forks[0])) }
-      for fork in forks { program[fork] = .fork(program.count) }
+      for fork in forks { program[fork] = isLazy ? .lazyFork(program.count) : .fork(program.count) }
     }
   }
 

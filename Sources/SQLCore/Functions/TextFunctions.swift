@@ -1,4 +1,4 @@
-// Pattern matching and splitting. Unlike SQLite's own LIKE and GLOB, these also search nested JSON values.
+// Matches, joins, splits and hashes text. Unlike SQLite's own LIKE and GLOB, these also search nested JSON values.
 import CSQLite
 import Wire
 
@@ -6,7 +6,9 @@ enum TextFunctions {
   static let all = [
     SQLFunction("like", 2, 3) { FunctionCall.run($0, $1, $2, TextFunctions.like) },
     SQLFunction("glob", 2) { FunctionCall.run($0, $1, $2, TextFunctions.glob) },
-    SQLFunction("regexp", 2) { FunctionCall.run($0, $1, $2, TextFunctions.regexp) },
+    SQLFunction("concat", -1) { FunctionCall.run($0, $1, $2, TextFunctions.concat) },
+    SQLFunction("concat_ws", -1) { FunctionCall.run($0, $1, $2, TextFunctions.concatSeparated) },
+    SQLFunction("sha256", 1) { FunctionCall.run($0, $1, $2, TextFunctions.sha256) },
     SQLFunction("split_part", 3) { FunctionCall.run($0, $1, $2, TextFunctions.splitPart) },
   ]
 
@@ -48,22 +50,33 @@ enum TextFunctions {
     }
   }
 
-  private static func regexp(_ call: FunctionCall) throws(SQLError) {
-    guard let pattern = call.text(0), let text = call.text(1) else { return }
-    // SQLite keeps the compiled form for as long as the pattern is constant.
-    let cached = sqlite3_get_auxdata(call.context, 0)
-    let expression =
-      if let cached {
-        Unmanaged<RegularExpression>.fromOpaque(cached).takeUnretainedValue()
-      } else {
-        try RegularExpression(pattern.string)
-      }
-    let isFound = try expression.occurs(in: text) { call.connection.deadline.hasPassed() }
-    call.finish(.integer(isFound ? 1 : 0))
-    guard cached == nil else { return }
-    sqlite3_set_auxdata(call.context, 0, Unmanaged.passRetained(expression).toOpaque()) {
-      $0.map { Unmanaged<RegularExpression>.fromOpaque($0).release() }
+  private static func concat(_ call: FunctionCall) throws(SQLError) {
+    try join(call, from: 0, separator: .empty)
+  }
+
+  private static func concatSeparated(_ call: FunctionCall) throws(SQLError) {
+    if call.count > 0, let separator = call.text(0) {
+      try join(call, from: 1, separator: separator)
     }
+  }
+
+  /// Skips NULL, as PostgreSQL does.
+  private static func join(_ call: FunctionCall, from first: Int, separator: RawBytes)
+    throws(SQLError)
+  {
+    var result = HeapBytes()
+    defer { result.free() }
+    for (position, text) in (first..<call.count).compactMap(call.text).enumerated() {
+      if position > 0 { try result.append(separator) }
+      try result.append(text)
+    }
+    call.finish(.text(result.bytes))
+  }
+
+  private static func sha256(_ call: FunctionCall) throws(SQLError) {
+    guard let text = call.text(0) else { return }
+    var digits = Digest.sha256(text).hexText
+    digits.withUTF8 { call.finish(.text(RawBytes($0))) }
   }
 
   /// Counts from 1, or from the end if the number is negative. A part that does not exist is empty, as in PostgreSQL.

@@ -86,17 +86,22 @@ struct FieldScanner {
   @inline(never)
   private mutating func findSimilarNames(in json: RawBytes) {
     for index in slots.indices where slots[index].types.isEmpty && similarNames[index] == nil {
-      guard var members = JSONMembers(object: json) else { return }
-      let wanted = slots[index].name
-      var candidates: [String] = []
-      while candidates.count < 64, let member = members.next() {
-        guard abs(member.rawName.count - wanted.count) <= max(1, wanted.count / 3) else { continue }
-        candidates.append(member.withName { $0.string })
-      }
-      let folded = wanted.string.asciiLowercased
-      similarNames[index] =
-        candidates.first { $0.asciiLowercased == folded }
-        ?? (wanted.count > 2 ? Spelling.nearest(to: wanted.string, among: candidates) : nil)
+      similarNames[index] = JSONMembers.name(similarTo: slots[index].name, in: json)
     }
+  }
+}
+
+extension JSONMembers {
+  /// Returns the name of a member of the object that a user could have misspelled as `wanted`.
+  static func name(similarTo wanted: RawBytes, in object: RawBytes) -> String? {
+    guard var members = JSONMembers(object: object) else { return nil }
+    var candidates: [String] = []
+    while candidates.count < 64, let member = members.next() {
+      guard abs(member.rawName.count - wanted.count) <= max(1, wanted.count / 3) else { continue }
+      candidates.append(member.withName { $0.string })
+    }
+    let folded = wanted.string.asciiLowercased
+    return candidates.first { $0.asciiLowercased == folded }
+      ?? (wanted.count > 2 ? Spelling.nearest(to: wanted.string, among: candidates) : nil)
   }
 }

@@ -23,6 +23,19 @@ enum JSONPath {
     return follow(path, from: 0, in: json) ?? nil
   }
 
+  /// Returns a name that the document has in place of the first one of the path that it lacks.
+  static func similarName(to path: RawBytes, in json: RawBytes) -> String? {
+    var object = json
+    for part in path.split(separator: UInt8(ascii: ".")) where !part.elementsEqual("$".utf8) {
+      let name = RawBytes(rebasing: part)
+      guard let value = JSONMembers.value(named: name, in: object) else {
+        return JSONMembers.name(similarTo: name, in: object)
+      }
+      object = value
+    }
+    return nil
+  }
+
   static func isValid(_ path: RawBytes) -> Bool { follow(path, from: 1, in: nil) != nil }
 
   static func explainInvalid(_ path: String) -> String {

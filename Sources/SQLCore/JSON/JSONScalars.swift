@@ -30,6 +30,13 @@ enum JSONNumber {
     text.allSatisfy { $0 &- UInt8(ascii: "0") <= 9 || $0 == UInt8(ascii: "-") }
   }
 
+  /// Whether SQLite reads all of the text as a number.
+  static func isSpelled(by text: RawBytes) -> Bool {
+    let trimmed = text.drop { $0 <= 0x20 }.reversed().drop { $0 <= 0x20 }.reversed()
+    return trimmed.allSatisfy { $0 <= UInt8(ascii: "9") || $0 | 0x20 == UInt8(ascii: "e") }
+      && Double(String(decoding: trimmed, as: UTF8.self)) != nil
+  }
+
   /// Counts the digits from the first to the last one that is not zero, excluding the exponent.
   static func significantDigits(of text: RawBytes) -> Int {
     var (seen, significant) = (0, 0)

@@ -55,6 +55,35 @@ extension ByteBuffer {
   @inline(always)
   mutating func writeASCII(_ character: Unicode.Scalar) { writeInteger(UInt8(ascii: character)) }
 
+  /// Appends valid JSON in which each name has as few escapes as possible and occurs once, with its last value.
+  mutating func writeWithPlainNames(json: RawBytes) {
+    guard var members = JSONMembers(json) else {
+      writeBytes(json)
+      return
+    }
+    var entries: [(name: [UInt8], value: RawBytes)] = []
+    var positions: [[UInt8]: Int] = [:]
+    while let member = members.next() {
+      let name = members.isObject ? member.withName { Array($0) } : []
+      if members.isObject, let known = positions[name] {
+        entries[known].value = member.value
+        continue
+      }
+      if members.isObject { positions[name] = entries.count }
+      entries.append((name, member.value))
+    }
+    writeASCII(members.isObject ? "{" : "[")
+    for (index, entry) in entries.enumerated() {
+      if index > 0 { writeASCII(",") }
+      if members.isObject {
+        entry.name.withUnsafeBytes { JSONText.writeEscapedString($0, into: &self) }
+        writeASCII(":")
+      }
+      writeWithPlainNames(json: entry.value)
+    }
+    writeASCII(members.isObject ? "}" : "]")
+  }
+
   /// Appends valid JSON without the whitespace between its tokens.
   mutating func writeCompact(json: RawBytes) {
     writeWithUnsafeMutableBytes(minimumWritableBytes: json.count) { target in

@@ -217,6 +217,7 @@ extension TableScan: MessageField {
     body.put(offsets)
     body.put(timesMilliseconds)
     body.put(key.map { ByteBuffer(bytes: $0) })
+    body.put(newestCount)
   }
 
   package init(from body: inout ByteBuffer) throws(MessageFailure) {
@@ -225,6 +226,7 @@ extension TableScan: MessageField {
     offsets = try body.take()
     timesMilliseconds = try body.take()
     key = try body.take(ByteBuffer?.self).map { Array(buffer: $0) }
+    newestCount = try body.take()
   }
 }
 

@@ -44,7 +44,8 @@ final class RowEncoder {
   init(_ statement: CompiledStatement, isProjection: Bool = false, derived: DerivedStatement? = nil)
   {
     handle = derived?.handle ?? statement.handle
-    var columns = Self.columns(of: handle, from: isProjection ? 1 : 0)
+    var columns = Self.columns(
+      of: derived?.resultColumns ?? statement.resultColumns, from: isProjection ? 1 : 0)
     var taken = UniqueNames()
     var fixedNames: [[UInt8]] = []
     for index in columns.indices where !columns[index].isStar {
@@ -178,22 +179,21 @@ final class RowEncoder {
     }
   }
 
-  private static func columns(of statement: OpaquePointer?, from first: Int32) -> [Column] {
+  private static func columns(of results: [ResultColumn], from first: Int32) -> [Column] {
     var columns: [Column] = []
     var isInStar = false
-    for index in first..<sqlite3_column_count(statement) {
-      let name = sqlite3_column_name(statement, index).map { String(cString: $0) } ?? ""
+    for index in first..<Int32(results.count) {
+      let name = results[Int(index)].internalName
       if name.removing(prefix: TableColumns.starName) != nil {
         isInStar = true
         columns.append(Column(name: "*", isStar: true, index: index))
       } else if name.removing(prefix: TableColumns.starEndName) != nil {
         isInStar = false
       } else if !isInStar, name.unicodeScalars.first != SQLText.marker {
-        let type = sqlite3_column_decltype(statement, index).map { String(cString: $0) }
         columns.append(
           Column(
             name: SQLText.restoringNames(in: name), isStar: false, index: index,
-            field: type.flatMap(TableColumns.field)))
+            field: results[Int(index)].field))
       }
     }
     return columns

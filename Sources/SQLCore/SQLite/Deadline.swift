@@ -22,6 +22,8 @@ struct Deadline {
   /// A monotonic time with a resolution of a few milliseconds.
   static var nowNanoseconds: Int64 { read(CLOCK_MONOTONIC_COARSE) }
 
+  static var preciseNanoseconds: Int64 { read(CLOCK_MONOTONIC) }
+
   mutating func extend(byNanoseconds nanoseconds: Int64) { wallEndNanoseconds += nanoseconds }
 
   mutating func hasPassed() -> Bool {

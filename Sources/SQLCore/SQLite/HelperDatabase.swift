@@ -10,9 +10,9 @@ final class HelperDatabase {
   /// - Parameter owner: The connection whose deadline applies. It outlives every use of this database.
   init(isInMemory: Bool, owner: SQLConnection) throws(SQLError) {
     // SQLite keeps a database without a name in its cache, and moves it to an unlinked file when that is full.
-    handle = try Self.open(isInMemory ? ":memory:" : "", vfs: nil)
+    handle = try Self.open(isInMemory ? ":memory:" : "")
     sqlite3_progress_handler(
-      handle, 1000, { SQLConnection.from($0).deadline.hasPassed() ? 1 : 0 }, owner.pointer)
+      handle, 1000, { SQLConnection.from($0).checkProgress() }, owner.pointer)
     try execute(
       """
       PRAGMA journal_mode = OFF; PRAGMA secure_delete = OFF; PRAGMA temp_store = FILE;
@@ -25,10 +25,10 @@ final class HelperDatabase {
     sqlite3_close_v2(handle)
   }
 
-  static func open(_ path: String, vfs: String?) throws(SQLError) -> OpaquePointer {
+  static func open(_ path: String) throws(SQLError) -> OpaquePointer {
     var handle: OpaquePointer?
     let flags = SQLITE_OPEN_READWRITE | SQLITE_OPEN_CREATE | SQLITE_OPEN_NOMUTEX
-    let status = sqlite3_open_v2(path, &handle, flags, vfs)
+    let status = sqlite3_open_v2(path, &handle, flags, nil)
     if status == SQLITE_OK, let handle { return handle }
     defer { sqlite3_close_v2(handle) }
     throw SQLError(sqliteStatus: status, of: handle)

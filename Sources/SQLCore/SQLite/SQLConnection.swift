@@ -1,5 +1,6 @@
 // A SQLite connection that can only run queries, with its authorizer, deadline and error reporting.
 import CSQLite
+import Glibc
 import NIOCore
 import Wire
 
@@ -14,8 +15,16 @@ final class SQLConnection {
   var callbackError: SQLError?
   /// Warnings from functions and encoders.
   var notes: Set<String> = []
-  /// The paths whose values the JSON functions observe.
-  var comparedPaths: [ComparedPath] = []
+  let checks = ValueChecks()
+  /// By the index in the name of their function.
+  private(set) var hints: [ScanHint] = []
+  /// Set if the outermost `SELECT` combines its rows before they are sorted.
+  var groups: GroupTable?
+  /// Counts the calls of `RewriteFunctions.sequence`.
+  var sequence: Int64 = 0
+  /// Whether the thread offers its core to others while a statement runs.
+  var yieldsOften = false
+  private var lastYieldNanoseconds: Int64 = 0
   /// Reused by functions for their results.
   var scratch = ByteBuffer()
   /// The internal names of the tables that statements may read.
@@ -25,13 +34,14 @@ final class SQLConnection {
 
   init(isDeterministic: Bool) throws(SQLError) {
     self.isDeterministic = isDeterministic
-    handle = try HelperDatabase.open(":memory:", vfs: isDeterministic ? Self.vfsWithoutClock : nil)
+    handle = try HelperDatabase.open(":memory:")
     var status = millrace_sqlite_restrict(handle)
     if status == SQLITE_OK, !isDeterministic {
       // The cache size is also the size of the runs that a sort writes to its temporary file.
       status = sqlite3_exec(
         handle, "PRAGMA temp_store = FILE; PRAGMA cache_size = -4096", nil, nil, nil)
     }
+    if status == SQLITE_OK { status = TimeOrder.register(on: self) }
     guard status == SQLITE_OK else { throw SQLError(sqliteStatus: status, of: handle) }
     sqlite3_drop_modules(handle, nil)
     sqlite3_limit(handle, SQLITE_LIMIT_ATTACHED, 0)
@@ -40,7 +50,7 @@ final class SQLConnection {
     try FunctionCatalog.register(on: self)
     try JSONEachTable.register(on: self)
     sqlite3_progress_handler(
-      handle, 100, { SQLConnection.from($0).deadline.hasPassed() ? 1 : 0 }, pointer)
+      handle, 100, { SQLConnection.from($0).checkProgress() }, pointer)
     sqlite3_set_authorizer(
       handle,
       { pointer, action, first, second, database, _ in
@@ -57,6 +67,28 @@ final class SQLConnection {
   @inline(always)
   static func from(_ pointer: UnsafeMutableRawPointer?) -> SQLConnection {
     Unmanaged.fromOpaque(pointer.unsafelyUnwrapped).takeUnretainedValue()
+  }
+
+  /// Returns 1 to stop the statement.
+  func checkProgress() -> Int32 {
+    // A waking event loop does not always preempt the worker, and would then wait for the next timer tick.
+    if yieldsOften, case let now = Deadline.preciseNanoseconds, now - lastYieldNanoseconds > 100_000
+    {
+      sched_yield()
+      lastYieldNanoseconds = Deadline.preciseNanoseconds
+    }
+    return deadline.hasPassed() ? 1 : 0
+  }
+
+  /// Registers the hint's function, which is always true, and returns its index. Nil if there are too many.
+  func add(_ hint: ScanHint) -> Int? {
+    guard hints.count < ScanHint.countMax,
+      sqlite3_create_function(
+        handle, ScanHint.functionName(hints.count), 2, SQLITE_UTF8 | SQLITE_DETERMINISTIC, nil,
+        ScanHint.function, nil, nil) == SQLITE_OK
+    else { return nil }
+    hints.append(hint)
+    return hints.count - 1
   }
 
   /// A second connection for the engine's own statements, which user SQL cannot reach.
@@ -118,20 +150,6 @@ final class SQLConnection {
   static func isBuiltInTable(_ name: String) -> Bool {
     ["sqlite_", "pragma_", "json_", "jsonb_"].contains { name.hasPrefix($0) }
   }
-
-  /// The name of a copy of the default file system whose clock always fails, so that `date(x)` is NULL even if a record
-  /// supplies the text 'now'.
-  private static let vfsWithoutClock: String = {
-    let name: StaticString = "millrace-without-clock"
-    guard let standard = sqlite3_vfs_find(nil) else { return name.description }
-    let vfs = UnsafeMutablePointer<sqlite3_vfs>.allocate(capacity: 1)
-    vfs.initialize(to: standard.pointee)
-    vfs.pointee.zName = UnsafeRawPointer(name.utf8Start).assumingMemoryBound(to: CChar.self)
-    vfs.pointee.xCurrentTime = { _, _ in SQLITE_ERROR }
-    vfs.pointee.xCurrentTimeInt64 = { _, _ in SQLITE_ERROR }
-    sqlite3_vfs_register(vfs, 0)
-    return name.description
-  }()
 }
 
 extension SQLError {

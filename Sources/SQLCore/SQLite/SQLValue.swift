@@ -106,7 +106,7 @@ enum SQLValue {
       .assumingMemoryBound(to: CChar.self)
   }
 
-  /// SQLite's order of values other than NULL: numbers, text, blobs.
+  /// SQLite's order of values other than NULL: numbers, text, blobs. Text is in `TimeOrder`.
   func precedes(_ other: SQLValue) -> Bool {
     if let left = number, let right = other.number {
       guard left == right else { return left < right }
@@ -116,7 +116,18 @@ enum SQLValue {
     }
     let (left, right) = (sortKey, other.sortKey)
     guard left.kind == right.kind else { return left.kind < right.kind }
-    return left.bytes.precedes(right.bytes)
+    return left.kind == 1
+      ? TimeOrder.compare(left.bytes, right.bytes) < 0 : left.bytes.precedes(right.bytes)
+  }
+
+  /// SQLite's `IS`, without conversions.
+  func equals(_ other: SQLValue) -> Bool {
+    if case .null = self { if case .null = other { return true } else { return false } }
+    if case .null = other { return false }
+    let (left, right) = (sortKey, other.sortKey)
+    guard left.kind == right.kind else { return false }
+    return left.kind == 0
+      ? !precedes(other) && !other.precedes(self) : left.bytes.hasSameBytes(as: right.bytes)
   }
 
   private var sortKey: (kind: Int, bytes: RawBytes) {

@@ -8,12 +8,21 @@ import Wire
 /// SQLite does not say whether a comparison converts text such as '5' to a number, which it does if the other operand
 /// is a `CAST` or a numeric metadata column. The index therefore stores converted values. Equal values stay equal, but
 /// their order can change, so a range is used only if neither side has such text.
+///
+/// A record can have several rows of join keys. The indexed columns are then in a second table.
 final class IndexedCopy: RowSupply {
   private let database: HelperDatabase
   private let table: String
   private let constraints: [ScanPlan.Constraint]
   /// The indexed columns: those compared for equality, and then at most one that is compared with a range.
   private let columns: [Int]
+  /// The column whose text is stored as the keys of `TimeOrder`.
+  private let timeColumn: Int?
+  private let keyReader: JoinKeyReader?
+  /// The columns of `keyReader`'s rows.
+  private let keyColumns: [Int]
+  /// Whether an expression failed for a record, so that only the statement itself can say what happens to it.
+  private var hasFailedKey = false
   /// The indexed columns that contain text that looks like a number.
   private var columnsWithNumericText: Set<Int> = []
   /// The lookup for each set of constraints, which has one bit for each.
@@ -24,50 +33,67 @@ final class IndexedCopy: RowSupply {
   /// The number of columns before the indexed ones.
   private static let storedColumns = 7
 
-  init(of records: any RowSupply, plan: ScanPlan, in database: HelperDatabase) throws(SQLError) {
-    self.database = database
+  private var indexedTable: String { keyReader == nil ? table : table + "_keys" }
+
+  init(of records: any RowSupply, plan: ScanPlan, owner: SQLConnection) throws(SQLError) {
+    database = try owner.helperDatabase()
     table = database.newTableName()
     constraints = plan.constraints
+    let keys = constraints.compactMap(\.key)
+    keyReader = keys.isEmpty ? nil : try? JoinKeyReader(keys, owner: owner)
+    keyColumns = keyReader == nil ? [] : constraints.filter { $0.key != nil }.map(\.column)
     let ranges = constraints.filter { $0.comparison == .atLeast || $0.comparison == .atMost }
-    let equal = Set(constraints.filter { $0.comparison == .equal }.map(\.column)).sorted()
+    let equalities = constraints.filter { $0.comparison == .equal && $0.key == nil }
+    let equal = Set(keyColumns + equalities.map(\.column)).sorted()
     let range = ranges.first { !$0.isLiteral && !equal.contains($0.column) }
     columns = equal + (range.map { [$0.column] } ?? [])
+    timeColumn = range?.ordersTimes == true ? range?.column : nil
 
-    let keys = columns.map { ", c\($0) NUMERIC" }.joined()
-    try database.execute("CREATE TABLE \(table)(value, key, headers, at, time, shard, json\(keys))")
+    let stored = "CREATE TABLE \(table)(value, key, headers, at, time, shard, json"
+    let indexed = columns.map { ", \(Self.name(of: $0)) NUMERIC" }.joined()
+    try database.execute(
+      stored + (keyReader == nil ? "" : "); CREATE TABLE \(indexedTable)(record") + indexed + ")")
     try fill(from: records, plan: plan)
+    keyReader?.finish()
     guard !columns.isEmpty else { return }
-    let names = columns.map { "c\($0)" }.joined(separator: ", ")
-    try database.execute("CREATE INDEX \(table)_index ON \(table)(\(names))")
+    let names = columns.map(Self.name).joined(separator: ", ")
+    try database.execute("CREATE INDEX \(table)_index ON \(indexedTable)(\(names))")
   }
 
   deinit { row.deallocate() }
 
   /// Frees the copy's space for reuse.
-  func drop() throws(SQLError) { try database.execute("DELETE FROM \(table)") }
+  func drop() throws(SQLError) {
+    try database.execute("DELETE FROM \(table); DELETE FROM \(indexedTable)")
+  }
 
   /// Starts a pass. The previous pass must have been closed.
   func lookUp(_ arguments: [OpaquePointer?]) throws(SQLError) -> any RowSupply {
     var used = 0
     for (index, constraint) in constraints.enumerated()
-    where constraint.comparison != .list && columns.contains(constraint.column) {
+    where constraint.comparison != .list && columns.contains(constraint.column) && !hasFailedKey
+      && constraint.ordersTimes == (constraint.column == timeColumn)
+    {
       let isOrderKept =
         !columnsWithNumericText.contains(constraint.column)
         && !Self.isNumericText(SQLValue(arguments[index]))
       if constraint.comparison == .equal || isOrderKept { used |= 1 << index }
     }
     if lookups[used] == nil {
-      let conditions = constraints.enumerated().filter { used >> $0.offset & 1 != 0 }.map {
-        " AND c\($1.column) \($1.comparison.rawValue) ?\($0 + 1)"
+      var conditions = constraints.enumerated().filter { used >> $0.offset & 1 != 0 }.map {
+        " AND \(Self.name(of: $1.column)) \($1.comparison.rawValue) ?\($0 + 1)"
+      }.joined()
+      if keyReader != nil, used != 0 {
+        conditions = " AND rowid IN (SELECT record FROM \(indexedTable) WHERE 1\(conditions))"
       }
       lookups[used] = try database.statement(
-        "SELECT value, key, headers, at, time, shard, json FROM \(table) WHERE 1"
-          + conditions.joined())
+        "SELECT value, key, headers, at, time, shard, json FROM \(table) WHERE 1" + conditions)
     }
     lookup = lookups[used]
     sqlite3_reset(lookup)
     for index in constraints.indices where used >> index & 1 != 0 {
-      try database.check(sqlite3_bind_value(lookup, Int32(index + 1), arguments[index]))
+      try database.check(
+        bind(SQLValue(arguments[index]), of: constraints[index].column, to: lookup, at: index + 1))
     }
     return self
   }
@@ -89,9 +115,15 @@ final class IndexedCopy: RowSupply {
   func close(at index: Int) { sqlite3_reset(lookup) }
 
   private func fill(from records: any RowSupply, plan: ScanPlan) throws(SQLError) {
-    let places = Array(repeating: "?", count: Self.storedColumns + columns.count)
-    let insert = try database.statement(
-      "INSERT INTO \(table) VALUES (\(places.joined(separator: ", ")))")
+    func insertion(into table: String, count: Int) throws(SQLError) -> OpaquePointer? {
+      let places = Array(repeating: "?", count: count).joined(separator: ", ")
+      return try database.statement("INSERT INTO \(table) VALUES (\(places))")
+    }
+    let insert = try insertion(
+      into: table, count: Self.storedColumns + (keyReader == nil ? columns.count : 0))
+    let insertKeys =
+      keyReader == nil ? nil : try insertion(into: indexedTable, count: 1 + columns.count)
+    var rowID: Int64 = 0
     var reduced = ByteBuffer()
     while case let rows = try records.nextRows(), !rows.isEmpty {
       for row in rows {
@@ -112,18 +144,59 @@ final class IndexedCopy: RowSupply {
         bind(.integer(row.timeMilliseconds), 5)
         bind(.integer(Int64(row.shard)), 6)
         bind(.boolean(row.isJSON), 7)
-        for (index, column) in columns.enumerated() {
-          Self.withValue(of: column, in: row, plan: plan) { value in
-            if Self.isNumericText(value) { columnsWithNumericText.insert(column) }
-            bind(value, Self.storedColumns + 1 + index)
-          }
-        }
         try database.check(status)
+        if keyReader == nil {
+          try bindIndexed(of: row, plan, keys: nil, to: insert, after: Self.storedColumns)
+        }
         _ = try database.step(insert)
         sqlite3_reset(insert)
+        rowID += 1
+        do throws(SQLError) {
+          try keyReader?.read(row) { keys throws(SQLError) in
+            sqlite3_bind_int64(insertKeys, 1, rowID)
+            try bindIndexed(of: row, plan, keys: keys, to: insertKeys, after: 1)
+            _ = try database.step(insertKeys)
+            sqlite3_reset(insertKeys)
+          }
+        } catch {
+          guard error.isCausedByRecord else { throw error }
+          hasFailedKey = true
+        }
       }
     }
   }
+
+  /// - Parameter keys: The statement of `keyReader`.
+  private func bindIndexed(
+    of row: RecordRow, _ plan: ScanPlan, keys: OpaquePointer?, to insert: OpaquePointer?,
+    after start: Int
+  ) throws(SQLError) {
+    var status = SQLITE_OK
+    for (index, column) in columns.enumerated() {
+      func add(_ value: SQLValue) {
+        if Self.isNumericText(value) { columnsWithNumericText.insert(column) }
+        status = max(status, bind(value, of: column, to: insert, at: start + 1 + index))
+      }
+      if let key = keyColumns.firstIndex(of: column) {
+        add(SQLValue(sqlite3_column_value(keys, Int32(key))))
+      } else {
+        Self.withValue(of: column, in: row, plan: plan, add)
+      }
+    }
+    try database.check(status)
+  }
+
+  /// Returns SQLite's result code.
+  private func bind(
+    _ value: SQLValue, of column: Int, to statement: OpaquePointer?, at position: Int
+  ) -> Int32 {
+    guard column == timeColumn, case .text(let text) = value else {
+      return value.bind(to: statement, at: position)
+    }
+    return TimeOrder.withKey(text) { SQLValue.text($0).bind(to: statement, at: position) }
+  }
+
+  private static func name(of column: Int) -> String { column < 0 ? "k\(-column)" : "c\(column)" }
 
   /// Writes an object with only the scanned fields, which keeps the copy small.
   private static func writeFields(of scanner: FieldScanner, into buffer: inout ByteBuffer) {

@@ -81,7 +81,8 @@ enum JSONEachTable {
         constraint.iColumn - Column.document.rawValue + 1
       info.pointee.aConstraintUsage[index].omit = 1
     }
-    info.pointee.estimatedCost = 1
+    // With more rows, SQLite would rather compare all records of two streams than look up one for each element.
+    (info.pointee.estimatedRows, info.pointee.estimatedCost) = (1, 1)
     return SQLITE_OK
   }
 }

@@ -48,13 +48,21 @@ final class RecordTable {
       table.plans.append(
         ScanPlan(
           stream: table.stream, columns: table.columns,
-          acceptsConstraints: table.source.acceptsConstraints, info: info))
+          acceptsConstraints: table.source.acceptsConstraints, hints: table.connection.hints,
+          info: info))
       if table.source.hasSingleRow {
         (info.pointee.estimatedRows, info.pointee.estimatedCost) = (1, 1)
       } else if table.source.isSmall {
         info.pointee.estimatedRows = max(info.pointee.estimatedRows / 100, 2)
       }
       return SQLITE_OK
+    }
+    module.xFindFunction = { _, _, name, function, _ in
+      guard let index = name.flatMap({ ScanHint.index(inFunctionName: String(cString: $0)) }) else {
+        return 0
+      }
+      function?.pointee = ScanHint.function
+      return SQLITE_INDEX_CONSTRAINT_FUNCTION + Int32(index)
     }
     module.xOpen = { _, result in
       result?.pointee = VirtualTable.allocate(cursor: RecordCursor())
@@ -72,9 +80,6 @@ final class RecordTable {
       cursor.pointee.endPass()
       do throws(SQLError) {
         let arguments = Array(UnsafeBufferPointer(start: arguments, count: Int(count)))
-        if plan.comparesKeyWithNumber(arguments) {
-          table.connection.notes.insert(ScanPlan.numericKeyNote)
-        }
         cursor.pointee.startPass(plan, supply: try table.source.open(plan, arguments: arguments))
         try cursor.pointee.refill()
         return SQLITE_OK

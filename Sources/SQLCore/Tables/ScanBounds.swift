@@ -24,7 +24,7 @@ struct ScanBounds: Equatable {
   /// Whether a comparison with NULL excludes every record.
   private var isImpossible = false
 
-  init(_ constraints: [ScanPlan.Constraint], arguments: [OpaquePointer?]) {
+  init(_ constraints: [ScanPlan.Constraint], arguments: [OpaquePointer?], usesKey: Bool) {
     for (constraint, argument) in zip(constraints, arguments) {
       if constraint.comparison != .list, sqlite3_value_type(argument) == SQLITE_NULL {
         isImpossible = true
@@ -34,7 +34,7 @@ struct ScanBounds: Equatable {
       case .shard: Self.narrow(&shards, by: constraint.comparison, argument)
       case .offset: Self.narrow(&offsets, by: constraint.comparison, argument)
       case .time: Self.narrow(&times, by: constraint.comparison, argument)
-      case .key: if case .text(let bytes) = SQLValue(argument) { key = Array(bytes) }
+      case .key where usesKey: if case .text(let bytes) = SQLValue(argument) { key = Array(bytes) }
       default: break
       }
     }

@@ -18,11 +18,18 @@ final class ScanPlan {
     /// Whether the value is a literal, and so is the same in each pass.
     var isLiteral: Bool
 
-    var isOnField: Bool { column >= TableColumns.firstField }
+    /// Whether text is compared in `TimeOrder`.
+    var ordersTimes = false
+    /// Set for an equality with an expression. `column` is then negative, and differs for each key.
+    var key: JoinKey?
+
+    var isOnField: Bool { column >= TableColumns.firstField || key != nil }
   }
 
   let stream: String
   let constraints: [Constraint]
+  /// Set if the statement wants only the newest rows.
+  private(set) var newest: NewestRows?
   /// The indices of the fields that the statement reads through this plan, in the order of the scanner's slots.
   let fields: [Int]
   /// The names in the scanner's remaining slots. See `TableColumns.hiddenNames`.
@@ -36,7 +43,7 @@ final class ScanPlan {
 
   /// Chooses the constraints, and reports them and the cost in `info`.
   init(
-    stream: String, columns: TableColumns, acceptsConstraints: Bool,
+    stream: String, columns: TableColumns, acceptsConstraints: Bool, hints: [ScanHint],
     info: UnsafeMutablePointer<sqlite3_index_info>
   ) {
     func isUsed(_ column: Int) -> Bool { info.pointee.colUsed >> min(column, 63) & 1 != 0 }
@@ -55,10 +62,19 @@ final class ScanPlan {
     // A row costs ten times as much as a step in one of SQLite's own tables.
     var rows = 1e5
     for index in 0..<Int(info.pointee.nConstraint) where constraints.count < 16 {
-      guard acceptsConstraints,
-        info.pointee.aConstraint[index].iColumn < TableColumns.firstField + columns.fields.count,
-        let constraint = Self.constraint(index, of: info)
+      let offered = info.pointee.aConstraint[index]
+      guard acceptsConstraints, offered.usable != 0,
+        offered.iColumn < TableColumns.firstField + columns.fields.count
       else { continue }
+      let hint = Int(offered.op) - Int(SQLITE_INDEX_CONSTRAINT_FUNCTION)
+      var usable = hint < 0 ? Self.constraint(index, of: info) : nil
+      switch hints.indices.contains(hint) ? hints[hint] : nil {
+      case .key(let key):
+        usable = Constraint(column: -1 - hint, comparison: .equal, isLiteral: false, key: key)
+      case .newest(let rows): newest = rows
+      case nil: break
+      }
+      guard let constraint = usable else { continue }
       constraints.append(constraint)
       info.pointee.aConstraintUsage[index].argvIndex = Int32(constraints.count)
       let isShard = constraint.column == TableColumns.Metadata.shard.rawValue
@@ -83,7 +99,7 @@ final class ScanPlan {
     let offered = info.pointee.aConstraint[index]
     let column = Int(offered.iColumn)
     let metadata = TableColumns.Metadata(rawValue: column)
-    guard offered.usable != 0, column > TableColumns.star, metadata != .value, metadata != .headers
+    guard column > TableColumns.star, metadata != .value, metadata != .headers
     else { return nil }
     var comparison: Constraint.Comparison
     switch Int32(offered.op) {
@@ -92,9 +108,10 @@ final class ScanPlan {
     case SQLITE_INDEX_CONSTRAINT_LT, SQLITE_INDEX_CONSTRAINT_LE: comparison = .atMost
     default: return nil
     }
-    guard sqlite3_stricmp(sqlite3_vtab_collation(info, Int32(index)), "BINARY") == 0 else {
-      return nil
-    }
+    let collation = sqlite3_vtab_collation(info, Int32(index))
+    let ordersTimes =
+      comparison != .equal && sqlite3_stricmp(collation, TimeOrder.collationName) == 0
+    guard ordersTimes || sqlite3_stricmp(collation, "BINARY") == 0 else { return nil }
     var value: OpaquePointer?
     let isLiteral = sqlite3_vtab_rhs_value(info, Int32(index), &value) == SQLITE_OK
     // No index helps with a field and a constant.
@@ -106,20 +123,7 @@ final class ScanPlan {
       sqlite3_vtab_in(info, Int32(index), 1)
       comparison = .list
     }
-    return Constraint(column: column, comparison: comparison, isLiteral: isLiteral)
-  }
-}
-
-extension ScanPlan {
-  static let numericKeyNote =
-    "_key is text, so it never equals a number. Convert the number, as in "
-    + "u._key = CAST(o.user AS TEXT), or compare it with a field."
-
-  /// - Parameter arguments: The values of the constraints in one pass.
-  func comparesKeyWithNumber(_ arguments: [OpaquePointer?]) -> Bool {
-    zip(constraints, arguments).contains { constraint, value in
-      constraint.column == TableColumns.Metadata.key.rawValue && constraint.comparison == .equal
-        && [SQLITE_INTEGER, SQLITE_FLOAT].contains(sqlite3_value_type(value))
-    }
+    return Constraint(
+      column: column, comparison: comparison, isLiteral: isLiteral, ordersTimes: ordersTimes)
   }
 }

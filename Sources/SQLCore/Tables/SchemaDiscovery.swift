@@ -22,6 +22,15 @@ struct SchemaDiscovery {
         distinguishSpellings(of: name)
       }
     }
+    for index in outline.indices(with: .column)
+    where ["oid", "rowid", "_rowid_"].contains(text.tokens[index].text.asciiLowercased) {
+      // SQLite would read such a name as the row ID of a subquery.
+      let name = text.tokens[index].text
+      let isAlias = outline.indices(with: .alias).contains { text.tokens[$0].text == name }
+      if !isAlias, !columns.fields.contains(where: { $0.name == name }) {
+        try declare(name, at: index)
+      }
+    }
     try declareSubqueryFields()
     try findHiddenFields()
   }
@@ -38,6 +47,19 @@ struct SchemaDiscovery {
     let qualifier = outline.isQualified(index) ? text.tokens[index - 2].text : nil
     guard try add(text.tokens[index].text, qualifier: qualifier, at: index) else {
       throw text.unknownColumn(at: index)
+    }
+  }
+
+  mutating func apply(_ bindings: [NameBinder.Binding]) throws(SQLError) {
+    for binding in bindings {
+      text.qualify(binding.token, with: binding.qualifier)
+      let name = text.tokens[binding.token].text
+      guard !binding.streams.isEmpty else { continue }
+      if !columns.fields.contains(where: { $0.name == name }) {
+        try declare(name, at: binding.token)
+      }
+      guard let field = columns.fields.firstIndex(where: { $0.name == name }) else { continue }
+      columns.fields[field].withheldFrom.subtract(binding.streams)
     }
   }
 

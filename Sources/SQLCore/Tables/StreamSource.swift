@@ -7,6 +7,7 @@ final class StreamSource: TableSource {
   /// Runs before each request for records, which may block.
   var willRead: () throws(SQLError) -> Void = {}
   let acceptsConstraints = true
+  var usesKeyIndex = true
 
   private struct PlanState {
     /// The bounds of the first pass, or of `copy`.
@@ -27,7 +28,7 @@ final class StreamSource: TableSource {
   }
 
   func open(_ plan: ScanPlan, arguments: [OpaquePointer?]) throws(SQLError) -> any RowSupply {
-    var bounds = ScanBounds(plan.constraints, arguments: arguments)
+    var bounds = ScanBounds(plan.constraints, arguments: arguments, usesKey: usesKeyIndex)
     guard !bounds.isEmpty else { return NoRows() }
     let id = ObjectIdentifier(plan)
     if let state = states[id] {
@@ -37,11 +38,18 @@ final class StreamSource: TableSource {
     } else if activeScans == 0 || !plan.constraints.contains(where: \.isOnField) {
       // Nothing suggests that another pass will follow.
       states[id] = PlanState(bounds: bounds)
-      return scan(plan, bounds)
+      let request = bounds.tableScan(id: 0, stream: plan.stream)
+      guard let newest = plan.newest, request.key == nil else {
+        return scan(request, includingHeaders: plan.usesHeaders)
+      }
+      return NewestScan(request, newest: newest) {
+        self.scan($0, includingHeaders: plan.usesHeaders)
+      }
     }
-    let records = scan(plan, bounds)
+    let records = scan(
+      bounds.tableScan(id: 0, stream: plan.stream), includingHeaders: plan.usesHeaders)
     defer { records.close(at: 0) }
-    let copy = try IndexedCopy(of: records, plan: plan, in: connection.helperDatabase())
+    let copy = try IndexedCopy(of: records, plan: plan, owner: connection)
     states[id] = PlanState(bounds: bounds, copy: copy)
     return try copy.lookUp(arguments)
   }
@@ -49,11 +57,17 @@ final class StreamSource: TableSource {
   /// Prepares for another run of the statement, in which a first pass is again a first pass. Copies stay valid.
   func restart() { states = states.filter { $0.value.copy != nil } }
 
-  private func scan(_ plan: ScanPlan, _ bounds: ScanBounds) -> Scan {
+  func scanAll(_ stream: String) -> any RowSupply {
+    scan(TableScan(id: 0, stream: stream), includingHeaders: false)
+  }
+
+  /// Gives the request its ID.
+  private func scan(_ request: TableScan, includingHeaders: Bool) -> Scan {
     scanCount += 1
     activeScans += 1
-    let request = bounds.tableScan(id: scanCount, stream: plan.stream)
-    return Scan(request, includingHeaders: plan.usesHeaders, source: self)
+    var request = request
+    request.id = scanCount
+    return Scan(request, includingHeaders: includingHeaders, source: self)
   }
 
   private final class NoRows: RowSupply {
@@ -78,7 +92,7 @@ final class StreamSource: TableSource {
 
     func nextRows() throws(SQLError) -> UnsafeBufferPointer<RecordRow> {
       while !hasEnded {
-        if source.connection.deadline.hasPassed() { throw .interrupted }
+        if source.connection.checkProgress() != 0 { throw .interrupted }
         guard var batch = remainder, !batch.range.isEmpty else {
           try source.willRead()
           remainder = try source.host.next(request)

@@ -30,7 +30,7 @@ extension SQLText {
       let scope = column.flatMap { outline.contexts[$0].scope }
       let qualifier = scope.flatMap { outline.scopes[$0].tables.first?.qualifier } ?? "t"
       return error(
-        "The name \(name) is ambiguous, because any stream can have such a field. Qualify it, "
+        "The name \(name) is ambiguous, because several tables can have such a column. Qualify it, "
           + "as in \(qualifier).\(name).", at: column ?? index)
     }
     if outline.selectsStreamStar,

@@ -59,7 +59,7 @@ extension SQLText {
     case ("left", "("), ("right", "("): return "Use substr(text, start, length)."
     case (_, "(") where word(-2) == "lateral": return "Omit LATERAL."
     case ("group", _) where word(-2) == "within": return "Use percentile(x, 50)."
-    case (_, "from") where word(-3) == "extract": return "Use strftime('%H', iso(_time))."
+    case (_, "from") where word(-3) == "extract": return "Use strftime('%H', _time)."
     case (_, "from") where word(-3) == "substring": return "Use substr(text, start, length)."
     case (_, "order") where word(1) == "by" && !outline.contexts[index].isTopLevel:
       return "An aggregate cannot sort its input. Sort the rows in a subquery."

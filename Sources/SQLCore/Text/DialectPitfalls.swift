@@ -7,7 +7,6 @@ extension SQLText {
     for index in tokens.indices {
       if let problem = pitfall(at: index) { throw error(problem, at: index) }
     }
-    try checkDateArguments()
     try checkUsing()
   }
 
@@ -28,7 +27,7 @@ extension SQLText {
       !outline.commonTables.contains(token.text.asciiLowercased)
     {
       return "IN requires a list or a subquery in parentheses. To search an array, write "
-        + "IN (SELECT value FROM json_each(\(token.text)))."
+        + "IN (SELECT value FROM json_each(\(token.text))) or array_contains(\(token.text), x)."
     }
     // In a result list, SQLite would read `INTERVAL '1 hour'` as a field and its alias.
     if token.kind == .string, token.text.first?.isNumber == true,
@@ -81,7 +80,7 @@ extension SQLText {
     guard !castTypes.contains(name) else { return nil }
     let advice =
       switch name {
-      case "date": "Use date(iso(x))."
+      case "date": "Use date(x)."
       case "bool", "boolean": "Use a comparison, such as x = 'true' or x <> 0."
       case "json", "jsonb": "Use json(x)."
       case "interval": "Use ms('1h')."
@@ -90,23 +89,6 @@ extension SQLText {
       default: "Use TEXT, INTEGER, REAL, NUMERIC or BLOB."
       }
     return "CAST does not support the type \(type.prefix(40)). \(advice)"
-  }
-
-  /// Rejects `date(_time)`, which is NULL because SQLite's date functions do not accept milliseconds.
-  private func checkDateArguments() throws(SQLError) {
-    for time in outline.timesInMilliseconds
-    where [",", ")"].contains(outline.syntax(at: time.upperBound + 1)) {
-      let followsFormat = outline.syntax(at: time.lowerBound - 1) == ","
-      let call = time.lowerBound - (followsFormat ? 4 : 2)
-      let names =
-        followsFormat ? ["strftime"] : ["date", "datetime", "julianday", "time", "unixepoch"]
-      guard names.contains(outline.syntax(at: call)), outline.syntax(at: call + 1) == "(" else {
-        continue
-      }
-      throw error(
-        "\(tokens[call].syntax)() does not accept milliseconds. Convert them with iso() and omit "
-          + "'unixepoch', as in date(iso(_time)).", at: time.lowerBound)
-    }
   }
 
   /// Rejects `a JOIN b USING (x) JOIN c USING (y)`. SQLite takes `y` from the first table that has such a column, and

@@ -29,10 +29,10 @@ extension SQLText {
     guard Int64(digits) == nil else { return }
     let before = outline.syntax(at: start - 1)
     let isOperand =
-      FieldComparisons.equalities.contains(before)
+      StatementOutline.equalities.contains(before)
       || (before == "not" && outline.syntax(at: start - 2) == "is")
-      || (start == index && FieldComparisons.equalities.contains(outline.syntax(at: index + 1)))
-    guard isOperand || FieldComparisons.isListItem(at: start, in: outline) else { return }
+      || (start == index && StatementOutline.equalities.contains(outline.syntax(at: index + 1)))
+    guard isOperand || outline.isListItem(at: start) else { return }
     if start < index { replace(start, with: " ") }
     replace(index, with: " x'" + digits.utf8.map { String($0, radix: 16) }.joined() + "'")
   }

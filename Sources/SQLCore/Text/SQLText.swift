@@ -9,6 +9,8 @@ struct SQLText {
   private let userRange: Range<Int>
   /// New text for tokens, by their index.
   private var replacements: [Int: String] = [:]
+  /// The text before some of the replaced tokens.
+  private var qualifiers: [Int: String] = [:]
   /// The names by which SQLite knows tokens that `distinguish` renamed.
   private var internalNames: [Int: String] = [:]
 
@@ -37,7 +39,8 @@ struct SQLText {
     var result: [UInt8] = []
     var position = 0
     for (index, text) in replacements.sorted(by: { $0.key < $1.key }) {
-      result += bytes[position..<tokens[index].range.lowerBound] + text.utf8
+      result += bytes[position..<tokens[index].range.lowerBound]
+      result += ((qualifiers[index] ?? "") + text).utf8
       position = tokens[index].range.upperBound
     }
     return result + bytes[position...]
@@ -45,12 +48,10 @@ struct SQLText {
 
   mutating func replace(_ index: Int, with text: String) { replacements[index] = text }
 
-  /// Makes the tokens the argument of a function. The first and the last must not be names.
-  mutating func wrap(_ range: ClosedRange<Int>, inCallOf function: String) {
-    let start = tokens[range.lowerBound].range.lowerBound
-    let space = start > 0 && bytes[start - 1].isSQLNameByte ? " " : ""
-    replacements[range.lowerBound] = "\(space)\(function)(" + rewrittenText(range.lowerBound)
-    replacements[range.upperBound] = rewrittenText(range.upperBound) + ")"
+  /// Puts the name of a table before a column.
+  mutating func qualify(_ index: Int, with table: Int) {
+    qualifiers[index] = internalName(table).sqlQuoted + "."
+    replacements[index] = replacements[index] ?? source(of: index..<index + 1)
   }
 
   /// Returns the original text from the first to the last of these tokens.
@@ -59,10 +60,6 @@ struct SQLText {
     return String(
       decoding: bytes[tokens[first].range.lowerBound..<tokens[last].range.upperBound], as: UTF8.self
     )
-  }
-
-  private func rewrittenText(_ index: Int) -> String {
-    replacements[index] ?? String(decoding: bytes[tokens[index].range], as: UTF8.self)
   }
 
   func isInBrackets(_ index: Int) -> Bool {
@@ -91,6 +88,7 @@ struct SQLText {
     return tokens.indices.first { index in
       let range = tokens[index].range
       growth += replacements[index].map { $0.utf8.count - range.count } ?? 0
+      growth += qualifiers[index]?.utf8.count ?? 0
       return offset < range.upperBound + growth
     }
   }

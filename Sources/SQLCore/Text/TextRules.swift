@@ -106,15 +106,18 @@ extension SQLText {
       return "\(subject) cannot have parameters. Write the value in the expression."
     }
     if token.syntax == ";" { return "\(subject) cannot contain a semicolon." }
-    if token.syntax == "select"
-      || (token.syntax == "values" && outline.syntax(at: index + 1) == "(")
-    {
-      return "\(subject) cannot contain a subquery.\(advice)"
+    let startsQuery =
+      token.syntax == "select" || (token.syntax == "values" && outline.syntax(at: index + 1) == "(")
+      || (token.syntax == "with" && outline.syntax(at: index - 1) == "(" && role == .other)
+    if startsQuery, !startsSubqueryOverElements(index) {
+      return "\(subject) cannot contain a subquery, except over json_each().\(advice)"
     }
     if outline.syntax(at: index - 1) == "in", token.syntax != "(", role != .other || !token.isName {
       return "IN requires a list in parentheses, as in country IN ('DE', 'FR')."
     }
-    if token.syntax == "from", outline.syntax(at: index - 1) != "distinct" {
+    if token.syntax == "from", outline.syntax(at: index - 1) != "distinct",
+      outline.contexts[index].scope ?? 0 == 0
+    {
       return
         "\(subject) has no FROM clause. If this is the name of a field, write \"\(token.text)\"."
     }
@@ -123,6 +126,15 @@ extension SQLText {
         + "\(token.text.asciiLowercased)().\(advice)"
     }
     return nondeterminism(at: index, in: subject)
+  }
+
+  /// Whether the token starts a subquery that reads only elements of the record.
+  private func startsSubqueryOverElements(_ index: Int) -> Bool {
+    guard tokens[index].syntax == "select", outline.syntax(at: index - 1) == "(",
+      let end = outline.closingParentheses[index - 1]
+    else { return false }
+    let roles = outline.contexts[index..<end].map(\.role)
+    return roles.contains(.tableFunction) && !roles.contains(.table)
   }
 
   /// Returns the reason for rejecting a token that reads the clock or calls `random()`.
@@ -146,7 +158,7 @@ extension SQLText {
   /// Rejects `country = "DE"`, which would compare two fields and silently match nothing. A subscription has no way to
   /// show a warning. The quotes are accepted around a keyword, or if the text also quotes other names.
   private func checkDoubleQuotes() throws(SQLError) {
-    let candidates = FieldComparisons(outline).likelyStrings
+    let candidates = outline.likelyStrings
     guard candidates.count == tokens.count(where: \.isDoubleQuoted) else { return }
     for index in candidates {
       let text = tokens[index].text
@@ -167,12 +179,27 @@ extension SQLText {
     }
   }
 
-  /// Checks the literal patterns and paths, which would otherwise fail only when a record reaches them.
+  /// Checks the literal patterns, paths and time zones, which would otherwise fail only when a record reaches them.
   func checkLiteralArguments() throws(SQLError) {
+    var patterns: Set<Int> = []
+    for call in outline.indices(with: .function) {
+      let name = tokens[call].syntax
+      guard let position = FunctionCatalog.checkedArguments[name],
+        let index = outline.arguments(ofCall: call).dropFirst(position).first,
+        tokens[index].kind == .string, [",", ")"].contains(outline.syntax(at: index + 1))
+      else { continue }
+      if name.hasPrefix("regexp") {
+        patterns.insert(index)
+      } else if TimeZone.named(tokens[index].text) == nil {
+        throw error(TimeZone.explainUnknown(tokens[index].text), at: index)
+      }
+    }
     for (index, token) in tokens.enumerated() where token.kind == .string {
       let before = outline.syntax(at: index - 1)
       guard outline.syntax(at: index + 1) != "||" else { continue }
-      if before == "regexp" || (before == "(" && outline.syntax(at: index - 2) == "regexp") {
+      if before == "regexp" || (before == "(" && outline.syntax(at: index - 2) == "regexp")
+        || patterns.contains(index)
+      {
         do {
           _ = try RegularExpression(token.text)
         } catch {

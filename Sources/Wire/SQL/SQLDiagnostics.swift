@@ -60,11 +60,19 @@ package struct FieldObservations: Sendable, Equatable {
 
   /// The number of records that were observed. Records that a pinned condition excludes are not counted.
   package var records = 0
+  /// By the name of a field, or by the text of a JSON path lookup.
   package var fields: [String: Field] = [:]
   /// Complete warnings that hold regardless of other batches. Their number is bounded by the length of the text.
   package var notes: Set<String> = []
 
   package init() {}
+
+  private static let streamInfix = " of the stream "
+
+  /// The key of the additional entry for a field that a statement reads in several streams.
+  package static func name(ofField name: String, in stream: String) -> String {
+    name + streamInfix + stream
+  }
 
   package mutating func merge(_ other: FieldObservations) {
     records += other.records
@@ -74,6 +82,8 @@ package struct FieldObservations: Sendable, Equatable {
       field.occurred = mine.occurred || theirs.occurred
       field.wasText = mine.wasText || theirs.wasText
       field.wasNumber = mine.wasNumber || theirs.wasNumber
+      field.isComparedWithText = mine.isComparedWithText || theirs.isComparedWithText
+      field.isComparedWithNumber = mine.isComparedWithNumber || theirs.isComparedWithNumber
       field.similarName = mine.similarName ?? theirs.similarName
       return field
     }
@@ -87,6 +97,13 @@ package struct FieldObservations: Sendable, Equatable {
     guard records > 0 else { return [] }
     return fields.sorted { $0.key < $1.key }.compactMap { name, field in
       if !field.occurred {
+        // One warning is enough for a field that no stream has.
+        let plain = name.lastIndex(of: " ").map {
+          String(name[...$0].dropLast(Self.streamInfix.count))
+        }
+        if let plain, name.hasPrefix(plain + Self.streamInfix), fields[plain]?.occurred == false {
+          return nil
+        }
         let hint = field.similarName.map { " Did you mean \($0)?" } ?? ""
         return
           "The field \(name) does not occur in any scanned record, so it is always NULL.\(hint)"

@@ -42,6 +42,8 @@ package struct TableScan: Sendable {
   package var offsets: ClosedRange<Int64> = .min ... .max
   package var timesMilliseconds: ClosedRange<Int64> = .min ... .max
   package var key: [UInt8]?
+  /// If set, only this many of each shard's last records within the bounds are needed.
+  package var newestCount: Int?
 
   package init(id: Int, stream: String) {
     self.id = id

@@ -4,7 +4,7 @@ import pytest
 
 EVENTS = [
     {"id": n, "at": "2020-01-02T03:04:05Z", "tags": ["a", "b"], "user-agent": "curl",
-     "payload": {"size": n, "ref": str(n), "merged": True, "head": {"number": n}}}
+     "payload": {"size": n, "ref": str(n), "5m": 1, "merged": True, "head": {"number": n}}}
     for n in range(3)]
 
 
@@ -22,6 +22,7 @@ def test_a_time_can_be_compared_with_a_date_in_text(run, server, stream):
         ("_time BETWEEN'2020-01-01'AND'9000-01-01 12:00'", 3), ("_time NOT BETWEEN ms('1h') + 1 AND '9000-01-01'", 0),
         ("_time > datetime('now', '-1 day')", 3), ("date('now', '-2 days') > _time", 0), ("ms(at) < current_date", 3),
         ("_time >= :since", 3), ("_time >= :number", 3), ("_time >= iso(_time)", 3),
+        ("at < now() - ms('1h')", 3), ("_time >= coalesce(:since, 0)", 3), ("_time > ('2020' || '-01-01')", 3),
         ("ms(at) = '2020-01-02T04:04:05+01:00'", 3), ("tumble(at, '1d') = '2020-01-02'", 3),
     ]:
         result = run(f"SELECT count(*) FROM EVENTS e WHERE {condition}", params={"since": "2020-01-01", "number": 0.5})
@@ -63,11 +64,10 @@ def test_a_form_that_sqlite_would_misread_or_does_not_know_gets_advice(run):
     for sql, advice in [
         ("SELECT 1 FROM EVENTS a JOIN EVENTS b USING (id) JOIN EVENTS c USING (at)", "ON b.at = c.at"),
         ("SELECT 1 FROM EVENTS a, EVENTS b JOIN EVENTS c USING (id)", "ambiguous"),
-        ("SELECT CAST(at AS DATE) FROM EVENTS", "date(iso(x))"),
+        ("SELECT CAST(at AS DATE) FROM EVENTS", "date(x)"),
         ("SELECT CAST(at AS timestamp with time zone) FROM EVENTS", "ms(x)"),
         ("SELECT CAST(at AS STRING(5)) FROM EVENTS", "TEXT"),
         ("SELECT tags[0] FROM EVENTS", "items->>0"), ("SELECT payload['size'] FROM EVENTS", "items->>0"),
-        ("SELECT date(_time) FROM EVENTS", "iso("), ("SELECT strftime('%H', tumble(_time, '1h')) FROM EVENTS", "iso("),
         ("SELECT ms('now') - '1h'", "ms('1h')"), ("SELECT current_date - 1", "ms('1d')"),
         ("SELECT 1 FROM EVENTS WHERE 'a' IN tags", "json_each(tags)"), ("SELECT ‘a’", "typographic"),
         ("SELECT ms('now') - INTERVAL '1 hour'", "ms('1h')"), ("SHOW TABLES", "/v1/streams"),
@@ -88,7 +88,7 @@ def test_a_comparison_that_cannot_work_causes_a_warning(run):
         ("payload->>'size' = '1'", "'size' contains numbers"), ("(e.payload->>'$.ref') > 1", "'$.ref' contains text"),
         ("'1' = payload->'head'->>'number'", "contains numbers"), ("payload->>'merged' = 'true'", "booleans"),
         ("json_extract(payload, '$.ref') IN (1, 2)", "contains text"), ("payload->>'head' = 1", "objects"),
-        ("at > ms('now') - ms('1h')", "ms(at)"), ("id > date('now')", "id contains numbers"),
+        ("at IN (SELECT _time FROM EVENTS)", "ms(at)"), ("id > date('now')", "id contains numbers"),
         ("_time > unixepoch() - 60", "seconds"), ("_time > '1h'", "ms('1h')"), ("id = NULL", "IS NULL"),
         ("user-agent = 'curl'", '"user-agent"'), ("id > (SELECT sum(tags) FROM EVENTS)", "counts as 0"),
     ]:

@@ -19,7 +19,7 @@ enum EventTime {
       switch value {
       case .integer(let number): number
       case .real(let number): Int64(min(max(number, -0x1p62), 0x1p62).rounded(.down))
-      case .text(let text): TimeFunctions.parse(text)?.milliseconds
+      case .text(let text): TimeText(text)?.milliseconds
       default: nil
       }
     guard let time, time >= TimeFunctions.printableTimes.lowerBound else {

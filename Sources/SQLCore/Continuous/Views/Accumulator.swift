@@ -9,17 +9,37 @@ struct Accumulator {
     case minBy = "min_by"
     case maxBy = "max_by"
 
-    var hasRank: Bool { self == .minBy || self == .maxBy }
+    /// `max_by` with a rank that records of one request share, so that the last of equal ranks wins.
+    case latest = "max_by(_time)"
+    case variance, stddev
+    case sampleVariance = "var_samp"
+    case sampleDeviation = "stddev_samp"
+    case populationVariance = "var_pop"
+    case populationDeviation = "stddev_pop"
+
+    var hasRank: Bool { self == .minBy || self == .maxBy || self == .latest }
+    var adds: Bool { self == .sum || self == .total || self == .avg }
+    var choosesValue: Bool { !adds && !isSpread && self != .count }
   }
 
   private var count: Int64 = 0
-  /// The sum of all values as reals.
-  private var realSum = 0.0
-  /// The chosen value. For `sum`, the exact sum while all values are integers, and afterwards NULL.
+  /// The sum of all values as reals. For a variance, their mean.
+  private var reals = CompensatedSum()
+  /// The chosen value. For `sum`, the exact sum while all values are integers, and afterwards NULL. For a variance,
+  /// the sum of the squared distances from the mean.
   private var value = OwnedValue.null
   private var rank = OwnedValue.null
 
   init() {}
+
+  var roundingError: Double {
+    get { reals.error }
+    set { reals.error = newValue }
+  }
+
+  private var variance: Variance {
+    Variance(count: count, mean: reals.rounded, squares: value.withValue(\.number) ?? 0)
+  }
 
   /// Takes in one row. An error leaves the accumulator unchanged.
   /// - Parameter argument: Not NULL, unless the function has a rank. Then `rank` is not NULL.
@@ -38,6 +58,14 @@ struct Accumulator {
     case .minBy, .maxBy:
       guard rank.isBeaten(by: candidate, highest: function == .maxBy) else { break }
       return value.assign(SQLValue(argument)) + rank.assign(candidate)
+    case .latest:
+      guard !rank.isBeaten(by: candidate, highest: false) || rank.isNull else { break }
+      return value.assign(SQLValue(argument)) + rank.assign(candidate)
+    case .variance, .stddev, .sampleVariance, .sampleDeviation, .populationVariance,
+      .populationDeviation:
+      var next = variance
+      try next.add(argument)
+      (count, reals.rounded, value) = (next.count, next.mean, .real(next.squares))
     }
     return 0
   }
@@ -46,9 +74,14 @@ struct Accumulator {
     func real(_ number: Double) -> SQLValue { number.isNaN ? .null : .real(number) }
     switch function {
     case .count: return body(.integer(count))
-    case .total: return body(real(realSum))
-    case .avg: return body(count == 0 ? .null : real(realSum / Double(count)))
-    case .sum where count > 0 && value.isNull: return body(real(realSum))
+    case .total: return body(real(reals.value))
+    case .avg: return body(count == 0 ? .null : real(reals.value / Double(count)))
+    case .sum where count > 0 && value.isNull: return body(real(reals.value))
+    case _ where function.isSpread:
+      return body(
+        variance.result(
+          isSample: function != .populationVariance && function != .populationDeviation,
+          isRoot: [.stddev, .sampleDeviation, .populationDeviation].contains(function)))
     default: return value.withValue(body)
     }
   }
@@ -59,39 +92,43 @@ struct Accumulator {
     if isExact, count == 0 { value = .integer(0) }
     if isInteger, case .integer(let sum) = value {
       let (next, overflow) = sum.addingReportingOverflow(sqlite3_value_int64(argument))
-      guard !overflow else {
-        throw SQLError(
-          .failed, "Integer overflow in sum(). Use total(), which adds floating-point numbers.")
-      }
+      guard !overflow else { throw .sumOverflow }
       value = .integer(next)
     } else {
       value = .null
     }
     count += 1
-    realSum += sqlite3_value_double(argument)
+    reals.add(sqlite3_value_double(argument))
   }
 
   // MARK: Storage
 
   init(_ function: Function, from decoder: inout StateDecoder) {
     if function.counts { count = decoder.signed() }
-    if function.adds { realSum = decoder.real() }
+    if function.adds || function.isSpread { reals.rounded = decoder.real() }
     if function.hasValue { value = OwnedValue(from: &decoder) }
     if function.hasRank { rank = OwnedValue(from: &decoder) }
   }
 
   func write(_ function: Function, into buffer: inout ByteBuffer) {
     if function.counts { buffer.writeSigned(count) }
-    if function.adds { buffer.writeInteger(realSum.bitPattern) }
+    if function.adds || function.isSpread { buffer.writeInteger(reals.rounded.bitPattern) }
     if function.hasValue { value.write(into: &buffer) }
     if function.hasRank { rank.write(into: &buffer) }
   }
 }
 
 extension Accumulator.Function {
-  fileprivate var adds: Bool { self == .sum || self == .total || self == .avg }
-  fileprivate var counts: Bool { adds || self == .count }
-  fileprivate var hasValue: Bool { !counts || self == .sum }
+  fileprivate var isSpread: Bool {
+    switch self {
+    case .variance, .stddev, .sampleVariance, .sampleDeviation, .populationVariance,
+      .populationDeviation:
+      true
+    default: false
+    }
+  }
+  fileprivate var counts: Bool { !choosesValue }
+  fileprivate var hasValue: Bool { choosesValue || isSpread || self == .sum }
 }
 
 /// A `SQLValue` that owns its bytes.

@@ -185,17 +185,20 @@ struct AggregatePlan {
   ) throws(SQLError) {
     let token = call[call.startIndex].token
     let name = view.tokens[token].text.asciiLowercased
-    guard let function = Accumulator.Function(rawValue: name) else {
+    guard var function = Accumulator.Function(rawValue: name) else {
       throw view.error(
         "A view cannot use \(name)(), because its state would grow with every record. Use it in a "
           + "query with a `window`. Views support count, sum, total, avg, min, max, first, last, "
-          + "min_by and max_by.", at: token)
+          + "min_by, max_by, stddev and variance.", at: token)
     }
     let isDistinct = arguments.first?.syntax == "distinct"
     let list = arguments.dropFirst(isDistinct || arguments.first?.syntax == "all" ? 1 : 0)
     var inputs = [list.isEmpty || list.sql == "*" ? "1" : list.sql]
     if let comma = list.topLevel.first(where: { list[$0].syntax == "," }) {
       inputs = [list[..<comma].sql, list[(comma + 1)...].sql]
+      if function == .maxBy, list[comma...].contains(where: { $0.column == "_time" }) {
+        function = .latest
+      }
     }
     // Every aggregate ignores a row whose arguments are NULL.
     if let filter { inputs = inputs.map { "CASE WHEN \(filter.sql) THEN \($0) END" } }

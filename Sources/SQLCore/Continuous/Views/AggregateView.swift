@@ -39,6 +39,8 @@ final class AggregateView: ContinuousOperator {
 
   private let plan: AggregatePlan
   private let slots: [AggregatePlan.Slot]
+  /// The slots whose rounding errors follow all accumulators, where earlier releases ignore them.
+  private let sums: [Int]
   private let isGroupedByKey: Bool
   private let input: DerivedStatement
   private let writer: GroupRowWriter
@@ -60,9 +62,10 @@ final class AggregateView: ContinuousOperator {
   init(_ statement: ContinuousStatement, outline: ViewOutline, state: StateFile) throws(SQLError) {
     plan = try AggregatePlan(outline, compiled: statement.compiled)
     slots = plan.slots
+    sums = plan.slots.enumerated().filter(\.element.function.adds).map(\.offset)
     isGroupedByKey = plan.isGroupedByKey
     input = try statement.derive(plan.inputSQL)
-    writer = try GroupRowWriter(plan, of: statement)
+    writer = try GroupRowWriter(plan, of: statement, inputKinds: input.resultKinds)
     feed = SourceFeed(for: statement)
     self.state = state
     store = GroupStore(
@@ -199,6 +202,9 @@ final class AggregateView: ContinuousOperator {
       saved.withAccumulators { bytes in
         var decoder = StateDecoder(bytes)
         group.accumulators = slots.map { Accumulator($0.function, from: &decoder) }
+        for index in sums where !decoder.isAtEnd {
+          group.accumulators[index].roundingError = decoder.real()
+        }
       }
     } else {
       group.accumulators = Array(repeating: Accumulator(), count: slots.count)
@@ -240,6 +246,11 @@ final class AggregateView: ContinuousOperator {
       scratch.clear()
       for index in slots.indices {
         group.accumulators[index].write(slots[index].function, into: &scratch)
+      }
+      if sums.contains(where: { group.accumulators[$0].roundingError != 0 }) {
+        for index in sums {
+          scratch.writeInteger(group.accumulators[index].roundingError.bitPattern)
+        }
       }
       try store.save(
         group.key.rawBytes, row: row(of: group), accumulators: scratch.rawBytes,

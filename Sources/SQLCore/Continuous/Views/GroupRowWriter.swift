@@ -11,7 +11,10 @@ final class GroupRowWriter {
   private var statement: DerivedStatement?
   private var accumulators: [Accumulator] = []
 
-  init(_ plan: AggregatePlan, of source: ContinuousStatement) throws(SQLError) {
+  /// - Parameter inputKinds: The kinds of the input statement's columns.
+  init(_ plan: AggregatePlan, of source: ContinuousStatement, inputKinds: [ValueKind])
+    throws(SQLError)
+  {
     self.plan = plan
     columns = RowEncoder(source.compiled).columns
     connection = source.connection
@@ -21,7 +24,11 @@ final class GroupRowWriter {
       connection.handle, AggregatePlan.groupTable, Self.module.pointer,
       Unmanaged.passUnretained(self).toOpaque())
     guard status == SQLITE_OK else { throw connection.takeError(status: status) }
-    statement = try source.derive(sql)
+    let kinds = plan.slots.enumerated().map { index, slot -> (String, ValueKind) in
+      let input = inputKinds.dropFirst(slot.inputColumn).first ?? .unknown
+      return (AggregatePlan.columnName(ofSlot: index), slot.function.choosesValue ? input : .number)
+    }
+    statement = try source.derive(sql, columnKinds: Dictionary(uniqueKeysWithValues: kinds))
   }
 
   /// Appends a JSON object, or nothing if `HAVING` excludes the group.

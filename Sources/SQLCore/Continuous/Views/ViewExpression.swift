@@ -108,7 +108,7 @@ struct ViewExpressionReader {
     for (position, item) in view.results.enumerated() {
       // SQLite accepts most keywords as aliases, so its column name is the reliable sign of one.
       let last = item.upperBound - 1
-      let name = sqlite3_column_name(compiled.handle, Int32(position)).map { String(cString: $0) }
+      let name = compiled.resultColumns[position].internalName
       guard item.count > 1, !outline.isQualified(last), name == view.tokens[last].text,
         view.tokens[last].isName || view.tokens[last].kind == .string
       else {

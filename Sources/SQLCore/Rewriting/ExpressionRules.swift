@@ -1,0 +1,139 @@
+// Corrects or observes the operators, casts and functions that other dialects read differently.
+import Wire
+
+extension StatementRewriter {
+  func rewriteOperation(_ operation: Expression) {
+    let (left, right) = (operation.children[0], operation.children[1])
+    switch operation.name {
+    case "->", "->>": rewriteLookup(operation)
+    case "+", "-": rewriteSum(operation)
+    case "/":
+      // SQLite keeps a whole number as an integer, and would drop the quotient's fraction.
+      if let decimal = [left, right].first(where: isDecimal) {
+        edits.wrap(decimal.range, "CAST(", "AS REAL)")
+      }
+    case "||":
+      if kinds[left] == .predicate, kinds[right] == .predicate { checks.notes.insert(Self.orNote) }
+      guard kinds[left] == .unknown, kinds[right] == .unknown else { break }
+      for operand in [left, right] { expect(.joined, of: names.origin(of: operand)) }
+    default: break
+    }
+  }
+
+  /// Warns about `WHERE a || b`.
+  func checkConditions(of select: Select) {
+    let conditions = [select.condition, select.having] + select.sources.map(\.condition)
+    for condition in conditions.compactMap({ $0 })
+    where condition.operands(of: "and").contains(where: { $0.kind == .infix && $0.name == "||" }) {
+      checks.notes.insert(Self.orNote)
+    }
+    for case let condition? in conditions {
+      condition.forEach { part in
+        // `a = 1 || b = 2` means `(a = (1 || b)) = 2`.
+        guard part.isComparison, let inner = part.children.first, inner.isComparison,
+          inner.children[1].name == "||"
+        else { return }
+        checks.notes.insert(Self.orNote)
+      }
+    }
+  }
+
+  func rewriteCast(_ cast: Expression) {
+    let type = tokens[cast.token...cast.range.upperBound].prefix(6).map(\.text)
+    guard isDecimal(cast), type.count >= 4, type[1] == "(" else { return }
+    let scale = type[3] == "," && type.count == 6 ? Int(type[4]) : 0
+    if let scale { wrap(cast.children[0], in: RewriteFunctions.scaled, "\(scale)") }
+  }
+
+  func rewriteCall(_ call: Expression) {
+    let arguments = call.children
+    guard let first = arguments.first else { return }
+    switch call.name {
+    case "json_extract": rewriteLookup(call)
+    case "sum", "avg", "total": expect(.summed, of: names.origin(of: first))
+    case "min", "max":
+      expect(.ordered, of: names.origin(of: first))
+      // The collation must not spread to the expressions that use the result.
+      if collate(first) { edits.wrap(call.range, "(", ") COLLATE BINARY", isInnermost: true) }
+    case "max_by" where arguments.count == 2 && isAppendTime(arguments[1]):
+      edits.replace(call.token, with: RewriteFunctions.latest)
+      edits.append(
+        ", " + (offsetColumn(beside: arguments[1]) ?? "0"), after: arguments[1].range.upperBound)
+    case "round" where arguments.count == 2 && arguments[1].kind != .literal:
+      edits.replace(call.token, with: RewriteFunctions.rounded)
+    case "json_array", "json_quote", "json_group_array", "json":
+      for argument in arguments { keepBooleans(in: argument) }
+    case "json_object", "json_group_object":
+      for index in stride(from: 1, to: arguments.count, by: 2) {
+        keepBooleans(in: arguments[index])
+      }
+    case "json_set", "json_insert", "json_replace":
+      for index in stride(from: 2, to: arguments.count, by: 2) {
+        keepBooleans(in: arguments[index])
+      }
+    default: break
+    }
+  }
+
+  /// Makes a lookup of a constant path report whether it ever finds a value. Returns nil for any other expression.
+  @discardableResult
+  func rewriteLookup(_ lookup: Expression) -> ValueProbe? {
+    if let known = probes[ObjectIdentifier(lookup)] { return known }
+    let isCall = lookup.kind == .call && lookup.name == "json_extract"
+    guard isCall || (lookup.kind == .infix && lookup.name.hasPrefix("->")),
+      lookup.children.count == 2, !isConstant(lookup.children[0]), isConstant(lookup.children[1]),
+      case let path = lookup.children[1].withoutParentheses,
+      path.kind == .parameter || (path.kind == .literal && tokens[path.token].kind == .string),
+      let probe = checks.addProbe(label: label(lookup))
+    else { return nil }
+    probe.lookup = isCall ? .extract : lookup.name == "->" ? .json : .value
+    probes[ObjectIdentifier(lookup)] = probe
+    if isCall {
+      edits.replace(lookup.token, with: RewriteFunctions.lookup)
+      edits.replace(lookup.range.upperBound, with: ", \(probe.index))")
+    } else {
+      edits.replace(lookup.token, with: ",")
+      edits.wrap(
+        lookup.range, RewriteFunctions.lookup + "(", ", \(probe.index))", isInnermost: true)
+    }
+    return probe
+  }
+
+  private static let orNote = "The operator || joins text. For a logical or, write OR."
+
+  private func isDecimal(_ expression: Expression) -> Bool {
+    let inner = expression.withoutParentheses
+    if inner.kind == .cast { return ["decimal", "number", "numeric"].contains(inner.name) }
+    let keepsType =
+      inner.kind == .call
+      ? ["abs", "coalesce", "max", "min", "nullif", "sum"].contains(inner.name)
+      : [.infix, .prefix].contains(inner.kind) && ["+", "-", "*"].contains(inner.name)
+    if keepsType { return inner.children.contains(where: isDecimal) }
+    return inner.kind == .column && names.origin(of: inner).expression?.kind == .cast
+      && names.origin(of: inner).expression.map(isDecimal) == true
+  }
+
+  /// SQLite would compute with the number at the start of text, such as the year of a time.
+  private func rewriteSum(_ sum: Expression) {
+    let (left, right) = (sum.children[0], sum.children[1])
+    let mayBeText = sum.children.map { !kinds[$0].isNumeric && kinds[$0] != .null }
+    if sum.name == "-", mayBeText[0], mayBeText[1] {
+      edits.replace(sum.token, with: ",")
+      return edits.wrap(sum.range, RewriteFunctions.difference + "(", ")", isInnermost: true)
+    }
+    for (index, (operand, other)) in [(left, right), (right, left)].enumerated()
+    where mayBeText[index] {
+      let isWithTime = [.instant, .duration].contains(kinds[other])
+      wrap(operand, in: RewriteFunctions.term, isWithTime ? "1" : "0")
+    }
+  }
+
+  /// A sort or a subquery turns a boolean into a number, so its type is taken from where it came from.
+  private func keepBooleans(in value: Expression) {
+    for alternative in ValueKinds.alternatives(of: value) { keepBooleans(in: alternative) }
+    guard value.kind == .column || value.kind == .subquery, kinds[value] == .unknown,
+      let probe = probe(for: names.origin(of: value))
+    else { return }
+    wrap(value, in: RewriteFunctions.boolean, "\(probe.index)")
+  }
+}

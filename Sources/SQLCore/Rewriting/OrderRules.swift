@@ -1,0 +1,112 @@
+// Sorts times as times, keeps the records of one request in order, and reads the newest records from the tail.
+import Wire
+
+extension StatementRewriter {
+  /// The window functions whose result depends on the order of equal rows, but not on which rows are equal.
+  private static let sequenceFunctions = StatementOutline.words(
+    "first_value lag last_value lead nth_value ntile row_number")
+
+  func rewriteOrder(of select: Select) {
+    var calls: [Expression] = []
+    for output in select.outputs { output.forEach { if $0.window != nil { calls.append($0) } } }
+    let isGrouped = select.isAggregate
+    for call in calls {
+      guard let window = call.window else { continue }
+      rewrite(window.order, breaksTies: !isGrouped && ignoresPeers(call, window), isOfWindow: true)
+    }
+    for (name, window) in select.windows {
+      let users = calls.filter { $0.window?.base == name }
+      let breaksTies = users.allSatisfy {
+        ignoresPeers($0, $0.window?.frame == nil ? window : $0.window)
+      }
+      rewrite(window.order, breaksTies: !isGrouped && breaksTies, isOfWindow: true)
+    }
+    rewrite(select.order, breaksTies: !isGrouped && !select.isDistinct, isOfWindow: false)
+    if isAdHoc, calls.isEmpty, !isGrouped, !select.isDistinct { readFromTail(select) }
+  }
+
+  /// Whether the expression is `_time`, possibly converted in a way that keeps its order.
+  func isAppendTime(_ expression: Expression) -> Bool { appendTime(in: expression) != nil }
+
+  /// Returns the SQL for the `_offset` of the record whose `_time` the expression names directly.
+  func offsetColumn(beside time: Expression) -> String? {
+    guard let source = appendTime(in: time), source.select === time.select else { return nil }
+    return qualifier(of: source).map { $0 + "._offset" }
+  }
+
+  private func appendTime(in expression: Expression, depth: Int = 0) -> Source? {
+    let origin = names.origin(of: expression)
+    if case .column(let source, "_time") = origin { return source }
+    guard depth < 4, let call = origin.expression, call.kind == .call, call.children.count == 1,
+      ["datetime", "iso", "ms"].contains(call.name)
+    else { return nil }
+    return appendTime(in: call.children[0], depth: depth + 1)
+  }
+
+  private func ignoresPeers(_ call: Expression, _ window: Window?) -> Bool {
+    window?.frame == "rows" || (window?.frame == nil && Self.sequenceFunctions.contains(call.name))
+  }
+
+  private func rewrite(_ terms: [OrderTerm], breaksTies: Bool, isOfWindow: Bool) {
+    var tieBreaker: String?
+    for term in terms {
+      let value = isOfWindow ? term.expression : names.expression(ofTerm: term.expression)
+      expect(.ordered, of: names.origin(of: value))
+      collate(term.expression, standingFor: value)
+      guard breaksTies, tieBreaker == nil, let source = appendTime(in: value) else { continue }
+      if let offset = offsetColumn(beside: value) {
+        tieBreaker = offset + (term.isDescending ? " DESC" : "")
+      } else if term.isDescending != arrivesDescending(source) {
+        // A subquery has hidden the offset, but equal times arrive in a known order.
+        tieBreaker = RewriteFunctions.sequence + "() DESC"
+      }
+    }
+    if let tieBreaker, let last = terms.last { edits.append(", " + tieBreaker, after: last.end) }
+  }
+
+  private func arrivesDescending(_ source: Source) -> Bool {
+    guard let term = source.select.order.first else { return false }
+    let value = names.expression(ofTerm: term.expression)
+    if case .column(_, "_offset") = names.origin(of: value) { return term.isDescending }
+    return term.isDescending && isAppendTime(value)
+  }
+
+  /// Tells the scan of `ORDER BY _time DESC LIMIT n` which rows the sorter has received, so that it can stop early.
+  private func readFromTail(_ select: Select) {
+    let (order, limits) = (select.order, select.query.limits)
+    guard select.sources.count == 1, select.query.outer == nil, let first = order.first,
+      first.isDescending, !limits.isEmpty, limits.allSatisfy(isRepeatable),
+      case .column(let source, let name) = names.origin(
+        of: names.expression(ofTerm: first.expression)),
+      source === select.sources[0], name == "_time" || name == "_offset",
+      let table = qualifier(of: source),
+      let hint = connection.add(.newest(NewestRows(isByTime: name == "_time")))
+    else { return }
+    // If other terms decide between equal values, all of those records must be read.
+    var offset = "\(table)._offset"
+    if order.count > 1 {
+      if name == "_offset" {
+        offset += " - 1"
+      } else if case .column(_, "_offset") = names.origin(
+        of: names.expression(ofTerm: order[1].expression)),
+        order[1].isDescending
+      {
+        offset += " - 1"
+      } else {
+        offset = "-1"
+      }
+    }
+    let count = limits.map { "max(\(edits.render($0.range)), 0)" }.joined(separator: " + ")
+    let isLimited = "\(edits.render(limits[0].range)) >= 0"
+    let time = name == "_time" ? "\(table)._time" : "0"
+    edits.append(
+      ", \(RewriteFunctions.newest)(\(hint), \(time), \(offset), iif(\(isLimited), \(count), 0))",
+      after: order[order.count - 1].end)
+    let call = "\(ScanHint.functionName(hint))(\(table)._shard, 0)"
+    if let condition = select.condition {
+      edits.wrap(condition.range, call + " AND (", ")")
+    } else {
+      edits.append("WHERE " + call, after: select.sourcesEnd)
+    }
+  }
+}

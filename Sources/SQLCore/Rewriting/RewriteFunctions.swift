@@ -1,0 +1,221 @@
+// The functions that `StatementRewriter` inserts. Users cannot call them.
+import CSQLite
+import Glibc
+import Wire
+
+enum RewriteFunctions {
+  static let comparedTime = FunctionCatalog.internalName("compared")
+  static let term = FunctionCatalog.internalName("term")
+  static let difference = FunctionCatalog.internalName("difference")
+  static let scaled = FunctionCatalog.internalName("scaled")
+  static let rounded = FunctionCatalog.internalName("round")
+  static let observed = FunctionCatalog.internalName("observed")
+  static let lookup = FunctionCatalog.internalName("lookup")
+  static let boolean = FunctionCatalog.internalName("boolean")
+  static let sequence = FunctionCatalog.internalName("sequence")
+  static let newest = FunctionCatalog.internalName("newest")
+  static let combine = FunctionCatalog.internalName("combine")
+  static let combined = FunctionCatalog.internalName("combined")
+  /// These two are aggregates. See `AggregateFunctions`.
+  static let latest = FunctionCatalog.internalName("latest")
+  static let single = FunctionCatalog.internalName("single")
+
+  static let all = [
+    SQLFunction(comparedTime, 1) { FunctionCall.run($0, $1, $2, RewriteFunctions.convertTime) },
+    SQLFunction(term, 2) { FunctionCall.run($0, $1, $2, RewriteFunctions.convertTerm) },
+    SQLFunction(difference, 2) { FunctionCall.run($0, $1, $2, RewriteFunctions.subtract) },
+    SQLFunction(scaled, 2) { FunctionCall.run($0, $1, $2, RewriteFunctions.scale) },
+    SQLFunction(rounded, 2) { FunctionCall.run($0, $1, $2, RewriteFunctions.round) },
+    SQLFunction(observed, 2) { FunctionCall.run($0, $1, $2, RewriteFunctions.observe) },
+    SQLFunction(lookup, 3) { FunctionCall.run($0, $1, $2, RewriteFunctions.lookUp) },
+    SQLFunction(boolean, 2) { FunctionCall.run($0, $1, $2, RewriteFunctions.restoreBoolean) },
+    SQLFunction(sequence, 0, hasEffects: true) { context, _, _ in
+      let connection = SQLConnection.from(sqlite3_user_data(context))
+      connection.sequence += 1
+      sqlite3_result_int64(context, connection.sequence)
+    },
+    SQLFunction(combine, -1, hasEffects: true) {
+      FunctionCall.run($0, $1, $2) { call throws(SQLError) in try call.connection.groups?.add(call)
+      }
+    },
+    SQLFunction(combined, -1, hasEffects: true) {
+      FunctionCall.run($0, $1, $2) { call throws(SQLError) in
+        try call.connection.groups?.finish(call)
+      }
+    },
+    SQLFunction(newest, 4, hasEffects: true) {
+      FunctionCall.run($0, $1, $2, RewriteFunctions.noteRow)
+    },
+  ]
+
+  static let secondsNote =
+    "A time in milliseconds is compared with a number that looks like seconds, such as the result "
+    + "of unixepoch(). Multiply it by 1000, or use ms()."
+  private static let comparedTextNote =
+    "A time in milliseconds is compared with text that is not a time, and text is greater than "
+    + "every number. Write a time such as '2026-01-31T12:00:00Z', or ms('now') - ms('1h')."
+  private static let timeTermNote =
+    "A time in text counts as the number at its start in + and -. Convert it with ms(), as in "
+    + "ms(at) + ms('1h'), or use date(at, '+1 day')."
+  private static let textTermNote =
+    "Text that is not a number counts as 0, or as the number at its start, in + and -. To join "
+    + "text, use || or concat()."
+
+  /// Converts a time in text to milliseconds, and returns any other value unchanged.
+  private static func convertTime(_ call: FunctionCall) throws(SQLError) {
+    switch call[0] {
+    case .text(let text):
+      if let time = TimeText(text)?.milliseconds ?? call.currentTime(named: text) {
+        return call.finish(.integer(time))
+      }
+      call.warn(comparedTextNote)
+    case .integer(let number) where TimeFunctions.likelySeconds.contains(number):
+      call.warn(secondsNote)
+    case .real(let number)
+    where abs(number) < 1e15 && TimeFunctions.likelySeconds.contains(Int64(number)):
+      call.warn(secondsNote)
+    default: break
+    }
+    call.finishWithFirstArgument()
+  }
+
+  /// The second argument says whether the other operand is a time or a duration in milliseconds.
+  private static func convertTerm(_ call: FunctionCall) throws(SQLError) {
+    if case .text(let text) = call[0] {
+      if call[1].exactInteger == 1, let time = TimeText(text) {
+        return call.finish(.integer(time.milliseconds))
+      }
+      check(term: text, call)
+    }
+    call.finishWithFirstArgument()
+  }
+
+  private static func check(term text: RawBytes, _ call: FunctionCall) {
+    if TimeText(text) != nil || TimeText.resemblesTime(text) || TimeText(timeOfDay: text) != nil {
+      call.warn(timeTermNote)
+    } else if !JSONNumber.isSpelled(by: text) {
+      call.warn(textTermNote)
+    }
+  }
+
+  /// Two dates differ by days, as in PostgreSQL, and other times by milliseconds.
+  private static func subtract(_ call: FunctionCall) throws(SQLError) {
+    let (left, right) = (call[0], call[1])
+    if case .integer(let first) = left, case .integer(let second) = right,
+      case (let result, false) = first.subtractingReportingOverflow(second)
+    {
+      return call.finish(.integer(result))
+    }
+    if case .real(let first) = left, let second = right.number {
+      return call.finish(.real(first - second))
+    }
+    if case .real(let second) = right, let first = left.number {
+      return call.finish(.real(first - second))
+    }
+    if case .null = left { return }
+    if case .null = right { return }
+    let texts = [left, right].map { if case .text(let text) = $0 { text } else { RawBytes?.none } }
+    let times = texts.map { $0.flatMap { TimeText($0) } }
+    func milliseconds(_ index: Int) -> Int64? {
+      times[index]?.milliseconds
+        ?? call[index].exactInteger.flatMap { (100_000_000_000..<1 << 50).contains($0) ? $0 : nil }
+    }
+    if let first = milliseconds(0), let second = milliseconds(1) {
+      let areDates = times.allSatisfy { $0?.hasTimeOfDay == false }
+      return call.finish(.integer((first - second) / (areDates ? CalendarUnit.day : 1)))
+    }
+    for case let text? in texts { check(term: text, call) }
+    try call.finish(bySQLite: "SELECT ?1 - ?2")
+  }
+
+  /// Rounds to the scale of a `DECIMAL`. An integer stays exact.
+  private static func scale(_ call: FunctionCall) throws(SQLError) {
+    guard sqlite3_value_numeric_type(call.arguments[0]) == SQLITE_FLOAT else {
+      return call.finishWithFirstArgument()
+    }
+    try call.finish(bySQLite: "SELECT round(?1, ?2)")
+  }
+
+  /// SQLite would treat a negative number of digits as 0.
+  private static func round(_ call: FunctionCall) throws(SQLError) {
+    guard case let digits = sqlite3_value_int64(call.arguments[1]), digits < 0,
+      sqlite3_value_type(call.arguments[0]) != SQLITE_NULL
+    else { return try call.finish(bySQLite: "SELECT round(?1, ?2)") }
+    let unit = pow(10, -Double(max(digits, -300)))
+    call.finish(.real((sqlite3_value_double(call.arguments[0]) / unit).rounded() * unit + 0))
+  }
+
+  private static func observe(_ call: FunctionCall) throws(SQLError) {
+    let types: FieldScanner.Types =
+      switch call[0] {
+      case .null: .null
+      case .integer, .real: .number
+      case .boolean: .boolean
+      case .text: .text
+      case .json(let bytes), .blob(let bytes): JSONMembers(bytes) == nil ? .null : .container
+      }
+    call.probe(1).types.formUnion(types)
+    call.finishWithFirstArgument()
+  }
+
+  private static func lookUp(_ call: FunctionCall) throws(SQLError) {
+    let probe = call.probe(2)
+    try call[0].withDocument { json throws(SQLError) in
+      let found = try JSONFunctions.value(
+        at: 1, in: json, call, isAbbreviated: probe.lookup != .extract)
+      probe.lookups &+= 1
+      guard let found else {
+        // Lookups 1, 2, 4, 8 and so on are sampled.
+        if probe.types.isEmpty, probe.similarName == nil, probe.lookups.nonzeroBitCount == 1,
+          let path = call.text(1)
+        {
+          probe.similarName = JSONPath.similarName(to: path, in: json)
+        }
+        return
+      }
+      probe.types.formUnion(FieldScanner.type(startingWith: found[0]))
+      guard probe.lookup != .json else { return call.finish(.json(found)) }
+      SQLValue.decoding(json: found, call.finish)
+    }
+  }
+
+  private static func restoreBoolean(_ call: FunctionCall) throws(SQLError) {
+    if case .integer(let number) = call[0], number >> 1 == 0, case let probe = call.probe(1),
+      case let types = call.connection.checks.types(of: probe), types.contains(.boolean)
+    {
+      guard types.contains(.number) else { return call.finish(.boolean(number == 1)) }
+      call.warn(
+        "\(probe.subject) holds both booleans and numbers, so sorting or grouping turns true and "
+          + "false into 1 and 0.")
+    }
+    call.finishWithFirstArgument()
+  }
+
+  private static func noteRow(_ call: FunctionCall) throws(SQLError) {
+    func integer(_ index: Int) -> Int64 { sqlite3_value_int64(call.arguments[index]) }
+    guard case .newest(let rows) = call.connection.hints[Int(integer(0))] else { return }
+    rows.add((integer(1), integer(2)), count: integer(3))
+  }
+}
+
+extension FunctionCall {
+  /// Returns the probe whose index is in an argument.
+  @inline(always)
+  func probe(_ index: Int) -> ValueProbe {
+    connection.checks.probes[Int(sqlite3_value_int64(arguments[index]))]
+  }
+
+  @inline(always)
+  fileprivate func finishWithFirstArgument() { sqlite3_result_value(context, arguments[0]) }
+
+  /// Computes the result from the arguments with a statement on the helper connection.
+  fileprivate func finish(bySQLite sql: String) throws(SQLError) {
+    let database = try connection.helperDatabase()
+    let statement = try database.statement(sql)
+    defer { sqlite3_reset(statement) }
+    for index in 0..<count {
+      try database.check(sqlite3_bind_value(statement, Int32(index + 1), arguments[index]))
+    }
+    if try database.step(statement) { finish(SQLValue(sqlite3_column_value(statement, 0))) }
+  }
+}

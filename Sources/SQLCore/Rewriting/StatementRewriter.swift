@@ -1,0 +1,161 @@
+// Rewrites a valid statement where SQLite would give a result that its author does not expect.
+//
+// The extensions in this directory hold the rules. They insert the functions of `RewriteFunctions`, which decide from
+// the values that they meet. Errors and column names come from the statement as it was written.
+import Wire
+
+final class StatementRewriter {
+  static let uncheckedNote =
+    "The statement is nested too deeply to be checked for mistakes, and it compares times in "
+    + "text as "
+    + "plain text. Split its longest expression with WITH."
+
+  let text: SQLText
+  let tree: SyntaxTree
+  let names: NameResolver
+  let kinds: ValueKinds
+  let connection: SQLConnection
+  /// Whether the statement is ad hoc, so that its scans take hints.
+  let isAdHoc: Bool
+  var edits: TextEdits
+  /// The probe of each expression that has one.
+  var probes: [ObjectIdentifier: ValueProbe] = [:]
+  /// Whether a subquery may pass on a collation that the user chose, which no rule may override.
+  private(set) var hasCollatedResult = false
+  /// The subqueries that must not be merged into the statement that reads them.
+  var materialized: Set<ObjectIdentifier> = []
+
+  var tokens: [SQLToken] { text.tokens }
+  var checks: ValueChecks { connection.checks }
+
+  /// Returns nil if the statement exceeds the parser's limits.
+  init?(
+    _ sql: String, columns: TableColumns, declared: [String: ValueKind], isAdHoc: Bool,
+    on connection: SQLConnection
+  ) {
+    text = SQLText(sql, in: .statement)
+    guard let tree = SyntaxTree(text.tokens) else { return nil }
+    self.tree = tree
+    self.connection = connection
+    self.isAdHoc = isAdHoc
+    let fields = Dictionary(columns.fields.map { ($0.internalName.asciiLowercased, $0) }) { $1 }
+    names = NameResolver(text.tokens) { stream, name in
+      TableColumns.Metadata.named(name) != nil
+        || fields[name]?.withheldFrom.contains(stream) == false
+    }
+    kinds = ValueKinds(names, declared: declared)
+    edits = TextEdits(text)
+  }
+
+  var resultKinds: [ValueKind] {
+    tree.root.selects[0].results.map { $0.expression.map { kinds[$0] } ?? .unknown }
+  }
+
+  /// Returns nil if the statement needs no change.
+  func rewrite() -> String? {
+    let selects = tree.selects
+    hasCollatedResult = selects.contains { select in
+      select.results.contains { $0.expression?.contains { $0.kind == .collate } == true }
+    }
+    for select in selects {
+      for expression in select.expressions { visit(expression) }
+    }
+    for query in tree.queries {
+      for limit in query.limits { visit(limit) }
+      // Such a term must stay equal to a result column.
+      for term in query.order where query.selects.count > 1 { visit(term.expression) }
+    }
+    for select in selects {
+      checkConditions(of: select)
+      checkGrouping(of: select)
+      if isAdHoc { indexJoins(of: select) }
+      rewriteOrder(of: select)
+    }
+    for query in tree.queries
+    where materialized.contains(ObjectIdentifier(query)) && query.limits.isEmpty {
+      edits.append("LIMIT -1 OFFSET 0", after: query.range.upperBound)
+    }
+    if isAdHoc, tree.root.selects.count == 1 { combineGroups(of: tree.root.selects[0]) }
+    guard edits.count > 0 else { return nil }
+    for select in selects where select.query !== tree.root { keepColumnNames(of: select) }
+    return edits.result
+  }
+
+  func wrap(_ expression: Expression, in function: String, _ arguments: String...) {
+    edits.wrap(expression.range, function + "(", arguments.map { ", " + $0 }.joined() + ")")
+  }
+
+  /// Whether a second copy of the expression has the same value and leaves the numbers of parameters alone.
+  func isRepeatable(_ expression: Expression) -> Bool {
+    !expression.contains {
+      $0.query != nil || ($0.kind == .call && $0.name == "random")
+        || ($0.kind == .parameter && $0.name == "?")
+    }
+  }
+
+  func isConstant(_ expression: Expression) -> Bool {
+    !expression.contains { $0.kind == .column || $0.query != nil }
+  }
+
+  /// The same for expressions that differ only in spacing and in the case of keywords.
+  func signature(_ expression: Expression) -> [String] {
+    tokens[expression.withoutParentheses.range].map {
+      $0.isName ? $0.text.asciiLowercased : $0.kind == .string ? "'" + $0.text : $0.text
+    }
+  }
+
+  /// The expression as a warning shows it.
+  func label(_ expression: Expression) -> String {
+    // The columns of a view's group have internal names.
+    guard
+      !tokens[expression.range].contains(where: { $0.text.unicodeScalars.first == SQLText.marker })
+    else { return "an aggregate or a GROUP BY term" }
+    let parts = expression.range.map { text.source(of: $0..<$0 + 1) }
+    let joined = zip(parts, [""] + parts).map { part, previous in
+      part.utf8.first?.isSQLNameByte == true && previous.utf8.last?.isSQLNameByte == true
+        ? " " + part : part
+    }
+    return String(SQLText.restoringNames(in: joined.joined()).prefix(100))
+  }
+
+  /// The name by which the columns of a source can be qualified.
+  func qualifier(of source: Source) -> String? {
+    source.qualifier.map { tokens[$0].text.sqlQuoted }
+  }
+
+  private func visit(_ expression: Expression) {
+    for part in expression.parts { visit(part) }
+    let children = expression.children
+    if expression.isRegrouped { edits.wrap(expression.range, "(", ")") }
+    switch expression.kind {
+    case .column: noteReference(expression)
+    case .cast: rewriteCast(expression)
+    case .call: rewriteCall(expression)
+    case .between: compare(children[0], with: Array(children[1...]), isOrdered: true)
+    case .membership: rewriteMembership(expression)
+    case .conditional where tokens[expression.token + 1].syntax != "when":
+      let cases = stride(from: 1, to: children.count - 1, by: 2).map { children[$0] }
+      compare(children[0], with: cases, isOrdered: false)
+    case .infix where expression.isComparison: rewriteComparison(expression)
+    case .infix: rewriteOperation(expression)
+    default: break
+    }
+  }
+
+  private func noteReference(_ column: Expression) {
+    guard case .column(let source, let name) = names.origin(of: column),
+      TableColumns.Metadata.named(name) == nil, let stream = names.stream(of: source)
+    else { return }
+    checks.streamsOfField[name, default: []].insert(stream)
+  }
+
+  /// A column without an alias is named after its text, by which an outer query can refer to it.
+  private func keepColumnNames(of select: Select) {
+    for result in select.results where result.nameToken == nil {
+      guard let value = result.expression, value.withoutParentheses.kind != .column else {
+        continue
+      }
+      edits.wrap(value.range, "", "AS " + text.source(of: Range(value.range)).sqlQuoted)
+    }
+  }
+}

@@ -1,0 +1,56 @@
+// Collects changes to the tokens of a statement, and applies them in the right nesting.
+
+struct TextEdits {
+  private struct Wrapper {
+    var range: ClosedRange<Int>
+    var prefix: String
+    var suffix: String
+    /// Of two wrappers with the same range, the one with the higher layer is outside.
+    var layer: Int
+  }
+
+  private let text: SQLText
+  private var replacements: [Int: String] = [:]
+  private var starting: [Int: [Wrapper]] = [:]
+  private var ending: [Int: [Wrapper]] = [:]
+  private(set) var count = 0
+
+  init(_ text: SQLText) { self.text = text }
+
+  mutating func replace(_ token: Int, with text: String) {
+    count += 1
+    replacements[token] = text
+  }
+
+  /// - Parameter isInnermost: Whether the text completes the expression itself, instead of taking its value.
+  mutating func wrap(
+    _ range: ClosedRange<Int>, _ prefix: String, _ suffix: String, isInnermost: Bool = false
+  ) {
+    count += 1
+    let wrapper = Wrapper(
+      range: range, prefix: prefix, suffix: suffix, layer: isInnermost ? -count : count)
+    starting[range.lowerBound, default: []].append(wrapper)
+    ending[range.upperBound, default: []].append(wrapper)
+  }
+
+  /// Adds text after a token and after all expressions that end there.
+  mutating func append(_ text: String, after token: Int) { wrap(-1...token, "", text) }
+
+  /// Returns the edited text of an expression.
+  func render(_ range: ClosedRange<Int>) -> String {
+    func inside(_ wrappers: [Wrapper]?) -> [Wrapper] {
+      (wrappers ?? []).filter {
+        $0.range.lowerBound >= range.lowerBound && $0.range.upperBound <= range.upperBound
+      }.sorted { ($0.range.count, $0.layer) < ($1.range.count, $1.layer) }
+    }
+    var parts: [String] = []
+    for token in range where token >= 0 {
+      parts += inside(starting[token]).reversed().map(\.prefix)
+      parts.append(replacements[token] ?? text.source(of: token..<token + 1))
+      parts += inside(ending[token]).map(\.suffix)
+    }
+    return parts.joined(separator: " ")
+  }
+
+  var result: String { render(-1...(text.tokens.count - 1)) }
+}

@@ -1,0 +1,156 @@
+// What a rewritten statement observes about its values, and the warnings that follow from that.
+import Wire
+
+/// The types of one field or expression, and how the statement uses it.
+final class ValueProbe {
+  enum Use {
+    /// Compared with a value of that kind.
+    case text, number, milliseconds, key
+    case ordered, summed
+    /// An operand of `||`.
+    case joined
+  }
+
+  enum Lookup { case value, json, extract }
+
+  let index: Int
+  /// The field's name, or the expression's text.
+  let label: String
+  /// Set for a field, whose types the scans of its stream know.
+  let stream: String?
+  var uses: Set<Use> = []
+  var types: FieldScanner.Types = []
+  /// Set for a JSON path.
+  var lookup: Lookup?
+  /// The number of documents that were searched for the path.
+  var lookups = 0
+  var similarName: String?
+
+  fileprivate init(index: Int, label: String, stream: String?) {
+    self.index = index
+    self.label = label
+    self.stream = stream
+  }
+
+  var subject: String {
+    (stream != nil ? "The field " : lookup != nil ? "The path " : "The value of ") + label
+  }
+
+  /// `FieldObservations` has the warnings about a field that is compared with text or a number.
+  fileprivate var problems: [String] {
+    let (isText, isNumber) = (types.contains(.text), types.contains(.number))
+    let isContainer = types.contains(.container)
+    let problems: [(Bool, String)] = [
+      (
+        isText && uses.contains(.number) && stream == nil,
+        "text but is compared with a number. Text is greater than every number. Use "
+          + "CAST(... AS REAL) to compare it as a number, or ms() if it is a date."
+      ),
+      (
+        isNumber && uses.contains(.text) && stream == nil,
+        "numbers but is compared with text, which never equals a number. Remove the quotes, or use "
+          + "CAST(... AS TEXT)."
+      ),
+      (
+        isNumber && uses.contains(.key),
+        "numbers, but _key is text, so it never equals a number. Convert the number, as in "
+          + "u._key = CAST(o.user AS TEXT), or compare it with a field."
+      ),
+      (
+        types.contains(.bigNumber) && uses.contains(.ordered),
+        "numbers beyond 64 bits, which sort after all other values. Use CAST(... AS REAL) to order "
+          + "them by size."
+      ),
+      (
+        isText && uses.contains(.milliseconds),
+        "text but is compared with milliseconds. Convert it with ms(\(label))."
+      ),
+      (
+        types.contains(.boolean) && uses.contains(.text),
+        "booleans but is compared with text. Write true or false without quotes."
+      ),
+      (
+        isContainer && !uses.isDisjoint(with: [.text, .number]),
+        "objects or arrays, which never equal text or a number. Use ->> to compare a part, or "
+          + "array_contains()."
+      ),
+      (
+        (isText || isContainer) && uses.contains(.summed),
+        "text, objects or arrays, which a sum or average counts as 0 unless they start with a "
+          + "number."
+      ),
+      (
+        isContainer && uses.contains(.joined),
+        "objects or arrays, which || joins as text. To merge objects, use json_patch()."
+      ),
+    ]
+    return problems.filter(\.0).map(\.1)
+  }
+}
+
+/// Belongs to a connection, and covers all of its statements.
+final class ValueChecks {
+  /// Bounds the number of warnings.
+  private static let probesMax = 1000
+
+  private(set) var probes: [ValueProbe] = []
+  /// The operands of comparisons in which neither type is known in advance.
+  var pairs: [(ValueProbe, ValueProbe)] = []
+  /// The warnings that hold for any records.
+  var notes: Set<String> = []
+  /// The streams in which the statement reads each field by name.
+  var streamsOfField: [String: Set<String>] = [:]
+  /// Returns the types that a field has had so far in a stream.
+  var typesOfField: (_ name: String, _ stream: String) -> FieldScanner.Types = { _, _ in [] }
+  private var fieldProbes: [[String]: ValueProbe] = [:]
+
+  func addProbe(label: String, stream: String? = nil) -> ValueProbe? {
+    guard probes.count < Self.probesMax else { return nil }
+    probes.append(ValueProbe(index: probes.count, label: label, stream: stream))
+    return probes.last
+  }
+
+  func probe(field: String, of stream: String) -> ValueProbe? {
+    if let known = fieldProbes[[stream, field]] { return known }
+    fieldProbes[[stream, field]] = addProbe(label: field, stream: stream)
+    return fieldProbes[[stream, field]]
+  }
+
+  func uses(ofField field: String, in stream: String) -> Set<ValueProbe.Use> {
+    fieldProbes[[stream, field]]?.uses ?? []
+  }
+
+  func types(of probe: ValueProbe) -> FieldScanner.Types {
+    probe.stream.map { typesOfField(probe.label, $0) } ?? probe.types
+  }
+
+  /// Returns the observations since the previous call. Call it before the scans forget their types.
+  func takeObservations() -> FieldObservations {
+    var observations = FieldObservations()
+    observations.notes = notes
+    for probe in probes {
+      probe.types = types(of: probe)
+      guard !probe.types.isEmpty, !probe.uses.isEmpty else { continue }
+      observations.notes.formUnion(probe.problems.map { "\(probe.subject) contains \($0)" })
+    }
+    for (first, second) in pairs {
+      for (text, number) in [(first, second), (second, first)]
+      where text.types.intersection([.text, .number]) == .text && number.types.contains(.number) {
+        observations.notes.insert(
+          "\(text.subject) contains text but is compared with numbers in \(number.label), which "
+            + "text never equals. Convert one side with CAST.")
+      }
+    }
+    for probe in probes {
+      if probe.lookups > 0 {
+        var path = observations.fields[probe.label] ?? FieldObservations.Field()
+        path.occurred = path.occurred || !probe.types.isEmpty
+        path.similarName = path.similarName ?? probe.similarName
+        observations.fields[probe.label] = path
+        observations.records = max(observations.records, probe.lookups)
+      }
+      (probe.types, probe.lookups, probe.similarName) = ([], 0, nil)
+    }
+    return observations
+  }
+}

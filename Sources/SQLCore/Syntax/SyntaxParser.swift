@@ -1,0 +1,260 @@
+// Parses SQLite's SELECT statements. SQLite still decides what is valid, so a failure has no message.
+
+struct SyntaxTree {
+  let root: Query
+  /// Each query follows those that it contains.
+  let queries: [Query]
+
+  var selects: [Select] { queries.flatMap(\.selects) }
+
+  /// Returns nil if the tokens are not one statement.
+  init?(_ tokens: [SQLToken]) {
+    let parser = SyntaxParser(tokens)
+    guard let root = try? parser.query(parent: nil, outer: nil), parser.isAtEnd else { return nil }
+    self.root = root
+    queries = parser.queries
+  }
+}
+
+final class SyntaxParser {
+  struct Failure: Error {}
+
+  /// Both exceed the limits of SQLite's own parser.
+  static let nestingMax = 200
+  static let heightMax = 2000
+  private static let joinWords = StatementOutline.words("cross full inner left natural outer right")
+
+  let tokens: [SQLToken]
+  var position = 0
+  var nesting = 0
+  private(set) var queries: [Query] = []
+
+  init(_ tokens: [SQLToken]) { self.tokens = tokens }
+
+  var isAtEnd: Bool { tokens[position...].allSatisfy { $0.syntax == ";" } }
+  var startsQuery: Bool { ["select", "with", "values"].contains(peek()) }
+
+  func peek(_ distance: Int = 0) -> String {
+    position + distance < tokens.count ? tokens[position + distance].syntax : ""
+  }
+
+  @discardableResult
+  func skip(_ syntax: String) -> Bool {
+    guard peek() == syntax else { return false }
+    position += 1
+    return true
+  }
+
+  func expect(_ syntax: String) throws(Failure) { guard skip(syntax) else { throw Failure() } }
+
+  var isAtName: Bool {
+    position < tokens.count && (tokens[position].isName || tokens[position].kind == .string)
+      && !StatementOutline.reservedWords.contains(peek())
+  }
+
+  /// Returns the index of the name.
+  @discardableResult
+  func name() throws(Failure) -> Int {
+    guard isAtName else { throw Failure() }
+    position += 1
+    return position - 1
+  }
+
+  func list<Item>(_ item: () throws(Failure) -> Item) throws(Failure) -> [Item] {
+    var items = [try item()]
+    while skip(",") { items.append(try item()) }
+    return items
+  }
+
+  func query(parent: Query?, outer: Select?) throws(Failure) -> Query {
+    nesting += 1
+    defer { nesting -= 1 }
+    guard nesting < Self.nestingMax else { throw Failure() }
+    let query = Query(parent: parent, outer: outer)
+    let start = position
+    if skip("with") {
+      skip("recursive")
+      repeat { try commonTable(of: query) } while skip(",")
+    }
+    repeat {
+      query.selects.append(try select(in: query))
+    } while skip("except") || skip("intersect") || skipUnion()
+    let last = query.selects[query.selects.count - 1]
+    last.currentClause = .orderBy
+    query.order = try orderTerms(in: last)
+    last.currentClause = .other
+    if skip("limit") {
+      query.limits = [try expression(in: last)]
+      if skip("offset") {
+        query.limits.append(try expression(in: last))
+      } else if skip(",") {
+        query.limits.insert(try expression(in: last), at: 0)
+      }
+    }
+    query.range = start...(position - 1)
+    queries.append(query)
+    return query
+  }
+
+  func orderTerms(in select: Select) throws(Failure) -> [OrderTerm] {
+    guard skip("order") else { return [] }
+    try expect("by")
+    return try list { () throws(Failure) in
+      let expression = try expression(in: select)
+      let isDescending = !skip("asc") && skip("desc")
+      if skip("nulls") { try name() }
+      return OrderTerm(expression: expression, isDescending: isDescending, end: position - 1)
+    }
+  }
+
+  /// Parses a definition in parentheses.
+  func window(in select: Select) throws(Failure) -> Window {
+    let window = Window()
+    let frames = ["rows", "range", "groups"]
+    try expect("(")
+    if isAtName, peek() != "partition", !frames.contains(peek()) {
+      window.base = tokens[try name()].text.asciiLowercased
+    }
+    if skip("partition") {
+      try expect("by")
+      window.partition = try expressions(in: select)
+    }
+    window.order = try orderTerms(in: select)
+    if frames.contains(peek()) { window.frame = peek() }
+    try skipToClosingParenthesis()
+    return window
+  }
+
+  func skipToClosingParenthesis() throws(Failure) {
+    var depth = 1
+    while depth > 0 {
+      guard position < tokens.count else { throw Failure() }
+      depth += peek() == "(" ? 1 : peek() == ")" ? -1 : 0
+      position += 1
+    }
+  }
+
+  private func skipUnion() -> Bool {
+    guard skip("union") else { return false }
+    skip("all")
+    return true
+  }
+
+  private func commonTable(of query: Query) throws(Failure) {
+    let name = tokens[try name()].text.asciiLowercased
+    let columns = try skip("(") ? namesInParentheses() : []
+    try expect("as")
+    skip("not")
+    skip("materialized")
+    try expect("(")
+    query.commonTables[name] = (columns, try self.query(parent: query, outer: query.outer))
+    try expect(")")
+  }
+
+  private func namesInParentheses() throws(Failure) -> [Int] {
+    let names = try list { () throws(Failure) in try name() }
+    try expect(")")
+    return names
+  }
+
+  private func select(in query: Query) throws(Failure) -> Select {
+    let select = Select(in: query)
+    if skip("values") {
+      select.rows = try expressions(in: select)
+      return select
+    }
+    try expect("select")
+    select.isDistinct = !skip("all") && skip("distinct")
+    select.results = try list { () throws(Failure) in try result(in: select) }
+    select.currentClause = .from
+    if skip("from") { try joins(in: select) }
+    select.sourcesEnd = position - 1
+    select.currentClause = .condition
+    if skip("where") { select.condition = try expression(in: select) }
+    select.currentClause = .groupBy
+    if skip("group") {
+      try expect("by")
+      select.groupTerms = try expressions(in: select)
+    }
+    select.groupingEnd = position - 1
+    select.currentClause = .having
+    if skip("having") { select.having = try expression(in: select) }
+    select.currentClause = .result
+    guard skip("window") else { return select }
+    repeat {
+      let name = tokens[try name()].text.asciiLowercased
+      try expect("as")
+      select.windows.append((name, try window(in: select)))
+    } while skip(",")
+    return select
+  }
+
+  private func result(in select: Select) throws(Failure) -> Select.Result {
+    if skip("*") { return Select.Result() }
+    if peek(1) == ".", peek(2) == "*" {
+      position += 3
+      return Select.Result(nameToken: position - 3)
+    }
+    return Select.Result(expression: try expression(in: select), nameToken: try alias())
+  }
+
+  private func alias() throws(Failure) -> Int? {
+    if skip("as") { return try name() }
+    let startsClause = Self.joinWords.contains(peek()) || (peek() == "window" && peek(2) == "as")
+    return isAtName && !startsClause ? try name() : nil
+  }
+
+  private func joins(in select: Select) throws(Failure) {
+    var words: [String] = []
+    repeat {
+      if words.contains("right") || words.contains("full") { select.hasIrregularJoin = true }
+      try source(in: select)
+      let source = select.sources[select.sources.count - 1]
+      if words.contains("left") || words.contains("full") { source.isOptional = true }
+      if skip("on") {
+        let condition = try expression(in: select)
+        if source.condition == nil { source.condition = condition }
+      } else if skip("using") {
+        try expect("(")
+        for name in try namesInParentheses() {
+          select.joinColumns.insert(tokens[name].text.asciiLowercased)
+        }
+      }
+      words = []
+      while Self.joinWords.contains(peek()) {
+        words.append(peek())
+        position += 1
+      }
+    } while skip("join") || skip(",")
+  }
+
+  private func source(in select: Select) throws(Failure) {
+    let start = position
+    var kind = Source.Kind.named
+    var qualifier: Int?
+    if skip("(") {
+      guard startsQuery else {
+        nesting += 1
+        guard nesting < Self.nestingMax else { throw Failure() }
+        select.hasIrregularJoin = true
+        try joins(in: select)
+        nesting -= 1
+        try expect(")")
+        _ = try alias()
+        return
+      }
+      kind = .subquery(try query(parent: select.query, outer: select.query.outer))
+      try expect(")")
+    } else {
+      qualifier = try name()
+      if skip("(") {
+        kind = .function(peek() == ")" ? [] : try expressions(in: select))
+        try expect(")")
+      }
+    }
+    qualifier = try alias() ?? qualifier
+    let source = Source(kind, start...(position - 1), in: select)
+    source.qualifier = qualifier
+    select.sources.append(source)
+  }
+}

@@ -1,0 +1,51 @@
+// Finds out which of a statement's names occur as fields of a stream, by reading no further than necessary.
+import Wire
+
+final class StreamFields: FieldPresence {
+  private struct Search {
+    /// Nil at the end of the stream.
+    var records: (any RowSupply)?
+    var scanner: FieldScanner
+  }
+
+  private let names: [String]
+  private let source: StreamSource
+  private let open: (String) throws(SQLError) -> Void
+  private var searches: [String: Search] = [:]
+
+  /// - Parameter open: Authorizes a stream.
+  init(of text: SQLText, source: StreamSource, open: @escaping (String) throws(SQLError) -> Void) {
+    let unqualified = text.outline.indices(with: .column).filter { !text.outline.isQualified($0) }
+    names = Array(Set(unqualified.map { text.tokens[$0].text }).prefix(SchemaDiscovery.fieldsMax))
+    self.source = source
+    self.open = open
+  }
+
+  func has(_ field: String, in stream: String) throws(SQLError) -> Bool? {
+    guard let slot = names.firstIndex(of: field) else { return nil }
+    if searches[stream] == nil {
+      // Compilation reports the error, with its position.
+      guard searches.count < CompiledStatement.streamsMax, (try? open(stream)) != nil else {
+        return nil
+      }
+      searches[stream] = Search(
+        records: source.scanAll(stream), scanner: FieldScanner(names: names))
+    }
+    guard var search = searches[stream] else { return nil }
+    defer { searches[stream] = search }
+    while search.scanner.slots[slot].types.isEmpty, let rows = try search.records?.nextRows() {
+      if rows.isEmpty { search.records = nil }
+      for row in rows { search.scanner.scan(row.isJSON ? row.value : .empty) }
+    }
+    return search.scanner.records == 0 ? nil : !search.scanner.slots[slot].types.isEmpty
+  }
+
+  /// Ends the scans that have stopped early.
+  func close() {
+    for search in searches.values {
+      search.records?.close(at: 0)
+      search.scanner.free()
+    }
+    searches = [:]
+  }
+}

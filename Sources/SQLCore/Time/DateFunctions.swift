@@ -1,0 +1,111 @@
+// Replacements for SQLite's date functions. They accept more times, and warn where SQLite silently returns NULL.
+import CSQLite
+import NIOCore
+import Wire
+
+enum DateFunctions {
+  static let all = [
+    SQLFunction("date", -1) { FunctionCall.run($0, $1, $2) { DateFunctions.format($0, "%F") } },
+    SQLFunction("time", -1) { FunctionCall.run($0, $1, $2) { DateFunctions.format($0, "%T") } },
+    SQLFunction("datetime", -1) {
+      FunctionCall.run($0, $1, $2) { DateFunctions.format($0, "%F %T") }
+    },
+    SQLFunction("strftime", -1) { FunctionCall.run($0, $1, $2, DateFunctions.strftime) },
+    SQLFunction("julianday", -1) { FunctionCall.run($0, $1, $2, DateFunctions.julianDay) },
+    SQLFunction("unixepoch", -1) { FunctionCall.run($0, $1, $2, DateFunctions.unixEpoch) },
+  ]
+
+  /// The Julian day numbers of the years 0000 to 9999.
+  private static let julianDays = 1_721_059.5..<5_373_484.5
+  /// The years 1973 to 2286.
+  private static let seconds = 1e8..<1e10
+  private static let milliseconds = 1e11..<1e13
+
+  private static func format(_ call: FunctionCall, _ format: StaticString) {
+    guard let moment = moment(of: call, from: 0) else { return }
+    var format = RawBytes(literal: format)
+    if moment.showsFraction, format.last == UInt8(ascii: "T") {
+      format = RawBytes(literal: format.count == 2 ? "%R:%f" : "%F %R:%f")
+    }
+    let text = try? call.build { _ = moment.write(format: format, into: &$0) }
+    call.finish(text.map(SQLValue.text) ?? .null)
+  }
+
+  private static func strftime(_ call: FunctionCall) throws(SQLError) {
+    guard call.count > 0, let format = call.text(0), let moment = moment(of: call, from: 1) else {
+      return
+    }
+    var isKnown = true
+    let text = try call.build { isKnown = moment.write(format: format, into: &$0) }
+    if isKnown { call.finish(.text(text)) }
+    guard !isKnown || !format.contains(UInt8(ascii: "%")) else { return }
+    call.warn(
+      "The format of strftime() has an unknown code or none. Use codes such as '%Y-%m-%d %H:%M:%S'."
+    )
+  }
+
+  private static func julianDay(_ call: FunctionCall) throws(SQLError) {
+    if let moment = moment(of: call, from: 0) { call.finish(.real(moment.julianDay)) }
+  }
+
+  private static func unixEpoch(_ call: FunctionCall) throws(SQLError) {
+    guard let moment = moment(of: call, from: 0) else { return }
+    let time = moment.milliseconds
+    call.finish(
+      moment.showsFraction ? .real(Double(time) / 1000) : .integer(time.flooredQuotient(1000)))
+  }
+
+  /// Returns the time in the argument at `first` after its modifiers, or nil and a warning unless an argument is NULL.
+  private static func moment(of call: FunctionCall, from first: Int) -> Moment? {
+    var modifiers: [String] = []
+    for index in stride(from: first + 1, to: call.count, by: 1) {
+      guard let text = call.text(index) else { return nil }
+      modifiers.append(text.string.asciiLowercased)
+    }
+    let value = first < call.count ? call[first] : .text(RawBytes(literal: "now"))
+    if case .null = value { return nil }
+    let hasUnit = ["unixepoch", "julianday", "auto"].contains(modifiers.first)
+    guard let time = time(value, unit: hasUnit ? modifiers.removeFirst() : nil, call) else {
+      call.warn(
+        "A date function returned NULL for a value that is not a time, or whose spelling is "
+          + "ambiguous. A time looks like '2026-01-31 12:00:00+01', or is a number of seconds or "
+          + "milliseconds since 1970.")
+      return nil
+    }
+    var moment = Moment(milliseconds: time)
+    for modifier in modifiers where moment.isPrintable {
+      if modifier == "localtime" {
+        call.warn(
+          "'localtime' means UTC on the server. Name a zone, as in date(x, 'Europe/Berlin').")
+      }
+      guard !moment.apply(modifier) else { continue }
+      call.warn(
+        "A date function returned NULL for an unknown modifier. Modifiers look like '-1 day', "
+          + "'start of month', 'weekday 1' or 'Europe/Berlin'.")
+      return nil
+    }
+    if !moment.isPrintable {
+      call.warn("A date function returned NULL for a time outside the years 0000 to 9999.")
+    }
+    return moment.isPrintable ? moment : nil
+  }
+
+  private static func time(_ value: SQLValue, unit: String?, _ call: FunctionCall) -> Int64? {
+    var number = value.number
+    if case .text(let text) = value {
+      if let time = TimeText(text) { return time.milliseconds }
+      // As in SQLite, a time of day belongs to 2000-01-01.
+      if let time = TimeText(timeOfDay: text) { return 946_684_800_000 + time.milliseconds }
+      if let now = call.currentTime(named: text) { return now }
+      number = text.count <= 40 ? Double(text.string) : nil
+    }
+    guard let number, abs(number) < 1e15 else { return nil }
+    if julianDays.contains(number), unit != "unixepoch" {
+      return Int64((number * 86_400_000).rounded()) - Moment.julianEpoch
+    }
+    if unit == "julianday" { return nil }
+    if unit != nil, abs(number) < 253_402_300_800 { return Int64((number * 1000).rounded()) }
+    if seconds.contains(number) { return Int64((number * 1000).rounded()) }
+    return milliseconds.contains(number) ? Int64(number) : nil
+  }
+}
