@@ -623,7 +623,7 @@ paths:
         [Read records from a shard](#/paths/~1v1~1streams~1{stream}~1shards~1{shard}~1records/get).
 
         The start position comes from `Last-Event-ID` if it is present, then from `cursor`, then from `from`. There
-        are four ways to read:
+        are five ways to read:
 
         - **JSON page.** This is the default.
         - **Long poll.** With `wait`, the server holds the request until records are available and then returns a JSON
@@ -631,6 +631,8 @@ paths:
         - **NDJSON.** Send `Accept: application/x-ndjson` to get one record per line. With `live=ndjson`, the response
           stays open and delivers new records.
         - **Server-sent events (SSE).** Send `Accept: text/event-stream` or set `live=sse`.
+        - **Export.** `format=ndjson` or `format=csv` returns the stream up to its current tail in one response, for tools
+          that cannot set headers.
 
         In an SSE response, the `id` of each event is a cursor. The server sends a comment line as a heartbeat after 15
         seconds of inactivity. The events are:
@@ -668,6 +670,8 @@ paths:
         - $ref: "#/components/parameters/lastEventIDInQuery"
         - $ref: "#/components/parameters/ticket"
         - $ref: "#/components/parameters/ifNoneMatch"
+        - $ref: "#/components/parameters/exportFormat"
+        - $ref: "#/components/parameters/escapeFormulas"
       responses: &page
         "200":
           description: A page of records, or a streaming response.
@@ -676,7 +680,7 @@ paths:
               description: Present if the page ends before the tail. It is weak if the page may be compressed.
               schema: { type: string }
             Millrace-Cursor:
-              description: For NDJSON responses, the cursor from which to continue reading.
+              description: For NDJSON and CSV responses, the cursor from which to continue reading.
               schema: { type: string }
             Millrace-Up-To-Date:
               description: For NDJSON and raw values, whether the response reaches the end. If it is false, continue even after an empty response.
@@ -685,19 +689,21 @@ paths:
               description: For NDJSON and raw values, present if the stream is closed and no records follow this response.
               schema: { type: string, enum: ["true"] }
             Millrace-Skipped-Count:
-              description: For raw values, the number of records for which `where` or `select` raised an error.
+              description: For raw values and CSV, the number of records for which `where` or `select` raised an error.
               schema: { type: integer }
             Millrace-Skipped:
-              description: For raw values, the first of those records, as a JSON array of SkippedRecord.
+              description: For raw values and CSV, the first of those records, as a JSON array of SkippedRecord.
               schema: { type: string }
             Millrace-Warnings:
-              description: For raw values, the first warnings about `where` and `select`, as a JSON array of strings.
+              description: For raw values and CSV, the first warnings about `where` and `select`, as a JSON array of strings.
               schema: { type: string }
           content:
             application/json:
               schema: { $ref: "#/components/schemas/Page" }
             application/x-ndjson:
               schema: { description: One record per line., type: string }
+            text/csv:
+              schema: { description: "With `format=csv`, a header line and one line for each record.", type: string }
             text/event-stream:
               schema: { $ref: "#/components/schemas/Event" }
             application/octet-stream:
@@ -972,13 +978,15 @@ paths:
               description: Present if the page ends before the tail. It is weak if the page may be compressed.
               schema: { type: string }
             Millrace-Cursor:
-              description: For NDJSON and octet-stream responses, the cursor from which to continue reading.
+              description: For NDJSON, CSV and octet-stream responses, the cursor from which to continue reading.
               schema: { type: string }
           content:
             application/json:
               schema: { $ref: "#/components/schemas/Page" }
             application/x-ndjson:
               schema: { description: One record per line., type: string }
+            text/csv:
+              schema: { description: "With `format=csv`, a header line and one line for each record.", type: string }
             text/event-stream:
               schema: { $ref: "#/components/schemas/Event" }
             application/octet-stream:
@@ -1241,10 +1249,8 @@ paths:
           description: Keep running the statement over new records, and deliver its results as server-sent events or NDJSON.
           schema: { enum: [sse, ndjson] }
         - $ref: "#/components/parameters/fresh"
-        - name: format
-          in: query
-          description: The response format. It overrides the `Accept` header.
-          schema: { type: string, enum: [json, ndjson, csv, events] }
+        - $ref: "#/components/parameters/resultFormat"
+        - $ref: "#/components/parameters/escapeFormulas"
       requestBody:
         required: true
         content:
@@ -1272,7 +1278,7 @@ paths:
           text/plain:
             schema: { type: string }
             example: SELECT count(*) AS orders FROM orders
-      responses:
+      responses: &result
         "200":
           description: The result.
           headers:
@@ -1286,7 +1292,7 @@ paths:
               schema: { description: "One JSON object for each row, keyed by column name.", type: string }
             text/csv:
               schema:
-                description: A header line and the rows. Text that a spreadsheet would run as a formula gets a leading apostrophe.
+                description: A header line and the rows. Text that a spreadsheet would run as a formula gets a leading apostrophe by default.
                 type: string
             text/event-stream:
               schema:
@@ -1300,6 +1306,35 @@ paths:
         "415": { $ref: "#/components/responses/Problem" }
         "422": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
+    get:
+      operationId: getSQLResult
+      security: [{ token: ["sql:run"] }]
+      tags: [sql]
+      summary: Get the result of a SQL statement
+      description: |
+        Works like [Run a SQL statement](#/paths/~1v1~1sql/post) without previews and live statements, and takes the
+        statement from the URL. pandas, DuckDB and spreadsheets can load that URL with `format=csv` or `format=ndjson`.
+
+        `HEAD` checks the statement without computing its result, and reports no length. `Range` is ignored.
+
+        A request that another site may have caused, such as through an image or a link, gets 403 `foreign_origin` unless
+        it has a ticket or comes from an origin in `--cors-origins`.
+      parameters:
+        - name: sql
+          in: query
+          required: true
+          description: The statement.
+          schema: { type: string }
+          example: SELECT count(*) AS orders FROM orders
+        - name: params
+          in: query
+          description: The values of named parameters (`:name`) as a JSON object, or of positional ones (`?`) as a JSON array.
+          schema: { type: string }
+        - $ref: "#/components/parameters/resultFormat"
+        - $ref: "#/components/parameters/escapeFormulas"
+        - $ref: "#/components/parameters/fresh"
+        - $ref: "#/components/parameters/ticket"
+      responses: *result
 
   /v1/queries:
     get:
@@ -1673,6 +1708,8 @@ paths:
         Returns a page of rows, sorted by the bytes of their keys. Each page shows the view at one moment. To filter or
         sort rows, use the view as a table in [SQL](#/paths/~1v1~1sql/post).
 
+        With `format=ndjson` or `format=csv`, the response has the values of all rows as of one moment.
+
         A view that is not running returns its last committed rows. The response then has `Millrace-View-State`, and a
         SQL statement over the view has a warning.
 
@@ -1704,6 +1741,8 @@ paths:
         - $ref: "#/components/parameters/lastEventID"
         - $ref: "#/components/parameters/lastEventIDInQuery"
         - $ref: "#/components/parameters/ticket"
+        - $ref: "#/components/parameters/exportFormat"
+        - $ref: "#/components/parameters/escapeFormulas"
       responses:
         "200":
           description: A page of rows, or a live response.
@@ -1722,7 +1761,9 @@ paths:
                   cursor: { description: The position in the view's stream of changes at which this page was read., type: string }
                   view_state: { $ref: "#/components/schemas/StaleViewState" }
             application/x-ndjson:
-              schema: { description: One event per line., type: string }
+              schema: { description: "One event per line, or one row per line with `format=ndjson`.", type: string }
+            text/csv:
+              schema: { description: A header line and all rows., type: string }
             text/event-stream:
               schema: { $ref: "#/components/schemas/RowEvent" }
         "204": { description: The event stream has ended permanently. Do not reconnect. }
@@ -3006,7 +3047,24 @@ paths:
         with a value such as `{"level":"info","message":"…"}`. Secrets are redacted.
 
         Use `?from=-100` to read the last 100 lines, or `?from=tail&live=ndjson` to follow new lines.
-      parameters: *read
+      parameters:
+        - $ref: "#/components/parameters/from"
+        - $ref: "#/components/parameters/cursor"
+        - $ref: "#/components/parameters/limit"
+        - $ref: "#/components/parameters/maxBytes"
+        - $ref: "#/components/parameters/wait"
+        - $ref: "#/components/parameters/key"
+        - $ref: "#/components/parameters/where"
+        - $ref: "#/components/parameters/select"
+        - $ref: "#/components/parameters/until"
+        - $ref: "#/components/parameters/incarnation"
+        - $ref: "#/components/parameters/live"
+        - $ref: "#/components/parameters/event"
+        - $ref: "#/components/parameters/batch"
+        - $ref: "#/components/parameters/lastEventID"
+        - $ref: "#/components/parameters/lastEventIDInQuery"
+        - $ref: "#/components/parameters/ticket"
+        - $ref: "#/components/parameters/ifNoneMatch"
       responses: *page
 
   /v1/cluster:
@@ -3773,6 +3831,9 @@ paths:
         `Last-Event-ID` that was received with the same ticket. Browsers send that header automatically. The ticket
         becomes invalid when the token that created it expires or is revoked. If the page has a different origin, add
         that origin to `--cors-origins`.
+
+        With the path `/v1/sql`, the ticket runs one statement with its parameters, and nothing else. This requires
+        authentication to be on, the scope `sql:run`, and `streams:read` for every stream in the statement.
       requestBody:
         required: true
         content:
@@ -3787,8 +3848,9 @@ paths:
                     The records path of a stream or shard, the path of the rows or one row of a view, or a Durable Streams path, without a query string.
                     For several streams, use
                     `/v1/records?streams=NAME,NAME` or `/v1/records?prefix=TEXT`, which do not support `where`.
+                    For a statement, use `/v1/sql`, optionally with the query string of `GET /v1/sql`.
                   type: string
-                  pattern: "^/v1/(streams/([A-Za-z0-9][A-Za-z0-9._~-]{0,254}|_audit|_webhook_events)(/shards/[0-9]+)?/records|views/[A-Za-z0-9][A-Za-z0-9._~-]{0,254}/rows(/[A-Za-z0-9._~%-]+)?|stream/[A-Za-z0-9][A-Za-z0-9._/%-]*|records[?](streams|prefix)=.*)$"
+                  pattern: "^/v1/(streams/([A-Za-z0-9][A-Za-z0-9._~-]{0,254}|_audit|_webhook_events)(/shards/[0-9]+)?/records|views/[A-Za-z0-9][A-Za-z0-9._~-]{0,254}/rows(/[A-Za-z0-9._~%-]+)?|stream/[A-Za-z0-9][A-Za-z0-9._/%-]*|records[?](streams|prefix)=.*|sql([?].*)?)$"
                 ttl:
                   description: The time within which the ticket must first be used, from 1s to 10m. The default is 60s.
                   $ref: "#/components/schemas/Duration"
@@ -3800,6 +3862,15 @@ paths:
                     does not apply to views.
                   type: string
                   minLength: 1
+                sql:
+                  description: The statement, if the path is `/v1/sql`. With its parameters, it can take 7 KiB after percent-encoding.
+                  type: string
+                params:
+                  description: The parameters of `sql`, as an object or an array.
+                  oneOf: [{ type: object }, { type: array, items: {} }]
+                reusable:
+                  description: Set to `true` to allow any number of requests within `ttl`, for a tool that fetches a URL several times.
+                  type: boolean
             example: { path: /v1/streams/orders/records, ttl: 60s }
       responses:
         "201":
@@ -4184,6 +4255,27 @@ components:
       in: query
       description: Set to `true` to skip the window that failed, or the input records that were trimmed before they were read.
       schema: { type: boolean, default: false }
+    resultFormat:
+      name: format
+      in: query
+      description: The response format. It overrides the `Accept` header.
+      schema: { type: string, enum: [json, ndjson, csv, events] }
+    exportFormat:
+      name: format
+      in: query
+      description: |
+        Returns everything in one response, regardless of the `Accept` header. It does not apply with `live`. CSV has one
+        column for each top-level field of the values, and does not support `wait` or `max_bytes`. With those two or
+        `limit`, NDJSON is a page. CSV and the rows of a view have the limits of a SQL statement, but need no `sql:run`.
+        A request that another site may have caused gets 403 `foreign_origin` unless it has a ticket.
+      schema: { type: string, enum: [ndjson, csv] }
+    escapeFormulas:
+      name: escape_formulas
+      in: query
+      description: |
+        In CSV, text that a spreadsheet would run as a formula, such as `+15550100`, gets a leading apostrophe. Set to
+        `false` to export it unchanged.
+      schema: { type: boolean }
     fresh:
       name: fresh
       in: query
