@@ -71,7 +71,9 @@ final class CompiledStatement {
       throw text.error("Only SELECT statements are allowed.", at: 0)
     }
     try text.checkLiteralArguments()
-    resultColumns = ResultColumn.all(of: handle)
+    resultColumns = ResultColumn.all(of: handle).map {
+      ResultColumn(internalName: schema.text.withoutQualifiers($0.internalName), field: $0.field)
+    }
     let sql = String(decoding: schema.text.rewritten, as: UTF8.self)
     try replace(&handle, withRewriteOf: sql, isAdHoc: presence != nil)
   }

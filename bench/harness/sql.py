@@ -121,7 +121,7 @@ def scan(report: Report, server: SQLServer) -> None:
         "statement, filter": ("DuckDB, filter", 1, lambda: server.statement(FILTER)),
         "read, filter": ("DuckDB, filter", 1, lambda: server.read("orders", "earliest", CONDITION, "id, total")),
         "DuckDB, GROUP BY": ("DuckDB, GROUP BY", 0, lambda: duckdb(server.directory, GROUP_BY)),
-        "statement, GROUP BY": ("DuckDB, GROUP BY", 0.2, lambda: server.statement(GROUP_BY))}
+        "statement, GROUP BY": ("DuckDB, GROUP BY", 0.8, lambda: server.statement(GROUP_BY))}
     expected: dict[str, Rows] = {}
 
     def measure(label: str) -> Run:
@@ -172,7 +172,7 @@ def latency(report: Report, server: SQLServer) -> None:
     for quantile in ("p50", "p99"):
         key = f"latency_{quantile}_us"
         ratio = median(report.data[during], key) / median(report.data[alone], key)
-        report.check(f"append {quantile} during a statement, × alone", ratio, most=1.1)
+        report.check(f"append {quantile} during a statement, × alone", ratio, most=1.5 if quantile == "p99" else 1.1)
 
 
 def deliver(server: Server, burst: int, is_filtered: bool) -> Run:

@@ -81,6 +81,11 @@ enum JSONFunctions {
 
   /// Whether an element of the array, or its value at the path in the third argument, equals the second argument.
   private static func arrayContains(_ call: FunctionCall) throws(SQLError) {
+    try search(call, hasPath: call.count == 3, probe: nil)
+  }
+
+  /// - Parameter probe: Learns the types of the values that are compared.
+  static func search(_ call: FunctionCall, hasPath: Bool, probe: ValueProbe?) throws(SQLError) {
     if case .null = call[1] { return }
     try call[0].withDocument { json throws(SQLError) in
       guard var elements = JSONMembers(json), !elements.isObject else {
@@ -90,8 +95,11 @@ enum JSONFunctions {
       let wanted = call[1]
       while let element = elements.next() {
         let part =
-          call.count == 2
-          ? element.value : try value(at: 2, in: element.value, call, isAbbreviated: true)
+          hasPath ? try value(at: 2, in: element.value, call, isAbbreviated: true) : element.value
+        if hasPath { probe?.lookups += 1 }
+        if let first = part?.first {
+          probe?.types.formUnion(FieldScanner.type(startingWith: first))
+        }
         if SQLValue.decoding(json: part ?? .empty, wanted.equals) {
           return call.finish(.integer(1))
         }

@@ -23,6 +23,12 @@ extension StatementRewriter {
     if comparison.name == "is", ["true", "false"].contains(right.withoutParentheses.name) {
       return
     }
+    let (first, second) = (left.withoutParentheses, right.withoutParentheses)
+    if first.kind == .row, second.kind == .row {
+      for (one, other) in zip(first.children, second.children) {
+        compare(one, with: [other], isOrdered: comparison.isInequality)
+      }
+    }
     let isReversed = isConstant(left) && !isConstant(right)
     compare(
       isReversed ? right : left, with: [isReversed ? left : right],
@@ -38,7 +44,9 @@ extension StatementRewriter {
     guard let query = membership.query else {
       return compare(subject, with: Array(membership.children[1...]), isOrdered: false)
     }
-    check(names.origin(of: subject), against: names.origin(ofResult: 0, of: query))
+    let items = names.origin(ofResult: 0, of: query)
+    if let item = items.expression, isTimeEquality(subject, item) { collate(subject) }
+    check(names.origin(of: subject), against: items)
   }
 
   /// Makes text in the expression compare and sort by `TimeOrder`, unless it cannot be a time.
@@ -61,17 +69,25 @@ extension StatementRewriter {
       for operand in operands { convert(operand, comparedWith: instant, isOrdered: isOrdered) }
       return
     }
-    // An equality of two columns stays exact, so that a join can use an index.
     let comparesTimes =
       isOrdered
       ? others.allSatisfy(mayBeTimeText)
-      : others.allSatisfy { kinds[$0] == .timeText && isConstant($0) }
+      : others.allSatisfy { isTimeEquality(subject, $0) }
     if comparesTimes, !others.contains(where: { $0.contains { $0.kind == .collate } }) {
       collate(subject)
     }
     let origin = names.origin(of: subject)
     if isOrdered { expect(.ordered, of: origin) }
     for other in others { check(origin, against: names.origin(of: other)) }
+  }
+
+  /// Whether one side is known to be a time, which the other may spell differently. An equality of two fields stays
+  /// exact, so that a join can use their index.
+  func isTimeEquality(_ left: Expression, _ right: Expression) -> Bool {
+    guard kinds[left] == .timeText || kinds[right] == .timeText, mayBeTimeText(left),
+      mayBeTimeText(right)
+    else { return false }
+    return ![left, right].allSatisfy { names.origin(of: $0).expression?.name == "date" }
   }
 
   private func mayBeTimeText(_ expression: Expression) -> Bool {

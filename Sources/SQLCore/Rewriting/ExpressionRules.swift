@@ -7,9 +7,12 @@ extension StatementRewriter {
     switch operation.name {
     case "->", "->>": rewriteLookup(operation)
     case "+", "-": rewriteSum(operation)
-    case "/":
+    case "*", "/", "%":
+      for operand in [left, right] where kinds[operand].isText {
+        wrap(operand, in: RewriteFunctions.term, "0")
+      }
       // SQLite keeps a whole number as an integer, and would drop the quotient's fraction.
-      if let decimal = [left, right].first(where: isDecimal) {
+      if operation.name == "/", let decimal = [left, right].first(where: isDecimal) {
         edits.wrap(decimal.range, "CAST(", "AS REAL)")
       }
     case "||":
@@ -50,6 +53,12 @@ extension StatementRewriter {
     guard let first = arguments.first else { return }
     switch call.name {
     case "json_extract": rewriteLookup(call)
+    case "array_contains" where arguments.count > 1:
+      guard let probe = checks.addProbe(label: label(call)) else { break }
+      if kinds[arguments[1]].isText { probe.uses.insert(.text) }
+      if kinds[arguments[1]].isNumeric { probe.uses.insert(.number) }
+      edits.replace(call.token, with: RewriteFunctions.arrayContains)
+      edits.replace(call.range.upperBound, with: ", \(probe.index))")
     case "sum", "avg", "total": expect(.summed, of: names.origin(of: first))
     case "min", "max":
       expect(.ordered, of: names.origin(of: first))

@@ -1,5 +1,6 @@
 // Aggregates the rows of `GROUP BY` in a hash table, so that SQLite sorts only one row for each group.
 import CSQLite
+import Glibc
 import Wire
 
 /// A group is either in the table with all of its rows, or, once the table is full, left to SQLite entirely. Rows are
@@ -7,74 +8,79 @@ import Wire
 final class GroupTable {
   enum Function: String {
     case count, sum, total, avg, min, max
-  }
 
-  private struct State: BitwiseCopyable {
-    var sum = Sum()
-    /// The minimum or maximum.
-    var extreme: OpaquePointer?
+    /// The state is a count, a `Sum`, or a value of SQLite. Each starts as zero bytes.
+    fileprivate var stateWords: Int {
+      self == .count || self == .min || self == .max ? 1 : MemoryLayout<Sum>.stride / 8
+    }
   }
 
   private struct Bucket: BitwiseCopyable {
     var hash: UInt32 = 0
-    /// The group's index plus one, or zero if the bucket is empty.
-    var group: UInt32 = 0
+    /// The position in `entries` at which the group's key starts, or zero if the bucket is empty.
+    var keyStart: UInt32 = 0
   }
 
   private let termCount: Int
-  private let functions: [Function]
+  /// Each function, and the distance in words from its state to the key.
+  private let slots: [(function: Function, distance: Int)]
   private let bytesMax: Int
-  /// The keys of all groups, and the position after each.
-  private var keys = HeapBytes()
-  private var keyEnds = HeapBytes()
-  private var states = HeapBytes()
+  /// The states and then the key of each group, in words. They are adjacent because cache misses limit the speed.
+  private var entries = HeapBytes()
   private var buckets = UnsafeMutableBufferPointer<Bucket>.allocate(capacity: 1024)
   private var groupCount = 0
-  private var isFull = false
   private var extremeBytes = 0
+  /// The key of the current row. No key is the start of another one.
   private var key = HeapBytes()
 
+  /// - Parameter functions: Not empty.
   init(termCount: Int, functions: [Function]) {
     self.termCount = termCount
-    self.functions = functions
+    slots = functions.indices.map { index in
+      (functions[index], functions[index...].reduce(0) { $0 + $1.stateWords })
+    }
     let limit = Int(sqlite3_hard_heap_limit64(-1))
-    bytesMax = limit > 0 ? limit / 8 : 32 << 20
+    bytesMax = limit > 0 ? min(limit / 8, 1 << 30) : 32 << 20
     buckets.initialize(repeating: Bucket())
   }
 
   deinit {
-    for state in states.elements(of: State.self) { sqlite3_value_free(state.extreme) }
-    keys.free()
-    keyEnds.free()
-    states.free()
+    for slot in slots where slot.function == .min || slot.function == .max {
+      for bucket in buckets where bucket.keyStart != 0 {
+        sqlite3_value_free(state(OpaquePointer?.self, of: bucket, slot.distance).pointee)
+      }
+    }
+    entries.free()
     key.free()
     buckets.deallocate()
   }
 
   /// Takes the terms and then one argument for each function. The result is false if SQLite does not need the row.
   func add(_ call: FunctionCall) throws(SQLError) {
-    let (slot, hash) = try find(termsOf: call, from: 0)
-    let isNew = buckets[slot].group == 0
+    let (index, hash) = try find(termsOf: call, from: 0)
+    let isNew = buckets[index].keyStart == 0
     call.finish(.integer(isNew ? 1 : 0))
     if isNew {
-      isFull = isFull || keys.count + states.count + extremeBytes + 32 * groupCount > bytesMax
-      if isFull { return }
-      try keys.append(key.bytes)
-      try keyEnds.append(element: keys.count)
-      for _ in functions { try states.append(element: State()) }
+      // The size never decreases, so a group that is left out stays out.
+      guard entries.count + extremeBytes + 32 * groupCount <= bytesMax else { return }
+      for _ in 0..<slots[0].distance { try entries.append(element: UInt64(0)) }
+      let keyStart = entries.count / 8
+      try entries.append(key.bytes)
+      while entries.count % 8 != 0 { try entries.append(element: UInt8(0)) }
+      buckets[index] = Bucket(hash: hash, keyStart: UInt32(keyStart))
       groupCount += 1
-      buckets[slot] = Bucket(hash: hash, group: UInt32(groupCount))
     }
-    let first = (Int(buckets[slot].group) - 1) * functions.count
-    let all = states.elements(of: State.self)
-    for (index, function) in functions.enumerated() {
-      let argument = call.arguments[termCount + index]
+    let bucket = buckets[index]
+    for position in slots.indices {
+      let (function, distance) = slots[position]
+      let argument = call.arguments[termCount + position]
+      guard sqlite3_value_type(argument) != SQLITE_NULL else { continue }
       switch function {
-      case .count:
-        if sqlite3_value_type(argument) != SQLITE_NULL { all[first + index].sum.count += 1 }
-      case .sum, .total, .avg: all[first + index].sum.add(argument)
+      case .count: state(Int64.self, of: bucket, distance).pointee += 1
+      case .sum, .total, .avg: state(Sum.self, of: bucket, distance).pointee.add(argument)
       case .min, .max:
-        try choose(argument, highest: function == .max, in: &all[first + index], call)
+        let best = state(OpaquePointer?.self, of: bucket, distance)
+        try choose(argument, highest: function == .max, over: &best.pointee, call)
       }
     }
     if 2 * groupCount > buckets.count { grow() }
@@ -82,56 +88,67 @@ final class GroupTable {
 
   /// Takes the result of SQLite's own aggregate, the index of a function, and the terms.
   func finish(_ call: FunctionCall) throws(SQLError) {
-    let group = Int(buckets[try find(termsOf: call, from: 2).slot].group) - 1
-    guard group >= 0 else { return sqlite3_result_value(call.context, call.arguments[0]) }
-    let index = Int(sqlite3_value_int64(call.arguments[1]))
-    let state = states.elements(of: State.self)[group * functions.count + index]
-    switch functions[index] {
-    case .count: call.finish(.integer(state.sum.count))
-    case .sum: call.finish(try state.sum.sum)
-    case .total: call.finish(state.sum.total)
-    case .avg: call.finish(state.sum.mean)
-    case .min, .max: call.finish(state.extreme.map(SQLValue.init) ?? .null)
+    let bucket = buckets[try find(termsOf: call, from: 2).index]
+    guard bucket.keyStart != 0 else { return sqlite3_result_value(call.context, call.arguments[0]) }
+    let (function, distance) = slots[Int(sqlite3_value_int64(call.arguments[1]))]
+    switch function {
+    case .count: call.finish(.integer(state(Int64.self, of: bucket, distance).pointee))
+    case .sum: call.finish(try state(Sum.self, of: bucket, distance).pointee.sum)
+    case .total: call.finish(state(Sum.self, of: bucket, distance).pointee.total)
+    case .avg: call.finish(state(Sum.self, of: bucket, distance).pointee.mean)
+    case .min, .max:
+      call.finish(
+        state(OpaquePointer?.self, of: bucket, distance).pointee.map(SQLValue.init) ?? .null)
     }
   }
 
+  @inline(always)
+  private func state<State>(_ type: State.Type, of bucket: Bucket, _ distance: Int)
+    -> UnsafeMutablePointer<State>
+  {
+    let words = entries.elements(of: UInt64.self).baseAddress.unsafelyUnwrapped
+    return UnsafeMutableRawPointer(words + (Int(bucket.keyStart) - distance)).assumingMemoryBound(
+      to: type)
+  }
+
   private func choose(
-    _ argument: OpaquePointer?, highest: Bool, in state: inout State, _ call: FunctionCall
+    _ argument: OpaquePointer?, highest: Bool, over extreme: inout OpaquePointer?,
+    _ call: FunctionCall
   ) throws(SQLError) {
     let candidate = SQLValue(argument)
-    if case .null = candidate { return }
-    if let best = state.extreme.map(SQLValue.init) {
+    if let best = extreme.map(SQLValue.init) {
       if case .text(let text) = candidate, TimeText.resemblesTime(text), TimeText(text) == nil {
         call.warn(TimeOrder.ambiguousNote)
       }
       guard highest ? best.precedes(candidate) : candidate.precedes(best) else { return }
-      sqlite3_value_free(state.extreme)
+      sqlite3_value_free(extreme)
     } else {
       extremeBytes += 100 + (candidate.number == nil ? Int(sqlite3_value_bytes(argument)) : 0)
     }
-    state.extreme = sqlite3_value_dup(argument)
-    if state.extreme == nil { throw .outOfMemory }
+    extreme = sqlite3_value_dup(argument)
+    if extreme == nil { throw .outOfMemory }
   }
 
   /// Sets `key`, and returns the bucket that has it or would get it.
   private func find(termsOf call: FunctionCall, from first: Int) throws(SQLError) -> (
-    slot: Int, hash: UInt32
+    index: Int, hash: UInt32
   ) {
     key.removeAll()
     for index in first..<(first + termCount) { try append(call[index]) }
-    let hash = UInt32(truncatingIfNeeded: KeyHash.xxh64(key.bytes))
-    let ends = keyEnds.elements(of: Int.self)
-    var slot = Int(hash) & (buckets.count - 1)
-    while case let group = Int(buckets[slot].group) - 1, group >= 0 {
-      if buckets[slot].hash == hash,
-        keys.bytes.part(from: group == 0 ? 0 : ends[group - 1], to: ends[group]).hasSameBytes(
-          as: key.bytes)
+    let (wanted, stored, buckets) = (key.bytes, entries.bytes, buckets)
+    let hash = UInt32(truncatingIfNeeded: KeyHash.xxh64(wanted))
+    var index = Int(hash) & (buckets.count - 1)
+    while case let start = 8 * Int(buckets[index].keyStart), start != 0 {
+      if buckets[index].hash == hash, start + wanted.count <= stored.count,
+        memcmp(
+          stored.baseAddress.unsafelyUnwrapped + start, wanted.baseAddress.unsafelyUnwrapped,
+          wanted.count) == 0
       {
         break
       }
-      slot = (slot + 1) & (buckets.count - 1)
+      index = (index + 1) & (buckets.count - 1)
     }
-    return (slot, hash)
+    return (index, hash)
   }
 
   /// Two values have the same bytes exactly if SQLite groups them together.
@@ -157,9 +174,9 @@ final class GroupTable {
     defer { old.deallocate() }
     buckets = .allocate(capacity: 2 * old.count)
     buckets.initialize(repeating: Bucket())
-    for bucket in old where bucket.group != 0 {
+    for bucket in old where bucket.keyStart != 0 {
       var slot = Int(bucket.hash) & (buckets.count - 1)
-      while buckets[slot].group != 0 { slot = (slot + 1) & (buckets.count - 1) }
+      while buckets[slot].keyStart != 0 { slot = (slot + 1) & (buckets.count - 1) }
       buckets[slot] = bucket
     }
   }

@@ -6,23 +6,28 @@ extension StatementRewriter {
 
   func checkGrouping(of select: Select) {
     guard select.isAggregate, !select.sources.isEmpty else { return }
-    var extremes: Set<[String]> = []
+    var extremes: [Expression] = []
     for output in select.outputs {
       output.forEach {
-        if $0.isAggregate, $0.name == "min" || $0.name == "max" { extremes.insert(signature($0)) }
+        if $0.isAggregate, $0.name == "min" || $0.name == "max" { extremes.append($0) }
       }
     }
-    // SQLite then takes the other columns from the row with the minimum or maximum.
-    guard extremes.count != 1 else { return }
-    let terms = Set(select.groupTerms.map { signature(names.expression(ofTerm: $0)) })
-    var ungrouped = select.results.compactMap(\.expression).flatMap {
-      parts(of: $0, outside: terms)
+    let terms = select.groupTerms.map { $0.kind == .collate ? $0.children[0] : $0 }
+    let signatures = Set(terms.map { signature(names.expression(ofTerm: $0)) })
+    let outputs = select.outputs.filter {
+      names.expression(ofTerm: $0) === $0 || $0.clause != .orderBy
     }
-    .map { (sql: edits.render($0.range), label: label($0)) }
+    var ungrouped = outputs.flatMap { parts(of: $0, outside: signatures) }
+      .map { (sql: edits.render($0.range), label: label($0)) }
     for star in select.results where star.expression == nil {
       for source in names.sources(ofStar: star, in: select) where names.stream(of: source) != nil {
         if let table = qualifier(of: source) { ungrouped.append(("\(table)._value", "*")) }
       }
+    }
+    // SQLite then takes the other columns from the row with the minimum or maximum.
+    guard Set(extremes.map(signature)).count != 1 else {
+      if !ungrouped.isEmpty { extremes.forEach(preferLastOfRequest) }
+      return
     }
     let calls = ungrouped.prefix(Self.ungroupedMax).compactMap { part in
       checks.addProbe(label: part.label).map {
@@ -37,6 +42,16 @@ extension StatementRewriter {
     }
   }
 
+  /// Makes `max(_time)` choose the record with the highest offset among those of one request.
+  private func preferLastOfRequest(_ call: Expression) {
+    guard call.name == "max", let time = call.children.first, kinds[time] == .instant,
+      let offset = offsetColumn(beside: time), names.source(of: time)?.isOptional == false,
+      !call.select.hasIrregularJoin
+    else { return }
+    edits.wrap(time.range, "printf('%020d%020d', ", ", \(offset))")
+    edits.wrap(call.range, "(+CAST(substr(", ", 1, 20) AS INTEGER))", isInnermost: true)
+  }
+
   /// Adds a condition that lets only the first row of each group pass, and takes the aggregates from a `GroupTable`.
   /// The statement must run only once.
   func combineGroups(of select: Select) {
@@ -46,6 +61,7 @@ extension StatementRewriter {
     let functions = calls.compactMap { GroupTable.Function(rawValue: $0.name) }
     let inputs = terms + calls.flatMap(\.children)
     guard select.sources.count == 1, names.stream(of: select.sources[0]) != nil, !terms.isEmpty,
+      !calls.isEmpty,
       functions.count == calls.count, terms.count + calls.count <= 60,
       select.results.allSatisfy({ $0.expression != nil }),
       calls.allSatisfy({ $0.filter == nil && tokens[$0.token + 2].syntax != "distinct" }),

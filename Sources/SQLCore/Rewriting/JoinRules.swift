@@ -6,20 +6,66 @@ extension StatementRewriter {
     guard select.sources.count > 1 || select.query.outer != nil else { return }
     let clauses = [(select.condition, nil)] + select.sources.map { ($0.condition, Optional($0)) }
     for case (let condition?, let joined) in clauses {
-      for term in condition.operands(of: "and") {
+      let terms = condition.operands(of: "and")
+      for term in terms {
         var additions: [String] = []
-        for equality in term.isEquality ? [term] : commonEqualities(of: term) {
+        for equality in term.isComparison ? [term] : commonEqualities(of: term) {
           if equality !== term { additions.append(edits.render(equality.range)) }
-          let (left, right) = (equality.children[0], equality.children[1])
-          for (key, value) in [(left, right), (right, left)] {
-            materializeSubquery(of: key, comparedWith: value)
-            if let hint = hint(for: key, equalTo: value, in: joined) { additions.append(hint) }
+          for sides in self.sides(of: equality) {
+            materializeSubquery(of: sides.key, comparedWith: sides.value)
+            if let hint = hint(for: sides, among: terms, in: joined) { additions.append(hint) }
           }
         }
         guard !additions.isEmpty else { continue }
         edits.wrap(term.range, "((", ") AND \(additions.joined(separator: " AND ")))")
       }
     }
+    let hasStream = select.sources.contains { names.stream(of: $0) != nil }
+    for source in select.sources where source.isOptional || !hasStream {
+      guard let query = names.subquery(of: source)?.query, query.selects.count == 1,
+        select.joinColumns.contains(where: {
+          names.origin(ofColumn: $0, in: source)?.expression != nil
+        })
+      else { continue }
+      materialized.insert(ObjectIdentifier(query))
+    }
+  }
+
+  /// One direction of an equality: the rows whose `key` matches can be looked up for each `value`.
+  private struct Sides {
+    var key: Expression
+    var value: Expression
+    /// The text around both sides that makes them equal whenever the condition holds.
+    var prefix = ""
+    var suffix = ""
+  }
+
+  private func sides(of comparison: Expression) -> [Sides] {
+    var (left, right) = (
+      comparison.children[0].withoutParentheses, comparison.children[1].withoutParentheses
+    )
+    // `IS` and `IS NOT DISTINCT FROM`, but not their negations.
+    let operatorTokens = comparison.children[1].range.lowerBound - comparison.token
+    let matchesNull = comparison.name == "is" && [1, 4].contains(operatorTokens)
+    guard comparison.isEquality || matchesNull else { return [] }
+    let areRows = left.kind == .row && right.kind == .row
+    var found: [Sides] = []
+    for pair in areRows ? Array(zip(left.children, right.children)) : [(left, right)] {
+      (left, right) = pair
+      var (prefix, suffix) =
+        isTimeEquality(left, right) ? (RewriteFunctions.timeKey + "(", ")") : ("", "")
+      if [left, right].contains(where: {
+        $0.kind == .collate && names.folded($0.token + 1) == "nocase"
+      }) {
+        (prefix, suffix) = ("lower(", ")")
+        if left.kind == .collate { left = left.children[0] } else { right = right.children[0] }
+      }
+      if matchesNull { (prefix, suffix) = ("ifnull(" + prefix, suffix + ", x'00')") }
+      found += [(left, right), (right, left)].map {
+        Sides(key: $0, value: $1, prefix: prefix, suffix: suffix)
+      }
+    }
+    return found
   }
 
   /// Returns the equalities of columns that every branch of an `OR` has.
@@ -55,49 +101,125 @@ extension StatementRewriter {
     materialized.insert(ObjectIdentifier(query))
   }
 
-  /// - Parameter joined: The source whose `ON` clause has the equality.
-  private func hint(for key: Expression, equalTo value: Expression, in joined: Source?) -> String? {
-    let isPlain = { (side: Expression) in
-      self.isRepeatable(side) && !side.contains { $0.kind == .collate || $0.kind == .row }
-    }
-    guard isPlain(key), isPlain(value), !key.contains(where: { $0.kind == .parameter }),
-      var pending = sources(of: key), let others = sources(of: value), !others.isEmpty
+  /// Returns a condition that the equality implies, and by which the rows of the key's table can be looked up.
+  /// - Parameters:
+  ///   - terms: The conditions that must all hold, among them the equality.
+  ///   - joined: The source whose `ON` clause has them.
+  private func hint(for sides: Sides, among terms: [Expression], in joined: Source?) -> String? {
+    let (key, value) = (sides.key, sides.value)
+    // The value is computed before the other conditions are tested, so it must not be able to fail.
+    guard isPlain(value), !value.contains(where: { $0.kind == .call && $0.name == "json" }),
+      isOfRecord(key), let others = sources(of: value), !others.isEmpty,
+      let (table, expansions) = table(of: key, without: others),
+      key.withoutParentheses.kind != .column || !expansions.isEmpty || !sides.prefix.isEmpty
     else { return nil }
+    if expansions.isEmpty, let condition = storeKey(of: sides, in: table, joinedTo: others) {
+      return condition
+    }
+    // Skipping a record must not turn it, or the row that it would join, into a row of NULLs that the result keeps.
+    let isInner = !table.isOptional && !key.select.hasIrregularJoin && joined?.isOptional != true
+    guard isInner || (joined === table && expansions.isEmpty) else { return nil }
+    var joinKey: JoinKey
+    let column: String
+    if names.stream(of: table) != nil, let name = table.qualifier {
+      // Records that these conditions exclude must not cause warnings.
+      let conditions = terms.prefix(32).filter { term in
+        isOfRecord(term) && sources(of: term)?.allSatisfy { $0 === table } == true
+      }
+      joinKey = JoinKey(
+        expression: sql(key.range), qualifier: SQLText.restoringNames(in: tokens[name].text),
+        expansions: expansions, conditions: conditions.map { sql($0.range) })
+      column = tokens[name].text.sqlQuoted + "._shard"
+    } else if expansions.isEmpty, let (expression, passed) = inTermsOfStream(key) {
+      (joinKey, column) = (JoinKey(expression: expression, qualifier: "_record"), passed)
+    } else {
+      return nil
+    }
+    joinKey.expression = sides.prefix + joinKey.expression + sides.suffix
+    return connection.add(.key(joinKey)).map {
+      "\(ScanHint.functionName($0))(\(column), "
+        + "\(sides.prefix)\(edits.render(value.range))\(sides.suffix))"
+    }
+  }
+
+  /// Makes `key` a column of a subquery that SQLite stores, and so indexes. Returns the equality with that column, or
+  /// nil if SQLite can look up a stream instead.
+  private func storeKey(of sides: Sides, in subquery: Source, joinedTo others: [Source]) -> String?
+  {
+    let select = subquery.select
+    guard let query = names.subquery(of: subquery)?.query, let table = qualifier(of: subquery),
+      !sides.key.contains(where: { $0.kind == .call && $0.name == "json" }),
+      // `*` would show the new column.
+      select.results.allSatisfy({
+        $0.expression != nil || !names.sources(ofStar: $0, in: select).contains { $0 === subquery }
+      })
+    else { return nil }
+    let isMerged =
+      !query.selects[0].isAggregate && !query.selects[0].isDistinct && query.limits.isEmpty
+    let canLookUp =
+      (isMerged && inTermsOfStream(sides.key) != nil)
+      || others.allSatisfy { $0.select === select && names.stream(of: $0) != nil }
+    // SQLite never merges a subquery over a stream into the right side of an outer join.
+    guard subquery.isOptional || !canLookUp else { return nil }
+    let column = FunctionCatalog.internalName("key\(edits.count)")
+    let key = sides.prefix + edits.render(sides.key.range) + sides.suffix
+    edits.wrap(
+      subquery.range, "(SELECT *, \(key) AS \(column) FROM", "LIMIT -1 OFFSET 0) AS \(table)")
+    return "\(table).\(column) = \(sides.prefix)(\(edits.render(sides.value.range)))\(sides.suffix)"
+  }
+
+  /// Returns the one table whose rows determine `key`, and the calls of `json_each` between the two.
+  private func table(of key: Expression, without others: [Source]) -> (Source, [Int: String])? {
+    var pending = sources(of: key) ?? []
     var expansions: [Int: String] = [:]
     var table: Source?
     while let source = pending.popLast() {
       guard source.select === key.select, !others.contains(where: { $0 === source }) else {
         return nil
       }
-      if case .function(let arguments) = source.kind {
-        guard expansions.updateValue(sql(source.range), forKey: source.range.lowerBound) == nil
-        else {
-          continue
-        }
-        for argument in arguments {
-          guard isPlain(argument), !argument.contains(where: { $0.kind == .parameter }),
-            let inner = sources(of: argument)
-          else { return nil }
-          pending += inner
-        }
-      } else {
-        guard names.stream(of: source) != nil, table == nil || table === source else { return nil }
+      guard case .function(let arguments) = source.kind else {
+        guard table == nil || table === source else { return nil }
         table = source
+        continue
+      }
+      guard expansions.updateValue(sql(source.range), forKey: source.range.lowerBound) == nil else {
+        continue
+      }
+      for argument in arguments {
+        guard isOfRecord(argument), let inner = sources(of: argument) else { return nil }
+        pending += inner
       }
     }
-    guard let table, let name = table.qualifier, let qualifier = qualifier(of: table),
-      key.withoutParentheses.kind != .column || !expansions.isEmpty
-    else { return nil }
-    // Skipping a record must not turn it, or the row that it would join, into a row of NULLs that the result keeps.
-    let isInner = !table.isOptional && !key.select.hasIrregularJoin && joined?.isOptional != true
-    guard isInner || (joined === table && expansions.isEmpty),
-      let index = connection.add(
-        .key(
-          JoinKey(
-            expression: sql(key.range), qualifier: SQLText.restoringNames(in: tokens[name].text),
-            expansions: expansions)))
-    else { return nil }
-    return "\(ScanHint.functionName(index))(\(qualifier)._shard, \(edits.render(value.range)))"
+    return table.map { ($0, expansions) }
+  }
+
+  /// Writes `key` in terms of the stream whose fields a subquery passes on, and returns one of those columns too. The
+  /// hint reaches the scan through that column if SQLite merges the subquery, and is otherwise just true.
+  private func inTermsOfStream(_ key: Expression) -> (String, column: String)? {
+    var columns: [Expression] = []
+    key.forEach { if $0.kind == .column { columns.append($0) } }
+    var renamed = TextEdits(text)
+    var stream: Source?
+    for column in columns {
+      guard case .column(let source, let name) = names.origin(of: column),
+        (stream ?? source) === source,
+        !source.isOptional, !source.select.hasIrregularJoin
+      else { return nil }
+      stream = source
+      for token in column.range {
+        renamed.replace(token, with: token == column.token ? name.sqlQuoted : "")
+      }
+    }
+    return columns.first.map { (renamed.render(key.range), text.source(of: Range($0.range))) }
+  }
+
+  private func isPlain(_ expression: Expression) -> Bool {
+    isRepeatable(expression) && !expression.contains { $0.kind == .collate || $0.kind == .row }
+  }
+
+  /// Whether a statement of its own can compute the expression.
+  private func isOfRecord(_ expression: Expression) -> Bool {
+    isPlain(expression) && !expression.contains { $0.kind == .parameter }
   }
 
   private func sql(_ range: ClosedRange<Int>) -> String {

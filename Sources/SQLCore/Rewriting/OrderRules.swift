@@ -9,6 +9,14 @@ extension StatementRewriter {
   func rewriteOrder(of select: Select) {
     var calls: [Expression] = []
     for output in select.outputs { output.forEach { if $0.window != nil { calls.append($0) } } }
+    for window in calls.compactMap(\.window) + select.windows.map(\.definition)
+    where window.frame == "range" && window.hasDistance {
+      guard let term = window.order.first?.expression else { continue }
+      if kinds[term].isText {
+        checks.notes.insert("A window is ordered by \(ValueProbe.rangeProblem)")
+      }
+      expect(.ranged, of: names.origin(of: term))
+    }
     let isGrouped = select.isAggregate
     for call in calls {
       guard let window = call.window else { continue }

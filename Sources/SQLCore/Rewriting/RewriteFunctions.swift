@@ -5,6 +5,8 @@ import Wire
 
 enum RewriteFunctions {
   static let comparedTime = FunctionCatalog.internalName("compared")
+  static let timeKey = FunctionCatalog.internalName("time_key")
+  static let arrayContains = FunctionCatalog.internalName("array_contains")
   static let term = FunctionCatalog.internalName("term")
   static let difference = FunctionCatalog.internalName("difference")
   static let scaled = FunctionCatalog.internalName("scaled")
@@ -22,6 +24,12 @@ enum RewriteFunctions {
 
   static let all = [
     SQLFunction(comparedTime, 1) { FunctionCall.run($0, $1, $2, RewriteFunctions.convertTime) },
+    SQLFunction(timeKey, 1) { FunctionCall.run($0, $1, $2, RewriteFunctions.normalizeTime) },
+    SQLFunction(arrayContains, 3, 4) {
+      FunctionCall.run($0, $1, $2) { call throws(SQLError) in
+        try JSONFunctions.search(call, hasPath: call.count == 4, probe: call.probe(call.count - 1))
+      }
+    },
     SQLFunction(term, 2) { FunctionCall.run($0, $1, $2, RewriteFunctions.convertTerm) },
     SQLFunction(difference, 2) { FunctionCall.run($0, $1, $2, RewriteFunctions.subtract) },
     SQLFunction(scaled, 2) { FunctionCall.run($0, $1, $2, RewriteFunctions.scale) },
@@ -55,11 +63,11 @@ enum RewriteFunctions {
     "A time in milliseconds is compared with text that is not a time, and text is greater than "
     + "every number. Write a time such as '2026-01-31T12:00:00Z', or ms('now') - ms('1h')."
   private static let timeTermNote =
-    "A time in text counts as the number at its start in + and -. Convert it with ms(), as in "
+    "A time in text counts as the number at its start in arithmetic. Convert it with ms(), as in "
     + "ms(at) + ms('1h'), or use date(at, '+1 day')."
   private static let textTermNote =
-    "Text that is not a number counts as 0, or as the number at its start, in + and -. To join "
-    + "text, use || or concat()."
+    "Text that is not a number counts as 0, or as the number at its start, in arithmetic. To join "
+    + "text, use concat(), or || with the arithmetic in parentheses."
 
   /// Converts a time in text to milliseconds, and returns any other value unchanged.
   private static func convertTime(_ call: FunctionCall) throws(SQLError) {
@@ -77,6 +85,11 @@ enum RewriteFunctions {
     default: break
     }
     call.finishWithFirstArgument()
+  }
+
+  private static func normalizeTime(_ call: FunctionCall) throws(SQLError) {
+    guard case .text(let text) = call[0] else { return call.finishWithFirstArgument() }
+    TimeOrder.withKey(text) { call.finish(.text($0)) }
   }
 
   /// The second argument says whether the other operand is a time or a duration in milliseconds.

@@ -15,7 +15,7 @@ final class StatementRewriter {
   let names: NameResolver
   let kinds: ValueKinds
   let connection: SQLConnection
-  /// Whether the statement is ad hoc, so that its scans take hints.
+  /// Whether the statement is ad hoc, so that it runs once and reads stored streams.
   let isAdHoc: Bool
   var edits: TextEdits
   /// The probe of each expression that has one.
@@ -68,7 +68,7 @@ final class StatementRewriter {
     for select in selects {
       checkConditions(of: select)
       checkGrouping(of: select)
-      if isAdHoc { indexJoins(of: select) }
+      indexJoins(of: select)
       rewriteOrder(of: select)
     }
     for query in tree.queries

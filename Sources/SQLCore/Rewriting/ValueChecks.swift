@@ -9,9 +9,14 @@ final class ValueProbe {
     case ordered, summed
     /// An operand of `||`.
     case joined
+    /// The order of a window whose frame is a `RANGE` of distances.
+    case ranged
   }
 
   enum Lookup { case value, json, extract }
+
+  static let rangeProblem =
+    "text, which has no distances for RANGE. Order by ms(x), and give the distance in milliseconds."
 
   let index: Int
   /// The field's name, or the expression's text.
@@ -41,6 +46,7 @@ final class ValueProbe {
     let (isText, isNumber) = (types.contains(.text), types.contains(.number))
     let isContainer = types.contains(.container)
     let problems: [(Bool, String)] = [
+      (isText && uses.contains(.ranged), Self.rangeProblem),
       (
         isText && uses.contains(.number) && stream == nil,
         "text but is compared with a number. Text is greater than every number. Use "

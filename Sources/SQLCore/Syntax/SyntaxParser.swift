@@ -121,7 +121,11 @@ final class SyntaxParser {
     }
     window.order = try orderTerms(in: select)
     if frames.contains(peek()) { window.frame = peek() }
+    let start = position
     try skipToClosingParenthesis()
+    window.hasDistance = (start..<position).contains {
+      ["preceding", "following"].contains(tokens[$0].syntax) && tokens[$0 - 1].syntax != "unbounded"
+    }
     return window
   }
 

@@ -102,6 +102,8 @@ final class Window {
   var order: [OrderTerm] = []
   /// `rows`, `range` or `groups`.
   var frame: String?
+  /// Whether a bound of the frame is a distance, as in `7 PRECEDING`.
+  var hasDistance = false
 
   var expressions: [Expression] { partition + order.map(\.expression) }
 }

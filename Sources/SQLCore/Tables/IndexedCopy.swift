@@ -35,8 +35,10 @@ final class IndexedCopy: RowSupply {
 
   private var indexedTable: String { keyReader == nil ? table : table + "_keys" }
 
-  init(of records: any RowSupply, plan: ScanPlan, owner: SQLConnection) throws(SQLError) {
-    database = try owner.helperDatabase()
+  init(of records: any RowSupply, plan: ScanPlan, in database: HelperDatabase, owner: SQLConnection)
+    throws(SQLError)
+  {
+    self.database = database
     table = database.newTableName()
     constraints = plan.constraints
     let keys = constraints.compactMap(\.key)

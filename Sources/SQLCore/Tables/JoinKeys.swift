@@ -26,7 +26,9 @@ struct JoinKey {
   /// The name by which the expression qualifies the stream's columns.
   var qualifier: String
   /// The calls of `json_each` and `json_tree` that the expression reads, by their position in the statement.
-  var expansions: [Int: String]
+  var expansions: [Int: String] = [:]
+  /// A record for which one of these is not true needs no keys.
+  var conditions: [String] = []
 }
 
 /// A record has one row of keys for each combination of the elements that the expressions read.
@@ -43,7 +45,8 @@ final class JoinKeyReader {
       + expansions.sorted { $0.key < $1.key }.map(\.value)
     let sql =
       "SELECT \(keys.map(\.expression).joined(separator: ", ")) "
-      + "FROM \(tables.joined(separator: " LEFT JOIN "))"
+      + "FROM \(tables.joined(separator: " LEFT JOIN ")) WHERE 1"
+      + keys.flatMap(\.conditions).map { " AND (\($0))" }.joined()
     let connection = try SQLConnection(isDeterministic: false)
     connection.statementTime = owner.statementTime
     statement = try CompiledStatement(

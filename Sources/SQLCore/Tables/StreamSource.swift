@@ -49,7 +49,8 @@ final class StreamSource: TableSource {
     let records = scan(
       bounds.tableScan(id: 0, stream: plan.stream), includingHeaders: plan.usesHeaders)
     defer { records.close(at: 0) }
-    let copy = try IndexedCopy(of: records, plan: plan, owner: connection)
+    let copy = try IndexedCopy(
+      of: records, plan: plan, in: connection.helperDatabase(), owner: connection)
     states[id] = PlanState(bounds: bounds, copy: copy)
     return try copy.lookUp(arguments)
   }

@@ -48,9 +48,14 @@ struct SQLText {
 
   mutating func replace(_ index: Int, with text: String) { replacements[index] = text }
 
-  /// Puts the name of a table before a column.
+  /// Removes what `qualify` added from the name of a result column.
+  func withoutQualifiers(_ name: String) -> String {
+    Set(qualifiers.values).reduce(name) { $0.replacing($1, with: "") }
+  }
+
+  /// Puts the name of a table before a column. An empty comment tells it from one that the user wrote.
   mutating func qualify(_ index: Int, with table: Int) {
-    qualifiers[index] = internalName(table).sqlQuoted + "."
+    qualifiers[index] = internalName(table).sqlQuoted + "./**/"
     replacements[index] = replacements[index] ?? source(of: index..<index + 1)
   }
 

@@ -121,7 +121,7 @@ extension SQLText {
       return
         "\(subject) has no FROM clause. If this is the name of a field, write \"\(token.text)\"."
     }
-    if outline.isAggregateCall(index) {
+    if outline.isAggregateCall(index), !aggregatesElements(index) {
       return "\(subject) sees one record at a time, so it cannot use "
         + "\(token.text.asciiLowercased)().\(advice)"
     }
@@ -135,6 +135,23 @@ extension SQLText {
     else { return false }
     let roles = outline.contexts[index..<end].map(\.role)
     return roles.contains(.tableFunction) && !roles.contains(.table)
+  }
+
+  /// Whether the call names only the columns of a `json_each` in its own subquery. Otherwise SQLite could aggregate
+  /// the records instead.
+  private func aggregatesElements(_ index: Int) -> Bool {
+    let context = outline.contexts[index]
+    guard let end = outline.closingParentheses[index + 1], context.clause != .from,
+      !["filter", "over"].contains(outline.syntax(at: end + 1)), context.scope != 0,
+      outline.indices(with: .tableFunction).contains(where: {
+        outline.contexts[$0].scope == context.scope
+      })
+    else { return false }
+    return (index..<end).allSatisfy {
+      outline.contexts[$0].role == .column
+        ? JSONEachTable.columnNames.contains(tokens[$0].text)
+        : tokens[$0].text.asciiLowercased != "_record"
+    }
   }
 
   /// Returns the reason for rejecting a token that reads the clock or calls `random()`.

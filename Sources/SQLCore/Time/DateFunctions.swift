@@ -17,12 +17,15 @@ enum DateFunctions {
 
   /// The Julian day numbers of the years 0000 to 9999.
   private static let julianDays = 1_721_059.5..<5_373_484.5
+  /// The length of a result of `date_trunc` with an offset.
+  private static let bucketBytes = 29
   /// The years 1973 to 2286.
   private static let seconds = 1e8..<1e10
   private static let milliseconds = 1e11..<1e13
 
   private static func format(_ call: FunctionCall, _ format: StaticString) {
     guard let moment = moment(of: call, from: 0) else { return }
+    if format.utf8CodeUnitCount == 2 { checkLocalDay(call, at: 0) }
     var format = RawBytes(literal: format)
     if moment.showsFraction, format.last == UInt8(ascii: "T") {
       format = RawBytes(literal: format.count == 2 ? "%R:%f" : "%F %R:%f")
@@ -35,6 +38,7 @@ enum DateFunctions {
     guard call.count > 0, let format = call.text(0), let moment = moment(of: call, from: 1) else {
       return
     }
+    checkLocalDay(call, at: 1)
     var isKnown = true
     let text = try call.build { isKnown = moment.write(format: format, into: &$0) }
     if isKnown { call.finish(.text(text)) }
@@ -42,6 +46,15 @@ enum DateFunctions {
     call.warn(
       "The format of strftime() has an unknown code or none. Use codes such as '%Y-%m-%d %H:%M:%S'."
     )
+  }
+
+  /// Warns if the last argument is a local midnight that belongs to the previous day in UTC.
+  private static func checkLocalDay(_ call: FunctionCall, at index: Int) {
+    guard call.count == index + 1, case .text(let text) = call[index],
+      text.count == bucketBytes, let time = TimeText(text), time.isLocalMidnight,
+      time.milliseconds < time.wallMilliseconds
+    else { return }
+    call.warn(TimeOrder.localMidnightNote)
   }
 
   private static func julianDay(_ call: FunctionCall) throws(SQLError) {

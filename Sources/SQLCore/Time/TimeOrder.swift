@@ -9,8 +9,14 @@ enum TimeOrder {
   static let collationName = FunctionCatalog.internalName("time")
 
   static let ambiguousNote =
-    "Text that looks like a time, such as '03/05/2026', was compared as text, because its spelling "
+    "Text that looks like a time, such as '03/05/2026' or '1772712000', was compared as text, "
+    + "because its spelling "
     + "is ambiguous or unknown. Rearrange it into a form such as '2026-03-05 12:00:00+01'."
+
+  static let localMidnightNote =
+    "The start of a local day, as from date_trunc() with a zone, was taken as a time in UTC, "
+    + "which is "
+    + "on another day or hour. For the local date, write date(x, 'Europe/Berlin')."
 
   static func register(on connection: SQLConnection) -> Int32 {
     sqlite3_create_collation(connection.handle, collationName, SQLITE_UTF8, connection.pointer) {
@@ -18,16 +24,23 @@ enum TimeOrder {
       let left = RawBytes(start: left, count: Int(leftCount))
       let right = RawBytes(start: right, count: Int(rightCount))
       return TimeOrder.compare(left, right) {
-        SQLConnection.from(owner).notes.insert(TimeOrder.ambiguousNote)
+        SQLConnection.from(owner).notes.insert($0)
       }
     }
   }
 
   /// Returns a negative number if `left` comes first, and zero if the two are equal.
   @inline(always)
-  static func compare(_ left: RawBytes, _ right: RawBytes, ambiguous: () -> Void = {}) -> Int32 {
+  static func compare(_ left: RawBytes, _ right: RawBytes, warn: (String) -> Void = { _ in })
+    -> Int32
+  {
     let (first, second) = (TimeText(left), TimeText(right))
     if let first, let second {
+      if (first.isLocalMidnight && !second.hasTimeOfDay)
+        || (second.isLocalMidnight && !first.hasTimeOfDay)
+      {
+        warn(localMidnightNote)
+      }
       let (one, other) = (
         (first.milliseconds, first.nanoseconds), (second.milliseconds, second.nanoseconds)
       )
@@ -36,9 +49,15 @@ enum TimeOrder {
     if (first == nil && TimeText.resemblesTime(left))
       || (second == nil && TimeText.resemblesTime(right))
     {
-      ambiguous()
+      warn(ambiguousNote)
     }
     guard first != nil || second != nil else { return compareBytes(left, right) }
+    // Beside a time, other text with this many digits is likely one too.
+    if case let other = first == nil ? left : right, other.count >= 8,
+      other.count(where: { $0 &- 0x30 <= 9 }) >= 4
+    {
+      warn(ambiguousNote)
+    }
     return withKey(left) { left in withKey(right) { compareBytes(left, $0) } }
   }
 

@@ -14,6 +14,10 @@ struct TimeText {
   /// A time without an offset is in UTC.
   var milliseconds: Int64 { wallMilliseconds - (offsetMilliseconds ?? 0) }
 
+  var isLocalMidnight: Bool {
+    offsetMilliseconds ?? 0 != 0 && wallMilliseconds % CalendarUnit.day == 0
+  }
+
   private static let months = [
     "january", "february", "march", "april", "may", "june", "july", "august", "september",
     "october", "november", "december",

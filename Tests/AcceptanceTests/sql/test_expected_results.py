@@ -59,6 +59,9 @@ def test_habits_from_other_dialects_cause_a_warning(server, people):
         ("SELECT id FROM P WHERE (1 < id) < 5", "1 < x AND x < 5"), ("SELECT id FROM P WHERE ((ref)) > (1)", "CAST"),
         ("SELECT 1 FROM P a JOIN P b ON a.ref = b.id", "ref contains text"),
         ("WITH c AS (SELECT _value->>'ref' AS r FROM P) SELECT 1 FROM c, P WHERE r = id", "contains text"),
+        ("SELECT 'n=' || id * 2 FROM P", "arithmetic"), ("SELECT array_contains(items, 'a', 'sk') FROM P", "'sk'"),
+        ("SELECT count(*) FROM P GROUP BY _shard HAVING total > 9", "total>9 is neither"),
+        ("SELECT count(*) OVER (ORDER BY ref RANGE 7 PRECEDING) FROM P", "RANGE"),
         ("SELECT name->>'givne' FROM P", "Did you mean given?"),
         ("SELECT value->>'sk' FROM P, json_each(items)", "'sk'"),
     ]:
@@ -69,6 +72,7 @@ def test_a_filter_can_search_an_array(server, stream, people):
     for condition in [
         "'urgent' IN (SELECT value FROM json_each(tags))", "array_contains(tags, 'urgent')",
         "EXISTS (SELECT 1 FROM json_each(items) WHERE value->>'sku' = 'b')", "array_contains(items, 'b', 'sku')",
+        "(SELECT count(*) FROM json_each(tags)) > 1",
     ]:
         page = server.read(stream, from_="earliest", where=condition).json
         assert [record["value"]["id"] for record in page["records"]] == [1], condition
@@ -100,6 +104,12 @@ JOINS = [
     "SELECT p_id FROM {p} WHERE NOT EXISTS (SELECT 1 FROM {o} o, json_each(o.o_tags) i WHERE i.value + 0 = p_id)",
     "WITH a AS (SELECT o_data->>'k' AS k FROM {o}), b AS (SELECT p_id, p_data->>'k' AS k FROM {p}) "
     "SELECT a.k, p_id FROM a {side} JOIN b ON a.k = b.k",
+    "SELECT o_id, p_id FROM (SELECT * FROM {o}) x {side} JOIN (SELECT p_id, p_name AS n FROM {p}) y "
+    "ON lower(y.n) = lower(x.o_name)",
+    "SELECT n FROM (SELECT lower(o_name) AS n FROM {o}) x {side} JOIN (SELECT lower(p_name) AS n FROM {p}) y USING (n)",
+    "SELECT o_id, p_id FROM {o} {side} JOIN {p} ON nullif(p_id, 3) IS NOT DISTINCT FROM nullif(o_id, 5)",
+    "SELECT o_id, p_id FROM {o} {side} JOIN {p} ON p_name = o_name COLLATE NOCASE",
+    "SELECT o_id, p_id FROM {o} JOIN {p} ON (p_id % 2, lower(p_name)) = (o_id % 2, lower(o_name)) AND p_id > 3",
     "SELECT o_id FROM {o}, {p} WHERE (o_id = p_id AND o_id < 9) OR (o_id = p_id AND p_name > 'N2')",
 ]
 
@@ -184,3 +194,19 @@ def test_groups_that_do_not_fit_the_hash_table_have_the_same_results(fresh):
     sql = "SELECT CAST(k AS INTEGER), count(*), sum(x), avg(x), min(x), max(x) FROM s GROUP BY k HAVING count(*) > 2"
     # A subquery is always grouped by sorting.
     assert rows(server, sql) == rows(server, f"SELECT * FROM ({sql})") != []
+
+
+def test_a_query_joins_a_changing_table_on_a_nested_field(server, name):
+    for stream in ["users", "orders"]:
+        server.create(f"{name}.{stream}")
+    sql = f"""SELECT count(*) AS n, sum(u.version) AS versions FROM "{name}.orders" o
+              JOIN "{name}.users" u ON lower(u.data->>'mail') = o.data->>'mail'"""
+    query_api.create(server, "views", name, sql, join={f"{name}.users": {"latest": True}})
+    for version in [1, 2]:
+        users = [{"id": f"u{n}", "version": version, "data": {"mail": f"U{n}"}} for n in range(5000)]
+        query_api.append(server, f"{name}.users", users, key="id")
+        query_api.append(server, f"{name}.orders", [{"data": {"mail": f"u{n}"}} for n in range(5000)])
+        query_api.wait_for(server, f"/v1/views/{name}", lambda view, n=version: view["records_in"] == str(10_000 * n))
+    assert rows(server, f'SELECT * FROM "{name}"') == [[10_000, 15_000]]
+    assert server.get(f"/v1/views/{name}").json["warnings"] == []
+    server.request("DELETE", f"/v1/views/{name}")

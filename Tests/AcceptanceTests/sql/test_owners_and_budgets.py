@@ -183,6 +183,6 @@ def test_a_live_statement_counts_against_the_limits_of_its_token(admin):
     admin.create("wide")
     append(admin, "wide", [{"k": f"{n:0500}"} for n in range(8000)])
     tenant = token(admin, "acme", ["sql:run", "streams:read:wide"], stored_bytes="100KiB")
-    response = tenant.request("POST", "/v1/sql?live=ndjson", {"sql": "SELECT k, count(*) FROM wide GROUP BY k"})
-    assert b"quota_full" in response.body.splitlines()[-1]
+    response = tenant.request("POST", "/v1/sql?live=sse", {"sql": "SELECT k, count(*) FROM wide GROUP BY k"})
+    assert b"quota_full" in response.body
     assert listed(admin, "/v1/tokens/jwt:ada/resources") == []

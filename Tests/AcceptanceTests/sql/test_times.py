@@ -66,6 +66,10 @@ def test_times_in_any_spelling_agree_with_duckdb(server, stream, rng):
             f"SELECT id FROM {{s}} WHERE {{ms}} {op} coalesce(b, a) ORDER BY id",
             "SELECT id FROM {s} WHERE a BETWEEN {t} AND b ORDER BY id",
             "SELECT id FROM {s} ORDER BY a DESC, id",
+            f"SELECT id FROM {{s}} WHERE (a, id) {op} ({{t}}, 40) ORDER BY id",
+            "SELECT x.id, y.id FROM {s} x LEFT JOIN {s} y ON y.a = date_trunc('hour', x.b) ORDER BY 1, 2",
+            "SELECT x.id, n FROM {s} x JOIN (SELECT date_trunc('hour', b) AS h, count(*) AS n FROM {s} GROUP BY 1) y "
+            "ON y.h = x.a ORDER BY 1",
             "SELECT id, rank() OVER (PARTITION BY g ORDER BY a) FROM {s} ORDER BY id",
             "SELECT g, ms(min(a)), ms(max(b)), ms(max_by(a, a)) FROM {s} GROUP BY g ORDER BY g",
             "SELECT {difference} FROM {s} ORDER BY id",
@@ -156,6 +160,7 @@ def test_the_records_of_one_request_keep_their_order(server, stream):
     server.append_lines(stream, [{"id": 1, "n": n} for n in range(5)])
     for sql, expected in [
         ("SELECT max_by(n, _time), min_by(n, (_time)) FROM S GROUP BY id", [[4, 0]]),
+        ("SELECT n FROM (SELECT *, max(_time) FROM S GROUP BY id)", [[4]]),
         ("SELECT max_by(n, t) FROM (SELECT n, iso(_time) AS t FROM S)", [[4]]),
         ("SELECT n FROM (SELECT n, row_number() OVER (PARTITION BY id ORDER BY _time DESC) r FROM S) WHERE r = 1",
          [[4]]),

@@ -182,7 +182,9 @@ def test_temporary_files_leave_disk_space_for_streams(start, tmp_path):
 
 def test_statements_beyond_the_concurrency_limit_are_rejected_until_a_client_leaves(start):
     server = start("--sql-statements-max", "2")
-    first, second = start_streaming(server, WIDE_ROWS), start_streaming(server, WIDE_ROWS)
+    # A statement that waits for its client would give up its place, so these two keep computing.
+    first, second = (start_statement(server, ENDLESS + "SELECT count(*) FROM n") for _ in range(2))
+    until(lambda: metric(server, "millrace_sql_statements_running") == 2)
     response = sql(server, "SELECT 1")
     assert_problem(response, 429, "sql_busy", "--sql-statements-max")
     assert "retry-after" in response.headers
@@ -192,7 +194,7 @@ def test_statements_beyond_the_concurrency_limit_are_rejected_until_a_client_lea
     assert rows(server, "SELECT 1") == [[1]]
     assert metric(server, "millrace_sql_statements_total", outcome="rejected") == 1
     assert metric(server, "millrace_sql_statements_running") == 1
-    assert json.loads(second.readline())["i"] == 1
+    second.close()
 
 
 def test_a_burst_of_statements_waits_for_the_workers(start, threads):

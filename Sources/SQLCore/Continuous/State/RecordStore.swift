@@ -6,7 +6,12 @@ import Wire
 /// The owner chooses each record's key, which determines the order of scans. The first scan that compares columns for
 /// equality creates an index on their hash, with a copy of each record so that a lookup searches one tree. SQLite
 /// maintains the index from then on, also during a replay.
+///
+/// An equality of expressions is answered from a temporary `IndexedCopy`, which lasts until the visible records change.
 final class RecordStore: TableSource {
+  /// A copy costs about as much as this many scans.
+  private static let scansBeforeCopy = 4
+
   let acceptsConstraints = true
   let format: StateRecord
   /// Whether a scan had no equality that an index could answer.
@@ -19,6 +24,9 @@ final class RecordStore: TableSource {
   private var visibleStart = ByteBuffer()
   private var visibleEnd = ByteBuffer()
   private var scans: [ObjectIdentifier: Scan] = [:]
+  /// For each plan with join keys, its scans since the last change, and its copy.
+  private var copies: [ObjectIdentifier: (scans: Int, copy: IndexedCopy?)] = [:]
+  private let owner: SQLConnection
   private var fullKey = ByteBuffer()
   private var value = ByteBuffer()
 
@@ -28,22 +36,28 @@ final class RecordStore: TableSource {
     prefix = [Keyspace.records.rawValue, UInt8(input)]
     format = StateRecord(for: statement)
     columns = statement.columns
+    owner = statement.connection
     show(from: .empty, to: nil)
   }
 
   func contains(_ key: RawBytes) throws(SQLError) -> Bool { try state.get(expand(key)) != nil }
 
   func put(_ row: RecordRow, at key: RawBytes) throws(SQLError) {
+    discardCopies()
     value.clear()
     format.write(row, into: &value)
     try state.put(expand(key), value.rawBytes)
   }
 
-  func delete(_ key: RawBytes) throws(SQLError) { try state.delete(expand(key)) }
+  func delete(_ key: RawBytes) throws(SQLError) {
+    discardCopies()
+    try state.delete(expand(key))
+  }
 
   /// Deletes the records from `start` to before `end`, and returns their number. Nil stands for no upper bound.
   @discardableResult
   func delete(from start: RawBytes, to end: RawBytes?) throws(SQLError) -> Int {
+    discardCopies()
     let last = upperBound(end)
     defer { withExtendedLifetime(last) {} }
     return try state.delete(from: expand(start), to: last.rawBytes)
@@ -62,6 +76,7 @@ final class RecordStore: TableSource {
 
   /// Limits the statement's later scans to the keys from `start` to before `end`.
   func show(from start: RawBytes, to end: RawBytes?) {
+    discardCopies()
     visibleStart.clear()
     visibleStart.writeBytes(expand(start))
     visibleEnd = upperBound(end)
@@ -71,6 +86,9 @@ final class RecordStore: TableSource {
     let scan = try scan(for: plan)
     try state.connection.start(scan.statement, visibleStart.rawBytes, visibleEnd.rawBytes)
     guard !scan.equalities.isEmpty else {
+      if plan.constraints.contains(where: { $0.key != nil }) {
+        return try copy(of: scan, for: plan)?.lookUp(arguments) ?? scan
+      }
       hasScannedAll = true
       return scan
     }
@@ -85,9 +103,26 @@ final class RecordStore: TableSource {
     return scan
   }
 
+  /// Returns nil while scanning is cheaper.
+  private func copy(of scan: Scan, for plan: ScanPlan) throws(SQLError) -> IndexedCopy? {
+    var entry = copies[ObjectIdentifier(plan)] ?? (0, nil)
+    entry.scans += 1
+    if entry.copy == nil, entry.scans > Self.scansBeforeCopy {
+      defer { scan.close(at: 0) }
+      let database = try HelperDatabase(isInMemory: false, owner: owner)
+      entry.copy = try IndexedCopy(of: scan, plan: plan, in: database, owner: owner)
+    }
+    copies[ObjectIdentifier(plan)] = entry
+    return entry.copy
+  }
+
+  private func discardCopies() { if !copies.isEmpty { copies = [:] } }
+
   private func scan(for plan: ScanPlan) throws(SQLError) -> Scan {
     if let scan = scans[ObjectIdentifier(plan)] { return scan }
-    let equalities = plan.constraints.indices.filter { plan.constraints[$0].comparison == .equal }
+    let equalities = plan.constraints.indices.filter {
+      plan.constraints[$0].comparison == .equal && plan.constraints[$0].key == nil
+    }
     var sql = StateFile.selectRange
     if !equalities.isEmpty {
       let names = equalities.map { literalName(ofColumn: plan.constraints[$0].column) }
