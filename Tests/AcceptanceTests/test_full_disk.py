@@ -43,7 +43,8 @@ def small_disk(request, tmp_path):
     if mounted.returncode != 0:
         pytest.skip(f"mounting {request.param} is not permitted here: {mounted.stderr.strip()}")
     yield place
-    subprocess.run(["umount", str(place)], check=True)
+    # The SQL workers of a killed server can keep their files open for a moment longer.
+    subprocess.run(["umount", "--lazy", str(place)], check=True)
 
 
 def server_on(disk):

@@ -32,7 +32,8 @@ private final class Observed: Sendable {
       addresses: { [self] addresses in state.withLock { $0.addresses = addresses } },
       keys: { [self] keys in state.withLock { $0.keys = keys } },
       superseded: { [self] in state.withLock { $0.isSuperseded = true } },
-      homes: { ShardOwnership() },
+      homes: { ShardOwnership() }, hasQueries: { false },
+      prepareMove: { _, executor, reply in executor.execute { reply(0) } },
       setDraining: { node, isDraining, executor, reply in
         setDraining(node, isDraining)
         executor.execute { reply(.success(())) }

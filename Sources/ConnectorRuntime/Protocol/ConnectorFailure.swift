@@ -77,3 +77,10 @@ extension ConnectorFailure {
     }
   }
 }
+
+extension ConnectorFailure {
+  package static let closedStream = ConnectorFailure(
+    .configuration,
+    "A stream that the connector appends to is closed. Delete the connector, and recreate it with "
+      + "a stream that is open.")
+}

@@ -101,11 +101,7 @@ extension CheckpointFailure {
           "A record or state needs \(bytes) bytes, which exceeds the limit of \(bytesMax) bytes."))
     case .append(let error):
       if case .closed = error.rejection {
-        .failed(
-          ConnectorFailure(
-            .configuration,
-            "A stream that the connector appends to is closed. Delete the connector, and recreate "
-              + "it with a stream that is open."))
+        .failed(.closedStream)
       } else {
         .failed(ConnectorFailure(.transient, "Records could not be appended: \(error)."))
       }

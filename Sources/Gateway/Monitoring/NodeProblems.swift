@@ -167,7 +167,8 @@ extension HealthProblem {
       }
       return reference.access == .write && stream.isClosed
     }
-    if isBroken {
+    // In a cluster, this node may not have learned that the stream is closed.
+    if isBroken || view.lastFailure?.failure == .closedStream {
       nextStep =
         "A stream of the connector was deleted or closed. Delete the connector with "
         + "`millrace connectors delete \(name)`, and create it again."

@@ -97,7 +97,7 @@ def test_run_statements_and_read_their_results(console, server, stream):
 
     console.click("Latest records")
     console.click("Run")
-    console.click("Row 1")
+    console.click("Row 3")
     expect(page.get_by_label("note", exact=True)).to_have_text(MARKUP * 9)
     expect(console.rows("Result").nth(1)).to_contain_text(json.dumps({"a": [1]}))
     console.screenshot("sql-long")
