@@ -7,7 +7,7 @@ enum InboxHealth {
   /// How long rejections are reported after the last one.
   private static let reportingTime = Duration.seconds(86_400)
 
-  /// This node's current streaks of rejections, for its answer to `NodeQuestion.problems`.
+  /// This node's current streaks of rejections, for the response to `NodeQuestion.problems`.
   static func localRejections(visibleTo scopes: Scopes, _ gateway: Gateway) -> JSONValue {
     let now = gateway.clock.now
     let streaks = gateway.engine.inboxes(prefix: "", after: nil).compactMap { inbox -> JSONValue? in

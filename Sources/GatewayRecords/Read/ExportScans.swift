@@ -63,7 +63,7 @@ package final class ExportScans {
   }
 }
 
-/// One pass over the records, which delivers one batch for each call of `next`.
+/// Reads the records once, and delivers one batch for each call of `next`.
 private final class Scan: HistoryConsumer {
   /// Appends on the same event loop wait while a batch is sent to the worker, so batches are smaller than for reads.
   private static let batchBytesMax = 256 << 10

@@ -137,7 +137,7 @@ extension StatementRewriter {
     }
   }
 
-  /// A sort or a subquery turns a boolean into a number, so its type is taken from where it came from.
+  /// A sort or a subquery turns a boolean into a number, so this restores the type that its source had.
   private func keepBooleans(in value: Expression) {
     for alternative in ValueKinds.alternatives(of: value) { keepBooleans(in: alternative) }
     guard value.kind == .column || value.kind == .subquery, kinds[value] == .unknown,

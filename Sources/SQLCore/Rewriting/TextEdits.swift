@@ -5,7 +5,7 @@ struct TextEdits {
     var range: ClosedRange<Int>
     var prefix: String
     var suffix: String
-    /// Of two wrappers with the same range, the one with the higher layer is outside.
+    /// A wrapper with a higher layer encloses one with the same range and a lower layer.
     var layer: Int
   }
 

@@ -1,7 +1,7 @@
 // Decides which stream an unqualified name of an ad-hoc statement means, from the fields that the streams have.
 import Wire
 
-/// The answers are exact, so a binding never depends on which records happened to be read first.
+/// The results are exact, so a binding never depends on which records happened to be read first.
 protocol FieldPresence: AnyObject {
   /// Whether any record has the field. Nil if the stream has no records or cannot be read.
   func has(_ field: String, in stream: String) throws(SQLError) -> Bool?

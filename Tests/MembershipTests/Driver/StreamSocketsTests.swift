@@ -21,7 +21,13 @@ private final class LoopbackPort: Sendable {
   private let loop: any EventLoop
   private let port: NIOLoopBound<StreamPort>
 
-  init(_ limits: StreamPortLimits = StreamPortLimits()) async throws {
+  init(_ chosen: StreamPortLimits = StreamPortLimits()) async throws {
+    // Other tests can block the thread pool for seconds, so only the timeouts that a test has chosen may expire.
+    var adjusted = chosen
+    let defaults = StreamPortLimits()
+    if chosen.frameTime == defaults.frameTime { adjusted.frameTime = .seconds(600) }
+    if chosen.writeStallTime == defaults.writeStallTime { adjusted.writeStallTime = .seconds(600) }
+    let limits = adjusted
     let loop = group.next()
     self.loop = loop
     let (told, continuation) = AsyncStream.makeStream(of: (id: StreamID, event: PortEvent).self)
