@@ -78,6 +78,7 @@ def test_nothing_grows_while_every_route_is_used():
         while set(running.used) != set(soak.WAYS):
             running.round(24)
         running.samples.clear()
-        for _ in range(60 if LONG else 13):
+        # The heap reaches its peak in about 15 short rounds, and a shorter run could not tell that from a leak.
+        for _ in range(60 if LONG else 40):
             running.round(None if LONG else 12)
         assert [*map(str, soak.judge(running.samples)), *running.faults()] == []
