@@ -35,6 +35,7 @@ struct StatementQueue: WorkQueue {
 
   var pausedCount: Int { started.count { $0.pausedSince != nil } }
   var runningCount: Int { started.count - pausedCount }
+  var usableWorkers: Int { runningMax + pausedCount }
 
   var hasRunnableWork: Bool {
     !waiting.isEmpty && started.count < startedMax && runningCount < runningMax

@@ -9,7 +9,13 @@ protocol WorkQueue: Sendable {
   associatedtype Work: Sendable
   /// Whether `take` would return work.
   var hasRunnableWork: Bool { get }
+  /// How many workers can be in use at present, if that is fewer than the pool allows.
+  var usableWorkers: Int { get }
   mutating func take() -> Work?
+}
+
+extension WorkQueue {
+  var usableWorkers: Int { .max }
 }
 
 /// Threads keep process creation, copying and reaping off the event loops, and let each conversation with a worker be
@@ -60,7 +66,8 @@ final class WorkerPool<Queue: WorkQueue>: Sendable {
     let (idle, needsThread) = state.withLock { state -> (Wakeup?, Bool) in
       guard state.queue.hasRunnableWork else { return (nil, false) }
       if let idle = state.idle.popLast() { return (idle, false) }
-      guard state.threads < workersMax else { return (nil, false) }
+      // At the limit, a thread that is between two jobs takes the work.
+      guard state.threads < min(workersMax, state.queue.usableWorkers) else { return (nil, false) }
       state.threads += 1
       return (nil, true)
     }
