@@ -117,9 +117,13 @@ package struct ShardLogState: Sendable {
       sequence = message.sequence
       return .foreign
     }
-    hasFormerOwner = true
     do throws(FrameDamage) {
-      return try apply(Self.frames(in: message.payload), at: message.sequence)
+      let frames = try Self.frames(in: message.payload)
+      // A takeover with an outdated epoch fails, so it starts no lease. A new owner's first attempt is often one.
+      if frames.contains(where: { $0.kind != .epoch || $0.epoch >= epoch }) {
+        hasFormerOwner = true
+      }
+      return try apply(frames, at: message.sequence)
     } catch {
       throw CorruptMessage(sequence: message.sequence, what: "\(error)")
     }

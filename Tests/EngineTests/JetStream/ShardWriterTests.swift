@@ -206,6 +206,15 @@ private struct WriterHarness {
     #expect(state.stamps.all.map(\.extras.producer?.sequence) == [0, 1, 2, 3])
   }
 
+  @Test(arguments: [4, 5, 6] as [UInt64])
+  func `only a takeover that succeeds starts a lease`(epoch: UInt64) throws {
+    var state = ShardLogState(WriterHarness.shard)
+    state.applyEpoch(Epoch(5), at: 1)
+    let attempt = WriterHarness.message(2, WriterHarness.epochFrame(epoch))
+    _ = try state.apply(attempt, names: WriterHarness.names)
+    #expect(state.hasFormerOwner == (epoch >= 5))
+  }
+
   @Test func `a log is created only if it never existed`() {
     let known = ShardLogState(WriterHarness.shard)
     for state in [nil, known] {
