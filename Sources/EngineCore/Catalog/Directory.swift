@@ -29,6 +29,12 @@ package protocol DirectoryEntry: AnyObject, Sendable {
   var incarnation: UInt64 { get }
   var version: EntryVersion { get }
   var document: Document { get }
+  /// Called under the directory's lock, for entries whose users hold them without looking them up again.
+  func setDistrusted(_ isDistrusted: Bool)
+}
+
+extension DirectoryEntry {
+  package func setDistrusted(_ isDistrusted: Bool) {}
 }
 
 /// The operations of a directory that do not depend on its kind of entry.
@@ -247,6 +253,7 @@ extension Directory {
       state.withLock { state in
         state.invalidate(name)
         state.distrusted.insert(name)
+        state.entries[name]?.setDistrusted(true)
       }
       reloadStale(name, on: executor)
     }
@@ -280,6 +287,7 @@ extension Directory {
           guard state.stale[name] == invalidation else { return }
           state.stale[name] = nil
           state.distrusted.remove(name)
+          state.entries[name]?.setDistrusted(false)
         }
         then(.success(()))
       }

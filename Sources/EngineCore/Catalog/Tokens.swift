@@ -85,6 +85,7 @@ public final class Token: DirectoryEntry {
   /// Nil if the token has no limits.
   public let quota: Quota?
   private let isReplaced = Atomic<Bool>(false)
+  private let isDistrusted = Atomic<Bool>(false)
   /// The issuer of a signed token, or nil for a token in the catalog.
   public let signer: TokenSigner?
 
@@ -108,6 +109,9 @@ public final class Token: DirectoryEntry {
   public var isCurrent: Bool {
     !isReplaced.load(ordering: .acquiring) && signer?.isTrusted != false
   }
+  /// Whether another node has changed or revoked the token, and this node has failed to load that change.
+  package var mayBeOutdated: Bool { isDistrusted.load(ordering: .acquiring) }
+  package func setDistrusted(_ value: Bool) { isDistrusted.store(value, ordering: .releasing) }
   fileprivate func retire() { isReplaced.store(true, ordering: .releasing) }
 
   package var document: StoredToken {

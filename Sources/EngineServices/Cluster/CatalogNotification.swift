@@ -13,6 +13,8 @@ package struct CatalogNotification {
   private static let inboxMember = "reload_inbox"
   /// Half of the time for which the sender waits before it responds to its client.
   private static let reloadTimeout = Duration.milliseconds(500)
+  /// The time within which the revocation of a token takes effect.
+  private static let revocationMax = Duration.seconds(1)
 
   private let kind: ResourceKind
   private let name: String
@@ -55,11 +57,14 @@ package struct CatalogNotification {
   func apply(
     to engine: Engine, on executor: any Executor, then: @escaping @Sendable (MetaError?) -> Void
   ) {
-    guard kind == .inbox else {
-      return engine.catalog.directory(of: kind).refresh(name, on: executor, then: then)
-    }
-    engine.catalog.inboxes.refreshOrDistrust(name, within: Self.reloadTimeout, on: executor) {
-      error in executor.run { then(error) }
+    let catalog = engine.catalog
+    let done: @Sendable (MetaError?) -> Void = { error in executor.run { then(error) } }
+    switch kind {
+    case .inbox:
+      catalog.inboxes.refreshOrDistrust(name, within: Self.reloadTimeout, on: executor, then: done)
+    case .token:
+      catalog.tokens.refreshOrDistrust(name, within: Self.revocationMax, on: executor, then: done)
+    default: catalog.directory(of: kind).refresh(name, on: executor, then: then)
     }
   }
 }

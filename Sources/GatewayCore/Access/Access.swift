@@ -69,7 +69,8 @@ package final class Access: Sendable {
   static let anybody = Access(.unasked, holder: nil)
 
   fileprivate func holds(at now: Timestamp) -> Bool {
-    basis?.token.isCurrent != false && expiresAt.map { now < $0 } != false
+    if let token = basis?.token, !token.isCurrent || token.mayBeOutdated { return false }
+    return expiresAt.map { now < $0 } != false
   }
 
   // MARK: Between nodes
@@ -430,6 +431,12 @@ extension Gateway {
         token, key, by: credential, scopes,
         until: end, mark: key.mark(of: path, condition: seal.condition),
         ticket: isReturning || seal.isReusable ? nil : seal, pinnedCondition: seal.condition)
+    }
+    if access.basis?.token.mayBeOutdated == true {
+      throw Problem(
+        .catalogFailed,
+        "The token has changed, and this node cannot load the change from the cluster store. "
+          + "Retry on another node.", applied: .no)
     }
     guard access.holds(at: clock.now) else {
       throw Problem(unauthenticated: "The token or ticket has expired.")

@@ -247,6 +247,32 @@ struct CatalogTests {
     #expect(given.allSatisfy { $0 < contents.shardsBelow })
   }
 
+  @Test func `a token is distrusted from a failed reload until a reload succeeds`() throws {
+    let fixture = try CatalogFixture()
+    let (engine, executor, scheduler) = (
+      fixture.engine, fixture.executor, fixture.fixture.scheduler
+    )
+    var fields = TokenFields()
+    fields.scopes = .set(try #require(Scopes("admin")))
+    _ = fixture.begin { [fields] in
+      engine.ensureToken(
+        "root", fields, createOnly: true, hash: TokenSecret.hash(of: "secret"), on: executor,
+        reply: $0)
+    }
+    let token = try #require(engine.token(named: "root"))
+    #expect(!token.mayBeOutdated)
+
+    fixture.meta.setUnreadable(true)
+    scheduler.on(executor) {
+      engine.answer(CatalogNotification(.token, "root").message, on: executor) { _ in }
+    }
+    #expect(token.mayBeOutdated)
+
+    fixture.meta.setUnreadable(false)
+    scheduler.advance(by: .seconds(2))
+    #expect(token.isCurrent && !token.mayBeOutdated)
+  }
+
   @Test func `an inbox is distrusted from a failed reload until its new secret is loaded`() throws {
     let fixture = try CatalogFixture()
     let (engine, executor, scheduler) = (
