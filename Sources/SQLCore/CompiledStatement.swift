@@ -39,6 +39,14 @@ final class CompiledStatement {
     connection.checks.typesOfField = { [unowned self] name, stream in
       columns.fields.firstIndex { $0.name == name }.map { types(ofField: $0, in: stream) } ?? []
     }
+    connection.checks.spellingsOfField = { [unowned self] name, stream in
+      guard let field = columns.fields.firstIndex(where: { $0.name == name }) else { return 0 }
+      var spellings: UInt64 = 0
+      for plan in plans where plan.stream == stream && plan.slotOfField[field] >= 0 {
+        spellings |= plan.scanner.pointee.slots[plan.slotOfField[field]].timeSpellings
+      }
+      return spellings
+    }
     let binder = presence.flatMap { NameBinder(text, presence: $0) }
     var hasBoundOuterNames = false
     while true {
@@ -167,15 +175,17 @@ final class CompiledStatement {
       }
       // `*` makes a scan look for the fields of the other streams too.
       let streams = connection.checks.streamsOfField[name] ?? [plan.stream]
-      if streams.count > 1, streams.contains(plan.stream) {
-        observations.fields[FieldObservations.name(ofField: name, in: plan.stream)] = field
-      }
+      observations.fields[name] = field
       field.wasText = types.contains(.text)
       field.wasNumber = types.contains(.number)
-      let uses = streams.flatMap { connection.checks.uses(ofField: name, in: $0) }
+      let uses = connection.checks.uses(ofField: name, in: plan.stream)
       field.isComparedWithText = uses.contains(.text)
       field.isComparedWithNumber = uses.contains(.number)
-      observations.fields[name] = field
+      // Fields of the same name in different streams can have different types.
+      let isShared = streams.count > 1 && streams.contains(plan.stream)
+      observations.fields[
+        isShared ? FieldObservations.name(ofField: name, in: plan.stream) : name] =
+        field
       if types.contains(.roundedNumber) {
         observations.notes.insert(
           "The field \(name) contains numbers with more than 17 digits, which are rounded. To keep "

@@ -27,22 +27,42 @@ struct StatementParameters {
     }
   }
 
-  /// Returns the kinds of the named and numbered parameters that are text or numbers.
+  /// Returns the number that SQLite gives each parameter, by the index of its token.
+  static func numbers(in tokens: [SQLToken]) -> [Int: Int] {
+    var numbers: [Int: Int] = [:]
+    var ofName: [String: Int] = [:]
+    var highest = 0
+    for (index, token) in tokens.enumerated() where token.kind == .parameter {
+      let written = token.text.removing(prefix: "?").flatMap { UInt32($0) }.map { Int($0) }
+      let number = written ?? ofName[token.text] ?? highest + 1
+      if token.text != "?" { ofName[token.text] = number }
+      numbers[index] = number
+      highest = max(highest, number)
+    }
+    return numbers
+  }
+
+  /// Returns the kinds of the parameters that are text or numbers, both by name and as `?N`.
   func kinds(in tokens: [SQLToken]) -> [String: ValueKind] {
     var kinds: [String: ValueKind] = [:]
-    for token in tokens where token.kind == .parameter {
-      let name = Self.withoutPrefix(token.text)
-      let numbered = Int(name).flatMap {
-        positional.indices.contains($0 - 1) ? positional[$0 - 1] : nil
-      }
-      (numbered ?? named[name])?.withUnsafeBytes { json in
+    for (index, number) in Self.numbers(in: tokens) where kinds["?\(number)"] == nil {
+      let name = tokens[index].text == "?" ? "?\(number)" : tokens[index].text
+      value(named: name, at: number - 1)?.withUnsafeBytes { json in
         SQLValue.decoding(json: json) { value in
-          if case .text(let text) = value { kinds[token.text] = ValueKind(text: text.string) }
-          if value.number != nil { kinds[token.text] = .number }
+          if case .text(let text) = value { kinds[name] = ValueKind(text: text.string) }
+          if value.number != nil { kinds[name] = .number }
         }
       }
+      kinds["?\(number)"] = kinds[name]
     }
     return kinds
+  }
+
+  private func value(named name: String?, at index: Int) -> [UInt8]? {
+    // SQLite numbers `$2` by its first use, like any other name.
+    let position = name.flatMap { UInt16(Self.withoutPrefix($0)) }.map { Int($0) - 1 } ?? index
+    return positional.indices.contains(position)
+      ? positional[position] : name.flatMap { named[Self.withoutPrefix($0)] }
   }
 
   /// Throws if a parameter has no value, or if there are more positional values than parameters.
@@ -60,23 +80,15 @@ struct StatementParameters {
       )
     }
     let text = statement.text
-    let uses = Dictionary(
-      grouping: text.tokens.indices.filter { text.tokens[$0].kind == .parameter },
-      by: { text.tokens[$0].text })
+    let firstUses = Dictionary(Self.numbers(in: text.tokens).map { ($1, $0) }) { min($0, $1) }
     for index in 0..<Int(sqlite3_bind_parameter_count(target)) {
       let name = sqlite3_bind_parameter_name(statement.handle, Int32(index + 1)).map {
         String(cString: $0)
       }
       if let name, reserved.contains(Self.withoutPrefix(name)) { continue }
-      // SQLite numbers `$2` by its first use, like any other name.
-      let position = name.flatMap { UInt16(Self.withoutPrefix($0)) }.map { Int($0) - 1 } ?? index
-      let value =
-        positional.indices.contains(position)
-        ? positional[position] : name.flatMap { named[Self.withoutPrefix($0)] }
       let label = name ?? "?\(index + 1)"
-      let uses = uses[name ?? "?"] ?? []
-      let use = name == nil ? uses.dropFirst(index).first ?? uses.last : uses.first
-      guard let value else {
+      let use = firstUses[index + 1]
+      guard let value = value(named: name, at: index) else {
         let hint = label.hasPrefix("@") ? " For a field, write \(label.sqlQuoted)." : ""
         throw text.error(
           "The parameter \(label) has no value. Send it in `params`.\(hint)", at: use)
@@ -86,7 +98,7 @@ struct StatementParameters {
       {
         throw text.error(
           "The parameter \(label) is an array, which IN would compare as one value. Write "
-            + "IN (SELECT value FROM json_each(\(name ?? "?"))).", at: use)
+            + "IN (SELECT value FROM json_each(\(text.tokens[use].text))).", at: use)
       }
       if value.first == UInt8(ascii: "["), let use,
         case let before = text.outline.syntax(at: use - 1),

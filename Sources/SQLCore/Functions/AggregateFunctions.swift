@@ -108,6 +108,7 @@ private struct ChosenValue: BitwiseCopyable {
       let state = try call.state(Self.self)
     else { return }
     if let best = state.pointee.rank.map(SQLValue.init) {
+      if TimeOrder.isAmbiguous(call[1]) { call.warn(TimeOrder.ambiguousNote) }
       guard highest ? best.precedes(call[1]) : call[1].precedes(best) else { return }
     }
     try store(call.arguments[0], in: &state.pointee.value)

@@ -22,6 +22,8 @@ struct FieldScanner {
     /// The JSON text in the latest record. It is empty if the field is missing.
     var value = RawBytes.empty
     var types: Types = []
+    /// The union of `TimeText.spelling` over the sampled records.
+    var timeSpellings: UInt64 = 0
   }
 
   let slots: UnsafeMutableBufferPointer<Slot>
@@ -66,7 +68,7 @@ struct FieldScanner {
       slots[index].types.formUnion(Self.type(startingWith: slots[index].value[0]))
     }
     // Records 1, 2, 4, 8 and so on are sampled.
-    if records & (records &- 1) == 0 { findSimilarNames(in: json) }
+    if records & (records &- 1) == 0 { sample(json) }
   }
 
   mutating func resetObservations() {
@@ -84,7 +86,12 @@ struct FieldScanner {
   }
 
   @inline(never)
-  private mutating func findSimilarNames(in json: RawBytes) {
+  private mutating func sample(_ json: RawBytes) {
+    for index in slots.indices where slots[index].value.first == UInt8(ascii: "\"") {
+      let quoted = slots[index].value
+      slots[index].timeSpellings |= TimeText.spelling(
+        of: quoted.part(from: 1, to: quoted.count - 1))
+    }
     for index in slots.indices where slots[index].types.isEmpty && similarNames[index] == nil {
       similarNames[index] = JSONMembers.name(similarTo: slots[index].name, in: json)
     }

@@ -10,7 +10,7 @@ extension StatementRewriter {
       return inner.isComparison && comparison.name != "is"
         && (comparison.isInequality || (operand.kind != .group && kinds[right] != kinds[left]))
     }
-    if isChain {
+    if isChain, left.kind != .group || kinds[left] != .predicate || kinds[right] != .predicate {
       checks.notes.insert(
         "A chain such as 1 < x < 5 compares the result of its first comparison, which is 0 or 1. "
           + "Write 1 < x AND x < 5.")
@@ -45,18 +45,59 @@ extension StatementRewriter {
       return compare(subject, with: Array(membership.children[1...]), isOrdered: false)
     }
     let items = names.origin(ofResult: 0, of: query)
-    if let item = items.expression, isTimeEquality(subject, item) { collate(subject) }
+    if let item = items.expression, isTimeEquality(subject, item) {
+      collate(subject)
+    } else if kinds[items] == .unknown || kinds[items] == .timeText {
+      collate(subject, isQuiet: true)
+    }
     check(names.origin(of: subject), against: items)
+  }
+
+  /// Checks the values that `UNION`, `EXCEPT` and `INTERSECT` compare, and a field that `UNION ALL` combines.
+  func checkArms(of query: Query) {
+    let comparesRows = query.hasSetOperation
+    for (first, second) in zip(query.selects, query.selects.dropFirst()) {
+      for (one, other) in zip(first.results, second.results) {
+        guard let one = one.expression, let other = other.expression else { break }
+        guard one.kind == .column, other.kind == .column, comparesRows || one.name == other.name
+        else { continue }
+        checkFields(names.origin(of: one), names.origin(of: other), areJoined: comparesRows)
+      }
+    }
+  }
+
+  func checkJoinColumns(of select: Select) {
+    for name in select.joinColumnTokens.map({ tokens[$0].text }) {
+      let origins = select.sources.compactMap { names.origin(ofColumn: name, in: $0) }
+      for (one, other) in zip(origins, origins.dropFirst()) {
+        checkFields(one, other, areJoined: true)
+      }
+    }
+  }
+
+  /// Does nothing unless both are fields.
+  /// - Parameter areJoined: Whether their text must be identical to match.
+  private func checkFields(
+    _ one: NameResolver.Origin, _ other: NameResolver.Origin, areJoined: Bool
+  ) {
+    guard case .column = one, case .column = other, let first = probe(for: one),
+      let second = probe(for: other)
+    else { return }
+    checks.pairs.append((first, second))
+    if areJoined { checks.joinedFields.append((first, second)) }
   }
 
   /// Makes text in the expression compare and sort by `TimeOrder`, unless it cannot be a time.
   @discardableResult
-  func collate(_ expression: Expression, standingFor value: Expression? = nil) -> Bool {
+  func collate(
+    _ expression: Expression, standingFor value: Expression? = nil, isQuiet: Bool = false
+  ) -> Bool {
     let value = value ?? expression
     guard mayBeTimeText(value), !hasCollatedResult,
       !expression.contains(where: { $0.kind == .collate })
     else { return false }
-    edits.wrap(expression.range, "(", ") COLLATE \(TimeOrder.collationName)")
+    let name = isQuiet ? TimeOrder.quietCollationName : TimeOrder.collationName
+    edits.wrap(expression.range, "(", ") COLLATE \(name)")
     return true
   }
 
@@ -65,29 +106,75 @@ extension StatementRewriter {
     guard !others.isEmpty, !operands.contains(where: { $0.withoutParentheses.kind == .row }) else {
       return
     }
-    if let instant = operands.first(where: { kinds[$0] == .instant }) {
+    if let instant = operands.first(where: { kinds[$0] == .instant || isShiftedTime($0) }) {
       for operand in operands { convert(operand, comparedWith: instant, isOrdered: isOrdered) }
       return
+    }
+    if kinds[subject] == .unknown, others.allSatisfy({ isConstant($0) && isInSeconds($0) }) {
+      return wrap(subject, as: .seconds)
     }
     let comparesTimes =
       isOrdered
       ? others.allSatisfy(mayBeTimeText)
       : others.allSatisfy { isTimeEquality(subject, $0) }
-    if comparesTimes, !others.contains(where: { $0.contains { $0.kind == .collate } }) {
-      collate(subject)
-    }
     let origin = names.origin(of: subject)
+    let isCollated = others.contains { $0.contains { $0.kind == .collate } }
+    if comparesTimes, !isCollated {
+      collate(subject)
+    } else if !isOrdered, !isCollated, operands.allSatisfy({ kinds[$0] == .unknown }) {
+      if joinsSources(operands) {
+        for other in others { checkFields(origin, names.origin(of: other), areJoined: true) }
+      } else {
+        collate(subject, isQuiet: true)
+      }
+    }
     if isOrdered { expect(.ordered, of: origin) }
     for other in others { check(origin, against: names.origin(of: other)) }
   }
 
-  /// Whether one side is known to be a time, which the other may spell differently. An equality of two fields stays
-  /// exact, so that a join can use their index.
+  /// Whether one side is known to be a time, which the other may spell differently. A join on two fields stays
+  /// exact, so that it can use their index.
   func isTimeEquality(_ left: Expression, _ right: Expression) -> Bool {
     guard kinds[left] == .timeText || kinds[right] == .timeText, mayBeTimeText(left),
       mayBeTimeText(right)
     else { return false }
     return ![left, right].allSatisfy { names.origin(of: $0).expression?.name == "date" }
+  }
+
+  /// Whether the operands may come from different rows, so that a comparison may need an index.
+  private func joinsSources(_ operands: [Expression]) -> Bool {
+    let select = operands[0].select
+    if select.sources.count != 1 || select.query.outer != nil,
+      operands.contains(where: { $0.contains { $0.query != nil } })
+    {
+      return true
+    }
+    let named = operands.map { sources(of: $0) }
+    guard !named.contains(where: { $0 == nil }) else { return true }
+    return Set(named.flatMap { $0 ?? [] }.map { ObjectIdentifier($0) }).count > 1
+  }
+
+  /// Whether the expression adds a duration to a value that may be a time in text, as `at + ms('1h')` does.
+  private func isShiftedTime(_ expression: Expression, depth: Int = 0) -> Bool {
+    guard depth < 4, kinds[expression] == .duration,
+      let sum = names.origin(of: expression).expression, sum.kind == .infix, sum.name != "*"
+    else { return false }
+    return sum.children.contains { mayBeText($0) || isShiftedTime($0, depth: depth + 1) }
+  }
+
+  private func isInSeconds(_ expression: Expression) -> Bool {
+    let inner = expression.withoutParentheses
+    guard inner.kind == .infix else { return inner.kind == .call && inner.name == "unixepoch" }
+    return ["+", "-"].contains(inner.name) && inner.children.count(where: isInSeconds) == 1
+  }
+
+  /// Whether an equality lets a join look up the rows of `source`.
+  private func hasJoinKey(_ source: Source) -> Bool {
+    let conditions = [source.select.condition] + source.select.sources.map(\.condition)
+    return conditions.flatMap { $0?.operands(of: "and").prefix(32) ?? [] }.contains { term in
+      term.isEquality && joinsSources(term.children)
+        && sources(of: term)?.contains { $0 === source } == true
+    }
   }
 
   private func mayBeTimeText(_ expression: Expression) -> Bool {
@@ -105,7 +192,8 @@ extension StatementRewriter {
       }
     } else if kinds[operand] != .text, let source = names.source(of: inner),
       names.stream(of: source) != nil,
-      instant.contains(where: { $0.kind == .column && names.source(of: $0) !== source })
+      instant.contains(where: { $0.kind == .column && names.source(of: $0) !== source }),
+      !(isOrdered && kinds[instant] != .instant && hasJoinKey(source))
     {
       // A call would keep the join from using an index on the field.
       expect(.milliseconds, of: names.origin(of: inner))
@@ -126,6 +214,9 @@ extension StatementRewriter {
         if kind == .unknown, case .column = one { expect(.key, of: one) }
       } else if kind == .unknown, otherKind == .instant {
         expect(.milliseconds, of: one)
+      } else if case .column = one, kind == .unknown, otherKind == .text {
+        // Not even a cast to text converts the value of a column.
+        expect(.text, of: one)
       } else if kinds.converts(other) || kinds.converts(one) {
         continue
       } else if kind == .unknown, otherKind.isText || otherKind.isNumeric {

@@ -8,8 +8,12 @@ extension StatementRewriter {
     case "->", "->>": rewriteLookup(operation)
     case "+", "-": rewriteSum(operation)
     case "*", "/", "%":
-      for operand in [left, right] where kinds[operand].isText {
-        wrap(operand, in: RewriteFunctions.term, "0")
+      for operand in [left, right] {
+        if operation.name == "%", operand.kind != .literal || Int64(operand.name) == nil {
+          wrap(operand, as: .integer)
+        } else if mayBeText(operand) {
+          wrap(operand, as: .number)
+        }
       }
       // SQLite keeps a whole number as an integer, and would drop the quotient's fraction.
       if operation.name == "/", let decimal = [left, right].first(where: isDecimal) {
@@ -17,8 +21,13 @@ extension StatementRewriter {
       }
     case "||":
       if kinds[left] == .predicate, kinds[right] == .predicate { checks.notes.insert(Self.orNote) }
-      guard kinds[left] == .unknown, kinds[right] == .unknown else { break }
+      guard [left, right].allSatisfy({ kinds[$0] == .unknown || isJSONLiteral($0) }) else { break }
       for operand in [left, right] { expect(.joined, of: names.origin(of: operand)) }
+    case "and", "or":
+      guard kinds[left] == .plainText || kinds[right] == .plainText else { break }
+      checks.notes.insert(
+        "Text is used as a condition, as in x = 'a' OR 'b', where it counts as false. Write "
+          + "x IN ('a', 'b').")
     default: break
     }
   }
@@ -43,6 +52,7 @@ extension StatementRewriter {
 
   func rewriteCast(_ cast: Expression) {
     let type = tokens[cast.token...cast.range.upperBound].prefix(6).map(\.text)
+    if kinds[cast] == .number, mayBeText(cast.children[0]) { wrap(cast.children[0], as: .number) }
     guard isDecimal(cast), type.count >= 4, type[1] == "(" else { return }
     let scale = type[3] == "," && type.count == 6 ? Int(type[4]) : 0
     if let scale { wrap(cast.children[0], in: RewriteFunctions.scaled, "\(scale)") }
@@ -53,6 +63,7 @@ extension StatementRewriter {
     guard let first = arguments.first else { return }
     switch call.name {
     case "json_extract": rewriteLookup(call)
+    case "json_type", "json_array_length": watchPath(in: arguments)
     case "array_contains" where arguments.count > 1:
       guard let probe = checks.addProbe(label: label(call)) else { break }
       if kinds[arguments[1]].isText { probe.uses.insert(.text) }
@@ -108,10 +119,35 @@ extension StatementRewriter {
     return probe
   }
 
+  /// Reports whether a function that takes a document and a constant path ever finds that path.
+  func watchPath(in arguments: [Expression]) {
+    guard arguments.count == 2, case let (document, path) = (arguments[0], arguments[1]),
+      !isConstant(document), isConstant(path), kinds[path].isText,
+      let probe = checks.addProbe(label: "\(label(document))->\(label(path))")
+    else { return }
+    probe.lookup = .document
+    wrap(document, in: RewriteFunctions.lookup, edits.render(path.range), "\(probe.index)")
+  }
+
+  func wrap(_ operand: Expression, as role: TermRole) {
+    wrap(operand, in: RewriteFunctions.term, "\(role.rawValue)")
+  }
+
+  func mayBeText(_ expression: Expression) -> Bool {
+    !kinds[expression].isNumeric && kinds[expression] != .null
+  }
+
+  private func isJSONLiteral(_ expression: Expression) -> Bool {
+    let (inner, brackets) = (expression.withoutParentheses, ["{}", "[]"])
+    return inner.kind == .literal
+      && brackets.contains(String(inner.name.prefix(1) + inner.name.suffix(1)))
+  }
+
   private static let orNote = "The operator || joins text. For a logical or, write OR."
 
-  private func isDecimal(_ expression: Expression) -> Bool {
+  func isDecimal(_ expression: Expression) -> Bool {
     let inner = expression.withoutParentheses
+    if kinds[inner] == .decimal { return true }
     if inner.kind == .cast { return ["decimal", "number", "numeric"].contains(inner.name) }
     let keepsType =
       inner.kind == .call
@@ -125,23 +161,27 @@ extension StatementRewriter {
   /// SQLite would compute with the number at the start of text, such as the year of a time.
   private func rewriteSum(_ sum: Expression) {
     let (left, right) = (sum.children[0], sum.children[1])
-    let mayBeText = sum.children.map { !kinds[$0].isNumeric && kinds[$0] != .null }
-    if sum.name == "-", mayBeText[0], mayBeText[1] {
+    if sum.range.count == 5, case let written = text.source(of: Range(sum.range)),
+      written.utf8.count == 10, ValueKind(text: written) == .timeText
+    {
+      checks.notes.insert("\(written) is a subtraction. For a date, write '\(written)'.")
+    }
+    if sum.name == "-", mayBeText(left), mayBeText(right) {
       edits.replace(sum.token, with: ",")
       return edits.wrap(sum.range, RewriteFunctions.difference + "(", ")", isInnermost: true)
     }
-    for (index, (operand, other)) in [(left, right), (right, left)].enumerated()
-    where mayBeText[index] {
-      let isWithTime = [.instant, .duration].contains(kinds[other])
-      wrap(operand, in: RewriteFunctions.term, isWithTime ? "1" : "0")
+    for (operand, other) in [(left, right), (right, left)] where mayBeText(operand) {
+      wrap(operand, as: [.instant, .duration].contains(kinds[other]) ? .milliseconds : .number)
     }
   }
 
   /// A sort or a subquery turns a boolean into a number, so this restores the type that its source had.
   private func keepBooleans(in value: Expression) {
     for alternative in ValueKinds.alternatives(of: value) { keepBooleans(in: alternative) }
-    guard value.kind == .column || value.kind == .subquery, kinds[value] == .unknown,
-      let probe = probe(for: names.origin(of: value))
+    // A window function takes its value from stored rows.
+    let source = value.window == nil ? value : ValueKinds.alternatives(of: value).first ?? value
+    guard source.kind == .column || source.kind == .subquery, kinds[source] == .unknown,
+      let probe = probe(for: names.origin(of: source))
     else { return }
     wrap(value, in: RewriteFunctions.boolean, "\(probe.index)")
   }

@@ -117,9 +117,7 @@ final class GroupTable {
   ) throws(SQLError) {
     let candidate = SQLValue(argument)
     if let best = extreme.map(SQLValue.init) {
-      if case .text(let text) = candidate, TimeText.resemblesTime(text), TimeText(text) == nil {
-        call.warn(TimeOrder.ambiguousNote)
-      }
+      if TimeOrder.isAmbiguous(candidate) { call.warn(TimeOrder.ambiguousNote) }
       guard highest ? best.precedes(candidate) : candidate.precedes(best) else { return }
       sqlite3_value_free(extreme)
     } else {

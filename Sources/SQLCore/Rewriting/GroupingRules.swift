@@ -6,12 +6,9 @@ extension StatementRewriter {
 
   func checkGrouping(of select: Select) {
     guard select.isAggregate, !select.sources.isEmpty else { return }
-    var extremes: [Expression] = []
-    for output in select.outputs {
-      output.forEach {
-        if $0.isAggregate, $0.name == "min" || $0.name == "max" { extremes.append($0) }
-      }
-    }
+    var aggregates: [Expression] = []
+    for output in select.outputs { output.forEach { if $0.isAggregate { aggregates.append($0) } } }
+    let extremes = aggregates.filter { $0.name == "min" || $0.name == "max" }
     let terms = select.groupTerms.map { $0.kind == .collate ? $0.children[0] : $0 }
     let signatures = Set(terms.map { signature(names.expression(ofTerm: $0)) })
     let outputs = select.outputs.filter {
@@ -25,9 +22,10 @@ extension StatementRewriter {
       }
     }
     // SQLite then takes the other columns from the row with the minimum or maximum.
-    guard Set(extremes.map(signature)).count != 1 else {
+    if Set(extremes.map(signature)).count == 1 {
       if !ungrouped.isEmpty { extremes.forEach(preferLastOfRequest) }
-      return
+      // A count or a sum over all rows would look like that row's.
+      guard terms.isEmpty, aggregates.count > extremes.count else { return }
     }
     let calls = ungrouped.prefix(Self.ungroupedMax).compactMap { part in
       checks.addProbe(label: part.label).map {

@@ -2,6 +2,9 @@
 import Wire
 
 extension StatementRewriter {
+  /// Joins one row that SQLite counts as two. It otherwise estimates too few rows over a `GROUP BY` to build an index.
+  private static let enlargement = "CROSS JOIN (SELECT NULL WHERE 0 UNION ALL SELECT NULL) "
+
   func indexJoins(of select: Select) {
     guard select.sources.count > 1 || select.query.outer != nil else { return }
     let clauses = [(select.condition, nil)] + select.sources.map { ($0.condition, Optional($0)) }
@@ -13,6 +16,7 @@ extension StatementRewriter {
           if equality !== term { additions.append(edits.render(equality.range)) }
           for sides in self.sides(of: equality) {
             materializeSubquery(of: sides.key, comparedWith: sides.value)
+            enlargeSubquery(of: sides.key, comparedWith: sides.value)
             if let hint = hint(for: sides, among: terms, in: joined) { additions.append(hint) }
           }
         }
@@ -101,6 +105,27 @@ extension StatementRewriter {
     materialized.insert(ObjectIdentifier(query))
   }
 
+  /// Applies `enlargement` to a stored subquery that reads only other subqueries, such as a ranking of groups.
+  private func enlargeSubquery(of key: Expression, comparedWith value: Expression) {
+    guard !isConstant(value), let source = names.source(of: key.withoutParentheses),
+      let query = names.subquery(of: source)?.query, query.selects.count == 1,
+      case let select = query.selects[0], !select.isAggregate, !select.sources.isEmpty,
+      select.sources.allSatisfy({ names.subquery(of: $0) != nil }), isStored(query),
+      let table = qualifier(of: source), enlarged.insert(ObjectIdentifier(source)).inserted
+    else { return }
+    edits.wrap(
+      source.range, "(SELECT \(table).* FROM", "\(Self.enlargement)LIMIT -1 OFFSET 0) AS \(table)")
+  }
+
+  /// Whether SQLite stores the subquery's rows, instead of merging it into the statement that reads it.
+  private func isStored(_ query: Query) -> Bool {
+    let select = query.selects[0]
+    return select.isAggregate || select.isDistinct || !query.limits.isEmpty || query.isMaterialized
+      || materialized.contains(ObjectIdentifier(query))
+      || select.outputs.contains { $0.contains { $0.window != nil } }
+      || readerCounts[ObjectIdentifier(query), default: 0] > 1
+  }
+
   /// Returns a condition that the equality implies, and by which the rows of the key's table can be looked up.
   /// - Parameters:
   ///   - terms: The conditions that must all hold, among them the equality.
@@ -154,17 +179,16 @@ extension StatementRewriter {
         $0.expression != nil || !names.sources(ofStar: $0, in: select).contains { $0 === subquery }
       })
     else { return nil }
-    let isMerged =
-      !query.selects[0].isAggregate && !query.selects[0].isDistinct && query.limits.isEmpty
     let canLookUp =
-      (isMerged && inTermsOfStream(sides.key) != nil)
+      (!isStored(query) && inTermsOfStream(sides.key) != nil)
       || others.allSatisfy { $0.select === select && names.stream(of: $0) != nil }
     // SQLite never merges a subquery over a stream into the right side of an outer join.
     guard subquery.isOptional || !canLookUp else { return nil }
     let column = FunctionCatalog.internalName("key\(edits.count)")
     let key = sides.prefix + edits.render(sides.key.range) + sides.suffix
     edits.wrap(
-      subquery.range, "(SELECT *, \(key) AS \(column) FROM", "LIMIT -1 OFFSET 0) AS \(table)")
+      subquery.range, "(SELECT \(table).*, \(key) AS \(column) FROM",
+      "\(Self.enlargement)LIMIT -1 OFFSET 0) AS \(table)")
     return "\(table).\(column) = \(sides.prefix)(\(edits.render(sides.value.range)))\(sides.suffix)"
   }
 

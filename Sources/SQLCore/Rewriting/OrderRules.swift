@@ -29,8 +29,23 @@ extension StatementRewriter {
       }
       rewrite(window.order, breaksTies: !isGrouped && breaksTies, isOfWindow: true)
     }
-    rewrite(select.order, breaksTies: !isGrouped && !select.isDistinct, isOfWindow: false)
+    rewrite(select.order, breaksTies: !isGrouped, isOfWindow: false)
     if isAdHoc, calls.isEmpty, !isGrouped, !select.isDistinct { readFromTail(select) }
+  }
+
+  /// Sorts the times of the outermost compound statement, where a term numbers or names a column of its first `SELECT`.
+  func rewriteOrder(ofCompound query: Query) {
+    guard query === tree.root, query.selects.count > 1 else { return }
+    let results = query.selects[0].results
+    let values = query.order.compactMap { term -> Expression? in
+      let name = term.expression.name
+      guard term.expression.range.count == 1 else { return nil }
+      if let number = Int(name) { return results.prefix(number).last?.expression }
+      return results.first { ($0.nameToken.map(names.folded) ?? $0.expression?.name) == name }?
+        .expression
+    }
+    guard values.count == query.order.count else { return }
+    for (term, value) in zip(query.order, values) { collate(term.expression, standingFor: value) }
   }
 
   /// Whether the expression is `_time`, possibly converted in a way that keeps its order.
@@ -45,6 +60,10 @@ extension StatementRewriter {
   private func appendTime(in expression: Expression, depth: Int = 0) -> Source? {
     let origin = names.origin(of: expression)
     if case .column(let source, "_time") = origin { return source }
+    if case .expressions(let arms) = origin, arms.count > 1, depth == 0 {
+      let sources = arms.compactMap { appendTime(in: $0, depth: 1) }
+      return sources.count == arms.count ? sources.first : nil
+    }
     guard depth < 4, let call = origin.expression, call.kind == .call, call.children.count == 1,
       ["datetime", "iso", "ms"].contains(call.name)
     else { return nil }
@@ -84,8 +103,9 @@ extension StatementRewriter {
     let (order, limits) = (select.order, select.query.limits)
     guard select.sources.count == 1, select.query.outer == nil, let first = order.first,
       first.isDescending, !limits.isEmpty, limits.allSatisfy(isRepeatable),
-      case .column(let source, let name) = names.origin(
-        of: names.expression(ofTerm: first.expression)),
+      case let value = names.expression(ofTerm: first.expression).withoutParentheses,
+      case let isFormatted = value.name == "iso" && value.children.count == 1,
+      case .column(let source, let name) = names.origin(of: isFormatted ? value.children[0] : value),
       source === select.sources[0], name == "_time" || name == "_offset",
       let table = qualifier(of: source),
       let hint = connection.add(.newest(NewestRows(isByTime: name == "_time")))

@@ -3,6 +3,17 @@ import CSQLite
 import Glibc
 import Wire
 
+/// What an operand is expected to be.
+enum TermRole: Int32 {
+  case number
+  /// A time or a duration.
+  case milliseconds
+  /// An operand of `%`.
+  case integer
+  /// A time that is compared with `unixepoch()`.
+  case seconds
+}
+
 enum RewriteFunctions {
   static let comparedTime = FunctionCatalog.internalName("compared")
   static let timeKey = FunctionCatalog.internalName("time_key")
@@ -66,8 +77,10 @@ enum RewriteFunctions {
     "A time in text counts as the number at its start in arithmetic. Convert it with ms(), as in "
     + "ms(at) + ms('1h'), or use date(at, '+1 day')."
   private static let textTermNote =
-    "Text that is not a number counts as 0, or as the number at its start, in arithmetic. To join "
-    + "text, use concat(), or || with the arithmetic in parentheses."
+    "Text that is not a number counts as 0, or as the number at its start, in arithmetic and "
+    + "CAST. To join text, use concat(), or || with the arithmetic in parentheses."
+  /// The years 2011 to 2033. A wider range would include more durations in milliseconds.
+  private static let recentSeconds: Range<Int64> = 1_300_000_000..<2_000_000_000
 
   /// Converts a time in text to milliseconds, and returns any other value unchanged.
   private static func convertTime(_ call: FunctionCall) throws(SQLError) {
@@ -92,13 +105,23 @@ enum RewriteFunctions {
     TimeOrder.withKey(text) { call.finish(.text($0)) }
   }
 
-  /// The second argument says whether the other operand is a time or a duration in milliseconds.
+  /// The second argument is the `TermRole`.
   private static func convertTerm(_ call: FunctionCall) throws(SQLError) {
-    if case .text(let text) = call[0] {
-      if call[1].exactInteger == 1, let time = TimeText(text) {
-        return call.finish(.integer(time.milliseconds))
+    switch (call[0], TermRole(rawValue: sqlite3_value_int(call.arguments[1]))) {
+    case (.text(let text), let role):
+      if role == .milliseconds || role == .seconds, let time = TimeText(text)?.milliseconds {
+        return call.finish(role == .seconds ? .real(Double(time) / 1000) : .integer(time))
       }
-      check(term: text, call)
+      if role == .seconds { call.warn(comparedTextNote) } else { check(term: text, call) }
+    case (.integer(let number), .milliseconds)
+    where recentSeconds.contains(number) && !number.isMultiple(of: CalendarUnit.day):
+      call.warn(
+        "Milliseconds are added to or subtracted from a number that looks like a time in seconds. "
+          + "Multiply it by 1000.")
+    case (.integer(100_000_000_000...), .seconds): call.warn(secondsNote)
+    case (.real(let number), .integer) where number != number.rounded():
+      call.warn("The operator % drops the fractions of its operands. To keep them, use mod(x, y).")
+    default: break
     }
     call.finishWithFirstArgument()
   }
@@ -173,9 +196,10 @@ enum RewriteFunctions {
 
   private static func lookUp(_ call: FunctionCall) throws(SQLError) {
     let probe = call.probe(2)
+    if probe.lookup == .document { call.finishWithFirstArgument() }
     try call[0].withDocument { json throws(SQLError) in
       let found = try JSONFunctions.value(
-        at: 1, in: json, call, isAbbreviated: probe.lookup != .extract)
+        at: 1, in: json, call, isAbbreviated: probe.lookup == .value || probe.lookup == .json)
       probe.lookups &+= 1
       guard let found else {
         // Lookups 1, 2, 4, 8 and so on are sampled.
@@ -187,6 +211,7 @@ enum RewriteFunctions {
         return
       }
       probe.types.formUnion(FieldScanner.type(startingWith: found[0]))
+      guard probe.lookup != .document else { return }
       guard probe.lookup != .json else { return call.finish(.json(found)) }
       SQLValue.decoding(json: found, call.finish)
     }

@@ -24,6 +24,13 @@ final class StatementRewriter {
   private(set) var hasCollatedResult = false
   /// The subqueries that must not be merged into the statement that reads them.
   var materialized: Set<ObjectIdentifier> = []
+  /// The sources whose estimated size has been raised.
+  var enlarged: Set<ObjectIdentifier> = []
+  /// How many sources read each subquery.
+  private(set) lazy var readerCounts = Dictionary(
+    tree.selects.flatMap(\.sources).compactMap { source in
+      names.subquery(of: source).map { (ObjectIdentifier($0.query), 1) }
+    }, uniquingKeysWith: +)
 
   var tokens: [SQLToken] { text.tokens }
   var checks: ValueChecks { connection.checks }
@@ -33,7 +40,7 @@ final class StatementRewriter {
     _ sql: String, columns: TableColumns, declared: [String: ValueKind], isAdHoc: Bool,
     on connection: SQLConnection
   ) {
-    text = SQLText(sql, in: .statement)
+    text = Self.numberingParameters(of: SQLText(sql, in: .statement))
     guard let tree = SyntaxTree(text.tokens) else { return nil }
     self.tree = tree
     self.connection = connection
@@ -47,8 +54,22 @@ final class StatementRewriter {
     edits = TextEdits(text)
   }
 
+  /// Turns each `?` into `?N`, so that a rule can look up its kind and can repeat it.
+  private static func numberingParameters(of original: SQLText) -> SQLText {
+    let anonymous = StatementParameters.numbers(in: original.tokens).filter {
+      original.tokens[$0.key].text == "?"
+    }
+    guard !anonymous.isEmpty else { return original }
+    var text = original
+    for (index, number) in anonymous { text.replace(index, with: "?\(number)") }
+    return SQLText(String(decoding: text.rewritten, as: UTF8.self), in: .statement)
+  }
+
   var resultKinds: [ValueKind] {
-    tree.root.selects[0].results.map { $0.expression.map { kinds[$0] } ?? .unknown }
+    tree.root.selects[0].results.map { result in
+      result.expression.map { kinds[$0] == .number && isDecimal($0) ? .decimal : kinds[$0] }
+        ?? .unknown
+    }
   }
 
   /// Returns nil if the statement needs no change.
@@ -64,9 +85,15 @@ final class StatementRewriter {
       for limit in query.limits { visit(limit) }
       // Such a term must stay equal to a result column.
       for term in query.order where query.selects.count > 1 { visit(term.expression) }
+      checkArms(of: query)
+      rewriteOrder(ofCompound: query)
     }
     for select in selects {
       checkConditions(of: select)
+      checkJoinColumns(of: select)
+      for source in select.sources {
+        if case .function(let arguments) = source.kind { watchPath(in: arguments) }
+      }
       checkGrouping(of: select)
       indexJoins(of: select)
       rewriteOrder(of: select)
@@ -85,12 +112,9 @@ final class StatementRewriter {
     edits.wrap(expression.range, function + "(", arguments.map { ", " + $0 }.joined() + ")")
   }
 
-  /// Whether a second copy of the expression has the same value and leaves the numbers of parameters alone.
+  /// Whether a second copy of the expression has the same value.
   func isRepeatable(_ expression: Expression) -> Bool {
-    !expression.contains {
-      $0.query != nil || ($0.kind == .call && $0.name == "random")
-        || ($0.kind == .parameter && $0.name == "?")
-    }
+    !expression.contains { $0.query != nil || ($0.kind == .call && $0.name == "random") }
   }
 
   func isConstant(_ expression: Expression) -> Bool {
@@ -107,9 +131,11 @@ final class StatementRewriter {
   /// The expression as a warning shows it.
   func label(_ expression: Expression) -> String {
     // The columns of a view's group have internal names.
-    guard
-      !tokens[expression.range].contains(where: { $0.text.unicodeScalars.first == SQLText.marker })
-    else { return "an aggregate or a GROUP BY term" }
+    if tokens[expression.range].contains(where: { $0.text.unicodeScalars.first == SQLText.marker })
+    {
+      let path = tokens[expression.range].last { $0.kind == .string }
+      return (path.map { "'\($0.text.prefix(100))' of " } ?? "") + "an aggregate or a GROUP BY term"
+    }
     let parts = expression.range.map { text.source(of: $0..<$0 + 1) }
     let joined = zip(parts, [""] + parts).map { part, previous in
       part.utf8.first?.isSQLNameByte == true && previous.utf8.last?.isSQLNameByte == true

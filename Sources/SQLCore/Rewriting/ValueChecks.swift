@@ -13,7 +13,11 @@ final class ValueProbe {
     case ranged
   }
 
-  enum Lookup { case value, json, extract }
+  enum Lookup {
+    case value, json, extract
+    /// The call returns the document, in which another function looks up the path.
+    case document
+  }
 
   static let rangeProblem =
     "text, which has no distances for RANGE. Order by ms(x), and give the distance in milliseconds."
@@ -102,6 +106,10 @@ final class ValueChecks {
   private(set) var probes: [ValueProbe] = []
   /// The operands of comparisons in which neither type is known in advance.
   var pairs: [(ValueProbe, ValueProbe)] = []
+  /// The fields that a join compares as plain text.
+  var joinedFields: [(ValueProbe, ValueProbe)] = []
+  /// Returns the spellings of times that a field has had in a stream. See `TimeText.spelling`.
+  var spellingsOfField: (_ name: String, _ stream: String) -> UInt64 = { _, _ in 0 }
   /// The warnings that hold for any records.
   var notes: Set<String> = []
   /// The streams in which the statement reads each field by name.
@@ -146,6 +154,14 @@ final class ValueChecks {
           "\(text.subject) contains text but is compared with numbers in \(number.label), which "
             + "text never equals. Convert one side with CAST.")
       }
+    }
+    for (first, second) in joinedFields {
+      let one = spellingsOfField(first.label, first.stream ?? "")
+      let other = spellingsOfField(second.label, second.stream ?? "")
+      guard one != 0, other != 0, one & other == 0 else { continue }
+      observations.notes.insert(
+        "A join compares \(first.label) and \(second.label) as text, but they spell times "
+          + "differently. Apply ms() to both sides.")
     }
     for probe in probes {
       if probe.lookups > 0 {

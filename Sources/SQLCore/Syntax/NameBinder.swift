@@ -44,8 +44,12 @@ final class NameBinder {
   /// Binds the names that a subquery's only stream never has. SQLite would read them as NULL without an error.
   func bindOuterNames() throws(SQLError) -> [Binding] {
     try bind { column in
-      column.select.query.outer != nil && !isNamed(column, in: column.select)
-        && column.select.sources.count(where: { !streams(behind: $0).isEmpty }) == 1
+      guard let outer = column.select.query.outer, !isNamed(column, in: column.select) else {
+        return false
+      }
+      let count = column.select.sources.count { !streams(behind: $0).isEmpty }
+      // A subquery over json_each() passes the name on to the subquery around it.
+      return count == 1 || (count == 0 && outer.query.outer != nil)
     }
   }
 

@@ -78,7 +78,7 @@ final class SyntaxParser {
     }
     repeat {
       query.selects.append(try select(in: query))
-    } while skip("except") || skip("intersect") || skipUnion()
+    } while skipOperator(of: query)
     let last = query.selects[query.selects.count - 1]
     last.currentClause = .orderBy
     query.order = try orderTerms(in: last)
@@ -138,9 +138,9 @@ final class SyntaxParser {
     }
   }
 
-  private func skipUnion() -> Bool {
-    guard skip("union") else { return false }
-    skip("all")
+  private func skipOperator(of query: Query) -> Bool {
+    guard skip("union") || skip("except") || skip("intersect") else { return false }
+    if !skip("all") { query.hasSetOperation = true }
     return true
   }
 
@@ -148,10 +148,12 @@ final class SyntaxParser {
     let name = tokens[try name()].text.asciiLowercased
     let columns = try skip("(") ? namesInParentheses() : []
     try expect("as")
+    let isMaterialized = peek() == "materialized"
     skip("not")
     skip("materialized")
     try expect("(")
     query.commonTables[name] = (columns, try self.query(parent: query, outer: query.outer))
+    query.commonTables[name]?.query.isMaterialized = isMaterialized
     try expect(")")
   }
 
@@ -222,6 +224,7 @@ final class SyntaxParser {
         try expect("(")
         for name in try namesInParentheses() {
           select.joinColumns.insert(tokens[name].text.asciiLowercased)
+          select.joinColumnTokens.append(name)
         }
       }
       words = []

@@ -158,6 +158,7 @@ final class Select {
   var hasIrregularJoin = false
   /// The lowercase names in its `USING` clauses.
   var joinColumns: Set<String> = []
+  var joinColumnTokens: [Int] = []
   /// The last token of `FROM`, and the last one before the place of `HAVING`.
   var sourcesEnd = 0
   var groupingEnd = 0
@@ -194,6 +195,10 @@ final class Query {
   /// By their lowercase names. `columns` has the tokens of an explicit list of columns.
   var commonTables: [String: (columns: [Int], query: Query)] = [:]
   var selects: [Select] = []
+  /// Whether it combines its `SELECT`s by anything other than `UNION ALL`.
+  var hasSetOperation = false
+  /// Whether it is a common table expression that is declared `MATERIALIZED`.
+  var isMaterialized = false
   var order: [OrderTerm] = []
   /// The limit, and the offset if there is one.
   var limits: [Expression] = []

@@ -3,6 +3,8 @@ import Wire
 
 enum ValueKind {
   case unknown, null, number
+  /// A `DECIMAL` that a view's group stores.
+  case decimal
   /// The result of a comparison or a logical operator.
   case predicate
   /// Milliseconds since 1970, and a difference between such times.
@@ -14,7 +16,7 @@ enum ValueKind {
   /// Any other text.
   case text
 
-  var isNumeric: Bool { [.number, .predicate, .instant, .duration].contains(self) }
+  var isNumeric: Bool { [.number, .decimal, .predicate, .instant, .duration].contains(self) }
   var isText: Bool { [.plainText, .timeText, .text].contains(self) }
 
   init(text: String) {

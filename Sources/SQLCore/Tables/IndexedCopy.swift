@@ -31,11 +31,15 @@ final class IndexedCopy: RowSupply {
   private let row = UnsafeMutablePointer<RecordRow>.allocate(capacity: 1)
 
   /// The number of columns before the indexed ones.
-  private static let storedColumns = 7
+  private static let storedColumns = 8
 
   private var indexedTable: String { keyReader == nil ? table : table + "_keys" }
 
-  init(of records: any RowSupply, plan: ScanPlan, in database: HelperDatabase, owner: SQLConnection)
+  /// - Parameter position: Returns the position of the row that `records` has just supplied, if lookups have ranges.
+  init(
+    of records: any RowSupply, plan: ScanPlan, in database: HelperDatabase, owner: SQLConnection,
+    position: (() -> RawBytes)? = nil
+  )
     throws(SQLError)
   {
     self.database = database
@@ -51,14 +55,16 @@ final class IndexedCopy: RowSupply {
     columns = equal + (range.map { [$0.column] } ?? [])
     timeColumn = range?.ordersTimes == true ? range?.column : nil
 
-    let stored = "CREATE TABLE \(table)(value, key, headers, at, time, shard, json"
+    let stored = "CREATE TABLE \(table)(value, key, headers, at, time, shard, json, position"
     let indexed = columns.map { ", \(Self.name(of: $0)) NUMERIC" }.joined()
     try database.execute(
-      stored + (keyReader == nil ? "" : "); CREATE TABLE \(indexedTable)(record") + indexed + ")")
-    try fill(from: records, plan: plan)
+      stored + (keyReader == nil ? "" : "); CREATE TABLE \(indexedTable)(record, position")
+        + indexed + ")")
+    try fill(from: records, plan: plan, position: position)
     keyReader?.finish()
     guard !columns.isEmpty else { return }
-    let names = columns.map(Self.name).joined(separator: ", ")
+    let names =
+      columns.map(Self.name).joined(separator: ", ") + (position == nil ? "" : ", position")
     try database.execute("CREATE INDEX \(table)_index ON \(indexedTable)(\(names))")
   }
 
@@ -70,7 +76,10 @@ final class IndexedCopy: RowSupply {
   }
 
   /// Starts a pass. The previous pass must have been closed.
-  func lookUp(_ arguments: [OpaquePointer?]) throws(SQLError) -> any RowSupply {
+  /// - Parameter positions: The first position and the one after the last. Pass it in all lookups or in none.
+  func lookUp(_ arguments: [OpaquePointer?], within positions: (RawBytes, RawBytes)? = nil)
+    throws(SQLError) -> any RowSupply
+  {
     var used = 0
     for (index, constraint) in constraints.enumerated()
     where constraint.comparison != .list && columns.contains(constraint.column) && !hasFailedKey
@@ -85,6 +94,10 @@ final class IndexedCopy: RowSupply {
       var conditions = constraints.enumerated().filter { used >> $0.offset & 1 != 0 }.map {
         " AND \(Self.name(of: $1.column)) \($1.comparison.rawValue) ?\($0 + 1)"
       }.joined()
+      if positions != nil {
+        conditions +=
+          " AND position >= ?\(constraints.count + 1) AND position < ?\(constraints.count + 2)"
+      }
       if keyReader != nil, used != 0 {
         conditions = " AND rowid IN (SELECT record FROM \(indexedTable) WHERE 1\(conditions))"
       }
@@ -96,6 +109,10 @@ final class IndexedCopy: RowSupply {
     for index in constraints.indices where used >> index & 1 != 0 {
       try database.check(
         bind(SQLValue(arguments[index]), of: constraints[index].column, to: lookup, at: index + 1))
+    }
+    if let (start, end) = positions {
+      try database.check(SQLValue.blob(start).bind(to: lookup, at: constraints.count + 1))
+      try database.check(SQLValue.blob(end).bind(to: lookup, at: constraints.count + 2))
     }
     return self
   }
@@ -116,7 +133,9 @@ final class IndexedCopy: RowSupply {
 
   func close(at index: Int) { sqlite3_reset(lookup) }
 
-  private func fill(from records: any RowSupply, plan: ScanPlan) throws(SQLError) {
+  private func fill(from records: any RowSupply, plan: ScanPlan, position: (() -> RawBytes)?)
+    throws(SQLError)
+  {
     func insertion(into table: String, count: Int) throws(SQLError) -> OpaquePointer? {
       let places = Array(repeating: "?", count: count).joined(separator: ", ")
       return try database.statement("INSERT INTO \(table) VALUES (\(places))")
@@ -124,7 +143,7 @@ final class IndexedCopy: RowSupply {
     let insert = try insertion(
       into: table, count: Self.storedColumns + (keyReader == nil ? columns.count : 0))
     let insertKeys =
-      keyReader == nil ? nil : try insertion(into: indexedTable, count: 1 + columns.count)
+      keyReader == nil ? nil : try insertion(into: indexedTable, count: 2 + columns.count)
     var rowID: Int64 = 0
     var reduced = ByteBuffer()
     while case let rows = try records.nextRows(), !rows.isEmpty {
@@ -146,6 +165,12 @@ final class IndexedCopy: RowSupply {
         bind(.integer(row.timeMilliseconds), 5)
         bind(.integer(Int64(row.shard)), 6)
         bind(.boolean(row.isJSON), 7)
+        if let position = position?() {
+          bind(.blob(position), 8)
+          if let insertKeys {
+            try database.check(SQLValue.blob(position).bind(to: insertKeys, at: 2))
+          }
+        }
         try database.check(status)
         if keyReader == nil {
           try bindIndexed(of: row, plan, keys: nil, to: insert, after: Self.storedColumns)
@@ -156,7 +181,7 @@ final class IndexedCopy: RowSupply {
         do throws(SQLError) {
           try keyReader?.read(row) { keys throws(SQLError) in
             sqlite3_bind_int64(insertKeys, 1, rowID)
-            try bindIndexed(of: row, plan, keys: keys, to: insertKeys, after: 1)
+            try bindIndexed(of: row, plan, keys: keys, to: insertKeys, after: 2)
             _ = try database.step(insertKeys)
             sqlite3_reset(insertKeys)
           }

@@ -86,6 +86,12 @@ enum DateFunctions {
       return nil
     }
     var moment = Moment(milliseconds: time)
+    // A date without a time of day is the same day in every zone.
+    if case .text(let text) = value, let name = modifiers.first, name.contains("/"),
+      TimeText(text)?.hasTimeOfDay == false, let zone = TimeZone.named(name)
+    {
+      moment = Moment(milliseconds: zone.time(ofLocal: time))
+    }
     for modifier in modifiers where moment.isPrintable {
       if modifier == "localtime" {
         call.warn(

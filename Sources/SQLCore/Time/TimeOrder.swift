@@ -7,6 +7,8 @@ import Wire
 /// A time takes the place of its text in UTC with nine decimals. Other text keeps its binary order.
 enum TimeOrder {
   static let collationName = FunctionCatalog.internalName("time")
+  /// The same order without warnings, for equalities of values that need not be times.
+  static let quietCollationName = FunctionCatalog.internalName("same_time")
 
   static let ambiguousNote =
     "Text that looks like a time, such as '03/05/2026' or '1772712000', was compared as text, "
@@ -19,7 +21,13 @@ enum TimeOrder {
     + "on another day or hour. For the local date, write date(x, 'Europe/Berlin')."
 
   static func register(on connection: SQLConnection) -> Int32 {
-    sqlite3_create_collation(connection.handle, collationName, SQLITE_UTF8, connection.pointer) {
+    let status = sqlite3_create_collation(connection.handle, quietCollationName, SQLITE_UTF8, nil) {
+      TimeOrder.compare(RawBytes(start: $2, count: Int($1)), RawBytes(start: $4, count: Int($3)))
+    }
+    guard status == SQLITE_OK else { return status }
+    return sqlite3_create_collation(
+      connection.handle, collationName, SQLITE_UTF8, connection.pointer
+    ) {
       owner, leftCount, left, rightCount, right in
       let left = RawBytes(start: left, count: Int(leftCount))
       let right = RawBytes(start: right, count: Int(rightCount))
@@ -59,6 +67,13 @@ enum TimeOrder {
       warn(ambiguousNote)
     }
     return withKey(left) { left in withKey(right) { compareBytes(left, $0) } }
+  }
+
+  /// Whether the value looks like a time but is ordered as plain text.
+  @inline(always)
+  static func isAmbiguous(_ value: SQLValue) -> Bool {
+    guard case .text(let text) = value else { return false }
+    return TimeText.resemblesTime(text) && TimeText(text) == nil
   }
 
   /// Calls `body` with text whose binary order is this order.

@@ -30,7 +30,7 @@ struct TimeText {
   @inline(always)
   init?(_ text: RawBytes) {
     // Most other text ends here.
-    guard text.count >= 8, text.count <= 64,
+    guard text.count >= 8, text.count <= 96,
       text[0] &- 0x30 <= 9 || Self.mayStartName(text[0], text[1])
     else { return nil }
     var reader = Reader(text: text)
@@ -41,6 +41,16 @@ struct TimeText {
   init?(timeOfDay text: RawBytes) {
     var reader = Reader(text: text)
     guard readTimeOfDay(&reader, isCompact: false), readOffset(&reader) else { return nil }
+  }
+
+  /// Returns one bit that depends on a time's separators and offset, or 0 if the text is not a time.
+  static func spelling(of text: RawBytes) -> UInt64 {
+    guard let time = TimeText(text) else { return 0 }
+    var hash = UInt64(truncatingIfNeeded: (time.offsetMilliseconds ?? -60_000) / 60_000)
+    for byte in text where byte < UInt8(ascii: "0") || byte == UInt8(ascii: ":") {
+      hash = hash &* 31 &+ UInt64(byte)
+    }
+    return 1 << (hash % 61)
   }
 
   /// Whether text that is not a time looks like one, as `03/05/2026` and `2026-03-05 12:00 CST` do.

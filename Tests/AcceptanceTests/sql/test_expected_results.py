@@ -47,6 +47,12 @@ def test_ordinary_statements_are_right_and_have_no_warning(server, people):
         (r"""SELECT json_remove('{"\u00e9":1,"a":2,"é":3}', '$.é'), json_set('{"a":1,"a":2}', '$.a', 3)""",
          [[{"a": 2}, {"a": 3}]]),
         ('SELECT "id - oid" FROM (SELECT id - oid FROM P LIMIT 1)', [[-6]]),
+        ("SELECT (id > 0) > (id > 1), CAST(ref AS INTEGER), ref * 2, total % 2 FROM P", [[1, 1, 2, 1], [0, 2, 4, 0]]),
+        ("SELECT json_array(first_value(paid) OVER (ORDER BY id)) FROM P LIMIT 1", [[[True]]]),
+        ("SELECT json_array_length(_value, '$.tags'), json_type(name, '$.given') FROM P", [[2, "text"], [1, "text"]]),
+        ("SELECT id FROM (SELECT id, _time FROM P UNION ALL SELECT id, _time FROM P) ORDER BY _time DESC LIMIT 1",
+         [[2]]),
+        ("SELECT DISTINCT id FROM P ORDER BY _time DESC", [[2], [1]]),
     ]:
         assert json.dumps(rows(server, people(sql))) == json.dumps(expected), sql
 
@@ -64,8 +70,29 @@ def test_habits_from_other_dialects_cause_a_warning(server, people):
         ("SELECT count(*) OVER (ORDER BY ref RANGE 7 PRECEDING) FROM P", "RANGE"),
         ("SELECT name->>'givne' FROM P", "Did you mean given?"),
         ("SELECT value->>'sk' FROM P, json_each(items)", "'sk'"),
+        ("SELECT 1 FROM P, json_each(_value, '$.tagz')", "Did you mean tags?"),
+        ("SELECT json_type(name, '$.givne') FROM P", "Did you mean given?"),
+        ("SELECT id, count(*), max(_time) FROM P", "id is neither in GROUP BY"),
+        ("SELECT CAST(name->>'given' AS REAL) FROM P", "CAST"), ("SELECT name->>'given' * 2 FROM P", "arithmetic"),
+        ("SELECT id FROM P EXCEPT SELECT ref FROM P", "ref contains text"),
+        ("SELECT 1 FROM P JOIN (SELECT ref AS id FROM P) USING (id)", "ref contains text"),
+        ("SELECT 1 FROM P WHERE CAST(id AS TEXT) = oid", "oid contains numbers"), ("SELECT 19.5 % 2", "mod(x, y)"),
+        ("SELECT id FROM P WHERE ref = 'a' OR 'b'", "x IN ("), ("SELECT name || '{}' FROM P", "json_patch"),
     ]:
         assert warning in " ".join(run(server, people(sql))["warnings"]), sql
+
+
+def test_a_field_can_have_another_type_in_each_stream(server, name, people):
+    server.create(f"{name}.other")
+    server.append(f"{name}.other", {"id": "x", "person": 1})
+    sql = f"""SELECT a.id, b.id FROM P a JOIN "{name}.other" b ON a.id = b.person WHERE a.id = 1 AND b.id = 'x'"""
+    assert rows(server, people(sql)) == [[1, "x"]]
+
+
+def test_a_view_keeps_the_fraction_of_a_decimal_quotient(server, name, people):
+    query_api.create(server, "views", f"{name}.half", people("SELECT sum(CAST(id AS DECIMAL)) / 2 AS half FROM P"))
+    assert server.get(f"/v1/views/{name}.half/rows?fresh=true").json["items"][0]["value"] == {"half": 1.5}
+    server.request("DELETE", f"/v1/views/{name}.half")
 
 
 def test_a_filter_can_search_an_array(server, stream, people):
@@ -111,6 +138,11 @@ JOINS = [
     "SELECT o_id, p_id FROM {o} {side} JOIN {p} ON p_name = o_name COLLATE NOCASE",
     "SELECT o_id, p_id FROM {o} JOIN {p} ON (p_id % 2, lower(p_name)) = (o_id % 2, lower(o_name)) AND p_id > 3",
     "SELECT o_id FROM {o}, {p} WHERE (o_id = p_id AND o_id < 9) OR (o_id = p_id AND p_name > 'N2')",
+    "WITH x AS (SELECT * FROM {o}) SELECT a.o_id FROM x a {side} JOIN x b ON (a.o_data->>'k') = (b.o_data->>'k')",
+    "SELECT o_name, p_name FROM (SELECT o_name FROM {o} GROUP BY 1) a "
+    "{side} JOIN (SELECT p_name FROM {p} GROUP BY 1) b ON lower(o_name) = lower(p_name)",
+    "WITH x AS (SELECT o_name, rank() OVER (ORDER BY o_name) AS r FROM (SELECT o_name FROM {o} GROUP BY 1) g) "
+    "SELECT a.r, b.o_name FROM x a {side} JOIN x b ON a.r = b.r",
 ]
 
 
@@ -196,11 +228,26 @@ def test_groups_that_do_not_fit_the_hash_table_have_the_same_results(fresh):
     assert rows(server, sql) == rows(server, f"SELECT * FROM ({sql})") != []
 
 
-def test_a_query_joins_a_changing_table_on_a_nested_field(server, name):
+def test_an_interval_join_on_an_expression_sees_only_its_interval(server, name):
+    rng = random.Random(drawn_seed())
+    orders, payments = ([{"t": 1000 * n, "data": {"k": rng.randrange(20)}} for n in range(400)] for _ in range(2))
+    for stream, records in [("orders", orders), ("payments", payments)]:
+        server.create(f"{name}.{stream}")
+        server.append_lines(f"{name}.{stream}", records)
+    sql = f"""SELECT o.t, p.t AS paid FROM "{name}.orders" o
+              JOIN "{name}.payments" p ON o.data->>'k' = p.data->>'k'"""
+    body = {"sql": sql, "time": "t", "join": {f"{name}.payments": {"before": "10s", "after": "30s"}}}
+    assert server.request("POST", "/v1/sql", body).json["rows"] == [
+        [order["t"], payment["t"]] for order in orders for payment in payments
+        if order["data"] == payment["data"] and -10_000 <= payment["t"] - order["t"] <= 30_000]
+
+
+@pytest.mark.parametrize("more", ["", "AND u._shard = o._shard"], ids=["alone", "beside a weak equality"])
+def test_a_query_joins_a_changing_table_on_a_nested_field(server, name, more):
     for stream in ["users", "orders"]:
         server.create(f"{name}.{stream}")
     sql = f"""SELECT count(*) AS n, sum(u.version) AS versions FROM "{name}.orders" o
-              JOIN "{name}.users" u ON lower(u.data->>'mail') = o.data->>'mail'"""
+              JOIN "{name}.users" u ON lower(u.data->>'mail') = o.data->>'mail' {more}"""
     query_api.create(server, "views", name, sql, join={f"{name}.users": {"latest": True}})
     for version in [1, 2]:
         users = [{"id": f"u{n}", "version": version, "data": {"mail": f"U{n}"}} for n in range(5000)]

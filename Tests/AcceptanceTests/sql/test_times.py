@@ -129,12 +129,36 @@ def test_what_is_not_clearly_a_time_causes_a_warning(server, stream):
         ("date(n)", "not a time"), ("date(at, '1 fortnight')", "modifier"), ("strftime('YYYY-MM', at)", "format"),
         ("strftime('%Q', at)", "format"), ("iso(seconds)", "seconds"), ("(seconds) > now() - ms('1h')", "seconds"),
         ("at + 3600", "ms(at)"), ("_time > 1772712000", "seconds"), ("date(at, 'localtime')", "Name a zone"),
-        ("strftime('%H', at) > 9", "CAST"),
+        ("strftime('%H', at) > 9", "CAST"), ("_time - seconds", "seconds"), ("_time < 2099-03-05", "subtraction"),
     ]:
         assert warning in " ".join(run(server, f'SELECT {expression} FROM "{stream}"')["warnings"]), expression
     sql = ("SELECT date(seconds), date(seconds * 1000), date(at) - '2026-03-01', at + ms('1s') - ms(at) "
            f'FROM "{stream}"')
     assert rows(server, sql) == [["2026-03-05", "2026-03-05", 4, 1000]]
+
+
+def test_one_instant_is_equal_in_every_spelling(server, stream):
+    utc = "2026-03-05T07:00:00Z"
+    server.append(stream, {"at": "2026-03-05T12:00:00+05:00", "utc": utc, "millis": 1772694000000})
+    table = f'"{stream}"'
+    for condition in [
+        "at = utc", f"at = (SELECT max(utc) FROM {table})", f"at IN (SELECT utc FROM {table})",
+        f"at IN (VALUES ('{utc}'))", "utc BETWEEN at AND at + ms('1h')", "at + ms('1h') > '2026-03-05 07:59'",
+        "at < unixepoch('2026-03-06')", "date('2026-03-05', 'America/New_York') = '2026-03-05'",
+        "at = 'Thu Mar 05 2026 08:00:00 GMT+0100 (Central European Standard Time)'",
+        f"EXISTS (SELECT 1 FROM {table} a JOIN {table} b ON a.millis = b.millis AND b.utc < a.at + ms('1s'))",
+    ]:
+        assert rows(server, f"SELECT count(*) FROM {table} WHERE {condition}") == [[1]], condition
+    for parameter in ["?", "?1", "$1", ":at"]:
+        body = {"sql": f"SELECT count(*) FROM {table} WHERE at = {parameter}", "params": [utc]}
+        assert server.request("POST", "/v1/sql", body).json["rows"] == [[1]], parameter
+    later = "2026-03-05T08:00:00Z"
+    assert rows(server, f"SELECT at FROM {table} UNION SELECT '{later}' ORDER BY at DESC LIMIT 1") == [[later]]
+    for sql, warning in [
+        (f"SELECT 1 FROM {table} a JOIN {table} b ON a.at = b.utc", "spell times differently"),
+        (f"SELECT millis > unixepoch('2030-01-01') - 60 FROM {table}", "seconds"),
+    ]:
+        assert warning in " ".join(run(server, sql)["warnings"]), sql
 
 
 def test_the_newest_records_come_from_the_tail_in_reverse_order(server, name, rng):

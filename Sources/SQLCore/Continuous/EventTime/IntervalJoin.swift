@@ -37,8 +37,12 @@ final class IntervalJoin: TimeGrouping {
   func flush() {}
 
   func close(upTo watermark: Int64, with emitter: inout Emitter) throws(SQLError) -> Bool {
+    var hasSpan = false
     let isComplete = try source.consume(before: watermark - delay + 1) {
       row, time throws(SQLError) in
+      // The first record is the earliest, and all intervals end before the watermark.
+      for join in joined where !hasSpan { join.table.setSpan(time - join.before..<watermark) }
+      hasSpan = true
       feed.show(row)
       for join in joined { join.table.show(time - join.before..<time + join.after + 1) }
       return try emitter.emit(source: row)

@@ -62,6 +62,12 @@ final class TimedTable {
 
   // MARK: Tables without groups
 
+  /// Promises that `show` stays within these times until the next call.
+  func setSpan(_ times: Range<Int64>) {
+    setBounds(times, group: .empty)
+    store.setSpan(from: start.rawBytes, to: end.rawBytes)
+  }
+
   func firstTime() throws(SQLError) -> Int64? {
     var first: Int64?
     try store.scan(from: .empty, to: nil) { key, _ in

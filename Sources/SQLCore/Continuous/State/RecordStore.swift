@@ -7,10 +7,12 @@ import Wire
 /// equality creates an index on their hash, with a copy of each record so that a lookup searches one tree. SQLite
 /// maintains the index from then on, also during a replay.
 ///
-/// An equality of expressions is answered from a temporary `IndexedCopy`, which lasts until the visible records change.
+/// An equality of expressions is answered from a temporary `IndexedCopy`, which lasts until the records change.
 final class RecordStore: TableSource {
   /// A copy costs about as much as this many scans.
   private static let scansBeforeCopy = 4
+  /// An index that returns this many rows for each lookup is as good as a copy.
+  private static let rowsPerLookupMax = 8
 
   let acceptsConstraints = true
   let format: StateRecord
@@ -23,9 +25,15 @@ final class RecordStore: TableSource {
   /// The full keys between which scans see records.
   private var visibleStart = ByteBuffer()
   private var visibleEnd = ByteBuffer()
+  /// Includes the visible keys. A copy covers these keys, so that it can serve several visible ranges.
+  private var span: (start: ByteBuffer, end: ByteBuffer)?
   private var scans: [ObjectIdentifier: Scan] = [:]
-  /// For each plan with join keys, its scans since the last change, and its copy.
-  private var copies: [ObjectIdentifier: (scans: Int, copy: IndexedCopy?)] = [:]
+  /// For each plan with join keys, its scans since the last change, the scan's `rowCount` before them, and its copy.
+  private var copies: [ObjectIdentifier: (scans: Int, firstRow: Int, copy: IndexedCopy?)] = [:]
+  /// Reads the records for a copy.
+  private var copyScan: Scan?
+  /// The number of records in the last copy, or a guess.
+  private var copiedRows = 250
   private let owner: SQLConnection
   private var fullKey = ByteBuffer()
   private var value = ByteBuffer()
@@ -76,20 +84,26 @@ final class RecordStore: TableSource {
 
   /// Limits the statement's later scans to the keys from `start` to before `end`.
   func show(from start: RawBytes, to end: RawBytes?) {
-    discardCopies()
+    if span == nil { discardCopies() }
     visibleStart.clear()
     visibleStart.writeBytes(expand(start))
     visibleEnd = upperBound(end)
   }
 
+  /// Promises that `show` stays within these keys until the next call.
+  func setSpan(from start: RawBytes, to end: RawBytes) {
+    discardCopies()
+    span = (ByteBuffer(bytes: expand(start)), upperBound(end))
+  }
+
   func open(_ plan: ScanPlan, arguments: [OpaquePointer?]) throws(SQLError) -> any RowSupply {
     let scan = try scan(for: plan)
+    if scan.hasJoinKeys, let copy = try copy(replacing: scan, for: plan) {
+      return try copy.lookUp(arguments, within: (visibleStart.rawBytes, visibleEnd.rawBytes))
+    }
     try state.connection.start(scan.statement, visibleStart.rawBytes, visibleEnd.rawBytes)
     guard !scan.equalities.isEmpty else {
-      if plan.constraints.contains(where: { $0.key != nil }) {
-        return try copy(of: scan, for: plan)?.lookUp(arguments) ?? scan
-      }
-      hasScannedAll = true
+      if !scan.hasJoinKeys { hasScannedAll = true }
       return scan
     }
     var hash = RecordHash()
@@ -104,16 +118,40 @@ final class RecordStore: TableSource {
   }
 
   /// Returns nil while scanning is cheaper.
-  private func copy(of scan: Scan, for plan: ScanPlan) throws(SQLError) -> IndexedCopy? {
-    var entry = copies[ObjectIdentifier(plan)] ?? (0, nil)
+  private func copy(replacing scan: Scan, for plan: ScanPlan) throws(SQLError) -> IndexedCopy? {
+    var entry = copies[ObjectIdentifier(plan)] ?? (0, scan.rowCount, nil)
     entry.scans += 1
-    if entry.copy == nil, entry.scans > Self.scansBeforeCopy {
-      defer { scan.close(at: 0) }
+    let wastedRows = scan.rowCount - entry.firstRow - entry.scans * Self.rowsPerLookupMax
+    let isCheaper =
+      scan.equalities.isEmpty
+      ? entry.scans > Self.scansBeforeCopy && wastedRows > 0
+      : wastedRows > Self.scansBeforeCopy * copiedRows
+    if entry.copy == nil, isCheaper {
+      let records = try scanSpan()
+      defer { records.close(at: 0) }
       let database = try HelperDatabase(isInMemory: false, owner: owner)
-      entry.copy = try IndexedCopy(of: scan, plan: plan, in: database, owner: owner)
+      entry.copy = try IndexedCopy(of: records, plan: plan, in: database, owner: owner) {
+        records.key
+      }
+      copiedRows = records.rowCount
     }
     copies[ObjectIdentifier(plan)] = entry
     return entry.copy
+  }
+
+  private func scanSpan() throws(SQLError) -> Scan {
+    let scan: Scan
+    if let copyScan {
+      scan = copyScan
+    } else {
+      scan = Scan(
+        try state.connection.prepare(StateFile.selectRange), equalities: [], on: state.connection)
+      copyScan = scan
+    }
+    scan.rowCount = 0
+    try state.connection.start(
+      scan.statement, (span?.start ?? visibleStart).rawBytes, (span?.end ?? visibleEnd).rawBytes)
+    return scan
   }
 
   private func discardCopies() { if !copies.isEmpty { copies = [:] } }
@@ -138,6 +176,7 @@ final class RecordStore: TableSource {
         + "WHERE k >= ?1 AND k < ?2 AND \(hash) = ?3 AND \(isOwn) ORDER BY k"
     }
     let scan = Scan(try state.connection.prepare(sql), equalities: equalities, on: state.connection)
+    scan.hasJoinKeys = plan.constraints.contains { $0.key != nil }
     scans[ObjectIdentifier(plan)] = scan
     return scan
   }
@@ -165,6 +204,11 @@ final class RecordStore: TableSource {
     let statement: OpaquePointer?
     /// The positions of the plan's equality constraints.
     let equalities: [Int]
+    var hasJoinKeys = false
+    /// The number of rows that all passes have supplied.
+    var rowCount = 0
+    /// The full key of the current row.
+    private(set) var key = RawBytes.empty
     private let connection: StateConnection
     private let row = UnsafeMutablePointer<RecordRow>.allocate(capacity: 1)
 
@@ -178,7 +222,10 @@ final class RecordStore: TableSource {
 
     func nextRows() throws(SQLError) -> UnsafeBufferPointer<RecordRow> {
       guard try connection.step(statement) else { return UnsafeBufferPointer(start: nil, count: 0) }
-      row.initialize(to: StateRecord.read(try connection.entry(of: statement).value))
+      let entry = try connection.entry(of: statement)
+      key = entry.key
+      rowCount += 1
+      row.initialize(to: StateRecord.read(entry.value))
       return UnsafeBufferPointer(start: row, count: 1)
     }
 

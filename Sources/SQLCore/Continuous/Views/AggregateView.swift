@@ -42,6 +42,7 @@ final class AggregateView: ContinuousOperator {
   /// The slots whose rounding errors follow all accumulators, where earlier releases ignore them.
   private let sums: [Int]
   private let isGroupedByKey: Bool
+  private let connection: SQLConnection
   private let input: DerivedStatement
   private let writer: GroupRowWriter
   private let feed: SourceFeed
@@ -64,6 +65,7 @@ final class AggregateView: ContinuousOperator {
     slots = plan.slots
     sums = plan.slots.enumerated().filter(\.element.function.adds).map(\.offset)
     isGroupedByKey = plan.isGroupedByKey
+    connection = statement.connection
     input = try statement.derive(plan.inputSQL)
     writer = try GroupRowWriter(plan, of: statement, inputKinds: input.resultKinds)
     feed = SourceFeed(for: statement)
@@ -162,6 +164,11 @@ final class AggregateView: ContinuousOperator {
       guard sqlite3_value_type(deciding) != SQLITE_NULL else { continue }
       if slots[index].isDistinct, try !isNew(SQLValue(argument), slot: index, of: group) {
         continue
+      }
+      if function.hasRank || function == .min || function == .max,
+        TimeOrder.isAmbiguous(SQLValue(deciding))
+      {
+        connection.notes.insert(TimeOrder.ambiguousNote)
       }
       usedBytes += try group.accumulators[index].add(
         function, argument, rank: function.hasRank ? SQLValue(deciding) : .null)

@@ -26,7 +26,8 @@ final class GroupRowWriter {
     guard status == SQLITE_OK else { throw connection.takeError(status: status) }
     let kinds = plan.slots.enumerated().map { index, slot -> (String, ValueKind) in
       let input = inputKinds.dropFirst(slot.inputColumn).first ?? .unknown
-      return (AggregatePlan.columnName(ofSlot: index), slot.function.choosesValue ? input : .number)
+      let keepsKind = slot.function.choosesValue || (slot.function == .sum && input == .decimal)
+      return (AggregatePlan.columnName(ofSlot: index), keepsKind ? input : .number)
     }
     statement = try source.derive(sql, columnKinds: Dictionary(uniqueKeysWithValues: kinds))
   }

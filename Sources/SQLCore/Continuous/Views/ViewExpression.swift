@@ -119,16 +119,7 @@ struct ViewExpressionReader {
       results.append(expression)
       aliases.merge([Self.folded(view.tokens[last].text): expression]) { first, _ in first }
     }
-    var highest = 0
-    for (index, token) in view.tokens.enumerated() where token.kind == .parameter {
-      let number =
-        token.text == "?"
-        ? highest + 1
-        : token.text.removing(prefix: "?").flatMap { Int($0) }
-          ?? Int(sqlite3_bind_parameter_index(compiled.handle, token.text))
-      parameterNumbers[index] = number
-      highest = max(highest, number)
-    }
+    parameterNumbers = StatementParameters.numbers(in: view.tokens)
   }
 
   mutating func read(_ range: Range<Int>, resolvingAliases: Bool) throws(SQLError) -> ViewExpression
