@@ -2,8 +2,10 @@
 import Wire
 
 extension StatementRewriter {
-  /// Joins one row that SQLite counts as two. It otherwise estimates too few rows over a `GROUP BY` to build an index.
-  private static let enlargement = "CROSS JOIN (SELECT NULL WHERE 0 UNION ALL SELECT NULL) "
+  /// Joins one row that SQLite takes for many. It otherwise estimates too few rows over a `GROUP BY` to build an index.
+  private static let enlargement =
+    "CROSS JOIN (WITH RECURSIVE r AS (SELECT NULL UNION ALL SELECT NULL FROM r WHERE 0) "
+    + "SELECT NULL FROM r LIMIT 10000) "
 
   func indexJoins(of select: Select) {
     guard select.sources.count > 1 || select.query.outer != nil else { return }
@@ -105,12 +107,13 @@ extension StatementRewriter {
     materialized.insert(ObjectIdentifier(query))
   }
 
-  /// Applies `enlargement` to a stored subquery that reads only other subqueries, such as a ranking of groups.
+  /// Applies `enlargement` to a stored subquery that ranks groups, or that reads only other subqueries.
   private func enlargeSubquery(of key: Expression, comparedWith value: Expression) {
     guard !isConstant(value), let source = names.source(of: key.withoutParentheses),
       let query = names.subquery(of: source)?.query, query.selects.count == 1,
-      case let select = query.selects[0], !select.isAggregate, !select.sources.isEmpty,
-      select.sources.allSatisfy({ names.subquery(of: $0) != nil }), isStored(query),
+      case let select = query.selects[0], !select.sources.isEmpty, isStored(query),
+      select.isAggregate
+        ? select.hasWindowCall : select.sources.allSatisfy({ names.subquery(of: $0) != nil }),
       let table = qualifier(of: source), enlarged.insert(ObjectIdentifier(source)).inserted
     else { return }
     edits.wrap(
@@ -122,7 +125,7 @@ extension StatementRewriter {
     let select = query.selects[0]
     return select.isAggregate || select.isDistinct || !query.limits.isEmpty || query.isMaterialized
       || materialized.contains(ObjectIdentifier(query))
-      || select.outputs.contains { $0.contains { $0.window != nil } }
+      || select.hasWindowCall
       || readerCounts[ObjectIdentifier(query), default: 0] > 1
   }
 

@@ -180,6 +180,8 @@ final class Select {
     !groupTerms.isEmpty || outputs.contains { $0.contains(where: \.isAggregate) }
   }
 
+  var hasWindowCall: Bool { outputs.contains { $0.contains { $0.window != nil } } }
+
   var expressions: [Expression] {
     var all = outputs + rows + groupTerms + windows.flatMap(\.definition.expressions)
     for source in sources {
