@@ -416,6 +416,9 @@ extension Problem {
   /// Returns text such as "the subscriptions a, b and 3 more", or nil if `users` is empty.
   private static func describe(_ users: StreamUsers, _ kind: String) -> String? {
     guard users.count > 0 else { return nil }
+    guard !users.names.isEmpty else {
+      return "\(users.count) \(kind)\(users.count == 1 ? "" : "s")"
+    }
     let others =
       users.count > users.names.count ? " and \(users.count - users.names.count) more" : ""
     let names = users.names.joined(separator: ", ")

@@ -15,6 +15,8 @@ package enum QueryRemedy: Sendable, Equatable {
   case skip
   /// `:reset`, once every input exists.
   case reset
+  /// `:resume`, once a stream with this name exists.
+  case createStream(String)
   /// `:resume`, after a change of the server's limits. Otherwise the statement must be changed.
   case raiseLimit
   /// The query can never continue as it is.
@@ -64,6 +66,12 @@ struct QueryFailure: Error, Equatable {
     QueryFailure(
       message: "The \(role) stream \"\(stream)\" was deleted or has expired. Create it again, and "
         + "then use :reset to start over with the new stream.", remedy: .reset)
+  }
+
+  static func deletedDeadLetters(_ stream: String) -> QueryFailure {
+    QueryFailure(
+      message: "The dead-letter stream \"\(stream)\" was deleted or has expired. Create it again, "
+        + "and then use :resume.", remedy: .createStream(stream))
   }
 
   /// - Parameter subject: Names the stream, as the start of a sentence.

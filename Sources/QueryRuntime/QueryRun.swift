@@ -68,6 +68,8 @@ final class QueryRun {
   private var whenDurable: (() -> Void)?
   /// Lets an idle query notice that a stream that it writes was deleted.
   private var watchedOutputs: [(shard: Shard, watch: Shard.TrimWatch, failure: QueryFailure)] = []
+  /// The stream that had the dead-letter stream's name when the run claimed its targets.
+  private var claimedDeadLetters: ConnectorSpec.Use?
   private var lastStepBytes = 0
   /// The number of records that the last step added to the tables of `latest` joins.
   private(set) var lastLookupRecords = 0
@@ -157,9 +159,15 @@ final class QueryRun {
   }
 
   private var output: Stream? { engine.output(of: query) }
-  private var deadLetters: Stream? { query.spec.deadLetter.flatMap(engine.stream(of:)) }
+  /// Any stream with the name will do, because no state depends on earlier dead letters.
+  private var deadLetters: Stream? {
+    let stream = query.spec.deadLetter.flatMap { engine.stream(named: $0.name) }
+    return stream?.view == nil ? stream : nil
+  }
 
   private func openJournal() {
+    let deadLetters = deadLetters
+    claimedDeadLetters = deadLetters?.use
     let streams = [output, deadLetters?.name == output?.name ? nil : deadLetters]
     // A reset does not hide the previous generation's position, because a view must first remove its rows.
     RunOpener.begin(
@@ -235,6 +243,8 @@ final class QueryRun {
       progress.input.tables.map(\.offsets.count) == shards
     else { return fail(.damagedJournal("its position does not match the statement's inputs")) }
     self.progress = progress
+    // Fail before any read is served, so that the rows of a broken view never look current.
+    if wantsSteps, let missingStream { return fail(missingStream) }
     phase = .idle
     changed()
     proceed()
@@ -311,12 +321,13 @@ final class QueryRun {
     }
     // A view's stream is deleted only with the view.
     watchedOutputs = [
-      (query.kind == .query ? output : nil, "output"), (deadLetters, "dead-letter"),
+      (query.kind == .query ? output : nil, QueryFailure.deleted(output.name, role: "output")),
+      (deadLetters, QueryFailure.deletedDeadLetters(deadLetters?.name ?? "")),
     ]
-    .compactMap { [executor] stream, role in
+    .compactMap { [executor] stream, failure in
       stream.map {
         let watch = $0.shards[0].watchClose { executor.execute { wake(()) } }
-        return ($0.shards[0], watch, .deleted($0.name, role: role))
+        return ($0.shards[0], watch, failure)
       }
     }
     var streams: [Stream] = []
@@ -338,9 +349,19 @@ final class QueryRun {
     guard let output else { throw .deleted(query.spec.into?.name ?? query.name, role: "output") }
     let deadLetters = deadLetters
     if deadLetters == nil, let use = query.spec.deadLetter {
-      throw .deleted(use.name, role: "dead-letter")
+      throw .deletedDeadLetters(use.name)
+    }
+    guard deadLetters?.incarnation == claimedDeadLetters?.incarnation else {
+      throw .temporary("The dead-letter stream was created again.")
     }
     return (output, deadLetters)
+  }
+
+  /// The failure that the next step would meet because a stream is gone.
+  var missingStream: QueryFailure? {
+    do { _ = try outputs() } catch { if !error.isTemporary { return error } }
+    let input = query.spec.inputs.first { engine.stream(of: $0.stream) == nil }
+    return input.map { .deleted($0.stream.name, role: "input") }
   }
 
   private func evaluate(_ planned: ContinuousStep, after progress: QueryProgress) {

@@ -88,6 +88,9 @@ package final class QueryRunner {
   /// Continues after a failure, or retries at once after a temporary error.
   package func resume(skipping: Bool) {
     guard failure != nil || run == nil else { return }
+    // The caller must see at once that resuming did not help.
+    if failure != nil, run?.missingStream == failure { return }
+    if case .createStream = failure?.remedy { endRun() }
     skip = skipping ? failure?.skip : nil
     (failure, setback, retries, status.lastError) = (nil, nil, 0, nil)
     guard let run else { return start() }

@@ -6,6 +6,7 @@ import Wire
 /// Invariant: `reservations` is ordered by `endBytes`, and no `endBytes` exceeds `submittedBytes`.
 struct SourceQuota {
   private let streams: [ShardID: Stream]
+  private let creator: String?
   private let engine: Engine
   private let executor: any Executor
   /// The value bytes of all commits so far.
@@ -15,9 +16,10 @@ struct SourceQuota {
   /// Whether a commit was rejected.
   private(set) var isExceeded = false
 
-  init(_ targets: [Stream], engine: Engine, on executor: any Executor) {
+  init(_ targets: [Stream], creator: String?, engine: Engine, on executor: any Executor) {
     let pairs = targets.flatMap { stream in stream.shards.map { ($0.id, stream) } }
     streams = Dictionary(pairs) { first, _ in first }
+    self.creator = creator
     self.engine = engine
     self.executor = executor
   }
@@ -31,7 +33,7 @@ struct SourceQuota {
       else { continue }
       do throws(StorageQuotaExceeded) {
         let hold = try engine.reserveStorage(
-          frame.builder.byteCount, in: stream, for: .connector, on: executor)
+          frame.builder.byteCount, in: stream, for: .connector, creator: creator, on: executor)
         if let hold { holds.append(hold) }
       } catch {
         isExceeded = true

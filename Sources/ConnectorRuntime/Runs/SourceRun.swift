@@ -46,7 +46,7 @@ package final class SourceRun: ConnectorRun, ProcessClient {
   ///   - isRepeating: Whether every run reads some streams from the beginning.
   package init(
     _ opened: OpenedRun, _ routes: [SourceRoute], _ matcher: StreamMatcher, _ states: SourceStates,
-    isRepeating: Bool, _ services: RunServices, client: any RunClient
+    isRepeating: Bool, creator: String?, _ services: RunServices, client: any RunClient
   ) {
     self.services = services
     self.client = client
@@ -55,7 +55,8 @@ package final class SourceRun: ConnectorRun, ProcessClient {
     writer = SourceWriter(opened, engine: services.engine, on: services.executor)
     batches = SourceBatches(
       routes, matcher, extras: writer.extras, storeFrameBytesMax: services.engine.frameBytesMax)
-    quota = SourceQuota(routes.map(\.stream), engine: services.engine, on: services.executor)
+    quota = SourceQuota(
+      routes.map(\.stream), creator: creator, engine: services.engine, on: services.executor)
     lastOutput = services.clock.monotonic
     began = services.clock.now
   }

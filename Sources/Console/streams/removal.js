@@ -112,6 +112,7 @@ export async function trimStream(name, onChange) {
  * @param {number} total
  */
 function listed(names, total) {
+  if (names.length === 0) return "your token cannot see the names";
   return names.join(", ") + (total > names.length ? ` and ${count(total - names.length)} more` : "");
 }
 

@@ -102,7 +102,7 @@ extension Engine {
   /// - Throws: If the bytes do not fit. Nothing is counted in that case.
   package func reserveStorage(
     _ bytes: Int, in stream: Stream, for writer: IndirectWriter, stateBytes: Int = 0,
-    creator: String? = nil, on executor: any Executor
+    creator: String?, on executor: any Executor
   ) throws(StorageQuotaExceeded) -> Quota.Hold? {
     var tokens = catalog.tokenIndex.storageLimited.tokens(
       controlling: writer, appendingTo: stream.name)
@@ -119,6 +119,9 @@ extension Engine {
       for token in tokens where total > 0 && !hasExpired(token) {
         guard let quota = token.quota else { continue }
         subject = quota.subject
+        if case .query = writer {
+          quota.expireMeasurement(before: services.time.monotonic - .seconds(1))
+        }
         try countStored(total, quota, token.spec.scopes, on: executor)
         charged.append(quota)
       }

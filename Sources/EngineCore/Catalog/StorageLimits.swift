@@ -26,6 +26,14 @@ extension Quota {
     }
   }
 
+  /// Makes the next `Engine.countStored` measure again, unless the last measurement is more recent than `time`. Queries
+  /// need this in a cluster, because they write on all nodes at once and without a rate limit.
+  func expireMeasurement(before time: Duration) {
+    use.state.withLock { state in
+      if let last = state.measuredAt, last < time { state.measuredAt = nil }
+    }
+  }
+
   /// Reverts `Engine.countStored` for bytes that will not be appended.
   func refundStored(_ bytes: Int) {
     use.state.withLock { state in state.storedBytes = state.storedBytes.map { max(0, $0 - bytes) } }
@@ -204,8 +212,16 @@ private struct StorageLimit: Sendable {
         || IndirectWriter.query($0.name).isCharged(to: scopes, appendingTo: $0.outputName)
     }
     if scopes.allowAlways(.appendToStreams) { return holdings }
-    let outputs = Set(
-      holdings.queries.flatMap { [$0.outputName, $0.spec.deadLetter?.name ?? $0.outputName] })
+    var references = holdings.queries.flatMap(\.streamReferences)
+    for name in created(.subscription) {
+      references += engine.catalog.subscriptions.entry(named: name)?.streamReferences ?? []
+    }
+    for name in created(.connector) {
+      references += engine.catalog.connectors.entry(named: name)?.streamReferences ?? []
+    }
+    for name in created(.inbox) { references += engine.inbox(named: name)?.streamReferences ?? [] }
+    let outputs = Set(references.filter { $0.access == .write }.map(\.name))
+      .union(holdings.queries.map(\.outputName))
     for name in outputs.union(created(.stream)) where !scopes.allow(.appendToStreams, on: name) {
       guard let stream = engine.stream(named: name),
         outputs.contains(name) || stream.spec.lifecycle.fork != nil

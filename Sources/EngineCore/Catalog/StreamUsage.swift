@@ -85,9 +85,10 @@ extension ContinuousQuery: StreamUser {
   /// A view's own stream is not listed, because it is part of the view.
   package var streamReferences: [StreamReference] {
     spec.inputs.map { StreamReference(.read, $0.stream, field: "sql") }
-      + [(spec.into, "into"), (spec.deadLetter, "dead_letter.stream")].compactMap { use, field in
-        use.map { StreamReference(.write, $0, field: field) }
-      }
+      + [
+        spec.into.map { StreamReference(.write, $0, field: "into") },
+        spec.deadLetter.map { StreamReference(.write, $0.name, field: "dead_letter.stream") },
+      ].compactMap { $0 }
   }
 }
 

@@ -25,6 +25,12 @@ struct ProblemAction: Sendable {
     Self(name: .resume, requests: [("POST", kind.path(name) + ":resume")])
   }
 
+  static func resume(_ query: ContinuousQuery, creating stream: String) -> Self {
+    Self(
+      name: .resume,
+      requests: create(stream: stream).requests + resume(query.resourceKind, query.name).requests)
+  }
+
   static func skip(_ query: ContinuousQuery) -> Self {
     Self(
       name: .skip, requests: [("POST", query.resourceKind.path(query.name) + ":resume?skip=true")])

@@ -104,10 +104,30 @@ private struct QueryProblemBuilder {
   }
 
   private var remedy: (next: String, action: ProblemAction?) {
-    switch status.remedy {
+    let outputs = query.streamReferences.filter { $0.access == .write }
+    // No reset helps once a view has taken the name of an output.
+    let isDisplaced = outputs.contains { engine.stream(named: $0.name)?.view != nil }
+    switch isDisplaced ? .replace : status.remedy {
     case nil, .retry:
+      let joined = query.inputs.dropFirst().compactMap { engine.stream(named: $0)?.view }
+      if let view = joined.first(where: \.spec.isPaused) {
+        return (
+          "Resume the joined view with `millrace views resume \(view.name)`.",
+          .resume(.view, view.name)
+        )
+      }
       return ("If this continues, see \(command("show")) and the server's log.", nil)
-    case .freeSpace: return ("Free storage space. The \(noun) then continues automatically.", nil)
+    case .freeSpace:
+      let place = engine.services.cluster.map { " in NATS or on the node \($0.node)" } ?? ""
+      return ("Free storage space\(place). The \(noun) then continues automatically.", nil)
+    case .createStream(let name):
+      guard engine.stream(named: name).map(engine.hasExpired) ?? true else {
+        return ("Run \(command("resume")).", .resume(query.resourceKind, query.name))
+      }
+      return (
+        "Run `millrace streams create \(name)`, and then \(command("resume")).",
+        .resume(query, creating: name)
+      )
     case .freeQuota(let rejection):
       return (
         "Trim streams or delete views, or raise limits.stored_bytes with PATCH "

@@ -319,7 +319,8 @@ final class ConnectorRunner {
       states = kept
     }
     let run = SourceRun(
-      opened, routes, matcher, states, isRepeating: isRepeating == true, runServices, client: self)
+      opened, routes, matcher, states, isRepeating: isRepeating == true,
+      creator: connector.createdBy, runServices, client: self)
     self.run = run
     log.write(
       .info,

@@ -16,6 +16,8 @@ final class StatePreloader {
   private var round: ReadOnlyState?
   private var rounds = 0
   private var readyAt: Duration?
+  /// When a round last failed for lack of disk space. The move waits then, because the view would be unreadable here.
+  private var fullAt: Duration?
   private var polledAt = Duration.zero
 
   init(_ services: QueryServices) { self.services = services }
@@ -26,9 +28,9 @@ final class StatePreloader {
     // The result of an earlier move says nothing about this one.
     if now - polledAt > Self.refreshInterval * 3 { (rounds, readyAt) = (0, nil) }
     polledAt = now
-    if round == nil, readyAt.map({ now - $0 > Self.refreshInterval }) ?? true {
+    if round == nil, (fullAt ?? readyAt).map({ now - $0 > Self.refreshInterval }) ?? true {
       round = ReadOnlyState(query, services: services) { [weak self] in
-        self?.finishRound(since: now)
+        self?.finishRound(of: query, since: now)
       }
       round?.load()
     }
@@ -37,12 +39,22 @@ final class StatePreloader {
 
   func close() { round.take()?.close() }
 
-  private func finishRound(since start: Duration) {
+  private func finishRound(of query: ContinuousQuery, since start: Duration) {
     let now = services.clock.monotonic
+    defer { close() }
+    if round?.failure?.remedy == .freeSpace {
+      if fullAt == nil {
+        services.warn(
+          "the \(query.kind.rawValue) \(query.name) cannot move to this node until its disk has space"
+        )
+      }
+      (fullAt, readyAt) = (now, nil)
+      return
+    }
+    fullAt = nil
     rounds += 1
     if rounds >= Self.roundsMax || round?.failure == nil && now - start < Self.shortRound {
       readyAt = now
     }
-    close()
   }
 }

@@ -89,6 +89,9 @@ final class DeadLetterWriter {
     guard let target = session.engine.stream(named: name) else {
       return fail("the dead-letter stream \(name) does not exist")
     }
+    guard target.view == nil else {
+      return fail("the dead-letter stream \(name) was replaced by a view; choose another stream")
+    }
     gather(batch, for: target)
   }
 
@@ -197,7 +200,8 @@ final class DeadLetterWriter {
     while true {
       do throws(StorageQuotaExceeded) {
         reserved = try session.engine.reserveStorage(
-          draft.byteCount, in: target, for: .subscription(subscription.name), on: owner.executor)
+          draft.byteCount, in: target, for: .subscription(subscription.name),
+          creator: subscription.createdBy, on: owner.executor)
         break
       } catch {
         // Append the dead letters that still fit. The others stay queued and are retried after a backoff.

@@ -7,6 +7,7 @@ import shutil
 import pytest
 
 from cli import Cli
+from consumers import settle
 from monitoring import problems, wait_for_kinds
 from query_api import append, create, rows, wait_for, wait_for_records
 from server import EventReader
@@ -141,3 +142,37 @@ def test_an_idle_query_fails_when_its_output_is_deleted(server, stream):
     assert server.request("DELETE", f"/v1/streams/{stream}.copy?force=true").status == 204
     wait_for(server, query, lambda status: status["state"] == "failed")
     server.request("DELETE", query)
+
+
+def test_a_view_keeps_its_totals_when_its_dead_letter_stream_is_created_again(server):
+    create(server, "views", "total", "SELECT sum(abs(n)) AS n FROM moves", dead_letter={"stream": "rejected"})
+    assert rows(server, "total") == {"[]": {"n": 1}}
+    assert server.request("POST", "/v1/streams/moves:trim", {"before": "tail"}).status == 200
+    assert server.request("DELETE", "/v1/streams/rejected?force=true").status == 204
+    problem = find(server, ("query_failed", "total"))["query_failed"]
+    assert not problem["action"]["destructive"]
+    append(server, "moves", [{"item": "cup", "n": 2}, {"item": "tray", "n": -2**63}])
+    perform(server, problem)
+    assert rows(server, "total") == {"[]": {"n": 3}}
+    assert len(server.read_all("rejected")) == 1
+
+
+def test_a_view_without_its_input_never_looks_healthy(server, tmp_path):
+    assert server.request("POST", "/v1/views/stock:pause").status == 200
+    assert server.request("DELETE", "/v1/streams/moves?force=true").status == 204
+    assert "was deleted" in Cli(tmp_path, server).run("views", "resume", "stock", code=1).error
+    server.stop()
+    server.start()
+    assert server.get("/v1/views/stock/rows/cup").headers["millrace-view-state"] == "failed"
+
+
+def test_dead_letters_do_not_reach_a_view_that_took_their_streams_name(server):
+    server.create("dead")
+    settings = {"stream": "moves", "start": "earliest", "dead_letter": {"stream": "dead"}}
+    assert server.request("PUT", "/v1/subscriptions/work", settings).status == 201
+    assert server.request("DELETE", "/v1/streams/dead?force=true").status == 204
+    create(server, "views", "dead", "SELECT count(*) AS n FROM moves")
+    [message] = server.request("POST", "/v1/subscriptions/work:pull", {"wait": "30s"}).json["messages"]
+    settle(server, "work", term=[{"ack_id": message["ack_id"], "reason": "invalid"}])
+    assert "a view" in find(server, ("subscription_blocked", "work"))["subscription_blocked"]["message"]
+    assert all(set(record["value"]) == {"n"} for record in server.read_all("dead"))

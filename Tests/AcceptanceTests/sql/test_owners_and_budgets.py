@@ -186,3 +186,23 @@ def test_a_live_statement_counts_against_the_limits_of_its_token(admin):
     response = tenant.request("POST", "/v1/sql?live=sse", {"sql": "SELECT k, count(*) FROM wide GROUP BY k"})
     assert b"quota_full" in response.body
     assert listed(admin, "/v1/tokens/jwt:ada/resources") == []
+
+
+def test_an_inbox_is_charged_to_a_creator_that_has_lost_its_scopes(server, admin):
+    tenant = token(admin, "acme", TENANT, stored_bytes="50KiB")
+    tenant.create("acme.events")
+    secret = "s" * 24
+    settings = {"stream": "acme.events", "scheme": "url", "secret": secret}
+    assert tenant.request("PUT", "/v1/inboxes/acme.in", settings).status == 201
+    assert admin.request("PATCH", "/v1/tokens/acme", {"scopes": ["streams:read:acme.*"]}).status == 200
+    assert admin.append("acme.events", "x" * 60_000).status == 200
+    assert server.request("POST", f"/hooks/acme.in?secret={secret}", {"n": 1}).json["code"] == "quota_full"
+
+
+def test_the_files_of_a_small_view_stay_small(server):
+    server.create("notes")
+    create(server, "views", "latest", "SELECT k, length(last(text)) AS size FROM notes GROUP BY k")
+    for _ in range(40):
+        append(server, "notes", [{"k": k, "text": os.urandom(2000).hex()} for k in range(50)])
+        assert len(rows(server, "latest")) == 50
+    assert sum(path.stat().st_size for path in (server.directory / "data/sql-state").rglob("*")) < 4 << 20

@@ -61,7 +61,7 @@ final class StateFile {
     try connection.execute(
       """
       PRAGMA synchronous = OFF; PRAGMA journal_mode = WAL; PRAGMA secure_delete = OFF;
-      \(Self.stepCache); PRAGMA wal_autocheckpoint = 8192; PRAGMA temp_store = FILE;
+      \(Self.stepCache); PRAGMA temp_store = FILE;
       PRAGMA journal_size_limit = \(64 << 20); PRAGMA cell_size_check = ON;
       PRAGMA synchronous = \(isTemporary ? "OFF" : "NORMAL")
       """)
@@ -105,6 +105,9 @@ final class StateFile {
       try connection.start(updateVersion, entry.key, storedValue(of: entry))
     }
     try connection.step(updateVersion)
+    // Quotas do not count the log, so it stays in proportion to the state: between 1 and 32 MiB.
+    let logPages = min(max(4 * (try connection.integer(pageCount)), 256), 8192)
+    sqlite3_wal_autocheckpoint(connection.handle, Int32(logPages))
     try connection.execute("COMMIT")
     if isReplaying { try connection.execute(Self.stepCache) }
     isReplaying = false
