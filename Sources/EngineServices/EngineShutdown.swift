@@ -1,4 +1,5 @@
 // Stops the subscription and shard owners in order, and then closes the stores.
+import EngineCore
 import Wire
 
 struct EngineShutdown: Sendable {
