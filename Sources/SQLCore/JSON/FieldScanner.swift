@@ -89,6 +89,7 @@ struct FieldScanner {
   private mutating func sample(_ json: RawBytes) {
     for index in slots.indices where slots[index].value.first == UInt8(ascii: "\"") {
       let quoted = slots[index].value
+      guard quoted.count > 2 else { continue }
       slots[index].timeSpellings |= TimeText.spelling(
         of: quoted.part(from: 1, to: quoted.count - 1))
     }
