@@ -45,7 +45,7 @@ final class StatePreloader {
     if round?.failure?.remedy == .freeSpace {
       if fullAt == nil {
         services.warn(
-          "the \(query.kind.rawValue) \(query.name) cannot move to this node until its disk has space"
+          "the \(query.kind.rawValue) \(query.name) cannot move here until the disk has space"
         )
       }
       (fullAt, readyAt) = (now, nil)

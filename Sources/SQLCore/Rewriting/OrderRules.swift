@@ -104,8 +104,8 @@ extension StatementRewriter {
     guard select.sources.count == 1, select.query.outer == nil, let first = order.first,
       first.isDescending, !limits.isEmpty, limits.allSatisfy(isRepeatable),
       case let value = names.expression(ofTerm: first.expression).withoutParentheses,
-      case let isFormatted = value.name == "iso" && value.children.count == 1,
-      case .column(let source, let name) = names.origin(of: isFormatted ? value.children[0] : value),
+      case let key = value.name == "iso" && value.children.count == 1 ? value.children[0] : value,
+      case .column(let source, let name) = names.origin(of: key),
       source === select.sources[0], name == "_time" || name == "_offset",
       let table = qualifier(of: source),
       let hint = connection.add(.newest(NewestRows(isByTime: name == "_time")))
