@@ -153,6 +153,8 @@ def for_server(sql, **streams):
 
 
 def for_reference(sql):
+    # Without the plus, SQLite takes the first row that an equality matches as the maximum, although 5 and '5' match.
+    sql = sql.replace("(SELECT max(", "(SELECT max(+")
     return sql.format(**{column: column for column in FIELDS.values()}, nested="nested", s="s", t="t")
 
 
