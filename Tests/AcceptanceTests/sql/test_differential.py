@@ -15,7 +15,8 @@ import pytest
 from server import LONG, drawn_seed
 
 ROUNDS = 25 if LONG else 1
-TEXTS = ["", "a", "A", "ab", "5", "5.0", "-1", "é", "水🌊", 'q"\\/', "it's", "x,y\n", "2026-01-31"]
+# None of these is a time, which the server orders differently from SQLite. test_times.py covers times.
+TEXTS = ["", "a", "A", "ab", "5", "5.0", "-1", "é", "水🌊", 'q"\\/', "it's", "x,y\n", "26-31-01"]
 INTEGERS = [0, 1, 2, 5, -1, 100, 2**53 + 1, 2**63 - 1, -(2**63)]
 BIG_INTEGERS = [2**63, 2**64 + 1, -(2**63) - 1, 10**30]
 REALS = [0.5, 1.0, 5.0, -2.25, 1e100, 0.1]
