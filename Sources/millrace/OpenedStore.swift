@@ -63,9 +63,7 @@ struct OpenedStore {
     options.emergencyReserve = reserve
     options.shardsBelow = catalog.shardsBelow
     let liveShards = catalog.liveShards
-    // Only errors need the names, which take a tenth of the startup time with many streams.
-    let contents = catalog
-    lazy var names = contents.shardNames
+    let names = catalog.shardNames
     let lines = StorageEventLogger(logger, data: data)
     let log: EmbeddedStore
     func open() throws(StoreOpenError) -> EmbeddedStore {

@@ -67,7 +67,7 @@ final class Server: Sendable {
     }
     self.store = store
     if let recovery = store.recovery {
-      Self.logRecovery(recovery, store.catalog, logger)
+      Self.logRecovery(recovery, store.catalog.shardNames, logger)
     }
     sql = SQLPools(configuration, lanes: lanes, logger: logger)
     engine = try await Self.openEngine(
@@ -279,9 +279,8 @@ final class Server: Sendable {
 
   /// Logs anything unusual that recovery found.
   private static func logRecovery(
-    _ report: RecoveryReport, _ catalog: CatalogContents, _ logger: Logger
+    _ report: RecoveryReport, _ names: [ShardID: ShardName], _ logger: Logger
   ) {
-    lazy var names = catalog.shardNames
     for damage in report.dropped {
       for line in damage.words(names) { logger.error("discarded: \(line)") }
     }
