@@ -28,7 +28,7 @@ enum Program {
       var command = try Millrace.parseAsRoot()
       if !(command is any AsyncParsableCommand) {
         try command.run()
-        Millrace.exit()
+        exit(.success)
       }
     } catch {
       let complaint = Suggestion.complaint(
@@ -60,9 +60,13 @@ enum Program {
     } catch {
       Suggestion.exit(with: error)
     }
+    exit(.success)
+  }
+
+  /// Ends the process without running exit handlers, which would free OpenSSL's state while other threads use it.
+  static func exit(_ code: ExitCode) -> Never {
     fflush(nil)
-    // `exit` would run destructors while other threads are still working.
-    _exit(EXIT_SUCCESS)
+    _exit(code.rawValue)
   }
 }
 

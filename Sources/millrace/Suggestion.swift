@@ -36,9 +36,14 @@ enum Suggestion {
         message = "\(unknown). \(entry.advice)"
       }
     }
-    guard let message else { Millrace.exit(withError: error) }
-    Console.error("Error: \(message)\n  See '\(path) --help' for more information.\n")
-    Millrace.exit(withError: Millrace.exitCode(for: error))
+    let code = Millrace.exitCode(for: error)
+    let text =
+      message.map { "Error: \($0)\n  See '\(path) --help' for more information." }
+      ?? Millrace.fullMessage(for: error)
+    if !text.isEmpty {
+      if code.isSuccess { print(text) } else { Console.error(text + "\n") }
+    }
+    Program.exit(code)
   }
 
   /// Returns an error for the first argument that should be a subcommand but is not.
