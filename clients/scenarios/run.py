@@ -242,6 +242,10 @@ class Stage:
             self.player.tell(command)
         elif "stop" in step:
             self.player.tell({"play": "stop", "as": step["stop"]})
+        elif isinstance(step.get("until"), list):
+            self.player.wait(
+                f"{step['handled']} handled",
+                lambda: sum(parts[name].count("handled") for name in step["until"]) >= step["handled"])
         elif "until" in step:
             self.until(parts[step["until"]], step)
         elif "trouble" in step:
