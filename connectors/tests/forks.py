@@ -14,8 +14,8 @@ import traceback
 from millrace_connectors import (destination_mysql, destination_postgres, destination_sqlite, source_mysql,
                                  source_postgres)
 
-MAINS = {"destination-postgres": destination_postgres.main, "destination-sqlite": destination_sqlite.main,
-         "destination-mysql": destination_mysql.main, "source-mysql": source_mysql.main,
+MAINS = {"destination-mysql": destination_mysql.main, "destination-postgres": destination_postgres.main,
+         "destination-sqlite": destination_sqlite.main, "source-mysql": source_mysql.main,
          "source-postgres": source_postgres.main}
 
 
