@@ -70,7 +70,10 @@ def test_temporary_files_make_way_for_appends(server):
 
     (server.directory / "filler").unlink()
     with contextlib.closing(start_streaming(server, sort)) as response:
-        leave_free(server, 300 * MIB)
+        # A worker that is still running would stop by itself, and `leave_free` could take the space that it frees.
+        until(lambda: metric(server, "millrace_sql_statements_paused") == 1)
+        with open(server.directory / "filler", "wb") as file:
+            os.posix_fallocate(file.fileno(), 0, shutil.disk_usage(server.directory).free - 300 * MIB)
         until(lambda: metric(server, "millrace_sql_worker_kills_total", reason="disk_full") == 1)
         assert "disk is almost full" in last_line(response)["problem"]["detail"]
     assert shutil.disk_usage(server.directory).free > 350 * MIB
