@@ -5389,11 +5389,12 @@ components:
             - `subscription`: `webhook_failing`, `subscription_disabled`, `subscription_stream_deleted`,
               `subscription_blocked`, `subscription_stuck`, `lag_growing`, `dead_letters`, `records_dropped`,
               `records_missed` and `filter_matches_nothing`.
-            - `query` and `view`: `query_failed`, `query_retrying`, `query_lagging` and `query_rejecting` (at least 10%
-              and at least 5 of the last 1,000 records were rejected; listed for up to 24 hours).
+            - `query` and `view`: `query_failed`, `query_retrying`, `query_lagging`, `query_input_paused` and
+              `query_rejecting` (at least 10% and at least 5 of the last 1,000 records were rejected; listed for up to
+              24 hours).
             - `inbox`: `inbox_rejecting` (5 consecutive requests were rejected; ends with the next accepted event) and
               `inbox_stream_unusable` (its stream is deleted, expired, closed or a view).
-            - `connector`: `connector_failed` and `connector_retrying`.
+            - `connector`: `connector_failed`, `connector_retrying`, `records_missed` and `records_dropped`.
             - `node`: `disk_full`, `disk_filling`, `data_corrupt`, `checkpoints_failing`, `storage_warning`,
               `clock_step`, `jwt_keys_stale`, `node_not_ready`, `node_down` and `node_unreachable`.
             - `nats_server`: `nats_server_down`.

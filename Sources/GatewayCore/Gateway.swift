@@ -179,6 +179,16 @@ public final class Gateway: Sendable {
     }
   }
 
+  /// Lets an inbox record that the transport rejected an event as too large.
+  package func noteRejectedBody(of head: RequestHead, from origin: RequestOrigin) {
+    let headInfo = headInfo(of: head)
+    guard let route = headInfo.route, route.traits.contains(.verifiesSender),
+      route.method == "POST",
+      let name = headInfo.name
+    else { return }
+    try? handlers.admitToInbox(head, name, configuration.limits.bodyBytesMax + 1, { origin }, self)
+  }
+
   private static let smallBodyBytes = 64 << 10
 
   /// Keeps the stream of an authorized append from expiring while the request's body arrives. The handler cannot do

@@ -174,8 +174,10 @@ package final class Request {
   /// Returns the first path parameter as the name of a token, or as `jwt:SUBJECT`.
   package func clientName() throws(Problem) -> String {
     let decoded = PercentCoding.decoded(text(of: headInfo.match.first!), plusIsSpace: false)
-    if let decoded, decoded.hasPrefix(SignedTokenRules.holderPrefix) { return decoded }
-    return try name()
+    guard let decoded, decoded.hasPrefix(SignedTokenRules.holderPrefix) else { return try name() }
+    // The name can be given as `created_by` shows it, or with the subject as the JWT has it.
+    if decoded.utf8.allSatisfy((33...126).contains) { return decoded }
+    return SignedTokenRules.holder(ofSubject: String(decoded.dropFirst(SignedTokenRules.holderPrefix.count)))
   }
 
   /// Returns the stream named by the first path parameter.

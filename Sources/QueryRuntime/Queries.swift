@@ -120,7 +120,7 @@ package final class Queries: Sendable {
   /// repeatedly until it replies, on `executor`, that no state remains to be loaded.
   package func prepareMove(
     draining isDraining: Bool, on executor: any Executor,
-    reply: @escaping @Sendable (_ remaining: Int) -> Void
+    reply: @escaping @Sendable (_ remaining: Int, _ lacksSpace: Bool) -> Void
   ) {
     let (all, cluster) = (engine.allQueries, engine.services.cluster)
     let owners = cluster?.plannedOwners(of: all.map(\.journal), whenDraining: isDraining) ?? []
@@ -129,7 +129,7 @@ package final class Queries: Sendable {
       home.flatMap { $0 == engine.home(of: query.journal) ? nil : (query: query, home: $0) }
     }
     ask(moving.map(\.query), at: moving.map(\.home), preloads: true, on: executor) {
-      reply($0.values.count(where: \.isLoading))
+      reply($0.values.count(where: \.isLoading), $0.values.contains { $0.state == .backoff })
     }
   }
 

@@ -20,6 +20,7 @@ package final class QueryPlacement: Sendable {
   private let services: QueryServices
   private let slots = Mutex<[UInt64: Slot]>([:])
   private let isStopping = Atomic(false)
+  private let blockedMoveAt = Mutex<Duration?>(nil)
 
   private var engine: Engine { services.engine }
 
@@ -135,8 +136,7 @@ package final class QueryPlacement: Sendable {
       return reply(
         Dictionary(uniqueKeysWithValues: queries.map { ($0.incarnation, summary(of: $0)) }))
     }
-    let all = JoinAll<Bool>(queries.count) { isReady in
-      let summaries = isReady.map { QuerySummary(state: .starting, isLoading: !$0, stateBytes: 0) }
+    let all = JoinAll<QuerySummary>(queries.count) { summaries in
       reply(Dictionary(uniqueKeysWithValues: zip(queries.map(\.incarnation), summaries)))
     }
     for (index, query) in queries.enumerated() {
@@ -150,15 +150,23 @@ package final class QueryPlacement: Sendable {
       state: status.state, isLoading: status.isLoading, stateBytes: query.stateSize.bytes)
   }
 
-  /// Returns whether nothing remains to be loaded. Call it on the journal's executor.
-  private func preload(_ query: ContinuousQuery) -> Bool {
+  /// Whether a planned move to this node is waiting for space on its disk.
+  package var isMoveBlocked: Bool {
+    blockedMoveAt.withLock { $0 }.map { services.clock.monotonic - $0 < .seconds(5) } ?? false
+  }
+
+  /// The result has the state `backoff` if the disk is full. Call it on the journal's executor.
+  private func preload(_ query: ContinuousQuery) -> QuerySummary {
     guard !isStopping.load(ordering: .acquiring), let slot = slot(of: query),
       slot.holder.value.runner == nil
-    else { return true }
+    else { return QuerySummary(state: .starting, isLoading: false, stateBytes: 0) }
     let preloader = slot.holder.value.preloader ?? StatePreloader(services)
     slot.holder.value.preloader = preloader
     scheduleCleanup(of: query, slot)
-    return preloader.poll(query)
+    let isReady = preloader.poll(query)
+    if preloader.lacksSpace { blockedMoveAt.withLock { $0 = services.clock.monotonic } }
+    return QuerySummary(
+      state: preloader.lacksSpace ? .backoff : .starting, isLoading: !isReady, stateBytes: 0)
   }
 
   /// Stops all runs, and calls `then` on any thread once their positions are in their journals.

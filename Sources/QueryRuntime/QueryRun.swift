@@ -301,7 +301,8 @@ final class QueryRun {
     }
     phase = .reading
     source?.skipsGaps = skip == .gap
-    source?.stepBytes = stepBytes
+    let share = engine.sharedBudget(of: query)?.stepBytes ?? .max
+    source?.stepBytes = min(stepBytes, max(share, services.tuning.smallStepBytes))
     source?.next(isForced: progress.state.sweep != nil) { [weak self] event in
       guard let self else { return }
       switch event {
@@ -374,14 +375,18 @@ final class QueryRun {
     }
     // An otherwise idle query has no output that a larger part would delay.
     if step.batches.isEmpty { step.sweep?.bytesMax = services.tuning.stepBytes / 4 }
+    let commit = resume { [step] (run, result: Result<StepResult, SQLError>) in
+      do throws(QueryFailure) {
+        try run.commit(step, result.mapError(QueryFailure.init).get(), after: progress)
+      } catch {
+        run.fail(error)
+      }
+    }
     loader?.session?.step(
       step,
-      reply: resume { [step] run, result in
-        do throws(QueryFailure) {
-          try run.commit(step, result.mapError(QueryFailure.init).get(), after: progress)
-        } catch {
-          run.fail(error)
-        }
+      reply: resume { run, result in
+        guard let budget = run.engine.sharedBudget(of: run.query) else { return commit(result) }
+        budget.whenMeasured(on: run.executor) { commit(result) }
       })
   }
 
@@ -485,6 +490,7 @@ final class QueryRun {
       } catch {
         throw QueryFailure(error)
       }
+      holds += engine.sharedBudget(of: query)?.hold(stepBytes: max(0, bytes + stateBytes)) ?? []
     }
     return holds
   }

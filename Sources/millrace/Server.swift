@@ -123,6 +123,7 @@ final class Server: Sendable {
       transport.limits.rejectedConnectionsMax = descriptors.rejectedConnections
       transport.admit = { gateway.admit($0, contentLength: $1, origin: $2) }
       transport.awaitsBody = { gateway.holdStream(awaitingBodyOf: $0) }
+      transport.rejectedBody = { gateway.noteRejectedBody(of: $0, from: $1) }
       transport.isBulk = { gateway.isBulk($0) }
       transport.takesOpenBody = { gateway.takesOpenBody($0) }
       return try await HTTPServer.start(transport, on: group) { loop in

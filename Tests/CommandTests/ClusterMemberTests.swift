@@ -33,7 +33,7 @@ private final class Observed: Sendable {
       keys: { [self] keys in state.withLock { $0.keys = keys } },
       superseded: { [self] in state.withLock { $0.isSuperseded = true } },
       homes: { ShardOwnership() }, hasQueries: { false },
-      prepareMove: { _, executor, reply in executor.execute { reply(0) } },
+      prepareMove: { _, executor, reply in executor.execute { reply(0, false) } },
       setDraining: { node, isDraining, executor, reply in
         setDraining(node, isDraining)
         executor.execute { reply(.success(())) }

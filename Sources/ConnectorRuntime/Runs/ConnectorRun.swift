@@ -31,6 +31,8 @@ package protocol RunClient: AnyObject {
   func runSentInvalidLine(_ line: String)
   /// A source's record is malformed or its stream was not requested, or a sink's filter raised an error for a record.
   func runIgnoredRecord()
+  /// A sink's filter raised this error. It can quote a record, so it must not be logged.
+  func run(filterRaised message: String)
   /// A sink skipped records that did not match its filter.
   func run(filtered records: Int)
   /// A source's record was invalid JSON, and is appended with changed values.

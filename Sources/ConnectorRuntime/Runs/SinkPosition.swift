@@ -17,6 +17,10 @@ package struct SinkPosition: Equatable {
   package var columns: RecordColumns?
   /// The settings' `restarts` at the time of writing. A manual restart makes the sink write the table again.
   package var restarts: Int64 = 0
+  /// When the sink last found that unread records had been trimmed.
+  package var missedAt: Timestamp?
+  /// When the sink last skipped a record because its filter raised an error.
+  package var droppedAt: Timestamp?
   package init() {}
 }
 
@@ -31,6 +35,8 @@ extension SinkPosition {
       "restarts": .integer(restarts),
     ]
     if let columns { members["columns"] = .object(columns.document) }
+    if let missedAt { members["missed_at"] = .integer(missedAt.milliseconds) }
+    if let droppedAt { members["dropped_at"] = .integer(droppedAt.milliseconds) }
     JSONValue.object(members).write(into: &buffer)
     return buffer
   }
@@ -48,6 +54,8 @@ extension SinkPosition {
       stream = StreamPosition(incarnation: incarnation, offsets: offsets)
     }
     columns = value["columns"].flatMap { RecordColumns($0) }
+    missedAt = value["missed_at"]?.asInteger.map { Timestamp(milliseconds: $0) }
+    droppedAt = value["dropped_at"]?.asInteger.map { Timestamp(milliseconds: $0) }
     self.runsInBatches = runsInBatches
     self.hasEchoed = hasEchoed
     self.generation = generation

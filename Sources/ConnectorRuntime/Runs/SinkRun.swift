@@ -48,7 +48,7 @@ package final class SinkRun: ConnectorRun, ProcessClient {
   private var finished: RunCheckpoint.Finished?
 
   private var recordsSinceState = 0
-  /// Whether the filter has skipped records that the saved position may not include yet.
+  /// Whether the filter or a gap has skipped records that the saved position may not include yet.
   private var hasSkipped = false
   private var filterObservations = FieldObservations()
   private var loggedFilterWarnings: Set<String> = []
@@ -89,8 +89,8 @@ package final class SinkRun: ConnectorRun, ProcessClient {
   package var isAtClosedEnd: Bool { reader.isExhausted && unconfirmed == 0 }
 
   /// Starts the program once there is a record, because an idle program would only use memory.
-  /// - Parameter savesPosition: Whether the position was moved back and must be saved now. Otherwise the stream could
-  ///   grow past the old position before the next run.
+  /// - Parameter savesPosition: Whether the position is new or was moved back, and must be saved now. Otherwise the
+  ///   next run could not tell which records it has missed.
   package func start(savesPosition: Bool) {
     if savesPosition { store() }
     guard reader.lag == 0 else { return inferSchemaAndStart() }
@@ -184,8 +184,9 @@ package final class SinkRun: ConnectorRun, ProcessClient {
       case .gap(let shard, let lost):
         client.run(
           logs: .warn,
-          "Records \(lost.lowerBound) to \(lost.upperBound) of shard \(shard) were removed by "
-            + "retention before they were read.")
+          "Records \(lost.lowerBound) to \(lost.upperBound.rawValue - 1) of shard \(shard) were "
+            + "removed by retention before they were read.")
+        (position.missedAt, hasSkipped) = (services.clock.now, true)
       case .caughtUp:
         isCaughtUp = true
         reader.wait { [self] in
@@ -211,11 +212,15 @@ package final class SinkRun: ConnectorRun, ProcessClient {
     let end = reader.position.offsets[shard]
     let failures = filtered.failures.prefix { $0.offset < end }
     for _ in failures { client.runIgnoredRecord() }
+    if let last = failures.last {
+      position.droppedAt = services.clock.now
+      client.run(filterRaised: last.message)
+    }
     for failure in failures.prefix(Self.loggedFailuresMax) {
       client.run(
         logs: .warn,
         "The record at offset \(failure.offset) of shard \(shard) was skipped, because the filter "
-          + "raised an error: \(failure.message)")
+          + "raised an error. `millrace problems` shows the latest error.")
     }
     if let last = failures.dropFirst(Self.loggedFailuresMax).last {
       client.run(

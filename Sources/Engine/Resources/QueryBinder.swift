@@ -73,7 +73,10 @@ struct QueryBinder: Sendable {
         StreamReference(.read, input.stream, field: "sql"),
         reply: onSuccess(else: reply) { stream in
           engine.findOffsets(of: input.start, in: stream, on: change.executor) { start in
-            reply(start.map { QuerySpec.Input(stream: stream.use, start: $0) })
+            reply(
+              start.map {
+                QuerySpec.Input(stream: stream.use, start: $0, isView: stream.view != nil)
+              })
           }
         })
     }

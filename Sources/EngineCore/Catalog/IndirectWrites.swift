@@ -104,24 +104,15 @@ extension Engine {
     _ bytes: Int, in stream: Stream, for writer: IndirectWriter, stateBytes: Int = 0,
     creator: String?, on executor: any Executor
   ) throws(StorageQuotaExceeded) -> Quota.Hold? {
-    var tokens = catalog.tokenIndex.storageLimited.tokens(
-      controlling: writer, appendingTo: stream.name)
-    if let creator = creator.flatMap(token(named:)),
-      !tokens.contains(where: { $0.name == creator.name })
-    {
-      tokens.append(creator)
-    }
+    let tokens = chargedTokens(for: writer, appendingTo: stream.name, creator: creator)
     let total = bytes + stateBytes
     var subject = Quota.Subject.stream(stream.name)
     var charged: [Quota] = []
     do throws(Quota.Refusal) {
       let reservation = bytes > 0 ? try holdRoom(for: bytes, in: stream, on: executor) : nil
-      for token in tokens where total > 0 && !hasExpired(token) {
+      for token in tokens where total > 0 {
         guard let quota = token.quota else { continue }
         subject = quota.subject
-        if case .query = writer {
-          quota.expireMeasurement(before: services.time.monotonic - .seconds(1))
-        }
         try countStored(total, quota, token.spec.scopes, on: executor)
         charged.append(quota)
       }
@@ -132,6 +123,26 @@ extension Engine {
         subject: subject, stream: stream.name, bytes: bytes,
         stateBytes: subject == .stream(stream.name) ? 0 : stateBytes, limitBytes: error.max)
     }
+  }
+
+  private func chargedTokens(
+    for writer: IndirectWriter, appendingTo stream: String, creator: String?
+  ) -> [Token] {
+    var tokens = catalog.tokenIndex.storageLimited.tokens(controlling: writer, appendingTo: stream)
+    if let creator = creator.flatMap(token(named:)), creator.spec.limits[.storedBytes] != nil,
+      !tokens.contains(where: { $0.name == creator.name })
+    {
+      tokens.append(creator)
+    }
+    return tokens.filter { !hasExpired($0) }
+  }
+
+  /// Returns nil on a single server, and if no token limits what the query stores.
+  package func sharedBudget(of query: ContinuousQuery) -> SharedBudget? {
+    guard isClustered else { return nil }
+    let tokens = chargedTokens(
+      for: .query(query.name), appendingTo: query.outputName, creator: query.createdBy)
+    return tokens.isEmpty ? nil : SharedBudget(engine: self, tokens: tokens)
   }
 
   /// Whether the limit that rejected a write would accept it now. Reserves nothing.

@@ -90,6 +90,12 @@ public struct Quota: Sendable {
       var newStreams: Set<String> = []
       /// The number of queries and views that are being created.
       var newQueries = 0
+      /// The result of the cluster's last measurement.
+      var measuredBytes = 0
+      /// The total bytes of the steps that this node's queries have begun and finished writing in a cluster.
+      var stepBytes = (begun: 0, finished: 0)
+      /// The callbacks that wait for the cluster's measurement. Nil if none is in progress.
+      var awaitingMeasurement: [@Sendable () -> Void]?
     }
     let state = Mutex(State())
   }

@@ -9,8 +9,12 @@ extension Quota {
     private let bytes: Int
     private let stream: String?
     private let queries: Int
+    private let stepBytes: Int
 
-    fileprivate init(_ use: Use, bytes: Int = 0, stream: String? = nil, queries: Int = 0) {
+    fileprivate init(
+      _ use: Use, bytes: Int = 0, stream: String? = nil, queries: Int = 0, stepBytes: Int = 0
+    ) {
+      self.stepBytes = stepBytes
       self.queries = queries
       self.use = use
       self.bytes = bytes
@@ -21,17 +25,16 @@ extension Quota {
       use.state.withLock { state in
         state.heldBytes -= bytes
         state.newQueries -= queries
+        state.stepBytes.finished += stepBytes
         if let stream { state.newStreams.remove(stream) }
       }
     }
   }
 
-  /// Makes the next `Engine.countStored` measure again, unless the last measurement is more recent than `time`. Queries
-  /// need this in a cluster, because they write on all nodes at once and without a rate limit.
-  func expireMeasurement(before time: Duration) {
-    use.state.withLock { state in
-      if let last = state.measuredAt, last < time { state.measuredAt = nil }
-    }
+  /// Keeps `bytes` that were counted for a query's step from being forgotten by a measurement that precedes their write.
+  func holdStep(_ bytes: Int) -> Hold {
+    use.state.withLock { $0.stepBytes.begun += bytes }
+    return Hold(use, stepBytes: bytes)
   }
 
   /// Reverts `Engine.countStored` for bytes that will not be appended.
@@ -114,7 +117,7 @@ extension Engine {
 }
 
 /// Enforces one `streams` or `stored_bytes` limit against the contents of the catalog.
-private struct StorageLimit: Sendable {
+struct StorageLimit: Sendable {
   private let engine: Engine
   private let use: Quota.Use
   private let kind: LimitKind
@@ -167,7 +170,7 @@ private struct StorageLimit: Sendable {
   }
 
   func count(_ bytes: Int, _ scopes: Scopes, on executor: any Executor) throws(Quota.Refusal) {
-    if isMeasurementDue(after: .seconds(engine.isClustered ? 10 : 1)) {
+    if isMeasurementDue(after: .seconds(engine.isClustered && !isShareUsed ? 10 : 1)) {
       measure(scopes, on: executor)
     }
     try use.state.withLock { state throws(Quota.Refusal) in
@@ -175,6 +178,25 @@ private struct StorageLimit: Sendable {
       guard stored + state.heldBytes + bytes <= max else { throw rejection }
       state.storedBytes = stored + bytes
     }
+  }
+
+  /// How much this node may add before it measures again. The shares of all nodes are an eighth of the free space.
+  var shareBytes: Int {
+    let nodes = Swift.max(1, engine.services.cluster?.lastView?.nodes.count ?? 1)
+    return (max - use.state.withLock { $0.measuredBytes }) / (8 * nodes)
+  }
+
+  private var isShareUsed: Bool {
+    use.state.withLock { ($0.storedBytes ?? 0) - $0.measuredBytes } > Swift.max(0, shareBytes)
+  }
+
+  /// Calls `then` on any thread once the cluster's measurement is recent and this node's share is not used up.
+  func whenMeasured(
+    _ scopes: Scopes, on executor: any Executor, then: @escaping @Sendable () -> Void
+  ) {
+    if isMeasurementDue(after: isShareUsed ? .zero : .seconds(1)) { measure(scopes, on: executor) }
+    let isWaiting = use.state.withLock { $0.awaitingMeasurement?.append(then) != nil }
+    if !isWaiting { then() }
   }
 
   /// Returns true, and restarts the interval, if the stored size is due to be measured again.
@@ -237,10 +259,7 @@ private struct StorageLimit: Sendable {
       use.state.withLock { $0.storedBytes = stored }
     }
     if engine.isClustered {
-      let holdings = holdings(scopes)
-      let all = JoinAll<Void>(2) { _ in store(holdings) }
-      engine.refresh(holdings.shards, within: .seconds(5), on: executor) { _ in all.finish(0) }
-      engine.refreshStateSizes(of: holdings.queries, on: executor) { all.finish(1) }
+      measureCluster(scopes, on: executor)
     } else if engine.catalog.streams.count > engine.settings.retentionSlice,
       use.state.withLock({ $0.storedBytes != nil })
     {
@@ -248,6 +267,28 @@ private struct StorageLimit: Sendable {
     } else {
       store(holdings(scopes))
     }
+  }
+
+  /// Does nothing while another measurement is in progress.
+  private func measureCluster(_ scopes: Scopes, on executor: any Executor) {
+    let finished: Int? = use.state.withLock { state in
+      guard state.awaitingMeasurement == nil else { return nil }
+      state.awaitingMeasurement = []
+      return state.stepBytes.finished
+    }
+    guard let finished else { return }
+    let holdings = holdings(scopes)
+    let all = JoinAll<Void>(2) { _ in
+      let stored = holdings.bytes
+      let waiting = use.state.withLock { state in
+        state.measuredBytes = stored
+        state.storedBytes = stored + state.stepBytes.begun - finished
+        return state.awaitingMeasurement.take() ?? []
+      }
+      for then in waiting { then() }
+    }
+    engine.refresh(holdings.shards, within: .seconds(5), on: executor) { _ in all.finish(0) }
+    engine.refreshStateSizes(of: holdings.queries, on: executor) { all.finish(1) }
   }
 
   /// Calls `body` with each stream on which `scopes` grant one of `rights`, until it returns false.

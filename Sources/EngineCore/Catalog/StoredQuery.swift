@@ -39,6 +39,7 @@ package struct StoredQuery: DirectoryDocument {
     let inputs = spec.inputs.map { input in
       var object = members(input.stream)
       object["start"] = .array(input.start.map { .string($0.description) })
+      if input.isView { object["is_view"] = true }
       return JSONValue.object(object)
     }
     var document: JSONObject = [
@@ -71,7 +72,8 @@ extension StoredQuery {
     let inputs = try reader.array("inputs") { value -> QuerySpec.Input? in
       guard let stream = use(value), let texts = value["start"]?.asArray else { return nil }
       let start = texts.compactMap { $0.asString.flatMap(UInt64.init).map { Offset($0) } }
-      return start.count == texts.count ? QuerySpec.Input(stream: stream, start: start) : nil
+      guard start.count == texts.count else { return nil }
+      return QuerySpec.Input(stream: stream, start: start, isView: value["is_view"] == true)
     }
     guard let settings = reader["settings"] else { throw reader.damage("settings") }
     guard let isPaused = reader["paused"]?.asBool else { throw reader.damage("paused") }

@@ -7,8 +7,11 @@ package struct QuerySpec: Sendable, Equatable {
     package var stream: ConnectorSpec.Use
     /// The offset in each shard from which this generation reads.
     package var start: [Offset]
+    /// Whether the stream belongs to a view. False for inputs that were bound before version 0.3.
+    package var isView: Bool
 
-    package init(stream: ConnectorSpec.Use, start: [Offset]) {
+    package init(stream: ConnectorSpec.Use, start: [Offset], isView: Bool = false) {
+      self.isView = isView
       self.stream = stream
       self.start = start
     }

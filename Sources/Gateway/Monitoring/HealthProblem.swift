@@ -18,6 +18,7 @@ struct HealthProblem: Sendable {
     case queryRetrying = "query_retrying"
     case queryLagging = "query_lagging"
     case queryRejecting = "query_rejecting"
+    case queryInputPaused = "query_input_paused"
     case inboxRejecting = "inbox_rejecting"
     case inboxStreamUnusable = "inbox_stream_unusable"
     case connectorFailed = "connector_failed"

@@ -133,49 +133,8 @@ final class NodeProblems: Sendable {
       then: { (views: [ConnectorView?]) in
         let now = gateway.clock.now
         reply(
-          zip(connectors, views).compactMap { HealthProblem($1, of: $0, gateway.engine, now: now) })
+          zip(connectors, views).flatMap { HealthProblem.all(of: $0, $1, gateway.engine, now: now) }
+        )
       })
-  }
-}
-
-extension HealthProblem {
-  /// Returns nil unless the connector has failed or is retrying after a failure.
-  fileprivate init?(
-    _ view: ConnectorView?, of connector: Connector, _ engine: Engine, now: Timestamp
-  ) {
-    guard let view, view.state == "failed" || view.state == "backoff" else { return nil }
-    let (name, hasFailed) = (connector.name, view.state == "failed")
-    let summary =
-      hasFailed
-      ? "The connector has failed and will not be retried."
-      : "The last run of the connector failed, and it will be retried."
-    let logs = "See its output with `millrace connectors logs \(name)`"
-    self.init(
-      kind: hasFailed ? .connectorFailed : .connectorRetrying,
-      severity: hasFailed ? .critical : .warning, resource: .init(kind: .connector, name: name),
-      since: view.lastFailure?.at ?? now, message: summary, nextStep: logs + ".")
-    if let reason = view.lastFailure?.failure.message {
-      let inputs = connector.inputs
-      quoting = (
-        "\(summary) \(Self.sentence(reason))",
-        { scopes in inputs.allSatisfy { scopes.allow(.readStreams, on: $0) } }
-      )
-    }
-    let isBroken = connector.streamReferences.contains { reference in
-      guard let stream = engine.stream(named: reference.name), reference.refers(to: stream) else {
-        return true
-      }
-      return reference.access == .write && stream.isClosed
-    }
-    // In a cluster, this node may not have learned that the stream is closed.
-    if isBroken || view.lastFailure?.failure == .closedStream {
-      nextStep =
-        "A stream of the connector was deleted or closed. Delete the connector with "
-        + "`millrace connectors delete \(name)`, and create it again."
-      action = .delete(.connector, name)
-    } else if hasFailed {
-      nextStep = logs + ", and then correct its configuration, or fix the cause and restart it."
-      action = .restart(connector: name)
-    }
   }
 }

@@ -33,7 +33,7 @@ struct QueryHealth: Sendable {
         let wait = oldestWait(of: query, status, earlier: earlier, now: now)
         return [
           wait.flatMap { $0 < Self.waitMax ? nil : subject.lag(waitingFor: $0) },
-          subject.rejections,
+          subject.rejections, subject.pausedLookup,
         ].compactMap { $0 }
       }
     }
@@ -109,13 +109,7 @@ private struct QueryProblemBuilder {
     let isDisplaced = outputs.contains { engine.stream(named: $0.name)?.view != nil }
     switch isDisplaced ? .replace : status.remedy {
     case nil, .retry:
-      let joined = query.inputs.dropFirst().compactMap { engine.stream(named: $0)?.view }
-      if let view = joined.first(where: \.spec.isPaused) {
-        return (
-          "Resume the joined view with `millrace views resume \(view.name)`.",
-          .resume(.view, view.name)
-        )
-      }
+      if let pausedLookup { return (pausedLookup.nextStep, pausedLookup.action) }
       return ("If this continues, see \(command("show")) and the server's log.", nil)
     case .freeSpace:
       let place = engine.services.cluster.map { " in NATS or on the node \($0.node)" } ?? ""
@@ -138,17 +132,7 @@ private struct QueryProblemBuilder {
       return (
         "To continue without these records, run \(command("resume", " --skip")).", .skip(query)
       )
-    case .reset:
-      let missing = Set(query.inputs).filter {
-        engine.stream(named: $0).map(engine.hasExpired) ?? true
-      }.sorted()
-      let creations = missing.map { "`millrace streams create \($0)`, " }.joined()
-      return (
-        "To start over with an empty state, run "
-          + "\(creations)\(missing.isEmpty ? "" : "and then ")\(command("reset"))."
-          + (missing.isEmpty ? "" : " If a missing input was a view, create that view instead."),
-        .reset(query, creating: missing)
-      )
+    case .reset: return resetRemedy
     case .raiseLimit:
       return (
         "Raise the reported limit. The \(noun) continues after a restart or "
@@ -161,6 +145,34 @@ private struct QueryProblemBuilder {
         .delete(query.resourceKind, query.name)
       )
     }
+  }
+
+  private var resetRemedy: (next: String, action: ProblemAction?) {
+    let missing = Set(query.inputs).filter {
+      engine.stream(named: $0).map(engine.hasExpired) ?? true
+    }.sorted()
+    if let view = query.spec.inputs.first(where: { $0.isView && missing.contains($0.stream.name) })
+    {
+      return ("Create the view \(view.stream.name) again, and then run \(command("reset")).", nil)
+    }
+    let creations = missing.map { "`millrace streams create \($0)`, " }.joined()
+    return (
+      "To start over with an empty state, run "
+        + "\(creations)\(missing.isEmpty ? "" : "and then ")\(command("reset")).",
+      .reset(query, creating: missing)
+    )
+  }
+
+  /// A joined view that has failed is listed itself, but a paused one is not.
+  var pausedLookup: HealthProblem? {
+    let joined = query.spec.inputs.dropFirst().compactMap { engine.stream(of: $0.stream)?.view }
+    guard let view = joined.first(where: \.spec.isPaused) else { return nil }
+    var problem = problem(
+      .queryInputPaused, .warning,
+      "The \(noun) joins the view \(view.name), which is paused, so it uses outdated rows.",
+      next: "Resume the joined view with `millrace views resume \(view.name)`.")
+    problem.action = .resume(.view, view.name)
+    return problem
   }
 
   func lag(waitingFor wait: Duration) -> HealthProblem {

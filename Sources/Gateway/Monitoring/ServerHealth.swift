@@ -50,6 +50,12 @@ struct ServerHealth {
     if isFull {
       return add(.diskFull, .critical, "The disk is full, so appends are rejected.", next: next)
     }
+    if gateway.attachedQueries?.placement.isMoveBlocked == true {
+      add(
+        .diskFull, .warning,
+        "Queries and views cannot move to this node, because its disk is full.",
+        next: "Free disk space on this node, or drain it. The move then continues automatically.")
+    }
     guard let free = metrics.freeBytes else { return }
     if isCluster, free == 0 {
       return add(

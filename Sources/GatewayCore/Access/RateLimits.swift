@@ -81,9 +81,17 @@ extension Request {
       }
       holds.append(hold)
     }
+    return try holds.compactMap { $0 } + holdStreams(streams, for: token)
+  }
+
+  /// Reserves the token's quota for those of `streams` that do not exist.
+  /// - Throws: `quota_full`
+  package func holdStreams(_ streams: [String], for token: Token?) throws(Problem) -> [Quota.Hold] {
+    guard let token, let quota = token.quota else { return [] }
+    var holds: [Quota.Hold?] = []
     for name in streams {
       let hold = try quota.check { () throws(Quota.Refusal) in
-        try engine.holdStream(name, quota, access.scopes)
+        try engine.holdStream(name, quota, token.spec.scopes)
       }
       holds.append(hold)
     }

@@ -104,9 +104,13 @@ extension SignedTokenRules {
   /// Returns the client's name for logs. It is printable, bounded in length, and distinct from all catalog token names.
   private func holder(_ claims: JSONValue) -> String {
     let names = ["sub", "client_id", "azp"].lazy.compactMap { claims[$0]?.asString }
-    var text = ""
     let qualifier = qualifiesSubjects ? issuer.map { $0 + "#" } : nil
-    for byte in ((qualifier ?? "") + (names.first ?? "")).utf8 {
+    return Self.holder(ofSubject: (qualifier ?? "") + (names.first ?? ""))
+  }
+
+  static func holder(ofSubject subject: String) -> String {
+    var text = ""
+    for byte in subject.utf8 {
       let isPlain = (33...126).contains(byte) && byte != UInt8(ascii: "%")
       text += isPlain ? String(UnicodeScalar(byte)) : "%" + Self.hexadecimal(byte)
     }

@@ -80,10 +80,12 @@ package struct InboxReceiver {
         ("the inbox's limits.body_bytes", verifier.settings.bodyBytesMax ?? .max),
         ("--record-bytes-max", limits.recordBytesMax), ("--body-bytes-max", limits.bodyBytesMax),
       ].filter { $0.1 < bodyBytes }.map { $0.0 }.joined(separator: " and ")
+      let size =
+        bodyBytes > limits.bodyBytesMax ? "more than \(limits.bodyBytesMax)" : "\(bodyBytes)"
       throw InboxRejection(
         Problem(
           .bodyTooLarge,
-          "The body has \(bodyBytes) bytes, and the inbox accepts at most \(bytesMax). Send a "
+          "The body has \(size) bytes, and the inbox accepts at most \(bytesMax). Send a "
             + "smaller body, or raise \(exceeded).",
           facts: Problem.limit("body_bytes", bytesMax)))
     }

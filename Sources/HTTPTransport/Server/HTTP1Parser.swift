@@ -55,6 +55,8 @@ public struct HTTP1Parser: Sendable {
   /// Decides whether a request's body is read while it arrives, and therefore has no length limit.
   var takesOpenBody: @Sendable (RequestHead) -> Bool = { _ in false }
   var hasOpenBody = false
+  /// The request whose announced body was too large. The parser has then failed without returning its head.
+  private(set) var oversizedRequest: RequestHead?
   var state = State.requestLine
   /// The number of bytes after the current position that are known to contain no LF.
   private var scanned = 0
@@ -229,6 +231,7 @@ public struct HTTP1Parser: Sendable {
       state = .headDone
     case .length(let length):
       if length > limits.bodyBytesMax, !hasOpenBody {
+        oversizedRequest = head.request
         throw .bodyTooLarge(bytesMax: limits.bodyBytesMax)
       }
       state = .body(remaining: length)

@@ -342,6 +342,9 @@ final class HTTP1Session: HTTPSession {
       return
     }
     if let body = exchange.openBody { return body.finish(.broken(problem)) }
+    if case .bodyTooLarge = problem {
+      loop.hooks.rejectedBody(parser.oversizedRequest ?? exchange.request, RequestOrigin(exchange))
+    }
     let response = loop.hooks.render(problem, exchange.requestID)
     exchange.respond(response.status, response.headers, response.body)
   }

@@ -34,6 +34,8 @@ public final class HTTPServer: Sendable {
     /// Called once for an admitted request whose body is incomplete after the read that brought its head. The result is
     /// retained until the body is freed.
     package var awaitsBody: @Sendable (RequestHead) -> AnyObject? = { _ in nil }
+    /// Called for a request whose body exceeds `TransportLimits.bodyBytesMax`, which no handler sees.
+    package var rejectedBody: @Sendable (RequestHead, RequestOrigin) -> Void = { _, _ in }
     /// Builds the response for a request that the transport rejects.
     public var render: @Sendable (TransportProblem, _ requestID: String) -> BufferedResponse
     /// Called after each response. Nil disables the access log.
@@ -85,7 +87,8 @@ public final class HTTPServer: Sendable {
     let hooks = TransportHooks(
       admit: configuration.admit, isBulk: configuration.isBulk,
       takesOpenBody: configuration.takesOpenBody, awaitsBody: configuration.awaitsBody,
-      render: configuration.render, accessLog: configuration.accessLog)
+      rejectedBody: configuration.rejectedBody, render: configuration.render,
+      accessLog: configuration.accessLog)
     let eventLoops = Array(group.makeIterator())
     let totals = TransportTotals(loops: eventLoops.count)
     let limits = fittedToOpenFiles(configuration.limits, configuration.logger)

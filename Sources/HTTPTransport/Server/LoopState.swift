@@ -23,6 +23,7 @@ struct TransportHooks: Sendable {
   var isBulk: @Sendable (RequestHead) -> Bool
   var takesOpenBody: @Sendable (RequestHead) -> Bool = { _ in false }
   var awaitsBody: @Sendable (RequestHead) -> AnyObject? = { _ in nil }
+  var rejectedBody: @Sendable (RequestHead, RequestOrigin) -> Void = { _, _ in }
   var render: @Sendable (TransportProblem, String) -> BufferedResponse
   var accessLog: (@Sendable (AccessRecord) -> Void)?
 }

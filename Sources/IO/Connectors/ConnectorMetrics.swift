@@ -38,6 +38,10 @@ public struct ConnectorView: Sendable {
   public var pause: Duration?
   /// Whether a sink's stream is closed and the destination has confirmed all of its records.
   package var isAtClosedEnd = false
+  /// The last checkpoint of a sink.
+  package var sinkPosition: SinkPosition?
+  /// The last error of a sink's filter on this node. It can quote a record.
+  package var filterError: String?
 }
 
 /// The totals of all connectors, for `/metrics`.

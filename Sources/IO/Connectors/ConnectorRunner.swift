@@ -18,6 +18,7 @@ final class ConnectorRunner {
   /// Status requests that are waiting for the journal to be read.
   private var statusWaiters: [() -> Void] = []
   private var counters = ConnectorCounters()
+  private var filterError: String?
   /// The latest checkpoint. The outer optional is nil until the journal has been read.
   private var checkpoint: ByteBuffer??
   private var timer: ScheduledJob?
@@ -383,6 +384,8 @@ final class ConnectorRunner {
       stream, at: start, filter: plan.filter, engine: services.engine, on: self.runExecutor.executor
     )
     let isEndless = settings.schedule == .continuous && plan.mode != .overwrite
+    let isNew = isEndless && position.stream == nil
+    if isNew { position.stream = start }
     let run = SinkRun(
       opened, reader, plan, at: position, isEndless ? .never : .whenCaughtUp, runServices,
       client: self
@@ -396,7 +399,7 @@ final class ConnectorRunner {
       return ProcessPlan(type, .write(config: config.document, catalog))
     }
     self.run = run
-    run.start(savesPosition: !lost.isEmpty)
+    run.start(savesPosition: isNew || !lost.isEmpty)
   }
 
   // MARK: Status
@@ -418,7 +421,13 @@ final class ConnectorRunner {
       lastFailure: lifecycle?.lastFailure ?? journalFailure,
       counters: counters, lag: (run as? SinkRun)?.lag,
       isAtLeastOnce: isAtLeastOnce, pause: pause,
-      isAtClosedEnd: (run as? SinkRun)?.isAtClosedEnd ?? false)
+      isAtClosedEnd: (run as? SinkRun)?.isAtClosedEnd ?? false, sinkPosition: sinkPosition,
+      filterError: filterError)
+  }
+
+  private var sinkPosition: SinkPosition? {
+    guard case .sink = settings.work, case let document?? = checkpoint else { return nil }
+    return SinkPosition(document)
   }
 
   private var pause: Duration? {
@@ -462,6 +471,8 @@ extension ConnectorRunner: RunClient {
     counters.ignoredRecords += 1
     services.totals.ignoredRecords.wrappingAdd(1, ordering: .relaxed)
   }
+
+  func run(filterRaised message: String) { filterError = message }
 
   func run(filtered records: Int) {
     counters.filteredRecords += records

@@ -37,6 +37,8 @@ final class StatePreloader {
     return readyAt != nil
   }
 
+  var lacksSpace: Bool { fullAt != nil }
+
   func close() { round.take()?.close() }
 
   private func finishRound(of query: ContinuousQuery, since start: Duration) {

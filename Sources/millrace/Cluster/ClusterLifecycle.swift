@@ -323,11 +323,13 @@ final class ClusterLifecycle {
     isPollingMove = true
     let (lifecycle, isDraining) = (Confined(self, to: executor), attributes.wantsDraining)
     hooks.prepareMove(isDraining, executor) {
-      lifecycle.value.polledMove(isDraining, remaining: $0)
+      lifecycle.value.polledMove(isDraining, remaining: $0, lacksSpace: $1)
     }
   }
 
-  private func polledMove(_ isDraining: Bool, remaining: Int) {
+  private func polledMove(_ isDraining: Bool, remaining: Int, lacksSpace: Bool) {
+    // A view would be unreadable on a node with a full disk, so only a shutdown moves it there.
+    if lacksSpace, whenMoved.isEmpty { moveDeadline = clock.monotonic + Self.preparationMax }
     guard let driver, attributes.isPreparingMove, attributes.wantsDraining == isDraining,
       remaining == 0 || clock.monotonic >= moveDeadline
     else {

@@ -29,7 +29,7 @@ struct ClusterHooks: Sendable {
   var hasQueries: @Sendable () -> Bool
   /// Like `Queries.prepareMove`.
   var prepareMove:
-    @Sendable (_ isDraining: Bool, any Executor, @escaping @Sendable (Int) -> Void) -> Void
+    @Sendable (_ isDraining: Bool, any Executor, @escaping @Sendable (Int, Bool) -> Void) -> Void
   /// Asks another node to start or stop draining.
   var setDraining: @Sendable (NodeID, _ isDraining: Bool, any Executor, @escaping Reply) -> Void
 }

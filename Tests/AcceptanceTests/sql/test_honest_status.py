@@ -3,6 +3,7 @@
 import contextlib
 import json
 import shutil
+import subprocess
 
 import pytest
 
@@ -176,3 +177,27 @@ def test_dead_letters_do_not_reach_a_view_that_took_their_streams_name(server):
     settle(server, "work", term=[{"ack_id": message["ack_id"], "reason": "invalid"}])
     assert "a view" in find(server, ("subscription_blocked", "work"))["subscription_blocked"]["message"]
     assert all(set(record["value"]) == {"n"} for record in server.read_all("dead"))
+
+
+def test_a_join_with_a_paused_view_is_a_problem(server):
+    server.create("orders")
+    create(server, "queries", "check", "SELECT s.n FROM orders o JOIN stock s ON s.item = o.item",
+           join={"stock": {"latest": True}}, into="checked")
+    append(server, "orders", [{"item": "cup"}])
+    wait_for_records(server, "checked", 1)
+    assert server.request("POST", "/v1/views/stock:pause").status == 200
+    perform(server, find(server, ("query_input_paused", "check"))["query_input_paused"])
+    find(server)
+
+    assert server.request("DELETE", "/v1/views/stock?force=true").status == 204
+    problem = find(server, ("query_failed", "check"))["query_failed"]
+    assert "Create the view stock" in problem["next_step"] and "action" not in problem
+
+
+@pytest.mark.parametrize("flags", [[], ["--http2-prior-knowledge"], ["-H", "Transfer-Encoding: chunked"]])
+def test_an_inbox_is_a_problem_if_its_events_exceed_the_limit_of_all_requests(server, flags):
+    path = server.request("PUT", "/v1/inboxes/hook", {"stream": "moves", "scheme": "url"}).json["path"]
+    for _ in range(5):
+        subprocess.run(["curl", "-s", *flags, "--json", "@-", f"http://127.0.0.1:{server.port}{path}"],
+                       input=b"1" * 5_000_000, capture_output=True, check=False, timeout=60)
+    assert "too_large" in find(server, ("inbox_rejecting", "hook"))["inbox_rejecting"]["message"]

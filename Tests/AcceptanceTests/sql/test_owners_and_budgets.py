@@ -206,3 +206,15 @@ def test_the_files_of_a_small_view_stay_small(server):
         append(server, "notes", [{"k": k, "text": os.urandom(2000).hex()} for k in range(50)])
         assert len(rows(server, "latest")) == 50
     assert sum(path.stat().st_size for path in (server.directory / "data/sql-state").rglob("*")) < 4 << 20
+
+
+def test_a_reset_by_an_administrator_counts_against_the_creator(admin):
+    acme = token(admin, "acme", TENANT, streams=2)
+    acme.create("acme.in")
+    create(acme, "queries", "acme.copy", 'SELECT * FROM "acme.in"', into="acme.out")
+    assert acme.request("DELETE", "/v1/streams/acme.out?force=true").status == 204
+    acme.create("acme.other")
+    assert_over_limit(admin.request("POST", "/v1/queries/acme.copy:reset"), "streams")
+    assert acme.request("DELETE", "/v1/streams/acme.other").status == 204
+    assert admin.request("POST", "/v1/queries/acme.copy:reset").status == 200
+    assert ("stream", "acme.out") in listed(admin, "/v1/tokens/acme/resources")

@@ -71,12 +71,16 @@ struct QueryHandlers {
   nonisolated(nonsending) func reset(_ request: Request) async throws(Problem) {
     _ = try request.query([])
     let (query, queries) = (try findToRun(request), try request.queries())
-    // A reset creates the output streams that are missing.
-    let holds = try request.holdQuery(isNew: false, streams: outputs(of: query))
+    // A reset creates the output streams that are missing. They count for the query's creator too.
+    let creator = query.createdBy.flatMap(request.engine.token(named:))
+    let holds =
+      try request.holdQuery(isNew: false, streams: outputs(of: query))
+      + request.holdStreams(outputs(of: query), for: creator)
     defer { withExtendedLifetime(holds) {} }
     try await change(query, request) {
       queries.reset(
-        query, ifRevision: $0, client: request.access.holder, on: request.executor, reply: $1)
+        query, ifRevision: $0, client: creator?.name ?? request.access.holder, on: request.executor,
+        reply: $1)
     }
   }
 
