@@ -177,7 +177,8 @@ package final class Request {
     guard let decoded, decoded.hasPrefix(SignedTokenRules.holderPrefix) else { return try name() }
     // The name can be given as `created_by` shows it, or with the subject as the JWT has it.
     if decoded.utf8.allSatisfy((33...126).contains) { return decoded }
-    return SignedTokenRules.holder(ofSubject: String(decoded.dropFirst(SignedTokenRules.holderPrefix.count)))
+    return SignedTokenRules.holder(
+      ofSubject: String(decoded.dropFirst(SignedTokenRules.holderPrefix.count)))
   }
 
   /// Returns the stream named by the first path parameter.

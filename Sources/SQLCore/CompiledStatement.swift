@@ -138,24 +138,25 @@ final class CompiledStatement {
     var types: FieldScanner.Types = []
     for table in tables where stream == nil || table.stream == stream {
       for plan in table.plans where plan.slotOfField[field] >= 0 {
-        types.formUnion(plan.scanner.pointee.slots[plan.slotOfField[field]].types)
+        types.formUnion(plan.types(ofSlot: plan.slotOfField[field]))
       }
     }
     return types
   }
 
   /// Returns the observations since the previous call. A field is listed only if a record was searched for it.
-  func takeObservations() -> FieldObservations {
-    var all = connection.checks.takeObservations()
+  /// - Parameter keeps: Whether the next call returns them too.
+  func takeObservations(keeping keeps: Bool = false) -> FieldObservations {
+    var all = connection.checks.takeObservations(keeping: keeps)
     let lookups = all.records
     all.records = 0
     for plan in plans where plan.scanner.pointee.records > 0 {
       all.merge(observations(of: plan))
-      plan.scanner.pointee.resetObservations()
+      if !keeps { plan.scanner.pointee.resetObservations() }
     }
     if all.records == 0 { all.records = lookups }
     all.notes.formUnion(connection.notes)
-    connection.notes = []
+    if !keeps { connection.notes = [] }
     return all
   }
 
@@ -164,7 +165,7 @@ final class CompiledStatement {
     observations.records = plan.scanner.pointee.records
     for (slot, index) in plan.fields.enumerated() {
       let name = columns.fields[index].name
-      let types = plan.scanner.pointee.slots[slot].types
+      let types = plan.types(ofSlot: slot)
       var field = FieldObservations.Field()
       field.occurred = !types.isEmpty
       if !field.occurred {

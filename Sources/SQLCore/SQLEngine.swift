@@ -29,6 +29,8 @@ package protocol StatementHost: AnyObject {
   func close(_ scan: TableScan)
   /// Receives the column names, once and before any row.
   func columns(_ names: [String]) throws(SQLError)
+  /// Receives the warnings so far, at most once, before the first rows of a statement that is still running.
+  func earlyWarnings(_ warnings: [String])
   /// Receives complete encoded rows. `count` excludes the header of CSV.
   func rows(_ encoded: ByteBuffer, count: Int) throws(SQLError)
 }

@@ -23,6 +23,8 @@ final class StatementRun {
   private var opened: [String: Result<Void, SQLError>] = [:]
   private var output = ByteBuffer()
   private var outputRows = 0
+  /// The running statement, until its early warnings have been sent.
+  private var unreported: CompiledStatement?
   private var lastSendNanoseconds = Deadline.nowNanoseconds
 
   init(_ request: SQLStatement, host: any StatementHost, timeLimit: Duration) throws(SQLError) {
@@ -42,7 +44,11 @@ final class StatementRun {
   func run() throws(SQLError) -> FieldObservations {
     do {
       let statement = try compile()
-      defer { statement.reset() }
+      unreported = statement
+      defer {
+        statement.reset()
+        unreported = nil
+      }
       let encoder = RowEncoder(statement)
       if request.format == .object {
         try host.columns(encoder.columns.map(\.name))
@@ -54,6 +60,7 @@ final class StatementRun {
       } else {
         try writeTable(of: statement, encoder: encoder)
       }
+      unreported = nil
       try send()
       encoder.noteBooleans()
       return statement.takeObservations()
@@ -176,6 +183,10 @@ final class StatementRun {
 
   private func send() throws(SQLError) {
     guard output.readableBytes > 0 else { return }
+    if let warnings = unreported.take()?.takeObservations(keeping: true).warnings, !warnings.isEmpty
+    {
+      host.earlyWarnings(warnings)
+    }
     let start = Deadline.nowNanoseconds
     try host.rows(output, count: outputRows)
     lastSendNanoseconds = Deadline.nowNanoseconds

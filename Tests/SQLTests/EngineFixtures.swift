@@ -88,6 +88,7 @@ final class MemoryHost: StatementHost {
   }
 
   func columns(_ names: [String]) { self.names = names }
+  func earlyWarnings(_ warnings: [String]) {}
   func rows(_ encoded: ByteBuffer, count: Int) { output += String(buffer: encoded) }
 }
 

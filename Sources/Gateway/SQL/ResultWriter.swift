@@ -16,6 +16,7 @@ final class ResultWriter {
   private(set) var isStarted = false
   /// Returns the warnings for the header of a response that starts before its statement has ended.
   var earlyWarnings: () -> [String] = { [] }
+  var warningsOfFirstRows: [String] = []
   /// Returns the headers of the read whose records the statement exports.
   var exportHeaders: () -> [(name: String, value: String)] = { [] }
 
@@ -126,7 +127,8 @@ final class ResultWriter {
       request.compressing?.compressesStream = format != .events
       var headers = headers
       if format != .events {
-        headers.fields += FilterReportHeaders().fields(warnings: earlyWarnings())
+        headers.fields += FilterReportHeaders().fields(
+          warnings: earlyWarnings() + warningsOfFirstRows.map { "Up to the first rows: " + $0 })
       }
       request.start(200, headers)
     }

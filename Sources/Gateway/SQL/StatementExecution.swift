@@ -197,6 +197,7 @@ final class StatementExecution: SteppedProducer {
     }
     func close(_ scan: TableScan) { relay { $0.source.close(scan.id) } }
     func columns(_ names: [String]) { relay { $0.set(columns: names) } }
+    func earlyWarnings(_ warnings: [String]) { relay { $0.writer.warningsOfFirstRows = warnings } }
     func rows(_ encoded: ByteBuffer, count: Int, resume: @escaping @Sendable () -> Void) {
       relay { $0.add(rows: encoded, count: count, resume: resume) }
     }

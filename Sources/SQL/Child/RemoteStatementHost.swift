@@ -66,6 +66,10 @@ final class RemoteStatementHost: StatementHost {
 
   func columns(_ names: [String]) { worker.send(WorkerMessage(.columns) { $0.put(names) }) }
 
+  func earlyWarnings(_ warnings: [String]) {
+    worker.send(WorkerMessage(.earlyWarnings) { $0.put(warnings) })
+  }
+
   /// Blocks while the socket is full, which is how a slow client slows the statement down.
   func rows(_ encoded: ByteBuffer, count: Int) {
     reportSpill()

@@ -83,6 +83,7 @@ struct StatementSession {
       case .columns where !hasColumns:
         hasColumns = true
         delegate.columns(try field(of: &message))
+      case .earlyWarnings: delegate.earlyWarnings(try field(of: &message))
       case .rows where hasColumns:
         let count: Int = try field(of: &message)
         guard count <= message.body.readableBytes else { throw Interruption(.protocolError) }

@@ -22,6 +22,8 @@ struct FieldScanner {
     /// The JSON text in the latest record. It is empty if the field is missing.
     var value = RawBytes.empty
     var types: Types = []
+    /// Whether the statement read text from the field, instead of only scanning a record that has some.
+    var hasReadText = false
     /// The union of `TimeText.spelling` over the sampled records.
     var timeSpellings: UInt64 = 0
   }
@@ -74,7 +76,7 @@ struct FieldScanner {
   mutating func resetObservations() {
     records = 0
     if !similarNames.isEmpty { similarNames = [:] }
-    for index in slots.indices { slots[index].types = [] }
+    for index in slots.indices { (slots[index].types, slots[index].hasReadText) = ([], false) }
   }
 
   @inline(always)

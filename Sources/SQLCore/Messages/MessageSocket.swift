@@ -13,6 +13,7 @@ package struct WorkerMessage {
     case ready, filtered, open, next, close, columns, rows, finished, returned
     /// From the worker: the statement has written temporary files.
     case spilled
+    case earlyWarnings
   }
 
   package var kind: Kind

@@ -38,6 +38,14 @@ extension StatementRewriter {
   func rewriteMembership(_ membership: Expression) {
     let subject = membership.children[0]
     if subject.withoutParentheses.kind == .row {
+      let rows = membership.children.dropFirst() + (membership.query?.selects[0].rows ?? [])
+      for (index, part) in subject.withoutParentheses.children.enumerated() {
+        let listed = rows.prefix(32).compactMap { $0.children.dropFirst(index).first }
+        let selected = membership.query.map { [names.origin(ofResult: index, of: $0)] } ?? []
+        for item in listed.map(names.origin(of:)) + selected {
+          check(names.origin(of: part), against: item)
+        }
+      }
       // SQLite would offer each column to the table as an equality, and omit the conversions of IN.
       return edits.wrap(membership.range, "+(", ")", isInnermost: true)
     }

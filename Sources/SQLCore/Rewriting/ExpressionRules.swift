@@ -75,6 +75,14 @@ extension StatementRewriter {
       expect(.ordered, of: names.origin(of: first))
       // The collation must not spread to the expressions that use the result.
       if collate(first) { edits.wrap(call.range, "(", ") COLLATE BINARY", isInnermost: true) }
+    case "nullif" where arguments.count == 2 && isTimeEquality(first, arguments[1]):
+      if collate(first) { edits.wrap(call.range, "(", ") COLLATE BINARY", isInnermost: true) }
+    case "date", "datetime", "time", "julianday", "unixepoch", "strftime":
+      // These functions would take the milliseconds of early 1970 for seconds.
+      guard let time = arguments.dropFirst(call.name == "strftime" ? 1 : 0).first,
+        kinds[time] == .instant, names.origin(of: time).expression?.name == "ms"
+      else { break }
+      wrap(time, in: "iso")
     case "max_by" where arguments.count == 2 && isAppendTime(arguments[1]):
       edits.replace(call.token, with: RewriteFunctions.latest)
       edits.append(
@@ -178,6 +186,12 @@ extension StatementRewriter {
   /// A sort or a subquery turns a boolean into a number, so this restores the type that its source had.
   private func keepBooleans(in value: Expression) {
     for alternative in ValueKinds.alternatives(of: value) { keepBooleans(in: alternative) }
+    if ["value", "atom"].contains(value.name), let source = names.source(of: value),
+      case .function = source.kind, let table = qualifier(of: source)
+    {
+      let type = table + ".type"
+      return edits.wrap(value.range, "iif(\(type) IN ('true', 'false'), json(\(type)), ", ")")
+    }
     // A window function takes its value from stored rows.
     let source = value.window == nil ? value : ValueKinds.alternatives(of: value).first ?? value
     guard source.kind == .column || source.kind == .subquery, kinds[source] == .unknown,

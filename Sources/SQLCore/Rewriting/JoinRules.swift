@@ -3,7 +3,7 @@ import Wire
 
 extension StatementRewriter {
   /// Joins one row that SQLite takes for many. It otherwise estimates too few rows over a `GROUP BY` to build an index.
-  private static let enlargement =
+  static let enlargement =
     "CROSS JOIN (WITH RECURSIVE r AS (SELECT NULL UNION ALL SELECT NULL FROM r WHERE 0) "
     + "SELECT NULL FROM r LIMIT 10000) "
 

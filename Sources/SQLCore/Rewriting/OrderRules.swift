@@ -30,6 +30,7 @@ extension StatementRewriter {
       rewrite(window.order, breaksTies: !isGrouped && breaksTies, isOfWindow: true)
     }
     rewrite(select.order, breaksTies: !isGrouped, isOfWindow: false)
+    if isGrouped { breakTies(ofGroups: select) }
     if isAdHoc, calls.isEmpty, !isGrouped, !select.isDistinct { readFromTail(select) }
   }
 
@@ -64,10 +65,43 @@ extension StatementRewriter {
       let sources = arms.compactMap { appendTime(in: $0, depth: 1) }
       return sources.count == arms.count ? sources.first : nil
     }
-    guard depth < 4, let call = origin.expression, call.kind == .call, call.children.count == 1,
-      ["datetime", "iso", "ms"].contains(call.name)
-    else { return nil }
-    return appendTime(in: call.children[0], depth: depth + 1)
+    guard depth < 4, let conversion = origin.expression, keepsOrder(conversion) else { return nil }
+    return appendTime(in: conversion.children[0], depth: depth + 1)
+  }
+
+  /// Whether the expression never decreases when its first operand increases.
+  private func keepsOrder(_ expression: Expression) -> Bool {
+    guard !expression.children.isEmpty, expression.children.dropFirst().allSatisfy(isConstant)
+    else { return false }
+    return switch (expression.kind, expression.name) {
+    case (.call, "datetime"), (.call, "iso"), (.call, "ms"), (.infix, "+"), (.infix, "-"): true
+    case (.infix, "*"), (.infix, "/"): expression.children[1].kind == .literal
+    default: false
+    }
+  }
+
+  /// Orders groups whose `_time` or `max(_time)` is the same by their last records.
+  private func breakTies(ofGroups select: Select) {
+    for term in select.order where !select.groupTerms.isEmpty && !select.isDistinct {
+      var value = names.expression(ofTerm: term.expression).withoutParentheses
+      while keepsOrder(value) { value = value.children[0].withoutParentheses }
+      if value.isAggregate, value.name == "max", value.filter == nil { value = value.children[0] }
+      guard let offset = offsetColumn(beside: value), let last = select.order.last else { continue }
+      let call = "\(RewriteFunctions.latest)(\(offset), \(edits.render(value.range)), \(offset))"
+      hasAddedAggregate = true
+      return edits.append(", " + call + (term.isDescending ? " DESC" : ""), after: last.end)
+    }
+  }
+
+  /// Like `NameResolver.expression(ofTerm:)`, but also finds a column of the subquery in `SELECT * FROM (…)`.
+  private func sortedValue(_ term: Expression) -> Expression {
+    let select = term.select
+    guard term.kind == .literal, let number = Int(term.name), select.sources.count == 1,
+      select.results[0].expression == nil,
+      let results = names.subquery(of: select.sources[0])?.query.selects[0].results,
+      results.indices.contains(number - 1), results.allSatisfy({ $0.expression != nil })
+    else { return names.expression(ofTerm: term) }
+    return results[number - 1].expression ?? term
   }
 
   private func ignoresPeers(_ call: Expression, _ window: Window?) -> Bool {
@@ -77,11 +111,11 @@ extension StatementRewriter {
   private func rewrite(_ terms: [OrderTerm], breaksTies: Bool, isOfWindow: Bool) {
     var tieBreaker: String?
     for term in terms {
-      let value = isOfWindow ? term.expression : names.expression(ofTerm: term.expression)
+      let value = isOfWindow ? term.expression : sortedValue(term.expression)
       expect(.ordered, of: names.origin(of: value))
       collate(term.expression, standingFor: value)
       guard breaksTies, tieBreaker == nil, let source = appendTime(in: value) else { continue }
-      if let offset = offsetColumn(beside: value) {
+      if value.select === term.expression.select, let offset = offsetColumn(beside: value) {
         tieBreaker = offset + (term.isDescending ? " DESC" : "")
       } else if term.isDescending != arrivesDescending(source) {
         // A subquery has hidden the offset, but equal times arrive in a known order.

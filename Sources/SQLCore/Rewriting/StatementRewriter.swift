@@ -26,6 +26,8 @@ final class StatementRewriter {
   var materialized: Set<ObjectIdentifier> = []
   /// The sources whose estimated size has been raised.
   var enlarged: Set<ObjectIdentifier> = []
+  /// Whether a rule has added an aggregate that needs every row of its group.
+  var hasAddedAggregate = false
   /// How many sources read each subquery.
   private(set) lazy var readerCounts = Dictionary(
     tree.selects.flatMap(\.sources).compactMap { source in
@@ -102,9 +104,14 @@ final class StatementRewriter {
     where materialized.contains(ObjectIdentifier(query)) && query.limits.isEmpty {
       edits.append("LIMIT -1 OFFSET 0", after: query.range.upperBound)
     }
-    if isAdHoc, tree.root.selects.count == 1 { combineGroups(of: tree.root.selects[0]) }
-    guard edits.count > 0 else { return nil }
+    if isAdHoc, tree.root.selects.count == 1, !hasAddedAggregate {
+      combineGroups(of: tree.root.selects[0])
+    }
+    let outerJoins = isAdHoc ? selects.filter(needsLeftJoins) : []
+    guard edits.count > 0 || !outerJoins.isEmpty else { return nil }
     for select in selects where select.query !== tree.root { keepColumnNames(of: select) }
+    // This rule repeats edited text, so it comes last, and inner statements come first.
+    outerJoins.sorted { $0.query.range.count < $1.query.range.count }.forEach(useLeftJoins)
     return edits.result
   }
 

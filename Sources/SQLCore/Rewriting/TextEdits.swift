@@ -36,11 +36,23 @@ struct TextEdits {
   /// Adds text after a token and after all expressions that end there.
   mutating func append(_ text: String, after token: Int) { wrap(-1...token, "", text) }
 
-  /// Returns the edited text of an expression.
+  /// Replaces the tokens and the edits within them. Text that was appended after the last token stays.
+  mutating func replace(_ range: ClosedRange<Int>, with text: String) {
+    for token in range {
+      replace(token, with: token == range.lowerBound ? text : "")
+      starting[token]?.removeAll { $0.range.upperBound <= range.upperBound }
+      ending[token]?.removeAll {
+        $0.range.lowerBound >= range.lowerBound || token < range.upperBound
+      }
+    }
+  }
+
+  /// Returns the edited text of an expression or a source.
   func render(_ range: ClosedRange<Int>) -> String {
     func inside(_ wrappers: [Wrapper]?) -> [Wrapper] {
       (wrappers ?? []).filter {
-        $0.range.lowerBound >= range.lowerBound && $0.range.upperBound <= range.upperBound
+        $0.range.lowerBound >= range.lowerBound
+          ? $0.range.upperBound <= range.upperBound : $0.range.upperBound < range.upperBound
       }.sorted { ($0.range.count, $0.layer) < ($1.range.count, $1.layer) }
     }
     var parts: [String] = []

@@ -139,7 +139,7 @@ final class ValueChecks {
   }
 
   /// Returns the observations since the previous call. Call it before the scans forget their types.
-  func takeObservations() -> FieldObservations {
+  func takeObservations(keeping keeps: Bool) -> FieldObservations {
     var observations = FieldObservations()
     observations.notes = notes
     for probe in probes {
@@ -171,7 +171,7 @@ final class ValueChecks {
         observations.fields[probe.label] = path
         observations.records = max(observations.records, probe.lookups)
       }
-      (probe.types, probe.lookups, probe.similarName) = ([], 0, nil)
+      if !keeps { (probe.types, probe.lookups, probe.similarName) = ([], 0, nil) }
     }
     return observations
   }

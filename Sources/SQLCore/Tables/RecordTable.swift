@@ -172,6 +172,7 @@ private struct RecordCursor {
         scanner.pointee.slots[slot].types.insert(.bigNumber)
       case .real where json.count > 18 && JSONNumber.significantDigits(of: json) > 17:
         scanner.pointee.slots[slot].types.insert(.roundedNumber)
+      case .text: scanner.pointee.slots[slot].hasReadText = true
       default: break
       }
       value.setResult(of: context)

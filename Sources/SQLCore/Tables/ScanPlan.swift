@@ -87,6 +87,15 @@ final class ScanPlan {
     info.pointee.estimatedCost = 1e6 * (0.6 + 0.4 / Double(1 + 2 * constraints.count))
   }
 
+  /// The types that a slot has had. Text counts only if it was read or could have been compared by an index.
+  func types(ofSlot slot: Int) -> FieldScanner.Types {
+    let (types, hasReadText) = (
+      scanner.pointee.slots[slot].types, scanner.pointee.slots[slot].hasReadText
+    )
+    return hasReadText || !types.contains(.number) || constraints.contains(where: \.isOnField)
+      ? types : types.subtracting(.text)
+  }
+
   deinit {
     slotOfField.deallocate()
     scanner.pointee.free()

@@ -76,6 +76,8 @@ package protocol StatementDelegate: AnyObject, Sendable {
   func close(_ scan: TableScan)
   /// Receives the column names, once and before any row.
   func columns(_ names: [String])
+  /// Receives the warnings so far, before the first rows of a statement that is still running.
+  func earlyWarnings(_ warnings: [String])
   /// Receives complete encoded rows. The statement continues when `resume` is called.
   func rows(_ encoded: ByteBuffer, count: Int, resume: @escaping @Sendable () -> Void)
   /// The last call, unless the statement has been cancelled.
