@@ -95,6 +95,9 @@ enum Routes {
       "GET", "/v1/queries/{query}", "getQuery", async: QueryHandlers(.query).get, .refreshesCatalog,
       on: .query, needs: .manageQueries),
     Route(
+      "PATCH", "/v1/queries/{query}", "changeQuery", async: QueryHandlers(.query).patch,
+      .refreshesCatalog, on: .query, needs: .manageQueries),
+    Route(
       "DELETE", "/v1/queries/{query}", "deleteQuery", async: QueryHandlers(.query).delete,
       .refreshesCatalog, on: .query, needs: .manageQueries),
     Route(
@@ -118,6 +121,9 @@ enum Routes {
     Route(
       "GET", "/v1/views/{view}", "getView", async: QueryHandlers(.view).get, .refreshesCatalog,
       on: .view, needs: .anyOfViews),
+    Route(
+      "PATCH", "/v1/views/{view}", "changeView", async: QueryHandlers(.view).patch,
+      .refreshesCatalog, on: .view, needs: .manageQueries),
     Route(
       "DELETE", "/v1/views/{view}", "deleteView", async: QueryHandlers(.view).delete,
       .refreshesCatalog, on: .view, needs: .manageQueries),

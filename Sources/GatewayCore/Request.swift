@@ -176,7 +176,7 @@ package final class Request {
     let decoded = PercentCoding.decoded(text(of: headInfo.match.first!), plusIsSpace: false)
     guard let decoded, decoded.hasPrefix(SignedTokenRules.holderPrefix) else { return try name() }
     // The name can be given as `created_by` shows it, or with the subject as the JWT has it.
-    if decoded.utf8.allSatisfy((33...126).contains) { return decoded }
+    if decoded.utf8.allSatisfy({ (33...126).contains($0) }) { return decoded }
     return SignedTokenRules.holder(
       ofSubject: String(decoded.dropFirst(SignedTokenRules.holderPrefix.count)))
   }

@@ -1,8 +1,45 @@
-// Creates, resets and resumes continuous queries and views.
+// Creates, changes, resets and resumes continuous queries and views.
 import Engine
 import Wire
 
 extension Queries {
+  package convenience init(
+    engine: Engine, runner: any ContinuousRunner, clock: any TimeSource,
+    tuning: QueryTuning = QueryTuning(),
+    warn: @escaping @Sendable (String) -> Void
+  ) {
+    let adopt: Adoption = { view, executor, then in
+      guard let (next, first) = StoredSettings(of: view)?.replacement else { return then() }
+      var draft = QueryDraft(
+        settings: StoredSettings(next).document, inputs: [], into: nil, deadLetter: next.deadLetter,
+        client: view.createdBy)
+      draft.keptInputs = Array(view.spec.inputs[first...])
+      engine.change(view, to: draft, on: executor) { _ in then() }
+    }
+    self.init(
+      engine: engine, runner: runner, clock: clock, tuning: tuning, adoptReplacement: adopt,
+      warn: warn)
+  }
+
+  /// Applies settings that keep the state.
+  /// - Parameter plan: Set if `settings` has a new pending statement.
+  package func change(
+    _ query: ContinuousQuery, to settings: StoredSettings, building plan: ContinuousPlan?,
+    client: String?,
+    on executor: any Executor, reply: @escaping CatalogReply<ContinuousQuery>
+  ) {
+    var changed = QueryDraft(
+      settings: settings.document, inputs: [], into: nil, deadLetter: settings.current.deadLetter,
+      client: client)
+    changed.keptInputs =
+      settings.replacement != nil && plan == nil ? query.spec.inputs : Array(query.currentInputs)
+    if let plan, let next = settings.replacement?.settings {
+      if let error = misusedView(in: plan) { return executor.execute { reply(.failure(error)) } }
+      changed.inputs = draft(next, plan, client).inputs
+    }
+    engine.change(query, to: changed, on: executor, reply: reply)
+  }
+
   /// Creates the query or view, or checks that the existing one has the same settings.
   package func ensure(
     _ kind: ContinuousQuery.Kind, _ name: String, _ settings: QuerySettings, _ plan: ContinuousPlan,
@@ -12,16 +49,31 @@ extension Queries {
     if let error = misusedView(in: plan) { return executor.execute { reply(.failure(error)) } }
     engine.ensureQuery(
       kind, name, draft(settings, plan, client), createOnly: createOnly,
-      differences: { settings.differences(from: $0.spec.settings) }, on: executor, reply: reply)
+      differences: {
+        settings.adopting(plan).differences(
+          from: $0.spec.settings["replacement"] ?? $0.spec.settings)
+      }, on: executor
+    ) { [self] result in
+      guard plan.usesPanes, case .failure(let error) = result, error.unsupportedFeature != nil
+      else { return reply(result) }
+      // During a rolling upgrade, the window stores its records as earlier versions do.
+      var plan = plan
+      plan.usesPanes = false
+      ensure(
+        kind, name, settings, plan, createOnly: createOnly, client: client, on: executor,
+        reply: reply)
+    }
   }
 
   /// Starts over from `start` with an empty state, and with the streams that now have the names in the statement.
+  /// A pending statement takes the place of the current one.
   package func reset(
     _ query: ContinuousQuery, ifRevision: Revision?, client: String? = nil,
     on executor: any Executor,
     reply: @escaping CatalogReply<ContinuousQuery>
   ) {
-    guard let settings = try? QuerySettings(query.spec.settings, kind: query.kind) else {
+    guard let settings = StoredSettings(of: query).map({ $0.replacement?.settings ?? $0.current })
+    else {
       return executor.execute {
         reply(.failure(.failed("the settings cannot be read", applied: .no)))
       }
@@ -58,7 +110,7 @@ extension Queries {
   {
     let now = services.clock.now
     return QueryDraft(
-      settings: settings.document,
+      settings: StoredSettings(settings.adopting(plan)).document,
       inputs: plan.inputs.map { ($0.stream, settings.start(of: $0, now: now)) },
       into: settings.into,
       deadLetter: settings.deadLetter, client: client)

@@ -10,6 +10,10 @@ import Wire
 package final class Queries: Sendable {
   package let services: QueryServices
   package let placement: QueryPlacement
+  /// Makes a view's pending statement its current one in the catalog, and calls `then` on any thread.
+  package typealias Adoption =
+    @Sendable (ContinuousQuery, any Executor, _ then: @escaping @Sendable () -> Void) -> Void
+  let adoptReplacement: Adoption
 
   package var engine: Engine { services.engine }
   package var runner: any ContinuousRunner { services.runner }
@@ -17,11 +21,14 @@ package final class Queries: Sendable {
   /// - Parameter warn: Writes a warning to the server's log, on any thread.
   package init(
     engine: Engine, runner: any ContinuousRunner, clock: any TimeSource,
-    tuning: QueryTuning = QueryTuning(), warn: @escaping @Sendable (String) -> Void
+    tuning: QueryTuning = QueryTuning(), adoptReplacement: @escaping Adoption,
+    warn: @escaping @Sendable (String) -> Void
   ) {
     services = QueryServices(
       engine: engine, runner: runner, clock: clock, tuning: tuning, warn: warn)
     placement = QueryPlacement(services)
+    self.adoptReplacement = adoptReplacement
+    services.owner.queries = self
   }
 
   /// Starts all existing queries and views, and watches for changes.
@@ -56,12 +63,16 @@ package final class Queries: Sendable {
     _ settings: QuerySettings, on executor: any Executor,
     reply: @escaping @Sendable (Result<ContinuousPlan, SQLError>) -> Void
   ) {
-    runner.validate(settings.definition) { result in executor.execute { reply(result) } }
+    var definition = settings.definition
+    if definition.kind == .view {
+      definition.views = engine.queries(.view, prefix: "", after: nil, limit: .max).map(\.name)
+    }
+    runner.validate(definition) { result in executor.execute { reply(result) } }
   }
 
   /// A view's stream repeats a row whenever it changes, so aggregating or windowing it would count rows many times.
   package func misusedView(in plan: ContinuousPlan) -> CatalogError? {
-    let sources = plan.inputs.filter { $0.role != .latest }.map(\.stream)
+    let sources = plan.inputs.filter { $0.role != .latest && !$0.isTable }.map(\.stream)
     guard let name = sources.first(where: { engine.stream(named: $0)?.view != nil }) else {
       return nil
     }
@@ -69,9 +80,9 @@ package final class Queries: Sendable {
     guard plan.kind == .view || plan.usesEventTime || isAlsoJoined else { return nil }
     return .invalid(
       field: "sql",
-      reason: "\"\(name)\" is a view, and its changes cannot feed a view, a window, an interval "
-        + "join or a join with itself. Read the view's own input, or join it with "
-        + "{\"latest\":true}."
+      reason: "\"\(name)\" is a view, and its changes cannot feed a window, an interval join "
+        + "or a join with itself. Read the view's own input, join it with {\"latest\":true}, or "
+        + "aggregate its rows with \"tables\":[\"\(name)\"]."
     )
   }
 
@@ -113,6 +124,28 @@ package final class Queries: Sendable {
         query.stateSize.bytes = summary.stateBytes
       }
       reply(summaries)
+    }
+  }
+
+  /// Replies on `executor` with a summary that has the query's position, or with nil if its node does not respond.
+  func positions(
+    of query: ContinuousQuery, on executor: any Executor,
+    reply: @escaping @Sendable (QuerySummary?) -> Void
+  ) {
+    guard case .node(let node) = engine.home(of: query.journal) else {
+      return placement.withRunner(of: query) { [placement] _ in
+        let summary = placement.summary(of: query, withPosition: true)
+        executor.execute { reply(summary) }
+      }
+    }
+    let call = SummaryCall(incarnations: [query.incarnation], preloads: false, wantsPositions: true)
+    engine.callQueries(on: node, call.encoded, within: .seconds(2), on: executor) { result in
+      let ofOldNode = QuerySummary(
+        state: .running, isLoading: false, stateBytes: 0, position: UpstreamPosition())
+      reply(
+        (try? result.get()).flatMap {
+          $0.readableBytes == 0 ? ofOldNode : SummaryCall.decodeResult($0)[query.incarnation]
+        })
     }
   }
 
@@ -172,12 +205,35 @@ package final class Queries: Sendable {
 
   /// Reads rows of a view, on any node. A snapshot is lost if the view restarts, and the next page then has other
   /// `changes`.
-  /// - Parameter fresh: Whether to wait until the view includes every record that was appended before this call.
+  /// - Parameter fresh: Whether to wait until the view includes every record that was appended before this call,
+  ///   also to the inputs of the queries and views that feed it.
   package func rows(
     of view: ContinuousQuery, _ request: RowsRequest, fresh: Bool, on executor: any Executor,
     reply: @escaping @Sendable (Result<ViewRows, RowsFailure>) -> Void
   ) {
-    placement.rows(of: view, request, isFresh: fresh, on: executor, reply: reply)
+    let upstream = fresh ? Pipeline(engine: engine).upstream(of: view.drivingInputs) : []
+    guard !upstream.isEmpty else {
+      return placement.rows(of: view, request, isFresh: fresh, on: executor, reply: reply)
+    }
+    let (clock, limit) = (services.clock, services.tuning.readWaitMax)
+    let deadline = clock.monotonic + limit
+    executor.run { [self] in
+      UpstreamWait(for: upstream, self, on: executor) {
+        clock.monotonic < deadline
+      } reply: { [placement] outcome in
+        guard !outcome.isTimedOut else {
+          let reason =
+            "A query or view that feeds this view did not catch up within "
+            + "\(DurationText.format(limit)). Check their states and lags."
+          return reply(.failure(.unavailable(reason)))
+        }
+        placement.rows(of: view, request, isFresh: true, on: executor) { result in
+          guard case .success(var page) = result else { return reply(result) }
+          page.hasStoppedUpstream = outcome.hasStoppedQuery
+          reply(.success(page))
+        }
+      }.start()
+    }
   }
 
   package func release(snapshot: Int, of view: ContinuousQuery, on executor: any Executor) {
@@ -205,7 +261,11 @@ package final class Queries: Sendable {
         var starts: [(offsets: [Offset], isSeeded: Bool)] = []
         for (index, result) in results.enumerated() {
           starts.append(
-            (try result.get(), plan.inputs[index].role == .latest && streams[index].view != nil))
+            (
+              try result.get(),
+              (plan.inputs[index].role == .latest || plan.inputs[index].isTable)
+                && streams[index].view != nil
+            ))
         }
         let source = StepSource(
           settings.definition, plan, streams: streams, at: InputPosition(starts: starts),

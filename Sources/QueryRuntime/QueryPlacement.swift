@@ -134,7 +134,10 @@ package final class QueryPlacement: Sendable {
     let queries = engine.allQueries.filter { wanted.contains($0.incarnation) }
     guard call.preloads, !queries.isEmpty else {
       return reply(
-        Dictionary(uniqueKeysWithValues: queries.map { ($0.incarnation, summary(of: $0)) }))
+        Dictionary(
+          uniqueKeysWithValues: queries.map {
+            ($0.incarnation, summary(of: $0, withPosition: call.wantsPositions))
+          }))
     }
     let all = JoinAll<QuerySummary>(queries.count) { summaries in
       reply(Dictionary(uniqueKeysWithValues: zip(queries.map(\.incarnation), summaries)))
@@ -144,10 +147,31 @@ package final class QueryPlacement: Sendable {
     }
   }
 
-  func summary(of query: ContinuousQuery) -> QuerySummary {
+  func summary(of query: ContinuousQuery, withPosition: Bool) -> QuerySummary {
     let status = status(of: query) ?? QueryStatus()
     return QuerySummary(
-      state: status.state, isLoading: status.isLoading, stateBytes: query.stateSize.bytes)
+      state: status.state, isLoading: status.isLoading, stateBytes: query.stateSize.bytes,
+      keyColumn: status.keyColumn, position: withPosition ? position(of: query, status) : nil)
+  }
+
+  private func position(of query: ContinuousQuery, _ status: QueryStatus) -> UpstreamPosition? {
+    guard let tables = status.position?.tables.prefix(query.currentInputs.count),
+      tables.allSatisfy({ $0.seed == nil }),
+      status.planner != nil || status.state.isStale
+    else { return nil }
+    var report = UpstreamPosition(offsets: tables.map(\.offsets))
+    let shards = query.spec.inputs.map { engine.stream(of: $0.stream)?.shards ?? [] }
+    guard var planner = status.planner,
+      shards.map(\.count) == planner.position.tables.map(\.offsets.count)
+    else {
+      if query.usesEventTime { report.horizon = .min }
+      return report
+    }
+    planner.noteClosed(shards)
+    planner.addTimes(
+      to: &report, shards.map { $0.map(\.tail) },
+      now: .init(monotonic: services.clock.monotonic, wall: services.clock.now))
+    return report
   }
 
   /// Whether a planned move to this node is waiting for space on its disk.
@@ -211,7 +235,8 @@ package final class QueryPlacement: Sendable {
         return reply(.failure(.unavailable(reason)))
       }
       executor.schedule(after: .milliseconds(20)) { [self] in
-        rows(of: view, request, isFresh: isFresh, until: deadline, on: executor, reply: reply)
+        let current = engine.output(of: view)?.view ?? view
+        rows(of: current, request, isFresh: isFresh, until: deadline, on: executor, reply: reply)
       }
     }
   }
@@ -265,23 +290,25 @@ package final class QueryPlacement: Sendable {
   private func readHere(
     _ view: ContinuousQuery, _ request: RowsRequest, isFresh: Bool, reply: @escaping RowsReply
   ) {
-    // Only the source counts, because a change of a lookup table does not change any row.
-    let use = isFresh ? view.spec.inputs.first?.stream : nil
-    let source = use.flatMap(engine.stream(of:))
-    if let use, source == nil {
+    let uses = isFresh ? view.drivingInputs : []
+    let shards = uses.map { $0.flatMap(engine.stream(of:))?.shards ?? [] }
+    for case (let use?, true) in zip(uses, shards.map(\.isEmpty)) {
       return reply(.failure(.stopped("The view's input stream \"\(use.name)\" was deleted.")))
     }
-    engine.refresh(source?.shards ?? [], on: view.journal.executor) { [self] error in
+    engine.refresh(shards.flatMap { $0 }, on: view.journal.executor) { [self] error in
       if let error {
         return reply(.failure(.unavailable("The tail of the view's input is unknown: \(error).")))
       }
-      let tails = source.map { [$0.shards.map(\.tail)] } ?? []
+      let tails = shards.map { $0.map(\.tail) }
       withRunner(of: view) { runner in
         guard let runner else {
           return reply(
             .failure(
               view.journal.isRemoved
                 ? .notFound : .interrupted("The view is starting or moving to another node.")))
+        }
+        guard runner.query.statementNumber == view.statementNumber || !isFresh else {
+          return reply(.failure(QueryRunner.statementChanged))
         }
         runner.read(RowReads.Read(request: request, tails: tails, reply: reply))
       }

@@ -40,6 +40,8 @@ final class QueryRun {
   var skipped: (String) -> Void = { _ in }
   /// Receives the result of each committed step.
   var stepped: (StepResult, QueryCounts) -> Void = { _, _ in }
+  /// Called between steps while the run is at most a second behind its inputs.
+  var caughtUp: (() -> Void)?
   /// The input or window to skip. It is cleared when it has been used or the run has caught up.
   var skip: QueryFailure.Skip?
   /// The approximate size of the input of the next step.
@@ -50,12 +52,14 @@ final class QueryRun {
   /// The end of the journal's part that `progress` includes.
   private var journalEnd = Offset.zero
   private(set) var plan: ContinuousPlan?
+  /// The planner as of the last commit.
+  private(set) var planner: StepPlanner?
   private(set) var size = StateSize()
   /// Whether a step has been committed. Until then a view without GROUP BY may lack its row.
   private(set) var hasStepped = false
 
   private let query: ContinuousQuery
-  private let settings: QuerySettings
+  private let settings: StoredSettings
   private let services: QueryServices
   private let readRows: StepSource.RowsReader
   private let executor: any Executor
@@ -78,7 +82,7 @@ final class QueryRun {
   private var engine: Engine { services.engine }
 
   init(
-    _ query: ContinuousQuery, _ settings: QuerySettings, services: QueryServices,
+    _ query: ContinuousQuery, _ settings: StoredSettings, services: QueryServices,
     readRows: @escaping StepSource.RowsReader
   ) {
     self.query = query
@@ -208,13 +212,9 @@ final class QueryRun {
   }
 
   private func initialProgress() -> QueryProgress {
-    let starts = query.spec.inputs.map { input in
-      let isLatest = settings.definition.joins.contains {
-        $0.kind == .latest && $0.stream == input.stream.name
-      }
-      return (input.start, isLatest && engine.stream(of: input.stream)?.view != nil)
-    }
-    return QueryProgress(generation: query.spec.generation, input: InputPosition(starts: starts))
+    QueryProgress(
+      generation: query.spec.generation,
+      input: settings.position(of: query, continuing: nil, engine))
   }
 
   private func load(_ progress: QueryProgress, then: @escaping (QueryRun) -> Void) {
@@ -237,7 +237,22 @@ final class QueryRun {
     }
   }
 
-  private func ready(_ progress: QueryProgress) {
+  /// Warns about aggregates and lookups that take the changes of a view or table for events.
+  private func checkChangeData() {
+    guard let known = plan else { return }
+    for (input, bound) in zip(known.inputs, query.spec.inputs)
+    where !input.isTable && (query.kind == .view || input.role == .latest)
+      && engine.stream(of: bound.stream)?.view == nil
+      && Pipeline(engine: engine).carriesChanges(bound.stream)
+    {
+      plan?.warnings.append(input.undeclaredTableWarning("has the changes of a view or table"))
+    }
+  }
+
+  private func ready(_ stored: QueryProgress) {
+    var progress = stored
+    progress.input = settings.position(of: query, continuing: stored.input, engine)
+    checkChangeData()
     let shards = query.spec.inputs.map(\.start.count)
     guard plan?.inputs.map(\.stream) == query.spec.inputs.map(\.stream.name),
       progress.input.tables.map(\.offsets.count) == shards
@@ -310,9 +325,15 @@ final class QueryRun {
       case .failed(let failure): fail(QueryFailure(failure))
       case .caughtUp:
         (phase, skip) = (.idle, nil)
+        reportIfCaughtUp()
         source?.wait { [weak self] in self?.proceed() }
       }
     }
+  }
+
+  func reportIfCaughtUp() {
+    guard let caughtUp, hasStepped, let time = source?.planner.completeUntil else { return }
+    if phase == .idle || time > services.clock.now.milliseconds - 1000 { caughtUp() }
   }
 
   private func makeSource(at position: InputPosition) throws(QueryFailure) -> StepSource? {
@@ -369,6 +390,10 @@ final class QueryRun {
     phase = .evaluating
     var step = planned
     step.skipsFailedWindow = skip == .window
+    if query.kind == .query, plan?.usesEventTime == false, query.spec.inputs[0].start.count > 1 {
+      step.outputTime = Pipeline(engine: engine).downstreamTime(of: query)
+    }
+    reportIfCaughtUp()
     if hasStepped {
       step.sweep = progress.state.sweepRequest(
         stateBytes: size.bytes, lastStepBytes: lastStepBytes, services.tuning)
@@ -504,6 +529,7 @@ final class QueryRun {
       reply: resume { run, error in if let error { run.fail(QueryFailure(error)) } })
     (self.progress, size, phase, hasStepped) = (progress, result.size, .idle, true)
     journalEnd = log?.journal.latest?.upperBound ?? journalEnd
+    planner = source?.planner
     // A step that wrote nothing does not show that a quota has room.
     if lastStepBytes > 0 { stepBytes = min(2 * stepBytes, services.tuning.stepBytes) }
     if !skips.isEmpty, skip != .gap { skip = nil }

@@ -15,6 +15,7 @@ package final class QueryRunner {
   private static let shortageChecksMax = 60
   /// A query that has just moved may fail a few times while its shards follow.
   private static let arrivalRetriesMax = 4
+  static let statementChanged = RowsFailure.interrupted("The view's statement has just changed.")
 
   private(set) var query: ContinuousQuery
   let reads: RowReads
@@ -32,6 +33,7 @@ package final class QueryRunner {
   /// The number of consecutive runs that ended with a temporary error.
   private var retries = 0
   private var retryTimer: ScheduledJob?
+  private var isAdopting = false
   private var lastSkip: String?
   private var lastRejection: String?
 
@@ -53,7 +55,7 @@ package final class QueryRunner {
   /// Replaces the current run.
   func start(withSmallSteps: Bool = false) {
     endRun()
-    guard let settings = try? QuerySettings(query.spec.settings, kind: query.kind) else {
+    guard let settings = StoredSettings(of: query) else {
       return ended(.unreadableSettings)
     }
     let run = QueryRun(query, settings, services: services, readRows: readRows)
@@ -67,6 +69,7 @@ package final class QueryRunner {
     run.failed = { [weak self] in self?.ended($0) }
     run.skipped = { [weak self] in self?.skipped($0) }
     run.stepped = { [weak self] in self?.stepped($0, $1) }
+    if settings.replacement != nil { run.caughtUp = { [weak self] in self?.adoptReplacement() } }
     run.setStepping(isStepping)
     changed()
     run.start()
@@ -74,8 +77,11 @@ package final class QueryRunner {
 
   func update(to now: ContinuousQuery) {
     let isReset = now.spec.generation != query.spec.generation
+    let isChanged = now.spec.settings != query.spec.settings
+    // The tails of waiting reads belong to the inputs of the previous statement.
+    if now.statementNumber != query.statementNumber { reads.failAll(Self.statementChanged) }
     query = now
-    guard isReset else {
+    guard isReset || isChanged else {
       run?.setStepping(isStepping)
       return changed()
     }
@@ -83,6 +89,19 @@ package final class QueryRunner {
     (lastSkip, lastRejection) = (nil, nil)
     standby.take()?.close()
     start()
+  }
+
+  /// Has the catalog make the pending statement the current one, which starts a new run.
+  private func adoptReplacement() {
+    guard !isAdopting, let queries = services.owner.queries else { return }
+    isAdopting = true
+    let retry = executor.confine { [weak self] (_: Void) in
+      self?.isAdopting = false
+      self?.run?.reportIfCaughtUp()
+    }
+    queries.adoptReplacement(query, executor) { [executor] in
+      executor.schedule(after: .milliseconds(500)) { retry(()) }
+    }
   }
 
   /// Continues after a failure, or retries at once after a temporary error.
@@ -202,6 +221,8 @@ package final class QueryRunner {
   private func changed() {
     if let run, let progress = run.progress {
       show(progress, run.size, run.plan, warnings: run.warnings)
+      status.planner = run.planner
+      status.keyColumn = run.hasStepped || query.statementNumber == 0 ? run.plan?.keyColumn : nil
       if !isStepping { (retries, setback) = (0, nil) }
     } else if case .loaded(let progress, let opening) = standby?.phase {
       show(progress, opening.size, opening.plan, warnings: opening.plan.warnings)
@@ -262,6 +283,8 @@ package final class QueryRunner {
     let (stop, state) = (standstill, status.state)
     if let session = run?.readableSession, let position = run?.progress?.input {
       let isCurrent = run?.hasStepped == true || stop != nil
+      // The first step switches to the rows of a new statement.
+      guard isCurrent || query.statementNumber == 0 || state.isStale else { return }
       reads.serve(from: session, in: state, at: isCurrent ? position : nil, stoppedBecause: stop)
     } else if let session = standby?.session {
       reads.serve(from: session, in: state, at: nil, stoppedBecause: stop)

@@ -29,8 +29,20 @@ package struct QueryServices: Sendable {
   package let clock: any TimeSource
   let tuning: QueryTuning
   let totals = QueryTotals()
+  let owner = QueriesReference()
   /// Writes a warning to the server's log.
   let warn: @Sendable (String) -> Void
+}
+
+/// Lets a query reach the others without keeping them alive.
+final class QueriesReference: Sendable {
+  private struct Weak { weak var queries: Queries? }
+  private let value = Mutex(Weak())
+
+  var queries: Queries? {
+    get { value.withLock { $0.queries } }
+    set { value.withLock { $0.queries = newValue } }
+  }
 }
 
 /// Counts the work of all queries and views since the server started.

@@ -12,16 +12,20 @@ package struct QuerySettings: Sendable, Equatable {
     package var reason: String
   }
 
-  package private(set) var definition: ContinuousDefinition
+  package internal(set) var definition: ContinuousDefinition
   package private(set) var start = SubscriptionStart.earliest
   /// Nil for a view.
   package private(set) var into: String?
   package private(set) var deadLetter: String?
+  /// Whether the statement has a top list, which only its plan shows.
+  var hasTopList = false
+  private var hasDefaultIdle = true
 
   /// Ten years, which keeps every sum of times and durations far from overflow.
   private static let durationMax = Duration.seconds(3650 * 86_400)
   private static let joinsMax = 16
-  private static let sharedFields = ["sql", "start", "join", "dead_letter"]
+  private static let sharedFields = ["sql", "start", "join", "tables", "dead_letter"]
+  private static let viewFields = ["keep", "per"]
   private static let queryFields = ["into", "key", "window", "time", "lateness", "idle"]
 
   /// - Parameter kind: Nil for a preview or live statement, which may have the fields of both kinds.
@@ -29,14 +33,18 @@ package struct QuerySettings: Sendable, Equatable {
     let own: [String] =
       switch kind {
       case .query: Self.queryFields
-      case .view: ["keep"]
-      case nil: Self.queryFields + ["keep"]
+      case .view: Self.viewFields
+      case nil: Self.queryFields + Self.viewFields
       }
     let fields = try Fields(body, at: "", allowing: Self.sharedFields + own)
     guard let sql = try fields.text("sql") else { throw fields.missing("sql") }
     definition = ContinuousDefinition(kind: kind.map { $0 == .view ? .view : .query }, sql: sql)
     definition.joins = try Self.joins(in: fields)
     definition.window = try Self.window(in: fields)
+    definition.windowFilter = try fields.object("window", allowing: nil)?.text("where")
+    definition.usesPanes = definition.window != nil
+    definition.tables = try fields.names("tables")
+    definition.per = try fields.names("per")
     definition.time = try Self.time(in: fields)
     definition.key = try fields.text("key")
     definition.keepMilliseconds = try fields.milliseconds("keep", atLeast: 1)
@@ -45,6 +53,9 @@ package struct QuerySettings: Sendable, Equatable {
     }
     if body["idle"] != nil {
       definition.idleMilliseconds = try fields.milliseconds("idle", atLeast: 1)
+      hasDefaultIdle = false
+    } else if definition.time != nil {
+      definition.idleMilliseconds = ContinuousDefinition.producerIdleMilliseconds
     }
     if let text = try fields.text("start") {
       guard let start = SubscriptionStart(text) else {
@@ -75,7 +86,8 @@ package struct QuerySettings: Sendable, Equatable {
     }
     var joins: [ContinuousDefinition.Join] = []
     for table in tables.names.sorted() {
-      let entry = try tables.object(table, allowing: ["latest", "before", "after", "stream"])
+      let entry = try tables.object(
+        table, allowing: ["latest", "before", "after", "stream", "immediate"])
       let (before, after) = (try entry?.milliseconds("before"), try entry?.milliseconds("after"))
       let latest = entry?["latest"] ?? false
       guard let entry, latest == .bool(before == nil && after == nil) else {
@@ -87,13 +99,30 @@ package struct QuerySettings: Sendable, Equatable {
           table: table, stream: try entry.name("stream", isValid: ResourceName.isStream),
           kind: latest == true
             ? .latest : .interval(beforeMilliseconds: before ?? 0, afterMilliseconds: after ?? 0)))
+      guard let isImmediate = (entry["immediate"] ?? false).asBool, !isImmediate || latest == false
+      else {
+        throw entry.invalid("immediate", "must be a boolean, and applies only to an interval")
+      }
+      joins[joins.count - 1].isImmediate = isImmediate
     }
     return joins
   }
 
   private static func window(in fields: Fields) throws(Fault) -> ContinuousDefinition.Window? {
-    guard let window = try fields.object("window", allowing: ["size", "every", "gap", "by"]) else {
+    guard
+      let window = try fields.object(
+        "window", allowing: ["size", "every", "gap", "by", "zone", "where"])
+    else {
       return nil
+    }
+    let (size, zone) = (window["size"]?.asString, try window.text("zone"))
+    if zone != nil || ["w", "mo", "y"].contains(size?.drop(while: \.isNumber)) {
+      guard let size, ["every", "gap", "by"].allSatisfy({ window[$0] == nil }) else {
+        throw fields.invalid(
+          "window",
+          "follows the calendar, so it needs \"size\" and cannot have \"every\", \"gap\" or \"by\"")
+      }
+      return .calendar(size: size, zone: zone ?? "UTC")
     }
     switch (
       try window.milliseconds("size", atLeast: 1), try window.milliseconds("every", atLeast: 1),
@@ -130,20 +159,26 @@ package struct QuerySettings: Sendable, Equatable {
       if case .interval(let before, let after) = join.kind {
         entry = ["before": text(before), "after": text(after)]
       }
+      if join.isImmediate { entry["immediate"] = true }
       if join.stream != join.table { entry["stream"] = .string(join.stream) }
       return (join.table, JSONValue.object(entry))
     }
     if !joins.isEmpty { members.append(("join", .object(JSONObject(joins)))) }
-    switch definition.window {
-    case .fixed(let size, let every) where size == every:
-      members.append(("window", ["size": text(size)]))
-    case .fixed(let size, let every):
-      members.append(("window", ["size": text(size), "every": text(every)]))
-    case .session(let gap, let by?):
-      members.append(("window", ["gap": text(gap), "by": .string(by)]))
-    case .session(let gap, nil): members.append(("window", ["gap": text(gap)]))
-    case nil: break
+    for (name, names) in [("tables", definition.tables), ("per", definition.per)]
+    where !names.isEmpty {
+      members.append((name, .array(names.map(JSONValue.string))))
     }
+    var window: JSONObject? =
+      switch definition.window {
+      case .fixed(let size, let every) where size == every: ["size": text(size)]
+      case .fixed(let size, let every): ["size": text(size), "every": text(every)]
+      case .session(let gap, let by?): ["gap": text(gap), "by": .string(by)]
+      case .session(let gap, nil): ["gap": text(gap)]
+      case .calendar(let size, let zone): ["size": .string(size), "zone": .string(zone)]
+      case nil: nil
+      }
+    if let filter = definition.windowFilter { window?["where"] = .string(filter) }
+    if let window { members.append(("window", .object(window))) }
     switch definition.time {
     case .all(let expression): members.append(("time", .string(expression)))
     case .perTable(let expressions):
@@ -153,7 +188,7 @@ package struct QuerySettings: Sendable, Equatable {
       members.append(("time", .object(JSONObject(sorted))))
     case nil: break
     }
-    let usesEventTime = definition.window != nil || definition.joins.contains { $0.kind != .latest }
+    let usesEventTime = definition.usesEventTime
     if usesEventTime
       || definition.latenessMilliseconds != ContinuousDefinition.defaultLatenessMilliseconds
     {
@@ -172,7 +207,11 @@ package struct QuerySettings: Sendable, Equatable {
   /// The names of the fields in which a stored document differs from these settings.
   package func differences(from stored: JSONValue) -> [String] {
     let document = document
-    return (Self.sharedFields + Self.queryFields + ["keep"]).filter { document[$0] != stored[$0] }
+    // Version 0.2 stored this default, and the request that created such a query must still match it.
+    let hasFormerIdle = hasDefaultIdle && stored["idle"] == "5s"
+    return (Self.sharedFields + Self.queryFields + Self.viewFields).filter {
+      document[$0] != stored[$0] && !($0 == "idle" && hasFormerIdle)
+    }
   }
 
   /// Where to start reading an input. A joined table also needs the records from before the first source record.
@@ -241,6 +280,15 @@ package struct QuerySettings: Sendable, Equatable {
         throw invalid(name, "is not a valid stream name. \(ResourceName.rule.dropLast())")
       }
       return text
+    }
+
+    /// Reads one name or an array of them, and returns them sorted and without repetitions.
+    func names(_ name: String) throws(Fault) -> [String] {
+      guard let value = self[name] else { return [] }
+      guard let names = value.asString.map({ [$0] }) ?? value.asTexts, names.count <= 32 else {
+        throw invalid(name, "must be a name, or an array of at most 32 names")
+      }
+      return Set(names).sorted()
     }
 
     func milliseconds(_ name: String, atLeast least: Int64 = 0) throws(Fault) -> Int64? {

@@ -48,6 +48,10 @@ package struct QueryStatus: Sendable {
   var isLoading = true
   /// Nil until the journal has been read.
   var position: InputPosition?
+  /// The planner as of the last commit on this node.
+  var planner: StepPlanner?
+  /// See `ContinuousPlan.keyColumn`. Nil until the rows are known to belong to the current statement.
+  var keyColumn: String?
   /// What the statement has seen since it started on this node.
   var fields = FieldObservations()
   /// The plan's warnings, and the latest skip and rejection.
@@ -73,6 +77,9 @@ package struct QuerySummary: Sendable {
   package var state: QueryStatus.State
   package var isLoading: Bool
   var stateBytes: Int
+  package var keyColumn: String?
+  /// Set on request, once the query knows its position and has the rows of the views that it reads.
+  var position: UpstreamPosition?
 }
 
 /// Estimates how many of the last thousand input records were rejected.

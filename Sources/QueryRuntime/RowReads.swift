@@ -11,6 +11,15 @@ package struct ViewRows: Sendable {
   package var changes: Offset
   /// The view's state at the time of the read.
   package var state = QueryStatus.State.running
+  /// Whether a query or view that feeds this one is stopped. Only a fresh read finds that out.
+  package var hasStoppedUpstream = false
+
+  /// The warning names no upstream query, because the client may not be allowed to see it.
+  package func warning(aboutView name: String) -> String? {
+    guard hasStoppedUpstream, !state.isStale else { return state.warning(aboutView: name) }
+    return "A query or view that feeds the view \"\(name)\" is paused or has failed, so its rows "
+      + "may be out of date."
+  }
 }
 
 package enum RowsFailure: Error, Sendable, Equatable {
@@ -76,7 +85,7 @@ final class RowReads {
     let all = waiting
     waiting = []
     for entry in all {
-      if entry.read.tails.isEmpty || position?.lag(behind: entry.read.tails) == 0 {
+      if entry.read.tails.isEmpty || position?.hasReached(entry.read.tails) == true {
         run(entry.read, in: session, state)
       } else if let stop {
         entry.read.reply(.failure(stop))

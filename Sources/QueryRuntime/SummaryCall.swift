@@ -10,11 +10,13 @@ struct SummaryCall {
   var incarnations: [UInt64]
   /// Whether the receiver is about to take these queries over. It then reports the progress of loading their state.
   var preloads: Bool
+  var wantsPositions = false
 
   var encoded: ByteBuffer {
     var buffer = ByteBuffer(integer: Self.prefix)
     let document: JSONValue = [
       "queries": .array(incarnations.map { "\($0)" }), "preload": .bool(preloads),
+      "positions": .bool(wantsPositions),
     ]
     document.write(into: &buffer)
     return buffer
@@ -26,6 +28,8 @@ struct SummaryCall {
       document["\(incarnation)"] = [
         "state": .string(summary.state.rawValue), "loading": .bool(summary.isLoading),
         "state_bytes": .int(summary.stateBytes),
+        "key_column": summary.keyColumn.map(JSONValue.string) ?? .null,
+        "position": summary.position?.document ?? .null,
       ]
     }
     return ByteBuffer(string: JSONValue.object(document).text())
@@ -39,7 +43,9 @@ struct SummaryCall {
       else { continue }
       summaries[incarnation] = QuerySummary(
         state: state, isLoading: value["loading"] == true,
-        stateBytes: Int(value["state_bytes"]?.asInteger ?? 0))
+        stateBytes: Int(value["state_bytes"]?.asInteger ?? 0),
+        keyColumn: value["key_column"]?.asString,
+        position: value["position"].flatMap { $0.isNull ? nil : UpstreamPosition($0) })
     }
     return summaries
   }
@@ -51,6 +57,8 @@ extension SummaryCall {
     guard buffer.readInteger() == Self.prefix, let document = try? JSONValue.parse(buffer),
       let texts = document["queries"]?.asTexts
     else { return nil }
-    self.init(incarnations: texts.compactMap { UInt64($0) }, preloads: document["preload"] == true)
+    self.init(
+      incarnations: texts.compactMap { UInt64($0) }, preloads: document["preload"] == true,
+      wantsPositions: document["positions"] == true)
   }
 }

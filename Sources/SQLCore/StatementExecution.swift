@@ -89,6 +89,9 @@ final class StatementRun {
     }
     // A view numbers its rows differently in a lookup, and these joins recognize a row by its offset.
     source.usesKeyIndex = !text.tokens.contains { $0.syntax == "right" || $0.syntax == "full" }
+    source.comparesExactly = !text.tokens.contains {
+      ["cast", "_offset", "_shard", "_time"].contains($0.text.asciiLowercased)
+    }
     let fields = StreamFields(of: text, source: source, open: open)
     defer { fields.close() }
     let statement = try CompiledStatement(

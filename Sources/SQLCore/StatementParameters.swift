@@ -81,7 +81,7 @@ struct StatementParameters {
     }
     let text = statement.text
     let firstUses = Dictionary(Self.numbers(in: text.tokens).map { ($1, $0) }) { min($0, $1) }
-    for index in 0..<Int(sqlite3_bind_parameter_count(target)) {
+    for index in 0..<min(count, Int(sqlite3_bind_parameter_count(target))) {
       let name = sqlite3_bind_parameter_name(statement.handle, Int32(index + 1)).map {
         String(cString: $0)
       }

@@ -17,6 +17,7 @@ struct QueriesCommand: ParsableCommand {
       """,
     subcommands: [
       ContinuousList<QueryKind>.self, ShowCommand<QueryKind>.self, QueriesCreate.self,
+      QueriesUpdate.self,
       DeleteCommand<QueryKind>.self, ActionCommand<PauseContinuous<QueryKind>>.self,
       ContinuousResume<QueryKind>.self, ContinuousReset<QueryKind>.self,
     ], defaultSubcommand: ContinuousList<QueryKind>.self)

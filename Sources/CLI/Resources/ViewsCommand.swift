@@ -14,7 +14,8 @@ struct ViewsCommand: ParsableCommand {
         millrace sql 'SELECT * FROM spend ORDER BY spent DESC LIMIT 10'
       """,
     subcommands: [
-      ContinuousList<ViewKind>.self, ShowCommand<ViewKind>.self, ViewsCreate.self, ViewsRows.self,
+      ContinuousList<ViewKind>.self, ShowCommand<ViewKind>.self, ViewsCreate.self, ViewsUpdate.self,
+      ViewsRows.self,
       ViewsGet.self, DeleteCommand<ViewKind>.self, ActionCommand<PauseContinuous<ViewKind>>.self,
       ContinuousResume<ViewKind>.self, ContinuousReset<ViewKind>.self,
     ], defaultSubcommand: ContinuousList<ViewKind>.self)
@@ -35,16 +36,11 @@ struct ViewsCreate: ClientCommand {
     discussion: ExitCodes.help)
 
   @OptionGroup var creation: ContinuousCreation
-  @Option(
-    help: ArgumentHelp("Remove rows that have not changed for this long.", valueName: "DURATION"))
-  var keep: String?
-  @OptionGroup(title: "Inputs") var inputs: InputFlags
+  @OptionGroup var flags: ViewFlags
   @OptionGroup var response: ResponseOptions
 
   func execute() throws(CommandError) {
-    var fields = try inputs.fields()
-    if let keep { fields["keep"] = DurationArgument.json(keep) }
-    try creation.create(ViewKind.self, fields, response)
+    try creation.create(ViewKind.self, flags.fields(), response)
   }
 }
 
@@ -65,6 +61,10 @@ struct RowReading: ParsableArguments {
 
   /// Warns if the response has rows that no longer follow the view's input.
   static func warnIfStale(_ response: Response, of name: String) -> Bool {
+    let warnings =
+      (try? JSONValue.parse(response["millrace-warnings"] ?? "[]"))?.asArray?.compactMap(\.asString)
+      ?? []
+    for warning in warnings { Messages.warning(warning) }
     guard let state = response["millrace-view-state"] else { return false }
     Messages.warning(
       "the rows may be out of date, because the view's state is \(state); see `millrace views "

@@ -84,9 +84,15 @@ struct QueryBinder: Sendable {
 
   /// Rejects outputs that are views, and outputs from which records would flow back into an input.
   private func checkConnections() throws(CatalogError) {
-    let inputs = Set(draft.inputs.map(\.stream))
+    let inputs = Set(draft.inputs.map(\.stream) + draft.keptInputs.map(\.stream.name))
     if kind == .view, inputs.contains(name) {
       throw .invalid(field: "sql", reason: "A view cannot read itself. Give the view another name.")
+    }
+    if kind == .view, let path = path(from: name, to: inputs) {
+      throw .invalid(
+        field: "sql",
+        reason: "The view would read its own rows (\(path.joined(separator: " → ")) is one of "
+          + "its inputs). Read another stream or view.")
     }
     for (field, output) in outputs.map({ ($0.field, $0.name) }) {
       if engine.query(.view, named: output) != nil || kind == .view && output == name {

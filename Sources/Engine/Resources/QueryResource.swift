@@ -9,6 +9,8 @@ package struct QueryDraft: Sendable {
   package var deadLetter: String?
   /// The token of the request, which becomes the creator of everything that the request creates.
   package var client: String?
+  /// For a change, the existing inputs that stay. `inputs` follow them.
+  package var keptInputs: [QuerySpec.Input] = []
 
   package init(
     settings: JSONValue, inputs: [(stream: String, start: SubscriptionStart)], into: String?,
@@ -56,7 +58,24 @@ extension Engine {
       reply: change.prepare(reply: reply) { bound in
         change.editQuery(query, ifRevision: ifRevision, reply: reply) { spec in
           (spec.inputs, spec.into, spec.deadLetter) = (bound.inputs, bound.into, bound.deadLetter)
+          spec.settings = bound.settings
           spec.generation += 1
+        }
+      })
+  }
+
+  /// Changes the settings, inputs and dead-letter stream of this revision, and keeps its state.
+  package func change(
+    _ query: ContinuousQuery, to draft: QueryDraft, on executor: any Executor,
+    reply: @escaping CatalogReply<ContinuousQuery>
+  ) {
+    let change = ResourceChange(query.resourceKind, query.name, self, on: executor)
+    QueryBinder(draft, for: change).rebind(
+      reply: change.prepare(reply: reply) { bound in
+        change.editQuery(query, ifRevision: query.revision, reply: reply) { spec in
+          (spec.settings, spec.inputs, spec.deadLetter) = (
+            bound.settings, draft.keptInputs + bound.inputs, bound.deadLetter
+          )
         }
       })
   }

@@ -18,7 +18,9 @@ package struct StoredQuery: DirectoryDocument {
 
   /// The journal's ID, which is unique because shard IDs are never reused.
   package var incarnation: UInt64 { journal.rawValue }
-  package var features: Set<Feature> { [.queries] }
+  package var features: Set<Feature> {
+    spec.settings["storage"] == nil ? [.queries] : [.queries, .queryState]
+  }
 
   /// - Parameter before: The previous revision, whose journal is carried over.
   func query(

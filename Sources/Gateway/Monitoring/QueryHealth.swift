@@ -165,12 +165,14 @@ private struct QueryProblemBuilder {
 
   /// A joined view that has failed is listed itself, but a paused one is not.
   var pausedLookup: HealthProblem? {
-    let joined = query.spec.inputs.dropFirst().compactMap { engine.stream(of: $0.stream)?.view }
+    let joined = query.spec.inputs.dropFirst(query.kind == .view ? 0 : 1).compactMap {
+      engine.stream(of: $0.stream)?.view
+    }
     guard let view = joined.first(where: \.spec.isPaused) else { return nil }
     var problem = problem(
       .queryInputPaused, .warning,
-      "The \(noun) joins the view \(view.name), which is paused, so it uses outdated rows.",
-      next: "Resume the joined view with `millrace views resume \(view.name)`.")
+      "The \(noun) reads the view \(view.name), which is paused, so it uses outdated rows.",
+      next: "Resume that view with `millrace views resume \(view.name)`.")
     problem.action = .resume(.view, view.name)
     return problem
   }
@@ -199,8 +201,9 @@ private struct QueryProblemBuilder {
       "The \(noun) rejected \(percent)% of its last "
         + "\(HealthProblem.count(Int(recent.records.rounded()), "record")). \(fate)",
       next:
-        "See the last reason with \(command("show")). Then correct the producer, or create the "
-        + "\(noun) again with "
-        + (isLate ? "a larger lateness." : "a statement that accepts these records."))
+        "See the last reason with \(command("show")). Then correct the producer, or "
+        + (isLate
+          ? "run \(command("update", " --lateness DURATION"))."
+          : "use a statement that accepts these records."))
   }
 }

@@ -47,6 +47,29 @@ final class ViewTable: RowTable {
     let selection: RowsRequest.Selection =
       scan.key.map { .key(ByteBuffer(bytes: $0)) }
       ?? .page(after: position.lastKey, rowsMax: 10_000, bytesMax: Self.pageBytesMax)
+    guard scan.key == nil, !scan.equalFields.isEmpty, positions[scan.id] == nil else {
+      return read(selection, for: scan, reply: reply)
+    }
+    reader.findKeyColumn { [self] column in
+      guard let (_, key) = zip(scan.equalFields, scan.groupKeys).first(where: { $0.0 == column })
+      else {
+        return read(selection, for: scan, reply: reply)
+      }
+      read(.key(key), for: scan) { [self] result in
+        guard case .success(nil) = result else { return reply(result) }
+        // Any row lets the statement warn if it compares the column with a value of another type.
+        read(.page(after: nil, rowsMax: 1, bytesMax: 1), for: scan) { [self] result in
+          positions[scan.id]?.hasMore = false
+          reply(result)
+        }
+      }
+    }
+  }
+
+  private func read(
+    _ selection: RowsRequest.Selection, for scan: TableScan, reply: @escaping StreamScan.Reply
+  ) {
+    let position = positions[scan.id] ?? Position()
     reader.read(RowsRequest(selection, snapshot: snapshot), fresh: fresh && pinnedAt == nil) {
       [self] result in
       // A read that waited for the view pins its commit only now.
@@ -57,7 +80,7 @@ final class ViewTable: RowTable {
             let detail = "The view \"\(scan.stream)\" restarted during the statement. Run it again."
             return .failure(Problem(.sqlUnavailable, detail))
           }
-          if pinnedAt == nil, let warning = page.state.warning(aboutView: scan.stream) {
+          if pinnedAt == nil, let warning = page.warning(aboutView: scan.stream) {
             warn(warning)
           }
           pinnedAt = page.changes

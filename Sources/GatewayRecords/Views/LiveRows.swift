@@ -37,11 +37,15 @@ final class LiveRows: SteppedProducer {
   private var isClosed = false
   /// The view's state as the client knows it.
   private var reportedState = QueryStatus.State.running
+  /// The statement that the client's rows began with.
+  private var statementNumber: Int64
+  private weak var follower: TailReader?
 
   init(_ request: Request, _ reader: ViewReader, format: LiveFormat, keys: [ByteBuffer]?) {
     self.request = request
     self.reader = reader
     self.format = format
+    statementNumber = reader.statementNumber
     self.keys = keys?.sorted {
       $0.readableBytesView.lexicographicallyPrecedes($1.readableBytesView)
     }
@@ -182,7 +186,17 @@ final class LiveRows: SteppedProducer {
       stream: reader.stream, shardIndex: nil, format: format,
       filter: keys.map { RecordFilter(anyKeyOf: $0.map { Array(buffer: $0) }) },
       mark: cursor(at: offset).mark, onGap: { [self] in restart() })
-    TailReader(tail, from: [offset], exchange, on: hub).start()
+    let follower = TailReader(tail, from: [offset], exchange, on: hub)
+    self.follower = follower
+    follower.start()
+  }
+
+  /// Sends a new snapshot if the view's statement has been replaced.
+  func checkStatement() {
+    guard isClosed, reader.statementNumber != statementNumber, let follower else { return }
+    statementNumber = reader.statementNumber
+    follower.close()
+    restart()
   }
 
   // MARK: The response

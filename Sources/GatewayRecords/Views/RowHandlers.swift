@@ -40,7 +40,10 @@ package enum RowHandlers {
         let cursor = reader.cursor(at: found.changes).encoded()
         var members: JSONObject = ["cursor": .string(cursor)]
         if found.state.isStale { members["view_state"] = .string(found.state.rawValue) }
-        request.respondJSON(headers: Request.noStore + found.stateHeader) { buffer in
+        if found.hasStoppedUpstream, let warning = found.warning(aboutView: reader.stream.name) {
+          members["warnings"] = [.string(warning)]
+        }
+        request.respondJSON(headers: Request.noStore + found.headers(reader)) { buffer in
           page.write(found.rows, next: next, members: members, into: &buffer) {
             $0.write(into: &$1)
           }
@@ -72,7 +75,7 @@ package enum RowHandlers {
           }
           request.loop.metrics.countRead(records: 1)
           let cursor = (ReadHeader.cursor, reader.cursor(at: found.changes).encoded())
-          request.respondJSON(headers: Request.noStore + [cursor] + found.stateHeader) {
+          request.respondJSON(headers: Request.noStore + [cursor] + found.headers(reader)) {
             $0.writeImmutableBuffer(row.value)
           }
         }
@@ -109,10 +112,10 @@ package enum RowHandlers {
         + "GROUP BY term, or a JSON array if there are several terms or none. To include the "
         + "latest records, add ?fresh=true.",
       facts: [("view", .text(reader.stream.name)), ("key", .text(key))])
-    if let warning = rows.state.warning(aboutView: reader.stream.name) {
+    if let warning = rows.warning(aboutView: reader.stream.name) {
       problem.detail += " " + warning
     }
-    problem.headers = rows.stateHeader
+    problem.headers = rows.headers(reader)
     return problem
   }
 
@@ -191,7 +194,9 @@ extension LiveFormat {
 }
 
 extension ViewRows {
-  fileprivate var stateHeader: [(name: String, value: String)] {
-    state.isStale ? [(ReadHeader.viewState, state.rawValue)] : []
+  fileprivate func headers(_ reader: ViewReader) -> [(name: String, value: String)] {
+    guard let warning = warning(aboutView: reader.stream.name) else { return [] }
+    return state.isStale
+      ? [(ReadHeader.viewState, state.rawValue)] : FilterReportHeaders().fields(warnings: [warning])
   }
 }

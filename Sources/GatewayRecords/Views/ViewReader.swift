@@ -42,6 +42,15 @@ package struct ViewReader {
     }
   }
 
+  /// Replies with `ContinuousPlan.keyColumn`, or with nil if it is unknown.
+  package func findKeyColumn(then: @escaping (String?) -> Void) {
+    let confined = Confined(then, to: executor)
+    queries.summaries(of: [view], on: executor) { confined.value($0.values.first?.keyColumn) }
+  }
+
+  /// The number of the view's current statement.
+  var statementNumber: Int64 { (queries.engine.output(of: view)?.view ?? view).statementNumber }
+
   package func release(snapshot: Int) {
     queries.release(snapshot: snapshot, of: view, on: executor)
   }

@@ -48,6 +48,7 @@ final class ViewStateWatcher: LoopService {
     readers.removeAll { $0.rows?.isOpen != true }
     for reader in readers {
       if let state = summaries[reader.view.incarnation]?.state { reader.rows?.report(state) }
+      reader.rows?.checkStatement()
     }
     schedulePoll()
   }

@@ -10,6 +10,8 @@ package struct InputPosition: Equatable, Sendable {
     var highestTimes: [Int64?]
     /// Set while the table is being filled with the rows of a view, which precede the changes from `offsets` on.
     var seed: Seed?
+    /// The `ContinuousDefinition.statementNumber` of the statement that reads the table.
+    var statement: Int64 = 0
   }
 
   struct Seed: Equatable, Sendable {
@@ -23,9 +25,11 @@ package struct InputPosition: Equatable, Sendable {
   package var watermarkMilliseconds: Int64?
 
   /// - Parameter starts: The first offsets of each input, and whether it must first be filled with a view's rows.
-  init(starts: [(offsets: [Offset], isSeeded: Bool)]) {
+  init(starts: [(offsets: [Offset], isSeeded: Bool)], statement: Int64 = 0) {
     tables = starts.map { offsets, isSeeded in
-      Table(offsets: offsets, highestTimes: offsets.map { _ in nil }, seed: isSeeded ? Seed() : nil)
+      Table(
+        offsets: offsets, highestTimes: offsets.map { _ in nil }, seed: isSeeded ? Seed() : nil,
+        statement: statement)
     }
   }
 
@@ -37,6 +41,11 @@ package struct InputPosition: Equatable, Sendable {
   subscript(shard: InputShard) -> Offset {
     get { tables[shard.input].offsets[shard.shard] }
     set { tables[shard.input].offsets[shard.shard] = newValue }
+  }
+
+  /// Whether the inputs for which `tails` has shards are filled and read up to there.
+  func hasReached(_ tails: [[Offset]]) -> Bool {
+    lag(behind: tails) == 0 && zip(tables, tails).allSatisfy { $0.seed == nil || $1.isEmpty }
   }
 
   /// The number of records between this position and `tails`.

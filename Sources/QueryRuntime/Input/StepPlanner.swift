@@ -25,9 +25,17 @@ struct StepPlanner {
   private var watermarks: WatermarkTracker
   /// The first step runs even without records, because only its result tells what the state is waiting for.
   private var hasMore = true
-  private var nextClose: Int64?
+  private(set) var nextClose: Int64?
   private var nextExpiry: Int64?
   private var rotation = 0
+  /// The highest watermark that upstream queries allow.
+  var watermarkLimit = Int64.max
+  /// How far the event time of a result can be behind the watermark that completes it.
+  private let resultDelay: Int64
+  /// The tails at a wall-clock time, which the position has not reached yet.
+  private var target: (tails: [[Offset]], time: Int64)?
+  /// A wall-clock time before which every append has been taken in.
+  private(set) var completeUntil = Int64.min
 
   init(
     _ definition: ContinuousDefinition, _ plan: ContinuousPlan, at position: InputPosition,
@@ -42,9 +50,29 @@ struct StepPlanner {
     driving = all.filter { plan.inputs[$0.input].role != .latest }
     numbers = Dictionary(uniqueKeysWithValues: zip(driving, driving.indices))
     latest = all.filter { plan.inputs[$0.input].role == .latest }
+    var definition = definition
+    // The readers of a per-record query decide when its shards are idle.
+    if !usesEventTime { definition.idleMilliseconds = nil }
+    resultDelay =
+      switch definition.window {
+      case .fixed(let length, _), .session(let length, _): length
+      case .calendar(let size, _): Self.longestLength(of: size)
+      case nil:
+        definition.joins.reduce(0) {
+          if case .interval(_, let after) = $1.kind { max($0, after) } else { $0 }
+        }
+      }
     watermarks = WatermarkTracker(
       definition, highestTimes: driving.map { position.tables[$0.input].highestTimes[$0.shard] },
       applied: position.watermarkMilliseconds, now: now)
+  }
+
+  /// Rounds the size of a calendar window up, by the first letter of its unit.
+  private static func longestLength(of size: String) -> Int64 {
+    let hours: [Character: Int64] = ["h": 1, "w": 168, "m": 744, "q": 2232, "y": 8784]
+    let count = Int64(size.prefix(while: \.isNumber)) ?? 1
+    return (min(count, 100_000) * (size.first(where: \.isLetter).flatMap { hours[$0] } ?? 24) + 1)
+      * 3_600_000
   }
 
   func isUnread(_ shard: InputShard, _ tails: [[Offset]]) -> Bool {
@@ -81,6 +109,38 @@ struct StepPlanner {
     usesEventTime && watermarks.hasIdleShard(backlogs(tails), now: now)
   }
 
+  func unlimitedWatermark(_ tails: [[Offset]], now: Now) -> Int64? {
+    watermarks.watermark(backlogs(tails), now: now)
+  }
+
+  var watermarkOfRecords: Int64 { watermarks.watermarkOfRecords }
+
+  /// Advances `completeUntil`.
+  mutating func note(_ tails: [[Offset]], now: Now) {
+    if let target, position.hasReached(target.tails) {
+      (completeUntil, self.target) = (target.time, nil)
+    }
+    if position.hasReached(tails) { completeUntil = now.wall.milliseconds }
+    target = target ?? (tails, now.wall.milliseconds)
+  }
+
+  /// Adds the event times that the readers of the query's results need.
+  func addTimes(to report: inout UpstreamPosition, _ tails: [[Offset]], now: Now) {
+    guard !usesEventTime else {
+      guard let watermark = unlimitedWatermark(tails, now: now) ?? nextClose.map({ _ in .min })
+      else { return }
+      return report.horizon = min(watermark, nextClose ?? .max).subtractingClamped(resultDelay)
+    }
+    for (number, shard) in driving.enumerated() where finalTails[shard] == nil {
+      let time = position.tables[shard.input].highestTimes[shard.shard]
+      guard time != nil || position[shard] == .zero else { continue }
+      report.shards.append(
+        .init(
+          time: time,
+          silenceMilliseconds: watermarks.silence(of: number, now: now.monotonic).milliseconds))
+    }
+  }
+
   /// Returns the step for `batches`, or nil if there are none and nothing else is due.
   /// - Parameter holdsWatermark: Keeps the previous watermark, so that nothing closes while lookup tables are behind.
   func step(
@@ -88,13 +148,16 @@ struct StepPlanner {
     isForced: Bool = false, now: Now
   ) -> ContinuousStep? {
     let applied = watermarks.applied
+    let advances = usesEventTime && !holdsWatermark && watermarkLimit > applied ?? .min
     let watermark =
-      usesEventTime && !holdsWatermark ? watermarks.watermark(backlogs(tails), now: now) : applied
+      advances ? unlimitedWatermark(tails, now: now).map { min($0, watermarkLimit) } : applied
     let closes = watermark != applied && nextClose.map { $0 <= watermark ?? .min } == true
     let expires = nextExpiry.map { $0 <= now.wall.milliseconds } == true
     guard !batches.isEmpty || isForced || hasMore || closes || expires else { return nil }
-    return ContinuousStep(
+    var step = ContinuousStep(
       batches: batches, watermarkMilliseconds: watermark, nowMilliseconds: now.wall.milliseconds)
+    if !position.hasReached(tails) { step.expiryMilliseconds = completeUntil }
+    return step
   }
 
   /// How long until a step may be due without new records, or nil if none will be.

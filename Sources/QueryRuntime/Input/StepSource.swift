@@ -60,7 +60,9 @@ package final class StepSource {
   private let readRows: RowsReader
   private let endsAtTails: Bool
   private let feed: InputFeed
-  private var planner: StepPlanner
+  private(set) var planner: StepPlanner
+  /// Nil unless event time comes from the records, because the time of an append is never late.
+  private var gate: WatermarkGate?
   private var isStarted = false
   private var isStopped = false
   /// The tails at which a preview ends.
@@ -90,6 +92,12 @@ package final class StepSource {
     feed = InputFeed(engine: engine, on: executor)
     planner = StepPlanner(
       definition, plan, at: position, isBounded: endsAtTails, now: clock.monotonic)
+    guard definition.time != nil, !endsAtTails else { return }
+    gate = WatermarkGate(
+      zip(streams, plan.inputs).map { $1.role == .latest ? nil : $0 },
+      idleMilliseconds: definition.idleMilliseconds,
+      services: services, on: executor)
+    gate?.changed = { [weak self] in self?.awake() }
   }
 
   package var position: InputPosition { planner.position }
@@ -127,8 +135,11 @@ package final class StepSource {
     // A lookup table is in use as long as its source is, even if it has no new records. The current revision is
     // looked up because the idle TTL may have been set later.
     if records > 0 { for stream in streams { engine.stream(of: stream.use)?.markUsed() } }
-    if let seed {
-      planner.seeded(seed.input, with: seed.page)
+    if case (let input, var page)? = seed {
+      // A step can end before the page does.
+      page.hasMore = page.hasMore || records < page.rows.count
+      page.rows.removeLast(page.rows.count - records)
+      if records > 0 || !page.hasMore { planner.seeded(input, with: page) }
       return records
     }
     for batch in step.batches {
@@ -146,7 +157,7 @@ package final class StepSource {
     guard !isStopped else { return }
     let awake = executor.confine { [weak self] (_: Void) in self?.awake() }
     if position.lag(behind: tails) > 0 { hasChanged = true }
-    let delay = hasChanged ? nil : planner.delay(tails, now: now)
+    let delay = hasChanged || gate?.isWaiting == true ? nil : planner.delay(tails, now: now)
     waiter = (wake, delay.map { executor.schedule(after: $0) { awake(()) } })
     if hasChanged { executor.execute { awake(()) } }
   }
@@ -154,7 +165,7 @@ package final class StepSource {
   /// Stops following the inputs. Pending calls get no reply.
   package func stop() {
     isStopped = true
-    (reply, held) = (nil, nil)
+    (reply, held, gate) = (nil, nil, nil)
     cancelWait()
     feed.stop()
   }
@@ -214,7 +225,7 @@ package final class StepSource {
   private func plan() {
     if let input = position.tables.firstIndex(where: { $0.seed != nil }) { return seed(input) }
     if let held { return catchUpTables(to: held.tails, for: held.batches) }
-    noteClosedShards()
+    if planner.usesEventTime { planner.noteClosed(streams.map(\.shards)) }
     // The clocks are read before the tails, so that a shard cannot seem to have been silent for longer than it was.
     let now = now
     guard engine.isClustered, planner.reliesOnSilence(tails, now: now.monotonic),
@@ -226,18 +237,10 @@ package final class StepSource {
     }
   }
 
-  private func noteClosedShards() {
-    guard planner.usesEventTime else { return }
-    for (input, stream) in streams.enumerated() {
-      for shard in stream.shards {
-        guard let tail = shard.finalTail else { continue }
-        planner.close(InputShard(input: input, shard: shard.index), at: tail)
-      }
-    }
-  }
-
   private func readSources(at now: StepPlanner.Now) {
     let tails = tails
+    planner.note(tails, now: now)
+    if let gate { planner.watermarkLimit = gate.limit(for: planner, tails, now: now) }
     let order = planner.readOrder(tails)
     read(order[...], upTo: tails, stopsAtBacklog: planner.usesEventTime) { source, batches in
       let isDue = source.planner.step(batches, source.tails, now: now) != nil
@@ -311,10 +314,11 @@ package final class StepSource {
           source.finish(.failed(.unavailable("view \(stream.name) has older rows than before")))
         case .success(let page):
           let rows = ScanBatch(rows: page.rows, startingAt: .zero, time: source.clock.now)
-          let step = ContinuousStep(
+          var step = ContinuousStep(
             batches: rows.map { [ContinuousStep.Batch(input: input, records: $0)] } ?? [],
             watermarkMilliseconds: source.position.watermarkMilliseconds,
             nowMilliseconds: source.clock.now.milliseconds)
+          step.expiryMilliseconds = .min
           source.current = (step, (input, page))
           // A preview must also see the changes that bring the first pages up to date with this one.
           source.ends?[input] = [page.changes]
@@ -399,5 +403,18 @@ package final class StepSource {
     .damaged(
       "shard \(shard.index) of \(stream.name) ends at offset \(shard.tail), before records that "
         + "were already processed")
+  }
+}
+
+extension StepPlanner {
+  /// - Parameter shards: Those of each input.
+  mutating func noteClosed(_ shards: [[Shard]]) {
+    for (input, shards) in shards.enumerated() {
+      for shard in shards {
+        if let tail = shard.finalTail {
+          close(InputShard(input: input, shard: shard.index), at: tail)
+        }
+      }
+    }
   }
 }

@@ -88,6 +88,13 @@ struct WatermarkTracker {
     return watermark
   }
 
+  /// The watermark if no shard were ever idle.
+  var watermarkOfRecords: Int64 {
+    (shards.map { $0.highest ?? .min }.min() ?? .min).subtractingClamped(lateness)
+  }
+
+  func silence(of shard: Int, now: Duration) -> Duration { now - shards[shard].activeAt }
+
   /// How long until the watermark may reach `target` without new records, or nil if it never does.
   func delay(until target: Int64, _ backlogs: [Backlog], now: Now) -> Duration? {
     guard let idle else { return nil }

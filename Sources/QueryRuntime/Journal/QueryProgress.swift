@@ -56,6 +56,7 @@ extension QueryProgress {
         object["times"] = .array(table.highestTimes.map { $0.map(JSONValue.integer) ?? .null })
       }
       if let seed = table.seed { object["seed"] = ["after": bytes(seed.after)] }
+      if table.statement != 0 { object["statement"] = .integer(table.statement) }
       return JSONValue.object(object)
     }
     let all = [counts.recordsIn, counts.recordsOut] + counts.rejections
@@ -107,7 +108,9 @@ extension QueryProgress {
       let times = table["times"]?.asArray?.map(\.asInteger) ?? offsets.map { _ in nil }
       guard times.count == offsets.count else { throw Unreadable() }
       let seed = try table["seed"].map { InputPosition.Seed(after: try bytes($0["after"])) }
-      return InputPosition.Table(offsets: offsets, highestTimes: times, seed: seed)
+      return InputPosition.Table(
+        offsets: offsets, highestTimes: times, seed: seed,
+        statement: table["statement"]?.asInteger ?? 0)
     }
     let counts = try need(document["counts"]?.asArray).map { Int(try number($0)) }
     guard counts.count == 2 + RejectedRecord.Reason.allCases.count else { throw Unreadable() }

@@ -40,7 +40,7 @@ final class ReadOnlyState {
   /// - Parameter known: The last commit, if the caller knows it. A current state file then needs no read of the
   ///   journal.
   func load(upTo known: CommittedProgress? = nil) {
-    guard let settings = try? QuerySettings(query.spec.settings, kind: query.kind) else {
+    guard let settings = StoredSettings(of: query) else {
       return enter(.failed(.unreadableSettings))
     }
     if let known { return load(known, settings) }
@@ -65,7 +65,7 @@ final class ReadOnlyState {
     loader.take()?.close()
   }
 
-  private func load(_ committed: CommittedProgress, _ settings: QuerySettings) {
+  private func load(_ committed: CommittedProgress, _ settings: StoredSettings) {
     loader = StateLoader(
       query, settings.definition, upTo: committed.progress, journalEnd: committed.journalEnd,
       services: services)

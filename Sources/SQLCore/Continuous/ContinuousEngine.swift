@@ -13,10 +13,11 @@ import Wire
 package final class ContinuousEngine {
   package let opening: SessionOpening
 
-  private let statement: ContinuousStatement
   private let state: StateFile
-  private let latestTables: [LatestTable]
-  private let evaluator: any ContinuousOperator
+  private let current: StatementEvaluator
+  private let replacement: StatementEvaluator?
+  /// Nil once the file is known to match the definition.
+  private var pendingSwitch: StatementSwitch?
   private let reader: ViewFileReader
   private let stateBytesMax: Int
   private let recordBytesMax: Int
@@ -40,21 +41,20 @@ package final class ContinuousEngine {
   ) throws(SQLError) {
     let statement = try ContinuousStatement(definition)
     let state = try StateFile.open(path: path, isTemporary: isTemporary)
-    self.statement = statement
     self.state = state
     self.stateBytesMax = stateBytesMax
     self.recordBytesMax = recordBytesMax
-    latestTables = statement.inputs.indices.filter { statement.inputs[$0].role == .latest }.map {
-      LatestTable(input: $0, of: statement, in: state)
+    replacement = try definition.replacement.first.map { next throws(SQLError) in
+      try StatementEvaluator(ContinuousStatement(next), in: state)
     }
-    evaluator = try Self.makeOperator(for: statement, state: state)
+    current = try StatementEvaluator(statement, in: state)
+    if statement.kind == .view {
+      pendingSwitch = StatementSwitch(definition: definition, state: state)
+    }
     reader = ViewFileReader(of: state)
-    var plan = ContinuousPlan(
-      kind: statement.kind, inputs: statement.inputs,
-      columns: RowEncoder(statement.compiled).columns.map(\.name),
-      isStateless: evaluator is PerRecordOperator && latestTables.isEmpty,
-      usesEventTime: statement.usesEventTime)
-    plan.warnings = statement.compiled.takeObservations().warnings
+    var plan = current.plan
+    plan.inputs += replacement?.plan.inputs ?? []
+    if replacement != nil { plan.keyColumn = nil }
     opening = SessionOpening(plan: plan, version: try state.version(), size: try state.size())
   }
 
@@ -62,40 +62,15 @@ package final class ContinuousEngine {
     if state.connection.isCorrupt { StateFile.remove(at: state.path) }
   }
 
-  private static func makeOperator(for statement: ContinuousStatement, state: StateFile)
-    throws(SQLError) -> any ContinuousOperator
-  {
-    guard !statement.usesEventTime else { return try EventTimeOperator(statement, state: state) }
-    guard statement.kind == .view else { return try PerRecordOperator(statement) }
-    let outline = try ViewOutline(statement)
-    return outline.showsCurrentValues
-      ? try CurrentValueView(statement, outline: outline, state: state)
-      : try AggregateView(statement, outline: outline, state: state)
-  }
-
   /// - Parameter timeLimit: The CPU time. It is checked between the steps of SQLite's virtual machine, so the caller
   ///   must kill a process that is stuck in a single one.
   package func step(_ step: ContinuousStep, timeLimit: Duration) throws(SQLError) -> StepResult {
     try state.begin()
-    statement.connection.deadline = .cpuTime(timeLimit)
     let bytesBefore = try state.size().bytes
-    let output = StepOutput(for: step, recordBytesMax: recordBytesMax, timeLimit: timeLimit)
-    do throws(SQLError) {
-      for table in latestTables { try table.apply(step, output: output) }
-      try evaluator.run(step, output: output)
-    } catch {
-      guard error == .interrupted else { throw error }
-      throw SQLError(
-        .limitExceeded,
-        "The statement exceeded the time limit of \(DurationText.format(timeLimit)) for one step. "
-          + "Raise --query-timeout, or simplify the statement.")
-    }
-    var result = output.finish()
+    var result = try evaluate(step, timeLimit: timeLimit)
     if let sweep = step.sweep { result.sweep = try state.sweep(sweep) }
     result.changes = try state.takeChanges()
     result.size = try state.size()
-    result.fields = statement.compiled.takeObservations()
-    result.fields.notes.formUnion(latestTables.compactMap(\.scanWarning))
     // A step that frees space succeeds even above the limit.
     guard result.size.bytes <= max(stateBytesMax, bytesBefore) else {
       throw SQLError(
@@ -107,12 +82,49 @@ package final class ContinuousEngine {
     return result
   }
 
+  /// Evaluates the replacement too, whose inputs follow those of the current statement and whose rows are not emitted.
+  private func evaluate(_ step: ContinuousStep, timeLimit: Duration) throws(SQLError) -> StepResult
+  {
+    var combined = StepResult()
+    combined.progress = step.batches.map { .init(end: $0.records.range.lowerBound) }
+    if let differences = try pendingSwitch?.advance() {
+      (combined.output, combined.hasMore) = (differences, true)
+      return combined
+    }
+    pendingSwitch = nil
+    guard let replacement else {
+      return try current.run(step, recordBytesMax: recordBytesMax, timeLimit: timeLimit)
+    }
+    for (evaluator, first) in [(replacement, current.plan.inputs.count), (current, 0)] {
+      let positions = step.batches.indices.filter {
+        evaluator.plan.inputs.indices.contains(step.batches[$0].input - first)
+      }
+      var part = step
+      part.batches = positions.map {
+        .init(input: step.batches[$0].input - first, records: step.batches[$0].records)
+      }
+      var result = try evaluator.run(part, recordBytesMax: recordBytesMax, timeLimit: timeLimit / 2)
+      for (position, progress) in zip(positions, result.progress) {
+        combined.progress[position] = progress
+      }
+      for index in result.rejected.indices { result.rejected[index].input += first }
+      combined.rejected += result.rejected
+      combined.hasMore = combined.hasMore || result.hasMore
+      // The current statement comes last, so its output remains.
+      (combined.output, combined.nextExpiryMilliseconds) = (
+        result.output, result.nextExpiryMilliseconds
+      )
+      if evaluator === replacement { combined.fields = result.fields }
+    }
+    return combined
+  }
+
   package func replay(_ changes: [ByteBuffer]) throws(SQLError) { try state.replay(changes) }
 
   package func commit(_ version: StateVersion) throws(SQLError) { try state.commit(version) }
 
   package func rows(_ request: RowsRequest) throws(SQLError) -> RowsPage {
-    guard statement.kind == .view else { throw SQLError(.invalid, "Only a view has rows.") }
+    guard current.plan.kind == .view else { throw SQLError(.invalid, "Only a view has rows.") }
     return try reader.rows(request)
   }
 

@@ -6,8 +6,9 @@ final class ContinuousStatement {
   /// A table of the statement, whose records an operator supplies.
   final class Table: TableSource {
     var source: (any TableSource)?
-    let hasSingleRow: Bool
-    let isSmall: Bool
+    /// These two apply to the statements that are prepared from now on.
+    var hasSingleRow: Bool
+    var isSmall: Bool
     var acceptsConstraints: Bool { !hasSingleRow }
 
     fileprivate init(isSource: Bool, hasWindow: Bool) {
@@ -29,17 +30,25 @@ final class ContinuousStatement {
   /// One for each input.
   let tables: [Table]
   let usesEventTime: Bool
+  /// Whether this is a view whose sources are tables.
+  let isOverTables: Bool
   private let parameters: StatementParameters
 
   var connection: SQLConnection { compiled.connection }
 
   /// Binds the definition's parameters. With a window, the operator binds `:start` and `:end`.
   init(_ definition: ContinuousDefinition) throws(SQLError) {
-    self.definition = definition
-    usesEventTime = definition.window != nil || definition.joins.contains { $0.kind != .latest }
+    usesEventTime = definition.usesEventTime
     let text = try Self.checkedText(of: definition)
     parameters = try StatementParameters(json: definition.parameters)
-    let catalog = TableCatalog(definition)
+    var definition = definition
+    let unjoined = Set(text.outline.indices(with: .table).map { text.tokens[$0].text }).subtracting(
+      definition.joins.map(\.table))
+    definition.tables += unjoined.intersection(definition.views)
+    self.definition = definition
+    isOverTables =
+      definition.kind != .query && !usesEventTime && !unjoined.isDisjoint(with: definition.tables)
+    let catalog = TableCatalog(definition, isOverTables: isOverTables)
     let bounds: [String: ValueKind] =
       definition.window == nil ? [:] : [":start": .instant, ":end": .instant]
     compiled = try CompiledStatement(
@@ -47,11 +56,18 @@ final class ContinuousStatement {
       parameterKinds: parameters.kinds(in: text.tokens).merging(bounds) { $1 },
       openStream: { _ in })
     try parameters.bind(to: compiled, reserved: definition.window == nil ? [] : ["start", "end"])
-    inputs = try Self.inputs(of: definition, text: text, tables: Set(catalog.tables.keys))
+    inputs = try Self.inputs(
+      of: definition, text: text, tables: Set(catalog.tables.keys), isOverTables: isOverTables
+    ).map { input in
+      var input = input
+      input.isTable = definition.tables.contains(input.table)
+      return input
+    }
     tables = inputs.compactMap { catalog.tables[$0.table] }
     let aggregates = SourceUse(of: inputs[0].table, in: text).aggregates
-    kind = definition.kind ?? (aggregates && !usesEventTime ? .view : .query)
-    if let problem = optionProblem { throw SQLError(.invalid, problem) }
+    let isView = isOverTables || !definition.per.isEmpty || aggregates && !usesEventTime
+    kind = definition.kind ?? (isView ? .view : .query)
+    if let problem = optionProblem ?? tableProblem { throw SQLError(.invalid, problem) }
     if text.outline.hasSubqueryWithSeveralStreamStars {
       connection.notes.insert(StatementRun.severalStarsNote)
     }
@@ -70,7 +86,8 @@ final class ContinuousStatement {
     -> DerivedStatement
   {
     let derived = try DerivedStatement(sql, from: compiled, columnKinds: columnKinds)
-    try parameters.bind(to: compiled, derived: derived)
+    try parameters.bind(
+      to: compiled, derived: derived, reserved: definition.window == nil ? [] : ["start", "end"])
     return derived
   }
 
@@ -92,7 +109,7 @@ final class ContinuousStatement {
   }
 
   private static func inputs(
-    of definition: ContinuousDefinition, text: SQLText, tables: Set<String>
+    of definition: ContinuousDefinition, text: SQLText, tables: Set<String>, isOverTables: Bool
   )
     throws(SQLError) -> [ContinuousPlan.Input]
   {
@@ -110,11 +127,12 @@ final class ContinuousStatement {
       throw text.error(
         "The statement has no source. It must read one stream that is not listed in `join`.", at: 0)
     }
-    guard sources.count == 1 || definition.window != nil else {
+    guard sources.count == 1 || definition.window != nil || isOverTables else {
       let (first, second) = (text.tokens[sources[0]].text, text.tokens[sources[1]].text)
       let interval =
         definition.kind == .view
-        ? "" : ", or with \"before\" and \"after\" to join the records around each source record"
+        ? ", or both in `tables` to follow the changes of both"
+        : ", or with \"before\" and \"after\" to join the records around each source record"
       throw text.error(
         "The statement reads \(first) and \(second), but only one stream can be the source. List "
           + "the other in `join`, as in "
@@ -126,6 +144,34 @@ final class ContinuousStatement {
       + definition.joins.map {
         .init(table: $0.table, stream: $0.stream, role: $0.kind == .latest ? .latest : .interval)
       }
+  }
+
+  private var tableProblem: String? {
+    if let name = definition.tables.first(where: { name in !inputs.contains { $0.table == name } })
+    {
+      return "`tables` lists \(name), but the statement does not read a table of that name. Use "
+        + "the name that follows FROM or JOIN, not its alias."
+    }
+    guard let table = inputs.first(where: { $0.isTable && $0.role != .latest })?.table else {
+      return nil
+    }
+    if usesEventTime {
+      return "A window or an interval join cannot retract its results, so \(table) cannot be a "
+        + "table. Create a view that groups by tumble(time, '1h')."
+    }
+    if definition.key != nil { return "A query over a table keeps its keys, so it has no `key`." }
+    guard isOverTables else { return nil }
+    if definition.keepMilliseconds != nil {
+      return "A view over tables has no `keep`, because its rows last as long as those of \(table)."
+    }
+    guard let other = inputs.first(where: { !$0.isTable || $0.role == .latest })?.table else {
+      return nil
+    }
+    return definition.joins.contains { $0.table == other }
+      ? "A view over the table \(table) follows all of its inputs. Move \(other) from `join` to "
+        + "`tables`."
+      : "\(table) is a table, but \(other) is not. List \(other) in `tables` too, or look up "
+        + "rows for each of its records with \"join\":{\"\(table)\":{\"latest\":true}}."
   }
 
   private var optionProblem: String? {
@@ -154,12 +200,16 @@ private final class TableCatalog: TableSource {
   let acceptsConstraints = false
   private(set) var tables: [String: ContinuousStatement.Table] = [:]
   private let definition: ContinuousDefinition
+  private let isOverTables: Bool
 
-  init(_ definition: ContinuousDefinition) { self.definition = definition }
+  init(_ definition: ContinuousDefinition, isOverTables: Bool) {
+    (self.definition, self.isOverTables) = (definition, isOverTables)
+  }
 
   func source(forTable name: String) -> any TableSource {
     let table = ContinuousStatement.Table(
-      isSource: !definition.joins.contains { $0.table == name }, hasWindow: definition.window != nil
+      isSource: !isOverTables && !definition.joins.contains { $0.table == name },
+      hasWindow: definition.window != nil
     )
     tables[name] = table
     return table

@@ -8,6 +8,7 @@ final class LatestTable {
   private let state: StateFile
   /// A view counts only its own rows.
   private let countsRows: Bool
+  private let isTable: Bool
   private let buffer = RowBuffer()
 
   init(input: Int, of statement: ContinuousStatement, in state: StateFile) {
@@ -16,6 +17,8 @@ final class LatestTable {
     name = statement.inputs[input].table
     countsRows = statement.kind == .query
     store = RecordStore(input: input, of: statement.compiled, in: state)
+    isTable = statement.inputs[input].isTable
+    store.isKeyed = true
     statement.tables[input].source = store
   }
 
@@ -42,16 +45,15 @@ final class LatestTable {
   private func apply(_ row: RecordRow, output: StepOutput) throws(SQLError) {
     guard let key = row.key else {
       return output.reject(
-        row, ofInput: input, .error,
-        "The record has no key, but the table \(name) keeps the latest record of each key. Append "
-          + "its records with a key.")
+        row, ofInput: input, .error, ChangeData.explainMissingKey(in: name))
     }
     let existed = try store.contains(key)
-    if !row.isTombstone {
+    let isDelete = isTable ? row.isDelete : row.isTombstone
+    if !isDelete {
       try store.put(row, at: key)
     } else if existed {
       try store.delete(key)
     }
-    if countsRows { state.rowCount += (row.isTombstone ? 0 : 1) - (existed ? 1 : 0) }
+    if countsRows { state.rowCount += (isDelete ? 0 : 1) - (existed ? 1 : 0) }
   }
 }

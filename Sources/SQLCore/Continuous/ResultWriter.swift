@@ -1,21 +1,47 @@
 // Runs a query's statement once, and turns its rows into output records.
+import CSQLite
 import NIOCore
 import Wire
 
-final class QueryOutputWriter {
-  /// The limit on the output of one run, which cannot be divided between steps.
-  static let runBytesMax = 64 << 20
+protocol SteppedStatement: AnyObject {
+  var handle: OpaquePointer? { get }
+  func step() throws(SQLError) -> Bool
+  func reset()
+}
 
-  private let statement: CompiledStatement
-  private let encoder: RowEncoder
+extension CompiledStatement: SteppedStatement {}
+extension DerivedStatement: SteppedStatement {}
+
+/// Writes a statement's current row as a JSON object.
+protocol ObjectEncoder: AnyObject {
+  func writeObject(into buffer: inout ByteBuffer) throws(SQLError)
+}
+
+extension RowEncoder: ObjectEncoder {}
+
+final class QueryOutputWriter {
+  /// The limit on the output for one source record, which cannot be divided between steps.
+  static let runBytesMax = 64 << 20
+  /// The size of a part of a window's result. It is large, because the statement runs again for each part.
+  static let partBytes = 32 << 20
+
+  let statement: any SteppedStatement
+  /// The statement's column that has the default key, if the caller cannot know that.
+  var keyColumn: Int32?
+  private let encoder: any ObjectEncoder
   /// The member of each row that gives its key.
   private let keyName: [UInt8]?
   private var row = ByteBuffer()
   private var key = ByteBuffer()
 
-  init(_ statement: ContinuousStatement) throws(SQLError) {
-    self.statement = statement.compiled
-    encoder = RowEncoder(statement.compiled)
+  /// - Parameter derived: A statement with the same results, which runs instead.
+  init(
+    _ statement: ContinuousStatement,
+    derived: (statement: DerivedStatement, encoder: any ObjectEncoder)? = nil
+  ) throws(SQLError) {
+    let encoder = RowEncoder(statement.compiled)
+    self.statement = derived?.statement ?? statement.compiled
+    self.encoder = derived?.encoder ?? encoder
     keyName = statement.definition.key.map { Array($0.utf8) }
     guard let name = statement.definition.key,
       !encoder.columns.contains(where: { $0.isStar || $0.name.utf8.elementsEqual(name.utf8) })
@@ -27,12 +53,30 @@ final class QueryOutputWriter {
   }
 
   /// Appends all rows, or none if the statement fails.
-  /// - Parameter defaultKey: The key of the records, unless the definition has `key`.
-  func writeRows(defaultKey: RawBytes?, to output: StepOutput) throws(SQLError) {
+  /// - Parameters:
+  ///   - defaultKey: The key of the records, unless the definition has `key`.
+  ///   - written: If set, appends one part of the result, which follows this many rows.
+  /// - Returns: The number of rows up to the end of the part, or 0 if the result is complete.
+  @discardableResult
+  func writeRows(defaultKey: RawBytes?, after written: Int64? = nil, to output: StepOutput)
+    throws(SQLError) -> Int64
+  {
+    var count: Int64 = 0
     let (mark, start) = (output.mark, output.byteCount)
     defer { statement.reset() }
     do throws(SQLError) {
       while try statement.step() {
+        count += 1
+        if let written {
+          if count <= written { continue }
+          if output.byteCount - start > Self.partBytes { return count - 1 }
+        }
+        var defaultKey = defaultKey
+        if let keyColumn,
+          case .text(let text) = SQLValue(sqlite3_column_value(statement.handle, keyColumn))
+        {
+          defaultKey = text
+        }
         row.clear()
         try encoder.writeObject(into: &row)
         let key = keyName.map(key(named:)) ?? defaultKey
@@ -45,6 +89,7 @@ final class QueryOutputWriter {
               + "Select fewer rows or columns.")
         }
       }
+      return 0
     } catch {
       output.rollBack(to: mark)
       throw error

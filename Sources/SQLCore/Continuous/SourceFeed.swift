@@ -7,6 +7,10 @@ final class SourceFeed: TableSource, RowSupply {
   private let includesHeaders: Bool
   private let current = UnsafeMutablePointer<RecordRow>.allocate(capacity: 1)
   private var isUnread = false
+  /// The input of the record that `forEachRecord` is showing.
+  private(set) var input = 0
+  /// Whether `forEachRecord` has met a `null` value with a key.
+  private(set) var hasShownTombstone = false
 
   init(includesHeaders: Bool) {
     self.includesHeaders = includesHeaders
@@ -24,15 +28,17 @@ final class SourceFeed: TableSource, RowSupply {
   /// Makes `row` the table's only row. Its bytes must stay valid while the statement runs.
   func show(_ row: RecordRow) { current.initialize(to: row) }
 
-  /// Shows each record of the first input and calls `body`, until the output is full or `body` returns false. Records
+  /// Shows each record of the inputs and calls `body`, until the output is full or `body` returns false. Records
   /// the progress, and rejects a record for which `body` fails. `body` must then have had no effect.
   ///
   /// A limit on time or memory fails the step instead, because the record is not necessarily at fault.
   func forEachRecord(
-    of step: ContinuousStep, output: StepOutput, _ body: (RecordRow) throws(SQLError) -> Bool
+    of step: ContinuousStep, inputs: Range<Int> = 0..<1, output: StepOutput,
+    _ body: (RecordRow) throws(SQLError) -> Bool
   ) throws(SQLError) {
     var continues = true
-    for (index, batch) in step.batches.enumerated() where batch.input == 0 {
+    for (index, batch) in step.batches.enumerated() where inputs.contains(batch.input) {
+      input = batch.input
       try buffer.forEachRow(of: batch.records, includingHeaders: includesHeaders) {
         row throws(SQLError) in
         guard continues else {
@@ -40,12 +46,13 @@ final class SourceFeed: TableSource, RowSupply {
           return false
         }
         show(row)
+        if row.isTombstone, row.key != nil { hasShownTombstone = true }
         do throws(SQLError) {
           continues = try body(row) && !output.isFull
         } catch {
           let isSkipped = error.kind == .limitExceeded && step.skipsFailedWindow
           guard error.isCausedByRecord || isSkipped else { throw error }
-          output.reject(row, ofInput: 0, .error, error.message)
+          output.reject(row, ofInput: input, .error, error.message)
           continues = !isSkipped && !output.isFull
         }
         output.result.progress[index].end = Offset(UInt64(truncatingIfNeeded: row.offset) + 1)
@@ -87,9 +94,4 @@ extension RowBuffer {
 extension SQLError {
   /// Whether the statement raised the error for the values that it was given, and would always do so.
   var isCausedByRecord: Bool { kind == .failed || kind == .invalid }
-}
-
-extension RecordRow {
-  /// Whether the record deletes its key from a table of current values.
-  var isTombstone: Bool { isJSON && value.first == UInt8(ascii: "n") }
 }

@@ -40,6 +40,13 @@ final class StepOutput {
 
   var mark: Mark { Mark(records: sizes.count, bytes: buffer.writerIndex) }
 
+  func count(since mark: Mark) -> Int { sizes.count - mark.records }
+
+  /// Returns the value of the first record after the mark. It is valid until the next `append`.
+  func value(at mark: Mark) -> RawBytes {
+    buffer.rawBytes.part(from: mark.bytes, to: mark.bytes + sizes[mark.records].value)
+  }
+
   func rollBack(to mark: Mark) {
     sizes.removeLast(sizes.count - mark.records)
     buffer.moveWriterIndex(to: mark.bytes)

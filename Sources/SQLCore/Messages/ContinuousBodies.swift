@@ -102,6 +102,14 @@ extension ContinuousDefinition: MessageField {
     body.put(idleMilliseconds)
     body.put(key)
     body.put(keepMilliseconds)
+    body.put(keepTimes?.rawValue)
+    body.put(tables)
+    body.put(views)
+    body.put(per)
+    body.put(windowFilter)
+    body.put(usesPanes)
+    body.put(statementNumber)
+    body.put(replacement)
   }
 
   package init(from body: inout ByteBuffer) throws(MessageFailure) {
@@ -114,6 +122,14 @@ extension ContinuousDefinition: MessageField {
     idleMilliseconds = try body.take(Int64?.self)
     key = try body.take(String?.self)
     keepMilliseconds = try body.take(Int64?.self)
+    keepTimes = try body.take(String?.self).flatMap(KeepTimes.init)
+    tables = try body.take()
+    views = try body.take()
+    per = try body.take()
+    windowFilter = try body.take(String?.self)
+    usesPanes = try body.take()
+    statementNumber = try body.take()
+    replacement = try body.take()
   }
 }
 
@@ -125,6 +141,7 @@ extension ContinuousDefinition.Join: MessageField {
     if case .interval(let before, let after) = kind {
       body.put(before)
       body.put(after)
+      body.put(isImmediate)
     }
   }
 
@@ -132,29 +149,36 @@ extension ContinuousDefinition.Join: MessageField {
     try self.init(table: body.take(), stream: body.take(String.self), kind: .latest)
     if try !body.take(Bool.self) {
       kind = try .interval(beforeMilliseconds: body.take(), afterMilliseconds: body.take())
+      isImmediate = try body.take()
     }
   }
 }
 
 extension ContinuousDefinition.Window: MessageField {
+  private enum Tag: UInt8 { case fixed, session, calendar }
+
   package func write(to body: inout ByteBuffer) {
     switch self {
     case .fixed(let size, let every):
-      body.put(true)
+      body.writeInteger(Tag.fixed.rawValue)
       body.put(size)
       body.put(every)
     case .session(let gap, let by):
-      body.put(false)
+      body.writeInteger(Tag.session.rawValue)
       body.put(gap)
       body.put(by)
+    case .calendar(let size, let zone):
+      body.writeInteger(Tag.calendar.rawValue)
+      body.put(size)
+      body.put(zone)
     }
   }
 
   package init(from body: inout ByteBuffer) throws(MessageFailure) {
-    if try body.take(Bool.self) {
-      self = try .fixed(sizeMilliseconds: body.take(), everyMilliseconds: body.take())
-    } else {
-      self = try .session(gapMilliseconds: body.take(), by: body.take(String?.self))
+    switch try body.readCase() as Tag {
+    case .fixed: self = try .fixed(sizeMilliseconds: body.take(), everyMilliseconds: body.take())
+    case .session: self = try .session(gapMilliseconds: body.take(), by: body.take(String?.self))
+    case .calendar: self = try .calendar(size: body.take(), zone: body.take())
     }
   }
 }
@@ -187,10 +211,12 @@ extension ContinuousPlan.Input: MessageField {
     body.put(table)
     body.put(stream)
     body.writeInteger(role.rawValue)
+    body.put(isTable)
   }
 
   package init(from body: inout ByteBuffer) throws(MessageFailure) {
     try self.init(table: body.take(), stream: body.take(), role: body.readCase())
+    isTable = try body.take()
   }
 }
 
@@ -201,6 +227,9 @@ extension ContinuousPlan: MessageField {
     body.put(columns)
     body.put(isStateless)
     body.put(usesEventTime)
+    body.put(usesPanes)
+    body.put(hasTopList)
+    body.put(keyColumn)
     body.put(warnings)
   }
 
@@ -208,6 +237,9 @@ extension ContinuousPlan: MessageField {
     try self.init(
       kind: body.readCase(), inputs: body.take(), columns: body.take(), isStateless: body.take(),
       usesEventTime: body.take())
+    usesPanes = try body.take()
+    hasTopList = try body.take()
+    keyColumn = try body.take(String?.self)
     warnings = try body.take()
     guard inputs.first?.role == .source else { throw .malformed }
   }
@@ -296,6 +328,8 @@ extension ContinuousStep: MessageField {
   package func write(to body: inout ByteBuffer) {
     body.put(watermarkMilliseconds)
     body.put(nowMilliseconds)
+    body.put(expiryMilliseconds)
+    body.put(outputTime)
     body.put(skipsFailedWindow)
     body.put(sweep?.bytesMax)
     body.put(sweep?.position)
@@ -312,6 +346,8 @@ extension ContinuousStep: MessageField {
   package init(from body: inout ByteBuffer) throws(MessageFailure) {
     try self.init(
       batches: [], watermarkMilliseconds: body.take(Int64?.self), nowMilliseconds: body.take())
+    expiryMilliseconds = try body.take()
+    outputTime = try body.take(String?.self)
     skipsFailedWindow = try body.take()
     let (sweepBytes, position) = try (body.take(Int?.self), body.take(ByteBuffer?.self))
     sweep = sweepBytes.map { Sweep(position: position, bytesMax: $0) }

@@ -218,6 +218,8 @@ extension TableScan: MessageField {
     body.put(timesMilliseconds)
     body.put(key.map { ByteBuffer(bytes: $0) })
     body.put(newestCount)
+    body.put(equalFields)
+    body.put(groupKeys)
   }
 
   package init(from body: inout ByteBuffer) throws(MessageFailure) {
@@ -227,6 +229,8 @@ extension TableScan: MessageField {
     timesMilliseconds = try body.take()
     key = try body.take(ByteBuffer?.self).map { Array(buffer: $0) }
     newestCount = try body.take()
+    equalFields = try body.take()
+    groupKeys = try body.take()
   }
 }
 

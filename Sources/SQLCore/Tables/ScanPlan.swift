@@ -1,5 +1,6 @@
 // One way to read a table that was offered to SQLite's planner: the columns it needs and the conditions it can use.
 import CSQLite
+import NIOCore
 import Wire
 
 final class ScanPlan {
@@ -28,6 +29,8 @@ final class ScanPlan {
 
   let stream: String
   let constraints: [Constraint]
+  /// The fields that must equal a literal, which is given as a `GroupKey`, or else the argument of a constraint.
+  private var equalFields: [(name: String, literal: ByteBuffer?, argument: Int)] = []
   /// Set if the statement wants only the newest rows.
   private(set) var newest: NewestRows?
   /// The indices of the fields that the statement reads through this plan, in the order of the scanner's slots.
@@ -74,6 +77,15 @@ final class ScanPlan {
       case .newest(let rows): newest = rows
       case nil: break
       }
+      if offered.op == SQLITE_INDEX_CONSTRAINT_EQ, offered.iColumn >= TableColumns.firstField,
+        case let literal = Self.literalKey(index, of: info), literal != nil || usable != nil
+      {
+        equalFields.append(
+          (
+            columns.fields[Int(offered.iColumn) - TableColumns.firstField].name, literal,
+            constraints.count
+          ))
+      }
       guard let constraint = usable else { continue }
       constraints.append(constraint)
       info.pointee.aConstraintUsage[index].argvIndex = Int32(constraints.count)
@@ -100,6 +112,29 @@ final class ScanPlan {
     slotOfField.deallocate()
     scanner.pointee.free()
     scanner.deinitialize(count: 1).deallocate()
+  }
+
+  /// Adds the equalities by which a view can find a single row.
+  func addGroupKeys(to scan: inout TableScan, arguments: [OpaquePointer?]) {
+    scan.equalFields = equalFields.map(\.name)
+    scan.groupKeys = equalFields.map { $0.literal ?? Self.groupKey(arguments[$0.argument]) }
+  }
+
+  private static func groupKey(_ value: OpaquePointer?) -> ByteBuffer {
+    var key = ByteBuffer()
+    GroupKey.write(single: SQLValue(value), isAlwaysText: false, into: &key)
+    return key
+  }
+
+  private static func literalKey(_ index: Int, of info: UnsafeMutablePointer<sqlite3_index_info>)
+    -> ByteBuffer?
+  {
+    var value: OpaquePointer?
+    guard sqlite3_stricmp(sqlite3_vtab_collation(info, Int32(index)), "BINARY") == 0,
+      sqlite3_vtab_in(info, Int32(index), -1) == 0,
+      sqlite3_vtab_rhs_value(info, Int32(index), &value) == SQLITE_OK
+    else { return nil }
+    return groupKey(value)
   }
 
   private static func constraint(

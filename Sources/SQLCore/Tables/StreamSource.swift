@@ -8,6 +8,8 @@ final class StreamSource: TableSource {
   var willRead: () throws(SQLError) -> Void = {}
   let acceptsConstraints = true
   var usesKeyIndex = true
+  /// Whether a field that is compared with a value is never converted first.
+  var comparesExactly = false
 
   private struct PlanState {
     /// The bounds of the first pass, or of `copy`.
@@ -38,7 +40,8 @@ final class StreamSource: TableSource {
     } else if activeScans == 0 || !plan.constraints.contains(where: \.isOnField) {
       // Nothing suggests that another pass will follow.
       states[id] = PlanState(bounds: bounds)
-      let request = bounds.tableScan(id: 0, stream: plan.stream)
+      var request = bounds.tableScan(id: 0, stream: plan.stream)
+      if usesKeyIndex, comparesExactly { plan.addGroupKeys(to: &request, arguments: arguments) }
       guard let newest = plan.newest, request.key == nil else {
         return scan(request, includingHeaders: plan.usesHeaders)
       }

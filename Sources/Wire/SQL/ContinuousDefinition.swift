@@ -23,6 +23,8 @@ package struct ContinuousDefinition: Sendable, Equatable {
     /// The stream or view that fills the table. It differs from `table` if the entry is an alias.
     package var stream: String
     package var kind: Kind
+    /// Whether an interval join writes each match when its second record arrives.
+    package var isImmediate = false
 
     package init(table: String, stream: String? = nil, kind: Kind) {
       self.table = table
@@ -36,6 +38,16 @@ package struct ContinuousDefinition: Sendable, Equatable {
     case fixed(sizeMilliseconds: Int64, everyMilliseconds: Int64)
     /// Runs of records that have the same value of the expression `by` and are less than `gap` apart.
     case session(gapMilliseconds: Int64, by: String?)
+    /// Local days, weeks or months. `size` is spelled as for `tumble()`.
+    case calendar(size: String, zone: String)
+  }
+
+  /// Where a view stores the times that `keep` needs.
+  package enum KeepTimes: String, Sendable {
+    /// With each group, because the view was created with `keep`.
+    case inline
+    /// In entries of their own, because `keep` was added later.
+    case separate
   }
 
   /// The expressions that give a record's event time, in milliseconds or as RFC 3339 text.
@@ -47,6 +59,8 @@ package struct ContinuousDefinition: Sendable, Equatable {
 
   package static let defaultLatenessMilliseconds: Int64 = 2000
   package static let defaultIdleMilliseconds: Int64 = 5000
+  /// The default with `time`, which outlasts the pauses of a producer that sends once a minute.
+  package static let producerIdleMilliseconds: Int64 = 75_000
 
   /// Nil lets validation choose: a view if the statement aggregates without a window or interval, otherwise a query.
   package var kind: Kind?
@@ -67,11 +81,29 @@ package struct ContinuousDefinition: Sendable, Equatable {
   package var key: String?
   /// A view drops groups that have not changed for this long.
   package var keepMilliseconds: Int64?
+  /// Nil unless `keep` has been added or removed.
+  package var keepTimes: KeepTimes?
+  /// The inputs that consist of the latest record of each key, sorted by name.
+  package var tables: [String] = []
+  /// Names of views. Validation treats those that the statement reads outside `join` as tables.
+  package var views: [String] = []
+  /// The result columns for whose values a view keeps separate top lists.
+  package var per: [String] = []
+  /// The condition that a record must meet to enter a window.
+  package var windowFilter: String?
+  /// Whether a window stores partial aggregates instead of records, if its statement allows that.
+  package var usesPanes = false
+  /// Distinguishes the statements that a view has had. Its lowest bit selects the half of the state file.
+  package var statementNumber: Int64 = 0
+  /// At most one statement, whose state is being built beside this one's. Its inputs follow this one's in the plan.
+  package var replacement: [ContinuousDefinition] = []
 
   package init(kind: Kind?, sql: String) {
     self.kind = kind
     self.sql = sql
   }
+
+  package var usesEventTime: Bool { window != nil || joins.contains { $0.kind != .latest } }
 }
 
 /// The result of validating a definition. The same definition always gives the same inputs in the same order.
@@ -79,7 +111,7 @@ package struct ContinuousPlan: Sendable, Equatable {
   /// A table of the statement. Two inputs can have the same stream, and each is then read with its own offsets.
   package struct Input: Sendable, Equatable {
     package enum Role: UInt8, Sendable {
-      /// A table that is not listed in `join`. Only a statement with a window can have several.
+      /// A table that is not listed in `join`. Only a window or a view over tables can have several.
       case source
       /// Read from its earliest record, or from its rows if it is a view. It never affects the watermark.
       case latest
@@ -90,11 +122,18 @@ package struct ContinuousPlan: Sendable, Equatable {
     /// Validation does not check that the stream exists or that the caller may read it.
     package var stream: String
     package var role: Role
+    package var isTable = false
 
     package init(table: String, stream: String, role: Role) {
       self.table = table
       self.stream = stream
       self.role = role
+    }
+
+    /// - Parameter evidence: Continues a sentence whose subject is the input.
+    package func undeclaredTableWarning(_ evidence: String) -> String {
+      "The input \(table) \(evidence). To apply its updates and deletes, add "
+        + "\"tables\":[\"\(table)\"]."
     }
   }
 
@@ -107,6 +146,10 @@ package struct ContinuousPlan: Sendable, Equatable {
   package var isStateless: Bool
   /// Whether the statement has a window or an interval join. Its sources and interval inputs then drive a watermark.
   package var usesEventTime: Bool
+  package var usesPanes = false
+  package var hasTopList = false
+  /// The result column of a view that shows its only `GROUP BY` term.
+  package var keyColumn: String?
   package var warnings: [String] = []
 
   package init(

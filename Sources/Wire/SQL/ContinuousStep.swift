@@ -51,6 +51,10 @@ package struct ContinuousStep: Sendable {
   package var watermarkMilliseconds: Int64?
   /// The wall-clock time, which `keep` uses.
   package var nowMilliseconds: Int64
+  /// The time up to which `keep` may drop groups once the batches are taken in: no earlier record remains unread.
+  package var expiryMilliseconds: Int64
+  /// The event time that a reader applies to the output of a per-record query. Each batch then reports that time.
+  package var outputTime: String?
   /// Drops the first window that fails in this step, instead of failing the step.
   package var skipsFailedWindow = false
   package var sweep: Sweep?
@@ -59,6 +63,7 @@ package struct ContinuousStep: Sendable {
     self.batches = batches
     self.watermarkMilliseconds = watermarkMilliseconds
     self.nowMilliseconds = nowMilliseconds
+    expiryMilliseconds = nowMilliseconds
   }
 }
 

@@ -42,6 +42,9 @@ package struct TableScan: Sendable {
   package var offsets: ClosedRange<Int64> = .min ... .max
   package var timesMilliseconds: ClosedRange<Int64> = .min ... .max
   package var key: [UInt8]?
+  /// Fields that must equal a value, and for each the key that a view grouped by it has for that value.
+  package var equalFields: [String] = []
+  package var groupKeys: [ByteBuffer] = []
   /// If set, only this many of each shard's last records within the bounds are needed.
   package var newestCount: Int?
 

@@ -53,6 +53,12 @@ def test_ordinary_statements_are_right_and_have_no_warning(server, people):
         ("SELECT id FROM (SELECT id, _time FROM P UNION ALL SELECT id, _time FROM P) ORDER BY _time DESC LIMIT 1",
          [[2]]),
         ("SELECT DISTINCT id FROM P ORDER BY _time DESC", [[2], [1]]),
+        ("SELECT id FROM P GROUP BY id, _time ORDER BY _time DESC", [[2], [1]]),
+        ("SELECT id FROM P GROUP BY -id ORDER BY iso(max(_time)) DESC, count(*)", [[2], [1]]),
+        ("SELECT id FROM (SELECT * FROM (SELECT id, _time FROM P) ORDER BY 2 DESC LIMIT 1)", [[2]]),
+        ("SELECT max_by(id, _time / 1000), date(ms('1960-02-01')) FROM P", [[2, "1960-02-01"]]),
+        ("SELECT nullif('2026-03-05T12:00:00+05:00', '2026-03-05T07:00:00Z')", [[None]]),
+        ("SELECT json_array(value) FROM json_each('[true,1]') GROUP BY key", [[[True]], [[1]]]),
     ]:
         assert json.dumps(rows(server, people(sql))) == json.dumps(expected), sql
 
@@ -63,6 +69,7 @@ def test_habits_from_other_dialects_cause_a_warning(server, people):
         ("SELECT (name->>'given') + ' ' FROM P", "concat()"), ("SELECT id FROM P WHERE id = 1 || id = 2", "write OR"),
         ("SELECT id FROM P WHERE ((id = 1) || (paid))", "write OR"), ("SELECT tags || items FROM P", "json_patch"),
         ("SELECT id FROM P WHERE (1 < id) < 5", "1 < x AND x < 5"), ("SELECT id FROM P WHERE ((ref)) > (1)", "CAST"),
+        ("SELECT 1 FROM P WHERE (ref, id) IN (VALUES (1, 1))", "ref contains text"),
         ("SELECT 1 FROM P a JOIN P b ON a.ref = b.id", "ref contains text"),
         ("WITH c AS (SELECT _value->>'ref' AS r FROM P) SELECT 1 FROM c, P WHERE r = id", "contains text"),
         ("SELECT 'n=' || id * 2 FROM P", "arithmetic"), ("SELECT array_contains(items, 'a', 'sk') FROM P", "'sk'"),
@@ -257,3 +264,20 @@ def test_a_query_joins_a_changing_table_on_a_nested_field(server, name, more):
     assert rows(server, f'SELECT * FROM "{name}"') == [[10_000, 15_000]]
     assert server.get(f"/v1/views/{name}").json["warnings"] == []
     server.request("DELETE", f"/v1/views/{name}")
+
+
+def test_outer_joins_with_subqueries_use_an_index(server, stream):
+    """Comparing every pair of rows would exceed the time limit."""
+    query_api.append(server, stream, [{"n": number} for number in range(60_000)])
+    right = f'(SELECT n + 10 AS n FROM "{stream}" GROUP BY 1 ORDER BY max(_time)) b'
+    for left in (f'"{stream}" a', f'(SELECT n FROM "{stream}" GROUP BY n) a'):
+        for kind, expected in (("FULL", [60_010, 60_000, 60_000]), ("RIGHT", [60_000, 59_990, 60_000])):
+            sql = f"SELECT count(*), count(a.n), count(b.n) FROM {left} {kind} JOIN {right} ON a.n = b.n"
+            assert rows(server, sql) == [expected], sql
+
+
+def test_warnings_follow_the_values_that_a_statement_reads(server, stream):
+    query_api.append(server, stream, [{"kind": "number", "v": 1}, {"kind": "text", "v": "a"}] * 200)
+    assert rows(server, f"SELECT sum(v) FROM `{stream}` WHERE kind = 'number'") == [[200]]
+    long = server.request("POST", "/v1/sql?format=csv", f"SELECT printf('%1000d', v + 1) FROM `{stream}`")
+    assert "counts as 0" in long.headers["millrace-warnings"]

@@ -13,7 +13,7 @@ enum QueryDocument {
     var document: JSONObject = [
       "name": .string(query.name), "incarnation": .string(String(query.incarnation)),
     ]
-    for (name, value) in query.spec.settings.asObject ?? [:] { document[name] = value }
+    for (name, value) in StoredSettings.shown(query.spec.settings) { document[name] = value }
     var seen: Set<String> = []
     let inputs = query.spec.inputs.map(\.stream.name).filter { seen.insert($0).inserted }
     document["inputs"] = .array(inputs.map(JSONValue.string))
@@ -93,7 +93,7 @@ extension QuerySettings {
         + "create a query under /v1/queries."
     case (.unknown, "/into"), (.unknown, "/key"):
       "A view writes to its own stream. To write to another one, create a query under /v1/queries."
-    case (.unknown, "/keep"), (.missing, "/into"):
+    case (.unknown, "/keep"), (.unknown, "/per"), (.missing, "/into"):
       "A query appends its results to a stream. To keep rows, create a view under /v1/views."
     default: nil
     }

@@ -49,6 +49,40 @@ struct QueryHandlers {
     }
   }
 
+  nonisolated(nonsending) func patch(_ request: Request) async throws(Problem) {
+    let rebuilds = try request.query(kind == .view ? ["rebuild"] : []).flag("rebuild") ?? false
+    let patch = try await request.document(
+      types: Request.patchTypes, bytesMax: StatementRequest.bodyBytesMax
+    ) {
+      body throws(Problem) in try QueryPatch(body, kind: kind)
+    }
+    let (query, queries) = (try find(request), try request.queries())
+    try requireStreams(of: query, request)
+    guard var settings = StoredSettings(of: query) else {
+      throw JSONFields.badValue("", "The stored settings need a newer version.")
+    }
+    if !rebuilds { settings = try patch.adjust(settings) }
+    let next =
+      rebuilds
+      ? try patch.replacement(of: settings) : settings.replacement?.settings ?? settings.current
+    let deadLetters = next.deadLetter.map { [$0] } ?? []
+    for stream in deadLetters { try request.require(.appendToStreams, on: stream) }
+    let plan = try await request.call { request.plan(next, with: queries, then: $0) }
+    if rebuilds {
+      try await request.refreshShards(
+        plan.inputs.flatMap { request.engine.stream(named: $0.stream)?.shards ?? [] },
+        within: .seconds(5))
+      settings = try patch.building(next, plan, for: query, settings, request.engine)
+    }
+    let holds = try request.holdQuery(isNew: false, streams: deadLetters)
+    defer { withExtendedLifetime(holds) {} }
+    try await change(query, request) {
+      queries.change(
+        query, to: settings, building: rebuilds ? plan : nil, client: request.access.holder,
+        on: request.executor, reply: $1)
+    }
+  }
+
   // MARK: Control
 
   nonisolated(nonsending) func pause(_ request: Request) async throws(Problem) {
@@ -99,10 +133,14 @@ struct QueryHandlers {
   /// Finds the query for an action that makes it read and write streams, which the client must be allowed to do too.
   private func findToRun(_ request: Request) throws(Problem) -> ContinuousQuery {
     let query = try find(request)
-    for input in query.spec.inputs { try request.require(.readStreams, on: input.stream.name) }
-    for output in outputs(of: query) { try request.require(.appendToStreams, on: output) }
+    try requireStreams(of: query, request)
     try request.requireNoFields()
     return query
+  }
+
+  private func requireStreams(of query: ContinuousQuery, _ request: Request) throws(Problem) {
+    for input in query.spec.inputs { try request.require(.readStreams, on: input.stream.name) }
+    for output in outputs(of: query) { try request.require(.appendToStreams, on: output) }
   }
 
   /// Checks `If-Match`, passes the required revision to `operation`, and responds with the changed query.

@@ -6,7 +6,6 @@ import Wire
 /// A failure ends the query only if it is the first run of its step. After other runs it just ends the step, so that
 /// their output is delivered, and so that the failing run gets a whole step's time in the next one.
 struct Emitter {
-  private let statement: ContinuousStatement
   private let writer: QueryOutputWriter
   private let state: StateFile
   private let output: StepOutput
@@ -15,13 +14,14 @@ struct Emitter {
   private let startParameters, endParameters: [Int32]
   private var hasRun = false
   private var hasSkipped = false
+  /// The step has then not updated the lookup tables.
+  private var isAfterLastPart = false
 
   init(
     _ statement: ContinuousStatement, writer: QueryOutputWriter, state: StateFile,
     step: ContinuousStep,
     output: StepOutput
   ) {
-    self.statement = statement
     self.writer = writer
     self.state = state
     self.output = output
@@ -33,18 +33,20 @@ struct Emitter {
     (startParameters, endParameters) = (positions(of: "start"), positions(of: "end"))
   }
 
-  private var mustStop: Bool { hasSkipped || (hasRun && output.isFull) }
+  private var mustStop: Bool { hasSkipped || isAfterLastPart || (hasRun && output.isFull) }
 
   /// Runs the statement over the records that its tables show.
   /// - Parameter group: The key of a session.
   /// - Returns: False if the step must end and leave this window to the next one.
   mutating func emit(window: Range<Int64>, group: RawBytes? = nil) throws(SQLError) -> Bool {
     guard !mustStop else { return false }
-    let handle = statement.compiled.handle
+    let handle = writer.statement.handle
+    let written = hasRun ? 0 : try Self.writtenRows(in: state)
     for position in startParameters { sqlite3_bind_int64(handle, position, window.lowerBound) }
     for position in endParameters { sqlite3_bind_int64(handle, position, window.upperBound) }
+    var reached: Int64 = 0
     do {
-      try writer.writeRows(defaultKey: nil, to: output)
+      reached = try writer.writeRows(defaultKey: nil, after: written, to: output)
     } catch {
       guard isStatementFailure(error) else { throw error }
       guard skipsFailure || !hasRun else { return false }
@@ -60,8 +62,15 @@ struct Emitter {
       output.result.skippedWindow = description
       hasSkipped = true
     }
+    if reached != written { try state.put(EventTimeKey.writtenRows.prefix, number: reached) }
     hasRun = true
-    return true
+    isAfterLastPart = written > 0
+    return reached == 0
+  }
+
+  /// The number of rows that earlier steps have written of the next window's result.
+  static func writtenRows(in state: StateFile) throws(SQLError) -> Int64 {
+    try state.number(at: EventTimeKey.writtenRows.prefix)
   }
 
   /// Runs the statement for the source record of an interval join, and rejects the record if that fails.

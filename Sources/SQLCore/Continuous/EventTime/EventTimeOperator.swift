@@ -7,8 +7,10 @@ import Wire
 
 /// Decides how long records are held and when the statement runs over them. It keeps nothing in memory between steps.
 protocol TimeGrouping: AnyObject {
-  /// Returns the lowest event time that is not late.
-  func earliestTime(at watermark: Int64) -> Int64
+  /// Starts a series of calls of `isLate` and `add`.
+  func begin(at watermark: Int64) throws(SQLError)
+  /// Whether every window or interval that the record belongs to has closed.
+  func isLate(_ row: RecordRow, time: Int64, in table: TimedTable) throws(SQLError) -> Bool
   /// Stores a record that is not late. Has no effect if it throws an error that the record caused.
   func add(_ row: RecordRow, time: Int64, to table: TimedTable) throws(SQLError)
   /// Ends a series of calls of `add`.
@@ -23,6 +25,10 @@ protocol TimeGrouping: AnyObject {
 /// The byte that follows `Keyspace.eventTime` in a key.
 enum EventTimeKey: UInt8 {
   case watermark, closedWindows, sessionsByGroup, sessionsByEnd
+  /// See `Emitter.writtenRows`.
+  case writtenRows
+  /// The last watermark of version 0.2, which dropped the joined records that earlier source records would need.
+  case earliestSource
 
   var prefix: ByteBuffer { ByteBuffer(bytes: [Keyspace.eventTime.rawValue, rawValue]) }
   var end: ByteBuffer { ByteBuffer(bytes: [Keyspace.eventTime.rawValue, rawValue + 1]) }
@@ -43,6 +49,9 @@ final class EventTimeOperator: ContinuousOperator {
   /// One for each input, except that a `latest` input has none.
   private let tables: [TimedTable?]
   private let grouping: any TimeGrouping
+  private let panes: PaneStore?
+  private let immediate: ImmediateJoin?
+  private let filter: RecordExpression?
   private let buffer = RowBuffer()
   /// The records that this step has rejected. A self-join reads each record twice, but must reject it only once.
   private var rejected: Set<RecordID> = []
@@ -51,7 +60,6 @@ final class EventTimeOperator: ContinuousOperator {
     try statement.checkEventTime()
     self.statement = statement
     self.state = state
-    writer = try QueryOutputWriter(statement)
     var tables: [TimedTable?] = []
     for (index, input) in statement.inputs.enumerated() {
       tables.append(
@@ -59,14 +67,29 @@ final class EventTimeOperator: ContinuousOperator {
     }
     self.tables = tables
     let timed = tables.compactMap { $0 }
-    switch statement.definition.window {
-    case .fixed(let size, let every):
-      grouping = FixedWindows(size: size, every: every, tables: timed, state: state)
-    case .session(let gap, let by):
-      grouping = try SessionWindows(gap: gap, by: by, tables: timed, state: state)
-    case nil: grouping = IntervalJoin(statement, tables: timed)
+    immediate = try ImmediateJoin(statement, tables: timed)
+    filter = try statement.definition.windowFilter.map { text throws(SQLError) in
+      try RecordExpression(text, option: "window.where", owner: statement.connection)
     }
+    for table in timed where filter?.usesHeaders == true { table.needsHeaders = true }
+    guard let window = statement.definition.window else {
+      (grouping, panes) = (IntervalJoin(statement, tables: timed, state: state), nil)
+      writer = try QueryOutputWriter(statement)
+      return
+    }
+    let grid = try WindowGrid(window)
+    if case .session(let gap, let by) = window {
+      grouping = try SessionWindows(gap: gap, by: by, tables: timed, state: state)
+    } else {
+      grouping = FixedWindows(grid: grid, tables: timed, state: state)
+    }
+    panes = try PaneStore(statement, grid: grid, in: state)
+    timed[0].panes = panes
+    writer = try QueryOutputWriter(
+      statement, derived: panes.flatMap { panes in panes.merge.map { ($0, panes) } })
   }
+
+  var usesPanes: Bool { panes != nil }
 
   func run(_ step: ContinuousStep, output: StepOutput) throws(SQLError) {
     let endsInput = step.watermarkMilliseconds == .max
@@ -83,6 +106,10 @@ final class EventTimeOperator: ContinuousOperator {
 
   private func advanceWatermark(to requested: Int64?) throws(SQLError) -> Int64 {
     let stored = try state.time(.watermark)
+    if statement.definition.window == nil, try state.get(EventTimeKey.earliestSource.prefix) == nil
+    {
+      try state.setTime(.earliestSource, to: stored)
+    }
     guard let requested, case let watermark = min(requested, EventTime.afterAll), watermark > stored
     else { return stored }
     try state.setTime(.watermark, to: watermark)
@@ -94,7 +121,7 @@ final class EventTimeOperator: ContinuousOperator {
     throws(SQLError) -> Bool
   {
     defer { rejected = [] }
-    let earliest = grouping.earliestTime(at: watermark)
+    try grouping.begin(at: watermark)
     var (isFull, isComplete) = (false, true)
     for (index, batch) in step.batches.enumerated() where isComplete {
       guard let table = tables[batch.input] else { continue }
@@ -110,10 +137,12 @@ final class EventTimeOperator: ContinuousOperator {
           case .invalid(let reason, let message): reject(row, of: table, reason, message, output)
           case .valid(let time):
             progress.highestTimeMilliseconds = max(progress.highestTimeMilliseconds ?? time, time)
-            if time >= earliest {
-              try grouping.add(row, time: time, to: table)
-            } else {
+            guard try filter?.evaluate(for: row, { $0.number ?? 0 != 0 }) ?? true else { break }
+            if try grouping.isLate(row, time: time, in: table) {
               reject(row, of: table, .late, Self.explainLate(time, watermark: watermark), output)
+            } else {
+              try immediate?.writeMatches(of: row, time: time, in: table, to: output)
+              try grouping.add(row, time: time, to: table)
             }
           }
         } catch {
@@ -129,6 +158,8 @@ final class EventTimeOperator: ContinuousOperator {
       output.result.progress[index] = progress
     }
     try grouping.flush()
+    try panes?.flush()
+    if let filter { output.result.fields = filter.takeObservations() }
     return isComplete
   }
 

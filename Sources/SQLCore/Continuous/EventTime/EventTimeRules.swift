@@ -23,7 +23,15 @@ extension ContinuousStatement {
     }
     switch definition.window {
     case nil: try checkSourceUse(allowsAggregates: true)
-    case .session(let gap, _): try Self.check(gap, "window.gap", atLeast: 1)
+    case .calendar: break
+    case .session(let gap, _):
+      try Self.check(gap, "window.gap", atLeast: 1)
+      guard definition.windowFilter == nil, let outline = try? ViewOutline(self),
+        !outline.condition.isEmpty
+      else { break }
+      connection.checks.notes.insert(
+        "WHERE applies after a session has formed, so the records that it excludes still keep "
+          + "the session open. To exclude them first, move the condition to `window.where`.")
     case .fixed(let size, let every): try Self.checkWindow(size: size, every: every)
     }
   }

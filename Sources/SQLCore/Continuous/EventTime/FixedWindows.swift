@@ -1,23 +1,26 @@
-// Tumbling and hopping windows.
+// Tumbling, hopping and calendar windows.
 import Wire
 
 /// Each record is stored once, however many windows contain it, and is deleted when its last window closes.
 ///
 /// Invariant: every stored record is in a window that ends after the time stored as `closedWindows`.
 final class FixedWindows: TimeGrouping {
-  private let size: Int64
-  private let every: Int64
+  private let grid: WindowGrid
+  private var earliestOpen = EventTime.beforeAll
   private let tables: [TimedTable]
   private let state: StateFile
 
-  init(size: Int64, every: Int64, tables: [TimedTable], state: StateFile) {
-    self.size = size
-    self.every = every
+  init(grid: WindowGrid, tables: [TimedTable], state: StateFile) {
+    self.grid = grid
     self.tables = tables
     self.state = state
   }
 
-  func earliestTime(at watermark: Int64) -> Int64 { firstWindow(endingAfter: watermark).lowerBound }
+  func begin(at watermark: Int64) {
+    earliestOpen = grid.firstWindow(endingAfter: watermark).lowerBound
+  }
+
+  func isLate(_ row: RecordRow, time: Int64, in table: TimedTable) -> Bool { time < earliestOpen }
 
   func add(_ row: RecordRow, time: Int64, to table: TimedTable) throws(SQLError) {
     try table.add(row, time: time)
@@ -33,7 +36,7 @@ final class FixedWindows: TimeGrouping {
       for table in tables { table.show(window) }
       isComplete = try emitter.emit(window: window)
       guard isComplete else { break }
-      for table in tables { try table.delete(window.lowerBound..<window.lowerBound + every) }
+      for table in tables { try table.delete(grid.lastUse(in: window)) }
       closed = window.upperBound
     }
     // Empty windows close too, so that a record whose later windows are open does not appear in them.
@@ -52,12 +55,6 @@ final class FixedWindows: TimeGrouping {
     for table in tables {
       if let time = try table.firstTime() { first = min(first ?? time, time) }
     }
-    return first.map { firstWindow(endingAfter: max($0, closed)) }
-  }
-
-  private func firstWindow(endingAfter time: Int64) -> Range<Int64> {
-    let remainder = (time - size) % every
-    let start = time - size - (remainder < 0 ? remainder + every : remainder) + every
-    return start..<start + size
+    return first.map { grid.firstWindow(endingAfter: max($0, closed)) }
   }
 }

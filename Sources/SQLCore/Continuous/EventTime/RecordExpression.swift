@@ -47,6 +47,12 @@ final class RecordExpression {
     }
   }
 
+  /// Returns what the expression has seen of its fields since the last call.
+  func takeObservations() -> FieldObservations {
+    guard case .statement(let statement, _) = method else { return FieldObservations() }
+    return statement.takeObservations()
+  }
+
   /// Calls `body` with the expression's value, which is valid during the call.
   @inline(always)
   func evaluate<Result>(for row: RecordRow, _ body: (SQLValue) -> Result) throws(SQLError) -> Result

@@ -16,6 +16,7 @@ final class SessionWindows: TimeGrouping {
   private let state: StateFile
   /// The times that were added since `flush`. A group starts with its length, so none is a prefix of another.
   private var addedTimes: [[UInt8]: [Int64]] = [:]
+  private var watermark = EventTime.beforeAll
   private var key = ByteBuffer()
   private var group = ByteBuffer()
 
@@ -31,14 +32,26 @@ final class SessionWindows: TimeGrouping {
     }
   }
 
-  func earliestTime(at watermark: Int64) -> Int64 { watermark }
+  func begin(at watermark: Int64) { self.watermark = watermark }
 
-  func add(_ row: RecordRow, time: Int64, to table: TimedTable) throws(SQLError) {
+  /// A record is late if its own session would have closed, and it is not part of one that is still open.
+  func isLate(_ row: RecordRow, time: Int64, in table: TimedTable) throws(SQLError) -> Bool {
+    guard time + gap <= watermark else { return false }
+    try flush()
+    try setGroup(of: row)
+    return try sessions(of: Array(group.rawBytes), overlapping: time..<time + gap).isEmpty
+  }
+
+  private func setGroup(of row: RecordRow) throws(SQLError) {
     key.clear()
     try by?.evaluate(for: row) { GroupKey.write(single: $0, isAlwaysText: false, into: &key) }
     try GroupKey.checkSize(key.rawBytes)
     group.clear()
     group.writeSized(key.rawBytes)
+  }
+
+  func add(_ row: RecordRow, time: Int64, to table: TimedTable) throws(SQLError) {
+    try setGroup(of: row)
     try table.add(row, time: time, group: group.rawBytes)
     addedTimes[Array(group.rawBytes), default: []].append(time)
   }
@@ -75,8 +88,9 @@ final class SessionWindows: TimeGrouping {
 
   func nextClose() throws(SQLError) -> Int64? { try firstToEnd()?.session.upperBound }
 
-  /// Replaces the sessions that overlap `run` with one that covers them all.
-  private func merge(_ run: Range<Int64>, into group: [UInt8]) throws(SQLError) {
+  private func sessions(of group: [UInt8], overlapping run: Range<Int64>) throws(SQLError)
+    -> [Range<Int64>]
+  {
     let first = Self.keyByGroup(group, end: run.lowerBound + 1)
     let last = Self.keyByGroup(group, end: .max)
     defer { withExtendedLifetime((first, last)) {} }
@@ -87,6 +101,12 @@ final class SessionWindows: TimeGrouping {
       overlapping.append(session)
       return true
     }
+    return overlapping
+  }
+
+  /// Replaces the sessions that overlap `run` with one that covers them all.
+  private func merge(_ run: Range<Int64>, into group: [UInt8]) throws(SQLError) {
+    let overlapping = try sessions(of: group, overlapping: run)
     let merged = overlapping.reduce(run) {
       min($0.lowerBound, $1.lowerBound)..<max($0.upperBound, $1.upperBound)
     }

@@ -9,8 +9,10 @@ final class TimedTable {
   let connection: SQLConnection
   /// Whether the statement or an expression reads `_headers`.
   var needsHeaders: Bool
+  let store: RecordStore
+  /// If set, it holds what the statement needs of the records, and `store` stays empty.
+  var panes: PaneStore?
 
-  private let store: RecordStore
   private let state: StateFile
   private let time: RecordExpression
   private var start = ByteBuffer()
@@ -42,6 +44,7 @@ final class TimedTable {
   }
 
   func add(_ row: RecordRow, time: Int64, group: RawBytes = .empty) throws(SQLError) {
+    if let panes { return try panes.add(row, time: time, group: group) }
     Self.writeKey(group, time, into: &start)
     start.writeInteger(row.shard, endianness: .big)
     start.writeInteger(row.offset, endianness: .big)
@@ -51,11 +54,13 @@ final class TimedTable {
 
   /// Limits the statement's later scans to these times.
   func show(_ times: Range<Int64>, group: RawBytes = .empty) {
+    if let panes { return panes.show(times, group: group) }
     setBounds(times, group: group)
     store.show(from: start.rawBytes, to: end.rawBytes)
   }
 
   func delete(_ times: Range<Int64>, group: RawBytes = .empty) throws(SQLError) {
+    if let panes { return try panes.delete(times, group: group) }
     setBounds(times, group: group)
     state.rowCount -= try store.delete(from: start.rawBytes, to: end.rawBytes)
   }
@@ -69,6 +74,7 @@ final class TimedTable {
   }
 
   func firstTime() throws(SQLError) -> Int64? {
+    if let panes { return try panes.firstTime() }
     var first: Int64?
     try store.scan(from: .empty, to: nil) { key, _ in
       first = Self.time(in: key)

@@ -19,7 +19,13 @@ final class RecordStore: TableSource {
   /// Whether a scan had no equality that an index could answer.
   private(set) var hasScannedAll = false
 
+  /// Whether each record is stored under its own `_key`, which then needs no index.
+  var isKeyed = false
+  /// Whether to index expressions in the file, because the records change too often for a copy.
+  var indexesExpressions = false
+
   private let state: StateFile
+  private var keyScans: [ObjectIdentifier: Scan] = [:]
   private let prefix: [UInt8]
   private let columns: TableColumns
   /// The full keys between which scans see records.
@@ -41,7 +47,7 @@ final class RecordStore: TableSource {
   /// - Parameter input: The index of the input, which separates its keys from those of other stores.
   init(input: Int, of statement: CompiledStatement, in state: StateFile) {
     self.state = state
-    prefix = [Keyspace.records.rawValue, UInt8(input)]
+    prefix = [Keyspace.records.byte(in: state.bank), UInt8(input)]
     format = StateRecord(for: statement)
     columns = statement.columns
     owner = statement.connection
@@ -49,6 +55,11 @@ final class RecordStore: TableSource {
   }
 
   func contains(_ key: RawBytes) throws(SQLError) -> Bool { try state.get(expand(key)) != nil }
+
+  /// Returns a copy that `StateRecord.read` can decode.
+  func get(_ key: RawBytes) throws(SQLError) -> ByteBuffer? {
+    try state.get(expand(key)).map { ByteBuffer(bytes: $0) }
+  }
 
   func put(_ row: RecordRow, at key: RawBytes) throws(SQLError) {
     discardCopies()
@@ -97,24 +108,52 @@ final class RecordStore: TableSource {
   }
 
   func open(_ plan: ScanPlan, arguments: [OpaquePointer?]) throws(SQLError) -> any RowSupply {
+    if isKeyed, let lookup = try lookUpKey(plan, arguments: arguments) { return lookup }
     let scan = try scan(for: plan)
     if scan.hasJoinKeys, let copy = try copy(replacing: scan, for: plan) {
       return try copy.lookUp(arguments, within: (visibleStart.rawBytes, visibleEnd.rawBytes))
     }
     try state.connection.start(scan.statement, visibleStart.rawBytes, visibleEnd.rawBytes)
-    guard !scan.equalities.isEmpty else {
-      if !scan.hasJoinKeys { hasScannedAll = true }
-      return scan
+    if !scan.expressions.isEmpty {
+      try bindHash(of: scan.expressions, in: arguments, to: scan, at: 4)
     }
+    if !scan.equalities.isEmpty {
+      try bindHash(of: scan.equalities, in: arguments, to: scan, at: 3)
+    } else if scan.expressions.isEmpty, !scan.hasJoinKeys || indexesExpressions {
+      hasScannedAll = true
+    }
+    return scan
+  }
+
+  /// Returns nil unless the plan compares `_key` with a value that SQLite does not convert.
+  private func lookUpKey(_ plan: ScanPlan, arguments: [OpaquePointer?]) throws(SQLError) -> Scan? {
+    guard
+      let index = plan.constraints.firstIndex(where: {
+        $0.column == TableColumns.Metadata.key.rawValue
+      }),
+      SQLValue(arguments[index]).number == nil
+    else { return nil }
+    var scan = keyScans[ObjectIdentifier(plan)]
+    if scan == nil {
+      scan = Scan(
+        try state.connection.prepare(StateFile.selectKey), equalities: [], on: state.connection)
+      keyScans[ObjectIdentifier(plan)] = scan
+    }
+    try state.connection.start(scan?.statement, expand(SQLValue.bytes(of: arguments[index])))
+    return scan
+  }
+
+  private func bindHash(
+    of constraints: [Int], in arguments: [OpaquePointer?], to scan: Scan, at position: Int32
+  ) throws(SQLError) {
     var hash = RecordHash()
-    for index in scan.equalities {
+    for index in constraints {
       let value = SQLValue(arguments[index])
       // NULL equals nothing, and an empty range keeps the scan from visiting every record without the column.
       if case .null = value { try state.connection.start(scan.statement, .empty, .empty) }
       hash.add(value)
     }
-    sqlite3_bind_int64(scan.statement, 3, hash.value)
-    return scan
+    sqlite3_bind_int64(scan.statement, position, hash.value)
   }
 
   /// Returns nil while scanning is cheaper.
@@ -161,11 +200,25 @@ final class RecordStore: TableSource {
     let equalities = plan.constraints.indices.filter {
       plan.constraints[$0].comparison == .equal && plan.constraints[$0].key == nil
     }
-    var sql = StateFile.selectRange
+    var hashes: [(call: String, position: Int)] = []
     if !equalities.isEmpty {
       let names = equalities.map { literalName(ofColumn: plan.constraints[$0].column) }
-      let hash = "\(RecordHash.functionName)(v, \(names.joined(separator: ", ")))"
-      let index = "\(prefix[1]) \(hash)".sqlQuoted
+      hashes.append(("\(RecordHash.functionName)(v, \(names.joined(separator: ", ")))", 3))
+    }
+    var expressions: [Int] = []
+    for (index, constraint) in plan.constraints.enumerated()
+    where indexesExpressions && expressions.isEmpty {
+      guard let call = constraint.key.flatMap({ ExpressionHash.call(for: $0, owner: owner) }) else {
+        continue
+      }
+      hashes.append((call, 4))
+      expressions = [index]
+    }
+    var sql = StateFile.selectRange
+    if !hashes.isEmpty {
+      let hash = hashes.map(\.call).joined(separator: ", ")
+      let matches = hashes.map { "\($0.call) = ?\($0.position)" }.joined(separator: " AND ")
+      let index = "\(prefix[0] - Keyspace.records.rawValue + prefix[1]) \(hash)".sqlQuoted
       // The unary plus keeps SQLite from using this condition for the search, instead of the visible range.
       let isOwn =
         "+k >= x'\(prefix.hexText)' AND +k < x'\(upperBound(nil).readableBytesView.hexText)'"
@@ -173,10 +226,11 @@ final class RecordStore: TableSource {
         "CREATE INDEX IF NOT EXISTS \(index) ON state(\(hash), k, v) WHERE \(isOwn)")
       sql =
         "SELECT k, v FROM state INDEXED BY \(index) "
-        + "WHERE k >= ?1 AND k < ?2 AND \(hash) = ?3 AND \(isOwn) ORDER BY k"
+        + "WHERE k >= ?1 AND k < ?2 AND \(matches) AND \(isOwn) ORDER BY k"
     }
     let scan = Scan(try state.connection.prepare(sql), equalities: equalities, on: state.connection)
-    scan.hasJoinKeys = plan.constraints.contains { $0.key != nil }
+    scan.expressions = expressions
+    scan.hasJoinKeys = expressions.isEmpty && plan.constraints.contains { $0.key != nil }
     scans[ObjectIdentifier(plan)] = scan
     return scan
   }
@@ -204,6 +258,8 @@ final class RecordStore: TableSource {
     let statement: OpaquePointer?
     /// The positions of the plan's equality constraints.
     let equalities: [Int]
+    /// The position of the constraint on an indexed expression, if any.
+    var expressions: [Int] = []
     var hasJoinKeys = false
     /// The number of rows that all passes have supplied.
     var rowCount = 0

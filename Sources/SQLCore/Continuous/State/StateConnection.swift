@@ -7,6 +7,7 @@ final class StateConnection {
   /// Whether SQLite or a checksum has found the file to be corrupt.
   private(set) var isCorrupt = false
   private var statements: [OpaquePointer?] = []
+  private let expressionHash = ExpressionHash()
 
   init(path: String) throws(SQLError) {
     var opened: OpaquePointer?
@@ -19,6 +20,7 @@ final class StateConnection {
     }
     handle = opened
     try check(RecordHash.register(on: handle))
+    try check(expressionHash.register(on: handle))
   }
 
   deinit {

@@ -10,7 +10,7 @@ enum Keyspace: UInt8 {
   case rows = 1
   /// The groups of a view that `HAVING` excludes.
   case hiddenGroups = 2
-  /// The values that the `DISTINCT` aggregates of each group have seen.
+  /// The values that the `DISTINCT` aggregates of each group have seen. Over tables, also those of `min` and the like.
   case distinctValues = 3
   /// The groups of a view, in the order in which `keep` examines them.
   case expiry = 4
@@ -18,9 +18,49 @@ enum Keyspace: UInt8 {
   case eventTime = 5
   /// The records of each input. The second byte is the input's index.
   case records = 6
+  /// The partial aggregates of windows.
+  case panes = 7
+  /// The groups of a view with a top list, whether they are in the list or not.
+  case candidates = 8
+  /// The order of those groups.
+  case ranking = 9
+  /// The times of each group, if `keep` was added after the view was created.
+  case keepTimes = 10
 
-  var start: [UInt8] { [rawValue] }
-  var end: [UInt8] { [rawValue + 1] }
+  func byte(in bank: StateBank) -> UInt8 { bank.rawValue + rawValue }
+}
+
+/// One half of a state file. A view builds the state of its next statement in the half that it does not use.
+enum StateBank: UInt8 {
+  case first = 0
+  case second = 32
+
+  init(ofStatement number: Int64) { self = number & 1 == 0 ? .first : .second }
+
+  var other: StateBank { self == .first ? .second : .first }
+  var keys: KeyRange {
+    KeyRange(start: ByteBuffer(integer: rawValue), end: ByteBuffer(integer: rawValue + 32))
+  }
+}
+
+/// The keys from `start` to before `end`.
+struct KeyRange {
+  var start: ByteBuffer
+  var end: ByteBuffer
+}
+
+extension KeyRange {
+  /// All keys that start with `prefix`.
+  init(prefix: ByteBuffer) {
+    var end = Array(buffer: prefix)
+    while end.last == .max { end.removeLast() }
+    end[end.count - 1] += 1
+    self.init(start: prefix, end: ByteBuffer(bytes: end))
+  }
+
+  init(_ keyspace: Keyspace, in bank: StateBank) {
+    self.init(prefix: ByteBuffer(integer: keyspace.byte(in: bank)))
+  }
 }
 
 extension ByteBuffer {
@@ -28,6 +68,21 @@ extension ByteBuffer {
   /// variable requires `withExtendedLifetime`. Unlike `withUnsafeReadableBytes`, the accessor below guarantees that its
   /// pointer is valid for as long as the storage is retained.
   var rawBytes: RawBytes { withUnsafeReadableBytesWithStorageManagement { bytes, _ in bytes } }
+
+  func followed(by other: ByteBuffer) -> ByteBuffer {
+    var joined = ByteBufferAllocator().buffer(capacity: readableBytes + other.readableBytes)
+    joined.writeImmutableBuffer(self)
+    joined.writeImmutableBuffer(other)
+    return joined
+  }
+
+  /// Returns what `body` reads from the bytes.
+  func decode<Value>(_ body: (inout StateDecoder) -> Value) -> Value {
+    withUnsafeReadableBytes { bytes in
+      var decoder = StateDecoder(bytes)
+      return body(&decoder)
+    }
+  }
 
   mutating func writeVarint(_ number: Int) { Varint.write(UInt64(number), into: &self) }
 

@@ -8,23 +8,35 @@ import Wire
 ///
 /// - Every write to the table happens between `begin` and `commit`, and is either replayed or in `changes`.
 /// - The stored version is that of the table's contents, because one transaction writes both.
+/// - The table `large` has the values of exactly those keys whose value in `state` is NULL.
 /// - Anything else in the file, such as an index, can be derived from the table.
 final class StateFile {
-  /// The `user_version` of the file. A file with another one is replaced.
-  private static let format = 1
+  /// The `user_version` of the file. A file with a later one is replaced.
+  private static let format = 2
   /// A replay can touch every page many times, so it gets a larger cache until its commit. Both caches shrink when the
   /// process nears its memory limit.
   private static let stepCache = "PRAGMA cache_size = -32768"
   private static let replayCache = "PRAGMA cache_size = -131072"
-  static let selectKey = "SELECT k, v FROM state WHERE k = ?1"
-  static let selectRange = "SELECT k, v FROM state WHERE k >= ?1 AND k < ?2 ORDER BY k"
+  /// In `state`, an entry of this size would occupy an overflow page and leave most of it empty.
+  private static let largeEntryBytes = 960..<4000
+  private static let columns = "k, coalesce(v, (SELECT v FROM large WHERE large.k = state.k))"
+  static let selectKey = "SELECT \(columns) FROM state WHERE k = ?1"
+  static let selectRange = "SELECT \(columns) FROM state WHERE k >= ?1 AND k < ?2 ORDER BY k"
   static let selectVersion = "SELECT step, checkpoint FROM version"
 
   let path: String
   let connection: StateConnection
   /// The rows of a view, or the records that a query holds. Operators keep it current, and it is saved with each step.
-  var rowCount = 0
-  private var savedRowCount = 0
+  var rowCount: Int {
+    get { rowCounts[bank == .first ? 0 : 1] }
+    set { rowCounts[bank == .first ? 0 : 1] = newValue }
+  }
+  /// The half of the file that belongs to the statement which is being set up or evaluated.
+  var bank = StateBank.first
+  private var rowCounts = [0, 0]
+  private var savedRowCounts = [0, 0]
+  private var hasLargeEntries: Bool
+  private let insertLarge, deleteLarge, deleteLargeRange: OpaquePointer?
   private var changes = StateChanges()
   private let isTemporary: Bool
   private var isReplaying = false
@@ -66,16 +78,25 @@ final class StateFile {
       PRAGMA synchronous = \(isTemporary ? "OFF" : "NORMAL")
       """)
     let format = try connection.integer(connection.prepare("PRAGMA user_version"))
+    let upgrade =
+      "CREATE TABLE large(k BLOB UNIQUE, v BLOB); PRAGMA user_version = \(Self.format); COMMIT"
     if format == 0 {
       try connection.execute(
         """
         BEGIN; CREATE TABLE state(k BLOB PRIMARY KEY, v BLOB) WITHOUT ROWID;
         CREATE TABLE version(step, checkpoint); INSERT INTO version VALUES (0, x'');
-        PRAGMA user_version = \(Self.format); COMMIT
+        \(upgrade)
         """)
+    } else if format == 1 {
+      try connection.execute("BEGIN; \(upgrade)")
     } else if format != Self.format {
       throw connection.markCorrupt()
     }
+    hasLargeEntries = try connection.integer(connection.prepare("SELECT 1 FROM large")) == 1
+    insertLarge = try connection.prepare(
+      "INSERT INTO large VALUES (?1, ?2) ON CONFLICT DO UPDATE SET v = ?2")
+    deleteLarge = try connection.prepare("DELETE FROM large WHERE k = ?1")
+    deleteLargeRange = try connection.prepare("DELETE FROM large WHERE k >= ?1 AND k < ?2")
     pageBytes = try connection.integer(connection.prepare("PRAGMA page_size"))
     select = try connection.prepare(Self.selectKey)
     selectRange = try connection.prepare(Self.selectRange)
@@ -151,18 +172,21 @@ final class StateFile {
     return Int(sqlite3_changes(connection.handle))
   }
 
+  /// Deletes everything in one half of the file.
+  func clear(_ bank: StateBank) throws(SQLError) {
+    try delete(bank.keys)
+    let index = bank == .first ? 0 : 1
+    (rowCounts[index], savedRowCounts[index]) = (0, 0)
+  }
+
   // MARK: The journal
 
   /// Ends a step, and returns its changes.
   func takeChanges() throws(SQLError) -> [ByteBuffer] {
-    if rowCount != savedRowCount {
-      var value = ByteBuffer()
-      value.writeSigned(Int64(rowCount))
-      try value.withUnsafeReadableBytes { value throws(SQLError) in
-        try put(Self.rowCountKey, value)
-      }
-      savedRowCount = rowCount
+    for index in rowCounts.indices where rowCounts[index] != savedRowCounts[index] {
+      try put(Self.rowCountKeys[index], number: Int64(rowCounts[index]))
     }
+    savedRowCounts = rowCounts
     return changes.take()
   }
 
@@ -192,13 +216,16 @@ final class StateFile {
     return progress
   }
 
-  private static var rowCountKey: RawBytes { RawBytes(literal: "\0") }
+  private static let rowCountKeys = [StateBank.first, .second].map {
+    KeyRange(.rowCount, in: $0).start
+  }
 
   private func loadRowCount() throws(SQLError) {
     defer { sqlite3_reset(select) }
-    var decoder = StateDecoder(try get(Self.rowCountKey) ?? .empty)
-    rowCount = Int(decoder.signed())
-    savedRowCount = rowCount
+    for index in rowCounts.indices {
+      rowCounts[index] = Int(try number(at: Self.rowCountKeys[index]))
+    }
+    savedRowCounts = rowCounts
   }
 
   private func write(_ operation: StateChanges.Operation, _ first: RawBytes, _ second: RawBytes)
@@ -211,19 +238,34 @@ final class StateFile {
   private func apply(_ operation: StateChanges.Operation, _ first: RawBytes, _ second: RawBytes)
     throws(SQLError)
   {
-    let statement: OpaquePointer?
+    let (statement, large): (OpaquePointer?, OpaquePointer?)
     switch operation {
     case .put:
-      statement = insert
-      try connection.start(statement, first, storedValue(of: StateEntry(key: first, value: second)))
+      let value = storedValue(of: StateEntry(key: first, value: second))
+      // The indexes on records need their values in `state`.
+      if Self.largeEntryBytes.contains(first.count + value.count), first.count < value.count / 4,
+        first.first.map({ $0 % StateBank.second.rawValue }) != Keyspace.records.rawValue
+      {
+        (statement, large, hasLargeEntries) = (insert, insertLarge, true)
+        try connection.start(large, first, value)
+        try connection.start(statement, first)
+        sqlite3_bind_null(statement, 2)
+      } else {
+        (statement, large) = (insert, deleteLarge)
+        try connection.start(statement, first, value)
+      }
     case .delete:
-      statement = deleteKey
+      (statement, large) = (deleteKey, deleteLarge)
       try connection.start(statement, first)
     case .deleteRange:
-      statement = deleteRange
+      (statement, large) = (deleteRange, deleteLargeRange)
       try connection.start(statement, first, second)
     }
+    if hasLargeEntries, large != insertLarge {
+      try connection.start(large, first, operation == .deleteRange ? second : nil)
+    }
     sqlite3_reset(select)
+    if hasLargeEntries { try connection.step(large) }
     try connection.step(statement)
   }
 

@@ -28,7 +28,7 @@ struct Accumulator {
   /// The chosen value. For `sum`, the exact sum while all values are integers, and afterwards NULL. For a variance,
   /// the sum of the squared distances from the mean.
   private var value = OwnedValue.null
-  private var rank = OwnedValue.null
+  private(set) var rank = OwnedValue.null
 
   init() {}
 
@@ -78,12 +78,16 @@ struct Accumulator {
     case .avg: return body(count == 0 ? .null : real(reals.value / Double(count)))
     case .sum where count > 0 && value.isNull: return body(real(reals.value))
     case _ where function.isSpread:
-      return body(
-        variance.result(
-          isSample: function != .populationVariance && function != .populationDeviation,
-          isRoot: [.stddev, .sampleDeviation, .populationDeviation].contains(function)))
+      return body(function.result(of: variance))
     default: return value.withValue(body)
     }
+  }
+
+  /// Whether adding the argument to a `sum` would fail.
+  func overflows(adding argument: OpaquePointer?) -> Bool {
+    guard case .integer(let sum) = value, sqlite3_value_numeric_type(argument) == SQLITE_INTEGER
+    else { return false }
+    return sum.addingReportingOverflow(sqlite3_value_int64(argument)).overflow
   }
 
   /// Text counts as the number that it spells, as in SQLite.
@@ -119,7 +123,7 @@ struct Accumulator {
 }
 
 extension Accumulator.Function {
-  fileprivate var isSpread: Bool {
+  var isSpread: Bool {
     switch self {
     case .variance, .stddev, .sampleVariance, .sampleDeviation, .populationVariance,
       .populationDeviation:
@@ -127,89 +131,16 @@ extension Accumulator.Function {
     default: false
     }
   }
+  var prefersHighest: Bool { self == .max || self == .maxBy || self == .latest }
+  /// Whether the later of two records with the same rank wins.
+  var prefersLater: Bool { self == .last || self == .latest }
+
+  func result(of variance: Variance) -> SQLValue {
+    variance.result(
+      isSample: self != .populationVariance && self != .populationDeviation,
+      isRoot: [.stddev, .sampleDeviation, .populationDeviation].contains(self))
+  }
+
   fileprivate var counts: Bool { !choosesValue }
   fileprivate var hasValue: Bool { choosesValue || isSpread || self == .sum }
-}
-
-/// A `SQLValue` that owns its bytes.
-private enum OwnedValue {
-  case null
-  case integer(Int64)
-  case real(Double)
-  case boolean(Bool)
-  case text([UInt8])
-  case json([UInt8])
-  case blob([UInt8])
-
-  var isNull: Bool { if case .null = self { true } else { false } }
-
-  /// Returns the number of bytes that were copied.
-  mutating func assign(_ value: SQLValue) -> Int {
-    switch value {
-    case .null: self = .null
-    case .integer(let number): self = .integer(number)
-    case .real(let number): self = .real(number)
-    case .boolean(let flag): self = .boolean(flag)
-    case .text(let bytes): self = .text(Array(bytes))
-    case .json(let bytes): self = .json(Array(bytes))
-    case .blob(let bytes): self = .blob(Array(bytes))
-    }
-    switch self {
-    case .text(let bytes), .json(let bytes), .blob(let bytes): return bytes.count
-    default: return 0
-    }
-  }
-
-  func withValue<Result>(_ body: (SQLValue) -> Result) -> Result {
-    switch self {
-    case .null: body(.null)
-    case .integer(let number): body(.integer(number))
-    case .real(let number): body(.real(number))
-    case .boolean(let flag): body(.boolean(flag))
-    case .text(let bytes): bytes.withUnsafeBytes { body(.text($0)) }
-    case .json(let bytes): bytes.withUnsafeBytes { body(.json($0)) }
-    case .blob(let bytes): bytes.withUnsafeBytes { body(.blob($0)) }
-    }
-  }
-
-  /// Among equal values, the earliest stays.
-  func isBeaten(by candidate: SQLValue, highest: Bool) -> Bool {
-    isNull || withValue { highest ? $0.precedes(candidate) : candidate.precedes($0) }
-  }
-
-  init(from decoder: inout StateDecoder) {
-    switch decoder.byte() {
-    case 1: self = .integer(decoder.signed())
-    case 2: self = .real(decoder.real())
-    case 3: self = .boolean(false)
-    case 4: self = .boolean(true)
-    case 5: self = .text(Array(decoder.sized()))
-    case 6: self = .json(Array(decoder.sized()))
-    case 7: self = .blob(Array(decoder.sized()))
-    default: self = .null
-    }
-  }
-
-  func write(into buffer: inout ByteBuffer) {
-    buffer.writeInteger(tag)
-    switch self {
-    case .null, .boolean: break
-    case .integer(let number): buffer.writeSigned(number)
-    case .real(let number): buffer.writeInteger(number.bitPattern)
-    case .text(let bytes), .json(let bytes), .blob(let bytes):
-      bytes.withUnsafeBytes { buffer.writeSized($0) }
-    }
-  }
-
-  private var tag: UInt8 {
-    switch self {
-    case .null: 0
-    case .integer: 1
-    case .real: 2
-    case .boolean(let flag): flag ? 4 : 3
-    case .text: 5
-    case .json: 6
-    case .blob: 7
-    }
-  }
 }

@@ -36,7 +36,11 @@ struct AggregatePlan {
   /// The terms come first.
   private(set) var slots: [Slot] = []
   private(set) var results: [Result] = []
-  private(set) var inputSQL = ""
+  /// The clauses of the input statement.
+  private(set) var inputColumns: [String] = []
+  private(set) var from = ""
+  private(set) var condition = ""
+  var inputSQL: String { Self.select(inputColumns, from: from, where: condition) }
   /// Nil if all results are slots and there is no `HAVING`.
   private(set) var outputSQL: String?
   var termCount: Int { terms.count }
@@ -50,11 +54,16 @@ struct AggregatePlan {
   private var matchable: [(slot: Int, precedence: Int?)] = []
   /// The calls of the slots after the terms.
   private var calls: [ViewExpression] = []
-  private var inputColumns: [String] = []
+  private let mergesPanes: Bool
 
   static func columnName(ofSlot slot: Int) -> String { "\(SQLText.marker)\(slot)" }
+  static func extraColumnName(ofSlot slot: Int) -> String { "\(SQLText.marker)x\(slot)" }
 
-  init(_ view: ViewOutline, compiled: CompiledStatement) throws(SQLError) {
+  /// - Parameter mergesPanes: Whether the output statement reads the partial groups of a whole window. It then has
+  ///   every result column, followed by whether each term is a boolean.
+  init(_ view: ViewOutline, compiled: CompiledStatement, mergesPanes: Bool = false) throws(SQLError)
+  {
+    self.mergesPanes = mergesPanes
     self.view = view
     for item in view.results where view.tokens[item.upperBound - 1].syntax == "*" {
       throw view.error(
@@ -75,15 +84,66 @@ struct AggregatePlan {
     for range in reader.results {
       let (sql, slot) = try rewrite(reader.read(range, resolvingAliases: false).withoutParentheses)
       results.append(slot.map(Result.slot) ?? .computed(computed.count))
-      if slot == nil { computed.append(sql) }
+      if slot == nil || mergesPanes { computed.append(sql) }
     }
     let having = try rewrite(reader.read(view.having, resolvingAliases: true)).sql
-    if !computed.isEmpty || !having.isEmpty {
+    if mergesPanes {
+      outputSQL = try mergeSQL(computed, having: having, reader: &reader)
+    } else if !computed.isEmpty || !having.isEmpty {
       outputSQL = Self.select(computed, from: Self.groupTable, where: having)
     }
-    inputSQL = Self.select(
-      inputColumns, from: try reader.read(view.from, resolvingAliases: true).sql,
-      where: try reader.read(view.condition, resolvingAliases: true).sql)
+    from = try reader.read(view.from, resolvingAliases: true).sql
+    condition = try reader.read(view.condition, resolvingAliases: true).sql
+  }
+
+  /// The position of the result that shows the only term, from whose value the row's key follows.
+  var keyResult: Int? {
+    guard termCount == 1, !isGroupedByKey else { return nil }
+    return results.firstIndex { if case .slot(0) = $0 { true } else { false } }
+  }
+
+  /// The kinds of the columns of `groupTable`, given those of the input statement.
+  func columnKinds(_ inputKinds: [ValueKind]) -> [String: ValueKind] {
+    let kinds = slots.enumerated().map { index, slot -> (String, ValueKind) in
+      let input = inputKinds.dropFirst(slot.inputColumn).first ?? .unknown
+      let keepsKind = slot.function.choosesValue || (slot.function == .sum && input == .decimal)
+      return (Self.columnName(ofSlot: index), keepsKind ? input : .number)
+    }
+    return Dictionary(uniqueKeysWithValues: kinds)
+  }
+
+  private mutating func mergeSQL(
+    _ columns: [String], having: String, reader: inout ViewExpressionReader
+  ) throws(SQLError) -> String {
+    var order: [String] = []
+    for term in view.order {
+      var sql = view.result(sortedBy: term).map { "\($0 + 1)" }
+      if sql == nil { sql = try rewrite(reader.read(term.expression, resolvingAliases: true)).sql }
+      order.append(
+        "\(sql ?? "") \(term.isDescending ? "DESC" : "") NULLS \(term.hasNullsFirst ? "FIRST" : "LAST")"
+      )
+    }
+    let clauses = [
+      ("GROUP BY", terms.indices.map(Self.columnName).joined(separator: ", ")), ("HAVING", having),
+      ("ORDER BY", order.joined(separator: ", ")),
+      ("LIMIT", try reader.read(view.limit, resolvingAliases: false).sql),
+    ]
+    return Self.select(
+      columns + terms.indices.map(Self.extraColumnName), from: Self.groupTable, where: "")
+      + clauses.filter { !$0.1.isEmpty }.map { " \($0.0) \($0.1)" }.joined()
+  }
+
+  /// Combines a slot's partial results. Its extra column has the count of an average, or the rank of a chosen value.
+  private func merged(_ slot: Int) -> String {
+    let (value, extra) = (Self.columnName(ofSlot: slot), Self.extraColumnName(ofSlot: slot))
+    let function = slots[slot].function
+    guard !slots[slot].isDistinct else { return "\(function.rawValue)(DISTINCT \(value))" }
+    return switch function {
+    case .count: "coalesce(sum(\(value)), 0)"
+    case .avg: "(total(\(value)) / sum(\(extra)))"
+    case .sum, .total, .min, .max: "\(function.rawValue)(\(value))"
+    default: "min_by(\(value), \(extra))"
+    }
   }
 
   private static func select(_ columns: [String], from: String, where condition: String) -> String {
@@ -132,7 +192,8 @@ struct AggregatePlan {
       if let (slot, end) = try slot(startingAt: index, in: expression) {
         // The unary plus removes a column's affinity.
         let name = Self.columnName(ofSlot: slot)
-        parts.append(slots[slot].type == nil ? "(+\(name))" : name)
+        let column = slots[slot].type == nil ? "(+\(name))" : name
+        parts.append(mergesPanes && slot >= termCount ? merged(slot) : column)
         (lastSlot, index) = (slot, end)
       } else if atom.column != nil {
         throw view.error(explainUngrouped(atom), at: atom.token)

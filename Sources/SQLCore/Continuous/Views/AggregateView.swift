@@ -45,6 +45,7 @@ final class AggregateView: ContinuousOperator {
   private let connection: SQLConnection
   private let input: DerivedStatement
   private let writer: GroupRowWriter
+  private let source: ContinuousPlan.Input
   private let feed: SourceFeed
   private let state: StateFile
   private let store: GroupStore
@@ -70,11 +71,12 @@ final class AggregateView: ContinuousOperator {
     writer = try GroupRowWriter(plan, of: statement, inputKinds: input.resultKinds)
     feed = SourceFeed(for: statement)
     self.state = state
-    store = GroupStore(
-      in: state, keepMilliseconds: statement.definition.keepMilliseconds,
-      hasHiddenGroups: !outline.having.isEmpty,
-      hasDistinctValues: slots.contains(where: \.isDistinct))
+    source = statement.inputs[0]
+    store = try GroupStore(
+      for: statement, outline, in: state, hasDistinctValues: slots.contains(where: \.isDistinct))
   }
+
+  var keyResult: Int? { plan.keyResult }
 
   func run(_ step: ContinuousStep, output: StepOutput) throws(SQLError) {
     defer { discardGroups() }
@@ -93,7 +95,10 @@ final class AggregateView: ContinuousOperator {
       try writeRows(bytesMax: .max, output: output)
     }
     try save(nowMilliseconds: step.nowMilliseconds, output: output)
-    try store.expire(nowMilliseconds: step.nowMilliseconds, output: output)
+    try store.finish(step, output: output)
+    if feed.hasShownTombstone {
+      connection.notes.insert(source.undeclaredTableWarning("deletes keys with null"))
+    }
   }
 
   /// Returns false if the step must start again.
@@ -177,7 +182,7 @@ final class AggregateView: ContinuousOperator {
 
   /// Returns whether the slot sees the value for the first time, and remembers the value.
   private func isNew(_ value: SQLValue, slot: Int, of group: Group) throws(SQLError) -> Bool {
-    GroupStore.writeDistinctPrefix(of: group.key.rawBytes, into: &scratch)
+    store.writeDistinctPrefix(of: group.key.rawBytes, into: &scratch)
     scratch.writeInteger(UInt16(slot))
     GroupKey.write(element: value, into: &scratch)
     if distinctValues.contains(scratch) { return false }
@@ -191,17 +196,7 @@ final class AggregateView: ContinuousOperator {
 
   /// Returns the group of the input statement's current row.
   private func currentGroup() throws(SQLError) -> Group {
-    key.clear()
-    if plan.termCount == 1 {
-      GroupKey.write(single: SQLValue(input[0]), isAlwaysText: isGroupedByKey, into: &key)
-    } else {
-      key.writeASCII("[")
-      for term in 0..<plan.termCount {
-        if term > 0 { key.writeASCII(",") }
-        GroupKey.write(element: SQLValue(input[term]), into: &key)
-      }
-      key.writeASCII("]")
-    }
+    GroupKey.write(0..<plan.termCount, of: input, isAlwaysText: isGroupedByKey, into: &key)
     if let group = groups[key] { return group }
     try GroupKey.checkSize(key.rawBytes)
     let group = Group(key: ByteBuffer(bytes: key.rawBytes), saved: try store.load(key.rawBytes))
@@ -240,7 +235,6 @@ final class AggregateView: ContinuousOperator {
     try writer.write(group.accumulators, into: &rows)
     group.row = start..<rows.writerIndex
     try output.checkSize(key: group.key.rawBytes, value: row(of: group))
-
   }
 
   private func row(of group: Group) -> RawBytes {

@@ -29,9 +29,7 @@ final class CurrentValueView: ContinuousOperator {
     }
     encoder = RowEncoder(statement.compiled, derived: select)
     feed = SourceFeed(for: statement)
-    store = GroupStore(
-      in: state, keepMilliseconds: statement.definition.keepMilliseconds, hasHiddenGroups: false,
-      hasDistinctValues: false)
+    store = try GroupStore(for: statement, outline, in: state)
   }
 
   func run(_ step: ContinuousStep, output: StepOutput) throws(SQLError) {
@@ -53,17 +51,9 @@ final class CurrentValueView: ContinuousOperator {
       return usedBytes < StepResult.outputBytesTarget
     }
     for (key, row) in Array(rows).sortedByKey(\.key) {
-      let saved = try store.load(key.rawBytes)
-      if row.readableBytes > 0 {
-        try store.save(
-          key.rawBytes, row: row.rawBytes, accumulators: .empty, replacing: saved,
-          nowMilliseconds: step.nowMilliseconds, output: output)
-      } else if let saved {
-        try store.remove(key.rawBytes, saved: saved, output: output)
-      }
+      try store.setRow(row, of: key, nowMilliseconds: step.nowMilliseconds, output: output)
     }
-    withExtendedLifetime(rows) {}
-    try store.expire(nowMilliseconds: step.nowMilliseconds, output: output)
+    try store.finish(step, output: output)
   }
 
   /// Sets `row`, which stays empty if the record removes its key. Returns false if the record has no effect.

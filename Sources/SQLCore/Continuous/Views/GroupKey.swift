@@ -7,6 +7,25 @@ import Wire
 enum GroupKey {
   static let bytesMax = 4096
 
+  /// Replaces `buffer` with the key for these columns of the statement's current row.
+  @inline(always)
+  static func write(
+    _ columns: Range<Int>, of row: DerivedStatement, isAlwaysText: Bool,
+    into buffer: inout ByteBuffer
+  ) {
+    buffer.clear()
+    guard columns.count != 1 else {
+      return write(
+        single: SQLValue(row[columns.lowerBound]), isAlwaysText: isAlwaysText, into: &buffer)
+    }
+    buffer.writeASCII("[")
+    for column in columns {
+      if column > columns.lowerBound { buffer.writeASCII(",") }
+      write(element: SQLValue(row[column]), into: &buffer)
+    }
+    buffer.writeASCII("]")
+  }
+
   /// Writes the key for a single term. Text is quoted only if it could be taken for another value.
   /// - Parameter isAlwaysText: Whether the term is text or NULL in every row, as `_key` is.
   static func write(single value: SQLValue, isAlwaysText: Bool, into buffer: inout ByteBuffer) {

@@ -4,7 +4,8 @@ import Wire
 
 /// A group's value is its row, the times for `keep` if the view has it, and its accumulators. Invariants:
 ///
-/// - A group is in `Keyspace.rows` if it has a row, and otherwise in `Keyspace.hiddenGroups`.
+/// - A group is in `Keyspace.rows` if it has a row, and otherwise in `Keyspace.hiddenGroups`. With a top
+///   list, `Keyspace.candidates` takes the place of the former, and the list stores and reports the rows.
 /// - With `keep`, each group has exactly one entry in `Keyspace.expiry`, at a time no later than its last record. A
 ///   record therefore does not have to move the entry; the entry moves when it becomes due.
 /// - `StateFile.rowCount` is the number of groups that have a row.
@@ -15,6 +16,8 @@ final class GroupStore {
     fileprivate var changedMilliseconds: Int64 = 0
     fileprivate var queuedMilliseconds: Int64 = 0
     fileprivate var accumulatorsStart = 0
+    /// False for a group that has not been visited since `keep` was added.
+    fileprivate var isQueued = false
 
     var byteCount: Int { bytes.count }
     fileprivate var hasRow: Bool { bytes.first != 0 }
@@ -27,19 +30,31 @@ final class GroupStore {
   private static let expiriesPerStepMax = 16_384
 
   private let state: StateFile
-  private let keepMilliseconds: Int64?
-  private let hasHiddenGroups: Bool
-  private let hasDistinctValues: Bool
+  private let bank: StateBank
+  /// Both are set if the view has or once had `keep`.
+  private var keepMilliseconds: Int64?
+  private var keepTimes: ContinuousDefinition.KeepTimes?
+  private var hasHiddenGroups = false
+  private var hasDistinctValues = false
+  private var top: TopList?
+  private var rowSpace: Keyspace { top == nil ? .rows : .candidates }
   private var key = ByteBuffer()
   private var value = ByteBuffer()
 
-  init(
-    in state: StateFile, keepMilliseconds: Int64?, hasHiddenGroups: Bool, hasDistinctValues: Bool
-  ) {
-    self.state = state
-    self.keepMilliseconds = keepMilliseconds
-    self.hasHiddenGroups = hasHiddenGroups
+  /// Creates a store of plain rows.
+  init(in state: StateFile) { (self.state, bank) = (state, state.bank) }
+
+  convenience init(
+    for statement: ContinuousStatement, _ outline: ViewOutline, in state: StateFile,
+    hasDistinctValues: Bool = false
+  ) throws(SQLError) {
+    self.init(in: state)
+    let keep = statement.definition.keepMilliseconds
+    keepTimes = statement.definition.keepTimes ?? keep.map { _ in .inline }
+    keepMilliseconds = keepTimes.map { _ in keep ?? .max }
+    hasHiddenGroups = !outline.having.isEmpty || statement.isOverTables
     self.hasDistinctValues = hasDistinctValues
+    top = try TopList(for: statement, outline, in: state, keepsDisplaced: true)
   }
 
   /// Returns the row in a stored value. It is empty if the group is hidden.
@@ -49,9 +64,9 @@ final class GroupStore {
   }
 
   /// Writes the prefix of the keys under which a group's `DISTINCT` values are stored.
-  static func writeDistinctPrefix(of group: RawBytes, into buffer: inout ByteBuffer) {
+  func writeDistinctPrefix(of group: RawBytes, into buffer: inout ByteBuffer) {
     buffer.clear()
-    buffer.writeInteger(Keyspace.distinctValues.rawValue)
+    buffer.writeInteger(Keyspace.distinctValues.byte(in: bank))
     buffer.writeSized(group)
   }
 
@@ -62,12 +77,30 @@ final class GroupStore {
     var saved = Saved(bytes: Array(found))
     var decoder = StateDecoder(found)
     _ = decoder.sized()
-    if keepMilliseconds != nil {
-      saved.changedMilliseconds = decoder.signed()
-      saved.queuedMilliseconds = decoder.signed()
+    func readTimes(_ decoder: inout StateDecoder) {
+      (saved.changedMilliseconds, saved.queuedMilliseconds, saved.isQueued) = (
+        decoder.signed(), decoder.signed(), true
+      )
     }
+    if keepTimes == .inline { readTimes(&decoder) }
     saved.accumulatorsStart = found.count - decoder.rest.count
+    if keepTimes == .separate { try state.get(timesKey(of: group))?.decode(readTimes) }
     return saved
+  }
+
+  /// Stores a group without accumulators, or removes it if `row` is empty.
+  func setRow(
+    _ row: ByteBuffer, of group: ByteBuffer, nowMilliseconds: Int64 = 0, output: StepOutput
+  ) throws(SQLError) {
+    defer { withExtendedLifetime((row, group)) {} }
+    let saved = try load(group.rawBytes)
+    if row.readableBytes > 0 {
+      try save(
+        group.rawBytes, row: row.rawBytes, accumulators: .empty, replacing: saved,
+        nowMilliseconds: nowMilliseconds, output: output)
+    } else if let saved {
+      try remove(group.rawBytes, saved: saved, output: output)
+    }
   }
 
   /// Stores a group that has received records, and emits its row if that changed.
@@ -77,35 +110,82 @@ final class GroupStore {
     nowMilliseconds: Int64, output: StepOutput
   ) throws(SQLError) {
     let changed = max(nowMilliseconds, saved?.changedMilliseconds ?? .min)
-    encode(row, accumulators, changed: changed, queued: saved?.queuedMilliseconds ?? changed)
+    let queued = saved.flatMap { $0.isQueued ? $0.queuedMilliseconds : nil }
+    if keepTimes != nil { try saveTimes(of: group, changed: changed, queued: queued) }
+    encode(row, accumulators, changed: changed, queued: queued ?? changed)
     if saved?.bytes.withUnsafeBytes(value.rawBytes.hasSameBytes) == true { return }
     try state.put(key(of: group, hasRow: !row.isEmpty), value.rawBytes)
     if let saved, saved.hasRow == row.isEmpty {
       try state.delete(key(of: group, hasRow: saved.hasRow))
-    }
-    if saved == nil, keepMilliseconds != nil {
-      try state.put(expiryKey(of: group, at: changed), .empty)
     }
     emit(row, of: group, replacing: saved, to: output)
   }
 
   func remove(_ group: RawBytes, saved: Saved, output: StepOutput) throws(SQLError) {
     try state.delete(key(of: group, hasRow: saved.hasRow))
-    if keepMilliseconds != nil {
+    if keepTimes == .separate { try state.delete(timesKey(of: group)) }
+    if saved.isQueued {
       try state.delete(expiryKey(of: group, at: saved.queuedMilliseconds))
     }
     if hasDistinctValues {
-      Self.writeDistinctPrefix(of: group, into: &key)
-      Self.writeDistinctPrefix(of: group, into: &value)
+      writeDistinctPrefix(of: group, into: &key)
+      writeDistinctPrefix(of: group, into: &value)
       value.writeInteger(UInt8.max)
       try state.delete(from: key.rawBytes, to: value.rawBytes)
     }
     emit(.empty, of: group, replacing: saved, to: output)
   }
 
-  /// Drops the groups that are due. Call it after the step's groups have been saved, so that none of those is dropped.
-  func expire(nowMilliseconds: Int64, output: StepOutput) throws(SQLError) {
-    guard let keepMilliseconds else { return }
+  /// Applies `keep` and updates the top list. Call it after the step's groups have been saved.
+  func finish(_ step: ContinuousStep, output: StepOutput) throws(SQLError) {
+    // A record that the step has left could belong to a group that seems idle.
+    try expire(
+      nowMilliseconds: output.result.hasMore ? .min : step.expiryMilliseconds, output: output)
+    if keepTimes == .separate {
+      try queueOlderGroups(nowMilliseconds: step.nowMilliseconds, output: output)
+    }
+    try top?.update(output: output) { group throws(SQLError) in
+      try state.get(KeyRange(.candidates, in: bank).start.followed(by: group))?.decode {
+        ByteBuffer(bytes: $0.sized())
+      }
+    }
+  }
+
+  /// - Parameter queued: The time of the group's entry in `Keyspace.expiry`, or nil to add one.
+  private func saveTimes(of group: RawBytes, changed: Int64, queued: Int64?) throws(SQLError) {
+    if queued == nil { try state.put(expiryKey(of: group, at: changed), .empty) }
+    guard keepTimes == .separate else { return }
+    var times = ByteBuffer()
+    times.writeSigned(changed)
+    times.writeSigned(queued ?? changed)
+    try state.put(timesKey(of: group), times)
+  }
+
+  /// Gives times to the next groups that existed before `keep`. An empty cursor means that a keyspace is done.
+  private func queueOlderGroups(nowMilliseconds: Int64, output: StepOutput) throws(SQLError) {
+    for keyspace in [rowSpace, .hiddenGroups] {
+      let cursorKey = ByteBuffer(bytes: [Keyspace.keepTimes.byte(in: bank), keyspace.rawValue])
+      var keys = KeyRange(keyspace, in: bank)
+      keys.start = try state.get(cursorKey) ?? keys.start
+      guard keys.start.readableBytes > 0 else { continue }
+      let entries = try state.first(Self.expiriesPerStepMax, in: keys)
+      for entry in entries {
+        let group = entry.key.dropping(first: 1).rawBytes
+        if try state.get(timesKey(of: group)) == nil {
+          try saveTimes(of: group, changed: nowMilliseconds, queued: nil)
+        }
+      }
+      try state.put(cursorKey, entries.last?.key.successor ?? ByteBuffer())
+      if !entries.isEmpty { output.result.hasMore = true }
+    }
+  }
+
+  private func timesKey(of group: RawBytes) -> ByteBuffer {
+    ByteBuffer(bytes: [Keyspace.keepTimes.byte(in: bank), 0] + group)
+  }
+
+  private func expire(nowMilliseconds: Int64, output: StepOutput) throws(SQLError) {
+    guard let keepMilliseconds, keepMilliseconds < .max else { return }
     func expiry(_ time: Int64) -> Int64 { Int64(clamping: Int128(time) + Int128(keepMilliseconds)) }
     for count in 0... {
       guard let (queued, group) = try firstQueued() else { return }
@@ -128,17 +208,9 @@ final class GroupStore {
   }
 
   private func firstQueued() throws(SQLError) -> (Int64, ByteBuffer)? {
-    key.clear()
-    key.writeBytes(Keyspace.expiry.start + Keyspace.expiry.end)
-    let bounds = key.rawBytes
-    var first: (Int64, ByteBuffer)?
-    try state.scan(from: bounds.part(from: 0, to: 1), to: bounds.part(from: 1, to: 2)) { entry in
-      var decoder = StateDecoder(entry.key)
-      _ = decoder.byte()
-      first = (decoder.ordered(), ByteBuffer(bytes: decoder.rest))
-      return false
+    try state.first(1, in: KeyRange(.expiry, in: bank)).first?.key.dropping(first: 1).decode {
+      ($0.ordered(), ByteBuffer(bytes: $0.rest))
     }
-    return first
   }
 
   private func requeue(_ group: RawBytes, saved: Saved) throws(SQLError) {
@@ -148,7 +220,7 @@ final class GroupStore {
     }
     try state.put(key(of: group, hasRow: saved.hasRow), value.rawBytes)
     try state.delete(expiryKey(of: group, at: saved.queuedMilliseconds))
-    try state.put(expiryKey(of: group, at: changed), .empty)
+    try saveTimes(of: group, changed: changed, queued: nil)
   }
 
   private func emit(
@@ -156,6 +228,11 @@ final class GroupStore {
   ) {
     let isSame = saved?.bytes.withUnsafeBytes { Self.row(in: $0).hasSameBytes(as: row) }
     guard !(isSame ?? row.isEmpty) else { return }
+    if let top {
+      return (saved?.bytes ?? []).withUnsafeBytes {
+        top.change(group, from: Self.row(in: $0), to: row)
+      }
+    }
     output.append(key: group, value: row.isEmpty ? RawBytes(literal: "null") : row)
     state.rowCount += (row.isEmpty ? 0 : 1) - (saved?.hasRow == true ? 1 : 0)
   }
@@ -163,7 +240,7 @@ final class GroupStore {
   private func encode(_ row: RawBytes, _ accumulators: RawBytes, changed: Int64, queued: Int64) {
     value.clear()
     value.writeSized(row)
-    if keepMilliseconds != nil {
+    if keepTimes == .inline {
       value.writeSigned(changed)
       value.writeSigned(queued)
     }
@@ -173,14 +250,14 @@ final class GroupStore {
   /// The result of this method and the next is valid until either is called again.
   private func key(of group: RawBytes, hasRow: Bool) -> RawBytes {
     key.clear()
-    key.writeInteger((hasRow ? Keyspace.rows : .hiddenGroups).rawValue)
+    key.writeInteger((hasRow ? rowSpace : .hiddenGroups).byte(in: bank))
     key.writeBytes(group)
     return key.rawBytes
   }
 
   private func expiryKey(of group: RawBytes, at milliseconds: Int64) -> RawBytes {
     key.clear()
-    key.writeInteger(Keyspace.expiry.rawValue)
+    key.writeInteger(Keyspace.expiry.byte(in: bank))
     key.writeOrdered(milliseconds)
     key.writeBytes(group)
     return key.rawBytes

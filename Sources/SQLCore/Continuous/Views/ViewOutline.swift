@@ -3,6 +3,12 @@ import CSQLite
 import Wire
 
 struct ViewOutline {
+  struct SortTerm {
+    var expression: Range<Int>
+    var isDescending: Bool
+    var hasNullsFirst: Bool
+  }
+
   /// The statement as SQLite compiled it, with internal names. All indices refer to its tokens.
   let text: SQLText
   /// The items of the result list, with their aliases.
@@ -12,6 +18,10 @@ struct ViewOutline {
   private(set) var condition = 0..<0
   private(set) var having = 0..<0
   private(set) var groupTerms: [Range<Int>] = []
+  private(set) var order: [SortTerm] = []
+  private(set) var limit = 0..<0
+  /// One for each of `results`, unless a `*` stands for several tables.
+  let columns: [RowEncoder.Column]
   private let original: SQLText
 
   var tokens: [SQLToken] { text.tokens }
@@ -19,6 +29,7 @@ struct ViewOutline {
 
   init(_ statement: ContinuousStatement) throws(SQLError) {
     original = statement.compiled.text
+    columns = RowEncoder(statement.compiled).columns
     text = SQLText(String(decoding: original.rewritten, as: UTF8.self), in: .statement)
     // These come first, because their advice is more specific than that about the subquery that follows them.
     for index in tokens.indices
@@ -30,12 +41,14 @@ struct ViewOutline {
     for index in tokens.indices {
       if let problem = problem(at: index) { throw error(problem, at: index) }
     }
-    try statement.checkSourceUse(allowsAggregates: true)
     split()
-    guard !groupTerms.isEmpty || tokens.indices.contains(where: outline.isAggregateCall) else {
+    guard statement.kind == .view, !statement.isOverTables else { return }
+    try statement.checkSourceUse(allowsAggregates: true)
+    guard aggregates || !order.isEmpty else {
       throw error(
         "A view needs an aggregate or GROUP BY. For the current value of every key, end the "
-          + "statement with GROUP BY _key. To transform each record, create a query.", at: 0)
+          + "statement with GROUP BY _key, or list the inputs in `tables`. To transform each "
+          + "record, create a query.", at: 0)
     }
     guard !groupTerms.isEmpty || statement.definition.keepMilliseconds == nil else {
       throw SQLError(
@@ -44,6 +57,45 @@ struct ViewOutline {
           + "'1h')."
       )
     }
+  }
+
+  var aggregates: Bool {
+    !groupTerms.isEmpty || tokens.indices.contains(where: outline.isAggregateCall)
+  }
+
+  /// Returns the position of the result that a term of `ORDER BY` numbers, names or repeats.
+  func result(sortedBy term: SortTerm) -> Int? {
+    func words(_ range: Range<Int>) -> [String] {
+      tokens[range].map { $0.isName ? $0.text.asciiLowercased : $0.text }
+    }
+    let (wanted, first) = (words(term.expression), tokens[term.expression.lowerBound])
+    if wanted.count == 1, first.kind == .number {
+      return Int(first.text).flatMap { number in
+        columns.indices.contains(number - 1) && !columns[..<number].contains(where: \.isStar)
+          ? number - 1 : nil
+      }
+    }
+    if wanted.count == 1, first.isName,
+      let named = columns.firstIndex(where: { $0.name == SQLText.restoringNames(in: first.text) })
+    {
+      return named
+    }
+    guard columns.count == results.count else { return nil }
+    return results.indices.first { index in
+      let all = words(results[index])
+      let alias = SQLText.restoringNames(in: tokens[results[index].upperBound - 1].text)
+      return all == wanted
+        || alias == columns[index].name
+          && [wanted, wanted + ["as"]].contains(Array(all.dropLast()))
+    }
+  }
+
+  /// Returns the text of the tokens with numbered parameters, so that it can be moved or repeated.
+  func sql(_ range: Range<Int>) -> String {
+    let numbers = StatementParameters.numbers(in: tokens)
+    return range.map { index in
+      numbers[index].map { "?\($0)" } ?? text.source(of: index..<index + 1)
+    }.joined(separator: " ")
   }
 
   /// Whether the statement reads one stream, has no aggregate, and groups by `_key`.
@@ -68,17 +120,14 @@ struct ViewOutline {
     case "with" where index == 0, "select" where index > 0, "values":
       return
         "A view cannot contain a subquery or WITH. Use a `latest` join or json_each() in FROM, "
-        + "or prepare the records with a query."
-    case "order", "limit":
-      return
-        "A view keeps all of its rows, so it cannot use ORDER BY or LIMIT. Use them \(whenReading)."
+        + "or make the subquery a view or query of its own."
     case "distinct" where index == 1:
       return "A view cannot use SELECT DISTINCT. List the columns in GROUP BY instead."
     case "over" where outline.syntax(at: index - 1) == ")" && startsWindow(index + 1),
       "window" where outline.syntax(at: index + 2) == "as" && outline.syntax(at: index + 3) == "(":
       return
         "A view cannot use window functions. Use them \(whenReading), or in a query with a "
-        + "`window`."
+        + "`window`. For the top rows of each group, use ORDER BY, LIMIT and `per`."
     case "collate" where [.result, .groupBy, .having].contains(outline.contexts[index].clause):
       return "A view can use COLLATE only in WHERE and ON. To ignore case, use lower()."
     default: return nil
@@ -90,6 +139,16 @@ struct ViewOutline {
       && (tokens[index].syntax == "(" || (tokens[index].isName && tokens[index].syntax != "from"))
   }
 
+  private func sortTerm(_ range: Range<Int>) -> SortTerm {
+    let words = tokens[range].map { $0.kind == .string ? "" : $0.text.asciiLowercased }
+    let nulls = words.count > 2 && words[words.count - 2] == "nulls" ? 2 : 0
+    let direction = words.count - nulls > 1 ? tokens[range.upperBound - nulls - 1].syntax : ""
+    return SortTerm(
+      expression: range.dropLast(nulls + (["asc", "desc"].contains(direction) ? 1 : 0)),
+      isDescending: direction == "desc",
+      hasNullsFirst: nulls > 0 ? words.last == "first" : direction != "desc")
+  }
+
   private mutating func split() {
     let end = tokens.firstIndex { $0.syntax == ";" } ?? tokens.count
     var clause = "select"
@@ -98,18 +157,20 @@ struct ViewOutline {
     while index <= end {
       let syntax = index == end ? "" : tokens[index].syntax
       let startsClause =
-        ["where", "group", "having"].contains(syntax)
+        ["where", "group", "having", "order", "limit"].contains(syntax)
         || (syntax == "from" && outline.syntax(at: index - 1) != "distinct")
-      if index == end || startsClause || (syntax == "," && clause != "from") {
+      if index == end || startsClause || (syntax == "," && clause != "from" && clause != "limit") {
         switch clause {
         case "select": results.append(start..<index)
         case "from": from = start..<index
         case "where": condition = start..<index
         case "group": groupTerms.append(start..<index)
+        case "order": order.append(sortTerm(start..<index))
+        case "limit": limit = start..<index
         default: having = start..<index
         }
         if startsClause { clause = syntax }
-        start = index + (syntax == "group" ? 2 : 1)
+        start = index + (syntax == "group" || syntax == "order" ? 2 : 1)
       }
       index = (outline.closingParentheses[index] ?? index) + 1
     }

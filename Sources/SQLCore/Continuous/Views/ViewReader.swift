@@ -53,8 +53,9 @@ private final class ViewSnapshot {
     if sqlite3_get_autocommit(connection.handle) != 0 { try connection.execute("BEGIN") }
     let version = try StateVersion(selectedBy: selectVersion, on: connection)
     var page = RowsPage(rows: [], hasMore: false, version: version)
-    var start = ByteBuffer(bytes: Keyspace.rows.start)
-    let end = ByteBuffer(bytes: Keyspace.rows.end)
+    let keys = KeyRange(.rows, in: try visibleBank())
+    var start = keys.start
+    let end = keys.end
     defer {
       sqlite3_reset(selectKey)
       sqlite3_reset(selectRange)
@@ -82,6 +83,14 @@ private final class ViewSnapshot {
       }
     }
     return page
+  }
+
+  private func visibleBank() throws(SQLError) -> StateBank {
+    defer { sqlite3_reset(selectKey) }
+    try connection.start(selectKey, StatementSwitch.visibleKey.rawBytes)
+    guard try connection.step(selectKey) else { return .first }
+    var decoder = StateDecoder(try connection.entry(of: selectKey).value)
+    return StateBank(ofStatement: decoder.signed())
   }
 
   private func row(of statement: OpaquePointer?) throws(SQLError) -> OutputRecord {

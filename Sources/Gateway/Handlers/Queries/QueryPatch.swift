@@ -1,0 +1,81 @@
+// Applies the body of a PATCH request to the settings of a query or view.
+import IO
+import Wire
+
+struct QueryPatch {
+  /// The fields that can change while the state is kept.
+  private static let adjustable = ["lateness", "idle", "keep", "dead_letter"]
+
+  private let body: JSONObject
+  private let kind: ContinuousQuery.Kind
+
+  init(_ body: JSONValue?, kind: ContinuousQuery.Kind) throws(Problem) {
+    guard let members = body?.asObject else {
+      throw JSONFields.wrongType("", "an object with the fields to change")
+    }
+    (self.body, self.kind) = (members, kind)
+  }
+
+  /// Changes the newest statement. The dead-letter stream is shared with the current one.
+  func adjust(_ stored: StoredSettings) throws(Problem) -> StoredSettings {
+    let newest = stored.replacement?.settings ?? stored.current
+    let changed = try apply(to: newest)
+    if let field = changed.differences(from: newest.document).first(where: {
+      !Self.adjustable.contains($0)
+    }) {
+      throw JSONFields.badValue(
+        "/" + field,
+        kind == .view
+          ? "A change of this field needs a new state. Add ?rebuild=true to build it."
+          : "Only lateness, idle and dead_letter can be changed. Create another query.")
+    }
+    var result = stored
+    result.replacement?.settings = changed.continuing(newest)
+    result.current = try apply(
+      stored.replacement == nil ? nil : ["dead_letter"], to: stored.current
+    ).continuing(stored.current)
+    return result
+  }
+
+  /// Returns the settings of the statement to build.
+  func replacement(of stored: StoredSettings) throws(Problem) -> QuerySettings {
+    try apply(to: stored.current).replacing(stored.current)
+  }
+
+  /// Returns the settings with `next` pending, or with nothing pending if it equals the current statement.
+  func building(
+    _ next: QuerySettings, _ plan: ContinuousPlan, for view: ContinuousQuery,
+    _ stored: StoredSettings, _ engine: Engine
+  ) throws(Problem) -> StoredSettings {
+    var result = StoredSettings(
+      try apply(["dead_letter"], to: stored.current).continuing(stored.current))
+    guard next.adopting(plan).document != result.current.document else { return result }
+    for input in plan.inputs where body["start"] == nil {
+      guard let stream = engine.stream(named: input.stream), stream.view == nil,
+        next.start == .tail || stream.shards.contains(where: { $0.earliest > .zero })
+      else { continue }
+      throw JSONFields.badValue(
+        "/start",
+        "The new state would lack earlier records of \(input.stream), because they were trimmed "
+          + "or the view starts at the tail. To accept that, send `start`, such as \"earliest\".")
+    }
+    result.replacement = (next.adopting(plan), view.currentInputs.count)
+    return result
+  }
+
+  /// Each field replaces the old one as a whole. A null restores the default, except that it turns `idle` off.
+  private func apply(_ names: [String]? = nil, to settings: QuerySettings) throws(Problem)
+    -> QuerySettings
+  {
+    var members = settings.document.asObject ?? [:]
+    if names == nil, let sql = body["sql"]?.asString {
+      // Views are listed in `tables` automatically, so they also leave it automatically.
+      let words = Set(
+        sql.split { !$0.isLetter && !$0.isNumber && !"_.-".contains($0) }.map(String.init))
+      members["tables"] = .array(
+        settings.definition.tables.filter(words.contains).map(JSONValue.string))
+    }
+    for (name, value) in body where names?.contains(name) ?? true { members[name] = value }
+    return try QuerySettings(parsing: .object(members), kind: kind)
+  }
+}

@@ -1,0 +1,58 @@
+// What a query tells the queries that read its results about its progress.
+import Wire
+
+struct UpstreamPosition: Sendable {
+  /// A source shard of a per-record query.
+  struct Shard: Sendable {
+    /// The event time of its last result, or nil if the shard has had no records.
+    var time: Int64?
+    var silenceMilliseconds: Int64
+  }
+
+  /// The next offsets of each input. Empty for a node of version 0.2, for which no reader waits.
+  var offsets: [[Offset]] = []
+  /// For a window or an interval join, the earliest event time that its later results can have.
+  var horizon: Int64?
+  var shards: [Shard] = []
+
+  func hasReached(_ tails: [[Offset]]) -> Bool {
+    zip(offsets, tails).allSatisfy { zip($0, $1).allSatisfy(>=) }
+  }
+
+  /// Lowers a reader's watermark by the distance between the shards that this query merges. A distance, unlike a
+  /// time, cannot stall a reader whose times a later query has converted.
+  func limit(_ watermark: Int64, idleMilliseconds idle: Int64?) -> Int64 {
+    let emptyIdle = idle ?? ContinuousDefinition.producerIdleMilliseconds
+    let active = shards.filter {
+      $0.silenceMilliseconds < ($0.time == nil ? emptyIdle : idle ?? .max)
+    }
+    guard let highest = shards.compactMap(\.time).max(), !active.isEmpty else {
+      return min(watermark, horizon ?? .max)
+    }
+    guard let lowest = active.min(by: { $0.time ?? .min < $1.time ?? .min })?.time else {
+      return .min
+    }
+    return watermark.subtractingClamped(highest.subtractingClamped(lowest))
+  }
+
+  var document: JSONValue {
+    [
+      "offsets": .array(offsets.map { .array($0.map { .integer(Int64($0.rawValue)) }) }),
+      "horizon": horizon.map(JSONValue.integer) ?? .null,
+      "shards": .array(
+        shards.map { [$0.time.map(JSONValue.integer) ?? .null, .integer($0.silenceMilliseconds)] }),
+    ]
+  }
+}
+
+extension UpstreamPosition {
+  init(_ document: JSONValue) {
+    offsets = (document["offsets"]?.asArray ?? []).map {
+      ($0.asArray ?? []).map { Offset(UInt64(clamping: $0.asInteger ?? 0)) }
+    }
+    horizon = document["horizon"]?.asInteger
+    shards = (document["shards"]?.asArray ?? []).map {
+      Shard(time: $0[0]?.asInteger, silenceMilliseconds: $0[1]?.asInteger ?? 0)
+    }
+  }
+}

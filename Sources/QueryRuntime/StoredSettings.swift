@@ -1,0 +1,149 @@
+// The settings of a query or view as the catalog has them, with the layout of its state and its pending statement.
+import EngineCore
+import Wire
+
+/// The member `storage` exists only if version 0.2 could not run the query. It enables `Feature.queryState`.
+package struct StoredSettings: Sendable {
+  package var current: QuerySettings
+  /// The statement that is being built, and the position of its first input in `QuerySpec.inputs`.
+  package var replacement: (settings: QuerySettings, firstInput: Int)?
+
+  package init(_ current: QuerySettings) { self.current = current }
+
+  /// Returns nil if the settings are corrupt or need a newer version.
+  package init?(of query: ContinuousQuery) {
+    guard let current = QuerySettings(stored: query.spec.settings, kind: query.kind) else {
+      return nil
+    }
+    self.current = current
+    guard let next = query.spec.settings["replacement"] else { return }
+    guard let settings = QuerySettings(stored: next, kind: query.kind) else { return nil }
+    replacement = (settings, query.currentInputs.count)
+  }
+
+  package var document: JSONValue {
+    var document = current.stored
+    if let (settings, firstInput) = replacement {
+      var storage = document["storage"]?.asObject ?? [:]
+      storage["inputs"] = .int(firstInput)
+      (document["storage"], document["replacement"]) = (.object(storage), .object(settings.stored))
+    }
+    return .object(document)
+  }
+
+  /// Returns the members of a stored document that clients see.
+  package static func shown(_ document: JSONValue) -> JSONObject {
+    var members = document.asObject ?? [:]
+    members["storage"] = .none
+    members["replacement"] = document["replacement"].map { .object(shown($0)) }
+    return members
+  }
+
+  var definition: ContinuousDefinition {
+    var definition = current.definition
+    definition.replacement = replacement.map { [$0.settings.definition] } ?? []
+    return definition
+  }
+
+  /// Returns the position of each statement: the one in `stored`, or else its start.
+  func position(of query: ContinuousQuery, continuing stored: InputPosition?, _ engine: Engine)
+    -> InputPosition
+  {
+    var statements = [(current.definition, query.currentInputs)]
+    if let (settings, first) = replacement {
+      statements.append((settings.definition, query.spec.inputs[first...]))
+    }
+    let tables = statements.flatMap { definition, inputs -> [InputPosition.Table] in
+      let known = stored?.tables.filter { $0.statement == definition.statementNumber } ?? []
+      let names = definition.tables + definition.joins.filter { $0.kind == .latest }.map(\.stream)
+      let starts = inputs.map {
+        ($0.start, names.contains($0.stream.name) && engine.stream(of: $0.stream)?.view != nil)
+      }
+      return known.isEmpty
+        ? InputPosition(starts: starts, statement: definition.statementNumber).tables : known
+    }
+    return InputPosition(tables: tables, watermarkMilliseconds: stored?.watermarkMilliseconds)
+  }
+}
+
+extension QuerySettings {
+  fileprivate init?(stored document: JSONValue, kind: ContinuousQuery.Kind) {
+    var members = document.asObject ?? [:]
+    (members["storage"], members["replacement"]) = (.none, .none)
+    try? self.init(.object(members), kind: kind)
+    let storage = document["storage"]
+    definition.usesPanes = storage?["panes"] == true
+    definition.keepTimes = storage?["keep_times"]?.asString.flatMap(
+      ContinuousDefinition.KeepTimes.init)
+    definition.statementNumber = storage?["statement"]?.asInteger ?? 0
+    hasTopList = storage?["top_list"] == true
+  }
+
+  fileprivate var stored: JSONObject {
+    var (members, storage) = (document.asObject ?? [:], JSONObject())
+    if definition.usesPanes { storage["panes"] = true }
+    if let times = definition.keepTimes { storage["keep_times"] = .string(times.rawValue) }
+    if definition.statementNumber != 0 {
+      storage["statement"] = .integer(definition.statementNumber)
+    }
+    if hasTopList { storage["top_list"] = true }
+    if !storage.isEmpty || !definition.tables.isEmpty || definition.windowFilter != nil
+      || members["window"]?["zone"] != nil || definition.joins.contains(where: \.isImmediate)
+    {
+      members["storage"] = .object(storage)
+    }
+    return members
+  }
+
+  /// Adds what validation has decided, so that it holds for the life of the state.
+  package func adopting(_ plan: ContinuousPlan) -> QuerySettings {
+    var settings = self
+    settings.definition.tables = plan.inputs.filter(\.isTable).map(\.table).sorted()
+    (settings.definition.usesPanes, settings.hasTopList) = (plan.usesPanes, plan.hasTopList)
+    return settings
+  }
+
+  /// Returns these settings for the existing state of `earlier`, which has the same statement.
+  package func continuing(_ earlier: QuerySettings) -> QuerySettings {
+    var settings = self
+    let (old, hadKeep) = (earlier.definition, earlier.definition.keepMilliseconds != nil)
+    (settings.definition.usesPanes, settings.hasTopList) = (old.usesPanes, earlier.hasTopList)
+    (settings.definition.statementNumber, settings.definition.keepTimes) = (
+      old.statementNumber, old.keepTimes
+    )
+    if old.keepTimes == nil, hadKeep != (definition.keepMilliseconds != nil) {
+      settings.definition.keepTimes = hadKeep ? .inline : .separate
+    }
+    return settings
+  }
+
+  /// Returns these settings with a new number, for the half of the state file that `current` does not use.
+  package func replacing(_ current: QuerySettings) -> QuerySettings {
+    var settings = self
+    settings.definition.statementNumber =
+      Int64.random(in: 1..<1 << 50) << 1 | ~current.definition.statementNumber & 1
+    return settings
+  }
+}
+
+extension ContinuousQuery {
+  /// The inputs without those of a pending statement.
+  package var currentInputs: ArraySlice<QuerySpec.Input> {
+    spec.inputs.prefix(
+      spec.settings["storage"]?["inputs"]?.asInteger.map { max(1, Int($0)) } ?? spec.inputs.count)
+  }
+
+  package var statementNumber: Int64 { spec.settings["storage"]?["statement"]?.asInteger ?? 0 }
+
+  /// The stream of each current input, or nil for a lookup table, whose changes produce no results.
+  var drivingInputs: [ConnectorSpec.Use?] {
+    let joins = (spec.settings["join"]?.asObject ?? [:]).map { $1["latest"] == true }
+    let isLookup = Array(repeating: false, count: max(0, currentInputs.count - joins.count)) + joins
+    return zip(currentInputs, isLookup).map { $1 ? nil : $0.stream }
+  }
+
+  var usesEventTime: Bool {
+    spec.settings["window"] != nil
+      || drivingInputs.dropFirst().contains { $0 != nil } && kind == .query
+  }
+}

@@ -1,0 +1,90 @@
+// Runs a query's statement once for each source record.
+import NIOCore
+import Wire
+
+/// If the source is a table, so is the output: a record that is a delete, or has no result, becomes `null`.
+final class PerRecordOperator: ContinuousOperator {
+  private let feed: SourceFeed
+  private let writer: QueryOutputWriter
+  private let source: ContinuousPlan.Input
+  private let connection: SQLConnection
+  /// Whether the result is just the source record, under its own key.
+  private let copiesRecords: Bool
+  private var outputTime: RecordExpression?
+
+  init(_ statement: ContinuousStatement) throws(SQLError) {
+    try statement.checkSourceUse(allowsAggregates: false)
+    writer = try QueryOutputWriter(statement)
+    feed = SourceFeed(for: statement)
+    (source, connection) = (statement.inputs[0], statement.connection)
+    copiesRecords =
+      RowEncoder(statement.compiled).columns.map(\.isStar) == [true]
+      && statement.definition.key == nil
+  }
+
+  func run(_ step: ContinuousStep, output: StepOutput) throws(SQLError) {
+    let (isTable, tracksTime) = (source.isTable, step.outputTime != nil)
+    var lastOutputs: [Int32: StepOutput.Mark] = [:]
+    try feed.forEachRecord(of: step, output: output) { row throws(SQLError) in
+      let mark = output.mark
+      if isTable {
+        try writeChange(row, to: output)
+      } else {
+        try writer.writeRows(defaultKey: row.key, to: output)
+        if row.isTombstone { passTombstone(row, writtenAt: mark, to: output) }
+      }
+      if tracksTime, output.count(since: mark) > 0 { lastOutputs[row.shard] = mark }
+      return true
+    }
+    if let text = step.outputTime { reportTimes(text, of: lastOutputs, step, output) }
+  }
+
+  private func writeChange(_ row: RecordRow, to output: StepOutput) throws(SQLError) {
+    guard let key = row.key else {
+      throw SQLError(.failed, ChangeData.explainMissingKey(in: source.table))
+    }
+    let mark = output.mark
+    if !row.isDelete { try writer.writeRows(defaultKey: key, to: output) }
+    if output.count(since: mark) == 0 { output.append(key: key, value: RawBytes(literal: "null")) }
+    guard output.count(since: mark) > 1 else { return }
+    output.rollBack(to: mark)
+    throw SQLError(
+      .failed,
+      "The record has several result rows, but a table has one row for each key. Create a view "
+        + "instead.")
+  }
+
+  private func passTombstone(
+    _ row: RecordRow, writtenAt mark: StepOutput.Mark, to output: StepOutput
+  ) {
+    if copiesRecords, output.count(since: mark) == 1,
+      output.value(at: mark).hasSameBytes(as: RawBytes(literal: "{\"_value\":null}"))
+    {
+      output.rollBack(to: mark)
+      output.append(key: row.key, value: RawBytes(literal: "null"))
+    } else if row.key != nil {
+      connection.notes.insert(source.undeclaredTableWarning("deletes keys with null"))
+    }
+  }
+
+  /// Reports the event time of each batch's last result. The reader rejects results that have none.
+  private func reportTimes(
+    _ text: String, of lastOutputs: [Int32: StepOutput.Mark], _ step: ContinuousStep,
+    _ output: StepOutput
+  ) {
+    if outputTime?.text != text {
+      outputTime = try? RecordExpression(text, option: "time", owner: connection)
+    }
+    for (index, batch) in step.batches.enumerated() where batch.input == 0 {
+      guard let mark = lastOutputs[Int32(batch.records.shard)] else { continue }
+      let row = RecordRow(
+        value: output.value(at: mark), offset: 0, timeMilliseconds: step.nowMilliseconds, shard: 0,
+        isJSON: true)
+      if case .valid(let time) = try? outputTime?.evaluate(
+        for: row, { EventTime($0, of: row, expression: text) })
+      {
+        output.result.progress[index].highestTimeMilliseconds = time
+      }
+    }
+  }
+}

@@ -1,0 +1,76 @@
+// Evaluates the steps of one statement, in its half of a state file.
+import Wire
+
+final class StatementEvaluator {
+  let statement: ContinuousStatement
+  let plan: ContinuousPlan
+  let bank: StateBank
+  private let state: StateFile
+  private let latestTables: [LatestTable]
+  private let evaluator: any ContinuousOperator
+  /// Set if `evaluator` is one.
+  private let eventTime: EventTimeOperator?
+
+  init(_ statement: ContinuousStatement, in state: StateFile) throws(SQLError) {
+    (self.statement, self.state) = (statement, state)
+    bank = StateBank(ofStatement: statement.definition.statementNumber)
+    state.bank = bank
+    latestTables = statement.inputs.indices.filter { statement.inputs[$0].role == .latest }.map {
+      LatestTable(input: $0, of: statement, in: state)
+    }
+    let outline = statement.kind == .view ? try ViewOutline(statement) : nil
+    evaluator = try Self.makeOperator(for: statement, outline: outline, state: state)
+    eventTime = evaluator as? EventTimeOperator
+    let columns = RowEncoder(statement.compiled).columns.map(\.name)
+    var plan = ContinuousPlan(
+      kind: statement.kind, inputs: statement.inputs, columns: columns,
+      isStateless: evaluator is PerRecordOperator && latestTables.isEmpty,
+      usesEventTime: statement.usesEventTime)
+    plan.usesPanes = eventTime?.usesPanes == true
+    plan.hasTopList = outline?.order.isEmpty == false
+    plan.keyColumn = evaluator.keyResult.map { columns[$0] }
+    plan.warnings = statement.compiled.takeObservations().warnings
+    self.plan = plan
+  }
+
+  private static func makeOperator(
+    for statement: ContinuousStatement, outline: ViewOutline?, state: StateFile
+  )
+    throws(SQLError) -> any ContinuousOperator
+  {
+    guard !statement.usesEventTime else { return try EventTimeOperator(statement, state: state) }
+    guard let outline else { return try PerRecordOperator(statement) }
+    if statement.isOverTables { return try TableView(statement, outline: outline, state: state) }
+    if !outline.aggregates { return try TopRecordsView(statement, outline: outline, state: state) }
+    return outline.showsCurrentValues
+      ? try CurrentValueView(statement, outline: outline, state: state)
+      : try AggregateView(statement, outline: outline, state: state)
+  }
+
+  func run(_ step: ContinuousStep, recordBytesMax: Int, timeLimit: Duration) throws(SQLError)
+    -> StepResult
+  {
+    state.bank = bank
+    statement.connection.deadline = .cpuTime(timeLimit)
+    let output = StepOutput(for: step, recordBytesMax: recordBytesMax, timeLimit: timeLimit)
+    // All parts of a window's result must see the same lookup tables.
+    let defersLookups =
+      !latestTables.isEmpty && eventTime != nil ? try Emitter.writtenRows(in: state) > 0 : false
+    do throws(SQLError) {
+      for table in latestTables where !defersLookups { try table.apply(step, output: output) }
+      try evaluator.run(step, output: output)
+    } catch {
+      guard error == .interrupted else { throw error }
+      throw SQLError(
+        .limitExceeded,
+        "The statement exceeded the time limit of \(DurationText.format(timeLimit)) for one step. "
+          + "Raise --query-timeout, or simplify the statement.")
+    }
+    ChangeData.check(step, of: statement)
+    var result = output.finish()
+    result.hasMore = result.hasMore || defersLookups
+    result.fields.merge(statement.compiled.takeObservations())
+    result.fields.notes.formUnion(latestTables.compactMap(\.scanWarning))
+    return result
+  }
+}

@@ -1,0 +1,124 @@
+// The count, sum and variance of values that can be removed again without leaving a rounding error.
+import CSQLite
+import NIOCore
+import Wire
+
+/// A sum of reals without rounding, as parts that do not overlap, in increasing magnitude (Shewchuk, 1997).
+private struct ExactSum {
+  private(set) var parts: [Double] = []
+
+  var value: Double { parts.reduce(0, +) }
+
+  mutating func add(_ number: Double) {
+    guard number != 0 else { return }
+    var (carried, count) = (number, 0)
+    for index in parts.indices {
+      var sum = CompensatedSum(rounded: carried)
+      sum.add(parts[index])
+      (carried, parts[count]) = (sum.rounded, sum.error)
+      if sum.error != 0 { count += 1 }
+    }
+    parts.removeLast(parts.count - count)
+    if carried != 0 { parts.append(carried) }
+  }
+
+  mutating func add(_ left: Double, times right: Double) {
+    let product = left * right
+    add(product)
+    add((-product).addingProduct(left, right))
+  }
+}
+
+struct ExactTotal {
+  /// Keeps every sum, and the products that a variance needs, finite.
+  private static let magnitudeMax = 1e130
+
+  private var count: Int64 = 0
+  private var realCount: Int64 = 0
+  private var integers: Int128 = 0
+  private var reals = ExactSum()
+  private var squares = ExactSum()
+
+  init() {}
+
+  /// Converts an argument that is not NULL as SQLite's aggregates do.
+  static func number(_ argument: OpaquePointer?, for function: Accumulator.Function)
+    throws(SQLError) -> OwnedValue
+  {
+    if function.isSpread {
+      var check = Variance(count: 0, mean: 0, squares: 0)
+      try check.add(argument)
+    } else if sqlite3_value_numeric_type(argument) == SQLITE_INTEGER {
+      return .integer(sqlite3_value_int64(argument))
+    }
+    let real = sqlite3_value_double(argument)
+    guard abs(real) <= magnitudeMax else {
+      throw SQLError(
+        .failed, "A view over tables can add numbers up to \(magnitudeMax), but got \(real).")
+    }
+    return .real(real)
+  }
+
+  /// - Parameter sign: 1 or -1.
+  mutating func add(_ number: OwnedValue, sign: Int64, for function: Accumulator.Function) {
+    count += sign
+    switch number {
+    case .integer(let integer): integers += Int128(integer) * Int128(sign)
+    case .real(let real):
+      realCount += sign
+      reals.add(Double(sign) * real)
+      if function.isSpread { squares.add(Double(sign) * real, times: real) }
+    default: break
+    }
+  }
+
+  mutating func add(_ other: ExactTotal) {
+    count += other.count
+    realCount += other.realCount
+    integers += other.integers
+    for part in other.reals.parts { reals.add(part) }
+    for part in other.squares.parts { squares.add(part) }
+  }
+
+  func result(_ function: Accumulator.Function) throws(SQLError) -> OwnedValue {
+    guard function != .count else { return .integer(count) }
+    guard count > 0 else { return function == .total ? .real(0) : .null }
+    if function == .sum, realCount == 0 {
+      guard let sum = Int64(exactly: integers) else { throw .sumOverflow }
+      return .integer(sum)
+    }
+    var sum = reals
+    sum.add(Double(integers))
+    guard function.isSpread else {
+      return .real(function == .avg ? sum.value / Double(count) : sum.value)
+    }
+    var spread = ExactSum()
+    for part in squares.parts { spread.add(part, times: Double(count)) }
+    for left in sum.parts { for right in sum.parts { spread.add(-left, times: right) } }
+    return OwnedValue(
+      function.result(
+        of: Variance(count: count, mean: 0, squares: max(0, spread.value) / Double(count))))
+  }
+
+  // MARK: Storage
+
+  init(from decoder: inout StateDecoder) {
+    (count, realCount) = (decoder.signed(), decoder.signed())
+    integers = Int128(decoder.signed()) << 64 + Int128(decoder.signed())
+    guard realCount != 0 else { return }
+    for _ in 0..<decoder.varint() { reals.add(decoder.real()) }
+    for _ in 0..<decoder.varint() { squares.add(decoder.real()) }
+  }
+
+  func write(into buffer: inout ByteBuffer) {
+    let low = Int64(truncatingIfNeeded: integers)
+    for number in [count, realCount, Int64((integers - Int128(low)) >> 64), low] {
+      buffer.writeSigned(number)
+    }
+    guard realCount != 0 else { return }
+    for sum in [reals, squares] {
+      buffer.writeVarint(sum.parts.count)
+      for part in sum.parts { buffer.writeInteger(part.bitPattern) }
+    }
+  }
+}

@@ -1,0 +1,64 @@
+// Collects the changes of a view over tables that has one row for each joined row.
+import NIOCore
+import Wire
+
+/// A row has the key of its record, or in a join a JSON array of the keys of its records.
+final class RowDeltas: DeltaSink {
+  let columns: String
+  private(set) var usedBytes = 0
+  private let keyCount: Int
+  private let compiled: CompiledStatement
+  private var encoders: [ObjectIdentifier: RowEncoder] = [:]
+  /// The rows of each key whose signs do not add up to zero.
+  private var changes: [ByteBuffer: [(row: ByteBuffer, count: Int64)]] = [:]
+  private var key = ByteBuffer()
+  private var value = ByteBuffer()
+
+  init(_ view: ViewOutline, _ join: JoinDeltas, of statement: ContinuousStatement) {
+    let keys = join.items.enumerated().map { index, item in
+      "\(item.qualifier).\(item.table == nil ? "fullkey" : "_key") AS \(SQLText.marker)key\(index)"
+    }
+    // The statements order the tables differently.
+    let results = view.results.flatMap { item in
+      view.sql(item) == "*" ? join.items.map { $0.qualifier + ".*" } : [view.text.source(of: item)]
+    }
+    columns = (keys + results).joined(separator: ", ")
+    keyCount = keys.count
+    compiled = statement.compiled
+  }
+
+  func prepare(_ delta: DerivedStatement) {
+    encoders[ObjectIdentifier(delta)] = RowEncoder(compiled, derived: delta)
+  }
+
+  func add(_ row: DerivedStatement, sign: Int64, cause: RejectedRecord, output: StepOutput)
+    throws(SQLError)
+  {
+    if keyCount == 1 {
+      key.clear()
+      key.writeBytes(SQLValue.bytes(of: row[0]))
+    } else {
+      GroupKey.write(0..<keyCount, of: row, isAlwaysText: true, into: &key)
+    }
+    value.clear()
+    try encoders[ObjectIdentifier(row)]?.writeObject(into: &value)
+    try GroupKey.checkSize(key.rawBytes)
+    try output.checkSize(key: key.rawBytes, value: value.rawBytes)
+    var rows = changes.removeValue(forKey: key) ?? []
+    if let index = rows.firstIndex(where: { $0.row == value }) {
+      rows[index].count += sign
+      if rows[index].count == 0 { rows.remove(at: index) }
+    } else {
+      rows.append((ByteBuffer(bytes: value.rawBytes), sign))
+      usedBytes += 256 + 2 * value.readableBytes
+    }
+    if !rows.isEmpty { changes[ByteBuffer(bytes: key.rawBytes)] = rows }
+  }
+
+  func save(to store: GroupStore, output: StepOutput) throws(SQLError) {
+    defer { (changes, usedBytes) = ([:], 0) }
+    for (key, rows) in Array(changes).sortedByKey(\.key) {
+      try store.setRow(rows.last { $0.count > 0 }?.row ?? ByteBuffer(), of: key, output: output)
+    }
+  }
+}

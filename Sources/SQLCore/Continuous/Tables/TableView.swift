@@ -1,0 +1,148 @@
+// Maintains a view over tables: retracts the joined rows of a key's old record, and adds those of its new one.
+import CSQLite
+import NIOCore
+import Wire
+
+/// Collects joined rows with their signs, in any order, and applies their sum at the end of a step.
+protocol DeltaSink: AnyObject {
+  /// The result list of the statements whose rows it takes.
+  var columns: String { get }
+  /// The approximate memory of what it has collected.
+  var usedBytes: Int { get }
+  /// Called once for each statement, before any of its rows.
+  func prepare(_ delta: DerivedStatement) throws(SQLError)
+  /// Takes the statement's current row. An error has no effect, and does not depend on the sign.
+  /// - Parameter cause: The record to report if the view's row cannot be computed afterwards.
+  func add(_ row: DerivedStatement, sign: Int64, cause: RejectedRecord, output: StepOutput)
+    throws(SQLError)
+  func save(to store: GroupStore, output: StepOutput) throws(SQLError)
+}
+
+/// Invariant: the view's rows, with what the sink has collected, equal the statement over the stored records.
+final class TableView: ContinuousOperator {
+  private struct Table {
+    let name: String
+    let store: RecordStore
+    var deltas: [(statement: DerivedStatement, weight: Int64)] = []
+  }
+
+  private static let stepBytesMax = 16 << 20
+
+  private(set) var keyResult: Int?
+  /// One for each input.
+  private var tables: [Table] = []
+  private let sink: any DeltaSink
+  private let store: GroupStore
+  private let feed: SourceFeed
+  private let connection: SQLConnection
+  private let keyParameter: Int
+
+  init(_ statement: ContinuousStatement, outline: ViewOutline, state: StateFile) throws(SQLError) {
+    connection = statement.connection
+    keyParameter = Int(sqlite3_bind_parameter_count(statement.compiled.handle)) + 1
+    store = try GroupStore(for: statement, outline, in: state)
+    let (join, condition): (JoinDeltas, String)
+    if outline.aggregates, !outline.showsCurrentValues {
+      let plan = try AggregatePlan(outline, compiled: statement.compiled)
+      (join, condition, keyResult) = (
+        try JoinDeltas(from: plan.from, of: outline), plan.condition, plan.keyResult
+      )
+      sink = GroupDeltas(plan, join, of: statement, in: state)
+    } else {
+      join = try JoinDeltas(from: outline.sql(outline.from), of: outline)
+      condition = [outline.condition, outline.having].filter { !$0.isEmpty }.map {
+        "(\(outline.sql($0)))"
+      }.joined(separator: " AND ")
+      sink = RowDeltas(outline, join, of: statement)
+    }
+    feed = SourceFeed(includesHeaders: StateRecord(for: statement.compiled).keepsHeaders)
+    let deltas = join.deltas(where: condition, key: "?\(keyParameter)")
+    for (index, input) in statement.inputs.enumerated() {
+      var table = Table(
+        name: input.table, store: RecordStore(input: index, of: statement.compiled, in: state))
+      (table.store.isKeyed, table.store.indexesExpressions) = (true, true)
+      statement.tables[index].source = table.store
+      for delta in deltas where delta.table == input.table {
+        let derived = try statement.derive("SELECT \(sink.columns) \(delta.clauses)")
+        try sink.prepare(derived)
+        table.deltas.append((derived, delta.weight))
+      }
+      tables.append(table)
+    }
+  }
+
+  func run(_ step: ContinuousStep, output: StepOutput) throws(SQLError) {
+    var step = step
+    // A change that a limit interrupts cannot be undone, so it cannot be skipped.
+    step.skipsFailedWindow = false
+    try feed.forEachRecord(of: step, inputs: tables.indices, output: output) {
+      row throws(SQLError) in
+      try apply(row, toInput: feed.input, output: output)
+      return sink.usedBytes < Self.stepBytesMax
+    }
+    try sink.save(to: store, output: output)
+    try store.finish(step, output: output)
+    for table in tables where table.store.hasScannedAll {
+      connection.notes.insert(
+        "The whole table \(table.name) is read for each change of another one. To look up rows "
+          + "instead, join the tables with =.")
+    }
+  }
+
+  /// Has no effect if the record causes an error.
+  private func apply(_ row: RecordRow, toInput input: Int, output: StepOutput) throws(SQLError) {
+    let table = tables[input]
+    guard let key = row.key else {
+      throw SQLError(.failed, ChangeData.explainMissingKey(in: table.name))
+    }
+    let cause = RejectedRecord(
+      input: input, shard: Int(row.shard), offset: row.streamOffset, reason: .error, message: "")
+    let old = try table.store.get(key)
+    defer { withExtendedLifetime(old) {} }
+    if old != nil { try collect(key, sign: -1, cause, output) }
+    guard !row.isDelete else {
+      if old != nil { try table.store.delete(key) }
+      return
+    }
+    try table.store.put(row, at: key)
+    do {
+      try collect(key, sign: 1, cause, output)
+    } catch {
+      guard error.isCausedByRecord else { throw error }
+      if let old {
+        try table.store.put(StateRecord.read(old.rawBytes), at: key)
+        try collect(key, sign: 1, cause, output)
+      } else {
+        try table.store.delete(key)
+      }
+      throw error
+    }
+  }
+
+  /// Passes the joined rows of a stored record to the sink. After an error, it passes those rows again with the
+  /// opposite sign, which needs no memory however many they are.
+  private func collect(
+    _ key: RawBytes, sign: Int64, _ cause: RejectedRecord, _ output: StepOutput, rowsMax: Int = .max
+  ) throws(SQLError) {
+    var count = 0
+    do throws(SQLError) {
+      for (statement, weight) in tables[cause.input].deltas {
+        defer { statement.reset() }
+        guard SQLValue.text(key).bind(to: statement.handle, at: keyParameter) == SQLITE_OK else {
+          throw .outOfMemory
+        }
+        while count < rowsMax, try statement.step() {
+          try sink.add(statement, sign: sign * weight, cause: cause, output: output)
+          count += 1
+        }
+      }
+    } catch {
+      guard error.isCausedByRecord else { throw error }
+      guard rowsMax == .max else {
+        throw SQLError(.unavailable, "A rejected record could not be undone.")
+      }
+      try collect(key, sign: -sign, cause, output, rowsMax: count)
+      throw error
+    }
+  }
+}

@@ -1,0 +1,202 @@
+// Maintains the rows that `ORDER BY … LIMIT n` selects, overall or for each value of the columns in `per`.
+import NIOCore
+import Wire
+
+/// A change costs a few lookups, whatever the number of candidates is. Invariants for each list:
+///
+/// - Each candidate is either listed or waiting, and every listed one precedes every waiting one.
+/// - Candidates wait only while `limit` are listed.
+/// - The listed candidates are stored in reverse order, so that both sides of the boundary come first in a scan.
+final class TopList {
+  private struct Candidate {
+    /// The sort key, which ends with the row's key.
+    var rank: ByteBuffer
+    var key: ByteBuffer
+  }
+
+  private struct Changes {
+    var removed: [Candidate] = []
+    var added: [Candidate] = []
+  }
+
+  private enum Part: UInt8 { case count, listed, waiting }
+
+  private let limit: Int64
+  private let per: [[UInt8]]
+  private let order: [(name: [UInt8], term: ViewOutline.SortTerm)]
+  /// False if no row is ever removed, so that one which has left the list cannot return.
+  private let keepsDisplaced: Bool
+  private let state: StateFile
+  private let connection: SQLConnection
+  private let prefix: ByteBuffer
+  private let rows: GroupStore
+  /// By the prefix of each list's keys.
+  private var changes: [ByteBuffer: Changes] = [:]
+
+  /// Returns nil if the statement has no top list.
+  init?(
+    for statement: ContinuousStatement, _ view: ViewOutline, in state: StateFile,
+    keepsDisplaced: Bool
+  ) throws(SQLError) {
+    let per = statement.definition.per
+    guard !view.order.isEmpty || !view.limit.isEmpty || !per.isEmpty else { return nil }
+    guard !view.order.isEmpty, let limit = Int64(view.sql(view.limit)), limit > 0 else {
+      throw view.error(
+        "A top list needs both ORDER BY and LIMIT with a positive number, and no OFFSET. To sort "
+          + "or page through all rows, do so in the statement that reads the view.",
+        at: view.tokens.firstIndex { $0.syntax == "order" || $0.syntax == "limit" } ?? 0)
+    }
+    for name in per where !view.columns.contains(where: { $0.isStar || $0.name == name }) {
+      throw SQLError(
+        .invalid,
+        "`per` names \(name), which is not a result column. The columns are "
+          + "\(view.columns.map(\.name).joined(separator: ", ")).")
+    }
+    order = try view.order.map { term throws(SQLError) in
+      (Array(try Self.column(of: term, in: view).utf8), term)
+    }
+    (self.limit, self.per, self.keepsDisplaced, self.state) = (
+      limit, per.map { Array($0.utf8) }, keepsDisplaced, state
+    )
+    connection = statement.connection
+    prefix = KeyRange(.ranking, in: state.bank).start
+    rows = GroupStore(in: state)
+  }
+
+  private static func column(of term: ViewOutline.SortTerm, in view: ViewOutline) throws(SQLError)
+    -> String
+  {
+    if let index = view.result(sortedBy: term) { return view.columns[index].name }
+    let last = term.expression.upperBound - 1
+    let name = SQLText.restoringNames(in: view.tokens[last].text)
+    guard view.columns.contains(where: \.isStar), view.text.outline.scopes[0].tables.count == 1,
+      view.tokens[last].isName, view.text.outline.startOfName(last) == term.expression.lowerBound,
+      TableColumns.Metadata.named(name) == nil, !view.columns.contains(where: { $0.name == name })
+    else {
+      throw view.error(
+        "A view can be ordered only by its result columns. Select this term with a name, and "
+          + "order by that name.", at: term.expression.lowerBound)
+    }
+    return name
+  }
+
+  /// Notes a change for the next `update`, at most one for each key. An absent row is empty.
+  func change(_ key: RawBytes, from old: RawBytes, to new: RawBytes) {
+    if !old.isEmpty {
+      changes[list(of: old), default: Changes()].removed.append(candidate(key, old))
+    }
+    if !new.isEmpty { changes[list(of: new), default: Changes()].added.append(candidate(key, new)) }
+  }
+
+  /// Stores and emits the rows that have entered or left a list, or have changed in it.
+  func update(output: StepOutput, row: (_ key: ByteBuffer) throws(SQLError) -> ByteBuffer?)
+    throws(SQLError)
+  {
+    defer { changes = [:] }
+    var (entered, left) = (Set<ByteBuffer>(), Set<ByteBuffer>())
+    for (list, changes) in Array(changes).sortedByKey(\.key) {
+      try apply(changes, to: list, entered: &entered, left: &left)
+    }
+    for key in Array(left.subtracting(entered)).sortedByKey(\.self) {
+      try rows.setRow(ByteBuffer(), of: key, output: output)
+    }
+    for key in Array(entered).sortedByKey(\.self) {
+      guard let row = try row(key) else { throw state.connection.markCorrupt() }
+      try rows.setRow(row, of: key, output: output)
+    }
+  }
+
+  private func apply(
+    _ changes: Changes, to list: ByteBuffer, entered: inout Set<ByteBuffer>,
+    left: inout Set<ByteBuffer>
+  ) throws(SQLError) {
+    let storedCount = try state.number(at: key(list, .count))
+    var count = storedCount
+    for candidate in changes.removed {
+      let isListed = try state.get(key(list, .listed, candidate)) != nil
+      try state.delete(key(list, isListed ? .listed : .waiting, candidate))
+      guard isListed else { continue }
+      count -= 1
+      left.insert(candidate.key)
+    }
+    var added = changes.added.sortedByKey(\.rank)[...]
+    while true {
+      let waiting = keepsDisplaced && count < limit ? try first(in: list, .waiting) : nil
+      let isNew = added.first.map { waiting?.rank.precedes($0.rank) != true } ?? false
+      guard let best = isNew ? added.first : waiting else { break }
+      if count < limit {
+        count += 1
+      } else {
+        guard let worst = try first(in: list, .listed), best.rank.precedes(worst.rank) else {
+          break
+        }
+        try state.delete(key(list, .listed, worst))
+        if keepsDisplaced { try state.put(key(list, .waiting, worst), worst.key) }
+        left.insert(worst.key)
+      }
+      if isNew { added.removeFirst() } else { try state.delete(key(list, .waiting, best)) }
+      try state.put(key(list, .listed, best), best.key)
+      entered.insert(best.key)
+    }
+    for candidate in added where keepsDisplaced {
+      try state.put(key(list, .waiting, candidate), candidate.key)
+    }
+    guard count != storedCount else { return }
+    if count == 0 {
+      try state.delete(key(list, .count))
+    } else {
+      try state.put(key(list, .count), number: count)
+    }
+  }
+
+  private func first(in list: ByteBuffer, _ part: Part) throws(SQLError) -> Candidate? {
+    guard let entry = try state.first(1, in: KeyRange(prefix: key(list, part))).first else {
+      return nil
+    }
+    var rank = entry.key.dropping(first: list.readableBytes + 1)
+    if part == .listed { rank.invert(from: 0) }
+    return Candidate(rank: rank, key: entry.value)
+  }
+
+  private func key(_ list: ByteBuffer, _ part: Part, _ candidate: Candidate? = nil) -> ByteBuffer {
+    var key = list
+    key.writeInteger(part.rawValue)
+    if let candidate { key.writeImmutableBuffer(candidate.rank) }
+    if part == .listed { key.invert(from: list.readableBytes + 1) }
+    return key
+  }
+
+  private func list(of row: RawBytes) -> ByteBuffer {
+    var list = prefix
+    for name in per { withValue(name, in: row) { list.writeSortKey($0) } }
+    return list
+  }
+
+  private func candidate(_ key: RawBytes, _ row: RawBytes) -> Candidate {
+    var rank = ByteBufferAllocator().buffer(capacity: 32)
+    for (name, term) in order {
+      withValue(name, in: row) { value in
+        guard case .null = value else {
+          return rank.writeSortKey(value, isDescending: term.isDescending)
+        }
+        rank.writeInteger(term.hasNullsFirst ? UInt8.min : .max)
+      }
+    }
+    // With the length first, keys that are numbers or offsets keep their order.
+    let start = rank.readableBytes
+    rank.writeInteger(UInt16(key.count))
+    rank.writeBytes(key)
+    if order[0].term.isDescending { rank.invert(from: start) }
+    return Candidate(rank: rank, key: ByteBuffer(bytes: key))
+  }
+
+  private func withValue(_ name: [UInt8], in row: RawBytes, _ body: (SQLValue) -> Void) {
+    let json = name.withUnsafeBytes { JSONMembers.value(named: $0, in: row) }
+    if json == nil {
+      connection.notes.insert(
+        "Some rows have no field \(String(decoding: name, as: UTF8.self)), so the top list "
+          + "treats it as NULL.")
+    }
+    SQLValue.decoding(json: json ?? .empty, body)
+  }
+}

@@ -1,0 +1,103 @@
+"""PATCH changes the settings of a query or view, and replaces a view's statement, without losing state."""
+
+import contextlib
+import random
+import time
+
+import pytest
+
+from cli import Cli
+from query_api import Replica, append, create, rows, wait_for, wait_for_records
+from server import drawn_seed
+from test_table_views import replay
+
+TOTALS = "SELECT n % {0} AS k, sum(n) AS total, {0} AS m FROM a GROUP BY 1"
+
+
+@pytest.fixture
+def server(fresh):
+    server = fresh().start()
+    server.create("a")
+    return server
+
+
+def patch(server, path, status=200, **fields):
+    response = server.request("PATCH", f"/v1/{path}", fields)
+    assert response.status == status, response
+    return response.json
+
+
+def test_a_query_keeps_its_open_windows(server, tmp_path):
+    created = create(server, "queries", "q", "SELECT count(*) AS n FROM a", into="out", window={"size": "1m"},
+                     time="ts", lateness="1d")
+    assert created["idle"] == "75s" and "storage" not in created
+    append(server, "a", [{"ts": 1}, {"ts": 2}, {"ts": 70_000}])
+    wait_for(server, "/v1/queries/q", lambda status: status["records_in"] == "3")
+    assert "another query" in patch(server, "queries/q", 400, time="at")["detail"]
+    patch(server, "queries/q", 400, dead_letter={"stream": "a"})
+    Cli(tmp_path, server).run("queries", "update", "q", "--lateness", "1s", "--idle", "never", "--dead-letter", "late")
+    assert wait_for_records(server, "out", 1)[0]["value"] == {"n": 2}
+    append(server, "a", [{"ts": 3}])
+    assert wait_for_records(server, "late", 1)[0]["value"] == {"ts": 3}
+    assert "dead_letter" not in patch(server, "queries/q", dead_letter=None)
+
+
+@pytest.mark.parametrize("initial", [None, "1d"])
+def test_keep_can_be_added_and_removed(server, initial):
+    create(server, "views", "v", "SELECT k, count(DISTINCT n) AS n FROM a GROUP BY k", keep=initial)
+    append(server, "a", [{"k": "old", "n": 0}])
+    for number, keep in enumerate(["1h", None, "2h", "1ms"], 1):
+        append(server, "a", [{"k": "busy", "n": number}])
+        assert rows(server, "v") == {"old": {"k": "old", "n": 1}, "busy": {"k": "busy", "n": number}}
+        assert patch(server, "views/v", keep=keep).get("keep") == keep
+    wait_for(server, "/v1/views/v/rows", lambda page: not page["items"])
+
+
+def test_keep_drops_no_group_that_has_unread_records(server):
+    create(server, "views", "v", "SELECT k, count(*) AS n FROM a GROUP BY k", keep="1h")
+    append(server, "a", [{"k": "busy"}])
+    rows(server, "v")
+    assert server.request("POST", "/v1/views/v:pause").status == 200
+    for _ in range(10):
+        append(server, "a", [{"k": "other", "text": "x" * 900_000}])
+    append(server, "a", [{"k": "busy"}])
+    patch(server, "views/v", keep="1ms")
+    assert server.request("POST", "/v1/views/v:resume").status == 200
+    wait_for(server, "/v1/views/v/rows", lambda page: not page["items"])
+    assert [r["value"] and r["value"]["n"] for r in server.read_all("v") if r["key"] == "busy"] == [1, 2, None]
+
+
+def test_readers_see_one_complete_statement_during_replacements_and_crashes(server):
+    rng, count = random.Random(drawn_seed()), 0
+    create(server, "views", "v", TOTALS.format(2))
+    create(server, "views", "outer", "SELECT count(*) AS n, sum(total) AS total FROM v")
+    for _ in range(12):
+        append(server, "a", [{"n": number} for number in range(count, count + 5000)])
+        count, modulus = count + 5000, rng.randint(2, 5)
+        patch(server, "views/v?rebuild=true", sql=TOTALS.format(modulus))
+        time.sleep(rng.choice([0, 0.01, 0.05]))
+        if rng.random() < 0.3:
+            server.kill()
+            server.start()
+        found = rows(server, "v")
+        m = found["0"]["m"]
+        assert found == {str(k): {"k": k, "total": sum(range(k, count, m)), "m": m} for k in range(m)}
+    assert wait_for(server, "/v1/views/v", lambda view: "replacement" not in view)["sql"] == TOTALS.format(modulus)
+    assert rows(server, "outer") == {"[]": {"n": modulus, "total": sum(range(count))}}
+    assert rows(server, "v") == replay(server, "v")
+
+
+def test_live_readers_get_a_new_snapshot(server, tmp_path):
+    append(server, "a", [{"n": 3}])
+    create(server, "views", "v", TOTALS.format(2))
+    create(server, "views", "outer", "SELECT count(*) FROM v")
+    with contextlib.closing(Replica(server, "/v1/views/v/rows")) as replica:
+        replica.follow_until(rows(server, "v"))
+        assert "rebuild=true" in patch(server, "views/v", 400, sql=TOTALS.format(3))["detail"]
+        assert "own rows" in patch(server, "views/v?rebuild=true", 400, sql='SELECT count(*) FROM "outer"')["detail"]
+        Cli(tmp_path, server).run("views", "update", "v", "--rebuild", "--sql", TOTALS.format(3))
+        while replica.snapshots < 2:
+            replica.step()
+        replica.follow_until({"0": {"k": 0, "total": 3, "m": 3}})
+    assert server.request("POST", "/v1/streams/a:trim", {"before": "tail"}).status == 200
+    assert "trimmed" in patch(server, "views/v?rebuild=true", 400, sql=TOTALS.format(2))["detail"]
