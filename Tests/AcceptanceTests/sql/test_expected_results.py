@@ -268,7 +268,8 @@ def test_a_query_joins_a_changing_table_on_a_nested_field(server, name, more):
 
 def test_outer_joins_with_subqueries_use_an_index(server, stream):
     """Comparing every pair of rows would exceed the time limit."""
-    query_api.append(server, stream, [{"n": number} for number in range(60_000)])
+    for start in range(0, 60_000, 10_000):
+        query_api.append(server, stream, [{"n": start + number} for number in range(10_000)])
     right = f'(SELECT n + 10 AS n FROM "{stream}" GROUP BY 1 ORDER BY max(_time)) b'
     for left in (f'"{stream}" a', f'(SELECT n FROM "{stream}" GROUP BY n) a'):
         for kind, expected in (("FULL", [60_010, 60_000, 60_000]), ("RIGHT", [60_000, 59_990, 60_000])):

@@ -94,7 +94,7 @@ def test_live_readers_get_a_new_snapshot(server, tmp_path):
     with contextlib.closing(Replica(server, "/v1/views/v/rows")) as replica:
         replica.follow_until(rows(server, "v"))
         assert "rebuild=true" in patch(server, "views/v", 400, sql=TOTALS.format(3))["detail"]
-        assert "own rows" in patch(server, "views/v?rebuild=true", 400, sql='SELECT count(*) FROM "outer"')["detail"]
+        assert "own rows" in patch(server, "views/v?rebuild=true", 422, sql='SELECT count(*) FROM "outer"')["detail"]
         Cli(tmp_path, server).run("views", "update", "v", "--rebuild", "--sql", TOTALS.format(3))
         while replica.snapshots < 2:
             replica.step()

@@ -186,7 +186,7 @@ def test_statements_that_cannot_follow_tables_are_rejected(server):
         ({"sql": "SELECT v FROM a ORDER BY v LIMIT 1", "per": "id"}, "`per` names id"),
     ]:
         response = server.request("PUT", "/v1/views/v", settings)
-        assert response.status == 400 and advice in response.json["detail"], response
+        assert response.status == 422 and advice in response.json["detail"], response
 
 
 def test_rows_of_any_size_take_less_than_three_times_their_bytes(server):
