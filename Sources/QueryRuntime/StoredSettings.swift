@@ -118,10 +118,12 @@ extension QuerySettings {
   }
 
   /// Returns these settings with a new number, for the half of the state file that `current` does not use.
-  package func replacing(_ current: QuerySettings) -> QuerySettings {
+  /// - Parameter revision: That of the view. Each revision gets at most one replacement, so no number repeats.
+  package func replacing(_ current: QuerySettings, at revision: Revision) -> QuerySettings {
     var settings = self
     settings.definition.statementNumber =
-      Int64.random(in: 1..<1 << 50) << 1 | ~current.definition.statementNumber & 1
+      (Int64(revision.rawValue) + 1 + current.definition.statementNumber >> 1) << 1 | ~current
+      .definition.statementNumber & 1
     return settings
   }
 }

@@ -31,7 +31,7 @@ extension Quota {
     }
   }
 
-  /// Keeps `bytes` that were counted for a query's step from being forgotten by a measurement that precedes their write.
+  /// Keeps the counted `bytes` of a query's step from being forgotten by a measurement that precedes their write.
   func holdStep(_ bytes: Int) -> Hold {
     use.state.withLock { $0.stepBytes.begun += bytes }
     return Hold(use, stepBytes: bytes)

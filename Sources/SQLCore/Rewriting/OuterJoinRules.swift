@@ -27,7 +27,8 @@ extension StatementRewriter {
     let sql =
       isFull && names.stream(of: left) == nil
       ? fullJoin(left, right, on: condition)
-      : "\(edits.render(right.range)) \(isFull ? "FULL" : "LEFT") JOIN \(edits.render(left.range)) ON \(condition)"
+      : "\(edits.render(right.range)) \(isFull ? "FULL" : "LEFT") JOIN "
+        + "\(edits.render(left.range)) ON \(condition)"
     edits.replace(left.range.lowerBound...range.upperBound, with: sql)
   }
 
@@ -42,7 +43,8 @@ extension StatementRewriter {
       let rows =
         "SELECT \(table).*, row_number() OVER () AS \(number) FROM \(edits.render(source.range))"
       return (
-        "(SELECT \(table).* FROM (\(rows)) AS \(table) \(Self.enlargement)LIMIT -1 OFFSET 0) AS \(table)",
+        "(SELECT \(table).* FROM (\(rows)) AS \(table) "
+          + "\(Self.enlargement)LIMIT -1 OFFSET 0) AS \(table)",
         "\(table).\(number)"
       )
     }

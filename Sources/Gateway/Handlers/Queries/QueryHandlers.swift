@@ -64,7 +64,8 @@ struct QueryHandlers {
     if !rebuilds { settings = try patch.adjust(settings) }
     let next =
       rebuilds
-      ? try patch.replacement(of: settings) : settings.replacement?.settings ?? settings.current
+      ? try patch.replacement(of: settings, at: query.revision)
+      : settings.replacement?.settings ?? settings.current
     let deadLetters = next.deadLetter.map { [$0] } ?? []
     for stream in deadLetters { try request.require(.appendToStreams, on: stream) }
     let plan = try await request.call { request.plan(next, with: queries, then: $0) }

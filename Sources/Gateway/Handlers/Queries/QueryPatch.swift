@@ -38,8 +38,10 @@ struct QueryPatch {
   }
 
   /// Returns the settings of the statement to build.
-  func replacement(of stored: StoredSettings) throws(Problem) -> QuerySettings {
-    try apply(to: stored.current).replacing(stored.current)
+  func replacement(of stored: StoredSettings, at revision: Revision) throws(Problem)
+    -> QuerySettings
+  {
+    try apply(to: stored.current).replacing(stored.current, at: revision)
   }
 
   /// Returns the settings with `next` pending, or with nothing pending if it equals the current statement.

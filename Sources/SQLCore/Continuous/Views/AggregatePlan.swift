@@ -120,7 +120,8 @@ struct AggregatePlan {
       var sql = view.result(sortedBy: term).map { "\($0 + 1)" }
       if sql == nil { sql = try rewrite(reader.read(term.expression, resolvingAliases: true)).sql }
       order.append(
-        "\(sql ?? "") \(term.isDescending ? "DESC" : "") NULLS \(term.hasNullsFirst ? "FIRST" : "LAST")"
+        "\(sql ?? "") \(term.isDescending ? "DESC" : "") "
+          + "NULLS \(term.hasNullsFirst ? "FIRST" : "LAST")"
       )
     }
     let clauses = [
