@@ -1233,9 +1233,11 @@ paths:
         **Preview.** If the body has any field of a [continuous query](#/components/schemas/QuerySettings) other than
         `sql`, the statement runs as that query would over the existing records, and all its windows then close. Nothing
         is written, so `into` and `dead_letter` have no effect. Rejected records are reported in `warnings`.
+        A preview or live statement treats only the inputs in `tables` as tables, even if they are views.
 
         **Live.** With `live=sse` or `live=ndjson`, the statement runs as a temporary query, or as a temporary view if it
-        aggregates without a window, until the client disconnects. Each result is a `record` event, or a line, with `key`
+        aggregates without a window, has `per` or has a table as its source, until the client disconnects.
+        Each result is a `record` event, or a line, with `key`
         and `value`, as for [the rows of a view](#/paths/~1v1~1views~1{view}~1rows/get). `ready` follows once the existing
         records have been processed, and `warning` reports rejected records. The response cannot be resumed.
 
@@ -1274,6 +1276,8 @@ paths:
                 lateness: { $ref: "#/components/schemas/QueryLateness" }
                 idle: { $ref: "#/components/schemas/QueryIdle" }
                 keep: { $ref: "#/components/schemas/ViewKeep" }
+                tables: { $ref: "#/components/schemas/QueryTables" }
+                per: { $ref: "#/components/schemas/ViewPer" }
             example: { sql: "SELECT count(*) AS orders FROM orders WHERE total > :least", params: { least: 100 } }
           text/plain:
             schema: { type: string }
@@ -1383,8 +1387,8 @@ paths:
 
         Exceeding the token's limit `queries` or `streams` returns 429 `quota_full`.
 
-        A statement that cannot be maintained correctly returns 422 `invalid_sql` with advice. The settings cannot be
-        changed later. This operation is idempotent: if the query exists, the server returns 200 if the settings match,
+        A statement that cannot be maintained correctly returns 422 `invalid_sql` with advice.
+        This operation is idempotent: if the query exists, the server returns 200 if the settings match,
         or 409 `exists_differently` with the names of the fields that differ.
       parameters:
         - name: If-None-Match
@@ -1444,6 +1448,34 @@ paths:
         "200": { $ref: "#/components/responses/Query" }
         "400": { $ref: "#/components/responses/Problem" }
         "404": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+    patch:
+      operationId: changeQuery
+      security: [{ token: [queries:manage] }]
+      tags: [queries]
+      summary: Update a query
+      description: |
+        Changes `lateness`, `idle` or `dead_letter`, and keeps the state and position. Closed windows stay closed.
+        The token needs the same scopes as for creating the query.
+      parameters:
+        - $ref: "#/components/parameters/ifMatchQuery"
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: { $ref: "#/components/schemas/QueryPatch" }
+            example: { lateness: 1m }
+          application/merge-patch+json:
+            schema: { $ref: "#/components/schemas/QueryPatch" }
+            example: { lateness: 1m }
+      responses:
+        "200": { $ref: "#/components/responses/Query" }
+        "400": { $ref: "#/components/responses/Problem" }
+        "404": { $ref: "#/components/responses/Problem" }
+        "409": { $ref: "#/components/responses/Problem" }
+        "412": { $ref: "#/components/responses/Problem" }
+        "415": { $ref: "#/components/responses/Problem" }
+        "422": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
     delete:
       operationId: deleteQuery
@@ -1559,7 +1591,8 @@ paths:
       tags: [views]
       summary: Create a view
       description: |
-        Creates a materialized view: a table that always equals its statement run over all records that it has accepted.
+        Creates a materialized view: a table that always equals its statement run over all records that it has accepted,
+        or over the current rows of its `tables`.
         The view keeps its rows after the records have left the input stream. It owns a stream of the same name, which
         receives each change as a record with the key of the row. The value is the new row, or `null` for a removal.
 
@@ -1568,8 +1601,8 @@ paths:
 
         Exceeding the token's limit `queries` or `streams` returns 429 `quota_full`.
 
-        A statement that cannot be maintained correctly returns 422 `invalid_sql` with advice. The settings cannot be
-        changed later. This operation is idempotent: if the view exists, the server returns 200 if the settings match,
+        A statement that cannot be maintained correctly returns 422 `invalid_sql` with advice.
+        This operation is idempotent: if the view exists, the server returns 200 if the settings match,
         or 409 `exists_differently` with the names of the fields that differ.
       parameters:
         - name: If-None-Match
@@ -1586,6 +1619,8 @@ paths:
                 value: { sql: "SELECT user, count(*) AS n, sum(total) AS spent FROM orders GROUP BY user" }
               latest:
                 value: { sql: "SELECT * FROM users GROUP BY _key" }
+              top:
+                value: { sql: "SELECT user, total FROM orders ORDER BY total DESC LIMIT 3", tables: [orders], per: [user] }
       responses:
         "200": { $ref: "#/components/responses/View" }
         "201":
@@ -1615,6 +1650,45 @@ paths:
         "200": { $ref: "#/components/responses/View" }
         "400": { $ref: "#/components/responses/Problem" }
         "404": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+    patch:
+      operationId: changeView
+      security: [{ token: [queries:manage] }]
+      tags: [views]
+      summary: Update a view
+      description: |
+        Changes `keep` or `dead_letter`, and keeps the rows. The token needs the same scopes as for creating the view.
+
+        The other fields require `rebuild=true`. The server then builds a new state while the current one keeps
+        serving readers, and the view shows the new settings in `replacement`. When the new state has caught up,
+        readers switch atomically, the differences are appended to the stream of changes, and live readers receive a
+        new snapshot. A failure of either statement stops both.
+
+        If an input stream was trimmed, or the view starts at `tail`, a rebuild requires an explicit `start`.
+        A rebuild applies the body to the current settings and discards a pending replacement, so `{}` cancels one.
+      parameters:
+        - $ref: "#/components/parameters/ifMatchQuery"
+        - name: rebuild
+          in: query
+          description: Set to `true` to compute the rows again with the changed settings.
+          schema: { type: boolean, default: false }
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: { $ref: "#/components/schemas/ViewPatch" }
+            example: { keep: 30d }
+          application/merge-patch+json:
+            schema: { $ref: "#/components/schemas/ViewPatch" }
+            example: { keep: 30d }
+      responses:
+        "200": { $ref: "#/components/responses/View" }
+        "400": { $ref: "#/components/responses/Problem" }
+        "404": { $ref: "#/components/responses/Problem" }
+        "409": { $ref: "#/components/responses/Problem" }
+        "412": { $ref: "#/components/responses/Problem" }
+        "415": { $ref: "#/components/responses/Problem" }
+        "422": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
     delete:
       operationId: deleteView
@@ -1686,7 +1760,7 @@ paths:
       summary: Reset a view
       description: |
         Discards the rows of the view and computes them again from `start`. Records that have left the input stream no
-        longer count. The token needs the same scopes as for creating it.
+        longer count. A pending `replacement` takes effect. The token needs the same scopes as for creating it.
         Recreating a missing stream beyond the token's limit `streams` returns 429 `quota_full`.
       responses:
         "200": { $ref: "#/components/responses/View" }
@@ -1728,6 +1802,7 @@ paths:
 
         A client that reconnects with `Last-Event-ID` or `cursor` receives only the changes that it missed. If they are
         no longer available, the server sends a new snapshot instead, and may do so in the middle of a response.
+        Connected clients also receive a new snapshot when the view's statement is replaced.
 
         NDJSON has the lines `{"snapshot":{}}`, `{"ready":{"cursor":"…"}}` and `{"status":{"state":"…"}}` among its
         records. Blank lines are heartbeats.
@@ -1748,6 +1823,7 @@ paths:
           description: A page of rows, or a live response.
           headers:
             Millrace-View-State: { $ref: "#/components/headers/ViewState" }
+            Millrace-Warnings: { $ref: "#/components/headers/RowWarnings" }
           content:
             application/json:
               schema:
@@ -1760,6 +1836,10 @@ paths:
                   next_page_token: { $ref: "#/components/schemas/NextPageToken" }
                   cursor: { description: The position in the view's stream of changes at which this page was read., type: string }
                   view_state: { $ref: "#/components/schemas/StaleViewState" }
+                  warnings:
+                    description: Present with `fresh=true` if an upstream query or view has stopped, so the rows may be stale.
+                    type: array
+                    items: { type: string }
             application/x-ndjson:
               schema: { description: "One event per line, or one row per line with `format=ndjson`.", type: string }
             text/csv:
@@ -1782,6 +1862,7 @@ paths:
         description: |
           The key of the row, percent-encoded. With one `GROUP BY` term, this is its value, such as `u1`, `42` or `null`.
           With several, it is a JSON array of their values, such as `["DE",2026]`. Without `GROUP BY`, it is `[]`.
+          A view over tables without aggregates uses the key of the record, or in a join a JSON array of the keys.
 
           Text that is empty or looks like JSON has a quoted key, so that the groups `5` and `"5"` differ, unless the term
           is `_key`. A request for `5` finds `"5"` if there is no row `5`. Request `.` and `..` in quotes.
@@ -1811,6 +1892,7 @@ paths:
               description: The position in the view's stream of changes at which the row was read.
               schema: { type: string }
             Millrace-View-State: { $ref: "#/components/headers/ViewState" }
+            Millrace-Warnings: { $ref: "#/components/headers/RowWarnings" }
           content:
             application/json:
               schema: { type: object }
@@ -1825,6 +1907,7 @@ paths:
           description: The view or the row does not exist.
           headers:
             Millrace-View-State: { $ref: "#/components/headers/ViewState" }
+            Millrace-Warnings: { $ref: "#/components/headers/RowWarnings" }
           content:
             application/problem+json:
               schema: { $ref: "#/components/schemas/Problem" }
@@ -4281,7 +4364,8 @@ components:
       in: query
       description: |
         Set to `true` to wait until the view includes every record that was appended before the request. If the view is
-        paused or has failed before that point, the server returns 409 `view_stopped`.
+        paused or has failed before that point, the server returns 409 `view_stopped`. The request also waits for the
+        queries and views upstream, and has a warning if one of them has stopped.
       schema: { type: boolean, default: false }
     connector:
       name: connector
@@ -4595,6 +4679,9 @@ components:
     ViewState:
       description: Present only if the view is not running, so its rows may be stale.
       schema: { $ref: "#/components/schemas/StaleViewState" }
+    RowWarnings:
+      description: A JSON array of strings. Present with `fresh=true` if an upstream query or view has stopped.
+      schema: { type: string }
     StreamNextOffset:
       description: The offset at which to continue reading. Offsets are opaque, and sort as text.
       schema: { type: string }
@@ -4891,6 +4978,7 @@ components:
           latest: { description: "The table has the newest record of each key, or the rows of a view. A `null` value deletes its key.", type: boolean }
           before: { description: The table has the records from this long before the source record., $ref: "#/components/schemas/DurationOrZero" }
           after: { description: The table has the records until this long after the source record., $ref: "#/components/schemas/DurationOrZero" }
+          immediate: { description: "Writes each match of an inner interval join at once, instead of at the end of the interval.", type: boolean }
           stream: { description: "The stream, if its name differs from that of the table, as in a self-join.", $ref: "#/components/schemas/StreamName" }
     QueryJoinsResponse:
       description: The response form of `QueryJoins`.
@@ -4898,6 +4986,21 @@ components:
       additionalProperties:
         type: object
         properties: *queryJoin
+    QueryTables:
+      description: |
+        The inputs that are read as tables: the latest record of each key, where a `null` value or a non-null
+        `_ab_cdc_deleted_at` deletes the row. A view over tables equals its statement run over their current rows. A
+        view that a view reads outside `join` is added automatically. A query over a table passes deletes on as `null`.
+      anyOf:
+        - { type: array, maxItems: 32, items: { type: string } }
+        - { type: string }
+        - { type: "null" }
+    ViewPer:
+      description: The result columns for whose values `ORDER BY … LIMIT` keeps separate top lists.
+      anyOf:
+        - { type: array, maxItems: 32, items: { type: string } }
+        - { type: string }
+        - { type: "null" }
     QueryOutput:
       description: The stream that receives one record for each result row.
       $ref: "#/components/schemas/Name"
@@ -4911,7 +5014,12 @@ components:
       type: object
       additionalProperties: false
       properties: &queryWindow
-        size: { $ref: "#/components/schemas/Duration" }
+        size:
+          description: A duration, or a number of calendar weeks (`w`), months (`mo`) or years (`y`).
+          type: string
+          pattern: "^[1-9][0-9]{0,9}(ms|s|m|h|d|w|mo|y)$"
+        zone: { description: "The time zone, such as `Europe/Berlin`, of tumbling windows of whole days, weeks or months.", type: string }
+        where: { description: A SQL condition that a record must meet to enter a window or extend a session., type: string }
         every: { $ref: "#/components/schemas/Duration" }
         gap: { description: The inactivity that ends a session., $ref: "#/components/schemas/Duration" }
         by: { description: A SQL expression. Each of its values has its own sessions., type: string }
@@ -4932,7 +5040,7 @@ components:
     QueryIdle:
       description: |
         The silence after which a shard no longer holds the watermark back, so that the windows of a quiet stream close.
-        The default is 5s. Null turns this off.
+        The default is 75s with `time`, and 5s without. Null turns this off.
       anyOf: [{ $ref: "#/components/schemas/Duration" }, { type: "null" }]
     ViewKeep:
       description: Removes rows that have not changed for this long. By default, rows are kept forever.
@@ -4952,16 +5060,51 @@ components:
         start: { $ref: "#/components/schemas/QueryStart" }
         join: { $ref: "#/components/schemas/QueryJoins" }
         dead_letter: { $ref: "#/components/schemas/DeadLetter" }
+        tables: { $ref: "#/components/schemas/QueryTables" }
+    QueryPatch:
+      description: An absent field is unchanged. Null restores the default, except that it turns `idle` off.
+      type: object
+      additionalProperties: false
+      properties:
+        lateness: { anyOf: [{ $ref: "#/components/schemas/QueryLateness" }, { type: "null" }] }
+        idle: { $ref: "#/components/schemas/QueryIdle" }
+        dead_letter: { $ref: "#/components/schemas/DeadLetter" }
     ViewSettings:
       type: object
       required: [sql]
       additionalProperties: false
       properties:
-        sql: { description: One `SELECT` statement in which each result column is an aggregate or a `GROUP BY` term., type: string }
+        sql: { description: "One `SELECT` statement that aggregates, reads tables or has `ORDER BY … LIMIT`.", type: string }
         keep: { $ref: "#/components/schemas/ViewKeep" }
         start: { $ref: "#/components/schemas/QueryStart" }
         join: { $ref: "#/components/schemas/QueryJoins" }
         dead_letter: { $ref: "#/components/schemas/DeadLetter" }
+        tables: { $ref: "#/components/schemas/QueryTables" }
+        per: { $ref: "#/components/schemas/ViewPer" }
+    ViewPatch:
+      description: An absent field is unchanged. Any other replaces the old value as a whole, and null restores the default.
+      type: object
+      additionalProperties: false
+      properties:
+        sql: { description: The new statement., type: string }
+        start: { anyOf: [{ $ref: "#/components/schemas/QueryStart" }, { type: "null" }] }
+        join: { anyOf: [{ $ref: "#/components/schemas/QueryJoins" }, { type: "null" }] }
+        tables: { $ref: "#/components/schemas/QueryTables" }
+        per: { $ref: "#/components/schemas/ViewPer" }
+        keep: { $ref: "#/components/schemas/ViewKeep" }
+        dead_letter: { $ref: "#/components/schemas/DeadLetter" }
+    ViewReplacement:
+      description: The settings that the view switches to when their state has caught up. Present only during a rebuild.
+      type: object
+      required: [sql]
+      properties:
+        sql: { type: string }
+        tables: { description: The inputs that are read as tables., type: array, items: { type: string } }
+        per: { description: The columns that separate top lists., type: array, items: { type: string } }
+        keep: { $ref: "#/components/schemas/ViewKeep" }
+        start: { $ref: "#/components/schemas/QueryStart" }
+        join: { $ref: "#/components/schemas/QueryJoinsResponse" }
+        dead_letter: { $ref: "#/components/schemas/DeadLetterResponse" }
     ContinuousQuery:
       description: |
         The settings and status of a query or view. In a list, `state` is `unknown` and the rest of the status is absent
@@ -4982,6 +5125,9 @@ components:
         start: { $ref: "#/components/schemas/QueryStart" }
         join: { $ref: "#/components/schemas/QueryJoinsResponse" }
         dead_letter: { $ref: "#/components/schemas/DeadLetterResponse" }
+        tables: { description: The inputs that are read as tables., type: array, items: { type: string } }
+        per: { description: The columns that separate top lists., type: array, items: { type: string } }
+        replacement: { $ref: "#/components/schemas/ViewReplacement" }
         inputs:
           description: The streams and views that the statement reads.
           type: array
@@ -5004,7 +5150,7 @@ components:
           description: The event time before which windows and intervals have closed. Null if there is none.
           oneOf: [{ $ref: "#/components/schemas/Time" }, { type: "null" }]
         state_bytes: { description: The size of the state on disk., $ref: "#/components/schemas/UInt64" }
-        state_rows: { description: "The rows of a view, or the records that a query holds for windows and joins.", $ref: "#/components/schemas/UInt64" }
+        state_rows: { description: "The rows of a view, or the records and partial aggregates that a query holds.", $ref: "#/components/schemas/UInt64" }
         records_in: { description: "The number of input records processed, including rejected ones.", $ref: "#/components/schemas/UInt64" }
         records_out: { description: "The number of output records, or of changes to a view.", $ref: "#/components/schemas/UInt64" }
         records_rejected:

@@ -449,6 +449,8 @@ WAYS: dict[str, tuple[int, Way]] = {
     "seek": (2, lambda client: Ask({"to": client.place()})), "pause": (1, PLAIN), "resume": (2, PLAIN),
     "ensureQuery": (2, lambda client: Ask({"sql": "SELECT _key FROM kept", "into": "kept.dead", "start": "tail"})),
     "ensureView": (2, lambda client: Ask({"sql": "SELECT _shard, count(*) FROM kept GROUP BY _shard"})),
+    "changeQuery": (1, lambda client: Ask({"dead_letter": None})),
+    "changeView": (1, lambda client: Ask({"keep": client.any(None, "1h")}, query=client.any("", "?rebuild=true"))),
     **{f"{verb}{kind}": (1, PLAIN) for verb in ("get", "delete", "pause", "resume", "reset")
        for kind in ("Query", "View")},
     "listQueries": (1, LIST), "listViews": (1, LIST), "listRows": (2, rows), "getRow": (2, rows),

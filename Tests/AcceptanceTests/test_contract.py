@@ -5,6 +5,7 @@ import sys
 
 import pytest
 
+import query_api
 from monitoring import conforming, wait_for_kinds
 from server import BINARY, LONG, ROOT
 from tokens import Tokens
@@ -50,3 +51,17 @@ def test_owners_stale_rows_and_problem_actions_match_their_description(fresh, tm
         ("query_failed", "total"), ("inbox_stream_unusable", "intake"), ("subscription_stream_deleted", "billing")}
     found = wait_for_kinds(lambda: get("/v1/problems"), expected)
     assert found["inbox_stream_unusable"]["action"]["name"] == "create_stream"
+
+
+def test_replacements_calendar_windows_and_row_warnings_match_their_description(fresh):
+    server = fresh().start()
+    server.create("orders")
+    window = {"size": "1mo", "zone": "Europe/Berlin", "where": "total > 0"}
+    query_api.create(server, "queries", "monthly", "SELECT count(*) AS n FROM orders", into="months", window=window)
+    query_api.create(server, "views", "top", "SELECT n FROM months ORDER BY n LIMIT 1", tables="months", per="n")
+    paused = server.request("POST", "/v1/queries/monthly:pause").json
+    assert conforming(paused, "/v1/queries/{query}")["window"] == window
+    assert conforming(server.get("/v1/views/top/rows?fresh=true").json, "/v1/views/{view}/rows")["warnings"]
+    assert server.request("POST", "/v1/views/top:pause").status == 200
+    view = server.request("PATCH", "/v1/views/top?rebuild=true", {"per": None}).json
+    assert conforming(view, "/v1/views/{view}")["replacement"]["tables"] == ["months"]
