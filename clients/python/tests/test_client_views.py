@@ -105,6 +105,46 @@ def test_reading_a_paused_view_returns_its_rows_and_warns_once(client, stream, c
     assert caplog.messages == [warning] * 2
 
 
+def test_settings_are_updated_and_removed(client, stream):
+    name, sql = f"{stream}.updated", f'SELECT count(*) AS n FROM "{stream}" GROUP BY k'
+    client.create_query(name, sql, into=f"{name}.days", window={"size": "1d", "zone": "Europe/Berlin"})
+    query = client.update_query(name, lateness="1m", idle=None)
+    assert (query["lateness"], query["idle"]) == ("1m", None)
+    client.create_view(name, sql)
+    assert client.update_view(name, keep="30d")["keep"] == "30d"
+    assert "keep" not in client.update_view(name, keep=None)
+
+
+def test_a_follower_receives_the_rows_of_a_replaced_statement(client, stream):
+    name, top = f"{stream}.replaced", f'SELECT n FROM "{stream}" ORDER BY n DESC LIMIT 1'
+    for key, n in [("a", 9), ("b", 2), ("a", 1)]:
+        client.append(stream, {"n": n}, key)
+    client.create_view(name, f'SELECT sum(n) AS n FROM "{stream}"', tables=[stream])
+    assert client.get_row(name, (), fresh=True) == {"n": 3}
+    events = client.follow_view(name)
+    assert [next(events).kind for _ in range(3)] == ["snapshot", "row", "ready"]
+    client.pause_view(name)
+    assert client.update_view(name, rebuild=True, sql=top)["replacement"]["sql"] == top
+    assert "replacement" not in client.update_view(name, rebuild=True)
+    client.resume_view(name)
+    client.update_view(name, rebuild=True, sql=top)
+    assert {event.key: event.value for event in (next(events), next(events))} == {"[]": None, "b": {"n": 2}}
+
+
+def test_fresh_reads_warn_once_for_each_pause_of_an_upstream_query(client, stream, caplog):
+    copy, name = f"{stream}.copy", f"{stream}.downstream"
+    client.create_query(copy, f'SELECT * FROM "{stream}"', into=copy)
+    client.create_view(name, f'SELECT count(*) AS n FROM "{copy}"')
+    reads = [lambda: client.get_row(name, (), fresh=True), lambda: list(client.rows(name, fresh=True))]
+    for count, read in enumerate(reads, 1):
+        read()
+        client.pause_query(copy)
+        read()
+        read()
+        assert ["feeds the view" in message for message in caplog.messages] == [True] * count
+        client.resume_query(copy)
+
+
 def test_a_token_has_a_query_limit_and_its_resources_are_listed(own):
     own.create("s")
     with millrace.Client(own.url) as client:

@@ -530,6 +530,7 @@ class Client:
     seek = _waiting(AsyncClient.seek)
     create_query = _waiting(AsyncClient.create_query)  # type: ignore[arg-type]
     list_queries = _listing(AsyncClient.list_queries)
+    update_query = _waiting(AsyncClient.update_query)  # type: ignore[arg-type]
     get_query = _waiting(AsyncClient.get_query)
     pause_query = _waiting(AsyncClient.pause_query)
     resume_query = _waiting(AsyncClient.resume_query)
@@ -537,6 +538,7 @@ class Client:
     delete_query = _waiting(AsyncClient.delete_query)
     create_view = _waiting(AsyncClient.create_view)  # type: ignore[arg-type]
     list_views = _listing(AsyncClient.list_views)
+    update_view = _waiting(AsyncClient.update_view)  # type: ignore[arg-type]
     get_view = _waiting(AsyncClient.get_view)
     pause_view = _waiting(AsyncClient.pause_view)
     resume_view = _waiting(AsyncClient.resume_view)

@@ -354,6 +354,13 @@ class AsyncClient:
         """
         return await self._put("queries", query, {"sql": sql, "into": into, **settings})
 
+    async def update_query(self, query: str, **settings: Any) -> dict[str, Any]:
+        """Changes `lateness`, `idle` or `dead_letter`, and keeps the state.
+
+        None restores a default, except that it turns `idle` off.
+        """
+        return await self.call("PATCH", f"/v1/queries/{name(query)}", settings)
+
     async def get_query(self, query: str) -> dict[str, Any]:
         """Returns the settings and the status, such as `state`, `lag` and `last_error`."""
         return await self.call("GET", f"/v1/queries/{name(query)}")
@@ -379,8 +386,19 @@ class AsyncClient:
     # Views
 
     async def create_view(self, view: str, sql: str, **settings: Any) -> dict[str, Any]:
-        """Creates a materialized view, with `settings` such as `keep="30d"`. Also succeeds if the same view exists."""
+        """Creates a materialized view. Also succeeds if the same view exists.
+
+        `settings` are the fields of the HTTP API, such as `tables=["orders"]`, `per="country"` or `keep="30d"`.
+        """
         return await self._put("views", view, {"sql": sql, **settings})
+
+    async def update_view(self, view: str, *, rebuild: bool = False, **settings: Any) -> dict[str, Any]:
+        """Changes `keep` or `dead_letter`, and keeps the rows. None restores a default.
+
+        With `rebuild=True`, it also changes `sql`, `tables`, `join`, `per` or `start`. The call returns at once, and
+        `get_view` has `replacement` until readers switch to the new rows. A rebuild without settings cancels that.
+        """
+        return await self.call("PATCH", f"/v1/views/{name(view)}{'?rebuild=true' if rebuild else ''}", settings)
 
     async def get_view(self, view: str) -> dict[str, Any]:
         """Returns the settings and the status, such as `state`, `lag` and `last_error`."""
@@ -411,7 +429,7 @@ class AsyncClient:
 
         Args:
             key: The `key` of a row, its `GROUP BY` value, or a tuple of several. Without `GROUP BY`, pass `()`.
-            fresh: Whether to wait until the view includes all earlier appends.
+            fresh: Whether to wait until the view includes all earlier appends. Warns if an upstream query is stopped.
         """
         if not (isinstance(key, str) and key):
             key = json.dumps(key, ensure_ascii=False, separators=(",", ":"))
@@ -423,6 +441,8 @@ class AsyncClient:
                 raise
             return None
         self._stale_views.report(view, response.headers.get("Millrace-View-State"))
+        if fresh:
+            self._stale_views.report_upstream(view, json.loads(response.headers.get("Millrace-Warnings") or "[]"))
         row: dict[str, Any] = self._transport.loads(response.body)
         return row
 
@@ -432,7 +452,11 @@ class AsyncClient:
         Each `page` of rows shows the view at one moment. For all rows as of one moment, use `stream_sql`.
         """
         check_integer("page", page, 1, 1000)
+        is_first = True
         async for document in views.pages(self._transport, f"/v1/views/{name(view)}", page=page, fresh=fresh):
+            if fresh and is_first:
+                self._stale_views.report_upstream(view, document.get("warnings", []))
+            is_first = False
             self._stale_views.report(view, document.get("view_state"))
             for item in document["items"]:
                 yield views.Row(item["key"], item["value"])

@@ -56,6 +56,7 @@ class StaleViews:
 
     def __init__(self) -> None:
         self._states: dict[str, str] = {}
+        self._upstream_warnings: dict[str, list[str]] = {}
 
     def report(self, view: str, state: str | None) -> None:
         """`state` is None if the view is running."""
@@ -64,6 +65,14 @@ class StaleViews:
         elif self._states.get(view) != state:
             self._states[view] = state
             logger.warning("the view %s has the state %s, so its rows may be stale", view, state)
+
+    def report_upstream(self, view: str, warnings: list[str]) -> None:
+        """Logs the warnings of a fresh read, unless the previous fresh read had the same ones."""
+        if self._upstream_warnings.pop(view, []) != warnings:
+            for warning in warnings:
+                logger.warning("%s", warning)
+        if warnings:
+            self._upstream_warnings[view] = warnings
 
 
 async def pages(transport: Transport, path: str, *, page: int, fresh: bool) -> AsyncIterator[dict[str, Any]]:
