@@ -19,7 +19,7 @@ all() ->
      bad_verdicts_do_not_stop_the_consumer, large_numbers_round_trip, a_linked_exit_fails_one_message,
      a_filtered_read_resumes_after_empty_pages, a_filter_is_never_ignored, statements_return_exact_rows,
      a_streamed_result_is_complete_or_an_error, views_are_managed_read_and_followed,
-     readers_and_consumers_end_at_a_close].
+     a_pipeline_is_updated_and_rebuilt, readers_and_consumers_end_at_a_close].
 
 suite() -> [{timetrap, {seconds, 120}}].
 
@@ -141,6 +141,23 @@ views_are_managed_read_and_followed(Config) ->
     ?assertMatch({ok, [#{<<"name">> := <<"current">>}]}, millrace_views:list(here, view)),
     {ok, _} = millrace_views:delete(here, View),
     ?assertMatch({error, #{code := view_not_found}}, millrace_views:status(here, View)).
+
+a_pipeline_is_updated_and_rebuilt(Config) ->
+    Stream = ?config(stream, Config),
+    [{ok, _} = millrace:append(here, Stream, #{key => <<"a">>, value => #{n => N}}) || N <- [1, 2]],
+    {Query, View} = {{query, <<"copy">>}, {view, <<"total">>}},
+    {ok, _} = millrace_views:ensure(here, Query, #{sql => <<"SELECT * FROM ", Stream/binary>>, into => <<"copied">>}),
+    {ok, _} = millrace_views:ensure(here, View, #{sql => <<"SELECT sum(n) n FROM copied">>, tables => [<<"copied">>]}),
+    ?assertEqual({ok, #{<<"n">> => 2}}, millrace_views:row(here, <<"total">>, [], #{fresh => true})),
+    Target = #{<<"stream">> => <<"copied.dead">>},
+    ?assertMatch({ok, #{<<"dead_letter">> := Target}}, millrace_views:update(here, Query, #{dead_letter => Target})),
+    {ok, _} = millrace_views:pause(here, Query),
+    ?assertEqual({ok, {stale, <<"upstream">>}}, millrace_views:staleness(here, <<"total">>, #{fresh => true})),
+    {ok, _} = millrace_views:pause(here, View),
+    ?assertMatch({ok, #{<<"replacement">> := _}}, millrace_views:rebuild(here, View, #{tables => null})),
+    {ok, Cancelled} = millrace_views:rebuild(here, View, #{}),
+    ?assertNot(is_map_key(<<"replacement">>, Cancelled)),
+    [{ok, _} = millrace_views:delete(here, Resource) || Resource <- [View, Query]].
 
 %%% Filters and SQL
 

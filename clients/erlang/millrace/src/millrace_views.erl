@@ -7,8 +7,8 @@
 %% '''
 -module(millrace_views).
 
--export([ensure/3, status/2, list/2, pause/2, resume/2, resume/3, reset/2, delete/2]).
--export([staleness/2, row/3, row/4, fold_rows/5, follow/5]).
+-export([ensure/3, update/3, rebuild/3, status/2, list/2, pause/2, resume/2, resume/3, reset/2, delete/2]).
+-export([staleness/2, staleness/3, row/3, row/4, fold_rows/5, follow/5]).
 -export_type([resource/0, event/0]).
 
 -type resource() :: {query | view, Name :: binary()}.
@@ -21,6 +21,16 @@
 %% already exists with the same settings.
 -spec ensure(term(), resource(), map()) -> result().
 ensure(Client, Resource, Settings) -> call(Client, put, Resource, [], Settings).
+
+%% @doc Changes `lateness', `idle', `keep' or `dead_letter', and keeps the state. `null' restores a default, except that
+%% it turns `idle' off.
+-spec update(term(), resource(), map()) -> result().
+update(Client, Resource, Settings) -> call(Client, patch, Resource, [], Settings).
+
+%% @doc Starts to compute a view again with a changed `sql', `tables', `join', `per' or `start'. The status has
+%% `replacement' until readers switch to the new rows. An empty map cancels the replacement.
+-spec rebuild(term(), {view, binary()}, map()) -> result().
+rebuild(Client, View, Settings) -> call(Client, patch, View, <<"?rebuild=true">>, Settings).
 
 %% @doc Returns the settings and the status.
 -spec status(term(), resource()) -> result().
@@ -64,9 +74,17 @@ delete(Client, Resource) -> call(Client, delete, Resource, [], none).
 %% @doc Returns `current' if the view is running. Otherwise its rows may be stale, and the result has its state, such as
 %% `<<"paused">>', `<<"failed">>' or `<<"backoff">>'.
 -spec staleness(term(), binary()) -> {ok, current | {stale, binary()}} | {error, millrace:failure()}.
-staleness(Client, View) ->
-    case call(Client, get, {view, View}, <<"/rows?page_size=1">>, none) of
+staleness(Client, View) -> staleness(Client, View, #{}).
+
+%% @doc Like {@link staleness/2}. With `fresh', it waits like {@link row/4}, and the state is `<<"upstream">>' if a
+%% query or view that feeds this one has stopped.
+-spec staleness(term(), binary(), #{fresh => boolean()}) ->
+    {ok, current | {stale, binary()}} | {error, millrace:failure()}.
+staleness(Client, View, Options) ->
+    Suffix = [<<"/rows">>, query([{<<"page_size">>, <<"1">>} | flag(fresh, Options)])],
+    case checked(row, Options, fun() -> call(Client, get, {view, View}, Suffix, none) end) of
         {ok, #{<<"view_state">> := State}} -> {ok, {stale, State}};
+        {ok, #{<<"warnings">> := [_ | _]}} -> {ok, {stale, <<"upstream">>}};
         {ok, #{<<"items">> := _}} -> {ok, current};
         Other -> failure(Other)
     end.
