@@ -1,8 +1,9 @@
-// The buttons that pause, resume, reset and delete a query or view, with their confirmations.
+// The buttons that edit, pause, resume, reset and delete a query or view, with their confirmations.
 import { call } from "../core/api.js";
 import { href, navigate } from "../core/router.js";
 import { button, toast } from "../ui/basics.js";
 import { confirmDialog } from "../ui/dialog.js";
+import { editDialog, rebuildRequest, replaceDialog } from "./form.js";
 import { VIEW, pathOf } from "./model.js";
 
 /**
@@ -11,7 +12,8 @@ import { VIEW, pathOf } from "./model.js";
  * @param {string} etag
  * @param {() => Promise<unknown>} refresh
  */
-export function actions(kind, { name, state, desired_state: desired, into }, etag, refresh) {
+export function actions(kind, query, etag, refresh) {
+  const { name, state, desired_state: desired, into, replacement } = query;
   /** @param {string} verb */
   const post = verb => ({ method: "POST", path: pathOf(kind, name, `:${verb}`) });
   const pause = () =>
@@ -44,6 +46,7 @@ export function actions(kind, { name, state, desired_state: desired, into }, eta
         kind === VIEW
           ? "Records that retention has deleted no longer count in the rows."
           : `The stream ${into} receives those results a second time.`,
+        replacement && "The pending statement replaces the current one at once.",
       ],
       request: () => post("reset"),
       done: refresh,
@@ -63,6 +66,14 @@ export function actions(kind, { name, state, desired_state: desired, into }, eta
         toast(`Deleted the ${kind.noun} ${name}.`);
       },
     });
+  const cancelReplacement = () =>
+    confirmDialog({
+      title: "Discard the replacement?",
+      submitLabel: "Discard",
+      consequences: ["The view keeps its current statement and rows."],
+      request: () => rebuildRequest(name, etag, {}),
+      done: refresh,
+    });
   // Without a key, `update` would turn Reset into Delete, or the reverse, when this button comes and goes.
   const skipButton = button("Skip and resume", skip);
   skipButton.dataset.key = "skip";
@@ -71,6 +82,11 @@ export function actions(kind, { name, state, desired_state: desired, into }, eta
       ? button("Resume", () => call(post("resume")).then(refresh), { icon: "play", kind: "primary" })
       : button("Pause", pause, { icon: "pause" }),
     state === "failed" && skipButton,
+    button("Edit", () => editDialog(kind, query, etag, refresh)),
+    kind === VIEW &&
+      (replacement
+        ? button("Discard replacement", cancelReplacement)
+        : button("Replace statement", () => replaceDialog(query, etag, refresh))),
     button("Reset", reset),
     button("Delete", remove, { kind: "danger" }),
   ];

@@ -19,6 +19,8 @@ import { rowsPanel } from "./rows.js";
 
 const SETTINGS = {
   window: "Window",
+  tables: "Tables",
+  per: "Top list per",
   join: "Joins",
   time: "Event time",
   lateness: "Lateness",
@@ -32,7 +34,7 @@ const SETTINGS = {
 const streamLink = name => (can("streams:read", name) ? h("a", { href: href("streams", name) }, name) : name);
 
 /** @param {Kind} kind @param {Query} query @param {ReturnType<typeof watchProblems>} problems */
-function notices({ noun }, { state, last_error: error, warnings }, problems) {
+function notices({ noun }, { state, last_error: error, warnings, replacement }, problems) {
   return [
     error &&
       (state === "failed" || state === "backoff") &&
@@ -51,6 +53,7 @@ function notices({ noun }, { state, last_error: error, warnings }, problems) {
     problems.notices(["query_failed", "query_retrying"]),
     state === "paused" && notice("info", `The ${noun} is paused. Records wait in its inputs until you resume.`),
     state === "unknown" && notice("warn", `The node that runs this ${noun} did not respond.`),
+    replacement && notice("info", "A replacement is pending. Readers switch to its rows when it has caught up."),
     warningsNotice(warnings ?? []),
   ];
 }
@@ -67,7 +70,7 @@ function headline(kind, query) {
       detail: `${known(query.records_late, count)} late`,
     },
     {
-      label: kind === VIEW ? "Rows" : "Records held",
+      label: kind === VIEW ? "Rows" : "Entries held",
       value: known(query.state_rows, count),
       detail: `${known(query.state_bytes, bytes)} on disk`,
     },
@@ -87,6 +90,7 @@ function definition(kind, query) {
     { title: "Definition" },
     facts([
       ["Statement", h("pre", null, query.sql)],
+      query.replacement && ["Pending statement", h("pre", null, query.replacement.sql)],
       ["Inputs", query.inputs.map((name, index) => [index > 0 && ", ", streamLink(name)])],
       kind === VIEW ? ["Changes", streamLink(query.name)] : ["Output", streamLink(query.into)],
       ["Dead letters", query.dead_letter ? streamLink(query.dead_letter.stream) : "Counted, but not kept"],

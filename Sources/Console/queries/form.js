@@ -1,4 +1,4 @@
-// The dialog that previews and creates a query or view.
+// The dialogs that preview, create and change a query or view.
 import { childController } from "../core/connection.js";
 import { h, replace } from "../core/dom.js";
 import { href, navigate } from "../core/router.js";
@@ -13,6 +13,8 @@ import { warningsNotice } from "../ui/sql.js";
 import { VIEW, pathOf } from "./model.js";
 
 /** @typedef {import("../ui/form.js").Values} Values */
+/** @typedef {import("./model.js").Kind} Kind */
+/** @typedef {import("./model.js").Query} Query */
 
 /** @param {string} name @param {string} label @param {string} example @param {string} [pointer] */
 const textField = (name, label, example, pointer) => field({ name, label, pointer, placeholder: `Example: ${example}` });
@@ -32,24 +34,49 @@ function windowFields() {
       "window=fixed",
       textField("size", "Window size", "10m", "/window/size"),
       textField("every", "Start a window every (optional)", "1m", "/window/every"),
+      textField("zone", "Time zone of days, weeks or months (optional)", "Europe/Berlin", "/window/zone"),
     ),
     conditional(
       "window=session",
       textField("gap", "Session gap", "30m", "/window/gap"),
       textField("by", "Sessions by (SQL)", "user", "/window/by"),
+      textField("where", "Only records where (SQL, optional)", "type <> 'heartbeat'", "/window/where"),
     ),
   ];
 }
 
-/** @param {import("./model.js").Kind} kind */
-function moreFields(kind) {
+/** @param {Kind} kind @param {Partial<Query>} current */
+function inputFields(kind, { tables, join, per } = {}) {
   return [
+    field({
+      name: "tables",
+      label: "Tables",
+      value: tables?.join(", "),
+      placeholder: "Example: orders, users",
+      hint: "The inputs whose records update and delete rows by key.",
+    }),
     field({
       name: "join",
       label: "Joins (JSON)",
+      value: join && JSON.stringify(join),
       placeholder: 'Example: {"users": {"latest": true}}',
       hint: kind !== VIEW && 'For an interval join, write {"payments": {"before": "0s", "after": "15m"}}.',
     }),
+    kind === VIEW &&
+      field({
+        name: "per",
+        label: "Top list per",
+        value: per?.join(", "),
+        placeholder: "Example: country",
+        hint: "ORDER BY and LIMIT apply to each value of these columns.",
+      }),
+  ];
+}
+
+/** @param {Kind} kind */
+function moreFields(kind) {
+  return [
+    inputFields(kind),
     kind === VIEW
       ? textField("keep", "Drop idle rows after", "30d")
       : [
@@ -73,6 +100,10 @@ function moreFields(kind) {
 function settingsFrom(values) {
   /** @param {string} name */
   const text = name => values[name]?.trim() || undefined;
+  /** @param {string[]} names */
+  const texts = (...names) => Object.fromEntries(names.map(name => [name, text(name)]));
+  /** @param {string} name */
+  const list = name => text(name)?.split(/\s*,\s*/).filter(Boolean);
   if (!text("sql")) throw new FieldError("sql", "Enter a SELECT statement.");
   let join;
   try {
@@ -81,15 +112,18 @@ function settingsFrom(values) {
     throw new FieldError("join", "This is not valid JSON.");
   }
   return {
-    ...Object.fromEntries(["into", "time", "lateness", "key", "keep", "start"].map(name => [name, text(name)])),
+    ...texts("into", "time", "lateness", "key", "keep"),
+    start: text("start"),
     sql: values.sql,
     join,
-    window: text("window") && { size: text("size"), every: text("every"), gap: text("gap"), by: text("by") },
+    tables: list("tables"),
+    per: list("per"),
+    window: text("window") && texts("size", "every", "zone", "gap", "by", "where"),
     dead_letter: text("dead_letter") && { stream: text("dead_letter") },
   };
 }
 
-/** @param {import("./model.js").Kind} kind @param {AbortSignal} signal */
+/** @param {Kind} kind @param {AbortSignal} signal */
 export function createDialog(kind, signal) {
   const output = h("div", { class: "stack" });
   let running = new AbortController();
@@ -135,7 +169,10 @@ export function createDialog(kind, signal) {
           kind === VIEW
             ? "SELECT user, sum(total) AS spent FROM orders GROUP BY user"
             : "SELECT id, total FROM orders WHERE total > 100",
-        hint: "The statement and its settings cannot be changed later.",
+        hint:
+          kind === VIEW
+            ? "To preview a statement that reads a view, list that view under Tables."
+            : "The statement cannot be changed later.",
       }),
       kind !== VIEW && [
         streamField({ name: "into", label: "Output stream", required: true, hint: "Created if it does not exist." }),
@@ -155,4 +192,66 @@ export function createDialog(kind, signal) {
   });
   showSections(element);
   element.addEventListener("close", () => running.abort());
+}
+
+/** @param {Kind} kind @param {Query} query @param {string} etag @param {() => unknown} done */
+export function editDialog(kind, query, etag, done) {
+  const { keep, lateness, idle, dead_letter: deadLetter } = query.replacement ?? query;
+  formDialog({
+    title: `Edit the ${kind.noun}`,
+    submitLabel: "Save",
+    body: [
+      kind === VIEW && field({ name: "keep", label: "Drop idle rows after", value: keep, placeholder: "Never" }),
+      lateness && [
+        field({ name: "lateness", label: "Lateness", value: lateness, required: true }),
+        field({ name: "idle", label: "Idle after", value: idle, placeholder: "Never" }),
+      ],
+      streamField({ name: "dead_letter", label: "Dead-letter stream", value: deadLetter?.stream }),
+    ],
+    request(values) {
+      const texts = Object.fromEntries(Object.entries(values).map(([name, text]) => [name, text.trim() || null]));
+      const body = { ...texts, dead_letter: texts.dead_letter && { stream: texts.dead_letter } };
+      return { method: "PATCH", path: pathOf(kind, query.name), headers: { "If-Match": etag }, body };
+    },
+    done,
+  });
+}
+
+/** @param {string} name @param {string} etag @param {object} body An empty object cancels a replacement. */
+export function rebuildRequest(name, etag, body) {
+  return { method: "PATCH", path: pathOf(VIEW, name), query: { rebuild: true }, headers: { "If-Match": etag }, body };
+}
+
+/** @param {Query} view @param {string} etag @param {() => unknown} done */
+export function replaceDialog(view, etag, done) {
+  formDialog({
+    title: "Replace the statement",
+    submitLabel: "Replace",
+    wide: true,
+    body: [
+      field({
+        name: "sql",
+        label: "Statement",
+        type: "textarea",
+        value: view.sql,
+        required: true,
+        hint: "Readers get the current rows until the new ones have caught up.",
+      }),
+      inputFields(VIEW, view),
+      field({
+        name: "start",
+        label: "Start at",
+        options: [
+          ["", "As before, if no records are missing"],
+          ["earliest", "The earliest record that is still stored"],
+          ["tail", "The next new record"],
+        ],
+      }),
+    ],
+    request(values) {
+      const { sql, start, tables = null, join = null, per = null } = settingsFrom(values);
+      return rebuildRequest(view.name, etag, { sql, start, tables, join, per });
+    },
+    done,
+  });
 }

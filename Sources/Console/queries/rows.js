@@ -1,6 +1,6 @@
 // The rows of a view: a live, sortable copy of a small view, or the pages of a large one.
 import { call } from "../core/api.js";
-import { childController } from "../core/connection.js";
+import { childController, poll } from "../core/connection.js";
 import { h, replace, update } from "../core/dom.js";
 import { count, plural } from "../core/format.js";
 import { RawJSON, parse, stringify } from "../core/json.js";
@@ -10,6 +10,7 @@ import { badge, emptyState, notice, section } from "../ui/basics.js";
 import { curlButton } from "../ui/copy.js";
 import { cut } from "../ui/json-view.js";
 import { pageRequest } from "../ui/resource.js";
+import { warningsNotice } from "../ui/sql.js";
 import { pager, table } from "../ui/table.js";
 import { errorState, loadingState, view } from "../ui/view.js";
 import { VIEW, pathOf } from "./model.js";
@@ -22,6 +23,8 @@ const ROWS_SHOWN = 50;
 const COLUMNS_SHOWN = 30;
 const CELL_LENGTH_MAX = 200;
 const REDRAW_MS = 200;
+const UPSTREAM_POLL_MS = 10_000;
+const UPSTREAM_WAIT_MS = 2000;
 
 /**
  * The states in which a view does not follow its inputs. A view that failed for lack of space continues by itself.
@@ -98,6 +101,25 @@ function pagedRows(path, signal, showState) {
       pager(next, "This view is too large to follow live, so the page is refreshed every five seconds."),
     ],
   }).node;
+}
+
+/**
+ * Warns while a query or view upstream is stopped, which only a fresh read reports.
+ * @param {string} path
+ * @param {AbortSignal} signal
+ */
+function upstreamNotice(path, signal) {
+  const node = h("div", { role: "status", hidden: true });
+  poll(signal, UPSTREAM_POLL_MS, async () => {
+    // A lagging view would occupy one of the browser's few connections. The page reports lag and errors elsewhere.
+    const attempt = childController(signal);
+    setTimeout(() => attempt.abort(), UPSTREAM_WAIT_MS);
+    const page = await call({ path, query: { fresh: true, page_size: 1 } }, attempt.signal).catch(() => null);
+    const warnings = page?.view_state ? [] : (page?.warnings ?? []);
+    node.hidden = warnings.length === 0;
+    update(node, warningsNotice(warnings));
+  });
+  return node;
 }
 
 /**
@@ -189,5 +211,6 @@ export function rowsPanel({ name, state_rows: size }, signal, onStatus) {
       onEvent,
       onState: state => replace(status, state === "live" ? badge("Live", "good") : badge("Reconnecting", "warn")),
     }).catch(error => live.signal.aborted || stop(errorState(error)));
-  return { node: section({ title: "Rows", actions: [status, curlButton(request)] }, staleness, content), showState };
+  const heading = { title: "Rows", actions: [status, curlButton(request)] };
+  return { node: section(heading, staleness, upstreamNotice(path, signal), content), showState };
 }

@@ -122,3 +122,55 @@ def test_a_windowed_query_is_created_and_resumed_after_a_failure(console, server
     confirm(console, "Reset", "page-sums")
     console.click("Queries")
     expect(console.rows("Queries").filter(has_text="page-sums")).to_contain_text("Failed")
+
+
+def test_a_top_list_over_a_table_is_created_and_its_statement_is_replaced(console, server, stream, name):
+    for key, n in [("a", 9), ("b", 2), ("a", 1)]:
+        server.request("POST", f"/v1/streams/{stream}/records?key_pointer=/id", {"id": key, "team": "x", "n": n})
+    page = console.open(server, "/console/views")
+    console.click("Create view")
+    page.get_by_text("More settings").click()
+    console.fill({
+        "Name": name, "Statement": f'SELECT team, n FROM "{stream}" ORDER BY n DESC LIMIT 1', "Tables": stream,
+        "Top list per": "team"})
+    console.click("Create")
+    expect(console.rows("Rows")).to_have_text(["bx2"])
+    console.click("Pause")
+    console.click("Pause")
+    console.see("The view is paused")
+
+    def replace(aggregate):
+        console.click("Replace statement")
+        console.fill({"Statement": f'SELECT {aggregate} AS n FROM "{stream}"', "Top list per": ""})
+        console.click("Replace")
+        console.see("A replacement is pending")
+        console.see(aggregate)
+
+    replace("min(n)")
+    console.screenshot("view-replacement")
+    console.click("Discard replacement")
+    console.click("Discard")
+    replace("sum(n)")
+    console.click("Resume")
+    expect(console.rows("Rows")).to_have_text(["[]3"])
+    server.request("DELETE", f"/v1/views/{name}")
+
+
+def test_a_calendar_query_is_edited_and_a_view_downstream_warns_of_its_pause(console, server, stream, name):
+    console.open(server, "/console/queries")
+    console.click("Create query")
+    console.fill({
+        "Name": name, "Statement": f'SELECT count(*) AS n FROM "{stream}"', "Output stream": f"{name}.days",
+        "Window": "fixed", "Window size": "1d", "Time zone of days, weeks or months (optional)": "Europe/Berlin"})
+    console.click("Create")
+    console.click("Edit")
+    console.fill({"Lateness": "1m", "Idle after": ""})
+    console.click("Save")
+    expect(console.dialog).to_be_hidden()
+    query = server.request("POST", f"/v1/queries/{name}:pause").json
+    assert (query["window"]["zone"], query["lateness"], query["idle"]) == ("Europe/Berlin", "1m", None)
+    query_api.create(server, "views", name, f'SELECT sum(n) AS n FROM "{name}.days"')
+    console.open(server, f"/console/views/{name}")
+    console.see("A query or view that feeds the view")
+    for kind in ("views", "queries"):
+        server.request("DELETE", f"/v1/{kind}/{name}")
