@@ -147,7 +147,7 @@ bench: deps ## Benchmark Millrace against comparable systems (see bench/README.m
 demo: build ## Send this machine's package index through a stream, read it back and compare
 	python3 scripts/demo.py $(DEMO)
 
-demo-connectors: build ## Load a third-party source into PostgreSQL through a stream (DEMO=--kill crashes the server midway)
+demo-connectors: build ## Load PostgreSQL through a stream, and keep a live total of a changing table (DEMO=--kill crashes the server midway)
 	@scripts/deps.sh connectors
 	@scripts/connectors.sh airbyte-source-faker millrace-connectors
 	.connectors/millrace-connectors/bin/python scripts/demo-connectors.py $(DEMO)

@@ -3,7 +3,8 @@
 
 It starts a server and a PostgreSQL of its own, shows how far each of them is, and compares the table with the stream:
 for every person the newest record, and nobody missing. With --kill the server is killed in the middle (kill -9) and
-started again. Ends with 0 if it holds, with 1 if not, and leaves nothing behind.
+started again. A view then follows a changing table (demo_totals.py).
+Ends with 0 if it holds, with 1 if not, and leaves nothing behind.
 """
 import argparse
 import hashlib
@@ -15,6 +16,7 @@ import sys
 import tempfile
 import time
 
+import demo_totals
 from demo import ROOT, Fault, Server, say
 
 sys.path.insert(0, str(ROOT / "connectors/tests"))
@@ -22,6 +24,7 @@ import postgres  # noqa: E402
 
 PROGRAMS = {
     "source-faker": ROOT / ".connectors/airbyte-source-faker/bin/source-faker",
+    "source-postgres": ROOT / ".connectors/millrace-connectors/bin/source-postgres",
     "destination-postgres": ROOT / ".connectors/millrace-connectors/bin/destination-postgres",
 }
 PATIENCE = 120
@@ -142,6 +145,7 @@ def run(arguments):
             connect(server, arguments.people, warehouse.config(name))
             with warehouse.connect(name) as database:
                 faults = prove(server, database, arguments.people, arguments.kill)
+                demo_totals.run(server, database, warehouse.config(name), kills=arguments.kill)
         except (Fault, OSError, http.client.HTTPException) as fault:
             faults = [str(fault)]
         finally:
@@ -152,7 +156,8 @@ def run(arguments):
     if faults:
         say("FAILED: " + "; ".join(faults))
         return 1
-    say("\nPASSED: the table has one row per person, with the latest values. All temporary data was deleted.")
+    say("\nPASSED: the table has one row per person, with the latest values, and the view equals PostgreSQL.\n"
+        "All temporary data was deleted.")
     return 0
 
 
@@ -160,7 +165,7 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__.split("\n")[0])
     parser.add_argument("--binary", default=str(ROOT / ".build/release/millrace"))
     parser.add_argument("--people", type=int, default=20_000, help="number of people to generate (default: 20000)")
-    parser.add_argument("--kill", action="store_true", help="kill and restart the server during the load")
+    parser.add_argument("--kill", action="store_true", help="kill and restart the server during each part")
     arguments = parser.parse_args()
     if not os.access(arguments.binary, os.X_OK):
         sys.exit(f"demo: {arguments.binary} does not exist or is not executable; run: make build")
