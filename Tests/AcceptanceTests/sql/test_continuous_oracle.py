@@ -2,7 +2,8 @@
 
 import collections
 import contextlib
-import json
+import itertools
+import math
 import random
 import sqlite3
 
@@ -12,7 +13,7 @@ from query_api import Replica, append, create, rows, wait_for, wait_for_records
 from server import LONG, drawn_seed
 
 ROUNDS = range(40 if LONG else 3)
-FIELDS = ["id", "ts", "a", "b", "x", "y", "raw"]
+FIELDS = ["id", "ts", "a", "b", "x", "y", "raw", "watermark"]
 # Sums of multiples of 0.25 are exact in any order.
 AGGREGATES = [
     "count(*)", "count(x)", "count(DISTINCT x)", "count(DISTINCT a)", "sum(x)", "sum(y)", "avg(y)", "min(x)", "max(y)",
@@ -71,23 +72,41 @@ def batches(generator, records):
         records = records[size:]
 
 
-def feed(server, generator, path, inputs, shards):
-    """Appends the inputs in random batches, and sometimes lets the query catch up so that the watermark moves."""
+def feed(server, generator, path, inputs, shards, lateness):
+    """Appends the inputs in random batches, and adds to each record the `watermark` at which the query reads it.
+
+    A batch with a record behind the watermark gets a step of its own, because its results depend on that watermark.
+    Other batches can share a step.
+    """
     pending = {stream: list(batches(generator, records)) for stream, records in inputs.items()}
+    highest = {(stream, shard): -math.inf for stream in inputs for shard in range(shards)}
     count = 0
+
+    def catch_up():
+        return wait_for(server, path, lambda status: status.get("records_in") == str(count))
+
     while streams := [stream for stream, left in pending.items() if left]:
-        stream = generator.choice(streams)
+        stream, shard = generator.choice(streams), generator.randrange(shards)
         batch = pending[stream].pop(0)
-        append(server, stream, batch, shard=generator.randrange(shards))
+        times = [record["ts"] for record in batch if "ts" in record]
+        watermark = min(highest.values()) - lateness
+        # Other shards could advance the watermark up to this shard's own before the query reads the batch.
+        can_be_behind = any(time < highest[stream, shard] - lateness for time in times)
+        if can_be_behind:
+            catch_up()
+        append(server, stream, batch, shard=shard)
         count += len(batch)
-        if generator.random() < 0.5:
-            wait_for(server, path, lambda status, count=count: status.get("records_in") == str(count))
+        if can_be_behind or generator.random() < 0.3:
+            catch_up()
+        highest[stream, shard] = max([highest[stream, shard], *times])
+        for record in batch:
+            record["watermark"] = watermark
     # A record far ahead in each shard closes everything before it, and stays open itself.
     for stream in inputs:
         for shard in range(shards):
             append(server, stream, [{"id": -1, "ts": 10**9}], shard=shard)
             count += 1
-    return wait_for(server, path, lambda status: status.get("records_in") == str(count))
+    return catch_up()
 
 
 def dead_letter_ids(server, stream, status):
@@ -137,49 +156,56 @@ def fixed_windows(records, size, every):
     windows = collections.defaultdict(list)
     for record in records:
         for start in range(record["ts"] // every * every, record["ts"] - size, -every):
-            windows[start].append(record)
+            if start + size > record["watermark"]:
+                windows[start].append(record)
     return windows.items()
 
 
 def sessions(records, gap):
-    found, open_sessions = [], {}
-    for record in sorted(records, key=lambda record: record["ts"]):
-        session = open_sessions.get(record.get("a"))
-        if session is None or record["ts"] - session[-1]["ts"] >= gap:
-            open_sessions[record.get("a")] = session = []
-            found.append((record["ts"], session))
-        session.append(record)
-    return found
+    """A record merges the open sessions that it overlaps. It is late if the result would already have closed."""
+    found = []
+    for record in records:
+        time, watermark = record["ts"], record["watermark"]
+        overlapping = [
+            session for session in found if session[0].get("a") == record.get("a")
+            and session[0]["ts"] < time + gap and session[-1]["ts"] + gap > max(time, watermark)]
+        if overlapping or time + gap > watermark:
+            found = [session for session in found if session not in overlapping]
+            found.append(sorted(itertools.chain([record], *overlapping), key=lambda member: member["ts"]))
+    return [(session[0]["ts"], session) for session in found]
 
 
+@pytest.mark.parametrize("stores", ["panes", "records"])
 @pytest.mark.parametrize("kind", ["tumbling", "hopping", "session"])
 @pytest.mark.parametrize("round_", ROUNDS[::2])
-def test_windows_equal_an_independent_slicing_of_the_accepted_records(server, name, kind, round_):
+def test_windows_equal_an_independent_slicing_of_the_accepted_records(server, name, kind, stores, round_):
     generator = random.Random(drawn_seed() + round_)
     source, shards, lateness = f"{name}.in", generator.randint(1, 3), generator.choice([0, 300, 1500])
     server.create(source, {"shards": shards})
     every = generator.choice([300, 1000])
     size = every * (generator.randint(2, 4) if kind == "hopping" else 1)
     window = {"gap": f"{size}ms", "by": "a"} if kind == "session" else {"size": f"{size}ms", "every": f"{every}ms"}
-    # A record can miss some of its hopping windows without being late, so that case stays within the lateness.
-    records = make_records(generator, 150, disorder=lateness if kind == "hopping" else 5000)
+    disorder = 5000 if round_ % 4 else lateness
+    records = make_records(generator, 150, disorder)
     untimed = {record["id"] for record in generator.sample(records, 2) if record.pop("ts")}
-    sql = make_statement(generator, source, [":start"], generator.choice(CONDITIONS))
+    # A statement with a subquery needs the window's records.
+    columns = [":start"] if stores == "panes" else [":start", f'(SELECT max(id) FROM "{source}")']
+    sql = make_statement(generator, source, columns, generator.choice(CONDITIONS))
     fields = {"window": window, "time": "ts", "lateness": f"{lateness}ms", "idle": None}
     create(server, "queries", name, sql, **fields, into=f"{name}.out", dead_letter={"stream": f"{name}.dead"})
-    status = feed(server, generator, f"/v1/queries/{name}", {source: records}, shards)
+    status = feed(server, generator, f"/v1/queries/{name}", {source: records}, shards, lateness)
     rejected = dead_letter_ids(server, f"{name}.dead", status)
     assert untimed <= rejected and len(rejected - untimed) == int(status["records_late"])
-    for number in rejected - untimed:
-        assert records[number]["ts"] < max(record.get("ts", 0) for record in records[:number]) - lateness
+    timed = [record for record in records if "ts" in record]
+    windows = sessions(timed, size) if kind == "session" else fixed_windows(timed, size, every)
+    assert rejected == set(range(len(records))) - {record["id"] for _, members in windows for record in members}
 
-    accepted = [record for record in records if record["id"] not in rejected]
     expected = collections.Counter()
-    for start, members in sessions(accepted, size) if kind == "session" else fixed_windows(accepted, size, every):
+    for start, members in windows:
         expected += evaluate(sql, {source: members}, {"start": start})
     output = wait_for_records(server, f"{name}.out", expected.total())
     assert as_tuples(record["value"] for record in output) == expected
-    if rejected == untimed and kind == "hopping":
+    if disorder == lateness and kind == "hopping":
         preview = server.request("POST", "/v1/sql", {"sql": sql, **fields}).json
         assert collections.Counter(tuple(row) for row in preview["rows"] if row[0] < 10**8) == expected
     assert server.request("DELETE", f"/v1/queries/{name}").status == 204
@@ -202,10 +228,16 @@ def test_an_interval_join_equals_a_range_join_of_the_accepted_records(server, na
         server, "queries", name, template.format(left=left, right=right, near="1"), time="ts", lateness="500ms",
         idle=None, join={right: {"before": f"{before}ms", "after": f"{after}ms"}}, into=f"{name}.out",
         dead_letter={"stream": f"{name}.dead"})
-    rejected = dead_letter_ids(server, f"{name}.dead", feed(server, generator, f"/v1/queries/{name}", inputs, shards))
+    status = feed(server, generator, f"/v1/queries/{name}", inputs, shards, lateness=500)
+    rejected = dead_letter_ids(server, f"{name}.dead", status)
+    assert rejected == {
+        record["id"] for stream, reach in [(left, after), (right, before + after)] for record in inputs[stream]
+        if record["ts"] + reach < record["watermark"]}
+    # A joined record counts for the intervals that were still open when it arrived.
+    near = f"r.ts BETWEEN l.ts - {before} AND l.ts + {after} AND l.ts + {after} >= r.watermark"
     expected = evaluate(
-        template.format(left=left, right=right, near=f"r.ts BETWEEN l.ts - {before} AND l.ts + {after}"),
+        template.format(left=left, right=right, near=near),
         {stream: [record for record in records if record["id"] not in rejected] for stream, records in inputs.items()})
     output = wait_for_records(server, f"{name}.out", expected.total())
-    assert as_tuples(record["value"] for record in output) == expected, json.dumps(sorted(rejected))
+    assert as_tuples(record["value"] for record in output) == expected
     assert server.request("DELETE", f"/v1/queries/{name}").status == 204
