@@ -394,7 +394,11 @@ def test_a_sink_exports_projected_matches_and_confirms_skipped_records(server, s
     shown = server.connector(name)
     assert [shown[field] for field in ("where", "records", "filtered_records", "ignored_records", "lag")] == [
         "abs(n) % 2 = 0", "2", "4", "1", "0"]
-    assert any("offset 2 of shard 0" in line and "overflow" in line for line in server.log_lines(name))
+    # The error can quote a record, so only the list of problems shows it.
+    assert any("offset 2 of shard 0" in line and "overflow" not in line for line in server.log_lines(name))
+    until(lambda: any(
+        problem["resource"]["name"] == name and "overflow" in problem["message"]
+        for problem in server.get("/v1/problems").json["items"]))
     path = f"/v1/connectors/{name}"
     assert server.request("PATCH", path, {"where": "n >"}).json["code"] == "invalid_sql"
     assert server.request("PATCH", path, {"where": "n > 8", "select": None}).status == 200

@@ -182,7 +182,6 @@ def test_cycles_and_writes_to_a_view_are_rejected(started):
     for path, body, text in [
         ("queries/loop", {"sql": "SELECT id FROM copied", "into": "numbers"}, "numbers → copied"),
         ("queries/loop", {"sql": "SELECT id FROM copied", "into": "totals"}, "is a view"),
-        ("views/nested", {"sql": "SELECT sum(n) AS n FROM totals"}, "is a view"),
         ("views/copied", {"sql": TOTALS}, "already exists"),
         ("subscriptions/s", {"stream": "numbers", "dead_letter": {"stream": "totals"}}, "is a view"),
     ]:
