@@ -31,11 +31,12 @@ Environment variables:
     SQL_PARTS      Parts of the sql benchmark to run (default: scan,latency,fanout,memory)
     SQL_RECORDS    Number of records that its scan and latency parts query (default: 2000000)
     SQL_READERS    Number of readers in its fanout part (default: 2000)
-    NEXMARK_EVENTS        Number of events (default: 300000)
+    NEXMARK_EVENTS        Number of events (default: 3000000)
     NEXMARK_QUERIES       Queries to run, such as q1,q5 (default: all that are supported)
-    VIEW_PARTS            Parts of the views benchmark to run (default: latency,recovery,memory)
+    VIEW_PARTS            Parts of the views benchmark to run (default: latency,fanout,recovery,takeover,memory)
     VIEW_APPENDS          Number of appends in its latency part (default: 2000)
-    VIEW_RECOVERY_GROUPS  Number of groups in its recovery part (default: 1000000)
+    VIEW_FANOUT_APPENDS   Number of appends in its fanout part (default: 100)
+    VIEW_RECOVERY_GROUPS  Number of groups in its recovery and takeover parts (default: 1000000)
     VIEW_MEMORY_GROUPS    Number of groups in its memory part (default: 10000000)
 """
 import sys

@@ -27,7 +27,7 @@ class Flink:
         opened = [f"--add-opens=java.base/java.{name}=ALL-UNNAMED" for name in ("lang", "util", "time", "nio")]
         with self.log.open("w") as log:
             self.process = subprocess.Popen(
-                ["taskset", "-c", settings.BOTH_CORES, "java", "-Xms3g", "-Xmx3g", "-XX:+UseSerialGC",
+                ["taskset", "-c", settings.BOTH_CORES, "java", "-Xms6g", "-Xmx6g", "-XX:+UseSerialGC",
                  "-XX:-UseDynamicNumberOfCompilerThreads", f"-Djava.io.tmpdir={directory}",
                  f"-Djdk.net.hosts.file={hosts}", *opened, "-cp", ":".join(map(str, jars)),
                  settings.BENCH / "peers/RunFlink.java"],

@@ -21,9 +21,12 @@ from harness.sql import BATCH_RECORDS, SQLServer
 Rows = collections.Counter[str]
 """The number of times that each row occurs, with its values joined by commas."""
 
-EVENTS = int(os.environ.get("NEXMARK_EVENTS", "300000"))
+EVENTS = int(os.environ.get("NEXMARK_EVENTS", "3000000"))
 STALL_SECONDS = 60
 TICK_SECONDS = 1 / os.sysconf("SC_CLK_TCK")
+MEASURABLE_SECONDS = 20 * TICK_SECONDS
+FLINK_SECONDS_MIN, FLINK_JOBS_MAX = 5, 5
+"""A short Flink job is repeated until it has used this much CPU time, because the cost of its startup varies."""
 
 
 def expected_rows(queries: dict[str, Query], data: pathlib.Path) -> dict[str, Rows]:
@@ -94,17 +97,24 @@ def results(server: SQLServer, name: str, is_view: bool) -> Iterator[dict[str, A
 def run_millrace(server: SQLServer, name: str, query: Query, expected: Rows) -> dict[str, float]:
     path = f"/v1/{'views' if query.is_view else 'queries'}/{name}"
     started, before = time.perf_counter(), server.cpu_seconds()
+    layers = {f"/v1/views/{layer}": body for layer, body in query.layers.items()}
+    for layer, body in layers.items():
+        server.call("PUT", layer, body)
     server.call("PUT", path, {"sql": query.sql, **query.settings, **({} if query.is_view else {"into": name})})
+    for layer in layers:
+        wait_until_done(server, layer, 1)
     wait_until_done(server, path, expected.total())
+    if layers:
+        server.call("GET", f"{path}/rows?fresh=true&page_size=1")
     run = {"seconds": time.perf_counter() - started, "cpu_seconds": max(TICK_SECONDS, server.cpu_seconds() - before)}
     rows = Rows(", ".join(map(str, row["value"].values())) for row in results(server, name, query.is_view))
     check(f"{name} on Millrace", rows, expected)
-    server.call("DELETE", path)
+    for created in [path, *reversed(layers)]:
+        server.call("DELETE", created)
     return run | {"rows": rows.total(), "events": EVENTS}
 
 
 def measure_millrace(report: Report, queries: dict[str, Query], data: pathlib.Path) -> None:
-    expected = expected_rows(queries, data)
     with SQLServer() as server:
         load(server, data)
         for uses_event_time in (False, True):
@@ -113,7 +123,21 @@ def measure_millrace(report: Report, queries: dict[str, Query], data: pathlib.Pa
             for name, query in queries.items():
                 if query.uses_event_time == uses_event_time:
                     print(f"{name}: Millrace", file=sys.stderr, flush=True)
-                    report.keep(f"{name}, Millrace", [run_millrace(server, name, query, expected[name])])
+                    expected = expected_rows({name: query}, data)[name]  # All results together take gigabytes.
+                    report.keep(f"{name}, Millrace", [run_millrace(server, name, query, expected)])
+
+
+def run_flink(flink: Flink, sql: str, data: pathlib.Path, empty: pathlib.Path) -> dict[str, float]:
+    """Returns the mean cost of the job without its startup, after a warm-up over all events."""
+    flink.cost(sql, data)
+    costs: list[float] = []
+    startups = []
+    while sum(costs) < FLINK_SECONDS_MIN and len(costs) < FLINK_JOBS_MAX:
+        total = flink.cost(sql, data)
+        startups.append(flink.cost(sql, empty))
+        costs.append(total - startups[-1])
+    return {"cpu_seconds": max(TICK_SECONDS, statistics.mean(costs)), "startup_seconds": statistics.mean(startups),
+            "jobs": len(costs)}
 
 
 def measure_flink(report: Report, queries: dict[str, Query], data: pathlib.Path) -> None:
@@ -126,10 +150,8 @@ def measure_flink(report: Report, queries: dict[str, Query], data: pathlib.Path)
                 continue
             print(f"{name}: Flink", file=sys.stderr, flush=True)
             sql = query.flink or query.sql
-            check(f"{name} on Flink", flink.rows(sql, sample), expected[name])  # Also warms up the JVM.
-            total, startup = flink.cost(sql, data), flink.cost(sql, empty)
-            report.keep(
-                f"{name}, Flink", [{"cpu_seconds": max(TICK_SECONDS, total - startup), "startup_seconds": startup}])
+            check(f"{name} on Flink", flink.rows(sql, sample), expected[name])
+            report.keep(f"{name}, Flink", [run_flink(flink, sql, data, empty)])
 
 
 def summarize(report: Report, queries: dict[str, Query]) -> None:
@@ -146,6 +168,8 @@ def summarize(report: Report, queries: dict[str, Query]) -> None:
         ours, theirs = map(statistics.geometric_mean, zip(*pairs, strict=True))
         table.append([f"geometric mean of {len(pairs)}", "", number(ours), number(theirs), f"{ours / theirs:.2f}"])
         report.check("geometric mean, × Flink", ours / theirs, least=2)
+    seconds, label = min((runs[0]["cpu_seconds"], label) for label, runs in report.data.items())
+    report.check(f"CPU time of the shortest measurement ({label})", seconds, least=MEASURABLE_SECONDS, unit=" s")
     report.table(
         [f"{EVENTS:,} events, one run", "rows", "Millrace, events/CPU-second", "Flink, events/CPU-second", "× Flink"],
         table)

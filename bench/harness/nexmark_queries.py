@@ -15,6 +15,8 @@ class Query:
     flink: str | None = ""
     settings: dict[str, Any] = dataclasses.field(default_factory=dict)
     is_view: bool = False
+    layers: dict[str, dict[str, Any]] = dataclasses.field(default_factory=dict)
+    """The settings of the views that `sql` depends on, by name and in the order of their creation."""
 
     @property
     def uses_event_time(self) -> bool:
@@ -56,6 +58,18 @@ CHANNEL_ID = """
 WINNING_BID = """
     SELECT a.id, max(b.price) AS price FROM auction a JOIN bid b ON b.auction = a.id
     WHERE b.ts BETWEEN a.ts AND a.expires {} GROUP BY a.id"""
+LEADING_BIDS = """
+    SELECT a.id, a.{0}, a.expires, max(b.price) AS price FROM bid b JOIN auction a ON a.id = b.auction
+    WHERE b.ts BETWEEN a.ts AND a.expires GROUP BY a.id, a.{0}, a.expires"""
+MEAN_PRICE = "SELECT {0}, sum(price) / count(*) AS mean FROM {1} GROUP BY {0}"
+CATEGORY_PRICES = MEAN_PRICE.format("category", f"({LEADING_BIDS.format('category')})")
+SELLER_PRICES = MEAN_PRICE.format("seller", f"""(
+    SELECT *, row_number() OVER (PARTITION BY seller ORDER BY expires DESC, id DESC) AS n
+    FROM ({LEADING_BIDS.format("seller")})) WHERE n <= 10""")
+BID_COLUMNS = "auction, bidder, price, channel, url, ts, extra"
+TOP_BIDS = f"""
+    SELECT {BID_COLUMNS} FROM (SELECT *, row_number() OVER (PARTITION BY auction ORDER BY price DESC, ts) AS n FROM bid)
+    WHERE n <= 10"""
 
 QUERIES = {
     "q0": Query("pass through", "SELECT auction, bidder, price, ts, extra FROM bid"),
@@ -66,6 +80,10 @@ QUERIES = {
         """SELECT p.name, p.city, p.region, a.id FROM auction a JOIN person p ON p.id = a.seller
            WHERE a.category = 10 AND p.region IN ('OR', 'ID', 'CA')""",
         settings=latest("person")),
+    "q4": Query(
+        "average price by category", MEAN_PRICE.format("category", "q4_prices"),
+        duckdb=CATEGORY_PRICES, flink=CATEGORY_PRICES, is_view=True,
+        layers={"q4_prices": {"sql": LEADING_BIDS.format("category"), **latest("auction")}}),
     "q5": Query(
         "hot items",
         """WITH counts AS (SELECT auction, count(*) AS n FROM bid GROUP BY auction)
@@ -80,6 +98,14 @@ QUERIES = {
                  JOIN (SELECT max(n) AS n, window_start, window_end FROM counts GROUP BY window_start, window_end) m
                  ON c.window_start = m.window_start AND c.window_end = m.window_end AND c.n >= m.n""",
         settings=event_time(window={"size": "10s", "every": "2s"})),
+    "q6": Query(
+        "average price by seller", MEAN_PRICE.format("seller", "q6_recent"),
+        duckdb=SELLER_PRICES, flink=SELLER_PRICES, is_view=True,
+        layers={
+            "q6_prices": {"sql": LEADING_BIDS.format("seller"), **latest("auction")},
+            "q6_recent": {
+                "sql": "SELECT id, seller, expires, price FROM q6_prices ORDER BY expires DESC, id DESC LIMIT 10",
+                "per": "seller"}}),
     "q7": Query(
         "highest bid",
         "SELECT auction, price, bidder, ts, extra FROM bid WHERE price = (SELECT max(price) FROM bid)",
@@ -145,6 +171,9 @@ QUERIES = {
                    SELECT *, row_number() OVER (PARTITION BY auction, bidder ORDER BY event_time DESC) AS n FROM bid)
                  WHERE n = 1""",
         is_view=True),
+    "q19": Query(
+        "top ten bids by auction", f"SELECT {BID_COLUMNS} FROM bid ORDER BY price DESC, ts LIMIT 10",
+        duckdb=TOP_BIDS, flink=TOP_BIDS, settings={"per": "auction"}, is_view=True),
     "q20": Query(
         "bids with their auctions",
         """SELECT b.auction, b.bidder, b.price, b.channel, b.url, b.ts, b.extra, a.item, a.initial_bid, a.reserve,
@@ -163,10 +192,6 @@ QUERIES = {
 }
 
 OMITTED = {
-    "q4 average price by category": "Unsupported: an aggregate of a changing aggregate needs retractions. "
-                                    "A view of q9's output gives the average of the closed auctions.",
-    "q6 average price by seller": "Unsupported: a moving average of changing winning bids needs retractions.",
     "q10 log to files": "Unsupported: a query writes to a stream, not to partitioned files.",
     "q12 processing-time windows": "Not measured: the result depends on the append times, so it cannot be compared.",
-    "q19 top ten bids by auction": "Unsupported: a view has one row for each group, and no ranking.",
 }
