@@ -76,6 +76,10 @@ def perform_actions(graph, problems):
         resource.before_action(action["name"])
         for request in action["requests"]:
             resource.tenant.create(request["method"], request["path"])
+            # The action for a paused input resumes that view, and not the resource that is listed.
+            for other in graph.resources:
+                if other.is_paused and request["path"] == f"{other.path}:resume":
+                    other.is_paused = False
         for stream in graph.streams:
             stream.discover()
         resource.after_action(action["name"])

@@ -12,7 +12,8 @@ from .client import wait_until
 from .consumers import Consumer, Webhook
 from .graph import PRODUCERS, READERS
 from .producers import Appender
-from .queries import Continuous, View
+from .queries import AnyView, Continuous
+from .tables import LayeredView, TableView
 
 STAGES = {"change": 1.0, "shortage": 0.35, "outage": 0.35}
 """The probability that a round has an event of each stage."""
@@ -122,6 +123,22 @@ def resume(graph):
             resource.set_paused(False)
 
 
+@event("change", weight=2)
+def change_settings(graph):
+    for resource in graph.rng.sample(graph.existing(Continuous), 3):
+        changes = resource.draw_changes()
+        graph.trace(f"  change {resource} to {changes}")
+        document = resource.tenant.create("PATCH", resource.path, changes).json
+        assert {name: document.get(name) for name in changes} == changes, f"PATCH returned {document}"
+        resource.tenant.check_counts()
+
+
+@event("change", weight=3)
+def replace_statements(graph):
+    for kind in (TableView, LayeredView):
+        pick(graph, "rebuild", graph.existing(kind)).rebuild()
+
+
 @event("change")
 def disable_webhook(graph):
     """The endpoint responds with 410 Gone until the problem's action resumes the webhook."""
@@ -193,7 +210,7 @@ def drain_node(graph):
     node = pick(graph, "drain", graph.deployment.nodes)
     graph.deployment.drain(node)
     graph.conditions[node.name] = lambda: graph.deployment.resume(node)
-    for view in graph.existing(View):
+    for view in graph.existing(AnyView):
         response = view.tenant.client.send("GET", f"{view.path}/rows")
         assert response.status == 200, f"{view} is unreadable after the drain has finished: {response}"
 

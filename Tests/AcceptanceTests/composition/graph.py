@@ -8,14 +8,16 @@ import threading
 from .client import wait_until
 from .consumers import Pull, Sink, Webhook
 from .producers import Appender, Inbox, Source
-from .queries import Query, View
+from .queries import AnyView, Query, View
 from .resource import Stream
+from .tables import Layer, LayeredView, TableQuery, TableView
 from .tenants import Tenant
 
 PRODUCERS = (Inbox, Source)
-READERS = (Query, View, Pull, Webhook, Sink)
+READERS = (Query, View, TableView, TableQuery, LayeredView, Pull, Webhook, Sink)
 """A graph has each of these kinds at least once."""
 DEPTH_MAX = 2
+CHAIN_LENGTH_MAX = 3
 TICK_SECONDS = 0.1
 
 
@@ -39,6 +41,9 @@ class Graph:
             for _ in range(self.rng.choice([1, 1, 2])):
                 self.add(Appender, self.add_stream(tenant, depth=0))
             self.add(Query, self.rng.choice([stream for stream in self.streams if stream.tenant is tenant]))
+        # Every graph has a chain of the greatest length.
+        first = self.add(TableView, self.streams[0])
+        self.add_layer(LayeredView, self.add_layer(self.rng.choice([LayeredView, TableQuery]), first))
         for kind in (*PRODUCERS, *READERS, View):
             self.add(kind)
         for _ in range(2):
@@ -50,12 +55,25 @@ class Graph:
 
     def add(self, kind, stream=None):
         """Adds a resource to the graph. `create_missing` creates it on the server."""
+        if issubclass(kind, Layer):
+            return self.add_layer(kind)
         depth_max = 0 if kind in PRODUCERS else DEPTH_MAX - 1 if kind is Query else DEPTH_MAX
         stream = stream or self.rng.choice([stream for stream in self.streams if stream.depth <= depth_max])
         resource = kind(self, stream.tenant, stream)
         self.resources.append(resource)
         self.trace(f"  add {resource} on {stream}" + (f" into {resource.output}" if kind is Query else ""))
         return resource
+
+    def add_layer(self, kind, parent=None):
+        tables = [
+            resource for resource in self.resources
+            if isinstance(resource, AnyView | Layer) and resource.chain_length < CHAIN_LENGTH_MAX]
+        parent = parent or self.rng.choice(tables)
+        joined = self.rng.choice([table for table in tables if table.tenant is parent.tenant])
+        layer = kind(self, parent.tenant, parent.stream, [parent, joined] if kind is LayeredView else [parent])
+        self.resources.append(layer)
+        self.trace(f"  add {layer} on {parent}")
+        return layer
 
     def create_missing(self):
         """Creates everything that does not exist. Returns whether there was anything."""

@@ -7,6 +7,8 @@ compared with the copy of its own input, and producers with what was sent, so to
 import collections
 from typing import NamedTuple
 
+DELETE_MARKER = "_ab_cdc_deleted_at"
+
 
 class Entry(NamedTuple):
     """Identifies a record of a reader's input."""
@@ -21,15 +23,17 @@ class Log:
 
     def __init__(self):
         self.values: dict[Entry, dict] = {}
+        self.keys: dict[Entry, str] = {}
         self.tails = collections.Counter()
         self.trimmed: set[Entry] = set()
         self.is_closed = False
         self.is_deleted = False
         """If true, the copy may lack the last records of the stream."""
 
-    def add(self, shard, offset, value):
+    def add(self, shard, offset, key, value):
         assert offset == self.tails[shard], f"Shard {shard} skips or repeats an offset"
-        self.values[Entry(shard, offset, value["id"])] = value
+        entry = Entry(shard, offset, value["id"])
+        self.keys[entry], self.values[entry] = key, value
         self.tails[shard] += 1
 
     def written_by(self, writer):
@@ -79,7 +83,7 @@ def duplicates(items):
 
 
 def totals(entries):
-    """The rows of a view, as {(shard, parity): (count, sum)}."""
+    """The rows of a view, as {(shard, bucket): (count, sum)}."""
     rows = {}
     for entry in entries:
         count, total = rows.get((entry.shard, entry.id % 2), (0, 0))

@@ -6,10 +6,11 @@ import random
 from test_inboxes import github_headers
 
 from .client import Client
-from .model import describe_missing, duplicates
+from .model import DELETE_MARKER, describe_missing, duplicates
 from .resource import Resource
 
 IDS_PER_WRITER = 1_000_000
+KEYS_PER_APPENDER = 17
 INBOX_SECRET = "composition-test-secret"
 
 
@@ -86,8 +87,12 @@ class Appender(Sender):
         self.send(3)
 
     def request(self, values, port):
+        # As a table, the stream has inserts, updates and deletes.
+        for value in values:
+            value["row"] = f"{self.writer}-{value['id'] % KEYS_PER_APPENDER}"
+            value[DELETE_MARKER] = "2026-01-01T00:00:00Z" if value["id"] % 11 < 3 else None
         lines = "".join(json.dumps(value) + "\n" for value in values)
-        path = f"{self.stream.path}/records?key_pointer=/id&create=false"
+        path = f"{self.stream.path}/records?key_pointer=/row&create=false"
         return self.tenant.client.send("POST", path, lines, {"Content-Type": "application/x-ndjson"}, port)
 
     def compare(self):

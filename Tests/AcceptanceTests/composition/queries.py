@@ -2,13 +2,32 @@
 
 import collections
 
-from .model import Entry, Filter, Reading, describe_missing, duplicates, totals
+from .model import DELETE_MARKER, Entry, Filter, Reading, describe_missing, duplicates, totals
 from .resource import Resource
 
 STALE_STATES = ("paused", "failed", "backoff")
 
 
 class Continuous(Resource):
+    def __init__(self, graph, tenant, stream):
+        super().__init__(graph, tenant, stream)
+        self.chain_length = stream.depth + 1
+        """The number of queries and views between the producers and this one's output."""
+
+    def draw_changes(self):
+        """Returns a PATCH body that must not affect the output."""
+        return {"dead_letter": None if self.status.get("dead_letter") else {"stream": f"{self.name}.dead"}}
+
+    def replay(self, stream):
+        """Returns the rows that a stream of changes results in."""
+        latest, position = {}, ""
+        while True:
+            page = self.tenant.client.get(f"/v1/streams/{stream}/records{position}")
+            latest |= {record["key"]: record["value"] for record in page["records"]}
+            if page["up_to_date"]:
+                return [value for value in latest.values() if value is not None]
+            position = f"?cursor={page['cursor']}"
+
     def start_over(self):
         """Starts the model again with the streams that exist now, as a creation or a reset does."""
         raise NotImplementedError
@@ -40,6 +59,7 @@ class Query(Continuous):
         self.writer = self.graph.next_number()
         self.earlier_output = set()
         columns = f"id, pad, {self.writer} AS writer, _shard AS input_shard, _offset AS input_offset"
+        columns += f", {DELETE_MARKER}"
         return {"sql": f'SELECT {columns} FROM "{self.stream}" WHERE {self.where.sql}', "into": self.output.name}
 
     def start_over(self):
@@ -67,13 +87,38 @@ class Query(Continuous):
             self.earlier_output = set(self.output_log.values) if not self.output_log.is_deleted else set()
 
 
-class View(Continuous):
-    """Counts and sums the IDs of each shard. The counts give the view's position, so stale rows are checked too."""
+class AnyView(Continuous):
+    """`values` has the rows of the last sample, and `published` those that other views and queries have been sent."""
 
     type, collection = "view", "views"
 
+    @property
+    def table(self):
+        return self.name
+
+    def sample(self):
+        super().sample()
+        self.response = self.tenant.client.call("GET", f"{self.path}/rows?page_size=1000")
+        self.values = [item["value"] for item in self.response.json["items"]]
+        # On a full disk, the last step can be in the stream of changes without being in the state file.
+        is_file_behind = "disk" in self.graph.conditions and self.status["state"] in STALE_STATES
+        self.published = self.replay(self.name) if is_file_behind else self.values
+
+    def misreport(self):
+        state = self.status["state"]
+        expected = state if state in STALE_STATES else None
+        reported = self.response.headers.get("millrace-view-state"), self.response.json.get("view_state")
+        return None if reported == (expected, expected) else f"is {state}, but its rows report {reported}"
+
+
+class View(AnyView):
+    """Counts and sums the IDs of each shard. The counts give the view's position, so stale rows are checked too."""
+
+    def draw_changes(self):
+        return {**super().draw_changes(), "keep": self.graph.rng.choice([None, "1h", "2h"])}
+
     def settings(self):
-        columns = "_shard AS shard, id % 2 AS parity, count(*) AS records, sum(id) AS total"
+        columns = "_shard AS shard, id % 2 AS bucket, count(*) AS records, sum(id) AS total"
         return {"sql": f'SELECT {columns} FROM "{self.stream}" GROUP BY _shard, id % 2'}
 
     def start_over(self):
@@ -82,10 +127,7 @@ class View(Continuous):
 
     def sample(self):
         super().sample()
-        self.response = self.tenant.client.call("GET", f"{self.path}/rows")
-        self.rows = {
-            (row["shard"], row["parity"]): (row["records"], row["total"])
-            for row in (item["value"] for item in self.response.json["items"])}
+        self.rows = {(row["shard"], row["bucket"]): (row["records"], row["total"]) for row in self.values}
 
     def processed(self):
         """Returns the first entries of each shard, as many as the rows have counted."""
@@ -107,12 +149,6 @@ class View(Continuous):
         if self.reading.log.is_deleted:
             return "reads a deleted stream"
         return describe_missing(self.reading.missing(processed))
-
-    def misreport(self):
-        state = self.status["state"]
-        expected = state if state in STALE_STATES else None
-        reported = self.response.headers.get("millrace-view-state"), self.response.json.get("view_state")
-        return None if reported == (expected, expected) else f"is {state}, but its rows report {reported}"
 
     def before_action(self, name):
         if name == "skip":

@@ -38,7 +38,14 @@ class Resource:
         assert document["created_by"] == self.tenant.token, document
         self.exists, self.is_paused = True, False
 
+    def depends_on(self, resource):
+        """Whether this resource must be deleted before the other one."""
+        return False
+
     def delete(self):
+        for reader in self.graph.existing():
+            if reader.exists and reader.depends_on(self):
+                reader.delete()
         self.exists = False
         self.tenant.client.call("DELETE", self.path, expect=(204, 404))
 
@@ -124,7 +131,7 @@ class Stream:
         while self.exists:
             page = self.tenant.client.get(f"{self.path}/records" + (f"?cursor={self.cursor}" if self.cursor else ""))
             for record in page["records"]:
-                self.log.add(record["shard"], int(record["offset"]), record["value"])
+                self.log.add(record["shard"], int(record["offset"]), record["key"], record["value"])
             self.cursor = page["cursor"]
             if page["up_to_date"]:
                 return

@@ -1,0 +1,155 @@
+"""Views over tables, and the chains of views and queries that read them.
+
+All of them have the columns of `queries.View`, so that any one can read any other.
+"""
+
+import collections
+import contextlib
+import sqlite3
+
+from .model import DELETE_MARKER, Reading, describe_missing
+from .queries import AnyView, Continuous
+
+
+class TableView(AnyView):
+    """Aggregates the latest record of each key. The rows of a shard must match a prefix of it, even if they are stale.
+
+    `versions` has the modulus and reading of the current statement, followed by those of a pending replacement.
+    """
+
+    def statement(self):
+        self.modulus = self.graph.rng.choice([2, 3, 4])
+        # The comment makes a replacement differ from the current statement.
+        return {"tables": [self.stream.name], "sql": f"""
+            SELECT _shard AS shard, id % {self.modulus} AS bucket, count(*) AS records, sum(id) + max(id) AS total
+            FROM "{self.stream}" /* {self.graph.next_number()} */ GROUP BY 1, 2"""}
+
+    def settings(self):
+        return self.statement()
+
+    def start_over(self):
+        self.versions = [(self.modulus, Reading(self.stream.log))]
+
+    def rebuild(self):
+        # The model could not tell which records a replacement misses if a later round trimmed them during a pause.
+        self.set_paused(False)
+        self.tenant.client.call("PATCH", f"{self.path}?rebuild=true", {**self.statement(), "start": "earliest"})
+        self.versions.append((self.modulus, Reading(self.stream.log)))
+
+    def sample(self):
+        super().sample()
+        if "replacement" not in self.status:
+            del self.versions[:-1]
+
+    def processed(self, modulus, reading):
+        """Returns the longest prefixes of the shards that give the rows, or None if there are none."""
+        processed = []
+        for shard in range(self.stream.shards):
+            entries = [entry for entry in reading.expected if entry.shard == shard]
+            found = {row["bucket"]: (row["records"], row["total"]) for row in self.values if row["shard"] == shard}
+            lengths = [n for n, rows in enumerate(rows_of_prefixes(reading.log, entries, modulus)) if rows == found]
+            if not lengths:
+                return None
+            processed += entries[:lengths[-1]]
+        return processed
+
+    def compare(self):
+        reading = self.versions[-1][1]
+        if reading.log.is_deleted:
+            return "reads a deleted stream"
+        processed = [self.processed(*version) for version in self.versions]
+        assert any(entries is not None for entries in processed), f"The table never had the rows {self.values}"
+        return "has a pending replacement" if len(processed) > 1 else describe_missing(reading.missing(processed[0]))
+
+    def before_action(self, name):
+        if name == "skip":
+            self.sample()
+            [(modulus, reading)] = self.versions
+            reading.excluded |= reading.log.trimmed - set(self.processed(modulus, reading))
+
+
+def rows_of_prefixes(log, entries, modulus):
+    """Yields a `TableView`'s rows as {bucket: (records, total)}, before the first entry and after each one."""
+    buckets = [{} for _ in range(modulus)]
+    yield {}
+    for entry in entries:
+        for ids in buckets:
+            ids.pop(log.keys[entry], None)
+        if log.values[entry].get(DELETE_MARKER) is None:
+            buckets[entry.id % modulus][log.keys[entry]] = entry.id
+        yield {bucket: (len(ids), sum(ids.values()) + max(ids.values())) for bucket, ids in enumerate(buckets) if ids}
+
+
+class Layer(Continuous):
+    """Reads the rows of its `parents`, and must come to equal its statement over them, which SQLite computes."""
+
+    STATEMENTS: tuple[str, ...]
+
+    def __init__(self, graph, tenant, stream, parents):
+        super().__init__(graph, tenant, stream)
+        self.candidates = parents
+        self.chain_length = 1 + max(parent.chain_length for parent in parents)
+
+    def statement(self):
+        template = self.graph.rng.choice(self.STATEMENTS)
+        self.parents = self.candidates if "{1}" in template else self.candidates[:1]
+        self.sql = template.format(*(f'"{parent.table}"' for parent in self.parents))
+        self.graph.trace(f"  {self} is {' '.join(self.sql.split())}")
+        return {"sql": self.sql, "tables": sorted({parent.table for parent in self.parents})}
+
+    def depends_on(self, resource):
+        return resource in self.candidates
+
+    def start_over(self):
+        pass
+
+    def compare(self):
+        if "replacement" in self.status:
+            return "has a pending replacement"
+        with contextlib.closing(sqlite3.connect(":memory:")) as database:
+            for parent in set(self.parents):
+                database.execute(f'CREATE TABLE "{parent.table}" (shard, bucket, records, total)')
+                database.executemany(
+                    f'INSERT INTO "{parent.table}" VALUES (:shard, :bucket, :records, :total)', parent.published)
+            expected = collections.Counter(database.execute(self.sql))
+        found = collections.Counter(tuple(row.values()) for row in self.values)
+        return None if found == expected else f"lacks {list(expected - found)} and has {list(found - expected)}"
+
+
+class LayeredView(Layer, AnyView):
+    STATEMENTS = (
+        """SELECT min(shard) AS shard, total % 3 AS bucket, count(DISTINCT records) AS records, sum(total) AS total
+           FROM {0} GROUP BY 2""",
+        "SELECT shard, bucket, records, total FROM {0} ORDER BY records DESC, total, shard, bucket LIMIT 2",
+        """SELECT a.shard, b.bucket, a.records, a.total + b.total AS total
+           FROM {0} a JOIN {1} b ON b.bucket = a.bucket""",
+        """SELECT a.shard, a.bucket, count(b.total) AS records, max(a.total) AS total
+           FROM {0} a LEFT JOIN {1} b ON b.bucket = a.total % 5 GROUP BY 1, 2""")
+
+    def settings(self):
+        return self.statement()
+
+    def rebuild(self):
+        self.tenant.client.call("PATCH", f"{self.path}?rebuild=true", self.statement())
+
+
+class TableQuery(Layer):
+    """Writes the changes of a table to a stream of its own, with a `null` for each row that no longer matches."""
+
+    type, collection = "query", "queries"
+    STATEMENTS = ("SELECT * FROM {0}", "SELECT shard, bucket, records, total + 1 AS total FROM {0} WHERE total % 3 > 0")
+
+    @property
+    def table(self):
+        return f"{self.name}.out"
+
+    def settings(self):
+        return {**self.statement(), "into": self.table}
+
+    def delete(self):
+        super().delete()
+        self.tenant.client.call("DELETE", f"/v1/streams/{self.table}?force=true", expect=(204, 404))
+
+    def sample(self):
+        super().sample()
+        self.values = self.published = self.replay(self.table)
