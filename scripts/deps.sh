@@ -14,7 +14,7 @@ package=(python3 dpkg-dev binutils patchelf)
 tests=(
   "${package[@]}" debootstrap curl jq strace iproute2 nftables python3-venv openssl nghttp2-client chromium postgresql
   sqlite3 rebar3 erlang-ssl erlang-crypto erlang-eunit erlang-common-test erlang-dialyzer e2fsprogs mount
-  shellcheck wget node-typescript eslint chromium-headless-shell tinyproxy-bin
+  shellcheck wget node-typescript eslint chromium-headless-shell tinyproxy-bin mariadb-server-core mariadb-client-core
 )
 
 case "${1:-build}" in

@@ -1,4 +1,5 @@
 """The fixtures of all connectors' tests."""
+import mysql_server
 import postgres
 import pytest
 
@@ -18,3 +19,20 @@ def server():
 def database(server):
     """The name of a database of the test's own: `server.config(database)`, `server.connect(database)`."""
     return server.create_database()
+
+
+@pytest.fixture(scope="session")
+def mysql():
+    """A MariaDB server, or MySQL from MYSQL_BIN. A test that stops or reconfigures the server must restore it."""
+    server = mysql_server.Server()
+    try:
+        server.start()
+        yield server
+    finally:
+        server.remove()
+
+
+@pytest.fixture
+def mysql_database(mysql):
+    """The name of a new database, for `mysql.config`, `mysql.connect` and `mysql.execute`."""
+    return mysql.create_database()
