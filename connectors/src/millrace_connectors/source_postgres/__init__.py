@@ -5,6 +5,7 @@ import pathlib
 import sys
 
 from .. import protocol
+from ..cdc import RowSender
 from ..protocol import ConfigError, Connector, Output
 from . import history, problems, replication
 from .capture import capture
@@ -72,9 +73,9 @@ class SourcePostgres(Connector):
                 for configured, table in streams:
                     output.stream_status(table.name, table.schema, "STARTED")
                     if configured["sync_mode"] == "full_refresh":
-                        read_all(connection, table, output)
+                        read_all(connection, table, RowSender(config, output))
                     elif config["replication"]["method"] == "cursor":
-                        read_since(connection, table, configured, state, output)
+                        read_since(connection, table, configured, state, RowSender(config, output), output)
             captured = [table for configured, table in streams if configured["sync_mode"] == "incremental"]
             if captured and config["replication"]["method"] == "cdc":
                 capture(config, captured, state, output)
@@ -92,7 +93,7 @@ def check_queried_streams(connection, config: dict, streams: list, state: list, 
     if is_cdc and tables:
         # A host may fall back to full refresh when a captured table loses its replica identity.
         catalog = Catalog(connection, config["replication"]["publication"], [table.oid for table in tables])
-        progress = Progress(state)
+        progress = Progress(state, config, output)
         for table in tables:
             definition = catalog.definitions.get(table.oid)
             if progress[table] and not table.has_identity and definition and catalog.published_as(definition):

@@ -4,6 +4,7 @@ from __future__ import annotations
 import time
 from typing import Callable
 
+from ..cdc import send_changes
 from ..protocol import ConfigError, Output, TransientError
 from . import history, publication, replication
 from .changes import Changes
@@ -15,9 +16,6 @@ from .progress import Progress
 from .snapshot import copy_table
 from .tables import Table
 
-STATE_SECONDS = 1.0
-STATE_SECONDS_WHEN_IDLE = 0.1
-HEARTBEAT_SECONDS = 10.0
 POLL_SECONDS_MIN = 2.0
 POLL_TIME_SHARE = 0.05
 """The largest share of its time that a following run spends on polling the catalogs for DDL."""
@@ -30,7 +28,7 @@ def capture(config: dict, tables: list[Table], states: list, output: Output) -> 
     with connect(config) as connection:
         replication.check_server(connection, config["replication"]["slot"])
         replication.lock(connection, config["replication"]["slot"])
-        Capture(connection, config, tables, Progress(states), output).run()
+        Capture(connection, config, tables, Progress(states, config, output), output).run()
 
 
 class Capture:
@@ -53,7 +51,7 @@ class Capture:
     def run(self) -> None:
         self.prepare()
         follow_end = self.progress.lsn + (self.config["follow_megabytes_max"] << 20)
-        self.progress.send(self.output)  # before any record, so that a host that keeps records also gets their deletes
+        self.progress.send()  # before any record, so that a host that keeps records also gets their deletes
         self.copy()
         self.reconcile()
         if not self.config["follow"]:
@@ -87,9 +85,10 @@ class Capture:
         fresh = [table for table in self.tables if progress[table] is None]
         for table in fresh:
             if table.oid in known:
-                self.output.log("WARN", f"copying {table.title} again, because it was replaced or was temporarily not"
-                                        " in the publication. No deletes are sent for rows that were removed in the"
-                                        " meantime. Refresh the stream to remove them from the destination")
+                progress.gap(table, "changes_missing",
+                             f"copying {table.title} again, because it was replaced or was temporarily not"
+                             " in the publication. No deletes are sent for rows that were removed in the"
+                             " meantime. Refresh the stream to remove them from the destination")
             if set(self.catalog.definitions[table.oid].inheritors) - self.fingerprints.keys():
                 self.output.log("WARN", f"The stream {table.title} does not include the rows of tables that inherit"
                                         " from it. Select those tables as separate streams")
@@ -140,7 +139,7 @@ class Capture:
 
     def copy(self) -> None:
         for table in self.tables:
-            copy_table(self.connection, table, self.progress, self.output)
+            copy_table(self.connection, table, self.progress)
 
     def poll(self) -> bool:
         """Whether DDL has changed a fingerprint. Reads the catalogs only when a poll is due."""
@@ -172,7 +171,7 @@ class Capture:
             stream = self.progress[table]
             drift = compare(stream.fingerprint, self.catalog, table) if stream.fingerprint else Drift()
             for warning in drift.warnings:
-                self.output.log("WARN", warning)
+                self.progress.gap(table, "table_changed", warning)
             if drift.copied_partitions:
                 self.output.log("INFO", f"Copying the partitions that were attached to {table.title}")
             if drift.copies_table or drift.copied_partitions:
@@ -181,36 +180,11 @@ class Capture:
             stream.fingerprint = self.fingerprints[table.oid]
         if not all(self.progress[table].is_complete for table in changed):
             replication.settled_lsn(self.connection, self.output)
-        self.progress.send(self.output)
+        self.progress.send()
         self.copy()
 
     def read_log(self, end: int, should_stop: Callable[[], bool] = lambda: False) -> None:
         settings = self.config["replication"]
         changes = Changes(self.connection, self.config, self.tables, self.progress, self.output)
         with LogReader(self.config, settings["slot"], settings["publication"], self.progress.lsn) as reader:
-            send_changes(reader, changes, self.progress, self.output, end, should_stop)
-
-
-def send_changes(reader: LogReader, changes: Changes, progress: Progress, output: Output, end: int,
-                 should_stop: Callable[[], bool]) -> None:
-    """Sends changes with states between transactions, until the WAL position `end` or until `should_stop`.
-
-    Which states the host has stored is only known when it starts the next run with one. Until then the server has to
-    keep its log; so even who follows for ever ends well every so often, for the host to start it again.
-    """
-    sent = time.monotonic()
-    for message in reader.messages():
-        if message is not None:
-            changes.take(*message)
-        if changes.is_in_transaction:
-            continue
-        if message is None:
-            progress.lsn = max(progress.lsn, reader.position)
-        now = time.monotonic()
-        is_over = progress.lsn >= end or should_stop()
-        pause = STATE_SECONDS_WHEN_IDLE if message is None else STATE_SECONDS
-        if is_over or progress.is_due or now - sent > (pause if progress.has_records else HEARTBEAT_SECONDS):
-            progress.send(output)
-            sent = now
-        if is_over:
-            return
+            send_changes(reader, changes, self.progress, end, should_stop)

@@ -6,16 +6,17 @@ import time
 
 from psycopg import errors, sql
 
+from ..cdc import REFRESH, change_fields
 from ..protocol import Output, TransientError
 from . import publication
 from .catalog import quote
 from .deferred import DeferredRows
-from .fingerprint import REFRESH, current_names
+from .fingerprint import current_names
 from .pgoutput import UNCHANGED, Begin, Change, Commit, Relation, Truncate, decode
 from .problems import reject, row_security_problems
 from .progress import Progress, is_visible
 from .replication import value
-from .snapshot import change_fields, expressions
+from .snapshot import expressions
 from .tables import Table
 from .values import Types, document, string
 
@@ -118,7 +119,7 @@ class Changes:
                 self._output.warn_once(f"Another table had the name {named.title}. Its changes are not sent")
             return
         if own and not self._is_seen(own):
-            self._output.warn_once(f"{own.title} was temporarily a partition, so changes are missing. {REFRESH}")
+            self._missing(own, f"{own.title} was temporarily a partition, so changes are missing. {REFRESH}")
         if not table or self._is_seen(table):
             return
         name = f"The partition {quote(origin.schema, origin.name)} of {table.title}"
@@ -127,12 +128,12 @@ class Changes:
         row = self._rows.get(oid) or self._row(table)
         needed = {root.columns[index].name for index in row.key or range(len(root.columns))}
         if flagged and not needed <= flagged:
-            self._output.warn_once(f"{name} had a different replica identity, so deletes may be missing. {REFRESH}")
+            self._missing(table, f"{name} had a different replica identity, so deletes may be missing. {REFRESH}")
         saved = self._progress[table].fingerprint
         if not saved or str(origin.oid) not in saved.partitions:
             self._wait_until_visible()
             if value(self._connection, "SELECT pg_partition_root(%s::oid)::oid", [origin.oid]) != oid:
-                self._output.warn_once(f"{name} was detached or dropped. No deletes are sent for its rows. {REFRESH}")
+                self._missing(table, f"{name} was detached or dropped. No deletes are sent for its rows. {REFRESH}")
             elif saved:
                 # The partition may be dropped before the next poll, which must then find it missing.
                 partitions = {**saved.partitions, str(origin.oid): ""}
@@ -182,16 +183,15 @@ class Changes:
         if change.old_is_key and row.key:
             old = [value if index in row.key else UNCHANGED for index, value in enumerate(old)]
         if set(row.key_names) != set(row.table.key) or None in row.key_of(old):
-            self._output.warn_once(f"Rows of {row.table.title} were deleted while it had a different key or replica"
-                                   f" identity, so the destination may not find them. {REFRESH}")
+            self._missing(row.table, f"Rows of {row.table.title} were deleted while it had a different key or replica"
+                                     f" identity, so the destination may not find them. {REFRESH}")
         members = row.members(old)
         if row not in self._deferred or not self._deferred[row].remove(members):
             self._record(row, members, lsn, True)
 
     def _record(self, row: Row, members: list, lsn: int, is_deleted: bool) -> None:
         data = "{" + ",".join(members) + change_fields(lsn, self._transaction.committed_at, is_deleted)
-        self._output.record(row.table.name, data, row.table.schema)
-        self._progress.count(len(data))
+        self._progress.record(row.table, data.encode())
 
     def _stored(self, row: Row, values: list) -> list:
         """The members for `UNCHANGED` values, from the table as it is now.
@@ -230,9 +230,12 @@ class Changes:
         source = ("" if table.is_partitioned else "ONLY ") + text(table.identifier)
         return f"SELECT row_to_json(r.*)::text FROM (SELECT {columns} FROM {source} t WHERE {key}) r"
 
+    def _missing(self, table: Table, message: str) -> None:
+        self._progress.gap(table, "changes_missing", message)
+
     def _truncate(self, message: Truncate) -> None:
-        for oid in message.relations:
-            if oid in self._tables:
-                self._output.log("WARN", f"{self._tables[oid].title} was truncated. No deletes are sent, because"
-                                         " the write-ahead log does not list the removed rows. Refresh the stream to"
-                                         " remove them from the destination")
+        for table in map(self._tables.get, message.relations):
+            if table and not self._is_seen(table):
+                self._progress.gap(table, "truncated",
+                                   f"{table.title} was truncated. No deletes are sent, because the write-ahead log does"
+                                   " not list the removed rows. Refresh the stream to remove them from the destination")

@@ -3,6 +3,7 @@ from __future__ import annotations
 
 from psycopg import sql
 
+from ..cdc import RowSender
 from ..protocol import ConfigError, Output
 from .snapshot import fields, rows
 from .tables import Table
@@ -11,12 +12,12 @@ RECORDS_A_STATE = 10_000
 BYTES_A_STATE = 8 << 20
 
 
-def read_all(connection, table: Table, output: Output) -> None:
+def read_all(connection, table: Table, sender: RowSender) -> None:
     for data, _ in rows(connection, table, []):
-        output.record(table.name, data, table.schema)
+        sender.record(table, data)
 
 
-def read_since(connection, table: Table, configured: dict, states: list, output: Output) -> None:
+def read_since(connection, table: Table, configured: dict, states: list, sender: RowSender, output: Output) -> None:
     """Sends the rows from the state's cursor on, in its order, and states on the way.
 
     Rows with just that cursor come again: others with the same value may have been committed since.
@@ -30,13 +31,13 @@ def read_since(connection, table: Table, configured: dict, states: list, output:
         connection.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
         if start is None:
             for data, _ in rows(connection, table, [], sql.SQL("{} IS NULL").format(column)):
-                output.record(table.name, data, table.schema)
+                sender.record(table, data)
             where = sql.SQL("{} IS NOT NULL").format(column)
         else:
             where = sql.SQL("{} >= {}").format(column, sql.Literal(start))
         count = size = 0
         for data, last_field in rows(connection, table, path, where):
-            output.record(table.name, data, table.schema)
+            sender.record(table, data)
             count += 1
             size += len(data)
             if count >= RECORDS_A_STATE or size >= BYTES_A_STATE:

@@ -9,11 +9,10 @@ import hashlib
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from ..cdc import REFRESH
 from .catalog import Attribute, Catalog, quote
 from .pgoutput import Relation
 from .tables import Table
-
-REFRESH = "Refresh the stream to correct the destination"
 
 
 class Fingerprint(NamedTuple):

@@ -1,13 +1,11 @@
 """How far a run of change data capture is, as the GLOBAL state that the host stores and hands back."""
 from __future__ import annotations
 
+from ..cdc import Checkpoints
 from ..protocol import Output
 from .fingerprint import Fingerprint
 from .replication import format_lsn, parse_lsn
 from .tables import Table
-
-RECORDS_MAX = 5_000
-BYTES_MAX = 8 << 20
 
 
 class StreamProgress:
@@ -74,7 +72,7 @@ def is_visible(transaction: int, snapshot: str) -> bool:
     return 0 < began_before < 1 << 31 and not is_running
 
 
-class Progress:
+class Progress(Checkpoints):
     """The place in the log that a next run starts from, and each stream's progress.
 
     `server` and `last_commit` are the evidence for history.py, and are None in the states of older versions.
@@ -82,21 +80,15 @@ class Progress:
     before `lsn`. The identifier is empty until the first transaction has been read.
     """
 
-    def __init__(self, states: list):
+    def __init__(self, states: list, config: dict, output: Output):
         """`states` are what the host handed back; a state of another kind than GLOBAL counts as none."""
-        shared = next((state["global"] for state in states if state.get("type") == "GLOBAL"), {})
-        position = shared.get("shared_state") or {}
+        super().__init__(states, config, output)
+        position = self.saved_position
         text, commit = position.get("lsn"), position.get("last_commit")
         self.server = position.get("server")
         self.last_commit = (parse_lsn(commit["lsn"]), commit["transaction"]) if commit else None
         self.lsn = parse_lsn(text) if text else 0
-        self._streams = {}
-        for stream in shared.get("stream_states", []) if text else []:
-            descriptor = stream["stream_descriptor"]
-            if stream.get("stream_state"):
-                self._streams[descriptor.get("namespace"), descriptor["name"]] = StreamProgress.from_state(
-                    stream["stream_state"])
-        self._records = self._bytes = 0
+        self._streams = {name: StreamProgress.from_state(state) for name, state in self.saved_streams.items() if text}
 
     def __getitem__(self, table: Table) -> StreamProgress | None:
         return self._streams.get((table.schema, table.name))
@@ -113,25 +105,9 @@ class Progress:
         for name, stream in self._streams.items():
             stream.oid = oids[name]
 
-    def count(self, bytes: int) -> None:
-        self._records += 1
-        self._bytes += bytes
+    def position_state(self) -> dict:
+        return {"lsn": format_lsn(self.lsn), "server": self.server,
+                "last_commit": {"lsn": format_lsn(self.last_commit[0]), "transaction": self.last_commit[1]}}
 
-    @property
-    def has_records(self) -> bool:
-        return self._records > 0
-
-    @property
-    def is_due(self) -> bool:
-        """Whether the host holds so much that a state should follow as soon as it may."""
-        return self._records >= RECORDS_MAX or self._bytes >= BYTES_MAX
-
-    def send(self, output: Output) -> None:
-        """Sends the state; it covers all records before it."""
-        streams = [{"stream_descriptor": {"name": name, "namespace": schema}, "stream_state": stream.state()}
-                   for (schema, name), stream in self._streams.items()]
-        position = {"lsn": format_lsn(self.lsn), "server": self.server,
-                    "last_commit": {"lsn": format_lsn(self.last_commit[0]), "transaction": self.last_commit[1]}}
-        output.state({"type": "GLOBAL", "sourceStats": {"recordCount": float(self._records)},
-                      "global": {"shared_state": position, "stream_states": streams}})
-        self._records = self._bytes = 0
+    def stream_states(self) -> list:
+        return [(name, stream.state()) for name, stream in self._streams.items()]

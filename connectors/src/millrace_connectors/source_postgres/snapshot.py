@@ -7,7 +7,7 @@ from typing import Iterator
 
 from psycopg import sql
 
-from ..protocol import Output
+from ..cdc import change_fields
 from .connection import reading
 from .problems import reject, row_security_problems
 from .progress import Progress, StreamProgress
@@ -58,13 +58,7 @@ def fields(rest: bytes) -> list:
     return next(csv.reader([rest.decode()], delimiter=DELIMITER.decode(), quotechar=QUOTE.decode()), [""])
 
 
-def change_fields(lsn: int, updated_at: str, is_deleted: bool = False) -> str:
-    """What a record of change data capture has beside its columns, to put in place of the object's last brace."""
-    deleted_at = f'"{updated_at}"' if is_deleted else "null"
-    return f',"_ab_cdc_lsn":{lsn},"_ab_cdc_updated_at":"{updated_at}","_ab_cdc_deleted_at":{deleted_at}}}'
-
-
-def copy_table(connection, table: Table, progress: Progress, output: Output) -> None:
+def copy_table(connection, table: Table, progress: Progress) -> None:
     """Copies a stream's table from where its progress stands, with a state after each chunk.
 
     The chunks are snapshots of their own. So a row may be newer than the changes that follow; whoever keeps the last
@@ -72,21 +66,21 @@ def copy_table(connection, table: Table, progress: Progress, output: Output) -> 
     """
     stream = progress[table]
     if not table.key and not stream.is_complete:
-        copy_whole(connection, table, stream, progress, output)
+        copy_whole(connection, table, stream, progress)
     limit = CHUNK_ROWS_FIRST
     while not stream.is_complete:
         with connection.transaction():
             connection.execute("SET LOCAL enable_sort = off")  # the key's index has the order
-            count, size, last = copy_rows(connection, table, stream, progress, output, limit)
+            count, size, last = copy_rows(connection, table, stream, progress, limit)
         stream.is_complete = count < limit
         if last:
             stream.key = fields(last)
-        progress.send(output)
+        progress.send()
         if size:
             limit = max(1, min(CHUNK_BYTES * count // size, CHUNK_ROWS_MAX, limit * 20))
 
 
-def copy_whole(connection, table: Table, stream: StreamProgress, progress: Progress, output: Output) -> None:
+def copy_whole(connection, table: Table, stream: StreamProgress, progress: Progress) -> None:
     """Copies a table without a key in one snapshot, and remembers which transactions it shows.
 
     No key would make a change harmless that comes a second time.
@@ -95,13 +89,12 @@ def copy_whole(connection, table: Table, stream: StreamProgress, progress: Progr
         connection.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
         stream.seen = value(connection, "SELECT txid_current_snapshot()::text")
         stream.seen_until = parse_lsn(value(connection, "SELECT pg_current_wal_insert_lsn()::text"))
-        copy_rows(connection, table, stream, progress, output, None)
+        copy_rows(connection, table, stream, progress, None)
     stream.is_complete = True
-    progress.send(output)
+    progress.send()
 
 
-def copy_rows(connection, table: Table, stream: StreamProgress, progress: Progress, output: Output, limit: int | None
-              ) -> tuple:
+def copy_rows(connection, table: Table, stream: StreamProgress, progress: Progress, limit: int | None) -> tuple:
     """Sends up to `limit` rows after the stream's key. Returns their count, their bytes and the last one's key."""
     where = sql.SQL("true")
     if stream.key:
@@ -118,10 +111,9 @@ def copy_rows(connection, table: Table, stream: StreamProgress, progress: Progre
     count = size = 0
     key = b""
     for data, key in rows(connection, table, table.key, where, limit):
-        output.record(table.name, data[:-1] + ending, table.schema, emitted_at)
+        progress.record(table, data[:-1] + ending, emitted_at)
         count += 1
         size += len(data)
-        progress.count(len(data))
     # The transaction still locks the table, so these are the policies that applied to the rows above.
     reject(row_security_problems(connection, table))
     return count, size, key

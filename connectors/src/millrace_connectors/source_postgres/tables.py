@@ -5,17 +5,10 @@ from typing import NamedTuple
 
 from psycopg import sql
 
+from ..cdc import CHANGE_PROPERTIES
 from ..protocol import ConfigError
 from .catalog import Publication
 from .values import Type, Types
-
-CHANGE_PROPERTIES = {
-    "_ab_cdc_lsn": {"type": ["null", "integer"]},
-    "_ab_cdc_updated_at": {"type": ["null", "string"], "format": "date-time",
-                           "airbyte_type": "timestamp_with_timezone"},
-    "_ab_cdc_deleted_at": {"type": ["null", "string"], "format": "date-time",
-                           "airbyte_type": "timestamp_with_timezone"},
-}
 
 # The key is the primary key, or the index that the table's replica identity names: deletes carry its columns.
 # Indexes of deferrable constraints are no keys: two rows may share one for a while.

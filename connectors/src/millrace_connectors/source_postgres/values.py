@@ -8,6 +8,8 @@ import json.encoder
 import re
 from typing import Callable, NamedTuple
 
+from ..cdc import plain
+
 FIRST_USER_OID = 16384  # FirstNormalObjectId in PostgreSQL's access/transam.h
 ARRAY_TOKEN = re.compile(r'[{}]|"((?:[^"\\]|\\.)*)"|[^{},"]+', re.DOTALL)
 ESCAPE = re.compile(r"\\(.)", re.DOTALL)
@@ -60,10 +62,6 @@ class Type(NamedTuple):
     schema: dict
     convert: Callable[[str], str] = string
     as_text: bool = False
-
-
-def plain(kind: str, **more) -> dict:
-    return {"type": ["null", kind], **more}
 
 
 TEXT = Type(plain("string"))

@@ -1,0 +1,191 @@
+"""The parts of change data capture that all database sources share: record format, row limit, gaps and checkpoints."""
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import Any, Protocol
+
+from .protocol import ConfigError, Output
+from .values import decode, json_text
+
+RECORDS_MAX = 5_000
+BYTES_MAX = 8 << 20
+STATE_SECONDS = 1.0
+STATE_SECONDS_WHEN_IDLE = 0.1
+HEARTBEAT_SECONDS = 10.0
+ROW_BYTES_DEFAULT = 1 << 20  # the default of Millrace's record-bytes-max
+KEY_BYTES_MAX = 16 << 10  # more than the JSON of a key that a database can index
+ENVELOPE_BYTES = 256  # allowance for what a host stores with a record in addition to its key
+ROW_SKIPPED = "row_skipped"
+REFRESH = "Refresh the stream to correct the destination"
+
+
+def plain(kind: str, **more: str) -> dict[str, Any]:
+    """The JSON schema of a nullable value."""
+    return {"type": ["null", kind], **more}
+
+
+CHANGE_PROPERTIES = {
+    "_ab_cdc_lsn": plain("integer"),
+    "_ab_cdc_updated_at": plain("string", format="date-time", airbyte_type="timestamp_with_timezone"),
+    "_ab_cdc_deleted_at": plain("string", format="date-time", airbyte_type="timestamp_with_timezone"),
+}
+
+
+def change_fields(lsn: int, updated_at: str, is_deleted: bool = False) -> str:
+    """The fields that follow a row's columns. The result replaces the closing brace of the row's JSON object."""
+    deleted_at = f'"{updated_at}"' if is_deleted else "null"
+    return f',"_ab_cdc_lsn":{lsn},"_ab_cdc_updated_at":"{updated_at}","_ab_cdc_deleted_at":{deleted_at}}}'
+
+
+class SourceTable(Protocol):
+    @property
+    def schema(self) -> str: ...
+    @property
+    def name(self) -> str: ...
+    @property
+    def title(self) -> str: ...
+    @property
+    def key(self) -> Sequence[str]: ...
+
+
+class RowSender:
+    """Sends rows as records, and applies the settings `row_bytes_max` and `on_oversized_row`."""
+
+    def __init__(self, config: Mapping[str, Any], output: Output) -> None:
+        self._output = output
+        self._skips_oversized = config["on_oversized_row"] == "skip"
+        limit = config.get("row_bytes_max", os.environ.get("MILLRACE_RECORD_BYTES_MAX"))
+        self._knows_limit = limit is not None
+        self._row_bytes_max = ROW_BYTES_DEFAULT if limit is None else int(limit)
+        if self._row_bytes_max < 1024:
+            raise ConfigError(f"'row_bytes_max' is {limit}, but must be at least 1024")
+        self._unchecked_bytes_max = self._row_bytes_max - KEY_BYTES_MAX
+        self._records = self._bytes = 0
+
+    def record(self, table: SourceTable, data: bytes, emitted_at: int | None = None) -> None:
+        """Sends the JSON object `data`. Raises ConfigError if it is oversized and may not be skipped."""
+        size = len(data)
+        if size <= self._unchecked_bytes_max or self._admits(table, data):
+            self._output.record(table.name, data, table.schema, emitted_at)
+            self._records += 1
+            self._bytes += size
+
+    def gap(self, table: SourceTable, kind: str, message: str) -> None:
+        """Reports that the records of `table` no longer add up to its rows."""
+        self._output.warn_once(message)
+
+    def _admits(self, table: SourceTable, data: bytes) -> bool:
+        row = decode(data.decode())
+        key = json_text({name: row.get(name) for name in table.key})
+        if len(data) + len(key) + ENVELOPE_BYTES <= self._row_bytes_max:
+            return True
+        subject = f"The row {key[:500]} of {table.title}" if table.key else f"A row of {table.title}, which has no key,"
+        text = f"{subject} has {len(data)} bytes, and the limit for a record with its key is {self._row_bytes_max}"
+        advice = "Raise the host's record-bytes-max and 'row_bytes_max', or set 'on_oversized_row' to 'skip'"
+        if self._skips_oversized:
+            self.gap(table, ROW_SKIPPED, f"{text}. The row was skipped. Shorten the row, or raise the limit. {REFRESH}")
+            return False
+        if self._knows_limit and len(data) > self._row_bytes_max:
+            raise ConfigError(f"{text}. {advice}")
+        # Only the host knows whether this row fits, and its error does not name the row.
+        self._output.warn_once(f"{text} unless the host allows more. If the host rejects the row: {advice}")
+        return True
+
+
+class Checkpoints(RowSender):
+    """The GLOBAL state of a source. Subclasses define the log position and the state of each stream.
+
+    Invariant: a gap is saved no later than the position after its cause, and remains until its stream's state is
+    cleared. Only the first gap of each kind is kept for a stream, so the state stays small.
+    """
+
+    lsn: int
+
+    def __init__(self, states: list[dict[str, Any]], config: Mapping[str, Any], output: Output) -> None:
+        super().__init__(config, output)
+        saved: dict[str, Any] = next((state["global"] for state in states if state.get("type") == "GLOBAL"), {})
+        self.saved_position: dict[str, Any] = saved.get("shared_state") or {}
+        self.saved_streams: dict[tuple[str, str], dict[str, Any]] = {
+            (one["stream_descriptor"].get("namespace"), one["stream_descriptor"]["name"]): one["stream_state"]
+            for one in saved.get("stream_states", []) if one.get("stream_state") and self.saved_position}
+        self._gaps: dict[tuple[str, str], dict[str, str]] = {
+            name: dict(state.get("gaps", {})) for name, state in self.saved_streams.items()}
+        self._fails_on_gap = config["on_gap"] == "fail"
+        self._has_unsaved_gap = False
+
+    def position_state(self) -> dict[str, Any]:
+        raise NotImplementedError
+
+    def stream_states(self) -> Iterable[tuple[tuple[str, str], dict[str, Any]]]:
+        """The namespace, name and state of each stream."""
+        raise NotImplementedError
+
+    def gap(self, table: SourceTable, kind: str, message: str) -> None:
+        super().gap(table, kind, message)
+        gaps = self._gaps.setdefault((table.schema, table.name), {})
+        if kind not in gaps:
+            gaps[kind] = message
+            self._has_unsaved_gap = True
+
+    @property
+    def has_records(self) -> bool:
+        return self._records > 0
+
+    @property
+    def is_due(self) -> bool:
+        """Whether a state should be sent at the next opportunity."""
+        return self._records >= RECORDS_MAX or self._bytes >= BYTES_MAX or self._has_unsaved_gap
+
+    def send(self) -> None:
+        """Sends a state that covers all earlier records. Then raises ConfigError if `on_gap` forbids continuing."""
+        streams, failures = [], []
+        for (schema, name), state in self.stream_states():
+            if gaps := self._gaps.get((schema, name)):
+                state["gaps"] = gaps
+                failures += [message for kind, message in gaps.items() if kind != ROW_SKIPPED]
+            streams.append({"stream_descriptor": {"name": name, "namespace": schema}, "stream_state": state})
+        self._output.state({"type": "GLOBAL", "sourceStats": {"recordCount": float(self._records)},
+                            "global": {"shared_state": self.position_state(), "stream_states": streams}})
+        self._records = self._bytes = 0
+        self._has_unsaved_gap = False
+        if failures and self._fails_on_gap:
+            raise ConfigError(f"{'. '.join(failures[:3])}. To refresh a stream, empty its destination and clear the"
+                              " state (:reset). To accept the difference, set 'on_gap' to 'continue'")
+
+
+class Log(Protocol):
+    position: int
+    """All transactions that were committed before this position have been read."""
+
+    def messages(self) -> Iterator[tuple[int, Any] | None]:
+        """Yields each message with its position, and None whenever the log is idle."""
+
+
+class Decoder(Protocol):
+    is_in_transaction: bool
+
+    def take(self, lsn: int, message: Any, /) -> None:
+        """Sends the records of one message, and advances the checkpoint's position at the end of a transaction."""
+
+
+def send_changes(reader: Log, changes: Decoder, progress: Checkpoints, end: float,
+                 should_stop: Callable[[], bool]) -> None:
+    """Sends changes, with states between transactions, until the log position `end` or until `should_stop`."""
+    sent = time.monotonic()
+    for message in reader.messages():
+        if message is not None:
+            changes.take(*message)
+        if changes.is_in_transaction:
+            continue
+        if message is None:
+            progress.lsn = max(progress.lsn, reader.position)
+        now = time.monotonic()
+        is_over = progress.lsn >= end or should_stop()
+        pause = STATE_SECONDS_WHEN_IDLE if message is None else STATE_SECONDS
+        if is_over or progress.is_due or now - sent > (pause if progress.has_records else HEARTBEAT_SECONDS):
+            progress.send()
+            sent = now
+        if is_over:
+            return
