@@ -1,0 +1,67 @@
+"""The saved state: a position in the binary log, and the progress of each stream's snapshot."""
+from __future__ import annotations
+
+from dataclasses import asdict, dataclass, field, fields
+from typing import Any, Literal
+
+from ..cdc import REFRESH, Checkpoints
+from ..mysql import Config
+from ..protocol import Output
+from .binlog import Position
+from .tables import Table
+
+
+@dataclass
+class StreamProgress:
+    lsn: int
+    """The snapshot includes every change before this position. All later changes are sent from the log."""
+    key_signature: str
+    snapshot: Literal["running", "complete", "outdated"] = "running"
+    """A snapshot is outdated after DDL has changed the rows. It is repeated when the run has caught up with the log."""
+    last_key: list[str] = field(default_factory=list)
+    """The key of the last row that a running snapshot has sent, as the hexadecimal text of each column."""
+
+
+class Progress(Checkpoints):
+    """Invariant: `position` is between transactions, and is meaningful only if there are `streams`.
+
+    `commit_lsn` is the end of the last commit that a new snapshot must include. `prepared` maps each undecided XA
+    transaction to its LSN and the titles of the tables that it changed.
+    """
+
+    def __init__(self, states: list[Any], config: Config, output: Output, tables: list[Table]) -> None:
+        super().__init__(states, config, output)
+        self.streams = {
+            (table.schema, table.name): StreamProgress(*(state[one.name] for one in fields(StreamProgress)))
+            for table in tables if (state := self.saved_streams.get((table.schema, table.name)))}
+        saved = self.saved_position if self.streams else {}
+        self.advance(Position(saved.get("file", ".0"), saved.get("offset", 0)), saved.get("file_identity", ""))
+        self.commit_lsn = int(saved.get("commit_lsn", 0))
+        self.prepared: dict[str, tuple[int, list[str]]] = saved.get("prepared", {})
+
+    def __getitem__(self, table: Table) -> StreamProgress:
+        return self.streams[table.schema, table.name]
+
+    def advance(self, position: Position, file_identity: str) -> None:
+        self.position, self.lsn, self.file_identity = position, position.lsn, file_identity
+
+    def needs_snapshot(self, table: Table) -> bool:
+        return (table.schema, table.name) not in self.streams or self[table].snapshot == "running"
+
+    def outdated_streams(self) -> list[StreamProgress]:
+        return [stream for stream in self.streams.values() if stream.snapshot == "outdated"]
+
+    def adopt_key(self, table: Table) -> None:
+        """Reports a gap if the key of `table` is not the one that earlier records had."""
+        stream = self[table]
+        if stream.key_signature != table.key_signature:
+            self.gap(table, "table_changed", f"The key of {table.title} changed from ({stream.key_signature}) to"
+                                             f" ({table.key_signature}). Update the destination's key. {REFRESH}")
+            stream.key_signature, stream.last_key = table.key_signature, []
+
+    def position_state(self) -> dict[str, Any]:
+        return {**self.position._asdict(), "file_identity": self.file_identity, "commit_lsn": self.commit_lsn,
+                "prepared": self.prepared}
+
+    def stream_states(self) -> list[tuple[tuple[str, str], dict[str, Any]]]:
+        return [(name, asdict(stream)) for name, stream in self.streams.items()]

@@ -1,0 +1,145 @@
+"""Copies tables from a transaction whose view corresponds to an exact position in the binary log."""
+from __future__ import annotations
+
+import datetime
+import decimal
+import time
+from collections.abc import Iterator, Sequence
+
+import pymysql
+from pymysql.constants import ER
+
+from ..cdc import RowSender, change_fields
+from ..mysql import Config, Connection, error_code, is_mariadb, query, quote
+from ..protocol import TransientError
+from . import server, values, wire
+from .binlog import Position
+from .progress import Progress, StreamProgress
+from .tables import Table, require_table
+
+BEGIN = "START TRANSACTION WITH CONSISTENT SNAPSHOT, READ ONLY"
+LOCK_SECONDS_MAX = 2
+VISIBLE_SECONDS_MAX = 60
+
+
+def begin_on_mariadb(connection: Connection, lsn_min: int) -> Position:
+    """Waits for the changes before `lsn_min`, because a commit is in the log before queries can see it."""
+    deadline = time.monotonic() + VISIBLE_SECONDS_MAX
+    while time.monotonic() < deadline:
+        query(connection, BEGIN)
+        status = dict(query(connection, "SHOW SESSION STATUS LIKE 'Binlog_snapshot_%'"))
+        position = Position(status["Binlog_snapshot_file"], int(status["Binlog_snapshot_position"]))
+        if position.lsn >= lsn_min:
+            return position
+        time.sleep(0.05)
+    raise TransientError(f"A logged transaction is still not visible after {VISIBLE_SECONDS_MAX} s. Check the server's"
+                         " semi-synchronous replicas")
+
+
+def begin_on_mysql(connection: Connection, config: Config, table: Table) -> Position:
+    """MySQL does not report a snapshot's position, so a second connection holds off writers while it is read.
+
+    Waiting for a READ lock delays no other client, but overlapping writers can starve it. A WRITE lock has priority.
+    """
+    with wire.connect(config) as locker:
+        query(locker, f"SET lock_wait_timeout = {LOCK_SECONDS_MAX}")
+        for mode in ("READ", "WRITE"):
+            try:
+                query(locker, f"LOCK TABLES {table.title} {mode}")
+            except pymysql.Error as error:
+                if error_code(error) != ER.LOCK_WAIT_TIMEOUT:
+                    raise
+            else:
+                query(connection, BEGIN)
+                position = server.log_end(locker)
+                query(locker, "UNLOCK TABLES")
+                return position
+    raise TransientError(f"The snapshot of {table.title} cannot start, because a transaction has used the table for"
+                         f" more than {LOCK_SECONDS_MAX} s. The next run tries again")
+
+
+def copy_tables(connection: Connection, config: Config, tables: list[Table], progress: Progress) -> None:
+    """Starts or resumes the snapshots of `tables`."""
+    if is_mariadb(connection):
+        return copy_at(begin_on_mariadb(connection, progress.commit_lsn), connection, config, tables, progress)
+    for table in tables:  # locking several tables could deadlock with a transaction that writes to two of them
+        copy_at(begin_on_mysql(connection, config, table), connection, config, [table], progress)
+
+
+def copy_at(position: Position, connection: Connection, config: Config, tables: list[Table], progress: Progress
+            ) -> None:
+    """Copies `tables` from the open transaction, which sees the changes before `position`, and ends the transaction.
+
+    A resumed snapshot keeps its original position, so the log also corrects the rows that were sent earlier. Replaying
+    a change is harmless only with a key, so a table without one starts again at the new position.
+    """
+    if not progress.streams:
+        progress.advance(position, server.file_identity(config, position.file))
+    for table in tables:
+        progress.streams.setdefault((table.schema, table.name), StreamProgress(position.lsn, table.key_signature))
+    progress.send()  # before any record, so that a host that keeps records also gets their deletes
+    query(connection, "SAVEPOINT unlocked")
+    for table in tables:
+        table = require_table(connection, table.schema, table.name)
+        progress.adopt_key(table)
+        if not table.key:
+            progress[table].lsn = position.lsn
+        copy_table(connection, table, progress)
+        query(connection, "ROLLBACK TO unlocked")  # releases the metadata lock, and keeps the snapshot
+    query(connection, "COMMIT")
+
+
+def copy_table(connection: Connection, table: Table, progress: Progress) -> None:
+    stream = progress[table]
+    now = datetime.datetime.now(datetime.timezone.utc)
+    emitted_at = int(now.timestamp() * 1000)
+    clauses = ""
+    if table.is_resumable:
+        where = after_key(table, stream.last_key)
+        clauses = f"FORCE INDEX (PRIMARY) WHERE {where} ORDER BY {', '.join(map(quote, table.key))}"
+    for records, last_key in read_rows(connection, table, clauses, change_fields(stream.lsn, now.isoformat())):
+        for record in records:
+            progress.record(table, record, emitted_at)
+        if table.key and progress.is_due:
+            stream.last_key = last_key
+            progress.send()
+    stream.snapshot, stream.last_key = "complete", []
+    progress.send()
+
+
+def read_all(connection: Connection, table: Table, sender: RowSender) -> None:
+    """Sends all rows for a full refresh."""
+    query(connection, BEGIN)
+    for records, _ in read_rows(connection, require_table(connection, table.schema, table.name), "", "}"):
+        for record in records:
+            sender.record(table, record)
+    query(connection, "COMMIT")
+
+
+def after_key(table: Table, key: Sequence[str]) -> str:
+    """The condition for the rows after `key`. A row comparison would be shorter, but would scan the whole index."""
+    condition = ""
+    for name, digits in reversed(list(zip(table.key, key))):
+        value_type, column = table.columns[name].type, quote(name)
+        value = bytes.fromhex(digits)
+        if value_type is values.INTEGER or value_type is values.DECIMAL:
+            literal = format(decimal.Decimal(value.decode()), "f")
+        else:
+            literal = f"{'_binary' if value_type is values.BINARY else '_utf8mb4'} X'{value.hex()}'"
+        condition = f"{column} > {literal}" + (f" OR {column} = {literal} AND ({condition})" if condition else "")
+    return condition or "TRUE"
+
+
+def read_rows(connection: Connection, table: Table, clauses: str, ending: str
+              ) -> Iterator[tuple[list[bytes], list[str]]]:
+    """Yields batches of JSON objects that end with `ending`, each with the key of its last row."""
+    names = list(table.columns)
+    template = "{" + ",".join(values.string(name).replace("%", "%%") + ":%s" for name in names) + ending
+    selected = ", ".join(column.type.expression.format(quote(name)) for name, column in table.columns.items())
+    converters = [column.type.convert for column in table.columns.values()]
+    for batch in wire.batches(connection, f"SELECT {selected} FROM {table.title} {clauses}"):
+        columns = [["null" if value is None else convert(value) for value in batch[index::len(names)]]
+                   for index, convert in enumerate(converters)]
+        last_row = dict(zip(names, batch[-len(names):]))
+        lines = values.encode("\n".join([template % row for row in zip(*columns)]))
+        yield lines.split(b"\n"), [(last_row[name] or b"").hex() for name in table.key]
