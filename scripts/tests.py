@@ -261,6 +261,19 @@ def stages() -> list[Stage]:
     ]
 
 
+def mysql_stages(version: str, environment: dict[str, str]) -> list[Stage]:
+    """Installs a major version of MySQL, and runs the tests that otherwise use MariaDB."""
+    name = f"mysql-{version}"
+    prefix = ROOT / ".connectors" / name
+    tests = ["-k", "mysql", "connectors/tests", "Tests/AcceptanceTests/test_connector_mysql.py"]
+    return [
+        Stage(f"install-{name}", ["micromamba", "create", "--yes", "--quiet", "--prefix", str(prefix),
+                                  "--override-channels", "--channel", "conda-forge", f"mysql-server={version}"]),
+        Stage(name, [*PYTEST, *tests], needs=["release", "tools", f"install-{name}"],
+              environment={**environment, "MYSQL_BIN": str(prefix / "bin")}),
+    ]
+
+
 def deploy_stage() -> Stage:
     """The Helm and Terraform tests. They install programs with micromamba, so `make test` leaves them out."""
     return Stage("deploy", [*PYTEST, "Tests/deploy"], needs=["release", "tools"], environment={"MILLRACE_LONG": "1"})
@@ -296,9 +309,11 @@ def long_stages() -> list[Stage]:
               environment={**checked, "MILLRACE_TESTS_ON": "cluster"}),
         Stage("install-postgres-18", ["micromamba", "create", "--yes", "--quiet", "--prefix", str(postgres_18),
                                       "--override-channels", "--channel", "conda-forge", "postgresql=18"]),
-        Stage("postgres-18", [*PYTEST, "connectors/tests", str(acceptance / "test_connector_postgres_random.py")],
+        Stage("postgres-18", [*PYTEST, "-k", "not mysql", "connectors/tests",
+                              str(acceptance / "test_connector_postgres_random.py")],
               needs=["release", "tools", "install-postgres-18"],
               environment={**checked, "POSTGRES_BIN": str(postgres_18 / "bin")}),
+        *mysql_stages("8", checked), *mysql_stages("9", checked),
         Stage("postgres-cluster", [*PYTEST, million_rows], needs=["release", "tools"], environment=everything),
         Stage("compat", [".venv/bin/python", "scripts/compat/compare.py"], needs=["release", "tools"]),
         Stage("compat-2cacb39", [".venv/bin/python", "scripts/compat/compare.py", "--baseline", "2cacb39"],

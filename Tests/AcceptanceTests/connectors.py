@@ -28,7 +28,7 @@ REAL = {
     "destination-pgvector": ("pgvector", "destination-pgvector"),
 }
 # Those of this project lie beside the tests' own Python.
-OURS = ("source-postgres", "destination-postgres", "destination-sqlite")
+OURS = ("source-mysql", "destination-mysql", "source-postgres", "destination-postgres", "destination-sqlite")
 
 
 def program(kind):
