@@ -5,7 +5,7 @@
     bench/run.sh realistic-append|keyed-batch|pages|compression
     bench/run.sh pull|consume-sse|webhooks|ingest|subscriptions|inflight
     bench/run.sh short-streams|protocol-append|cluster-short-streams
-    bench/run.sh connectors|membership|sql|nexmark|views
+    bench/run.sh connectors|database-connectors|membership|sql|nexmark|views
     bench/run.sh cluster|cluster-reads|cluster-faults|cluster-shards
     BEFORE=/old/millrace bench/run.sh attempt-history
     BEFORE=/old/millrace bench/run.sh change [ROW…]   Fails if a row is more than 10 % behind BEFORE
@@ -28,6 +28,7 @@ Environment variables:
     CLUSTER_SHARDS   Numbers of shards in the cluster benchmark (default: 1,8,64)
     CLUSTER_BATCHES  Its batch sizes in KiB (default: 64,1024)
     FANOUT_READERS   Numbers of readers in the fanout benchmark (default: 200,2000)
+    DATABASE_ROWS    Number of rows in the database-connectors benchmark (default: 1000000)
     SQL_PARTS      Parts of the sql benchmark to run (default: scan,latency,fanout,memory)
     SQL_RECORDS    Number of records that its scan and latency parts query (default: 2000000)
     SQL_READERS    Number of readers in its fanout part (default: 2000)
@@ -48,6 +49,7 @@ from harness import (
     cluster,
     compression,
     connectors,
+    databases,
     headline,
     inboxes,
     machine,
@@ -62,7 +64,7 @@ from harness import (
 )
 
 ALL = (workloads.ALL | realistic.ALL | compression.ALL | inboxes.ALL | connectors.ALL | cluster.ALL | outages.ALL
-       | sql.ALL | nexmark.ALL | views.ALL | short_streams.ALL | {"membership": membership.measure})
+       | databases.ALL | sql.ALL | nexmark.ALL | views.ALL | short_streams.ALL | {"membership": membership.measure})
 
 
 def main() -> int:
