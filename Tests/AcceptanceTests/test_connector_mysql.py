@@ -124,8 +124,8 @@ def test_an_oversized_row_and_a_truncation_are_listed_as_problems(mysql, databas
     def wait_for_problem(text):
         wait(lambda: text in str(millrace.get("/v1/problems").json["items"]), what=lambda: millrace.connector("in"))
 
-    mysql.execute(database, "INSERT INTO keyed VALUES (1, 1, REPEAT('x', 1100000)), (2, 2, '')")
-    config = {**mysql.config(database), "row_bytes_max": 1 << 20, "follow": True}
+    mysql.execute(database, "INSERT INTO keyed VALUES (1, 1, REPEAT('x', 32 << 20)), (2, 2, '')")
+    config = {**mysql.config(database), "follow": True}
     start_source(millrace, config)
     wait_for_problem('{"id":1}')
     response = millrace.request("PATCH", "/v1/connectors/in", {"config": {**config, "on_oversized_row": "skip"}})

@@ -113,8 +113,8 @@ def test_overlapping_writers_do_not_starve_the_snapshot(unsynced):
     ("varchar(9) CHARSET latin1 COLLATE latin1_german1_ci", "ELT(i % 4 + 1, 'a', 'É', 'f''', 'Z')", True),
     ("bigint unsigned", "18446744073709551610 + i % 4", True),
     ("enum('z','m','b','a')", "i % 4 + 1", False),
-    ("binary(2)", "CHAR(250 + i % 4)", True),
-    ("timestamp(3)", "FROM_UNIXTIME(1000000 + i % 4 / 10)", True),
+    pytest.param("binary(2)", "CHAR(250 + i % 4)", True, marks=long),
+    pytest.param("timestamp(3)", "FROM_UNIXTIME(1000000 + i % 4 / 10)", True, marks=long),
 ], ids=["text", "integer", "enum", "binary", "timestamp"])
 def test_an_interrupted_snapshot_misses_no_row(mysql, mysql_database, kind, value, resumes):
     replica = Replica(mysql, mysql_database)

@@ -1,7 +1,6 @@
 """The parts of change data capture that all database sources share: record format, row limit, gaps and checkpoints."""
 from __future__ import annotations
 
-import os
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Protocol
@@ -14,9 +13,9 @@ BYTES_MAX = 8 << 20
 STATE_SECONDS = 1.0
 STATE_SECONDS_WHEN_IDLE = 0.1
 HEARTBEAT_SECONDS = 10.0
-ROW_BYTES_DEFAULT = 1 << 20  # the default of Millrace's record-bytes-max
+ROW_LIMIT_BYTES_MIN = 1024
 KEY_BYTES_MAX = 16 << 10  # more than the JSON of a key that a database can index
-ENVELOPE_BYTES = 256  # allowance for what a host stores with a record in addition to its key
+ENVELOPE_BYTES = 256  # allowance for what a host adds to a record besides its key
 ROW_SKIPPED = "row_skipped"
 REFRESH = "Refresh the stream to correct the destination"
 
@@ -56,11 +55,9 @@ class RowSender:
     def __init__(self, config: Mapping[str, Any], output: Output) -> None:
         self._output = output
         self._skips_oversized = config["on_oversized_row"] == "skip"
-        limit = config.get("row_bytes_max", os.environ.get("MILLRACE_RECORD_BYTES_MAX"))
-        self._knows_limit = limit is not None
-        self._row_bytes_max = ROW_BYTES_DEFAULT if limit is None else int(limit)
-        if self._row_bytes_max < 1024:
-            raise ConfigError(f"'row_bytes_max' is {limit}, but must be at least 1024")
+        self._row_bytes_max: int = config["row_bytes_max"]
+        if self._row_bytes_max < ROW_LIMIT_BYTES_MIN:
+            raise ConfigError(f"'row_bytes_max' is {self._row_bytes_max}, but must be at least {ROW_LIMIT_BYTES_MIN}")
         self._unchecked_bytes_max = self._row_bytes_max - KEY_BYTES_MAX
         self._records = self._bytes = 0
 
@@ -79,19 +76,15 @@ class RowSender:
     def _admits(self, table: SourceTable, data: bytes) -> bool:
         row = decode(data.decode())
         key = json_text({name: row.get(name) for name in table.key})
-        if len(data) + len(key) + ENVELOPE_BYTES <= self._row_bytes_max:
+        size = len(data) + len(key) + ENVELOPE_BYTES
+        if size <= self._row_bytes_max:
             return True
         subject = f"The row {key[:500]} of {table.title}" if table.key else f"A row of {table.title}, which has no key,"
-        text = f"{subject} has {len(data)} bytes, and the limit for a record with its key is {self._row_bytes_max}"
-        advice = "Raise the host's record-bytes-max and 'row_bytes_max', or set 'on_oversized_row' to 'skip'"
-        if self._skips_oversized:
-            self.gap(table, ROW_SKIPPED, f"{text}. The row was skipped. Shorten the row, or raise the limit. {REFRESH}")
-            return False
-        if self._knows_limit and len(data) > self._row_bytes_max:
-            raise ConfigError(f"{text}. {advice}")
-        # Only the host knows whether this row fits, and its error does not name the row.
-        self._output.warn_once(f"{text} unless the host allows more. If the host rejects the row: {advice}")
-        return True
+        text = f"{subject} needs {size} bytes, which exceeds the 'row_bytes_max' of {self._row_bytes_max}"
+        if not self._skips_oversized:
+            raise ConfigError(f"{text}. Set 'on_oversized_row' to 'skip', or raise the limit if the host allows more")
+        self.gap(table, ROW_SKIPPED, f"{text}. The row was skipped, and is sent when an update makes it small enough")
+        return False
 
 
 class Checkpoints(RowSender):
