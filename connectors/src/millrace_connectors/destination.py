@@ -19,6 +19,7 @@ BATCH_RECORDS_MAX = 50_000
 BATCH_SECONDS_MAX = 0.5  # how long a record waits for others
 QUIET_SECONDS = 0.02  # a STATE followed by so long a silence is stored without waiting for more
 COLLECT_SECONDS = 60
+IDLE_SECONDS = 1  # how often the store may verify its tables while no message arrives
 
 
 @dataclass(frozen=True, eq=False)
@@ -33,6 +34,13 @@ class Stream:
     sync: int | None
     properties: dict  # the JSON schemas of the data's members
     complete_at_end: bool  # old hosts send no status: for them the end of the input completes the stream
+    # The remaining fields come from the optional `millrace` object of the configured stream.
+    starts_over: bool = False  # the host delivers the stream from its beginning
+    confirmed_ms: int = 0  # the greatest timestamp of a record that an earlier run confirmed, or 0 if unknown
+    reports_resets: bool = False  # the host sets `starts_over` after a reset
+    origin: str | None = None  # distinguishes servers whose record IDs may be equal
+    is_ordered: bool = False  # the stream has one shard
+    has_dead_letters: bool = False  # the host accepts REJECTED traces
 
     @classmethod
     def of(cls, configured: dict) -> Stream:
@@ -55,8 +63,12 @@ class Stream:
             generation = time.time_ns() // 1_000_000 if mode == "overwrite" else 0
             generation_min = generation
         schema = stream.get("json_schema") or {}
+        host = configured.get("millrace") or {}
         return cls(name, stream.get("namespace"), tuple(key), int(generation), int(generation_min),
-                   configured.get("sync_id"), schema.get("properties") or {}, unnumbered)
+                   configured.get("sync_id"), schema.get("properties") or {}, unnumbered,
+                   starts_over=host.get("confirmed_at", 0) is None, confirmed_ms=int(host.get("confirmed_at") or 0),
+                   reports_resets="millrace" in configured, origin=host.get("origin"),
+                   is_ordered=host.get("shards") == 1, has_dead_letters=bool(host.get("rejects")))
 
 
 class Streams(dict):
@@ -103,7 +115,7 @@ class Input:
         """Waits for messages. The batch ends when it is full, 0.5 s old, or when a STATE is followed by silence."""
         batch = Batch()
         while not self.ended and not batch.full():
-            patience = None
+            patience = IDLE_SECONDS
             if batch:
                 patience = min(QUIET_SECONDS, batch.seconds_left()) if batch.states else batch.seconds_left()
             if not select.select([self._descriptor], [], [], patience)[0]:
@@ -166,8 +178,11 @@ class Store:
     """A database that takes batches."""
 
     def save(self, records: dict, complete: list) -> None:
-        """Stores lists of records by Stream and completes streams, all or nothing; returns when it is durable."""
+        """Stores lists of records by Stream and completes streams; returns when it is durable."""
         raise NotImplementedError
+
+    def verify(self, is_final: bool) -> None:
+        """Raises if stored records have been lost. Called after each batch, and regularly while the input is idle."""
 
     def close(self) -> None:
         raise NotImplementedError
@@ -193,7 +208,7 @@ class Destination(Connector):
                     batch.complete += [stream for stream in streams if stream.complete_at_end]
                 if saving is not None:
                     saving.result()
-                saving = saver.submit(save, batch, store, output)
+                saving = saver.submit(save, batch, store, output, source.ended)
                 if source.ended or not source.has_more():
                     saving.result()
                 if time.monotonic() - collected > COLLECT_SECONDS:
@@ -202,14 +217,9 @@ class Destination(Connector):
         store.close()
 
 
-def save(batch: Batch, store: Store, output: Output) -> None:
-    for stream, records in batch.records.items():
-        for member in stream.key:
-            if not all(member in record["data"] for record in records):
-                output.warn_once(f"stream '{stream.name}': records lack the primary key field '{member}', so they may"
-                                 " overwrite each other. If the field was renamed, update 'primary_key' and reload"
-                                 " the table")
+def save(batch: Batch, store: Store, output: Output, is_final: bool) -> None:
     if batch.records or batch.complete:
         store.save(batch.records, batch.complete)
     for state in batch.states:
         output.echo(state)
+    store.verify(is_final)

@@ -4,17 +4,34 @@ from __future__ import annotations
 import hashlib
 import itertools
 import json
+import secrets
+from dataclasses import dataclass
 
 from .destination import Stream
+from .destination_keys import DELETED_AT, KeyEncoding, changes_of, is_null_record, latest, newest_time_ms
+from .destination_state import StateTable
 from .protocol import ConfigError
-from .values import identifier, json_text, moments, quoted
+from .values import UNSTORABLE, identifier, json_text, milliseconds_of, moments, quoted
 
 COLUMNS_MAX = 1500  # PostgreSQL ends at 1600, SQLite at 2000
 BOOKKEEPING = ("_airbyte_raw_id", "_airbyte_extracted_at", "_airbyte_meta", "_airbyte_generation_id")
 KEY_INDEX = "_airbyte_key_"
-# A record in the place of another, which its stream has lost: when it came tells it from one that is sent again.
-IS_ANOTHER = "old._airbyte_extracted_at <> excluded._airbyte_extracted_at"
-DELETED_AT = "_ab_cdc_deleted_at"  # Airbyte's member that says when a row was deleted at its source
+# A second or restored server reuses record IDs, but a redelivered record also has the same timestamp.
+RECORD_IDENTITY = BOOKKEEPING[:2]
+SHOWN_KEY_LENGTH_MAX = 200
+
+
+class RecordError(ConfigError):
+    """The database rejects at least one record of a batch, and may accept the others."""
+
+
+@dataclass
+class Progress:
+    """What a run knows about a table independently of the database. It survives a rollback."""
+
+    verifies: bool  # the setting `verify_table`
+    confirmed_ms: int  # the greatest timestamp of a committed record
+    has_started: bool = False  # whether this run has committed a transaction
 
 
 class Table:
@@ -23,53 +40,167 @@ class Table:
     Rows go to the stream's table, or, while that still shows another generation, to a second one with the same
     columns, whose rows take the place of the old ones in `complete`. Both are found again by the next run.
     A subclass knows one database's dialect.
+
+    Invariant: no DDL runs between a change of rows and the saving of `state`, because DDL commits in MySQL.
     """
 
     bookkeeping_types: tuple
     nearest = staticmethod(lambda value: value)  # what the database holds in place of a value
     fold = staticmethod(str)  # names that are equal after it are the same for the database
+    null: str | None = None  # the encoded form of NULL
+    invalid_in_names = UNSTORABLE
+    internal_columns: tuple = BOOKKEEPING
+    state_definition = "(name text PRIMARY KEY, value text NOT NULL)"
 
-    def __init__(self, stream: Stream, schema: tuple, name: str):
+    def __init__(self, stream: Stream, progress: Progress, schema: tuple, name: str):
         self.stream = stream
+        self.verifies = progress.verifies
+        self.relaxes_types = False  # whether a type that the user chose may change for a value that does not fit
+        self.rejected: list = []  # (record, message) for the host's dead-letter stream
+        self.members: dict = {}  # column names by the data's member names
+        suffix = hashlib.sha256(name.encode()).hexdigest()[:16]
         self.target = (*schema, name)
-        self.next = (*schema, "_airbyte_next_" + hashlib.sha256(name.encode()).hexdigest()[:16])
+        self.next = (*schema, "_airbyte_next_" + suffix)
         self.create(self.target)
         self.columns = self.columns_of(self.target)  # types by name, without the bookkeeping
-        self.members: dict = {}  # column names by the data's member names
-        # Usually older ones; newer ones after a host has begun to count afresh.
-        self.others = f"WHERE _airbyte_generation_id NOT BETWEEN {stream.generation_min} AND {stream.generation}"
-        self.replaces = (stream.generation_min > 0
-                         and self.any(f"SELECT 1 FROM {quoted(*self.target)} {self.others} LIMIT 1"))
-        if self.replaces:
-            self.create(self.next)
-            self.execute(f"DELETE FROM {quoted(*self.next)} {self.others}")
-            present = self.columns_of(self.next)
-            for column, type in self.columns.items():
-                if column not in present:
-                    self.execute(f"ALTER TABLE {quoted(*self.next)} ADD COLUMN {quoted(column)} {type}")
-        else:
-            self.execute(f"DROP TABLE IF EXISTS {quoted(*self.next)}")
+        state_name = quoted(*schema, "_airbyte_state_" + suffix)
+        self.execute(f"CREATE TABLE IF NOT EXISTS {state_name} {self.state_definition}")
+        self.state_table = StateTable(state_name, self.query)
+        self.state = self.state_table.state
+        if self.state_table.is_new and self.columns:
+            self.adopt(progress)
+        self.resume(progress)
+        self.open_replacement()
+        if self.verifies and self.current[-1] not in self.state.rows:
+            self.state.rows[self.current[-1]] = self.count_rows()
+        # Key columns wait for a record that has them, so that a mistyped key leaves the table unchanged.
+        self.is_key_ready = False
         for member, member_schema in stream.properties.items():
             type = self.type_of_schema(member_schema if isinstance(member_schema, dict) else {})
-            if type is not None or member in stream.key:
-                self.column(member, type or self.type_of_schema({"type": "string"}))
-        self.ensure_key(self.current)
+            if type is not None:
+                self.column(member, type)
+        if self.has_key_columns():
+            self.ensure_key(self.current)
+        self.state_table.save()
+
+    def adopt(self, progress: Progress) -> None:
+        """Creates the state of a table that an earlier release wrote."""
+        self.state.columns = self.likely_written_columns()
+        [(newest,)] = self.query(f"SELECT max(_airbyte_extracted_at) FROM {quoted(*self.target)}")
+        self.state.newest_without_origin_ms = milliseconds_of(newest) if newest else 0
+        self.state.newest_ms = max(self.state.newest_without_origin_ms, progress.confirmed_ms)
+
+    def resume(self, progress: Progress) -> None:
+        """Raises ConfigError if the table has lost data that the host will not deliver again."""
+        stream, state = self.stream, self.state
+        starts_over = stream.starts_over and not progress.has_started
+        is_new_generation = stream.generation_min > 0 and state.generation != stream.generation
+        dropped = [name for name in state.columns if name not in self.columns]
+        if starts_over or is_new_generation and not progress.confirmed_ms:
+            self.state_table.restart()
+        elif self.verifies and state.newest_ms < progress.confirmed_ms:
+            raise self.damaged("lacks records that were already confirmed, so it is new or was restored from a backup")
+        elif self.verifies and dropped:
+            raise self.damaged(f"has lost the column {quoted(dropped[0])}" if self.columns
+                               else "was dropped or renamed")
+        elif is_new_generation and progress.has_started:
+            raise self.damaged("was replaced by another connector")
+        elif is_new_generation:
+            self.state_table.restart()
+        for name in dropped:
+            del state.columns[name]
+            state.rewrites_duplicates = bool(self.columns)
+        if not self.verifies:
+            state.rows.clear()
+            state.newest_ms = max(state.newest_ms, progress.confirmed_ms)
+        if stream.generation_min > 0:
+            state.generation = stream.generation
+        if starts_over and 0 < stream.generation_min == stream.generation:
+            # After a reset, the host may reuse the generation of the rows that it replaces.
+            self.execute(f"DROP TABLE IF EXISTS {quoted(*self.next)}")
+            self.execute(f"UPDATE {quoted(*self.target)} SET _airbyte_generation_id = 0"
+                         f" WHERE _airbyte_generation_id = {stream.generation}")
+
+    def open_replacement(self) -> None:
+        stream = self.stream
+        # Usually older ones; newer ones after a host has begun to count afresh.
+        self.others = f"WHERE _airbyte_generation_id NOT BETWEEN {stream.generation_min} AND {stream.generation}"
+        self.replaces = stream.generation_min > 0 and (
+            self.next[-1] in self.state.rows or self.any(f"SELECT 1 FROM {quoted(*self.target)} {self.others} LIMIT 1"))
+        if not self.replaces:
+            self.execute(f"DROP TABLE IF EXISTS {quoted(*self.next)}")
+            self.state.rows.pop(self.next[-1], None)
+            return
+        self.create(self.next)
+        self.execute(f"DELETE FROM {quoted(*self.next)} {self.others}")
+        present = self.columns_of(self.next)
+        for column, type in self.columns.items():
+            if column not in present:
+                self.execute(f"ALTER TABLE {quoted(*self.next)} ADD COLUMN {quoted(column)} {type}")
+            elif present[column] != type:
+                self.convert(self.next, column, present[column], type)
+
+    def is_current(self) -> bool:
+        """Returns False if another client has changed the table's columns or its state."""
+        return (self.exists(self.target) and self.columns_of(self.target) == self.columns
+                and self.state_table.is_current())
+
+    def count_rows(self) -> int:
+        return self.query(f"SELECT count(*) FROM {quoted(*self.current)}")[0][0]
+
+    def verify_rows(self) -> None:
+        """Raises ConfigError if another client has deleted or inserted rows."""
+        if self.verifies and (found := self.count_rows()) != (expected := self.state.rows[self.current[-1]]):
+            raise self.damaged(f"has {found} rows instead of {expected}, so another client truncated or changed it")
+
+    def damaged(self, finding: str) -> ConfigError:
+        return ConfigError(f"The table {quoted(*self.target)} {finding}. {self.reload_advice()} If the change is"
+                           " intended, set 'verify_table' to false in the configuration.")
+
+    def reload_advice(self, drops_table: bool = False) -> str:
+        first = f"First drop {quoted(*self.target)}. " if drops_table else ""
+        if not self.stream.reports_resets:
+            first = f"First drop {quoted(*self.target)} and {self.state_table.name}. "
+        return first + "Reset the connector to load the records again."
+
+    def wrong_key(self, finding: str) -> ConfigError:
+        return ConfigError(f"The rows of {quoted(*self.target)} {finding}. Correct 'mode' or 'primary_key', or reload"
+                           f" the table. {self.reload_advice(drops_table=True)}")
+
+    def reject(self, record: dict, reason: str) -> None:
+        """Sets the record aside for the host's dead-letter stream. Raises ConfigError if the host has none."""
+        key = {member: record["data"][member] for member in self.stream.key if member in record["data"]}
+        named = f" with the key {json_text(key)[:SHOWN_KEY_LENGTH_MAX]}" if key else ""
+        message = f"Record {record['id']}{named} cannot be stored in {quoted(*self.target)}: {reason}."
+        if not self.stream.has_dead_letters:
+            raise ConfigError(f"{message} Correct the cause or filter out the record, and restart the connector.")
+        self.rejected.append((record, message))
+        self.state.newest_ms = max(self.state.newest_ms, newest_time_ms([record]))
 
     @property
     def current(self) -> tuple:
         """The table that takes the rows."""
         return self.next if self.replaces else self.target
 
+    def name_of(self, member: str) -> str:
+        return self.members.get(member) or identifier(member, self.columns, self.fold, self.invalid_in_names)
+
+    @property
+    def written_columns(self) -> list:
+        """The columns that every write sets. The user's other columns keep their values and defaults."""
+        return [*self.internal_columns, *self.state.columns]
+
     def column(self, member: str, type: str) -> str | None:
         """The name of the column for a member of the data, made if it is new; None if the table is full."""
         name = self.members.get(member)
         if name is None:
-            name = identifier(member, self.columns, self.fold)
+            name = self.name_of(member)
             if name not in self.columns:
                 if len(self.columns) >= COLUMNS_MAX:
                     return None
                 self.alter(f"ADD COLUMN {quoted(name)} {type}")
-                self.columns[name] = type
+                self.columns[name] = self.state.columns[name] = type
+            self.state.columns.setdefault(name, None)
             self.members[member] = name
         return name
 
@@ -84,23 +215,84 @@ class Table:
 
     def insert(self, records: list) -> None:
         """Stores RECORD messages; one that is there already, by the stream's key or by its `id`, is not added again."""
-        data = [record["data"] for record in records]
+        self.state.newest_ms = max(self.state.newest_ms, newest_time_ms(records))
+        if self.stream.key:
+            added = self.apply(self.with_keys(records))
+        else:
+            records = self.state.with_unique_ids(records, self.stream.origin)
+            added = self.append(self.encode_records(records, self.fit_columns([record["data"] for record in records])))
+        if self.verifies:
+            self.state.rows[self.current[-1]] += added
+        self.state_table.save()
+
+    def with_keys(self, records: list) -> list:
+        """Turns null records into deletes, and rejects the records that do not identify a row."""
+        key, found = set(self.stream.key), []
+        encoding = KeyEncoding(self.stream.key, self.state.key_encodings)
+        identified = [record for record in records if record["data"].keys() >= key]
+        encoding.observe([record for record in identified if "key" in record])
+        if len(identified) == len(records):
+            return records
+        for record in records:
+            data = record["data"]
+            if data.keys() >= key:
+                found.append(record)
+            elif not is_null_record(record):
+                self.reject(record, f"the field '{min(key - data.keys())}' of 'primary_key' is missing. The record's"
+                                    f" fields are {json_text(list(data))[:SHOWN_KEY_LENGTH_MAX]}")
+            elif "key" in record and (keys := encoding.decode(record["key"])):
+                found += [{**record, "data": {**fields, DELETED_AT: True}} for fields in keys]
+            else:
+                self.reject(record, f"it deletes the record key '{data['key'][:SHOWN_KEY_LENGTH_MAX]}', but the"
+                                    " stream's record keys are not known to match 'primary_key'")
+        return found
+
+    def apply(self, records: list) -> int:
+        """Inserts, updates and deletes rows by their key. Returns the change in the number of rows."""
+        if not records:
+            return 0
+        if not self.is_key_ready:
+            self.ensure_key(self.current)
+        key = self.stream.key
+        changes = changes_of(records, key)
+        fields = self.fit_columns([change.record["data"] for change in changes if not change.is_delete])
+        newest = self.state_table.without_deleted(latest(changes))
+        if not self.stream.is_ordered:
+            self.state_table.add_tombstones(newest)
+        if len(newest) < len(changes) or any(change.is_delete for change in changes):
+            # A delete never changes a column's type, because a key that does not fit cannot be in the table.
+            newest = [change for change in newest if not change.is_delete or all(
+                self.may_hold(self.members[member], change.record["data"][member]) for member in key)]
+            fields = fields_in([{member: change.record["data"][member] for member in key} if change.is_delete
+                                else change.record["data"] for change in newest])
+        return self.merge(self.encode_records([change.record for change in newest], fields), newest) if newest else 0
+
+    def fit_columns(self, data: list) -> list:
+        """Adds or widens columns for the data, and returns `fields_in(data)`."""
+        fields = fields_in(data)
+        for member, values, kinds in fields:
+            if kinds:
+                self.column_for(member, values, kinds)
+            elif (name := self.name_of(member)) in self.columns:
+                self.column(member, self.columns[name])
+        return fields
+
+    def encode_records(self, records: list, fields: list) -> dict:
+        """Returns a list of encoded values for each column that the records write."""
         columns = dict.fromkeys(BOOKKEEPING)
+        columns.update(dict.fromkeys(self.state.columns, [self.null] * len(records)))
         changes: list = []  # (row, member, value) for each value that its column does not hold exactly
-        for member, values in columns_in(data):
-            kinds = set(map(type, values)) - {type(None)}
-            if not kinds:
-                continue
-            name = self.column_for(member, values, kinds)
+        for member, values, kinds in fields:
+            name = self.members.get(member)
             if name is None:
                 changes += [(row, member, value) for row, value in enumerate(values) if value is not None]
-            else:
+            elif kinds:
                 columns[name], changed = self.encode(values, self.columns[name], kinds)
                 changes += [(row, member, values[row]) for row in changed]
         bookkeeping = ([record["id"] for record in records], moments([record["emitted_at"] for record in records]),
                        self.metadata(records, changes), [str(self.stream.generation)] * len(records))
         columns.update(zip(BOOKKEEPING, bookkeeping))
-        self.store(columns, len(records))
+        return columns
 
     def metadata(self, records: list, changes: list) -> list:
         """`_airbyte_meta` of each row: null unless the source or this destination has changed something in it."""
@@ -125,30 +317,59 @@ class Table:
         """
         if not self.replaces:
             return
+        self.verify_rows()
         old, new = quoted(*self.target), quoted(*self.next)
-        names = ", ".join(map(quoted, (*BOOKKEEPING, *self.columns)))
+        names = ", ".join(map(quoted, self.written_columns))
+        has_user_columns = self.columns.keys() != self.state.columns.keys()
+        if has_user_columns and self.is_key_ready and self.has_key(self.target):
+            self.move_matching_rows()
         self.execute(f"DELETE FROM {old} {self.others}")
-        self.ensure_key(self.target)
+        if self.is_key_ready:
+            self.ensure_key(self.target)
         self.execute(f"INSERT INTO {old} ({names}) SELECT {names} FROM {new}")
-        self.execute(f"DROP TABLE {new}")
         self.replaces = False
+        self.state.rows = {self.target[-1]: self.count_rows()} if self.verifies else {}
+        self.state_table.save()
+        self.execute(f"DROP TABLE {new}")
 
     def key_columns(self) -> list:
-        """The columns that no two rows share: the stream's key, or the record's identifier."""
-        return [self.members[member] for member in self.stream.key] or ["_airbyte_raw_id"]
+        """The columns that no two rows share: the stream's key, or the record's identity."""
+        return [self.members[member] for member in self.stream.key] or list(RECORD_IDENTITY)
+
+    def has_key_columns(self) -> bool:
+        return all(self.name_of(member) in self.columns for member in self.stream.key)
 
     def ensure_key(self, table: tuple) -> None:
-        """Makes the unique index on the key, and drops one that an earlier configuration left."""
+        """Creates the key's columns and index. Raises ConfigError if the key does not identify the existing rows."""
+        if not self.has_key_columns() and self.any(f"SELECT 1 FROM {quoted(*table)} LIMIT 1"):
+            raise self.wrong_key(f"lack a field of the primary key ({', '.join(self.stream.key)})")
         for member in self.stream.key:
             self.column(member, self.type_of_schema({"type": "string"}))
+        if not self.has_key(table):
+            self.replace_key(table)
+        self.is_key_ready = True
+
+    def key_index_prefix(self, table: tuple) -> str:
         key = ", ".join(map(quoted, self.key_columns()))
-        wanted = KEY_INDEX + hashlib.sha256(f"{table} {key}".encode()).hexdigest()[:16]
-        present = [name for name in self.indexes_of(table) if name.startswith(KEY_INDEX)]
-        for name in present:
-            if name != wanted:
-                self.execute(f"DROP INDEX {quoted(*table[:-1], name)}")
-        if wanted not in present:
-            self.create_key(wanted, table, key)
+        return KEY_INDEX + hashlib.sha256(f"{table} {key}".encode()).hexdigest()[:16]
+
+    def has_key(self, table: tuple) -> bool:
+        return any(name.startswith(self.key_index_prefix(table)) for name in self.indexes_of(table))
+
+    def replace_key(self, table: tuple) -> None:
+        """Makes the unique index on the key, and drops one that an earlier configuration left."""
+        key = ", ".join(map(quoted, self.key_columns()))
+        if self.stream.key and self.any(f"SELECT 1 FROM {quoted(*table)} GROUP BY {key} HAVING count(*) > 1 LIMIT 1"):
+            raise self.wrong_key(f"have duplicate values for the primary key ({key})")
+        earlier = [name for name in self.indexes_of(table) if name.startswith(KEY_INDEX)]
+        # The suffix avoids a conflict with the index of a table that the user has renamed.
+        self.create_key(f"{self.key_index_prefix(table)}_{secrets.token_hex(4)}", table, key)
+        for name in earlier:
+            self.execute(f"DROP INDEX {quoted(*table[:-1], name)}")
+
+    def any(self, query: str) -> bool:
+        """Whether a query has rows."""
+        return bool(self.query(query))
 
     def create(self, table: tuple) -> None:
         columns = ", ".join(f"{name} {type}" for name, type in zip(BOOKKEEPING, self.bookkeeping_types))
@@ -156,18 +377,34 @@ class Table:
 
     def refuse_foreign(self, table: tuple, names) -> None:
         """- Raises: ConfigError if a table of that name exists that no destination made."""
-        missing = set(BOOKKEEPING) - set(names)
+        missing = set(self.internal_columns) - set(names)
         if missing:
             raise ConfigError(f"the table {quoted(*table)} already exists but has no column {min(missing)}; "
                               "rename the table or the stream")
 
     # The dialect
 
-    def execute(self, statement: str) -> None:
+    def execute(self, statement: str) -> int:
+        """Returns the number of affected rows."""
         raise NotImplementedError
 
-    def any(self, query: str) -> bool:
-        """Whether a query has rows."""
+    def query(self, statement: str) -> list:
+        """Runs any statement, and returns its rows."""
+        raise NotImplementedError
+
+    def exists(self, table: tuple) -> bool:
+        raise NotImplementedError
+
+    def likely_written_columns(self) -> dict:
+        """Infers `TableState.columns` from the table's definition."""
+        raise NotImplementedError
+
+    def convert(self, table: tuple, name: str, old_type: str, new_type: str) -> None:
+        """Changes the type of a column, and keeps its values."""
+        raise NotImplementedError
+
+    def may_hold(self, name: str, value) -> bool:
+        """Returns False if the column's type rules out that a row has this value."""
         raise NotImplementedError
 
     def columns_of(self, table: tuple) -> dict:
@@ -191,9 +428,29 @@ class Table:
         """The values as a column of `type` takes them, and the rows whose value it does not hold exactly."""
         raise NotImplementedError
 
-    def store(self, columns: dict, count: int) -> None:
-        """Adds `count` rows: `columns` has a list of encoded values for each name; other columns are null."""
+    def append(self, columns: dict) -> int:
+        """Adds the encoded rows whose record is not stored yet, and returns their number."""
         raise NotImplementedError
+
+    def merge(self, columns: dict, changes: list) -> int:
+        """Applies each Change with its encoded row, unless the stored row is newer. Returns the rows gained."""
+        raise NotImplementedError
+
+    def move_matching_rows(self) -> None:
+        """Updates the rows of `target` that have the key of a row in `next`, and deletes those from `next`."""
+        raise NotImplementedError
+
+
+def type_for_schema(schema: dict, types: dict) -> str | None:
+    """Looks up a JSON schema's type in `types`. Returns None unless the schema determines one column type."""
+    names = schema.get("type", [])
+    found = {types.get(name) for name in ([names] if isinstance(names, str) else names) if name != "null"}
+    return found.pop() if len(found) == 1 else None
+
+
+def fields_in(rows: list) -> list:
+    """Returns each field's name, its values, and the Python types of the values other than None."""
+    return [(member, values, set(map(type, values)) - {type(None)}) for member, values in columns_in(rows)]
 
 
 def columns_in(rows: list):

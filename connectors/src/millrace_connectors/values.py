@@ -1,6 +1,7 @@
 """JSON values whose numbers stay text, moments, and the names that a database can hold."""
 from __future__ import annotations
 
+import datetime
 import hashlib
 import json
 import re
@@ -8,6 +9,7 @@ import time
 
 NAME_BYTES_MAX = 63  # PostgreSQL's NAMEDATALEN - 1
 UNSTORABLE = re.compile("[\0\ud800-\udfff]")
+HALF_PAIR = re.compile("[\ud800-\udfff]")
 # Bookkeeping, PostgreSQL's system columns and SQLite's row number.
 RESERVED = {"_airbyte_raw_id", "_airbyte_extracted_at", "_airbyte_meta", "_airbyte_generation_id",
             "tableoid", "xmin", "cmin", "xmax", "cmax", "ctid", "rowid"}
@@ -38,6 +40,17 @@ def json_text(value, quote=quote_in_ascii) -> str:
     return "null" if value is None else "true" if value else "false"
 
 
+def readable_json(value) -> str:
+    """Like `json_text`, but escapes non-ASCII characters only if UTF-8 cannot encode them all."""
+    text = json_text(value, json.encoder.encode_basestring)
+    return json_text(value) if HALF_PAIR.search(text) else text
+
+
+def without_half_pairs(value):
+    """Replaces the unpaired surrogates of a string with U+FFFD, because UTF-8 cannot encode them."""
+    return HALF_PAIR.sub("\ufffd", value) if type(value) is str else value
+
+
 def moments(emitted: list) -> list:
     """ISO 8601 from milliseconds since 1970: `moments(["1500"])` is `["1970-01-01 00:00:01.500+00:00"]`."""
     if not "".join(emitted).isdigit() or min(map(len, emitted)) < 4:
@@ -47,13 +60,20 @@ def moments(emitted: list) -> list:
     return [seconds[milliseconds[:-3]] + milliseconds[-3:] + "+00:00" for milliseconds in emitted]
 
 
-def identifier(name: str, taken=(), fold=str) -> str:
+def milliseconds_of(moment: datetime.datetime | str) -> int:
+    """The inverse of `moments`, for a value that a database returns. The default time zone is UTC."""
+    if isinstance(moment, str):
+        moment = datetime.datetime.fromisoformat(moment)
+    return round(moment.replace(tzinfo=moment.tzinfo or datetime.timezone.utc).timestamp() * 1000)
+
+
+def identifier(name: str, taken=(), fold=str, invalid=UNSTORABLE) -> str:
     """`name` itself if it can name a table or a column, else its beginning and a hash of the whole.
 
-    It cannot if it is empty, reserved, longer than 63 bytes, has a NUL, or if `fold` makes it equal to another name
-    of `taken`. The same name always has the same hash.
+    It cannot if it is empty, reserved, longer than 63 bytes, matches `invalid`, or if `fold` makes it equal to another
+    name of `taken`. The same name always has the same hash.
     """
-    clean = UNSTORABLE.sub("_", name)
+    clean = invalid.sub("_", name)
     encoded = clean.encode()
     usable = 0 < len(encoded) <= NAME_BYTES_MAX and clean == name and fold(name) not in RESERVED
     if usable and (name in taken or fold(name) not in {fold(other) for other in taken}):

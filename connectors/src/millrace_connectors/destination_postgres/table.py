@@ -3,8 +3,9 @@ from __future__ import annotations
 
 import psycopg
 
+from ..destination_keys import SHARD_DIGITS_MAX
 from ..protocol import ConfigError
-from ..tables import BOOKKEEPING, DELETED_AT, IS_ANOTHER, Table
+from ..tables import BOOKKEEPING, RECORD_IDENTITY, Table, type_for_schema
 from ..values import Number, quoted
 from . import fields
 
@@ -15,6 +16,16 @@ COLUMNS = """
 SELECT attname, format_type(atttypid, atttypmod) FROM pg_attribute
 WHERE attrelid = %s::regclass AND attnum > 0 AND NOT attisdropped AND attgenerated = '' AND attidentity = ''
 ORDER BY attnum"""
+PLAIN_COLUMNS = """
+SELECT attname FROM pg_attribute
+WHERE attrelid = %s::regclass AND NOT atthasdef AND NOT attnotnull AND col_description(attrelid, attnum) IS NULL"""
+NUMBER_TYPES = ("smallint", "integer", "bigint", "numeric", "real", "double precision")
+# The negation of Change.is_older_than.
+IS_REPLACEABLE = f"""NOT (stored._airbyte_extracted_at > given._airbyte_extracted_at
+AND strpos(stored._airbyte_raw_id, '-') - 1 BETWEEN 1 AND {SHARD_DIGITS_MAX}
+AND strpos(given._airbyte_raw_id, '-') - 1 BETWEEN 1 AND {SHARD_DIGITS_MAX}
+AND split_part(stored._airbyte_raw_id, '-', 1) <> split_part(given._airbyte_raw_id, '-', 1))"""
+IS_DELETE = "given._airbyte_generation_id IS NULL"  # how the temporary table marks a delete
 INDEXES = "SELECT relname FROM pg_index JOIN pg_class ON pg_class.oid = indexrelid WHERE indrelid = %s::regclass"
 LACKS_IDENTITY = """
 SELECT FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
@@ -27,11 +38,12 @@ class PostgresTable(Table):
     # The identifier sorts by bytes: no locale slows its index down.
     bookkeeping_types = ('text COLLATE "C" NOT NULL', "timestamptz NOT NULL", "jsonb", "bigint NOT NULL")
     nearest = staticmethod(fields.nearest)
+    null = fields.NULL
 
     def __init__(self, connection: psycopg.Connection, number: int, *stream_and_names):
         self.connection = connection
         self.batch = ("pg_temp", f"_airbyte_batch_{number}")
-        self.batch_columns: list = []
+        self.batch_columns: list | None = None
         self.expects_new = True
         super().__init__(*stream_and_names)
 
@@ -55,6 +67,11 @@ class PostgresTable(Table):
         """The column for these values: made if need be, or given another type, which is jsonb if it has values."""
         wanted = "numeric" if kinds == {str, Number} and fields.fit_numeric(values) else fields.type_of(kinds)
         name = self.column(member, wanted)
+        if name is not None and self.has_user_type(name):
+            # Another type for a key column would change which keys are equal.
+            if not self.relaxes_types or member in self.stream.key or self.accepts(name, values, kinds):
+                return name
+            self.free_type(name)
         present = self.columns.get(name)
         if present in OWN_TYPES - {wanted, "jsonb"} and not (present == "numeric" and fields.fit_numeric(values)):
             if self.has_values(name):
@@ -65,7 +82,7 @@ class PostgresTable(Table):
         return name
 
     def has_values(self, name: str) -> bool:
-        return any(self.any(f"SELECT FROM {quoted(*table)} WHERE {quoted(name)} IS NOT NULL LIMIT 1")
+        return any(self.any(f"SELECT 1 FROM {quoted(*table)} WHERE {quoted(name)} IS NOT NULL LIMIT 1")
                    for table in self.tables)
 
     def retype(self, name: str, type: str, expression: str) -> None:
@@ -76,39 +93,84 @@ class PostgresTable(Table):
                 f"the column {quoted(name)} of {quoted(*self.target)} must change from {self.columns[name]} to {type}"
                 f" to store a new value, but {error.diag.message_detail or error.diag.message_primary}. Drop the"
                 " dependent object, restart the connector, and then create the object again") from error
-        self.columns[name] = type
+        self.columns[name] = self.state.columns[name] = type
 
-    def free_types(self) -> None:
-        """Makes text of columns to which someone gave another type than this destination does."""
-        for name, type in self.columns.items():
-            if type not in OWN_TYPES:
-                self.retype(name, "text", f"{quoted(name)}::text")
+    def convert(self, table: tuple, name: str, old_type: str, new_type: str) -> None:
+        value = f"to_jsonb({quoted(name)})" if new_type == "jsonb" else f"{quoted(name)}::text::{new_type}"
+        self.execute(f"ALTER TABLE {quoted(*table)} ALTER COLUMN {quoted(name)} TYPE {new_type} USING {value}")
+
+    def has_user_type(self, name: str) -> bool:
+        return self.columns[name] != self.state.columns[name]
+
+    def accepts(self, name: str, values: list, kinds: set) -> bool:
+        """Whether the column's type can parse all values."""
+        try:
+            with self.connection.transaction(force_rollback=True):
+                self.execute(f"CREATE TEMPORARY TABLE _airbyte_probe (value {self.columns[name]})")
+                self.copy(("pg_temp", "_airbyte_probe"), {"value": self.encode(values, self.columns[name], kinds)[0]})
+        except psycopg.DataError:
+            return False
+        return True
+
+    def free_type(self, name: str) -> None:
+        """Changes a column from the user's type to the closest type that this destination uses."""
+        present = self.columns[name]
+        was_numeric = present.partition("(")[0] in NUMBER_TYPES and self.state.columns[name] != "text"
+        type = "numeric" if was_numeric and not present.endswith("]") else present if present in OWN_TYPES else "text"
+        self.retype(name, type, f"{quoted(name)}::text::{type}")
+
+    def may_hold(self, name: str, value) -> bool:
+        present = self.columns[name]
+        return (value is None or self.has_user_type(name) or present in ("jsonb", fields.type_of({type(value)}))
+                or present == "numeric" and fields.fit_numeric([value]))
 
     def encode(self, values: list, type: str, kinds: set) -> tuple:
         return fields.encode(values, type, kinds)
 
-    def store(self, columns: dict, count: int) -> None:
-        """By COPY alone as long as it is likely that all rows are new."""
+    def append(self, columns: dict) -> int:
+        if (added := self.copy_or_stage(columns)) is not None:
+            return added
+        if self.state.rewrites_duplicates:
+            added = self.merge_staged(len(columns["_airbyte_raw_id"]), has_deletes=False, may_repeat_keys=True)
+        else:
+            names = ", ".join(map(quoted, columns))
+            added = self.execute(
+                f"INSERT INTO {quoted(*self.current)} ({names}) SELECT {names} FROM {quoted(*self.batch)}"
+                f" ON CONFLICT ({', '.join(RECORD_IDENTITY)}) DO NOTHING")
+        self.expects_new = added == len(columns["_airbyte_raw_id"])
+        return added
+
+    def merge(self, columns: dict, changes: list) -> int:
+        generations = [None if change.is_delete else str(self.stream.generation) for change in changes]
+        columns["_airbyte_generation_id"] = generations
+        if None in generations or any(fields.NULL in columns[name] for name in self.key_columns()):
+            self.expects_new = False
+        # Keys that differ as JSON can be equal in the user's type, or after `nearest`.
+        may_repeat_keys = any(map(self.has_user_type, self.key_columns())) or any(columns["_airbyte_meta"])
+        added = self.copy_or_stage(columns)
+        return self.merge_staged(len(changes), None in generations, may_repeat_keys) if added is None else added
+
+    def copy_or_stage(self, columns: dict) -> int | None:
+        """Copies new rows straight to the table and returns their number, or fills the temporary table instead."""
         for name in BOOKKEEPING:
             columns[name] = fields.escape(columns[name])
-        deletes = DELETED_AT in columns and bool(self.stream.key)
-        if self.expects_new and not deletes:
+        if self.expects_new:
             try:
                 with self.connection.transaction():
                     return self.copy(self.current, columns)
             except psycopg.errors.UniqueViolation:
-                pass
+                self.expects_new = False
         self.clear_batch()
         self.copy(self.batch, columns)
-        added = self.merge(deletes)
-        self.expects_new = not self.stream.key and added == count
+        return None
 
-    def copy(self, table: tuple, columns: dict) -> None:
+    def copy(self, table: tuple, columns: dict) -> int:
         text = "\n".join(map("\t".join, zip(*columns.values()))) + "\n"
         target = f"{quoted(*table)} ({', '.join(map(quoted, columns))})"
         with self.connection.cursor() as cursor:
             with cursor.copy(f"COPY {target} FROM STDIN") as copy:
                 copy.write(text.encode())
+            return cursor.rowcount
 
     def clear_batch(self) -> None:
         """The temporary table is empty at the begin of each transaction; it must have the columns of the other."""
@@ -119,35 +181,76 @@ class PostgresTable(Table):
                          f" AS SELECT {names} FROM {quoted(*self.current)} WITH NO DATA")
             self.batch_columns = list(self.columns.items())
 
-    def merge(self, deletes: bool) -> int:
+    def merge_staged(self, count: int, has_deletes: bool, may_repeat_keys: bool) -> int:
         """From the temporary table to the stream's. Of rows with the same key the last one counts."""
         table, batch, key = quoted(*self.current), quoted(*self.batch), ", ".join(map(quoted, self.key_columns()))
-        names = [*BOOKKEEPING, *map(quoted, self.columns)]
-        prefix = f"WITH latest AS (SELECT DISTINCT ON ({key}) * FROM {batch} ORDER BY {key}, ctid DESC) "
-        action = "UPDATE SET " + ", ".join(f"{name} = excluded.{name}" for name in names)
-        condition = ""
-        if not self.stream.key:
-            action += f" WHERE {IS_ANOTHER}"
-        if deletes:
-            same = " AND ".join(f"old.{quoted(name)} = latest.{quoted(name)}" for name in self.key_columns())
-            prefix = (f"{prefix.rstrip()}, gone AS (DELETE FROM {table} old USING latest"
-                      f" WHERE latest.{DELETED_AT} IS NOT NULL AND {same}) ")
-            condition = f" WHERE {DELETED_AT} IS NULL"
-        columns = ", ".join(names)
-        return self.connection.execute(
-            f"{prefix}INSERT INTO {table} AS old ({columns}) SELECT {columns} FROM latest{condition}"
-            f" ON CONFLICT ({key}) DO {action}").rowcount
+        names = ", ".join(map(quoted, self.written_columns))
+        if may_repeat_keys:
+            self.execute(f"DELETE FROM {batch} WHERE ctid = ANY (ARRAY(SELECT ctid FROM (SELECT ctid, row_number() OVER"
+                         f" (PARTITION BY {key} ORDER BY ctid DESC) AS place FROM {batch}) ranked WHERE place > 1))")
+        self.execute(f"ANALYZE {batch} ({key}, _airbyte_generation_id)")
+        added = 0
+        for selected, same in self.key_conditions(self.batch):
+            if "IS NULL" in selected:
+                # Statistics may not show these nulls yet, and a nested loop without an index takes quadratic time.
+                self.execute(f"CREATE INDEX IF NOT EXISTS {quoted(self.batch[-1] + '_key')} ON {batch} ({key})")
+            matches = f"{selected} AND {same} AND {IS_REPLACEABLE}"
+            if has_deletes:
+                added -= self.execute(f"DELETE FROM {table} stored USING {batch} given WHERE {matches} AND {IS_DELETE}")
+            if self.update(self.current, self.batch, f"{matches} AND NOT {IS_DELETE}") == count:
+                break
+            added += self.execute(f"INSERT INTO {table} ({names}) SELECT {names} FROM {batch} given WHERE {selected}"
+                                  f" AND NOT {IS_DELETE} AND NOT EXISTS (SELECT FROM {table} stored WHERE {same})")
+        return added
 
-    def execute(self, statement: str) -> None:
-        self.connection.execute(statement)
+    def key_conditions(self, source: tuple):
+        """For each pattern of nulls in the keys of `source`, yields the conditions that select and that join its rows.
 
-    def any(self, query: str) -> bool:
-        return self.connection.execute(query).fetchone() is not None
+        IS NOT DISTINCT FROM would be simpler, but cannot use an index.
+        """
+        key = list(map(quoted, self.key_columns()))
+        tests = ", ".join(f"{name} IS NULL" for name in key)
+        for nulls in self.query(f"SELECT DISTINCT {tests} FROM {quoted(*source)}"):
+            pattern = list(zip(key, nulls))
+            yield (" AND ".join(f"given.{name} IS {'NULL' if is_null else 'NOT NULL'}" for name, is_null in pattern),
+                   " AND ".join(f"stored.{name} " + ("IS NULL" if is_null else f"= given.{name}")
+                                for name, is_null in pattern))
+
+    def update(self, table: tuple, source: tuple, condition: str) -> int:
+        values = ", ".join(f"{name} = given.{name}" for name in map(quoted, self.written_columns))
+        return self.execute(
+            f"UPDATE {quoted(*table)} stored SET {values} FROM {quoted(*source)} given WHERE {condition}")
+
+    def move_matching_rows(self) -> None:
+        for selected, same in self.key_conditions(self.next):
+            self.update(self.target, self.next, f"{selected} AND {same}")
+            self.execute(f"DELETE FROM {quoted(*self.next)} given USING {quoted(*self.target)} stored"
+                         f" WHERE {selected} AND {same}")
+
+    def execute(self, statement: str) -> int:
+        return self.connection.execute(statement).rowcount
+
+    def query(self, statement: str) -> list:
+        cursor = self.connection.execute(statement)
+        return [] if cursor.description is None else cursor.fetchall()
+
+    def exists(self, table: tuple) -> bool:
+        return self.connection.execute("SELECT to_regclass(%s) IS NOT NULL", [quoted(*table)]).fetchone()[0]
+
+    def likely_written_columns(self) -> dict:
+        plain = {name for name, in self.connection.execute(PLAIN_COLUMNS, [quoted(*self.target)])}
+        return {name: type for name, type in self.columns.items() if name in plain and type in OWN_TYPES}
 
     def columns_of(self, table: tuple) -> dict:
         columns = dict(self.connection.execute(COLUMNS, [quoted(*table)]).fetchall())
         self.refuse_foreign(table, columns)
         return {name: type for name, type in columns.items() if name not in BOOKKEEPING}
+
+    def has_key(self, table: tuple) -> bool:
+        """Before version 15 the index permits duplicate keys with nulls, which earlier releases stored."""
+        if self.state_table.is_new and self.stream.key and self.connection.info.server_version < 150000:
+            return False
+        return super().has_key(table)
 
     def indexes_of(self, table: tuple) -> list:
         return [name for name, in self.connection.execute(INDEXES, [quoted(*table)])]
@@ -158,6 +261,4 @@ class PostgresTable(Table):
         self.execute(f"CREATE UNIQUE INDEX {quoted(name)} ON {quoted(*table)} ({key}) {nulls}")
 
     def type_of_schema(self, schema: dict) -> str | None:
-        names = schema.get("type", [])
-        types = {TYPES.get(name) for name in ([names] if isinstance(names, str) else names) if name != "null"}
-        return types.pop() if len(types) == 1 else None
+        return type_for_schema(schema, TYPES)

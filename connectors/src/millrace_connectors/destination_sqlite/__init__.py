@@ -8,13 +8,13 @@ import sqlite3
 import sys
 
 from .. import protocol
-from ..destination import Destination, Store
-from ..protocol import ConfigError, Output, TransientError
-from ..tables import refuse_shared
+from ..destination import Destination
+from ..destination_keys import are_from_different_shards
+from ..destination_store import WAIT_SECONDS_MAX, SQLStore
+from ..protocol import ConfigError, ConnectorError, Output, TransientError
+from ..tables import RecordError, refuse_shared
 from ..values import identifier
 from .table import SQLiteTable
-
-LOCK_SECONDS_MAX = 300  # how long another program may write to the file
 
 
 @contextlib.contextmanager
@@ -22,13 +22,23 @@ def explained(path: str):
     """Raises SQLite's errors as what the user can do about them."""
     try:
         yield
-    except sqlite3.IntegrityError as error:
-        raise ConfigError(f"{error}: existing rows have duplicate values for the new primary key") from error
-    except sqlite3.OperationalError as error:
-        kind = ConfigError if "unable to open" in str(error) or "readonly" in str(error) else TransientError
-        raise kind(f"{path}: {error}") from error
     except sqlite3.DatabaseError as error:
-        raise ConfigError(f"{path}: {error}") from error
+        raise explain(error, path) from error
+
+
+def explain(error: sqlite3.DatabaseError, path: str) -> ConnectorError:
+    if isinstance(error, (sqlite3.IntegrityError, sqlite3.DataError)):
+        return RecordError(str(error))
+    is_permanent = "unable to open" in str(error) or "readonly" in str(error)
+    kind = TransientError if isinstance(error, sqlite3.OperationalError) and not is_permanent else ConfigError
+    return kind(f"{path}: {error}")
+
+
+def file_identity(path: str) -> int | None:
+    try:
+        return os.stat(path).st_ino
+    except OSError:
+        return None
 
 
 def connect(path: str) -> sqlite3.Connection:
@@ -39,21 +49,31 @@ def connect(path: str) -> sqlite3.Connection:
     if not os.path.isabs(path):
         raise ConfigError(f"'path' must be an absolute path, but is '{path}'; "
                           "a connector's working directory is temporary")
-    return sqlite3.connect(path, timeout=LOCK_SECONDS_MAX, isolation_level=None, check_same_thread=False)
+    return sqlite3.connect(path, timeout=WAIT_SECONDS_MAX, isolation_level=None, check_same_thread=False)
 
 
-class SQLiteStore(Store):
-    def __init__(self, path: str, streams: list):
-        self.path = path
-        with explained(path):
-            self.connection = connect(path)
+class SQLiteStore(SQLStore):
+    driver_error = sqlite3.DatabaseError
+
+    def __init__(self, config: dict, streams: list, output: Output):
+        super().__init__(config, streams, output)
+        self.path = config["path"]
+        self.connection = None
+        self.file = None
+        self.start()
+
+    def begin(self, streams: list, writes: bool) -> None:
+        if file_identity(self.path) != self.file:  # SQLite would keep writing to a deleted or replaced file
+            self.close()
+        if self.connection is None:
+            self.connection = connect(self.path)
             self.connection.execute("PRAGMA journal_mode = WAL")  # readers and the writer do not wait for each other
             self.connection.execute("PRAGMA synchronous = FULL")  # a commit survives a loss of power
-            with self.transaction():
-                places = self.places_of(streams)
-                refuse_shared(places)
-                self.tables = {stream: SQLiteTable(self.connection, stream, (), *place)
-                               for stream, place in places.items()}
+            self.connection.create_function("are_from_different_shards", 2, are_from_different_shards)
+            self.file = file_identity(self.path)
+            self.places = self.places_of(self.streams)
+            refuse_shared(self.places)
+        self.connection.execute("BEGIN IMMEDIATE" if writes else "BEGIN")
 
     def places_of(self, streams: list) -> dict:
         """The tables' names. SQLite has no schemas, and does not tell upper from lower case."""
@@ -67,30 +87,22 @@ class SQLiteStore(Store):
             taken += places[stream]
         return places
 
-    def save(self, records: dict, complete: list) -> None:
-        """
-        - Raises: TransientError if another program writes for more than five minutes, or the disk is full.
-        """
-        with explained(self.path), self.transaction():
-            for stream, messages in records.items():
-                self.tables[stream].insert(messages)
-            for stream in complete:
-                self.tables[stream].complete()
+    def open_table(self, stream, progress) -> SQLiteTable:
+        return SQLiteTable(self.connection, stream, progress, (), *self.places[stream])
 
-    @contextlib.contextmanager
-    def transaction(self):
-        """All or nothing. After an exception the tables' columns may be others than remembered: the run must end."""
-        self.connection.execute("BEGIN IMMEDIATE")
-        try:
-            yield
-            self.connection.execute("COMMIT")
-        except BaseException:
-            if self.connection.in_transaction:
-                self.connection.execute("ROLLBACK")
-            raise
+    def explain(self, error: sqlite3.DatabaseError) -> ConnectorError:
+        return explain(error, self.path)
+
+    def commit(self) -> None:
+        self.connection.commit()
+
+    def rollback(self) -> None:
+        self.connection.rollback()
 
     def close(self) -> None:
-        self.connection.close()
+        if self.connection is not None:
+            self.connection.close()
+            self.connection = None
 
 
 class DestinationSQLite(Destination):
@@ -104,7 +116,7 @@ class DestinationSQLite(Destination):
             connection.execute("ROLLBACK")
 
     def open(self, config: dict, streams: list, output: Output) -> SQLiteStore:
-        return SQLiteStore(config["path"], streams)
+        return SQLiteStore(config, streams, output)
 
 
 def main() -> None:

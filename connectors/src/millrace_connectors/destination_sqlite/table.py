@@ -1,22 +1,17 @@
 """SQLite's dialect of a stream's table: columns without a type, in which each value keeps its own."""
 from __future__ import annotations
 
-import json
+import itertools
 import math
-import re
 import sqlite3
 from decimal import Decimal
 
-from ..tables import BOOKKEEPING, DELETED_AT, IS_ANOTHER, Table
-from ..values import Number, json_text, quoted
+from ..tables import BOOKKEEPING, RECORD_IDENTITY, Table
+from ..values import HALF_PAIR, Number, quoted, readable_json, without_half_pairs
 
-HALF_PAIR = re.compile("[\ud800-\udfff]")
 INTEGER_MAX = (1 << 63) - 1
-
-
-def nearest(value):
-    """Half surrogate pairs become U+FFFD: SQLite's text is UTF-8. In JSON they are held as escapes."""
-    return HALF_PAIR.sub("\ufffd", value) if type(value) is str else value
+# The negation of Change.is_older_than. The first two parameters of each row are the record's ID and timestamp.
+IS_REPLACEABLE = "NOT (_airbyte_extracted_at > ?2 AND are_from_different_shards(_airbyte_raw_id, ?1))"
 
 
 def number(text: str):
@@ -39,14 +34,13 @@ def held(value):
     if kind is Number:
         return number(value)
     if kind is dict or kind is list:
-        text = json_text(value, json.encoder.encode_basestring)
-        return json_text(value) if HALF_PAIR.search(text) else text
+        return readable_json(value)
     return value
 
 
 class SQLiteTable(Table):
     bookkeeping_types = ("TEXT NOT NULL", "TEXT NOT NULL", "TEXT", "INTEGER NOT NULL")
-    nearest = staticmethod(nearest)
+    nearest = staticmethod(without_half_pairs)
     fold = staticmethod(str.lower)
 
     def __init__(self, connection: sqlite3.Connection, *stream_and_names):
@@ -62,35 +56,73 @@ class SQLiteTable(Table):
         text = "".join([value for value in values if isinstance(value, str)])
         if text.isascii() or not HALF_PAIR.search(text):
             return values, []
-        found = [nearest(value) for value in values]
+        found = [without_half_pairs(value) for value in values]
         return found, [row for row, value in enumerate(values) if found[row] != value]
 
-    def store(self, columns: dict, count: int) -> None:
-        names, key = [*BOOKKEEPING, *self.columns], self.key_columns()
-        rows = zip(*[columns.get(name) or [None] * count for name in names])
-        action = "UPDATE SET " + ", ".join(f"{quoted(name)} = excluded.{quoted(name)}" for name in names)
-        if not self.stream.key:
-            action += f" WHERE {IS_ANOTHER}"
-        elif DELETED_AT in columns:
-            rows = self.delete(rows, names, key)
-        self.connection.executemany(
-            f"INSERT INTO {quoted(*self.current)} AS old ({', '.join(map(quoted, names))})"
-            f" VALUES ({', '.join('?' * len(names))}) ON CONFLICT ({', '.join(map(quoted, key))}) DO {action}", rows)
+    def append(self, columns: dict) -> int:
+        if self.state.rewrites_duplicates:
+            return self.upsert(list(columns), list(zip(*columns.values())))
+        return self.connection.executemany(
+            f"INSERT INTO {quoted(*self.current)} ({', '.join(map(quoted, columns))})"
+            f" VALUES ({', '.join('?' * len(columns))}) ON CONFLICT ({', '.join(RECORD_IDENTITY)}) DO NOTHING",
+            zip(*columns.values())).rowcount
 
-    def delete(self, rows, names: list, key: list) -> list:
-        """Deletes what was deleted at the source; returns the other rows. Of rows with the same key the last counts."""
-        places, deleted_at = [names.index(name) for name in key], names.index(DELETED_AT)
-        latest = {tuple(row[place] for place in places): row for row in rows}
-        condition = " AND ".join(f"{quoted(name)} = ?" for name in key)
-        self.connection.executemany(f"DELETE FROM {quoted(*self.current)} WHERE {condition}",
-                                    [key for key, row in latest.items() if row[deleted_at] is not None])
-        return [row for row in latest.values() if row[deleted_at] is None]
+    def merge(self, columns: dict, changes: list) -> int:
+        table, key = quoted(*self.current), self.key_columns()
+        versioned = [*RECORD_IDENTITY, *key]
+        matches = self.matches(versioned)
+        rows, keys = zip(*columns.values()), list(zip(*(columns[name] for name in versioned)))
+        # Earlier releases stored every version of a key that contains a null.
+        added = -self.connection.executemany(
+            f"DELETE FROM {table} WHERE {matches} AND rowid < (SELECT max(rowid) FROM {table} WHERE {matches})",
+            [values for values in keys if None in values]).rowcount
+        for is_delete, run in itertools.groupby(zip(changes, keys, rows), lambda item: item[0].is_delete):
+            if is_delete:
+                added -= self.connection.executemany(f"DELETE FROM {table} WHERE {matches} AND {IS_REPLACEABLE}",
+                                                     [values for _, values, _ in run]).rowcount
+            else:
+                added += self.upsert(list(columns), [row for _, _, row in run])
+        return added
 
-    def execute(self, statement: str) -> None:
-        self.connection.execute(statement)
+    def upsert(self, names: list, rows: list) -> int:
+        """Returns the number of new rows. ON CONFLICT would miss a key that contains a null."""
+        table, matches, listed = quoted(*self.current), self.matches(names), ", ".join(map(quoted, names))
+        values = ", ".join(f"?{number + 1}" for number in range(len(names)))
+        added = self.connection.executemany(
+            f"INSERT INTO {table} ({listed}) SELECT {values} WHERE NOT EXISTS (SELECT 1 FROM {table} WHERE {matches})",
+            rows).rowcount
+        if added < len(rows):
+            self.connection.executemany(
+                f"UPDATE {table} SET ({listed}) = ({values}) WHERE {matches} AND {IS_REPLACEABLE}", rows)
+        return added
 
-    def any(self, query: str) -> bool:
-        return self.connection.execute(query).fetchone() is not None
+    def matches(self, parameters: list) -> str:
+        return " AND ".join(f"{quoted(name)} IS ?{parameters.index(name) + 1}" for name in self.key_columns())
+
+    def move_matching_rows(self) -> None:
+        old, new, names = quoted(*self.target), quoted(*self.next), ", ".join(map(quoted, self.written_columns))
+        key = list(map(quoted, self.key_columns()))
+        same = " AND ".join(f"{old}.{name} IS {new}.{name}" for name in key)
+        self.execute(f"UPDATE {old} SET ({names}) = (SELECT {names} FROM {new} WHERE {same})"
+                     f" WHERE rowid IN (SELECT max(rowid) FROM {old} GROUP BY {', '.join(key)})"
+                     f" AND EXISTS (SELECT 1 FROM {new} WHERE {same})")
+        self.execute(f"DELETE FROM {new} WHERE EXISTS (SELECT 1 FROM {old} WHERE {same})")
+
+    def may_hold(self, name: str, value) -> bool:
+        return True
+
+    def execute(self, statement: str) -> int:
+        return self.connection.execute(statement).rowcount
+
+    def query(self, statement: str) -> list:
+        return self.connection.execute(statement).fetchall()
+
+    def exists(self, table: tuple) -> bool:
+        return self.any(f"PRAGMA table_info({quoted(*table)})")
+
+    def likely_written_columns(self) -> dict:
+        return {name: "" for _, name, type, _, default, _ in self.query(f"PRAGMA table_info({quoted(*self.target)})")
+                if not type and default is None}
 
     def columns_of(self, table: tuple) -> dict:
         names = [row[1] for row in self.connection.execute(f"PRAGMA table_info({quoted(*table)})")]

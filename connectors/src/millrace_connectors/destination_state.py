@@ -1,0 +1,127 @@
+"""Stores what a destination knows about a table in a companion table, in the same transactions as the rows."""
+from __future__ import annotations
+
+import dataclasses
+import hashlib
+import json
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import Any, TypeVar
+
+from .destination_keys import Change, Record, shard_of, times_of
+
+T = TypeVar("T")
+Query = Callable[[str], list[tuple[Any, ...]]]
+LIST_LENGTH_MAX = 500
+
+
+@dataclass
+class TableState:
+    """The field names are stored, and must not change."""
+
+    columns: dict[str, str | None] = field(default_factory=dict)
+    """The columns that records write, each with the type that the connector gave it, or None if the user created it."""
+    rows: dict[str, int] = field(default_factory=dict)
+    """The expected number of rows in the table and in its pending replacement, by table name."""
+    generation: int | None = None
+    """The last generation that was started to replace the table."""
+    newest_ms: int = 0
+    """The greatest timestamp of a processed record."""
+    newest_tombstone_ms: int = 0
+    newest_without_origin_ms: int = 0
+    origins: dict[str, int | None] = field(default_factory=dict)
+    """For each origin, the timestamp after which its record IDs get a suffix. The first origin needs no suffix."""
+    rewrites_duplicates: bool = False
+    """Whether a redelivered record rewrites its row in append mode, which refills a column that was dropped."""
+    key_encodings: dict[str, list[Any]] = field(default_factory=dict)
+    """The candidates of `KeyEncoding`."""
+    keys: dict[str, list[str]] = field(default_factory=dict)
+    """The primary key by table name, for a database whose indexes do not show it."""
+
+    def with_unique_ids(self, records: list[Record], origin: str | None) -> list[Record]:
+        """Makes record IDs unique among servers. A record that may have been stored without its origin keeps its ID."""
+        if origin is None:
+            self.newest_without_origin_ms = self.newest_ms
+            return records
+        suffix = digest(origin)[:12]
+        boundary_ms = self.origins.setdefault(suffix, self.newest_without_origin_ms if self.origins else None)
+        if boundary_ms is None:
+            return records
+        return [{**record, "id": f"{record['id']}@{suffix}"} if time_ms > boundary_ms else record
+                for record, time_ms in zip(records, times_of(records))]
+
+
+class StateTable:
+    """A table of names and values, with one row for the state and one tombstone for each deleted key.
+
+    The caller must hold the lock that excludes other connectors from the stream's table.
+    """
+
+    def __init__(self, quoted_name: str, query: Query) -> None:
+        self.name = quoted_name
+        self._query = query
+        self._document = self._read()
+        self.is_new = self._document is None
+        stored = json.loads(self._document or "{}")
+        known = {member.name for member in dataclasses.fields(TableState)}
+        self.state = TableState(**{name: value for name, value in stored.items() if name in known})
+
+    def is_current(self) -> bool:
+        """Returns False if another connector has written the table since this object loaded or saved the state."""
+        return self._read() == self._document
+
+    def save(self) -> None:
+        document = json.dumps(vars(self.state))
+        if self._document is None:
+            self._query(f"INSERT INTO {self.name} VALUES ('state', {literal(document)})")
+        elif document != self._document:
+            self._query(f"UPDATE {self.name} SET value = {literal(document)} WHERE name = 'state'")
+        self._document = document
+
+    def without_deleted(self, changes: list[Change]) -> list[Change]:
+        """Omits the changes that are older than a delete from another shard. The keys must be distinct."""
+        if not self.state.newest_tombstone_ms:
+            return changes
+        late = {digest(change.key): change for change in changes if change.time_ms < self.state.newest_tombstone_ms}
+        deleted = set()
+        for names in chunks(list(late)):
+            for name, value in self._query(f"SELECT name, value FROM {self.name} WHERE name IN {literals(names)}"):
+                if late[name].is_older_than(*json.loads(value)):
+                    deleted.add(late[name].key)
+        return [change for change in changes if change.key not in deleted]
+
+    def add_tombstones(self, changes: list[Change]) -> None:
+        for deletes in chunks([change for change in changes if change.is_delete and shard_of(change.record["id"])]):
+            rows = {digest(change.key): json.dumps([change.record["id"], change.time_ms]) for change in deletes}
+            self._query(f"DELETE FROM {self.name} WHERE name IN {literals(list(rows))}")
+            self._query(f"INSERT INTO {self.name} VALUES {', '.join(map(literals, rows.items()))}")
+            newest_ms = max(change.time_ms for change in deletes)
+            self.state.newest_tombstone_ms = max(self.state.newest_tombstone_ms, newest_ms)
+
+    def restart(self) -> None:
+        """Forgets the row counts and keys, before the stream is delivered from its beginning."""
+        self._query(f"DELETE FROM {self.name} WHERE name <> 'state'")
+        self.state.newest_tombstone_ms = 0
+        self.state.rows.clear()
+        self.state.key_encodings.clear()
+
+    def _read(self) -> str | None:
+        rows = self._query(f"SELECT value FROM {self.name} WHERE name = 'state'")
+        return str(rows[0][0]) if rows else None
+
+
+def digest(text: str) -> str:
+    return hashlib.sha256(text.encode()).hexdigest()[:32]
+
+
+def literal(text: str) -> str:
+    """Returns a standard SQL string. Every destination turns off backslash escapes in its session."""
+    return "'" + text.replace("'", "''") + "'"
+
+
+def literals(texts: Sequence[str]) -> str:
+    return f"({', '.join(map(literal, texts))})"
+
+
+def chunks(items: list[T]) -> Iterator[list[T]]:
+    return (items[start:start + LIST_LENGTH_MAX] for start in range(0, len(items), LIST_LENGTH_MAX))
