@@ -5,10 +5,13 @@ import time
 
 import host
 
+KINDS = ["postgres", "sqlite", "mysql"]
 
-def record(data, stream="orders", id=None, namespace=None, emitted_at=1_700_000_000_123):
+
+def record(data, stream="orders", id=None, namespace=None, emitted_at=1_700_000_000_123, key=None):
     body = {"stream": stream, "data": data, "emitted_at": emitted_at}
-    body.update({name: value for name, value in {"id": id, "namespace": namespace}.items() if value is not None})
+    optional = {"id": id, "namespace": namespace, "key": key}
+    body.update({name: value for name, value in optional.items() if value is not None})
     return {"type": "RECORD", "record": body}
 
 
@@ -22,12 +25,15 @@ def complete(stream="orders", namespace=None):
         "stream_descriptor": descriptor, "status": "COMPLETE"}}}
 
 
-def stream(mode="append", name="orders", key=("id",), generation=1, generation_min=0, properties=None, namespace=None):
+def stream(mode="append", name="orders", key=("id",), generation=1, generation_min=0, properties=None, namespace=None,
+           **millrace):
     """A configured stream as Millrace writes it; without a generation as old hosts do."""
     configured = {"stream": {"name": name, "namespace": namespace, "json_schema": {"properties": properties or {}}},
                   "sync_mode": "incremental", "destination_sync_mode": mode, "primary_key": [[name] for name in key]}
     if generation is not None:
         configured.update(generation_id=generation, minimum_generation_id=generation_min, sync_id=7)
+    if millrace:
+        configured["millrace"] = millrace
     return configured
 
 
@@ -37,7 +43,7 @@ def lines(messages):
 
 
 class Target:
-    """A destination, its configuration, and its database for queries that both databases understand."""
+    """A destination, its configuration, and its database for queries that all databases understand."""
 
     def __init__(self, connector, config, connection):
         self.connector = connector
@@ -49,6 +55,13 @@ class Target:
                           catalog={"streams": streams or [stream()]})
         assert result.code == code, (result.stdout, result.stderr)
         return result
+
+    def config_error(self, *messages, streams=None):
+        """The message of a run that must fail without confirming its records."""
+        result = self.write(*messages, state(0), streams=streams, code=1)
+        [error] = result.errors
+        assert error["failure_type"] == "config_error" and not result.all("STATE"), result.stdout
+        return error["message"]
 
     def start(self, streams=None):
         return host.start(self.connector, "write", config=self.config, catalog={"streams": streams or [stream()]})
@@ -77,3 +90,41 @@ def sqlite_target(path):
 
 def postgres_target(server, database):
     return Target("destination-postgres", server.config(database), server.connect(database))
+
+
+class MySQLConnection:
+    """Gives PyMySQL the `execute` method and the identifier quotes of the other databases."""
+
+    def __init__(self, connection):
+        self.connection = connection
+        self.close = connection.close
+        self.execute("SET sql_mode = 'ANSI_QUOTES,STRICT_ALL_TABLES'")
+
+    def execute(self, statement):
+        cursor = self.connection.cursor()
+        cursor.execute(statement)
+        return cursor
+
+
+def open_target(kind, request):
+    """A target with an empty database, which is closed at the end of the test."""
+    fixture = request.getfixturevalue
+    if kind == "sqlite":
+        target = sqlite_target(fixture("tmp_path") / "test.db")
+    elif kind == "postgres":
+        target = postgres_target(fixture("server"), fixture("database"))
+        target.connection.prepare_threshold = None  # a prepared query fails after a column changes its type
+    else:
+        server, database = fixture("mysql"), fixture("mysql_database")
+        config = {**server.config(database), "ssl_mode": "disable"}  # loading CA certificates slows every run
+        target = Target("destination-mysql", config, MySQLConnection(server.connect(database)))
+    request.addfinalizer(target.connection.close)
+    return target
+
+
+def confirm(process, *messages):
+    """Sends messages to a running destination, and waits until it has stored them."""
+    process.stdin.write(lines([*messages, state("confirm")]))
+    process.stdin.flush()
+    while (message := json.loads(process.stdout.readline())) != state("confirm"):
+        assert message["type"] != "TRACE", message

@@ -11,10 +11,12 @@ import subprocess
 import sys
 import traceback
 
-from millrace_connectors import destination_postgres, destination_sqlite, source_mysql, source_postgres
+from millrace_connectors import (destination_mysql, destination_postgres, destination_sqlite, source_mysql,
+                                 source_postgres)
 
-MAINS = {"destination-postgres": destination_postgres.main, "destination-sqlite": destination_sqlite.main,
-         "source-mysql": source_mysql.main, "source-postgres": source_postgres.main}
+MAINS = {"destination-mysql": destination_mysql.main, "destination-postgres": destination_postgres.main,
+         "destination-sqlite": destination_sqlite.main, "source-mysql": source_mysql.main,
+         "source-postgres": source_postgres.main}
 
 
 def become(line):

@@ -87,7 +87,7 @@ def test_a_column_with_values_of_several_types_becomes_jsonb(target):
 
 def test_a_column_without_values_takes_the_type_of_the_first_ones(target):
     streams = [stream("append_dedup", key=("id", "shop"), properties={"paid": {"type": "boolean"}})]
-    target.write(record({"id": None}), streams=streams)
+    target.write(record({"id": None, "shop": None}), streams=streams)
     assert types(target) == {"id": "text", "shop": "text", "paid": "boolean"}
     target.write(record({"id": 7, "shop": "x", "paid": "no"}), streams=streams)
     assert types(target) == {"id": "numeric", "shop": "text", "paid": "text"}
@@ -135,6 +135,7 @@ def test_views_and_grants_outlive_an_overwrite(target):
 
 
 def test_a_table_that_changes_under_a_running_sync_is_looked_at_again(target):
+    target.config["verify_table"] = False
     process = target.start()
     process.stdin.write(lines([record({"id": 1, "n": 1})]))
     process.stdin.flush()

@@ -1,4 +1,6 @@
 """destination-postgres in a database that has publications, and its handling of permanent errors."""
+import random
+
 import destinations
 import pytest
 from destinations import complete, lines, record, stream
@@ -53,6 +55,25 @@ def test_a_schema_that_another_session_creates_at_the_same_time_is_a_transient_e
     assert b'"transient_error"' in process.communicate(timeout=60)[0]
 
 
-def test_records_without_their_key_are_reported(target):
-    [log] = target.write(record({"order_id": 1}), record({"order_id": 2}), streams=DEDUP).all("LOG")
-    assert log["level"] == "WARN" and "'id'" in log["message"]
+def test_a_value_that_does_not_fit_changes_only_its_own_column(target):
+    target.write(record({"id": 1, "day": "2026-01-01", "n": 1, "m": 1}), streams=DEDUP)
+    target.connection.execute("ALTER TABLE orders ALTER id TYPE bigint, ALTER day TYPE date USING day::date,"
+                              " ALTER n TYPE int, ALTER m TYPE int, ADD reviewed date")
+    target.write(record({"id": 1, "day": "", "n": 1.5, "m": 2}), streams=DEDUP)
+    assert '{"id":"x"}' in target.config_error(record({"id": "x"}), streams=DEDUP)
+    assert target.rows("SELECT id, day, n, m FROM orders") == [(1, "", 1.5, 2)]
+    types = ", ".join(f"pg_typeof({name})::text" for name in ("id", "day", "n", "m", "reviewed"))
+    assert target.rows(f"SELECT {types} FROM orders") == [("bigint", "text", "numeric", "integer", "date")]
+
+
+def test_a_numeric_key_that_the_user_changed_to_text_still_identifies_its_rows(target):
+    target.write(record({"id": 1, "n": 1}), streams=DEDUP)
+    target.connection.execute("ALTER TABLE orders ALTER id TYPE text")
+    target.write(record({"id": "1", "n": 2}), record({"id": 1, "n": 3}), streams=DEDUP)
+    assert target.rows("SELECT id, n FROM orders") == [("1", 3)]
+
+
+def test_an_oversized_key_is_named_with_its_table(target):
+    key = random.Random(1).randbytes(5000).hex()
+    message = target.config_error(record({"id": "a"}), record({"id": key}), streams=DEDUP)
+    assert key[:100] in message and '"orders"' in message
