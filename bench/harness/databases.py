@@ -51,7 +51,10 @@ def load(server: Any, role: str, definition: dict[str, Any], rows: int) -> dict[
     """Measures from the creation of a connector until it has confirmed `rows` records."""
     server.call("PUT", f"/v1/connectors/{role}", definition)
     started, peak = time.monotonic(), 0
-    while int((connector := server.call("GET", f"/v1/connectors/{role}"))["records"]) < rows:
+    while True:
+        connector = server.call("GET", f"/v1/connectors/{role}")
+        if int(connector["records"]) >= rows and not int(connector.get("lag") or 0):
+            break
         if connector["last_error"]:
             raise RuntimeError(f"{definition['type']} failed: {connector['last_error']}")
         peak = max([peak, *peak_kibibytes(server.process.pid)])
