@@ -37,7 +37,7 @@ def database(mysql):
 
 @pytest.fixture
 def millrace(tmp_path):
-    with ConnectorServer(tmp_path / "server", kinds=("source-mysql",)) as server:
+    with ConnectorServer(tmp_path / "server", kinds=("source-mysql", "destination-mysql")) as server:
         yield server
 
 
@@ -96,6 +96,9 @@ def test_streams_equal_their_tables_after_random_changes_and_kills(mysql, databa
         mysql.execute(database, "INSERT INTO keyless (id) VALUES (-1)")
         millrace.wait_for("in", lambda connector: connector["records"] != before, 3 * PATIENCE)
 
+    def rows_of(table):
+        return mysql.execute(database, f"SELECT id, n, note FROM {table} ORDER BY id")
+
     def are_equal():
         connector = millrace.connector("in")
         assert connector["state"] != "failed", connector
@@ -109,6 +112,8 @@ def test_streams_equal_their_tables_after_random_changes_and_kills(mysql, databa
             try:
                 if cycle == 0:
                     start_source(millrace, mysql.config(database))
+                    millrace.connect("out", "destination-mysql", mysql.config(database), stream="keyed",
+                                     target="copied", mode="append_dedup", primary_key=[["id"]])
                 for fault in chance.sample([kill_connector, kill_server, alter_table], 3):
                     wait_for_progress()
                     fault()
@@ -118,6 +123,8 @@ def test_streams_equal_their_tables_after_random_changes_and_kills(mysql, databa
         mysql.restart("immediate")
         mysql.execute(database, f"DELETE FROM keyed WHERE id = {6999 - cycle}")
         wait(are_equal, 3 * PATIENCE, lambda: (millrace.connector("in"), millrace.log_lines("in")[-20:]))
+        millrace.wait_for("out", lambda connector: connector.get("lag") in (0, "0"), 3 * PATIENCE)
+        wait(lambda: rows_of("copied") == rows_of("keyed"), what=lambda: millrace.connector("out"))
 
 
 def test_an_oversized_row_and_a_truncation_are_listed_as_problems(mysql, database, millrace):

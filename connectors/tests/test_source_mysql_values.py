@@ -1,8 +1,10 @@
 """source-mysql sends exact values, and the snapshot and the binary log agree on them."""
+import decimal
 import json
 import os
 import random
 
+import host
 from mysql_replica import Number, Replica, columns, long
 
 DIGITS = "12345678901234567890123456789012345.123456789012345678901234567890"
@@ -88,6 +90,26 @@ def test_values_are_exact(mysql, mysql_database):
     found = read_both_ways(mysql, mysql_database, cases)
     for kind, expected in cases.items():
         assert typed(found[kind][:len(expected) + 1]) == typed([*expected.values(), None]), kind
+
+
+def test_values_reach_destination_mysql_unchanged(mysql, mysql_database):
+    found = read_both_ways(mysql, mysql_database, COMMON)
+    source = Replica(mysql, mysql_database)
+    config = mysql.config(mysql.create_database())
+    messages = host.run("source-mysql", "read", **source.files()).stdout
+    messages = messages.replace(f',"namespace":"{mysql_database}"'.encode(), b"")
+    catalog = {"streams": [{"stream": {"name": "item", "json_schema": {}}, "sync_mode": "incremental",
+                            "destination_sync_mode": "append_dedup", "primary_key": [["id"]]}]}
+    assert host.run("destination-mysql", "write", stdin=messages, config=config, catalog=catalog).errors == []
+    for index, (kind, values) in enumerate(found.items()):
+        for row, stored in mysql.execute(config["database"], f"SELECT id, c{index} FROM item"):
+            if kind == "json" and stored is not None:
+                assert json.loads(stored, parse_float=Number) == values[row]
+            elif isinstance(values[row], Number):
+                assert decimal.Decimal(stored) == decimal.Decimal(values[row]), kind
+            else:
+                assert stored == values[row], kind
+    assert mysql.execute(config["database"], "SELECT count(*) FROM item") == source.execute("SELECT count(*) FROM item")
 
 
 def test_the_log_and_the_snapshot_agree_on_every_character_set(mysql, mysql_database):
