@@ -46,7 +46,7 @@ class Table:
 
     bookkeeping_types: tuple
     nearest = staticmethod(lambda value: value)  # what the database holds in place of a value
-    fold = staticmethod(str)  # names that are equal after it are the same for the database
+    fold = staticmethod(lambda name: name)  # names that are equal after it are the same for the database
     null: str | None = None  # the encoded form of NULL
     invalid_in_names = UNSTORABLE
     internal_columns: tuple = BOOKKEEPING

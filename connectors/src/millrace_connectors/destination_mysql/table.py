@@ -38,15 +38,17 @@ NO_SUCH_TABLE = 1146
 INVALID_VALUE_CODES = {1264, 1265, 1292, 1301, 1366, 1367, 1406, 1411, 1416, 3140}
 
 
-def fold(name: object) -> str:
+def fold(name: str) -> str:
     """MySQL compares column names without case, and some versions also without accents."""
-    decomposed = unicodedata.normalize("NFD", str(name))
+    decomposed = unicodedata.normalize("NFD", name)
     return "".join(part for part in decomposed if not unicodedata.combining(part)).casefold()
 
 
 def stored_key(text: str) -> str:
-    """Short keys are not hashed, so that ascending keys are inserted close to each other."""
-    return text if len(text) <= KEY_LENGTH_MAX else "#" + hashlib.sha256(text.encode()).hexdigest()
+    """Hashes only long keys. A length prefix sorts integers numerically, so that a load appends to the index."""
+    if len(text) + 2 > KEY_LENGTH_MAX:
+        return "#" + hashlib.sha256(text.encode()).hexdigest()
+    return f"{len(text):02x}{text}"
 
 
 class MySQLTable(Table):

@@ -131,7 +131,7 @@ class PostgresTable(Table):
         if (added := self.copy_or_stage(columns)) is not None:
             return added
         if self.state.rewrites_duplicates:
-            added = self.merge_staged(len(columns["_airbyte_raw_id"]), has_deletes=False, may_repeat_keys=True)
+            added = self.merge_staged(has_deletes=False, may_repeat_keys=True)
         else:
             names = ", ".join(map(quoted, columns))
             added = self.execute(
@@ -148,7 +148,7 @@ class PostgresTable(Table):
         # Keys that differ as JSON can be equal in the user's type, or after `nearest`.
         may_repeat_keys = any(map(self.has_user_type, self.key_columns())) or any(columns["_airbyte_meta"])
         added = self.copy_or_stage(columns)
-        return self.merge_staged(len(changes), None in generations, may_repeat_keys) if added is None else added
+        return self.merge_staged(None in generations, may_repeat_keys) if added is None else added
 
     def copy_or_stage(self, columns: dict) -> int | None:
         """Copies new rows straight to the table and returns their number, or fills the temporary table instead."""
@@ -181,32 +181,44 @@ class PostgresTable(Table):
                          f" AS SELECT {names} FROM {quoted(*self.current)} WITH NO DATA")
             self.batch_columns = list(self.columns.items())
 
-    def merge_staged(self, count: int, has_deletes: bool, may_repeat_keys: bool) -> int:
+    def merge_staged(self, has_deletes: bool, may_repeat_keys: bool) -> int:
         """From the temporary table to the stream's. Of rows with the same key the last one counts."""
         table, batch, key = quoted(*self.current), quoted(*self.batch), ", ".join(map(quoted, self.key_columns()))
-        names = ", ".join(map(quoted, self.written_columns))
         if may_repeat_keys:
             self.execute(f"DELETE FROM {batch} WHERE ctid = ANY (ARRAY(SELECT ctid FROM (SELECT ctid, row_number() OVER"
                          f" (PARTITION BY {key} ORDER BY ctid DESC) AS place FROM {batch}) ranked WHERE place > 1))")
         self.execute(f"ANALYZE {batch} ({key}, _airbyte_generation_id)")
         added = 0
-        for selected, same in self.key_conditions(self.batch):
-            if "IS NULL" in selected:
+        for selected, same, has_nulls in self.key_conditions(self.batch):
+            if has_nulls:
                 # Statistics may not show these nulls yet, and a nested loop without an index takes quadratic time.
                 self.execute(f"CREATE INDEX IF NOT EXISTS {quoted(self.batch[-1] + '_key')} ON {batch} ({key})")
             matches = f"{selected} AND {same} AND {IS_REPLACEABLE}"
             if has_deletes:
                 added -= self.execute(f"DELETE FROM {table} stored USING {batch} given WHERE {matches} AND {IS_DELETE}")
-            if self.update(self.current, self.batch, f"{matches} AND NOT {IS_DELETE}") == count:
-                break
-            added += self.execute(f"INSERT INTO {table} ({names}) SELECT {names} FROM {batch} given WHERE {selected}"
-                                  f" AND NOT {IS_DELETE} AND NOT EXISTS (SELECT FROM {table} stored WHERE {same})")
+            added += self.upsert(f"{selected} AND NOT {IS_DELETE}", same, has_nulls)
+        return added
+
+    def upsert(self, selected: str, same: str, has_nulls: bool) -> int:
+        """Writes the selected rows of the temporary table, and returns how many are new."""
+        table, names = quoted(*self.current), list(map(quoted, self.written_columns))
+        rows = f"FROM {quoted(*self.batch)} given WHERE {selected}"
+        insert = f"INSERT INTO {table} AS stored ({', '.join(names)}) SELECT {', '.join(names)} {rows}"
+        # Unlike NOT EXISTS, a scalar subquery is not planned as a join that reads the whole table for each batch.
+        is_new = f"(SELECT 1 FROM {table} stored WHERE {same}) IS NULL"
+        if has_nulls and self.connection.info.server_version < 150000:  # nulls never conflict
+            self.update(self.current, self.batch, f"{selected} AND {same} AND {IS_REPLACEABLE}")
+            return self.execute(f"{insert} AND {is_new}")
+        [(added,)] = self.query(f"SELECT count(*) {rows} AND {is_new}")
+        self.execute(f"{insert} ON CONFLICT ({', '.join(map(quoted, self.key_columns()))}) DO UPDATE SET"
+                     f" {', '.join(f'{name} = excluded.{name}' for name in names)}"
+                     f" WHERE {IS_REPLACEABLE.replace('given.', 'excluded.')}")
         return added
 
     def key_conditions(self, source: tuple):
         """For each pattern of nulls in the keys of `source`, yields the conditions that select and that join its rows.
 
-        IS NOT DISTINCT FROM would be simpler, but cannot use an index.
+        The third value says whether the pattern has a null. IS NOT DISTINCT FROM cannot use an index.
         """
         key = list(map(quoted, self.key_columns()))
         tests = ", ".join(f"{name} IS NULL" for name in key)
@@ -214,15 +226,14 @@ class PostgresTable(Table):
             pattern = list(zip(key, nulls))
             yield (" AND ".join(f"given.{name} IS {'NULL' if is_null else 'NOT NULL'}" for name, is_null in pattern),
                    " AND ".join(f"stored.{name} " + ("IS NULL" if is_null else f"= given.{name}")
-                                for name, is_null in pattern))
+                                for name, is_null in pattern), any(nulls))
 
-    def update(self, table: tuple, source: tuple, condition: str) -> int:
+    def update(self, table: tuple, source: tuple, condition: str) -> None:
         values = ", ".join(f"{name} = given.{name}" for name in map(quoted, self.written_columns))
-        return self.execute(
-            f"UPDATE {quoted(*table)} stored SET {values} FROM {quoted(*source)} given WHERE {condition}")
+        self.execute(f"UPDATE {quoted(*table)} stored SET {values} FROM {quoted(*source)} given WHERE {condition}")
 
     def move_matching_rows(self) -> None:
-        for selected, same in self.key_conditions(self.next):
+        for selected, same, _ in self.key_conditions(self.next):
             self.update(self.target, self.next, f"{selected} AND {same}")
             self.execute(f"DELETE FROM {quoted(*self.next)} given USING {quoted(*self.target)} stored"
                          f" WHERE {selected} AND {same}")
