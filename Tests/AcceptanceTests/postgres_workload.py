@@ -194,6 +194,8 @@ class Workload:
         if expectation:
             wait(lambda: any(expectation.cause in line and f'"{expectation.table}"' in line
                              for line in self.log()[self.log_start:]), what=lambda: (expectation, self.diagnosis()))
+            if expectation.cause == "The key of":
+                return self.verify_missing_key(expectation.table)
         # The first marker may arrive as part of a copy. The second one follows all changes made during that copy.
         self.wait_until_delivered()
         self.wait_until_delivered()
@@ -206,6 +208,13 @@ class Workload:
             assert not missing or tolerates == "any difference", (table, missing, extra, self.diagnosis())
             assert not extra or tolerates != "nothing", (table, extra, self.diagnosis())
             self.needs_refresh |= expected != found
+
+    def verify_missing_key(self, table):
+        """The destination must fail at the first record that has the renamed key."""
+        self.counter += 1
+        self.source.execute(f"INSERT INTO {table} ({self.columns[table]['id']}) VALUES ('-{self.counter}')")
+        assert "'primary_key'" in self.server.wait_for(f"{self.name}-{table}", "failed")["last_error"]["message"]
+        self.needs_refresh = True
 
     # The application
 
