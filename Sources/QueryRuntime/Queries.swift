@@ -4,6 +4,7 @@
 // A run gets its steps from a `StepSource`, has a SQL worker evaluate them, and commits them like a source connector.
 import EngineCore
 import NIOCore
+import Synchronization
 import Wire
 
 /// Thread-safe. Every method replies on the executor that it is given.
@@ -14,6 +15,8 @@ package final class Queries: Sendable {
   package typealias Adoption =
     @Sendable (ContinuousQuery, any Executor, _ then: @escaping @Sendable () -> Void) -> Void
   let adoptReplacement: Adoption
+  /// While this is set, no step is committed, because quotas do not include all states yet.
+  let isMeasuringStates = Atomic(false)
 
   package var engine: Engine { services.engine }
   package var runner: any ContinuousRunner { services.runner }
@@ -49,6 +52,27 @@ package final class Queries: Sendable {
       summaries(of: queries, on: executor) { _ in then() }
     }
     placement.start()
+  }
+
+  /// Like `start`, but if tokens have quotas, waits up to ten seconds until the size of every state is known.
+  package func startAndMeasureStates() async {
+    let hasQuotas = engine.tokens(prefix: "", after: nil, limit: .max).contains {
+      $0.spec.limits[.storedBytes] != nil
+    }
+    guard hasQuotas, !engine.isClustered else { return start() }
+    isMeasuringStates.store(true, ordering: .releasing)
+    defer { isMeasuringStates.store(false, ordering: .releasing) }
+    start()
+    let (all, deadline) = (engine.allQueries, services.clock.monotonic + .seconds(10))
+    while services.clock.monotonic < deadline,
+      let loading = all.first(where: { placement.status(of: $0)?.isLoading ?? true })
+    {
+      await withCheckedContinuation { continuation in
+        loading.journal.executor.execute {
+          loading.journal.executor.schedule(after: .milliseconds(5)) { continuation.resume() }
+        }
+      }
+    }
   }
 
   /// Stops all runs, and returns once their positions are stored.

@@ -68,6 +68,13 @@ struct QueryFailure: Error, Equatable {
         + "then use :reset to start over with the new stream.", remedy: .reset)
   }
 
+  /// Skipping would keep deleted rows, while a reset loses nothing of that view.
+  static func missedChanges(of view: String) -> QueryFailure {
+    QueryFailure(
+      message: "Changes of the view \"\(view)\" were trimmed before they were read. Use :reset to "
+        + "start over with its current rows.", remedy: .reset, skip: .gap)
+  }
+
   static func deletedDeadLetters(_ stream: String) -> QueryFailure {
     QueryFailure(
       message: "The dead-letter stream \"\(stream)\" was deleted or has expired. Create it again, "

@@ -157,7 +157,7 @@ package final class QueryPlacement: Sendable {
   private func position(of query: ContinuousQuery, _ status: QueryStatus) -> UpstreamPosition? {
     guard let tables = status.position?.tables.prefix(query.currentInputs.count),
       tables.allSatisfy({ $0.seed == nil }),
-      status.planner != nil || status.state.isStale
+      status.planner?.hasPendingOutput == false || status.state.isStale
     else { return nil }
     var report = UpstreamPosition(offsets: tables.map(\.offsets))
     let shards = query.spec.inputs.map { engine.stream(of: $0.stream)?.shards ?? [] }

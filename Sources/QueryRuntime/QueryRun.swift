@@ -63,6 +63,7 @@ final class QueryRun {
   private let services: QueryServices
   private let readRows: StepSource.RowsReader
   private let executor: any Executor
+  private let pacer: ViewPacer
   private var phase = Phase.opening
   private var wantsSteps = false
   private var log: Log?
@@ -75,6 +76,8 @@ final class QueryRun {
   /// The stream that had the dead-letter stream's name when the run claimed its targets.
   private var claimedDeadLetters: ConnectorSpec.Use?
   private var lastStepBytes = 0
+  /// Whether the last step was far from full, so that it has left no backlog.
+  private var isSmallStep = false
   /// The number of records that the last step added to the tables of `latest` joins.
   private(set) var lastLookupRecords = 0
   private var keylessShard = 0
@@ -91,6 +94,15 @@ final class QueryRun {
     self.readRows = readRows
     executor = query.journal.executor
     stepBytes = services.tuning.stepBytes
+    pacer = ViewPacer(query, services)
+    pacer.resumed = { [weak self] in self?.proceed() }
+  }
+
+  /// Returns whether the read has started a step that was being put off.
+  func noteRead() -> Bool {
+    let wasPausing = pacer.isPausing
+    pacer.noteRead()
+    return wasPausing && phase != .idle
   }
 
   /// Whether the state is loaded.
@@ -237,22 +249,11 @@ final class QueryRun {
     }
   }
 
-  /// Warns about aggregates and lookups that take the changes of a view or table for events.
-  private func checkChangeData() {
-    guard let known = plan else { return }
-    for (input, bound) in zip(known.inputs, query.spec.inputs)
-    where !input.isTable && (query.kind == .view || input.role == .latest)
-      && engine.stream(of: bound.stream)?.view == nil
-      && Pipeline(engine: engine).carriesChanges(bound.stream)
-    {
-      plan?.warnings.append(input.undeclaredTableWarning("has the changes of a view or table"))
-    }
-  }
-
   private func ready(_ stored: QueryProgress) {
     var progress = stored
     progress.input = settings.position(of: query, continuing: stored.input, engine)
-    checkChangeData()
+    let warnings = Pipeline(engine: engine).warnings(about: plan?.inputs ?? [], of: query)
+    plan?.warnings += warnings
     let shards = query.spec.inputs.map(\.start.count)
     guard plan?.inputs.map(\.stream) == query.spec.inputs.map(\.stream.name),
       progress.input.tables.map(\.offsets.count) == shards
@@ -308,6 +309,7 @@ final class QueryRun {
   private func proceed() {
     guard phase == .idle, let progress else { return }
     guard wantsSteps else { return source.take()?.stop() ?? () }
+    guard !pacer.isPausing else { return }
     do throws(QueryFailure) {
       if source == nil { source = try makeSource(at: progress.input) }
       if let gone = watchedOutputs.first(where: \.shard.isRemoved) { throw gone.failure }
@@ -316,12 +318,17 @@ final class QueryRun {
     }
     phase = .reading
     source?.skipsGaps = skip == .gap
+    source?.replaysChanges = query.kind == .query && progress.generation > 0
     let share = engine.sharedBudget(of: query)?.stepBytes ?? .max
     source?.stepBytes = min(stepBytes, max(share, services.tuning.smallStepBytes))
     source?.next(isForced: progress.state.sweep != nil) { [weak self] event in
       guard let self else { return }
       switch event {
       case .step(let step): evaluate(step, after: progress)
+      case .failed(.trimmed(let stream, _, _))
+      where query.kind == .view && plan?.inputs[0].isTable == true
+        && engine.stream(named: stream)?.view != nil:
+        fail(.missedChanges(of: stream))
       case .failed(let failure): fail(QueryFailure(failure))
       case .caughtUp:
         (phase, skip) = (.idle, nil)
@@ -389,8 +396,9 @@ final class QueryRun {
   private func evaluate(_ planned: ContinuousStep, after progress: QueryProgress) {
     phase = .evaluating
     var step = planned
+    isSmallStep = step.batches.reduce(0) { $0 + $1.records.chunk.byteCount } < stepBytes / 16
     step.skipsFailedWindow = skip == .window
-    if query.kind == .query, plan?.usesEventTime == false, query.spec.inputs[0].start.count > 1 {
+    if query.kind == .query, plan?.usesEventTime == false {
       step.outputTime = Pipeline(engine: engine).downstreamTime(of: query)
     }
     reportIfCaughtUp()
@@ -409,10 +417,17 @@ final class QueryRun {
     }
     loader?.session?.step(
       step,
-      reply: resume { run, result in
-        guard let budget = run.engine.sharedBudget(of: run.query) else { return commit(result) }
-        budget.whenMeasured(on: run.executor) { commit(result) }
-      })
+      reply: resume { run, result in run.whenQuotasAreKnown { commit(result) } })
+  }
+
+  private func whenQuotasAreKnown(_ then: @escaping @Sendable () -> Void) {
+    guard services.owner.queries?.isMeasuringStates.load(ordering: .acquiring) != true else {
+      let retry = resume { (run, _: Void) in run.whenQuotasAreKnown(then) }
+      executor.schedule(after: .milliseconds(10)) { retry(()) }
+      return
+    }
+    guard let budget = engine.sharedBudget(of: query) else { return then() }
+    budget.whenMeasured(on: executor, then: then)
   }
 
   private func commit(
@@ -533,6 +548,7 @@ final class QueryRun {
     // A step that wrote nothing does not show that a quota has room.
     if lastStepBytes > 0 { stepBytes = min(2 * stepBytes, services.tuning.stepBytes) }
     if !skips.isEmpty, skip != .gap { skip = nil }
+    if isSmallStep, !result.hasMore, caughtUp == nil { pacer.stepped(records: counts.recordsIn) }
     skips.forEach(skipped)
     stepped(result, counts)
     changed()

@@ -33,6 +33,8 @@ package final class QueryRunner {
   /// The number of consecutive runs that ended with a temporary error.
   private var retries = 0
   private var retryTimer: ScheduledJob?
+  /// Set while reads wait briefly for a step that the view had put off.
+  private var readHold: ScheduledJob?
   private var isAdopting = false
   private var lastSkip: String?
   private var lastRejection: String?
@@ -78,6 +80,8 @@ package final class QueryRunner {
   func update(to now: ContinuousQuery) {
     let isReset = now.spec.generation != query.spec.generation
     let isChanged = now.spec.settings != query.spec.settings
+    let rejections = (status.recentRejections, lastRejection)
+    let isSwitch = now.statementNumber != query.statementNumber && !isReset
     // The tails of waiting reads belong to the inputs of the previous statement.
     if now.statementNumber != query.statementNumber { reads.failAll(Self.statementChanged) }
     query = now
@@ -87,6 +91,8 @@ package final class QueryRunner {
     }
     (status, failure, setback, skip, retries) = (QueryStatus(), nil, nil, nil, 0)
     (lastSkip, lastRejection) = (nil, nil)
+    // The new statement may have rejected records while it was being built.
+    if isSwitch { (status.recentRejections, lastRejection) = rejections }
     standby.take()?.close()
     start()
   }
@@ -207,6 +213,7 @@ package final class QueryRunner {
 
   private func stepped(_ result: StepResult, _ counts: QueryCounts) {
     (retries, setback) = (0, nil)
+    readHold.take()?.cancel()
     status.fields.merge(result.fields)
     // A large lookup table must not hide that the source's records are rejected.
     status.recentRejections.add(
@@ -265,6 +272,13 @@ package final class QueryRunner {
 
   func read(_ read: RowReads.Read) {
     reads.add(read)
+    if run?.noteRead() == true {
+      let release = executor.confine { [weak self] (_: Void) in
+        self?.readHold = nil
+        self?.serveReads()
+      }
+      readHold = executor.schedule(after: .milliseconds(250)) { release(()) }
+    }
     serveReads()
   }
 
@@ -280,6 +294,7 @@ package final class QueryRunner {
   }
 
   private func serveReads() {
+    guard readHold == nil else { return }
     let (stop, state) = (standstill, status.state)
     if let session = run?.readableSession, let position = run?.progress?.input {
       let isCurrent = run?.hasStepped == true || stop != nil

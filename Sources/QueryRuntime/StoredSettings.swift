@@ -138,7 +138,7 @@ extension ContinuousQuery {
   package var statementNumber: Int64 { spec.settings["storage"]?["statement"]?.asInteger ?? 0 }
 
   /// The stream of each current input, or nil for a lookup table, whose changes produce no results.
-  var drivingInputs: [ConnectorSpec.Use?] {
+  package var drivingInputs: [ConnectorSpec.Use?] {
     let joins = (spec.settings["join"]?.asObject ?? [:]).map { $1["latest"] == true }
     let isLookup = Array(repeating: false, count: max(0, currentInputs.count - joins.count)) + joins
     return zip(currentInputs, isLookup).map { $1 ? nil : $0.stream }

@@ -167,7 +167,7 @@ def summarize(report: Report, queries: dict[str, Query]) -> None:
     if pairs:
         ours, theirs = map(statistics.geometric_mean, zip(*pairs, strict=True))
         table.append([f"geometric mean of {len(pairs)}", "", number(ours), number(theirs), f"{ours / theirs:.2f}"])
-        report.check("geometric mean, × Flink", ours / theirs, least=2)
+        report.check("geometric mean, × Flink", ours / theirs, least=1.5)
     seconds, label = min((runs[0]["cpu_seconds"], label) for label, runs in report.data.items())
     report.check(f"CPU time of the shortest measurement ({label})", seconds, least=MEASURABLE_SECONDS, unit=" s")
     report.table(

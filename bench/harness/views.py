@@ -26,7 +26,7 @@ STATEMENT = "SELECT user, count(*) AS n, sum(total) AS spent FROM orders GROUP B
 FANOUT_VIEWS = 100
 FANOUT_APPENDS = int(os.environ.get("VIEW_FANOUT_APPENDS", "100"))
 FANOUT_PAUSE_SECONDS = 0.25
-"""Long enough for every view to process an append before the next one, so that appends do not share a step."""
+"""Long enough for every view to process an append before the next one. Unwatched views still combine appends."""
 CLUSTER_WAIT_SECONDS = 600
 
 

@@ -1,11 +1,11 @@
-// `millrace queries update` and `millrace views update`.
+// `millrace queries change` and `millrace views change`.
 import ArgumentParser
 import Wire
 
 struct QueriesUpdate: ClientCommand {
   static let configuration = CommandConfiguration(
-    commandName: "update", abstract: "Change the settings of a query, and keep its state.",
-    discussion: ExitCodes.help)
+    commandName: "change", abstract: "Change the settings of a query, and keep its state.",
+    discussion: ExitCodes.help, aliases: ["update"])
 
   @OptionGroup var update: ContinuousUpdate
   @OptionGroup var watermark: WatermarkFlags
@@ -20,14 +20,16 @@ struct QueriesUpdate: ClientCommand {
 
 struct ViewsUpdate: ClientCommand {
   static let configuration = CommandConfiguration(
-    commandName: "update", abstract: "Change the settings of a view, or replace its statement.",
-    discussion: ExitCodes.help)
+    commandName: "change", abstract: "Change the settings of a view, or replace its statement.",
+    discussion: ExitCodes.help, aliases: ["update"])
 
   @OptionGroup var update: ContinuousUpdate
   @Option(help: ArgumentHelp("The new statement. It needs --rebuild.", valueName: "SQL")) var sql:
     String?
   @Flag(help: "Build a new state beside the current one, and switch when it has caught up.")
   var rebuild = false
+  @Flag(help: "Rebuild even if other queries or views mention a column that is removed.")
+  var force = false
   @OptionGroup var flags: ViewFlags
   @OptionGroup var response: ResponseOptions
 
@@ -36,7 +38,7 @@ struct ViewsUpdate: ClientCommand {
     if let sql { fields["sql"] = .string(sql) }
     do throws(CommandError) {
       try response.show(
-        update.request(ViewKind.self, fields, query: rebuild ? "?rebuild=true" : ""))
+        update.request(ViewKind.self, fields, query: rebuild ? "?rebuild=true&force=\(force)" : ""))
     } catch {
       throw sql.map { error.pointing(into: ["sql": $0]) } ?? error
     }

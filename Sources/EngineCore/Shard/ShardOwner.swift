@@ -38,6 +38,7 @@ package final class ShardOwner: LogClient, StoppableOwner {
   /// Sorted by the end of their offsets.
   private var waiters: [Waiter] = []
   private let followers: Followers
+  package var hasFollowers: Bool { !followers.isEmpty }
   /// The callers that wait for the trim in flight.
   private var trimmers: [Trimmer] = []
   /// The callers that arrived later. They need a new trim, because the result of an earlier one confirms nothing for

@@ -107,6 +107,15 @@ private struct QueryProblemBuilder {
     let outputs = query.streamReferences.filter { $0.access == .write }
     // No reset helps once a view has taken the name of an output.
     let isDisplaced = outputs.contains { engine.stream(named: $0.name)?.view != nil }
+    if query.spec.settings["replacement"] != nil,
+      [.replace, .raiseLimit, .skip].contains(status.remedy)
+    {
+      return (
+        "If the pending statement is the cause, cancel it with \(command("change", " --rebuild")). "
+          + "To abandon the current statement instead, run \(command("reset")).",
+        .cancelRebuild(of: query)
+      )
+    }
     switch isDisplaced ? .replace : status.remedy {
     case nil, .retry:
       if let pausedLookup { return (pausedLookup.nextStep, pausedLookup.action) }
@@ -168,12 +177,26 @@ private struct QueryProblemBuilder {
     let joined = query.spec.inputs.dropFirst(query.kind == .view ? 0 : 1).compactMap {
       engine.stream(of: $0.stream)?.view
     }
-    guard let view = joined.first(where: \.spec.isPaused) else { return nil }
+    guard let view = joined.first(where: \.spec.isPaused) else { return pausedUpstream }
     var problem = problem(
       .queryInputPaused, .warning,
       "The \(noun) reads the view \(view.name), which is paused, so it uses outdated rows.",
       next: "Resume that view with `millrace views resume \(view.name)`.")
     problem.action = .resume(.view, view.name)
+    return problem
+  }
+
+  private var pausedUpstream: HealthProblem? {
+    guard query.spec.settings["time"] != nil,
+      let paused = Pipeline(engine: engine).upstream(of: query.drivingInputs).first(
+        where: \.spec.isPaused)
+    else { return nil }
+    var problem = problem(
+      .queryInputPaused, .warning,
+      "The \(paused.kind.rawValue) \(paused.name), which feeds this \(noun), is paused. Windows "
+        + "and intervals stay open while it has unprocessed records.",
+      next: "Run `millrace \(paused.kind.collection) resume \(paused.name)`.")
+    problem.action = .resume(paused.resourceKind, paused.name)
     return problem
   }
 
@@ -203,7 +226,7 @@ private struct QueryProblemBuilder {
       next:
         "See the last reason with \(command("show")). Then correct the producer, or "
         + (isLate
-          ? "run \(command("update", " --lateness DURATION"))."
+          ? "run \(command("change", " --lateness DURATION"))."
           : "use a statement that accepts these records."))
   }
 }

@@ -26,9 +26,14 @@ struct StepPlanner {
   /// The first step runs even without records, because only its result tells what the state is waiting for.
   private var hasMore = true
   private(set) var nextClose: Int64?
+  private var earliestOpen: Int64?
+  /// When the first group expires, and when the next step for expired groups may run.
+  private(set) var firstExpiry: Int64?
   private var nextExpiry: Int64?
+  /// Whether the results of the records that were taken in are incomplete, as after a change of statement.
+  private(set) var hasPendingOutput = false
   private var rotation = 0
-  /// The highest watermark that upstream queries allow.
+  /// The highest watermark, or time of expiry, that upstream queries allow.
   var watermarkLimit = Int64.max
   /// How far the event time of a result can be behind the watermark that completes it.
   private let resultDelay: Int64
@@ -59,7 +64,7 @@ struct StepPlanner {
       case .calendar(let size, _): Self.longestLength(of: size)
       case nil:
         definition.joins.reduce(0) {
-          if case .interval(_, let after) = $1.kind { max($0, after) } else { $0 }
+          if case .interval(let before, let after) = $1.kind { $0 + before + after } else { $0 }
         }
       }
     watermarks = WatermarkTracker(
@@ -129,7 +134,8 @@ struct StepPlanner {
     guard !usesEventTime else {
       guard let watermark = unlimitedWatermark(tails, now: now) ?? nextClose.map({ _ in .min })
       else { return }
-      return report.horizon = min(watermark, nextClose ?? .max).subtractingClamped(resultDelay)
+      let earliest = min(watermark, nextClose ?? .max).subtractingClamped(resultDelay)
+      return report.horizon = min(earliest, earliestOpen ?? .max)
     }
     for (number, shard) in driving.enumerated() where finalTails[shard] == nil {
       let time = position.tables[shard.input].highestTimes[shard.shard]
@@ -152,11 +158,14 @@ struct StepPlanner {
     let watermark =
       advances ? unlimitedWatermark(tails, now: now).map { min($0, watermarkLimit) } : applied
     let closes = watermark != applied && nextClose.map { $0 <= watermark ?? .min } == true
-    let expires = nextExpiry.map { $0 <= now.wall.milliseconds } == true
+    let expires =
+      nextExpiry.map { $0 <= now.wall.milliseconds } == true
+      && firstExpiry ?? .min <= watermarkLimit
     guard !batches.isEmpty || isForced || hasMore || closes || expires else { return nil }
     var step = ContinuousStep(
       batches: batches, watermarkMilliseconds: watermark, nowMilliseconds: now.wall.milliseconds)
     if !position.hasReached(tails) { step.expiryMilliseconds = completeUntil }
+    step.expiryMilliseconds = min(step.expiryMilliseconds, watermarkLimit)
     return step
   }
 
@@ -195,6 +204,8 @@ struct StepPlanner {
     position.watermarkMilliseconds = watermarks.applied
     hasMore = result.hasMore
     nextClose = result.nextCloseMilliseconds
+    (earliestOpen, firstExpiry) = (result.earliestOpenMilliseconds, result.nextExpiryMilliseconds)
+    hasPendingOutput = hasMore && records == 0 && !usesEventTime
     nextExpiry = result.nextExpiryMilliseconds.map {
       max($0, step.nowMilliseconds + Self.expiryIntervalMilliseconds)
     }
@@ -203,8 +214,10 @@ struct StepPlanner {
 
   /// Records that a page of a view's rows has been taken in. The view's changes are read from the first page's offset
   /// on, so they also bring the rows of later pages up to date.
-  mutating func seeded(_ input: Int, with page: ViewRows) {
-    if position.tables[input].seed?.after == nil { position.tables[input].offsets = [page.changes] }
+  mutating func seeded(_ input: Int, with page: ViewRows, keepsOffsets: Bool = false) {
+    if !keepsOffsets, position.tables[input].seed?.after == nil {
+      position.tables[input].offsets = [page.changes]
+    }
     position.tables[input].seed =
       page.hasMore ? InputPosition.Seed(after: page.rows.last?.key) : nil
   }

@@ -49,6 +49,8 @@ package final class StepSource {
   /// Whether to skip trimmed records instead of failing. Each such range is added to `skipped`.
   var skipsGaps = false
   var skipped: [InputFailure] = []
+  /// Whether to read all retained changes of a view after its rows, for the deletes that an earlier generation missed.
+  var replaysChanges = false
   /// The approximate size of the input of the next step.
   var stepBytes: Int
   /// A warning for each joined view that was paused or had failed when a step last used it, by name.
@@ -61,7 +63,7 @@ package final class StepSource {
   private let endsAtTails: Bool
   private let feed: InputFeed
   private(set) var planner: StepPlanner
-  /// Nil unless event time comes from the records, because the time of an append is never late.
+  /// Set for `keep` and for `time`. Other windows need none, because the time of an append is never late.
   private var gate: WatermarkGate?
   private var isStarted = false
   private var isStopped = false
@@ -92,11 +94,10 @@ package final class StepSource {
     feed = InputFeed(engine: engine, on: executor)
     planner = StepPlanner(
       definition, plan, at: position, isBounded: endsAtTails, now: clock.monotonic)
-    guard definition.time != nil, !endsAtTails else { return }
+    guard definition.time != nil || definition.keepMilliseconds != nil, !endsAtTails else { return }
     gate = WatermarkGate(
       zip(streams, plan.inputs).map { $1.role == .latest ? nil : $0 },
-      idleMilliseconds: definition.idleMilliseconds,
-      services: services, on: executor)
+      definition, services: services, on: executor)
     gate?.changed = { [weak self] in self?.awake() }
   }
 
@@ -139,7 +140,9 @@ package final class StepSource {
       // A step can end before the page does.
       page.hasMore = page.hasMore || records < page.rows.count
       page.rows.removeLast(page.rows.count - records)
-      if records > 0 || !page.hasMore { planner.seeded(input, with: page) }
+      if records > 0 || !page.hasMore {
+        planner.seeded(input, with: page, keepsOffsets: replaysChanges && input == 0)
+      }
       return records
     }
     for batch in step.batches {

@@ -3,10 +3,12 @@ import EngineCore
 import Wire
 
 /// The catalog rejects cycles, but two nodes can each add a part of one, so every walk is bounded.
-struct Pipeline {
+package struct Pipeline {
   private static let depthMax = 32
 
-  let engine: Engine
+  private let engine: Engine
+
+  package init(engine: Engine) { self.engine = engine }
 
   private func writers(of use: ConnectorSpec.Use) -> [ContinuousQuery] {
     guard let stream = engine.stream(of: use) else { return [] }
@@ -14,7 +16,7 @@ struct Pipeline {
   }
 
   /// The queries and views whose results reach `streams`, each after those that feed it.
-  func upstream(of streams: [ConnectorSpec.Use?]) -> [ContinuousQuery] {
+  package func upstream(of streams: [ConnectorSpec.Use?]) -> [ContinuousQuery] {
     var (found, seen) = ([ContinuousQuery](), Set<UInt64>())
     func visit(_ streams: [ConnectorSpec.Use?]) {
       for writer in streams.compactMap({ $0 }).flatMap(writers)
@@ -27,17 +29,40 @@ struct Pipeline {
     return found
   }
 
-  /// Whether no query merges shards or streams on the way to `stream`, unless a window or join sorts them again.
-  func keepsOrder(upTo stream: ConnectorSpec.Use, depth: Int = 0) -> Bool {
+  /// Whether ordered input reaches `stream` in the order of `time`. Merged shards and streams, joins and overlapping
+  /// windows can produce earlier results after later ones.
+  func keepsOrder(upTo stream: ConnectorSpec.Use, of time: String, depth: Int = 0) -> Bool {
     let writers = writers(of: stream)
     guard writers.count == 1, depth < Self.depthMax else { return writers.isEmpty }
-    let source = writers[0].spec.inputs[0]
-    return writers[0].usesEventTime
-      || source.start.count == 1 && keepsOrder(upTo: source.stream, depth: depth + 1)
+    let (settings, source) = (writers[0].spec.settings, writers[0].spec.inputs[0])
+    guard writers[0].usesEventTime else {
+      return source.start.count == 1 && keepsOrder(upTo: source.stream, of: time, depth: depth + 1)
+    }
+    guard let window = settings["window"] else { return false }
+    if window["size"] != nil, window["every"] == nil { return true }
+    // Windows are written in the order of their ends.
+    func words(_ text: String) -> [Substring] {
+      text.lowercased().split { !$0.isLetter && !$0.isNumber && !":_".contains($0) }
+    }
+    return words(settings["sql"]?.asString ?? "").firstRange(of: words(":end AS \(time)")) != nil
+  }
+
+  /// Warns about incomplete tables, and about aggregates and lookups that take the changes of a table for events.
+  func warnings(about inputs: [ContinuousPlan.Input], of query: ContinuousQuery) -> [String] {
+    zip(inputs, query.spec.inputs).compactMap { input, bound in
+      guard engine.stream(of: bound.stream)?.view == nil else { return nil }
+      guard input.isTable else {
+        return (query.kind == .view || input.role == .latest) && carriesChanges(bound.stream)
+          ? input.undeclaredTableWarning("has the changes of a view or table") : nil
+      }
+      guard bound.start.contains(where: { $0 > .zero }) else { return nil }
+      return "The first records of the table \(input.table) were trimmed or precede `start`, so "
+        + "rows that have not changed since then are missing, unless its source sends them again."
+    }
   }
 
   /// Whether queries fill `stream` with the changes of a view or table.
-  func carriesChanges(_ stream: ConnectorSpec.Use) -> Bool {
+  private func carriesChanges(_ stream: ConnectorSpec.Use) -> Bool {
     upstream(of: [stream]).contains { query in
       query.kind == .view
         || query.spec.settings["tables"]?.asTexts?.contains(query.spec.inputs[0].stream.name)

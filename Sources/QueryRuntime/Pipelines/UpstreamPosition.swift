@@ -19,20 +19,23 @@ struct UpstreamPosition: Sendable {
     zip(offsets, tails).allSatisfy { zip($0, $1).allSatisfy(>=) }
   }
 
-  /// Lowers a reader's watermark by the distance between the shards that this query merges. A distance, unlike a
-  /// time, cannot stall a reader whose times a later query has converted.
-  func limit(_ watermark: Int64, idleMilliseconds idle: Int64?) -> Int64 {
+  /// Lowers a reader's watermark to what the queries that feed it allow. Merged shards lower it by at most their
+  /// distance, so that they cannot stall a reader whose times a later query has converted.
+  static func limit(_ watermark: Int64, of reader: ContinuousDefinition, behind positions: [Self])
+    -> Int64
+  {
+    let (idle, shards) = (reader.idleMilliseconds, positions.flatMap(\.shards))
+    let limit = positions.compactMap(\.horizon).reduce(watermark, min)
     let emptyIdle = idle ?? ContinuousDefinition.producerIdleMilliseconds
     let active = shards.filter {
       $0.silenceMilliseconds < ($0.time == nil ? emptyIdle : idle ?? .max)
     }
-    guard let highest = shards.compactMap(\.time).max(), !active.isEmpty else {
-      return min(watermark, horizon ?? .max)
-    }
+    guard let highest = shards.compactMap(\.time).max(), !active.isEmpty else { return limit }
     guard let lowest = active.min(by: { $0.time ?? .min < $1.time ?? .min })?.time else {
       return .min
     }
-    return watermark.subtractingClamped(highest.subtractingClamped(lowest))
+    let shifted = watermark.subtractingClamped(highest.subtractingClamped(lowest))
+    return min(limit, max(shifted, lowest.subtractingClamped(reader.latenessMilliseconds)))
   }
 
   var document: JSONValue {

@@ -4,6 +4,7 @@ import Wire
 
 /// When a window is due, the gate waits until the upstream queries have processed their present input, and then until
 /// this query has read the results. Pausing, slowing or merging upstream therefore makes no record late.
+/// For a view with `keep`, the watermark is the wall-clock time up to which groups may expire.
 ///
 /// Confined to one executor.
 final class WatermarkGate {
@@ -19,7 +20,7 @@ final class WatermarkGate {
   /// Called when a wait has ended.
   var changed: () -> Void = {}
   private let streams: [Stream?]
-  private let idleMilliseconds: Int64?
+  private let definition: ContinuousDefinition
   private let services: QueryServices
   private let executor: any Executor
   private var phase = Phase.idle
@@ -28,28 +29,34 @@ final class WatermarkGate {
 
   /// - Parameter streams: The stream of each input that drives the watermark.
   init(
-    _ streams: [Stream?], idleMilliseconds: Int64?, services: QueryServices,
+    _ streams: [Stream?], _ definition: ContinuousDefinition, services: QueryServices,
     on executor: any Executor
   ) {
-    (self.streams, self.idleMilliseconds, self.services, self.executor) = (
-      streams, idleMilliseconds, services, executor
+    (self.streams, self.definition, self.services, self.executor) = (
+      streams, definition, services, executor
     )
   }
 
+  private var isForKeep: Bool { definition.time == nil }
   var isWaiting: Bool { if case .waiting = phase { true } else { false } }
 
   /// Returns the highest watermark for the next step, and starts a wait if that keeps a window from closing.
   func limit(for planner: StepPlanner, _ tails: [[Offset]], now: StepPlanner.Now) -> Int64 {
     let (pipeline, uses) = (Pipeline(engine: services.engine), streams.map { $0?.use })
     let upstream = pipeline.upstream(of: uses)
-    let wanted = planner.unlimitedWatermark(tails, now: now) ?? .min
+    let wanted =
+      isForKeep ? now.wall.milliseconds : planner.unlimitedWatermark(tails, now: now) ?? .min
     guard !upstream.isEmpty, wanted < .max else { return .max }
     if case .reading(let watermark, let tails) = phase, planner.position.lag(behind: tails) == 0 {
       (safe, phase) = (max(safe, min(watermark, wanted)), .idle)
     }
-    let isOrdered = uses.allSatisfy { $0.map { pipeline.keepsOrder(upTo: $0) } ?? true }
+    let time = if case .all(let text) = definition.time { text } else { "_time" }
+    let isOrdered =
+      !isForKeep && uses.compactMap { $0 }.allSatisfy { pipeline.keepsOrder(upTo: $0, of: time) }
     let limit = max(safe, isOrdered ? planner.watermarkOfRecords : .min)
-    if case .idle = phase, let due = planner.nextClose, limit < due, due <= wanted {
+    if case .idle = phase, let due = planner.nextClose ?? planner.firstExpiry, limit < due,
+      due <= wanted
+    {
       phase = .waiting
       let check = executor.confine { [weak self] (_: Void) in self?.check(wanted, upstream) }
       executor.schedule(after: max(.zero, nextCheck - now.monotonic)) { check(()) }
@@ -65,16 +72,16 @@ final class WatermarkGate {
     } reply: { [weak self] outcome in
       guard let self else { return }
       guard !outcome.hasBacklog else { return enter(.idle) }
-      let limits = outcome.summaries.compactMap {
-        $0.position?.limit(watermark, idleMilliseconds: self.idleMilliseconds)
-      }
+      let limit = UpstreamPosition.limit(
+        watermark, of: definition, behind: isForKeep ? [] : outcome.summaries.compactMap(\.position)
+      )
       let shards = streams.map { $0?.shards ?? [] }
       services.engine.refresh(
         shards.flatMap { $0 }, on: executor,
         then: executor.confine { [weak self] error in
           self?.enter(
             error == nil
-              ? .reading(watermark: limits.min() ?? watermark, tails: shards.map { $0.map(\.tail) })
+              ? .reading(watermark: limit, tails: shards.map { $0.map(\.tail) })
               : .idle)
         })
     }.start()

@@ -6,11 +6,14 @@ import Wire
 final class PerRecordOperator: ContinuousOperator {
   private let feed: SourceFeed
   private let writer: QueryOutputWriter
+  private lazy var buffer = RowBuffer()
   private let source: ContinuousPlan.Input
   private let connection: SQLConnection
   /// Whether the result is just the source record, under its own key.
   private let copiesRecords: Bool
   private var outputTime: RecordExpression?
+  /// Whether the last result that was examined had the event time of its source record.
+  private var keepsTime = false
 
   init(_ statement: ContinuousStatement) throws(SQLError) {
     try statement.checkSourceUse(allowsAggregates: false)
@@ -24,6 +27,11 @@ final class PerRecordOperator: ContinuousOperator {
 
   func run(_ step: ContinuousStep, output: StepOutput) throws(SQLError) {
     let (isTable, tracksTime) = (source.isTable, step.outputTime != nil)
+    if outputTime?.text != step.outputTime {
+      outputTime = step.outputTime.flatMap {
+        try? RecordExpression($0, option: "time", owner: connection)
+      }
+    }
     var lastOutputs: [Int32: StepOutput.Mark] = [:]
     try feed.forEachRecord(of: step, output: output) { row throws(SQLError) in
       let mark = output.mark
@@ -33,10 +41,14 @@ final class PerRecordOperator: ContinuousOperator {
         try writer.writeRows(defaultKey: row.key, to: output)
         if row.isTombstone { passTombstone(row, writtenAt: mark, to: output) }
       }
-      if tracksTime, output.count(since: mark) > 0 { lastOutputs[row.shard] = mark }
+      if tracksTime, output.count(since: mark) > 0,
+        lastOutputs.updateValue(mark, forKey: row.shard) == nil
+      {
+        keepsTime = time(of: row) == time(ofResult: mark, step, output)
+      }
       return true
     }
-    if let text = step.outputTime { reportTimes(text, of: lastOutputs, step, output) }
+    if tracksTime { try reportTimes(of: lastOutputs, step, output) }
   }
 
   private func writeChange(_ row: RecordRow, to output: StepOutput) throws(SQLError) {
@@ -67,24 +79,42 @@ final class PerRecordOperator: ContinuousOperator {
     }
   }
 
-  /// Reports the event time of each batch's last result. The reader rejects results that have none.
+  /// Reports the event time of each batch's last result, or of its last record, so that a filter holds no reader back.
   private func reportTimes(
-    _ text: String, of lastOutputs: [Int32: StepOutput.Mark], _ step: ContinuousStep,
-    _ output: StepOutput
-  ) {
-    if outputTime?.text != text {
-      outputTime = try? RecordExpression(text, option: "time", owner: connection)
-    }
+    of lastOutputs: [Int32: StepOutput.Mark], _ step: ContinuousStep, _ output: StepOutput
+  ) throws(SQLError) {
     for (index, batch) in step.batches.enumerated() where batch.input == 0 {
-      guard let mark = lastOutputs[Int32(batch.records.shard)] else { continue }
-      let row = RecordRow(
-        value: output.value(at: mark), offset: 0, timeMilliseconds: step.nowMilliseconds, shard: 0,
-        isJSON: true)
-      if case .valid(let time) = try? outputTime?.evaluate(
-        for: row, { EventTime($0, of: row, expression: text) })
-      {
-        output.result.progress[index].highestTimeMilliseconds = time
+      var highest = lastOutputs[Int32(batch.records.shard)].flatMap {
+        time(ofResult: $0, step, output)
       }
+      if keepsTime || copiesRecords, case let end = output.result.progress[index].end,
+        end > batch.records.range.lowerBound
+      {
+        var last = batch.records
+        last.range = Offset(end.rawValue - 1)..<end
+        try buffer.forEachRow(of: last, includingHeaders: false) { row in
+          highest = [highest, time(of: row)].compactMap { $0 }.max()
+          return false
+        }
+      }
+      output.result.progress[index].highestTimeMilliseconds = highest
     }
+  }
+
+  private func time(ofResult mark: StepOutput.Mark, _ step: ContinuousStep, _ output: StepOutput)
+    -> Int64?
+  {
+    time(
+      of: RecordRow(
+        value: output.value(at: mark), offset: 0, timeMilliseconds: step.nowMilliseconds, shard: 0,
+        isJSON: true))
+  }
+
+  private func time(of row: RecordRow) -> Int64? {
+    guard let outputTime,
+      case .valid(let time) = try? outputTime.evaluate(
+        for: row, { EventTime($0, of: row, expression: outputTime.text) })
+    else { return nil }
+    return time
   }
 }

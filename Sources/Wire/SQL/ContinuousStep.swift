@@ -172,6 +172,8 @@ package struct StepResult: Sendable {
   package var hasMore = false
   /// The lowest watermark at which a step without records has work to do, or nil if nothing waits for the watermark.
   package var nextCloseMilliseconds: Int64?
+  /// A time at or before the start of every open session.
+  package var earliestOpenMilliseconds: Int64?
   /// The wall-clock time at which `keep` next drops a group, for which the caller runs a step.
   package var nextExpiryMilliseconds: Int64?
   /// A description of the window that `skipsFailedWindow` dropped, with its error.

@@ -152,3 +152,76 @@ def test_a_large_result_is_written_in_parts_across_a_crash(server):
     server.start()
     wait_for(server, "/v1/queries/q", lambda status: int(status["records_out"]) >= 700)
     assert server.request("POST", "/v1/sql", "SELECT count(*), sum(n = _offset) FROM b").json["rows"] == [[700, 700]]
+
+
+STRICT = {"time": "ts", "idle": None, "lateness": "0s"}
+
+
+def send_slowly(server, queries, events):
+    """Gives a watermark that is too eager the time to advance after each event."""
+    for stream, record in events:
+        append(server, stream, [record])
+        settle(server, *queries)
+        time.sleep(0.25)
+
+
+def count_seconds(server):
+    create(server, "queries", "count", COUNT.format("middle"), into="out", window={"size": "1s"}, **STRICT)
+
+
+@pytest.mark.parametrize("side, immediate", [("a", True), ("b", False)])
+def test_a_window_waits_for_the_earlier_results_of_a_join(server, side, immediate):
+    create(server, "queries", "join", f"SELECT {side}.ts FROM a JOIN b ON a.k = b.k", into="middle",
+           join={"b": {"before": "10s", "after": "10s", "immediate": immediate}}, **STRICT)
+    count_seconds(server)
+    other = "b" if side == "a" else "a"
+    events = [(side, 1, 0), (side, 2, 2000), (other, 2, 3000), (other, 1, 9000), (side, 3, 14_000), (other, 4, 14_000),
+              (side, 5, 50_000), (other, 5, 50_000), (side, 6, 90_000), (other, 7, 90_000)]
+    send_slowly(server, ["join", "count"], [(stream, {"k": k, "ts": ts}) for stream, k, ts in events])
+    assert results(server, "out", 2) == [[0, 1], [2000, 1]]
+
+
+@pytest.mark.parametrize("bound, expected", [("start", [[0, 1], [2000, 1]]), ("end", [[5000, 1], [15_000, 1]])])
+def test_a_window_waits_for_a_long_session(server, bound, expected):
+    create(server, "queries", "visits", f"SELECT :{bound} AS ts, count(*) FROM a", into="middle",
+           window={"gap": "3s", "by": "k"}, **STRICT)
+    count_seconds(server)
+    events = [(1, 0), (2, 2), *((1, second) for second in range(2, 13, 2)), (3, 50), (4, 90)]
+    send_slowly(server, ["visits", "count"], [("a", {"k": k, "ts": second * 1000}) for k, second in events])
+    assert results(server, "out", 2) == expected
+
+
+def test_a_window_waits_for_the_slower_of_two_writers_but_not_for_a_filter(server):
+    for name in "ab":
+        create(server, "queries", name, f"SELECT ts FROM {name} WHERE ts < 9000", into="middle")
+    count_seconds(server)
+    events = [("a", 0), ("b", 0), ("a", 1000), ("a", 5000), ("b", 1000), ("b", 9000)]
+    send_slowly(server, ["a", "b", "count"], [(stream, {"ts": ts}) for stream, ts in events])
+    assert results(server, "out", 2) == [[0, 2], [1000, 2]]
+    post(server, "queries/a:pause")
+    [problem] = wait_for(server, "/v1/problems", lambda page: page["items"])["items"]
+    assert problem["action"]["requests"][0]["path"] == "/v1/queries/a:resume"
+
+
+def test_keep_waits_for_a_paused_upstream_query(server):
+    create(server, "queries", "copy", "SELECT * FROM a", into="b")
+    create(server, "views", "v", "SELECT k, count(*) AS n FROM b GROUP BY k", keep="1h")
+    append(server, "a", [{"k": 1}])
+    rows(server, "v")
+    post(server, "queries/copy:pause")
+    wait_for(server, "/v1/queries/copy", lambda status: status["state"] == "paused")
+    append(server, "a", [{"k": 1}])
+    assert server.request("PATCH", "/v1/views/v", {"keep": "1ms"}).status == 200
+    time.sleep(0.6)
+    post(server, "queries/copy:resume")
+    assert [record["value"] and record["value"]["n"] for record in wait_for_records(server, "v", 3)] == [1, 2, None]
+
+
+def test_many_views_of_one_stream_catch_up_without_a_reader(server):
+    for number in range(12):
+        create(server, "views", f"v{number}", "SELECT count(*) AS n FROM a")
+    for _ in range(30):
+        append(server, "a", [{}])
+    assert rows(server, "v0") == {"[]": {"n": 30}}
+    wait_for(server, "/v1/views/v1", lambda status: status["records_in"] == "30")
+    assert server.read_all("v1")[-1]["value"] == {"n": 30}

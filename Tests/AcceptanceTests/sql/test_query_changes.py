@@ -101,3 +101,24 @@ def test_live_readers_get_a_new_snapshot(server, tmp_path):
         replica.follow_until({"0": {"k": 0, "total": 3, "m": 3}})
     assert server.request("POST", "/v1/streams/a:trim", {"before": "tail"}).status == 200
     assert "trimmed" in patch(server, "views/v?rebuild=true", 400, sql=TOTALS.format(2))["detail"]
+
+
+def test_a_rebuild_keeps_the_columns_that_readers_use(server):
+    create(server, "views", "v", TOTALS.format(2))
+    create(server, "views", "outer", "SELECT sum(total) FROM v")
+    sql = "SELECT sum(n) AS amount FROM a"
+    assert "column total" in patch(server, "views/v?rebuild=true", 400, sql=sql)["detail"]
+    patch(server, "views/v?rebuild=true&force=true", sql=sql)
+
+
+def test_the_action_of_a_failed_rebuild_cancels_it(fresh):
+    server = fresh("--query-state-bytes-max", "1MiB").start()
+    server.create("a")
+    append(server, "a", [{"n": number} for number in range(100)])
+    create(server, "views", "v", TOTALS.format(1))
+    expected = rows(server, "v")
+    patch(server, "views/v?rebuild=true", sql="SELECT printf('%50000d', n) FROM a GROUP BY n")
+    [problem] = wait_for(server, "/v1/problems", lambda page: page["items"])["items"]
+    [request] = problem["action"]["requests"]
+    assert server.request(request["method"], request["path"], request["body"]).status == 200
+    assert rows(server, "v") == expected

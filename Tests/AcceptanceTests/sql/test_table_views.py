@@ -9,7 +9,7 @@ import statistics
 
 import pytest
 
-from query_api import append, create, rows, wait_for_records
+from query_api import append, create, rows, wait_for, wait_for_records
 from server import LONG, drawn_seed
 from test_differential import canonical_rows
 
@@ -205,3 +205,41 @@ def test_a_lookup_by_the_group_column_reads_one_row(server):
         body = {"sql": f"SELECT user FROM v WHERE user = {value}", "params": {"user": "u"}}
         result = server.request("POST", "/v1/sql", body).json
         assert (result["rows"], result["scanned"]["records"]) == (expected, "1")
+
+
+def test_a_change_that_a_bad_partner_row_blocks_applies_once_that_row_is_corrected(server):
+    create(server, "views", "v", "SELECT sum(abs(coalesce(b.v, a.v))) AS n FROM a LEFT JOIN b ON a.id = b.id",
+           tables=["a", "b"])
+    bad = -2**63
+    for table, key, value in [("b", 1, bad), ("a", 1, 5), ("b", 2, 70), ("a", 2, bad), ("b", 2, None)]:
+        change(server, table, [(key, value and {"id": key, "v": value})])
+        rows(server, "v")
+    server.kill()
+    server.start()
+    change(server, "b", [(1, {"id": 1, "v": 3})])
+    change(server, "a", [(2, {"id": 2, "v": 10})])
+    assert rows(server, "v") == {"[]": {"n": 13}}
+
+
+def test_a_reset_brings_the_readers_of_a_view_its_deletes(server):
+    change(server, "a", [(1, {"v": 1}), (2, {"v": 2})])
+    create(server, "views", "v", "SELECT v FROM a", tables=["a"])
+    create(server, "queries", "copy", "SELECT v FROM v", tables=["v"], into="b")
+    create(server, "views", "copied", "SELECT sum(v) AS n FROM b", tables=["b"])
+    create(server, "views", "total", "SELECT sum(v) AS n FROM v")
+    assert rows(server, "copied") == rows(server, "total") == {"[]": {"n": 3}}
+    for path in ("queries/copy", "views/total"):
+        server.request("POST", f"/v1/{path}:pause")
+    change(server, "a", [(1, None)])
+    rows(server, "v")
+    for action in ("reset", "resume"):
+        server.request("POST", f"/v1/queries/copy:{action}")
+    assert rows(server, "copied") == {"[]": {"n": 2}}
+    for stream in "av":
+        server.request("POST", f"/v1/streams/{stream}:trim", {"before": "tail"})
+    server.request("POST", "/v1/views/total:resume")
+    [problem] = wait_for(server, "/v1/problems", lambda page: page["items"])["items"]
+    server.request("POST", problem["action"]["requests"][0]["path"])
+    assert rows(server, "total") == {"[]": {"n": 2}}
+    create(server, "views", "late", "SELECT v FROM a", tables=["a"])
+    wait_for(server, "/v1/views/late", lambda status: "were trimmed" in str(status.get("warnings")))

@@ -50,7 +50,8 @@ struct QueryHandlers {
   }
 
   nonisolated(nonsending) func patch(_ request: Request) async throws(Problem) {
-    let rebuilds = try request.query(kind == .view ? ["rebuild"] : []).flag("rebuild") ?? false
+    let parameters = try request.query(kind == .view ? ["rebuild", "force"] : [])
+    var rebuilds = try parameters.flag("rebuild") ?? false
     let patch = try await request.document(
       types: Request.patchTypes, bytesMax: StatementRequest.bodyBytesMax
     ) {
@@ -69,6 +70,16 @@ struct QueryHandlers {
     let deadLetters = next.deadLetter.map { [$0] } ?? []
     for stream in deadLetters { try request.require(.appendToStreams, on: stream) }
     let plan = try await request.call { request.plan(next, with: queries, then: $0) }
+    // A repeated request must not start the build again.
+    if next.adopting(plan).document == settings.replacement?.settings.document { rebuilds = false }
+    if rebuilds, try parameters.flag("force") != true {
+      let former = await request.wait { [settings] in
+        queries.validate(settings.current, on: request.executor, reply: $0)
+      }
+      try QueryPatch.checkUnused(
+        Set((try? former.get())?.columns ?? []).subtracting(plan.columns), of: query, request.engine
+      )
+    }
     if rebuilds {
       try await request.refreshShards(
         plan.inputs.flatMap { request.engine.stream(named: $0.stream)?.shards ?? [] },

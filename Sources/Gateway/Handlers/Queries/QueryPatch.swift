@@ -65,6 +65,24 @@ struct QueryPatch {
     return result
   }
 
+  /// Rejects the removal of a column that another statement mentions, which would silently become NULL there.
+  static func checkUnused(_ removed: Set<String>, of view: ContinuousQuery, _ engine: Engine)
+    throws(Problem)
+  {
+    for reader in engine.output(of: view).map(engine.queries(using:)) ?? [] {
+      let words = (reader.spec.settings["sql"]?.asString ?? "").split {
+        !$0.isLetter && !$0.isNumber && $0 != "_"
+      }
+      for (previous, word) in zip(words, words.dropFirst())
+      where removed.contains(String(word)) && previous.lowercased() != "as" {
+        throw JSONFields.badValue(
+          "/sql",
+          "The new statement lacks the column \(word), which a \(reader.kind.rawValue) over this "
+            + "view mentions. Keep the column until its readers have changed, or add ?force=true.")
+      }
+    }
+  }
+
   /// Each field replaces the old one as a whole. A null restores the default, except that it turns `idle` off.
   private func apply(_ names: [String]? = nil, to settings: QuerySettings) throws(Problem)
     -> QuerySettings
@@ -76,6 +94,7 @@ struct QueryPatch {
         sql.split { !$0.isLetter && !$0.isNumber && !"_.-".contains($0) }.map(String.init))
       members["tables"] = .array(
         settings.definition.tables.filter(words.contains).map(JSONValue.string))
+      if !words.contains(where: { $0.lowercased() == "limit" }) { members["per"] = .none }
     }
     for (name, value) in body where names?.contains(name) ?? true { members[name] = value }
     return try QuerySettings(parsing: .object(members), kind: kind)

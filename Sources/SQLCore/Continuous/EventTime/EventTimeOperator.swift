@@ -102,6 +102,7 @@ final class EventTimeOperator: ContinuousOperator {
     }
     output.result.hasMore = !isComplete
     output.result.nextCloseMilliseconds = try grouping.nextClose()
+    output.result.earliestOpenMilliseconds = try (grouping as? SessionWindows)?.earliestStart()
   }
 
   private func advanceWatermark(to requested: Int64?) throws(SQLError) -> Int64 {

@@ -19,6 +19,9 @@ final class SessionWindows: TimeGrouping {
   private var watermark = EventTime.beforeAll
   private var key = ByteBuffer()
   private var group = ByteBuffer()
+  /// A lower bound on the starts of the open sessions, and when a scan may raise it again.
+  private var startBound: Int64?
+  private var nextScanNanoseconds = Int64.min
 
   init(gap: Int64, by: String?, tables: [TimedTable], state: StateFile) throws(SQLError) {
     self.gap = gap
@@ -88,6 +91,23 @@ final class SessionWindows: TimeGrouping {
 
   func nextClose() throws(SQLError) -> Int64? { try firstToEnd()?.session.upperBound }
 
+  /// Returns a time at or before the start of every open session. Long scans for it take at most 2% of the time.
+  func earliestStart() throws(SQLError) -> Int64? {
+    let began = Deadline.nowNanoseconds
+    if began < nextScanNanoseconds, try firstToEnd() != nil { return startBound }
+    let keys = KeyRange(prefix: EventTimeKey.sessionsByEnd.prefix)
+    defer { withExtendedLifetime(keys) {} }
+    var count = 0
+    startBound = nil
+    try state.scan(from: keys.start.rawBytes, to: keys.end.rawBytes) { entry in
+      var start = StateDecoder(entry.value)
+      (startBound, count) = (min(startBound ?? .max, start.ordered()), count + 1)
+      return true
+    }
+    nextScanNanoseconds = count < 256 ? .min : began + 50 * (Deadline.nowNanoseconds - began)
+    return startBound
+  }
+
   private func sessions(of group: [UInt8], overlapping run: Range<Int64>) throws(SQLError)
     -> [Range<Int64>]
   {
@@ -111,6 +131,7 @@ final class SessionWindows: TimeGrouping {
       min($0.lowerBound, $1.lowerBound)..<max($0.upperBound, $1.upperBound)
     }
     guard overlapping != [merged] else { return }
+    startBound = min(startBound ?? .max, merged.lowerBound)
     for session in overlapping { try remove(session, of: group) }
     for key in Self.keys(of: merged, group: group) { try state.put(key, time: merged.lowerBound) }
   }

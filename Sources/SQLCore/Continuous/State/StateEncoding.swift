@@ -26,6 +26,8 @@ enum Keyspace: UInt8 {
   case ranking = 9
   /// The times of each group, if `keep` was added after the view was created.
   case keepTimes = 10
+  /// The rejected changes of joined tables, which are tried again. The second byte is the input's index.
+  case deferredChanges = 11
 
   func byte(in bank: StateBank) -> UInt8 { bank.rawValue + rawValue }
 }

@@ -36,6 +36,8 @@ final class TableView: ContinuousOperator {
   private let feed: SourceFeed
   private let connection: SQLConnection
   private let keyParameter: Int
+  /// Nil unless tables are joined.
+  private let deferred: DeferredChanges?
 
   init(_ statement: ContinuousStatement, outline: ViewOutline, state: StateFile) throws(SQLError) {
     connection = statement.connection
@@ -56,6 +58,7 @@ final class TableView: ContinuousOperator {
       sink = RowDeltas(outline, join, of: statement)
     }
     feed = SourceFeed(includesHeaders: StateRecord(for: statement.compiled).keepsHeaders)
+    deferred = join.items.count { $0.table != nil } > 1 ? DeferredChanges(in: state) : nil
     let deltas = join.deltas(where: condition, key: "?\(keyParameter)")
     for (index, input) in statement.inputs.enumerated() {
       var table = Table(
@@ -75,32 +78,69 @@ final class TableView: ContinuousOperator {
     var step = step
     // A change that a limit interrupts cannot be undone, so it cannot be skipped.
     step.skipsFailedWindow = false
+    try deferred?.load()
     try feed.forEachRecord(of: step, inputs: tables.indices, output: output) {
       row throws(SQLError) in
       try apply(row, toInput: feed.input, output: output)
       return sink.usedBytes < Self.stepBytesMax
     }
+    if try retryDeferred(output) { output.result.hasMore = true }
     try sink.save(to: store, output: output)
     try store.finish(step, output: output)
     for table in tables where table.store.hasScannedAll {
       connection.notes.insert(
         "The whole table \(table.name) is read for each change of another one. To look up rows "
-          + "instead, join the tables with =.")
+          + "instead, join the tables with = on their fields, without OR or json_each.")
     }
   }
 
-  /// Has no effect if the record causes an error.
   private func apply(_ row: RecordRow, toInput input: Int, output: StepOutput) throws(SQLError) {
-    let table = tables[input]
     guard let key = row.key else {
-      throw SQLError(.failed, ChangeData.explainMissingKey(in: table.name))
+      throw SQLError(.failed, ChangeData.explainMissingKey(in: tables[input].name))
     }
-    let cause = RejectedRecord(
-      input: input, shard: Int(row.shard), offset: row.streamOffset, reason: .error, message: "")
+    try deferred?.remove(key: key, input: input)
+    do {
+      try replace(key, with: row.isDelete ? nil : row, Self.cause(row, input), output)
+    } catch {
+      guard error.isCausedByRecord,
+        try deferred?.add(row, key: key, input: input, tables[input].store.format) == true
+      else { throw error }
+      throw SQLError(
+        error.kind,
+        "\(error.message) If a joined row is the cause, the change applies once that row is corrected."
+      )
+    }
+  }
+
+  private func retryDeferred(_ output: StepOutput) throws(SQLError) -> Bool {
+    try deferred?.retry { row, key, input throws(SQLError) in
+      guard sink.usedBytes < 2 * Self.stepBytesMax else { return false }
+      do throws(SQLError) {
+        try replace(key, with: row, Self.cause(row, input), output)
+        return true
+      } catch {
+        guard error.isCausedByRecord else { throw error }
+        return false
+      }
+    } ?? false
+  }
+
+  private static func cause(_ row: RecordRow?, _ input: Int) -> RejectedRecord {
+    RejectedRecord(
+      input: input, shard: Int(row?.shard ?? 0), offset: row?.streamOffset ?? .zero, reason: .error,
+      message: "")
+  }
+
+  /// Has no effect if the change causes an error.
+  /// - Parameter row: Nil deletes the key.
+  private func replace(
+    _ key: RawBytes, with row: RecordRow?, _ cause: RejectedRecord, _ output: StepOutput
+  ) throws(SQLError) {
+    let table = tables[cause.input]
     let old = try table.store.get(key)
     defer { withExtendedLifetime(old) {} }
     if old != nil { try collect(key, sign: -1, cause, output) }
-    guard !row.isDelete else {
+    guard let row else {
       if old != nil { try table.store.delete(key) }
       return
     }

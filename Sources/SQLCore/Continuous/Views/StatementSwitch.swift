@@ -51,10 +51,13 @@ struct StatementSwitch {
     }
     if let last = page.last {
       try state.put(Self.cursorKey, last.key.successor)
-      return changes
+      // Readers of a small view get its additions and removals in one step, and never see both sets of rows.
+      guard try state.first(1, in: KeyRange(start: last.key.successor, end: new.end)).isEmpty else {
+        return changes
+      }
     }
     let rest = try state.first(Self.pageRows, in: old)
-    guard let last = rest.last else { return nil }
+    guard let last = rest.last else { return changes.isEmpty ? nil : changes }
     for group in rest.map({ $0.key.dropping(first: 1) })
     where try state.get(new.start.followed(by: group)) == nil {
       changes.append(OutputRecord(key: group, value: ByteBuffer(staticString: "null")))

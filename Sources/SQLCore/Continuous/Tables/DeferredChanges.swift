@@ -1,0 +1,63 @@
+// Keeps the changes that a join of tables has rejected, because the cause may be a row that is corrected later.
+import NIOCore
+import Wire
+
+/// Holds at most one change for each key of each table. An empty value stands for a delete.
+final class DeferredChanges {
+  /// Every step tries all of them again.
+  private static let countMax = 1000
+
+  private let state: StateFile
+  private let range: KeyRange
+  private var keys: Set<ByteBuffer> = []
+
+  init(in state: StateFile) {
+    (self.state, range) = (state, KeyRange(.deferredChanges, in: state.bank))
+  }
+
+  /// Call it at the start of each step.
+  func load() throws(SQLError) {
+    keys = []
+    try state.scan(from: range.start.rawBytes, to: range.end.rawBytes) { entry in
+      keys.insert(ByteBuffer(bytes: entry.key)).inserted
+    }
+  }
+
+  /// Returns false if the limit has been reached.
+  func add(_ row: RecordRow, key: RawBytes, input: Int, _ format: StateRecord) throws(SQLError)
+    -> Bool
+  {
+    guard keys.count < Self.countMax else { return false }
+    var value = ByteBuffer()
+    if !row.isDelete { format.write(row, into: &value) }
+    try state.put(keys.insert(fullKey(key, input)).memberAfterInsert, value)
+    return true
+  }
+
+  func remove(key: RawBytes, input: Int) throws(SQLError) {
+    if !keys.isEmpty, let stored = keys.remove(fullKey(key, input)) { try state.delete(stored) }
+  }
+
+  /// Removes the changes that `apply` accepts.
+  /// - Returns: Whether it accepted any.
+  func retry(_ apply: (RecordRow?, _ key: RawBytes, _ input: Int) throws(SQLError) -> Bool)
+    throws(SQLError) -> Bool
+  {
+    let count = keys.count
+    for stored in Array(keys).sortedByKey({ $0 }) {
+      guard let value = try state.get(stored) else { continue }
+      let (input, key) = (Int(stored.rawBytes[1]), stored.dropping(first: 2))
+      defer { withExtendedLifetime((key, value)) {} }
+      let row = value.readableBytes == 0 ? nil : StateRecord.read(value.rawBytes)
+      if try apply(row, key.rawBytes, input) { try remove(key: key.rawBytes, input: input) }
+    }
+    return keys.count < count
+  }
+
+  private func fullKey(_ key: RawBytes, _ input: Int) -> ByteBuffer {
+    var full = range.start
+    full.writeInteger(UInt8(input))
+    full.writeBytes(key)
+    return full
+  }
+}
