@@ -319,6 +319,9 @@ enum Routes {
       "POST", "/v1/connectors/{connector}:reset", "resetConnector", async: ConnectorHandlers.reset,
       .usesStreams, on: .connector, needs: .connectors),
     Route(
+      "POST", "/v1/connectors/{connector}:dismiss", "dismissConnector",
+      async: ConnectorHandlers.dismiss, .usesStreams, on: .connector, needs: .connectors),
+    Route(
       "GET", "/v1/connectors/{connector}/state", "getCheckpoint", async: ConnectorHandlers.state,
       on: .connector, needs: .connectors),
     Route(

@@ -10,6 +10,7 @@ struct ConnectorsCommand: ParsableCommand {
       Manage connectors, which import records from APIs and databases or export them to databases.
       """,
     discussion: """
+        millrace connectors install destination-postgres
         millrace connectors types
         millrace connectors create items --type source-faker \\
           --config '{"count":100}' --read users=people --schedule once
@@ -21,7 +22,8 @@ struct ConnectorsCommand: ParsableCommand {
       ConnectorsList.self, ShowCommand<ConnectorKind>.self, ConnectorsCreate.self,
       ConnectorsChange.self, DeleteCommand<ConnectorKind>.self,
       ActionCommand<PauseConnector>.self, ActionCommand<ResumeConnector>.self,
-      ActionCommand<RestartConnector>.self, ActionCommand<ResetConnector>.self,
+      ActionCommand<RestartConnector>.self, ConnectorsReset.self,
+      ActionCommand<DismissConnector>.self, ConnectorsInstall.self,
       ConnectorsState.self, ConnectorsLogs.self, ConnectorsTypes.self, ConnectorsType.self,
       ConnectorsCheck.self, ConnectorsDiscover.self,
     ], defaultSubcommand: ConnectorsList.self)
@@ -46,13 +48,29 @@ enum RestartConnector: ResourceAction {
   static let abstract = "Start a new run immediately."
 }
 
-enum ResetConnector: ResourceAction {
+enum DismissConnector: ResourceAction {
   typealias Resource = ConnectorKind
-  static let name = "reset"
-  static let abstract =
-    "Make a connector copy all data again. Earlier copies are not deleted, so this can create "
-    + "duplicates."
-  static let isIdempotent = false
+  static let name = "dismiss"
+  static let abstract = "Accept the differences that a copy has so far, and stop listing them."
+}
+
+struct ConnectorsReset: ClientCommand {
+  static let configuration = CommandConfiguration(
+    commandName: "reset",
+    abstract: "Make a connector copy all data again. Without --replace, earlier copies are not "
+      + "deleted, so this can create duplicates.", discussion: ExitCodes.help)
+
+  @Argument(help: "Name of the connector.") var name: String
+  @Flag(help: "Destinations: replace all rows of the table once the records are loaded.")
+  var replace = false
+  @OptionGroup var response: ResponseOptions
+
+  func execute() throws(CommandError) {
+    var request = ClientRequest(
+      "POST", ClientRequest.path("connectors", "\(name):reset"), isIdempotent: false)
+    if replace { request.query = [("replace", "true")] }
+    try response.show(request)
+  }
 }
 
 struct ConnectorsList: ClientCommand {
@@ -111,6 +129,14 @@ struct ConnectorFlags: ParsableArguments {
       """,
       valueName: "TEXT"))
   var schedule: String?
+  @Option(help: ArgumentHelp("A field of the primary key. Can be repeated.", valueName: "FIELD"))
+  var primaryKey: [String] = []
+  @Flag(help: "Sources: delete the rows of each --read stream that have vanished from the source.")
+  var mirror = false
+  @Flag(help: "Destinations: keep a row when a later record with its key does not match --where.")
+  var keepUnmatched = false
+  @Option(help: ArgumentHelp("Destinations: the stream for rejected records.", valueName: "STREAM"))
+  var deadLetter: String?
   @OptionGroup(title: "Filter (destinations)") var filter: FilterFlags
   @OptionGroup var extra: SettingOptions
 
@@ -118,10 +144,22 @@ struct ConnectorFlags: ParsableArguments {
     var fields = more
     for (name, value) in filter.fields { fields[name] = value }
     if let config { fields["config"] = try SettingOptions.object(config, "--config") }
+    let key = primaryKey.isEmpty ? JSONValue?.none : .array(primaryKey.map { [.string($0)] })
     if !read.isEmpty {
       fields["streams"] = .array(
-        read.map { ["name": .string($0.name), "stream": .string($0.value)] })
+        read.map {
+          var stream: JSONObject = ["name": .string($0.name), "stream": .string($0.value)]
+          stream["primary_key"] = key
+          if mirror { stream["mirror"] = true }
+          return .object(stream)
+        })
+    } else if mirror {
+      throw CommandError("--mirror applies to the streams of --read", code: ExitCodes.usage)
+    } else {
+      fields["primary_key"] = key
     }
+    if keepUnmatched { fields["keep_unmatched"] = true }
+    if let deadLetter { fields["dead_letter"] = ["stream": .string(deadLetter)] }
     if let stream { fields["stream"] = .string(stream) }
     if let mode { fields["mode"] = .string(mode) }
     if let schedule {
@@ -266,7 +304,7 @@ struct ConnectorsTypes: ClientCommand {
     try response.list(
       ClientRequest.path("connector_types"), [Column("NAME", "name"), Column("KIND", "kind")],
       none:
-        "No connector types are registered. Start the server with --connectors to register them.")
+        "No connector types are registered. Add one with `millrace connectors install`.")
   }
 }
 

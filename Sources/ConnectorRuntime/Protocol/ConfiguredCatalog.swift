@@ -5,6 +5,7 @@ import Wire
 /// The reason why a source cannot provide a requested stream.
 package struct CatalogMismatch: Error, Equatable, CustomStringConvertible {
   package var description: String
+  package init(description: String) { self.description = description }
 }
 
 package struct ConfiguredCatalog: Equatable {
@@ -88,6 +89,13 @@ package struct ConfiguredCatalog: Equatable {
       .object(stream), mode: plan.mode == .overwrite ? "full_refresh" : "incremental", cursor: [],
       key: plan.primaryKey, destinationMode: plan.mode.rawValue, generation: generation,
       minimumGeneration: keepsOlder ? 0 : generation, sync: sync)
+  }
+
+  /// Sets the protocol extensions of the stream with this index, which only the included connectors read.
+  package mutating func extend(_ index: Int, with members: JSONObject) {
+    var stream = streams[index].asObject ?? [:]
+    stream["millrace"] = .object(members)
+    streams[index] = .object(stream)
   }
 
   /// Always writes the generation and sync IDs, because newer connectors fail without them.

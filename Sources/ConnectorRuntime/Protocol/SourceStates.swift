@@ -7,10 +7,31 @@ import Wire
 package struct SourceStates: Equatable, Sendable {
   /// In order of first arrival.
   private var entries: [(scope: StateLine.Scope, value: ByteBuffer)] = []
+  package var notes = SourceNotes()
 
   package init() {}
 
   package var isEmpty: Bool { entries.isEmpty }
+
+  /// The noted differences, and the gaps that the included sources keep in their states.
+  package var differences: [CopyDifference] {
+    let global = entries.first { $0.scope == .global }?.value.withUnsafeReadableBytes {
+      try? JSONRepair.tree($0)
+    }
+    var found = notes.differences
+    for state in global?["global"]?["stream_states"]?.asArray?.compactMap({ $0["stream_state"] })
+      ?? []
+    {
+      guard let time = state["gap_at"]?.asInteger else { continue }
+      for (kind, message) in state["gaps"]?.asObject ?? [:] {
+        found.append(
+          CopyDifference(
+            kind == "row_skipped" ? .lasting : .sourceGap, message.asString ?? "",
+            at: Timestamp(milliseconds: time)))
+      }
+    }
+    return found
+  }
 
   /// Stores a state. Legacy and typed states replace each other, because no source reads both.
   mutating func apply(_ state: StateLine) {
@@ -23,8 +44,9 @@ package struct SourceStates: Equatable, Sendable {
     }
   }
 
-  /// Removes the states of `streams`.
-  mutating func forget(_ streams: Set<StreamName>) {
+  /// Removes the states of `streams`, or all states if it is nil.
+  package mutating func forget(_ streams: Set<StreamName>?) {
+    guard let streams else { return entries = [] }
     entries = entries.compactMap { scope, value in
       switch scope {
       case .stream(let name): streams.contains(name) ? nil : (scope, value)
@@ -35,13 +57,14 @@ package struct SourceStates: Equatable, Sendable {
   }
 
   /// Returns a serialized `array` without the states of `streams`, or nil if no state is left.
-  package static func position(_ array: ByteBuffer, without streams: Set<StreamName>) -> ByteBuffer?
+  package static func position(_ array: ByteBuffer, without streams: Set<StreamName>?)
+    -> ByteBuffer?
   {
-    guard !streams.isEmpty,
+    guard streams?.isEmpty != true,
       var states = array.withUnsafeReadableBytes({ SourceStates(array: $0) })
     else { return array }
     states.forget(streams)
-    return states.isEmpty ? nil : states.array
+    return states.isEmpty && states.notes.isEmpty ? nil : states.array
   }
 
   private static func global(_ state: ByteBuffer, without streams: Set<StreamName>) -> ByteBuffer {
@@ -81,15 +104,18 @@ package struct SourceStates: Equatable, Sendable {
   /// The contents of the `--state` file: an array of states, or the state itself for a legacy connector.
   package var document: ByteBuffer {
     if let legacy = entries.first(where: { $0.scope == .legacy }) { return legacy.value }
-    return array
+    var states = self
+    states.notes = SourceNotes()
+    return states.array
   }
 
   /// A JSON array that `init(array:)` parses. A legacy state is written as `{"data":…}`.
   var array: ByteBuffer {
     var buffer = ByteBuffer()
     buffer.writeStaticString("[")
+    if !notes.isEmpty { notes.state.write(into: &buffer) }
     for (index, entry) in entries.enumerated() {
-      if index > 0 { buffer.writeStaticString(",") }
+      if index > 0 || !notes.isEmpty { buffer.writeStaticString(",") }
       if entry.scope == .legacy { buffer.writeStaticString("{\"data\":") }
       buffer.writeImmutableBuffer(entry.value)
       if entry.scope == .legacy { buffer.writeStaticString("}") }
@@ -106,13 +132,20 @@ package struct SourceStates: Equatable, Sendable {
         isValid = false
         return false
       }
-      apply(state)
+      if state.scope == .stream(SourceNotes.stream),
+        let document = try? JSONValue.parse(state.value)
+      {
+        notes = SourceNotes(state: document)
+      } else {
+        apply(state)
+      }
       return true
     }
     guard isArray, isValid else { return nil }
   }
 
   package static func == (left: Self, right: Self) -> Bool {
-    left.entries.elementsEqual(right.entries) { $0.scope == $1.scope && $0.value == $1.value }
+    left.notes == right.notes
+      && left.entries.elementsEqual(right.entries) { $0.scope == $1.scope && $0.value == $1.value }
   }
 }

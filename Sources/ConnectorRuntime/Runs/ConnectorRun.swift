@@ -31,7 +31,7 @@ package protocol RunClient: AnyObject {
   func runSentInvalidLine(_ line: String)
   /// A source's record is malformed or its stream was not requested, or a sink's filter raised an error for a record.
   func runIgnoredRecord()
-  /// A sink's filter raised this error. It can quote a record, so it must not be logged.
+  /// A sink's filter or destination rejected a record with this error. It can quote the record, so it is not logged.
   func run(filterRaised message: String)
   /// A sink skipped records that did not match its filter.
   func run(filtered records: Int)

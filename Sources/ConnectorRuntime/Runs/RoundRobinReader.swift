@@ -31,10 +31,6 @@ package final class RoundRobinReader {
   package enum Item {
     /// Records of the shard with this index, starting at `from`. The position is now after them.
     case records(shard: Int, from: Offset, FrameChunk)
-    /// Replaces `records` if the reader has a filter. The position is now after the evaluated records.
-    case filtered(shard: Int, Filtered)
-    /// The filter could not be evaluated, and the position is unchanged. The reader has already waited for a backoff.
-    case filterUnavailable(String)
     /// Retention removed these records before they were read.
     case gap(shard: Int, Range<Offset>)
     /// The reader has caught up.
@@ -43,22 +39,7 @@ package final class RoundRobinReader {
     case ended(CheckpointFailure)
   }
 
-  package struct Filtered {
-    var evaluated: Range<Offset>
-    /// The matching records, with their projected values.
-    var matches: [FrameChunk]
-    var failures: [FilterResult.Failure]
-    var fields: FieldObservations
-    /// The stored size of the records that were read.
-    var byteCount: Int
-  }
-
-  private static let filterBackoff = Backoff(from: .milliseconds(250), upTo: .seconds(30))
-
   package let stream: Stream
-  let filter: FilterSpec?
-  private lazy var filterRunner = FilterRunner(engine, on: executor)
-  private var filterFailures = 0
   package private(set) var position: StreamPosition
   private let engine: Engine
   private let executor: any Executor
@@ -68,13 +49,12 @@ package final class RoundRobinReader {
   private var hasStopped = false
 
   package init(
-    _ stream: Stream, at position: StreamPosition, filter: FilterSpec? = nil, engine: Engine,
+    _ stream: Stream, at position: StreamPosition, engine: Engine,
     on executor: any Executor
   ) {
     precondition(position.offsets.count == stream.shards.count, "a position must cover every shard")
     self.stream = stream
     self.position = position
-    self.filter = filter
     self.engine = engine
     self.executor = executor
   }
@@ -106,9 +86,6 @@ package final class RoundRobinReader {
       let reader = reader.value
       switch outcome {
       case .frames(let chunk):
-        if let filter = reader.filter {
-          return reader.evaluate(filter, chunk, of: index, from: from, reply: deliver)
-        }
         reader.position.offsets[index] = chunk.end
         deliver.value(.records(shard: index, from: from, chunk))
       case .trimmed(let earliest):
@@ -124,33 +101,8 @@ package final class RoundRobinReader {
     }
   }
 
-  private func evaluate(
-    _ filter: FilterSpec, _ chunk: FrameChunk, of shard: Int, from: Offset,
-    reply: Confined<(Item) -> Void>
-  ) {
-    filterRunner.evaluate(filter, chunk: chunk, range: from..<chunk.end, shard: shard) { [self] in
-      switch $0 {
-      case .success(let result):
-        filterFailures = 0
-        position.offsets[shard] = result.end
-        let filtered = Filtered(
-          evaluated: from..<result.end, matches: chunk.copy(result.matches),
-          failures: result.failures, fields: result.fields, byteCount: chunk.byteCount)
-        reply.value(.filtered(shard: shard, filtered))
-      case .failure(let error):
-        filterFailures += 1
-        executor.schedule(after: Self.filterBackoff.delay(afterFailures: filterFailures)) {
-          reply.value(.filterUnavailable(error.message))
-        }
-      }
-    }
-  }
-
-  /// Rewinds the shard with this index to `offset`.
-  func rewind(_ shard: Int, to offset: Offset) {
-    precondition(offset <= position.offsets[shard], "\(offset) was not read yet")
-    position.offsets[shard] = offset
-  }
+  /// Sets the position in the shard with this index.
+  func seek(_ shard: Int, to offset: Offset) { position.offsets[shard] = offset }
 
   /// Calls `wake` once, when there are new records or the stream has ended. Call `next` to find out which.
   package func wait(_ wake: @escaping () -> Void) {

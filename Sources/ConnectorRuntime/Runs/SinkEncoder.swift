@@ -7,8 +7,10 @@ struct SinkEncoder {
   /// `{"type":"RECORD","record":{"stream":"orders","emitted_at":`
   private let recordHead: ByteBuffer
   private let descriptor: String
+  private let sendsKeys: Bool
 
-  init(_ plan: SinkPlan) {
+  init(_ plan: SinkPlan, sendsKeys: Bool) {
+    self.sendsKeys = sendsKeys
     var head = ByteBuffer()
     head.writeStaticString("{\"type\":\"RECORD\",\"record\":{\"stream\":")
     JSONText.writeEscapedString(plan.name, into: &head)
@@ -25,14 +27,26 @@ struct SinkEncoder {
 
   /// Writes a record. The unique `id` is an extension of the protocol, with which a destination can deduplicate records
   /// after a crash. Other destinations ignore it.
-  func write(_ record: RecordView, of shard: ShardID, into buffer: inout ByteBuffer) {
+  func write(
+    _ record: RecordView, of shard: ShardID, isSnapshot: Bool, into buffer: inout ByteBuffer
+  ) {
     buffer.writeImmutableBuffer(recordHead)
     JSONText.writeDecimal(UInt64(clamping: record.timestamp.milliseconds), into: &buffer)
     buffer.writeStaticString(",\"id\":\"")
     JSONText.writeDecimal(shard.rawValue, into: &buffer)
     buffer.writeStaticString("-")
-    JSONText.writeDecimal(record.offset.rawValue, into: &buffer)
-    buffer.writeStaticString("\",\"data\":")
+    if isSnapshot, let key = record.key {
+      buffer.writeStaticString("r")
+      JSONText.writeDecimal(KeyHash.xxh64(key), into: &buffer)
+    } else {
+      JSONText.writeDecimal(record.offset.rawValue, into: &buffer)
+    }
+    buffer.writeStaticString("\"")
+    if sendsKeys, let key = record.key, !record.value.starts(with: SinkFilter.deletePrefix) {
+      buffer.writeStaticString(",\"key\":")
+      JSONText.writeEscapedString(key, into: &buffer)
+    }
+    buffer.writeStaticString(",\"data\":")
     if record.contentType == nil, record.value.first == UInt8(ascii: "{") {
       buffer.writeBytes(record.value)
     } else {

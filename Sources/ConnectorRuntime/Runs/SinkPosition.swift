@@ -19,8 +19,19 @@ package struct SinkPosition: Equatable {
   package var restarts: Int64 = 0
   /// When the sink last found that unread records had been trimmed.
   package var missedAt: Timestamp?
-  /// When the sink last skipped a record because its filter raised an error.
+  /// When the sink last skipped a record that its filter or destination rejected.
   package var droppedAt: Timestamp?
+  package var differences: [CopyDifference] = []
+  /// The greatest timestamp of a confirmed record: 0 if there is none, and nil if it is unknown.
+  package var confirmedMilliseconds: Int64?
+  /// The timestamp of a view's initial rows, until all of them are confirmed.
+  package var snapshotAt: Timestamp?
+  /// Whether this generation replaces the table's rows once it has caught up.
+  package var isReplacing = false
+  /// False for a position that version 0.2 started, in which unmatched events did not remove rows.
+  package var removesUnmatched = false
+  /// A hash of the settings that determine the table's contents.
+  package var fingerprint: String?
   package init() {}
 }
 
@@ -37,6 +48,12 @@ extension SinkPosition {
     if let columns { members["columns"] = .object(columns.document) }
     if let missedAt { members["missed_at"] = .integer(missedAt.milliseconds) }
     if let droppedAt { members["dropped_at"] = .integer(droppedAt.milliseconds) }
+    if !differences.isEmpty { members["differences"] = .array(differences.map(\.document)) }
+    if let confirmedMilliseconds { members["confirmed_at"] = .integer(confirmedMilliseconds) }
+    if let snapshotAt { members["snapshot_at"] = .integer(snapshotAt.milliseconds) }
+    if isReplacing { members["is_replacing"] = true }
+    if removesUnmatched { members["removes_unmatched"] = true }
+    if let fingerprint { members["fingerprint"] = .string(fingerprint) }
     JSONValue.object(members).write(into: &buffer)
     return buffer
   }
@@ -56,6 +73,13 @@ extension SinkPosition {
     columns = value["columns"].flatMap { RecordColumns($0) }
     missedAt = value["missed_at"]?.asInteger.map { Timestamp(milliseconds: $0) }
     droppedAt = value["dropped_at"]?.asInteger.map { Timestamp(milliseconds: $0) }
+    differences = value["differences"]?.asArray?.compactMap { CopyDifference($0) } ?? []
+    confirmedMilliseconds = value["confirmed_at"]?.asInteger
+    snapshotAt = value["snapshot_at"]?.asInteger.map { Timestamp(milliseconds: $0) }
+    (isReplacing, removesUnmatched) = (
+      value["is_replacing"] == true, value["removes_unmatched"] == true
+    )
+    fingerprint = value["fingerprint"]?.asString
     self.runsInBatches = runsInBatches
     self.hasEchoed = hasEchoed
     self.generation = generation

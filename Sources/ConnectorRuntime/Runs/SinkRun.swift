@@ -6,7 +6,13 @@ import Wire
 
 /// Confined to its connector's executor.
 package final class SinkRun: ConnectorRun, ProcessClient {
-  private static let readBytes = 1 << 20
+  /// What the destination has received at some point of its input.
+  private struct Mark {
+    var position: StreamPosition
+    var hasUnreadRows: Bool
+    var newestMilliseconds: Int64?
+  }
+
   /// How long the program has to finish after `stop` before it is terminated.
   private static let finishTime = Duration.seconds(10)
   /// A program with pending work that neither reads nor writes for this long is considered hung.
@@ -19,7 +25,11 @@ package final class SinkRun: ConnectorRun, ProcessClient {
   private let services: RunServices
   private let client: any RunClient
   private let journal: RunJournal
-  private let reader: RoundRobinReader
+  private let input: SinkInput
+  private let deadLetters: SinkDeadLetters?
+  /// Whether the program applies deletes and verifies its table, as the included destinations do.
+  private let keepsTables: Bool
+  private let isKeyed: Bool
   private let text: SinkEncoder
   /// Whether the run overwrites the table, in which case a partial run must never be reported as complete.
   private let isReplacing: Bool
@@ -36,7 +46,10 @@ package final class SinkRun: ConnectorRun, ProcessClient {
   /// Whether a record needs a larger schema. The program then finishes normally and is restarted.
   private var needsLargerSchema = false
   /// The position at which the input was closed. The reader's own position can still advance after that.
-  private var finalPosition: StreamPosition?
+  private var finalPosition: Mark?
+  private var newestMilliseconds: Int64?
+  /// When the destination last confirmed records or had none to confirm.
+  private var lastProgress: Duration?
   private var lastMoved = Duration.zero
   private var wasStopped = false
   private var programFailure: ConnectorFailure?
@@ -54,7 +67,7 @@ package final class SinkRun: ConnectorRun, ProcessClient {
   private var loggedFilterWarnings: Set<String> = []
   private var lastState: UInt64 = 0
   /// The states that the program has not echoed yet, oldest first.
-  private var unechoed: [(number: UInt64, position: StreamPosition)] = []
+  private var unechoed: [(number: UInt64, position: Mark)] = []
   private var isStoring = false
   private var hasMoreToStore = false
   private var whenStored: (() -> Void)?
@@ -63,83 +76,91 @@ package final class SinkRun: ConnectorRun, ProcessClient {
   ///   - ending: Whether the run ends once it has caught up.
   ///   - startPlan: Describes the process to start when the first record is available.
   package init(
-    _ opened: OpenedRun, _ reader: RoundRobinReader, _ sink: SinkPlan, at position: SinkPosition,
-    _ ending: SinkPace.Ending, _ services: RunServices, client: any RunClient,
+    _ opened: OpenedRun, _ input: SinkInput, _ sink: SinkPlan, at position: SinkPosition,
+    _ ending: SinkPace.Ending, keepsTables: Bool, deadLetters: SinkDeadLetters?,
+    _ services: RunServices, client: any RunClient,
     startPlan: @escaping (SinkPosition) -> ProcessPlan
   ) {
     self.services = services
     self.client = client
-    self.reader = reader
+    (self.input, self.keepsTables, self.deadLetters) = (input, keepsTables, deadLetters)
     self.position = position
     self.startPlan = startPlan
     journal = opened.journal
     commit = opened.commit
     began = services.clock.now
-    text = SinkEncoder(sink)
-    isReplacing = sink.mode == .overwrite
+    isKeyed = sink.mode == .appendDedup
+    text = SinkEncoder(sink, sendsKeys: keepsTables && isKeyed)
+    (isReplacing, newestMilliseconds) = (position.isReplacing, position.confirmedMilliseconds)
     pace = SinkPace(
       ending, runsInBatches: position.runsInBatches, hasEchoed: position.hasEchoed,
       now: services.clock.monotonic)
   }
 
+  private var reader: RoundRobinReader { input.reader }
+  private var mark: Mark {
+    Mark(
+      position: reader.position, hasUnreadRows: input.hasUnreadRows,
+      newestMilliseconds: newestMilliseconds)
+  }
+
+  /// Whether records have waited for a minute without any confirmation, beyond the time that a batch takes.
+  package var isStalled: Bool {
+    let limit = Duration.seconds(60) + (pace.runsInBatches ? SinkPace.batchTime : .zero)
+    return lastProgress.map { services.clock.monotonic - $0 > limit } ?? false
+  }
+
   /// The number of records between the destination's last confirmation and the tail.
-  package var lag: Int { reader.lag + unconfirmed }
+  package var lag: Int { max(reader.lag + unconfirmed, position.snapshotAt == nil ? 0 : 1) }
   private var unconfirmed = 0
+  /// Whether the destination has confirmed records that a failure would not make it write again.
+  package private(set) var hasProgressed = false
   /// Whether the stream is closed and the destination has confirmed all of its records.
   package var isAtClosedEnd: Bool { reader.isExhausted && unconfirmed == 0 }
 
-  /// Starts the program once there is a record, because an idle program would only use memory.
+  /// Starts the program once it has a record to write, or a table to replace or verify.
   /// - Parameter savesPosition: Whether the position is new or was moved back, and must be saved now. Otherwise the
   ///   next run could not tell which records it has missed.
   package func start(savesPosition: Bool) {
-    if savesPosition { store() }
-    guard reader.lag == 0 else { return inferSchemaAndStart() }
+    guard !savesPosition else {
+      store()
+      return whenAllStored { [self] in if !hasEnded { start(savesPosition: false) } }
+    }
+    let verifies = keepsTables && newestMilliseconds ?? 0 > 0 && !reader.isExhausted
+    guard lag == 0, !isReplacing, !verifies else { return inferSchemaAndStart() }
     if pace.ending == .whenCaughtUp { return whenAllStored { self.end(.done) } }
     reader.wait { [self] in if !hasEnded { inferSchemaAndStart() } }
   }
 
   /// Infers the schema if the program needs one, and then starts the program.
   private func inferSchemaAndStart() {
+    lastProgress = services.clock.monotonic
     guard position.columns != nil else { return startProgram() }
-    scan(
-      RoundRobinReader(
-        reader.stream, at: reader.position, filter: reader.filter, engine: services.engine,
-        on: services.executor),
-      bytesLeft: isReplacing ? .max : Self.inferenceBytesMax)
+    scan(input.copy(), bytesLeft: isReplacing ? .max : Self.inferenceBytesMax)
   }
 
-  private func scan(_ scanner: RoundRobinReader, bytesLeft: Int) {
-    scanner.next(bytesMax: Self.readBytes) { [self] item in
+  private func scan(_ scanner: SinkInput, bytesLeft: Int) {
+    guard bytesLeft > 0 else { return startProgram() }
+    scanner.next { [self] item in
       guard !hasEnded else { return }
       switch item {
-      case .records(_, let from, let chunk):
-        infer(from: [chunk], at: from, scanner, bytesLeft: bytesLeft - chunk.byteCount)
-      case .filtered(_, let filtered):
-        infer(from: filtered.matches, at: .zero, scanner, bytesLeft: bytesLeft - filtered.byteCount)
-      case .filterUnavailable(let reason):
-        logRetry(reason)
+      case .batch(let batch):
+        for chunk in batch.output {
+          chunk.forEachRecord(from: batch.source.range.lowerBound) { record in
+            _ = position.columns?.add(record)
+            return true
+          }
+        }
+        scanner.advance(batch, to: batch.source.range.upperBound)
+        scan(scanner, bytesLeft: bytesLeft - batch.source.chunk.byteCount)
+      case .retry(let reason):
+        client.run(logs: .warn, reason)
         scan(scanner, bytesLeft: bytesLeft)
       case .gap: scan(scanner, bytesLeft: bytesLeft)
-      // If the stream has ended, the main reader reports that.
+      // If the stream has ended, the main input reports that.
       case .caughtUp, .ended: startProgram()
       }
     }
-  }
-
-  private func infer(
-    from chunks: [FrameChunk], at start: Offset, _ scanner: RoundRobinReader, bytesLeft: Int
-  ) {
-    for chunk in chunks {
-      chunk.forEachRecord(from: start) { record in
-        _ = position.columns?.add(record)
-        return true
-      }
-    }
-    if bytesLeft > 0 { scan(scanner, bytesLeft: bytesLeft) } else { startProgram() }
-  }
-
-  private func logRetry(_ reason: String) {
-    client.run(logs: .warn, "The filter could not be evaluated and is being retried: \(reason)")
   }
 
   private func startProgram() {
@@ -173,14 +194,13 @@ package final class SinkRun: ConnectorRun, ProcessClient {
       process.unsentBytes < ConnectorProcess.unsentBytesHigh
     else { return }
     isReading = true
-    reader.next(bytesMax: Self.readBytes) { [self] item in
+    input.next { [self] item in
       isReading = false
       guard !isFinishing, !hasEnded else { return }
       isCaughtUp = false
       switch item {
-      case .records(let shard, let from, let chunk): write([chunk], of: shard, from: from)
-      case .filtered(let shard, let filtered): write(filtered, of: shard)
-      case .filterUnavailable(let reason): logRetry(reason)
+      case .batch(let batch): write(batch)
+      case .retry(let reason): client.run(logs: .warn, reason)
       case .gap(let shard, let lost):
         client.run(
           logs: .warn,
@@ -189,33 +209,64 @@ package final class SinkRun: ConnectorRun, ProcessClient {
         (position.missedAt, hasSkipped) = (services.clock.now, true)
       case .caughtUp:
         isCaughtUp = true
+        if position.snapshotAt != nil { hasSkipped = true }
         reader.wait { [self] in
           isCaughtUp = false
           pump()
         }
         return decide()
-      case .ended(let failure): return fail(failure)
+      case .ended(let failure): return fail(failure.end)
       }
       decide()
-      pump()
+      afterDeadLetters(pump)
     }
   }
 
-  private func write(_ filtered: RoundRobinReader.Filtered, of shard: Int) {
-    filterObservations.merge(filtered.fields)
+  private func afterDeadLetters(_ then: @escaping () -> Void) {
+    guard let deadLetters else { return then() }
+    deadLetters.flush { [self] in if let failure = $0 { fail(.failed(failure)) } else { then() } }
+  }
+
+  private func write(_ batch: SinkBatch) {
+    filterObservations.merge(batch.fields)
     for warning in filterObservations.warnings where loggedFilterWarnings.insert(warning).inserted {
       client.run(logs: .warn, "Check the filter. \(warning)")
     }
-    let start = filtered.evaluated.lowerBound
-    let written = filtered.matches.isEmpty ? 0 : write(filtered.matches, of: shard, from: start)
-    // The reader was rewound if a record did not fit the schema.
-    let end = reader.position.offsets[shard]
-    let failures = filtered.failures.prefix { $0.offset < end }
+    let (written, firstMisfit) = batch.output.isEmpty ? (0, nil) : send(batch)
+    let end = firstMisfit ?? batch.source.range.upperBound
+    input.advance(batch, to: end)
+    let failures = Array(batch.failures.prefix { $0.offset < end })
+    report(failures, of: batch)
+    if batch.hasUnsentDelete { noteUnsentDelete() }
+    let skipped = end.distance(from: batch.source.range.lowerBound) - written
+    client.run(filtered: skipped + batch.removals - failures.count)
+    unconfirmed += written + skipped
+    hasSkipped = hasSkipped || skipped > 0
+    guard firstMisfit != nil else { return }
+    needsLargerSchema = !isReplacing
+    client.run(
+      logs: .info,
+      "A record does not fit the current schema. The destination will stop cleanly and restart "
+        + "with an extended schema.")
+    finish()
+  }
+
+  /// Only the first one is noted, so that a dismissal lasts.
+  private func noteUnsentDelete() {
+    guard !position.differences.contains(where: { $0.cause == .lasting }) else { return }
+    let message =
+      "Rows that were deleted or stopped matching can remain in the table. Removing "
+      + "them needs an included destination, and deletes that have a key."
+    position.differences.note(CopyDifference(.lasting, message, at: services.clock.now))
+  }
+
+  private func report(_ failures: [FilterResult.Failure], of batch: SinkBatch) {
+    guard let last = failures.last else { return }
+    let shard = batch.source.shard
     for _ in failures { client.runIgnoredRecord() }
-    if let last = failures.last {
-      position.droppedAt = services.clock.now
-      client.run(filterRaised: last.message)
-    }
+    position.droppedAt = services.clock.now
+    client.run(filterRaised: last.message)
+    deadLetters?.add(failures, of: batch)
     for failure in failures.prefix(Self.loggedFailuresMax) {
       client.run(
         logs: .warn,
@@ -228,10 +279,6 @@ package final class SinkRun: ConnectorRun, ProcessClient {
         "The filter raised an error for \(failures.count - Self.loggedFailuresMax) more records of "
           + "shard \(shard), up to offset \(last.offset). They were skipped.")
     }
-    let skipped = end.distance(from: start) - written
-    client.run(filtered: skipped - failures.count)
-    unconfirmed += skipped
-    hasSkipped = hasSkipped || skipped > 0
   }
 
   /// Saves the position after skipped records, once the destination has confirmed all records before them.
@@ -240,43 +287,35 @@ package final class SinkRun: ConnectorRun, ProcessClient {
       return
     }
     hasSkipped = false
-    confirm(reader.position)
+    confirm(mark)
   }
 
-  /// Returns the number of records that were written.
-  @discardableResult
-  private func write(_ chunks: [FrameChunk], of index: Int, from: Offset) -> Int {
-    let shard = reader.stream.shards[index].id
+  /// Sends the records up to the first that does not fit the schema.
+  private func send(_ batch: SinkBatch) -> (count: Int, firstMisfit: Offset?) {
+    let (shard, chunks) = (reader.stream.shards[batch.source.shard].id, batch.output)
     var buffer = ByteBuffer()
     buffer.reserveCapacity(chunks.reduce(0) { $0 + $1.byteCount } * 3 / 2)
     var count = 0
     var firstMisfit: Offset?
     for chunk in chunks where firstMisfit == nil {
-      chunk.forEachRecord(from: from) { record in
+      chunk.forEachRecord(from: batch.source.range.lowerBound) { record in
         if position.columns?.add(record) == true {
           firstMisfit = record.offset
           return false
         }
-        text.write(record, of: shard, into: &buffer)
+        if isKeyed, !keepsTables, record.isTombstone { noteUnsentDelete() }
+        text.write(record, of: shard, isSnapshot: batch.isSnapshot, into: &buffer)
+        newestMilliseconds = max(newestMilliseconds ?? 0, record.timestamp.milliseconds)
         count += 1
         return true
       }
     }
     recordsSinceState += count
-    unconfirmed += count
     lastMoved = services.clock.monotonic
     pace.wrote(count, now: lastMoved)
     client.run(moved: count, bytes: buffer.readableBytes)
     process?.write(buffer)
-    guard let firstMisfit else { return count }
-    reader.rewind(index, to: firstMisfit)
-    needsLargerSchema = !isReplacing
-    client.run(
-      logs: .info,
-      "A record does not fit the current schema. The destination will stop cleanly and restart "
-        + "with an extended schema.")
-    finish()
-    return count
+    return (count, firstMisfit)
   }
 
   private func decide() {
@@ -297,7 +336,7 @@ package final class SinkRun: ConnectorRun, ProcessClient {
     var buffer = ByteBuffer()
     text.writeState(lastState, count: recordsSinceState, into: &buffer)
     process?.write(buffer)
-    unechoed.append((lastState, reader.position))
+    unechoed.append((lastState, mark))
     recordsSinceState = 0
     pace.sentState(now: services.clock.monotonic)
   }
@@ -305,7 +344,7 @@ package final class SinkRun: ConnectorRun, ProcessClient {
   private func finish() {
     guard !isFinishing, let process else { return }
     isFinishing = true
-    finalPosition = reader.position
+    finalPosition = mark
     reader.cancel()
     if recordsSinceState > 0 { writeState() }
     var buffer = ByteBuffer()
@@ -318,6 +357,7 @@ package final class SinkRun: ConnectorRun, ProcessClient {
     let run = Confined(self, to: services.executor)
     ticker = services.executor.schedule(after: SinkPace.tick) {
       guard !run.value.hasEnded else { return }
+      if run.value.lag == 0 { run.value.lastProgress = run.value.services.clock.monotonic }
       run.value.decide()
       run.value.confirmSkipped()
       run.value.endIfHanging()
@@ -346,6 +386,9 @@ package final class SinkRun: ConnectorRun, ProcessClient {
     lines.forEach { line in
       let read = ConnectorLine.read(line)
       if case .state = read { return echoed(SinkEncoder.number(ofState: line)) }
+      if case .message(type: "TRACE", let message) = read, keepsTables {
+        note(message["trace"], in: line)
+      }
       if let programFailure = read.report(to: client, line: line) {
         self.programFailure = programFailure.combined(up: self.programFailure)
       }
@@ -355,6 +398,20 @@ package final class SinkRun: ConnectorRun, ProcessClient {
   func process(_ process: ConnectorProcess, receivedErrorLine line: String) {
     lastMoved = services.clock.monotonic
     client.run(logs: .warn, line)
+  }
+
+  private func note(_ trace: JSONValue?, in line: UnsafeRawBufferPointer) {
+    if let rejected = trace?["rejected"] {
+      position.droppedAt = services.clock.now
+      client.runIgnoredRecord()
+      client.run(filterRaised: rejected["message"]?.asString ?? "")
+      deadLetters?.add(rejected: rejected, in: line)
+    } else if let gap = CopyDifference(trace?["gap"], cause: .table),
+      !position.differences.contains(gap)
+    {
+      position.differences.note(gap)
+      store()
+    }
   }
 
   private func echoed(_ number: UInt64?) {
@@ -368,11 +425,16 @@ package final class SinkRun: ConnectorRun, ProcessClient {
     confirm(confirmed)
   }
 
-  private func confirm(_ confirmed: StreamPosition) {
-    position.stream = confirmed
+  private func confirm(_ confirmed: Mark) {
+    (position.stream, position.confirmedMilliseconds) = (
+      confirmed.position, confirmed.newestMilliseconds
+    )
+    if !confirmed.hasUnreadRows { position.snapshotAt = nil }
+    hasProgressed = !position.isReplacing && !confirmed.hasUnreadRows
+    lastProgress = services.clock.monotonic
     position.hasEchoed = pace.hasEchoed
     position.runsInBatches = pace.runsInBatches
-    unconfirmed = zip(reader.position.offsets, confirmed.offsets).reduce(0) {
+    unconfirmed = zip(reader.position.offsets, confirmed.position.offsets).reduce(0) {
       $0 + ($1.0 > $1.1 ? $1.0.distance(from: $1.1) : 0)
     }
     store()
@@ -383,12 +445,16 @@ package final class SinkRun: ConnectorRun, ProcessClient {
     guard !isStoring else { return hasMoreToStore = true }
     isStoring = true
     hasMoreToStore = false
+    afterDeadLetters { [self, document = position.document, finished] in append(document, finished)
+    }
+  }
+
+  private func append(_ document: ByteBuffer, _ finished: RunCheckpoint.Finished?) {
     commit += 1
-    let document = position.document
     journal.append(journal.checkpoint(commit, finished: finished, position: document)) {
       [self] result in
       isStoring = false
-      if case .failure(let error) = result { return fail(CheckpointFailure(error)) }
+      if case .failure(let error) = result { return fail(CheckpointFailure(error).end) }
       client.run(checkpointed: document)
       if hasMoreToStore { return store() }
       let then = whenStored
@@ -409,14 +475,15 @@ package final class SinkRun: ConnectorRun, ProcessClient {
     // A successful exit after the end of the input confirms all records, even those without an echo.
     unechoed = []
     if needsLargerSchema, !wasStopped {
-      confirm(finalPosition ?? reader.position)
+      confirm(finalPosition ?? mark)
       return whenAllStored { self.beginAgain() }
     }
     position.isComplete = pace.ending == .whenCaughtUp && !wasStopped
     if position.isComplete {
+      position.isReplacing = false
       finished = RunCheckpoint.Finished(began: began, ended: services.clock.now)
     }
-    confirm(finalPosition ?? reader.position)
+    confirm(finalPosition ?? mark)
     whenAllStored { self.end(self.wasStopped ? .stopped : .done) }
   }
 
@@ -432,11 +499,11 @@ package final class SinkRun: ConnectorRun, ProcessClient {
     if isStoring { whenStored = then } else { then() }
   }
 
-  private func fail(_ failure: CheckpointFailure) {
+  private func fail(_ reason: RunEnd) {
     guard cause == nil, !hasEnded else { return }
-    cause = failure.end
+    cause = reason
     reader.cancel()
-    if let process { process.stop() } else { end(failure.end) }
+    if let process { process.stop() } else { end(reason) }
   }
 
   private func end(_ end: RunEnd) {

@@ -9,6 +9,7 @@ package struct SourceRoute {
   package var stream: Stream
   /// The fields that form a record's key. If empty, records have no key.
   package var key: [JSONPointer]
+  package var isMirrored = false
 
   package init(name: StreamName, stream: Stream, key: [JSONPointer]) {
     self.name = name
@@ -47,6 +48,8 @@ struct SourceBatches {
   private let extras: FrameExtras
   /// The total size of the records that are waiting for a state.
   private(set) var bytes = 0
+  /// A mirrored stream that had a record without a key.
+  private(set) var keylessMirror: StreamName?
 
   init(
     _ routes: [SourceRoute], _ matcher: StreamMatcher, extras: FrameExtras, storeFrameBytesMax: Int
@@ -67,7 +70,10 @@ struct SourceBatches {
     }
     let index = last
     let route = batches[index].route
-    let key = route.key.isEmpty ? nil : RecordKey.text(of: route.key, in: record.data)
+    let key =
+      route.key.isEmpty
+      ? nil : RecordKey.text(of: route.key, in: record.data, allowsNull: route.isMirrored)
+    if route.isMirrored, key == nil { keylessMirror = route.name }
     if record.hasLineBreaks {
       JSONScanner.flattened(record.data).withUnsafeReadableBytes { add($0, key, to: index) }
     } else {
@@ -148,13 +154,15 @@ struct SourceBatches {
 /// Builds a record's key from its primary key fields.
 enum RecordKey {
   /// For one field, returns a string's contents or any other value's JSON. For several fields, returns a JSON array.
-  /// Returns nil if any field is missing or null.
-  static func text(of key: [JSONPointer], in data: UnsafeRawBufferPointer) -> [UInt8]? {
+  /// Returns nil if any field is missing, or is null and that is not allowed.
+  static func text(of key: [JSONPointer], in data: UnsafeRawBufferPointer, allowsNull: Bool = false)
+    -> [UInt8]?
+  {
     var text: [UInt8] = []
     for (index, pointer) in key.enumerated() {
       guard let range = JSONScanner.locate(pointer, in: data) else { return nil }
       let value = UnsafeRawBufferPointer(rebasing: data[range])
-      if value.elementsEqual("null".utf8) { return nil }
+      if !allowsNull, value.elementsEqual("null".utf8) { return nil }
       if key.count == 1 {
         return value.first == UInt8(ascii: "\"") ? JSONScanner.unescaped(value) : Array(value)
       }

@@ -22,6 +22,7 @@ package final class SourceRun: ConnectorRun, ProcessClient {
   private var batches: SourceBatches
   private var states: SourceStates
   private let isRepeating: Bool
+  private let mirrored: [Stream]
   private var process: ConnectorProcess?
   private var isReadingPaused = false
   private var programFailure: ConnectorFailure?
@@ -52,6 +53,7 @@ package final class SourceRun: ConnectorRun, ProcessClient {
     self.client = client
     self.states = states
     self.isRepeating = isRepeating
+    mirrored = routes.map(\.stream).filter(states.notes.isRefreshing)
     writer = SourceWriter(opened, engine: services.engine, on: services.executor)
     batches = SourceBatches(
       routes, matcher, extras: writer.extras, storeFrameBytesMax: services.engine.frameBytesMax)
@@ -137,6 +139,11 @@ package final class SourceRun: ConnectorRun, ProcessClient {
       {
         incompleteStream =
           incompleteStream ?? StreamName(status["stream_descriptor"])?.description ?? "(unnamed)"
+      }
+      if case .message(type: "TRACE", let message) = read,
+        let gap = CopyDifference(message["trace"]?["gap"], cause: .lasting)
+      {
+        states.notes.differences.note(gap)
       }
       if let programFailure = read.report(to: client, line: line) {
         self.programFailure = programFailure.combined(up: self.programFailure)
@@ -254,6 +261,45 @@ package final class SourceRun: ConnectorRun, ProcessClient {
     // Records after the last state are committed only if the run succeeded.
     if exitedCleanly, programFailure == nil, incompleteStream == nil { commit(batches.takeAll()) }
     let isDone = exitedCleanly && programFailure == nil && incompleteStream == nil
+    guard isDone, !mirrored.isEmpty else { return finish(isDone: isDone, end) }
+    sweep(MirrorSweep(mirrored, states.notes, extras: writer.extras, services), end)
+  }
+
+  /// Deletes the keys that have vanished from the mirrored streams, and then completes the run.
+  private func sweep(_ sweep: MirrorSweep, _ end: ProcessEnd) {
+    guard programFailure == nil, !wasStopped else { return finish(isDone: false, end) }
+    writer.finish(nil) { [self] in
+      sweep.next { [self] result in
+        guard !hasEnded else { return }
+        switch result {
+        case .failure(let failure): self.end(failure.end)
+        case .success(let frames?):
+          for frame in frames { commit([frame]) }
+          self.sweep(sweep, end)
+        case .success(nil):
+          noteDifferences(after: sweep)
+          states.notes.finishRefreshes()
+          commit([])
+          finish(isDone: true, end)
+        }
+      }
+    }
+  }
+
+  private func noteDifferences(after sweep: MirrorSweep) {
+    if sweep.hasMissedKeys {
+      let message =
+        "Earlier records of a mirrored stream were trimmed, so copies can still have rows "
+        + "that have vanished from the source."
+      states.notes.differences.note(CopyDifference(.trimmedKeys, message, at: services.clock.now))
+    }
+    if let name = batches.keylessMirror {
+      let message = "Records of \(name) lack a primary key, so they cannot be mirrored."
+      states.notes.differences.note(CopyDifference(.lasting, message, at: services.clock.now))
+    }
+  }
+
+  private func finish(isDone: Bool, _ end: ProcessEnd) {
     let finished = RunCheckpoint.Finished(
       began: began, ended: services.clock.now, isRepeating: isRepeating)
     writer.finish(isDone ? finished : nil) { [self] in

@@ -19,6 +19,8 @@ public struct SourceStream: Sendable, Equatable {
   public var cursorField: [String] = []
   /// The paths of the fields that form a record's key. If nil, the source's default is used.
   public var primaryKey: [[String]]?
+  /// Whether to delete the keys that a complete read of the source did not include.
+  package var isMirrored = false
   public init(name: String, stream: String) {
     self.name = name
     self.stream = stream
@@ -44,6 +46,9 @@ public struct SinkPlan: Sendable, Equatable {
   public var schema: JSONValue = ["type": "object"]
   /// Selects and reshapes the records that the destination receives.
   package var filter: FilterSpec?
+  /// Whether a row stays when a later record with its primary key does not match the filter.
+  package var keepsUnmatched = false
+  package var deadLetter: String?
   public init(stream: String) {
     self.stream = stream
     name = stream
@@ -65,6 +70,10 @@ public struct ConnectorSettings: Sendable, Equatable {
   public var restarts: Int64 = 0
   /// Incremented by `:reset`. Checkpoints of earlier generations are ignored.
   public var generation: UInt64 = 0
+  /// Whether the last reset asked to replace the rows of the destination.
+  package var replacesRows = false
+  /// The time up to which the differences of the copy have been accepted.
+  package var dismissedAt: Timestamp?
 
   package init(
     type: String, sealedConfig: String, work: Work, schedule: Schedule, isPaused: Bool = false,
@@ -103,6 +112,8 @@ extension ConnectorSettings {
       "schedule": .string(schedule.description), "paused": .bool(isPaused),
       "restarts": .integer(restarts), "generation": .string(String(generation)),
     ]
+    if replacesRows { document["replaces_rows"] = true }
+    if let dismissedAt { document["dismissed_at"] = .integer(dismissedAt.milliseconds) }
     switch work {
     case .source(let streams): document["streams"] = .array(streams.map(\.document))
     case .sink(let plan): document["sink"] = plan.document
@@ -127,6 +138,8 @@ extension ConnectorSettings {
     }
     self.type = type
     sealedConfig = config
+    replacesRows = document["replaces_rows"] == true
+    dismissedAt = document["dismissed_at"]?.asInteger.map { Timestamp(milliseconds: $0) }
     self.schedule = schedule
     self.isPaused = isPaused
     self.restarts = restarts
@@ -137,11 +150,13 @@ extension ConnectorSettings {
 extension SourceStream {
   /// The form that is used both in API responses and in the catalog.
   public var document: JSONValue {
-    [
+    var document: JSONObject = [
       "name": .string(name), "namespace": namespace.map { .string($0) } ?? .null,
       "stream": .string(stream), "sync_mode": syncMode.map { .string($0.rawValue) } ?? .null,
       "cursor_field": .texts(cursorField), "primary_key": primaryKey.map(JSONValue.paths) ?? .null,
     ]
+    if isMirrored { document["mirror"] = true }
+    return .object(document)
   }
 
   fileprivate init?(_ document: JSONValue) {
@@ -153,6 +168,7 @@ extension SourceStream {
     syncMode = document["sync_mode"]?.asString.flatMap { SyncMode(rawValue: $0) }
     self.cursorField = cursorField
     primaryKey = document["primary_key"]?.asPaths
+    isMirrored = document["mirror"] == true
   }
 }
 
@@ -165,6 +181,8 @@ extension SinkPlan {
       "primary_key": .paths(primaryKey), "schema": schema,
     ]
     filter?.write(into: &document)
+    if keepsUnmatched { document["keep_unmatched"] = true }
+    if let deadLetter { document["dead_letter"] = ["stream": .string(deadLetter)] }
     return .object(document)
   }
 
@@ -180,6 +198,8 @@ extension SinkPlan {
     self.primaryKey = primaryKey
     self.schema = schema
     filter = FilterSpec(in: document)
+    keepsUnmatched = document["keep_unmatched"] == true
+    deadLetter = document["dead_letter"]?["stream"]?.asString
   }
 }
 

@@ -93,7 +93,13 @@ extension ResourceChange {
     var seen: Set<String> = []
     let wanted = draft.streams.filter { seen.insert($0.name).inserted }
     let added = wanted.filter { stream in !known.contains { $0.name == stream.name } }
-    claimAll(added.map { StreamReference(access, $0.name, field: $0.field) }) { claimed in
+    var references = added.map { StreamReference(access, $0.name, field: $0.field) }
+    if let stream = ConnectorSpec(streams: [], settings: draft.settings).deadLetter,
+      stream != engine.connector(named: name)?.spec.deadLetter
+    {
+      references.append(StreamReference(.write, stream, field: "dead_letter.stream"))
+    }
+    claimAll(references) { claimed in
       reply(
         claimed.map { streams in
           let uses = Dictionary(grouping: known + streams.map(\.use), by: \.name)

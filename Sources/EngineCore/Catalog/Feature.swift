@@ -19,6 +19,8 @@ package enum Feature: String, CaseIterable, Sendable {
   case lifecycle
   /// Queries and views whose settings have the member `storage`, such as those with tables, top lists or panes.
   case queryState = "queries-2"
+  /// `mirror` on sources, and `dead_letter` and `keep_unmatched` on sinks.
+  case connectorTables = "connectors-2"
 
   /// Whether logs use the feature too. Frames outlive the entries of their streams, so the marker is then kept while
   /// the server runs, and is deleted only by a single server that finds no use at startup.

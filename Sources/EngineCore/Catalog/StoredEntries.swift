@@ -333,7 +333,14 @@ package struct StoredConnector: DirectoryDocument {
   package var incarnation: UInt64 { journal.rawValue }
 
   package var features: Set<Feature> {
-    spec.settings["sink"].flatMap { FilterSpec(in: $0) } == nil ? [] : [.filters]
+    let (sink, streams) = (spec.settings["sink"], spec.settings["streams"]?.asArray ?? [])
+    var features: Set<Feature> = sink.flatMap { FilterSpec(in: $0) } == nil ? [] : [.filters]
+    if spec.deadLetter != nil || sink?["keep_unmatched"] == true
+      || streams.contains(where: { $0["mirror"] == true })
+    {
+      features.insert(.connectorTables)
+    }
+    return features
   }
 
   /// - Parameter before: The connector's previous revision, whose shards are carried over.

@@ -76,6 +76,7 @@ extension Connector: StreamUser {
   package var streamReferences: [StreamReference] {
     let access = StreamReference.Access(ofConnectorWith: spec.settings)
     return spec.streams.map { StreamReference(access, $0, field: "streams") }
+      + (spec.deadLetter.map { [StreamReference(.write, $0, field: "dead_letter.stream")] } ?? [])
   }
 }
 

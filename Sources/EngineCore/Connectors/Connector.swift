@@ -22,6 +22,9 @@ public struct ConnectorSpec: Sendable, Equatable {
     self.streams = streams
     self.settings = settings
   }
+
+  /// A sink's dead-letter stream. Any stream with this name serves, so it is not in `streams`.
+  package var deadLetter: String? { settings["sink"]?["dead_letter"]?["stream"]?.asString }
 }
 
 /// One revision of a connector. A change creates a new object that shares the journal and the log.
@@ -66,6 +69,20 @@ extension Engine {
   /// Returns up to `limit` connectors that start with `prefix` and sort after `after`, in order of name.
   public func connectors(prefix: String, after: String?, limit: Int) -> [Connector] {
     catalog.connectors.entries(prefix: prefix, after: after, limit: limit)
+  }
+
+  /// Returns the connectors that have this access to the stream.
+  package func connectors(that access: StreamReference.Access, _ stream: Stream) -> [Connector] {
+    catalog.users(of: stream, .connector).compactMap { $0 as? Connector }.filter {
+      $0.streamReferences.contains { $0.access == access && $0.refers(to: stream) }
+    }
+  }
+
+  /// The number of connectors, queries, inboxes and subscriptions that write to the stream.
+  package func writerCount(of stream: Stream) -> Int {
+    (ResourceKind.protectingStreams + [.inbox]).flatMap { catalog.users(of: stream, $0) }.count {
+      $0.streamReferences.contains { $0.access == .write && $0.refers(to: stream) }
+    }
   }
 
   /// Returns the stream that `use` refers to, or nil if it was deleted, even if the name has been reused.

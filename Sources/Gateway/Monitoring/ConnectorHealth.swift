@@ -3,32 +3,56 @@ import IO
 import Wire
 
 extension HealthProblem {
-  /// How long a loss is reported.
-  private static let reportingTime = Duration.seconds(86_400)
-
   static func all(of connector: Connector, _ view: ConnectorView?, _ engine: Engine, now: Timestamp)
     -> [HealthProblem]
   {
-    func loss(_ kind: Kind, at time: Timestamp?, _ message: String, next: String) -> HealthProblem?
-    {
-      guard let time, now - time < reportingTime else { return nil }
+    guard let view, let repair = CopyRepair(connector, engine) else { return [] }
+    let resource = Resource(kind: .connector, name: connector.name)
+    let logs = "See the details with \(repair.command("logs"))."
+    func loss(
+      _ kind: Kind, at time: Timestamp?, _ message: String, _ detail: String?,
+      _ advice: () -> CopyRepair.Advice
+    ) -> HealthProblem? {
+      guard let time, repair.settings.dismissedAt.map({ $0 < time }) ?? true else { return nil }
+      let (next, action) = advice()
       return HealthProblem(
-        kind: kind, severity: .critical, resource: .init(kind: .connector, name: connector.name),
-        since: time, message: message,
-        nextStep: "See their offsets with `millrace connectors logs \(connector.name)`. \(next)")
+        kind: kind, severity: .critical, resource: resource, since: time, message: message,
+        nextStep: next, action: action,
+        quoting: detail.map { ("\(message) \(sentence($0))", mayQuote(connector)) })
     }
     let missed = loss(
-      .recordsMissed, at: view?.sinkPosition?.missedAt,
-      "Retention or a trim deleted records before the destination received them.",
-      next: "Increase the retention of the stream, and have the producer send them again.")
-    var dropped = loss(
-      .recordsDropped, at: view?.sinkPosition?.droppedAt,
-      "The destination lacks records for which its filter raised an error.",
-      next: "Correct the filter, and then reset the connector.")
-    if let message = dropped?.message, let error = view?.filterError {
-      dropped?.quoting = ("\(message) \(sentence(error))", mayQuote(connector))
+      .recordsMissed, at: view.sinkPosition?.missedAt,
+      "Retention or a trim deleted records before the destination received them.", nil
+    ) { repair.advice(for: nil) }
+    let dropped = loss(
+      .recordsDropped, at: view.sinkPosition?.droppedAt,
+      "The destination lacks records that it rejected, or for which its filter raised an error.",
+      view.filterError
+    ) {
+      let place = connector.spec.deadLetter.map { "The stream \($0) has them." } ?? logs
+      return (
+        "\(place) Correct the cause, and then reset the connector. \(repair.dismissal.next)",
+        repair.dismissal.action
+      )
     }
-    return [HealthProblem(view, of: connector, engine, now: now), missed, dropped].compactMap { $0 }
+    // A dismissal also hides the differences that could be repaired, so those come first.
+    let differs = view.differences.sorted { $0.cause != .lasting && $1.cause == .lasting }
+      .compactMap { found in
+        loss(.copyDiffers, at: found.at, "The copy differs from its input.", found.message) {
+          repair.advice(for: found.cause)
+        }
+      }
+    let lagging = HealthProblem(
+      kind: .connectorLagging, severity: .warning, resource: resource, since: now,
+      message:
+        "The destination is \(count(view.lag ?? 0, "record")) behind, and has confirmed none "
+        + "for over a minute.",
+      nextStep: "\(logs) Check that its database is reachable and the table is not locked.",
+      action: .restart(connector: connector.name))
+    return [
+      HealthProblem(view, repair, now: now), differs.first, missed, dropped,
+      view.isStalled ? lagging : nil,
+    ].compactMap { $0 }
   }
 
   private static func mayQuote(_ connector: Connector) -> @Sendable (Scopes) -> Bool {
@@ -38,9 +62,10 @@ extension HealthProblem {
 
   /// Returns nil unless the connector has failed or is retrying after a failure.
   private init?(
-    _ view: ConnectorView?, of connector: Connector, _ engine: Engine, now: Timestamp
+    _ view: ConnectorView, _ repair: CopyRepair, now: Timestamp
   ) {
-    guard let view, view.state == "failed" || view.state == "backoff" else { return nil }
+    let (connector, engine) = (repair.connector, repair.engine)
+    guard view.state == "failed" || view.state == "backoff" else { return nil }
     let (name, hasFailed) = (connector.name, view.state == "failed")
     let summary =
       hasFailed
@@ -54,7 +79,8 @@ extension HealthProblem {
     if let reason = view.lastFailure?.failure.message {
       quoting = ("\(summary) \(Self.sentence(reason))", Self.mayQuote(connector))
     }
-    let isBroken = connector.streamReferences.contains { reference in
+    let isBroken = connector.streamReferences.prefix(connector.spec.streams.count).contains {
+      reference in
       guard let stream = engine.stream(named: reference.name), reference.refers(to: stream) else {
         return true
       }
@@ -66,6 +92,13 @@ extension HealthProblem {
         "A stream of the connector was deleted or closed. Delete the connector with "
         + "`millrace connectors delete \(name)`, and create it again."
       action = .delete(.connector, name)
+    } else if let stream = connector.spec.deadLetter, engine.stream(named: stream) == nil {
+      nextStep = "Create the dead-letter stream with `millrace streams create \(stream)`."
+      action = .create(stream: stream).followed(by: .restart(connector: name))
+    } else if hasFailed, view.lastFailure?.failure.message.contains(":reset") == true,
+      let refresh = repair.refresh
+    {
+      (nextStep, action) = (refresh.next, refresh.action)
     } else if hasFailed {
       nextStep = logs + ", and then correct its configuration, or fix the cause and restart it."
       action = .restart(connector: name)

@@ -23,6 +23,8 @@ struct HealthProblem: Sendable {
     case inboxStreamUnusable = "inbox_stream_unusable"
     case connectorFailed = "connector_failed"
     case connectorRetrying = "connector_retrying"
+    case connectorLagging = "connector_lagging"
+    case copyDiffers = "copy_differs"
     case diskFull = "disk_full"
     case diskFilling = "disk_filling"
     case dataCorrupt = "data_corrupt"

@@ -5,19 +5,26 @@ import Wire
 struct ProblemAction: Sendable {
   /// The raw values are part of the API.
   private enum Name: String {
-    case resume, skip, reset, restart, delete, createStream = "create_stream"
+    case resume, skip, reset, restart, delete, dismiss, createStream = "create_stream"
+    case cancelRebuild = "cancel_rebuild"
   }
 
   private let name: Name
-  /// To be sent in order, without a body.
+  /// To be sent in order.
   private let requests: [(method: String, path: String)]
+  /// The body of the PATCH request, of which there is at most one.
+  private var patch: JSONValue?
 
   var document: JSONValue {
     [
       "name": .string(name.rawValue),
-      "destructive": .bool([.skip, .reset, .delete].contains(name)),
+      "destructive": .bool([.skip, .reset, .delete, .dismiss, .cancelRebuild].contains(name)),
       "requests": .array(
-        requests.map { ["method": .string($0.method), "path": .string($0.path)] }),
+        requests.map { method, path in
+          var request: JSONObject = ["method": .string(method), "path": .string(path)]
+          if method == "PATCH" { request["body"] = patch }
+          return .object(request)
+        }),
     ]
   }
 
@@ -46,6 +53,36 @@ struct ProblemAction: Sendable {
 
   static func restart(connector name: String) -> Self {
     Self(name: .restart, requests: [("POST", ResourceKind.connector.path(name) + ":restart")])
+  }
+
+  static func cancelRebuild(of view: ContinuousQuery) -> Self {
+    Self(
+      name: .cancelRebuild,
+      requests: [("PATCH", ResourceKind.view.path(view.name) + "?rebuild=true")], patch: [:])
+  }
+
+  static func dismiss(connector name: String) -> Self {
+    Self(name: .dismiss, requests: [("POST", ResourceKind.connector.path(name) + ":dismiss")])
+  }
+
+  static func reset(connector name: String, replacing: Bool = false) -> Self {
+    Self(
+      name: .reset,
+      requests: [
+        ("POST", ResourceKind.connector.path(name) + ":reset" + (replacing ? "?replace=true" : ""))
+      ])
+  }
+
+  static func refresh(source name: String, _ streams: [SourceStream]) -> Self {
+    Self(
+      name: .reset, requests: [("PATCH", ResourceKind.connector.path(name))],
+      patch: ["streams": .array(streams.map(\.document))]
+    )
+    .followed(by: .reset(connector: name))
+  }
+
+  func followed(by next: Self) -> Self {
+    Self(name: name, requests: requests + next.requests, patch: patch ?? next.patch)
   }
 
   static func delete(_ kind: ResourceKind, _ name: String) -> Self {

@@ -25,6 +25,8 @@ public struct Specification: Sendable {
 
   /// Whether the destination creates columns for fields that the schema does not list.
   var findsColumns: Bool { document["finds_columns"]?.asBool == true }
+  /// Whether the destination supports the protocol extensions of the included ones.
+  var keepsTables: Bool { document["keeps_tables"]?.asBool == true }
 
   /// Returns the configuration with every secret replaced by `"****"`.
   public func masked(_ config: JSONValue) -> JSONValue { masked(config, map(of: config)) }

@@ -274,7 +274,28 @@ extension Connectors {
       case .reset:
         settings.restarts += 1
         settings.generation += 1
+        settings.replacesRows = false
       }
+    }
+  }
+
+  /// Resets a sink, which then replaces the rows of its table.
+  package func replaceRows(
+    of connector: Connector, at runExecutor: RunExecutor, reply: @escaping Reply<Shown>
+  ) {
+    edit(connector, ifRevision: nil, at: runExecutor, reply: reply) { settings in
+      settings.restarts += 1
+      settings.generation += 1
+      settings.replacesRows = true
+    }
+  }
+
+  /// Accepts the differences that the copy has so far.
+  package func dismiss(
+    _ connector: Connector, at runExecutor: RunExecutor, reply: @escaping Reply<Shown>
+  ) {
+    edit(connector, ifRevision: nil, at: runExecutor, reply: reply) { [now = services.clock.now] in
+      $0.dismissedAt = now
     }
   }
 

@@ -17,6 +17,8 @@ public struct ConnectorFields: Sendable {
   public var primaryKey: Field<[[String]]> = .absent
   public var schema: Field<JSONValue> = .absent
   package var filter = FilterFields()
+  package var keepsUnmatched: Field<Bool> = .absent
+  package var deadLetter: Field<String?> = .absent
   /// Applies only to a new connector.
   package var createdBy: String?
   public init() {}
@@ -70,6 +72,12 @@ extension ConnectorFields {
     primaryKey.patch(&plan.primaryKey)
     schema.patch(&plan.schema)
     filter.patch(&plan.filter)
+    keepsUnmatched.patch(&plan.keepsUnmatched)
+    deadLetter.patch(&plan.deadLetter)
+    if plan.deadLetter == plan.stream {
+      throw .invalid(
+        field: "dead_letter.stream", reason: "the destination would read its own dead letters.")
+    }
     if plan.mode == .appendDedup, plan.primaryKey.isEmpty { throw .missing(field: "primary_key") }
   }
 
@@ -81,7 +89,8 @@ extension ConnectorFields {
           ("stream", stream != .absent), ("mode", mode != .absent), ("target", target != .absent),
           ("namespace", namespace != .absent), ("primary_key", primaryKey != .absent),
           ("schema", schema != .absent), ("where", filter.condition != .absent),
-          ("select", filter.projection != .absent),
+          ("select", filter.projection != .absent), ("dead_letter", deadLetter != .absent),
+          ("keep_unmatched", keepsUnmatched != .absent),
         ]
       case .destination: [("streams", streams != .absent)]
       }
@@ -107,6 +116,8 @@ extension ConnectorFields {
       different.compare(namespace, with: plan.namespace, "namespace")
       different.compare(primaryKey, with: plan.primaryKey, "primary_key")
       different.compare(schema, with: plan.schema, "schema")
+      different.compare(keepsUnmatched, with: plan.keepsUnmatched, "keep_unmatched")
+      different.compare(deadLetter, with: plan.deadLetter, "dead_letter")
       different.names += filter.differences(from: plan.filter)
     }
     return different.names

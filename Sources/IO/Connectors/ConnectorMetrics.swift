@@ -42,6 +42,9 @@ public struct ConnectorView: Sendable {
   package var sinkPosition: SinkPosition?
   /// The last error of a sink's filter on this node. It can quote a record.
   package var filterError: String?
+  package var differences: [CopyDifference] = []
+  /// Whether records are waiting, and the destination has stopped confirming any.
+  package var isStalled = false
 }
 
 /// The totals of all connectors, for `/metrics`.

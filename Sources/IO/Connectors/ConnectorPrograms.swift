@@ -50,24 +50,25 @@ final class ConnectorPrograms: Sendable {
 
   private enum Known {
     case pending([@Sendable (Result<Specification, ConnectorFailure>) -> Void])
-    case cached(Specification)
+    case cached(Specification, ConnectorType)
     /// Until this time, callers receive the same error and no program is started.
     case failed(ConnectorFailure, until: Duration)
   }
   private static let failureKept = Duration.seconds(10)
 
-  let types: ConnectorTypes
+  var types: ConnectorTypes { registry.types }
+  private let registry: TypeRegistry
   let host: ProcessHost
   private let cache: SpecificationCache
   private let clock: any TimeSource
-  /// The specification of each type, cached until the server restarts.
+  /// The specification of each type, cached until its definition changes.
   private let specifications = Mutex<[String: Known]>([:])
 
   init(
-    types: ConnectorTypes, host: ProcessHost, cache: SpecificationCache, clock: any TimeSource
+    registry: TypeRegistry, host: ProcessHost, cache: SpecificationCache, clock: any TimeSource
   ) {
     self.clock = clock
-    self.types = types
+    self.registry = registry
     self.host = host
     self.cache = cache
   }
@@ -81,15 +82,15 @@ final class ConnectorPrograms: Sendable {
     let now = clock.monotonic
     let next = specifications.withLock { known -> Next in
       switch known[type.name] {
-      case .cached(let specification): return .notify(.success(specification))
+      case .cached(let specification, type): return .notify(.success(specification))
       case .failed(let failure, let until) where now < until: return .notify(.failure(failure))
       case .pending(let waiting):
         known[type.name] = .pending(waiting + [deliver])
         return .wait
-      case nil, .failed:
+      case nil, .failed, .cached:
         if let spec = cache.spec(of: type) {
           let specification = Specification(type: type, spec: spec)
-          known[type.name] = .cached(specification)
+          known[type.name] = .cached(specification, type)
           return .notify(.success(specification))
         }
         known[type.name] = .pending([deliver])
@@ -119,7 +120,7 @@ final class ConnectorPrograms: Sendable {
     let waiting = specifications.withLock { known in
       defer {
         switch result {
-        case .success(let specification): known[type.name] = .cached(specification)
+        case .success(let specification): known[type.name] = .cached(specification, type)
         case .failure(let failure):
           known[type.name] = .failed(failure, until: clock.monotonic + Self.failureKept)
         }

@@ -38,6 +38,7 @@ final class ConnectorRunner {
   private var offer: (offer: ConfiguredCatalog.Offer, restarts: Int64)?
   /// Identifies the current run, so that late replies for an earlier one are ignored.
   private var attempt = 0
+  private var runGeneration: UInt64 = 0
   private var whenOver: (() -> Void)?
   private var isOver = false
 
@@ -119,6 +120,9 @@ final class ConnectorRunner {
   /// Applies the connector's latest settings.
   func update(to connector: Connector, _ settings: ConnectorSettings) {
     self.connector = connector
+    if settings.generation != self.settings.generation {
+      (checkpoint, filterError) = (.some(nil), nil)
+    }
     self.settings = settings
     execute(lifecycle?.change(to: settings, now: now) ?? [])
   }
@@ -166,6 +170,7 @@ final class ConnectorRunner {
 
   private func begin(checks: Bool) {
     attempt += 1
+    runGeneration = settings.generation
     guard let type = services.programs.types[settings.type] else {
       return ended(
         .failed(
@@ -236,7 +241,7 @@ final class ConnectorRunner {
       guard let stream = connector.spec.streams.first.flatMap(services.engine.stream(of:)) else {
         return ended(CheckpointFailure.streamGone.end)
       }
-      open(targets: []) { $0.startSink(plan, stream, $1, type) }
+      open(targets: [], refreshing: stream.shards) { $0.startSink(plan, stream, $1, type) }
     case .source(let wanted):
       if let offer, offer.restarts == settings.restarts {
         return openSource(wanted, offer.offer, type)
@@ -254,38 +259,26 @@ final class ConnectorRunner {
   private func openSource(
     _ wanted: [SourceStream], _ offer: ConfiguredCatalog.Offer, _ type: ConnectorType
   ) {
-    var catalog = ConfiguredCatalog()
-    var routes: [SourceRoute] = []
-    for wanted in wanted {
-      let use = connector.spec.streams.first { $0.name == wanted.stream }
-      guard let stream = use.flatMap(services.engine.stream(of:)) else {
-        return ended(CheckpointFailure.streamGone.end)
-      }
-      do throws(CatalogMismatch) {
-        let (name, key) = try catalog.add(wanted, from: offer)
-        routes.append(SourceRoute(name: name, stream: stream, key: key))
-      } catch {
-        return ended(.failed(ConnectorFailure(.configuration, error.description)))
-      }
+    let streams = wanted.compactMap { wanted in
+      connector.spec.streams.first { $0.name == wanted.stream }.flatMap(services.engine.stream(of:))
     }
-    var targets: [Shard] = []
-    for shard in routes.flatMap(\.stream.shards) where !targets.contains(where: { $0 === shard }) {
-      targets.append(shard)
+    guard streams.count == wanted.count else { return ended(CheckpointFailure.streamGone.end) }
+    do throws(CatalogMismatch) {
+      let start = try SourceStart(wanted, into: streams, from: offer, services.engine)
+      isRepeating = !start.catalog.fullRefreshStreams.isEmpty
+      open(
+        targets: start.targets,
+        refreshing: start.routes.filter(\.isMirrored).flatMap(\.stream.shards),
+        remainder: { SourceStates.position($0, without: start.repeatedStreams) },
+        then: { $0.startSource(start, $1, type) })
+    } catch {
+      ended(.failed(ConnectorFailure(.configuration, error.description)))
     }
-    isRepeating = !catalog.fullRefreshStreams.isEmpty
-    // After a successful run, discard the states of full-refresh streams, or the source would not read them again.
-    let isAll = catalog.fullRefreshStreams.count == routes.count
-    let matcher = StreamMatcher(requested: routes.map(\.name), offered: offer.names)
-    open(
-      targets: targets,
-      remainder: { [whole = matcher.withAliases(catalog.fullRefreshStreams)] position in
-        isAll ? nil : SourceStates.position(position, without: whole)
-      },
-      then: { [catalog, routes] in $0.startSource(routes, matcher, catalog, $1, type) })
   }
 
   private func open(
-    targets: [Shard], remainder: @escaping (ByteBuffer) -> ByteBuffer? = { $0 },
+    targets: [Shard], refreshing shards: [Shard],
+    remainder: @escaping (ByteBuffer) -> ByteBuffer? = { $0 },
     then: @escaping (ConnectorRunner, OpenedRun) -> Void
   ) {
     RunOpener.begin(
@@ -296,7 +289,14 @@ final class ConnectorRunner {
       switch result {
       case .success(let opened):
         checkpoint = .some(opened.position)
-        then(self, opened)
+        let start = Confined({ then(self, opened) }, to: runExecutor.executor)
+        let proceed = continuation { (_, _: Void) in start.value() }
+        services.engine.refresh(shards, on: runExecutor.executor) { error in
+          proceed(
+            error.map {
+              .failure(ConnectorFailure(.transient, "The stream cannot be read: \($0)."))
+            } ?? .success(()))
+        }
       case .failure(let failure): ended(failure.end(in: services.engine))
       }
     }
@@ -309,8 +309,7 @@ final class ConnectorRunner {
   }
 
   private func startSource(
-    _ routes: [SourceRoute], _ matcher: StreamMatcher, _ catalog: ConfiguredCatalog,
-    _ opened: OpenedRun, _ type: ConnectorType
+    _ start: SourceStart, _ opened: OpenedRun, _ type: ConnectorType
   ) {
     var states = SourceStates()
     if let position = opened.position {
@@ -319,87 +318,54 @@ final class ConnectorRunner {
       }
       states = kept
     }
+    var start = start
+    start.beginRefreshes(in: &states)
     let run = SourceRun(
-      opened, routes, matcher, states, isRepeating: isRepeating == true,
+      opened, start.routes, start.matcher, states, isRepeating: isRepeating == true,
       creator: connector.createdBy, runServices, client: self)
     self.run = run
     log.write(
       .info,
-      opened.position == nil ? "Reading from the beginning." : "Resuming from the last saved state."
+      states.isEmpty ? "Reading from the beginning." : "Resuming from the last saved state."
     )
     run.start(
       ProcessPlan(
         type,
-        .read(config: config.document, catalog, state: states.isEmpty ? nil : states.document)))
+        .read(config: config.document, start.catalog, state: states.isEmpty ? nil : states.document)
+      ))
   }
 
   private func startSink(
     _ plan: SinkPlan, _ stream: Stream, _ opened: OpenedRun, _ type: ConnectorType
   ) {
-    var position = SinkPosition()
+    var stored: SinkPosition?
     if let document = opened.position {
       guard let kept = SinkPosition(document),
         kept.stream?.incarnation != stream.incarnation
           || kept.stream?.offsets.count == stream.shards.count
       else { return ended(.failed(.unreadableCheckpoint)) }
-      position = kept
+      stored = kept
     }
-    if plan.mode == .overwrite, position.isComplete {
-      // The table is up to date, unless there are new records or the connector was restarted.
-      if position.restarts == settings.restarts,
-        position.stream?.offsets == stream.shards.map(\.tail)
-      {
-        return ended(.done)
-      }
-      position.stream = nil
-      position.generation += 1
-      position.columns = nil
-    }
-    let hasColumns = plan.schema["properties"]?.asObject?.isEmpty == false
-    let needsColumns = !hasColumns && specification?.findsColumns != true
-    position.columns = needsColumns ? position.columns ?? RecordColumns() : nil
-    position.isComplete = false
-    position.restarts = settings.restarts
-    if position.stream?.incarnation != stream.incarnation { position.stream = nil }
-    let lost = position.stream?.cut(to: stream.shards.map(\.tail)) ?? []
-    for (shard, was) in lost {
-      log.write(
-        .warn,
-        "Shard \(shard) of the stream has lost its most recent records: it ends at offset "
-          + "\(stream.shards[shard].tail), but was already read up to \(was). Resuming from the "
-          + "end of the shard.")
-    }
-    let removed = stream.shards.reduce(0) { $0 + $1.earliest.distance(from: .zero) }
-    if position.stream == nil, removed > 0 {
-      log.write(
-        .warn,
-        "The first \(removed) records of the stream were removed by retention before they were "
-          + "read."
+    let start = SinkStart(
+      plan: plan, settings: settings, stream: stream, specification: specification,
+      services: runServices, log: log)
+    guard let position = start.position(after: stored) else { return ended(.done) }
+    let isEndless = settings.schedule == .continuous && !position.isReplacing
+    let run = SinkRun(
+      opened, start.input(at: position, queries: services.views.queries), plan, at: position,
+      isEndless ? .never : .whenCaughtUp,
+      keepsTables: start.keepsTables,
+      deadLetters: SinkDeadLetters(of: connector, reading: stream, runServices), runServices,
+      client: self
+    ) { [unowned self] in
+      ProcessPlan(
+        type, .write(config: config.document, start.catalog(at: $0, sync: Int64(opened.commit) + 1))
       )
     }
-    let start =
-      position.stream
-      ?? StreamPosition(incarnation: stream.incarnation, offsets: stream.shards.map(\.earliest))
-    let reader = RoundRobinReader(
-      stream, at: start, filter: plan.filter, engine: services.engine, on: self.runExecutor.executor
-    )
-    let isEndless = settings.schedule == .continuous && plan.mode != .overwrite
-    let isNew = isEndless && position.stream == nil
-    if isNew { position.stream = start }
-    let run = SinkRun(
-      opened, reader, plan, at: position, isEndless ? .never : .whenCaughtUp, runServices,
-      client: self
-    ) { [unowned self] position in
-      var plan = plan
-      if let columns = position.columns { plan.schema = columns.schema(key: plan.primaryKey) }
-      var catalog = ConfiguredCatalog()
-      catalog.add(
-        plan, generation: position.generation, keepsOlder: plan.mode != .overwrite,
-        sync: Int64(opened.commit) + 1)
-      return ProcessPlan(type, .write(config: config.document, catalog))
-    }
     self.run = run
-    run.start(savesPosition: isNew || !lost.isEmpty)
+    run.start(
+      savesPosition: position.stream != stored?.stream
+        || position.differences != stored?.differences || position.generation != stored?.generation)
   }
 
   // MARK: Status
@@ -422,7 +388,15 @@ final class ConnectorRunner {
       counters: counters, lag: (run as? SinkRun)?.lag,
       isAtLeastOnce: isAtLeastOnce, pause: pause,
       isAtClosedEnd: (run as? SinkRun)?.isAtClosedEnd ?? false, sinkPosition: sinkPosition,
-      filterError: filterError)
+      filterError: filterError, differences: differences,
+      isStalled: (run as? SinkRun)?.isStalled ?? false)
+  }
+
+  private var differences: [CopyDifference] {
+    guard case .source = settings.work, case let document?? = checkpoint else {
+      return sinkPosition?.differences ?? []
+    }
+    return document.withUnsafeReadableBytes { SourceStates(array: $0) }?.differences ?? []
   }
 
   private var sinkPosition: SinkPosition? {
@@ -455,9 +429,9 @@ extension ConnectorRunner: RunClient {
   }
 
   func run(checkpointed position: ByteBuffer?) {
-    checkpoint = position
+    if runGeneration == settings.generation { checkpoint = position }
     counters.checkpointAt = now
-    lifecycle?.checkpointed()
+    if (run as? SinkRun)?.hasProgressed ?? true { lifecycle?.checkpointed() }
   }
 
   func run(logs level: LogLevel, _ message: String) { log.write(level, message) }
@@ -472,7 +446,7 @@ extension ConnectorRunner: RunClient {
     services.totals.ignoredRecords.wrappingAdd(1, ordering: .relaxed)
   }
 
-  func run(filterRaised message: String) { filterError = message }
+  func run(filterRaised message: String) { filterError = log.scrubber.scrub(message) }
 
   func run(filtered records: Int) {
     counters.filteredRecords += records

@@ -10,6 +10,7 @@ struct ConnectorServices: Sendable {
   let programs: ConnectorPrograms
   let vault: ConfigurationVault
   let renewals = Renewals()
+  let views = ViewAccess()
   let clock: any TimeSource
   let logger: Logger
   let totals: ConnectorTotals
@@ -45,6 +46,16 @@ struct ConnectorServices: Sendable {
         "could not save a connector's updated configuration",
         metadata: ["connector": "\(connector.name)", "error": "\(error)"])
     }
+  }
+}
+
+/// Gives sinks access to the rows of views.
+final class ViewAccess: Sendable {
+  private let stored = Mutex<Queries?>(nil)
+
+  var queries: Queries? {
+    get { stored.withLock { $0 } }
+    set { stored.withLock { $0 = newValue } }
   }
 }
 

@@ -26,6 +26,7 @@ public struct ConnectorTypes: Sendable {
   public let all: [ConnectorType]
   /// The paths of ignored files that look like misnamed type definitions, such as `source-a.json.txt`.
   public let unread: [String]
+  private(set) var origin: (directory: String, searchPath: String)?
 
   public static let none = ConnectorTypes([])
 
@@ -42,6 +43,23 @@ public struct ConnectorTypes: Sendable {
   }
 
   init(directory: String, searchPath: String) throws(ConnectorTypeErrors) {
+    self.init([])
+    origin = (directory, searchPath)
+    let errors = reload()
+    guard errors.isEmpty else { throw ConnectorTypeErrors(errors: errors) }
+  }
+
+  /// Reads the directory again, and returns its errors. A type whose file has become invalid keeps its definition.
+  mutating func reload() -> [ConnectorTypeError] {
+    guard let origin else { return [] }
+    do { return try read(origin.directory, searchPath: origin.searchPath) } catch {
+      return error.errors
+    }
+  }
+
+  private mutating func read(_ directory: String, searchPath: String) throws(ConnectorTypeErrors)
+    -> [ConnectorTypeError]
+  {
     // Connectors run in their own directories, so program paths must be absolute.
     guard let whole = realpath(directory, nil) else { throw Self.unreadable(directory, errno) }
     defer { free(whole) }
@@ -51,13 +69,16 @@ public struct ConnectorTypes: Sendable {
     let files = try Self.files(of: directory)
     for file in files where file.lowercased().hasSuffix(Self.ending) {
       var reader = TypeFileReader(file: "\(directory)/\(file)", programs: programs)
-      if let type = reader.read(name: String(file.dropLast(Self.ending.count))) {
+      let name = String(file.dropLast(Self.ending.count))
+      let read = reader.read(name: name)
+      if let type = reader.errors.isEmpty ? read : self[name] {
         types.append(type)
       }
       errors += reader.errors
     }
-    guard errors.isEmpty else { throw ConnectorTypeErrors(errors: errors) }
-    self.init(types, unread: files.filter(Self.looksUnread).map { "\(directory)/\($0)" })
+    self = Self(types, unread: files.filter(Self.looksUnread).map { "\(directory)/\($0)" })
+    origin = (directory, searchPath)
+    return errors
   }
 
   public subscript(name: String) -> ConnectorType? { all.first { $0.name == name } }

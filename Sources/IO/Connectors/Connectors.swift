@@ -51,11 +51,15 @@ public final class Connectors: Sendable {
     services = ConnectorServices(
       engine: engine,
       programs: ConnectorPrograms(
-        types: setup.types, host: setup.processes, cache: setup.specifications, clock: clock),
+        registry: TypeRegistry(setup.types, clock: clock, logger: logger), host: setup.processes,
+        cache: setup.specifications, clock: clock),
       vault: setup.vault,
       clock: clock, logger: logger, totals: ConnectorTotals(), eventLoop: eventLoop)
     random = Mutex(Random(seed: seed))
   }
+
+  /// Call it before `start`.
+  package func readViews(through queries: Queries) { services.views.queries = queries }
 
   /// Starts all existing connectors and watches for changes.
   public func start() {

@@ -109,7 +109,6 @@ final class SimSink: SimConnector {
           self.model.counts.recordsRead += 1
           return true
         }
-      case .filtered, .filterUnavailable: preconditionFailure("the reader has no filter")
       case .gap(let shard, let lost):
         self.check(run, shard, lost.lowerBound)
         if lost.upperBound > run.feed.stream.shards[shard].earliest {

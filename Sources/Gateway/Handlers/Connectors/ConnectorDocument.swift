@@ -5,10 +5,10 @@ import Wire
 enum ConnectorParser {
   private static let known = [
     "type", "config", "streams", "stream", "mode", "target", "namespace", "primary_key", "schema",
-    "schedule", "where", "select",
+    "schedule", "where", "select", "keep_unmatched", "dead_letter",
   ]
   private static let streamFields = [
-    "name", "namespace", "stream", "sync_mode", "cursor_field", "primary_key",
+    "name", "namespace", "stream", "sync_mode", "cursor_field", "primary_key", "mirror",
   ]
 
   static func fields(of body: JSONValue?) throws(Problem) -> ConnectorFields {
@@ -39,6 +39,17 @@ enum ConnectorParser {
       fields.schema = .set(schema)
     }
     fields.filter = try FilterFields(object)
+    if object["keep_unmatched"] != nil {
+      fields.keepsUnmatched = .set(try flag("keep_unmatched", of: object))
+    }
+    if object["dead_letter"] == .null {
+      fields.deadLetter = .set(nil)
+    } else if let target = try object.object("dead_letter", known: ["stream"]) {
+      guard let stream = try target.name("stream") else {
+        throw JSONFields.badValue("/dead_letter", "the object must name a stream.")
+      }
+      fields.deadLetter = .set(stream)
+    }
     return fields
   }
 
@@ -83,7 +94,15 @@ enum ConnectorParser {
       stream.cursorField = path
     }
     stream.primaryKey = try paths("primary_key", of: object)
+    stream.isMirrored = try flag("mirror", of: object)
     return stream
+  }
+
+  private static func flag(_ name: String, of object: JSONFields) throws(Problem) -> Bool {
+    guard let flag = (object[name] ?? false).asBool else {
+      throw JSONFields.wrongType(JSONFields.pointer(object.pointer, name), "a boolean")
+    }
+    return flag
   }
 
   private static func namespace(_ object: JSONFields) throws(Problem) -> String? {

@@ -56,7 +56,26 @@ enum ConnectorHandlers {
     try await command(.restart, request)
   }
   nonisolated(nonsending) static func reset(_ request: Request) async throws(Problem) {
-    try await command(.reset, request)
+    let replaces = try request.query(["replace"]).flag("replace") ?? false
+    let connector = try request.connector()
+    try request.requireNoFields()
+    if replaces, connector.isSource {
+      throw Query.invalid(
+        "replace", "applies only to destinations. A source has the setting mirror.")
+    }
+    try await respond(to: request) {
+      guard replaces else {
+        return $0.command(.reset, connector, at: request.runLocation, reply: $1)
+      }
+      $0.replaceRows(of: connector, at: request.runLocation, reply: $1)
+    }
+  }
+
+  nonisolated(nonsending) static func dismiss(_ request: Request) async throws(Problem) {
+    _ = try request.query([])
+    let connector = try request.connector()
+    try request.requireNoFields()
+    try await respond(to: request) { $0.dismiss(connector, at: request.runLocation, reply: $1) }
   }
 
   nonisolated(nonsending) private static func command(
@@ -137,6 +156,7 @@ extension Request {
       for stream in streams { try require(.appendToStreams, on: stream.stream) }
     }
     if case .set(let stream) = fields.stream { try require(.readStreams, on: stream) }
+    if case .set(let stream?) = fields.deadLetter { try require(.appendToStreams, on: stream) }
   }
 }
 

@@ -1,0 +1,101 @@
+// Chooses how to make a connector's copy equal to its input again.
+import Engine
+import IO
+import Wire
+
+struct CopyRepair {
+  typealias Advice = (next: String, action: ProblemAction)
+
+  let connector: Connector
+  let settings: ConnectorSettings
+  let engine: Engine
+
+  init?(_ connector: Connector, _ engine: Engine) {
+    guard let settings = ConnectorSettings(connector.spec.settings) else { return nil }
+    (self.connector, self.settings, self.engine) = (connector, settings, engine)
+  }
+
+  private var streams: [Stream] { connector.spec.streams.compactMap(engine.stream(of:)) }
+  private var mode: SinkPlan.Mode? {
+    if case .sink(let plan) = settings.work { plan.mode } else { nil }
+  }
+
+  func command(_ name: String, _ flags: String = "") -> String {
+    "`millrace connectors \(name) \(connector.name)\(flags)`"
+  }
+
+  var dismissal: Advice {
+    ("To accept the difference, run \(command("dismiss")).", .dismiss(connector: connector.name))
+  }
+
+  /// - Parameter cause: Nil if records were trimmed before the destination received them.
+  func advice(for cause: CopyDifference.Cause?) -> Advice {
+    let repair: Advice? =
+      switch cause {
+      case .sourceGap: refresh
+      case .trimmedKeys: reloadOfCopies
+      case .lasting: nil
+      case .table, .settings, nil: reload(replacing: mode != .append || cause == .settings)
+      }
+    guard let repair else {
+      return ("Copying again cannot repair this. " + dismissal.next, dismissal.action)
+    }
+    return ("\(repair.next) \(dismissal.next)", repair.action)
+  }
+
+  /// Has a source send all rows again and delete the others. Nil if a stream has other writers.
+  var refresh: Advice? {
+    guard case .source(var wanted) = settings.work, wanted.count == streams.count,
+      streams.allSatisfy({ engine.writerCount(of: $0) == 1 })
+    else { return nil }
+    for index in wanted.indices where wanted[index].syncMode != .fullRefresh {
+      wanted[index].isMirrored = true
+    }
+    return (
+      "To read all rows again and delete those that have vanished, set \"mirror\":true for the "
+        + "source's streams and run \(command("reset")).", .refresh(source: connector.name, wanted)
+    )
+  }
+
+  private func reload(replacing: Bool) -> Advice? {
+    guard let stream = streams.first else { return nil }
+    let action = ProblemAction.reset(connector: connector.name, replacing: replacing)
+    let next =
+      replacing
+      ? "To replace all rows of the table, run \(command("reset", " --replace"))."
+      : "To load the missing rows, run \(command("reset"))."
+    if mode == .overwrite || stream.view != nil && mode != .append
+      || stream.shards.allSatisfy({ $0.earliest == .zero })
+    {
+      return (next, action)
+    }
+    guard mode == .appendDedup, let source = engine.connectors(that: .write, stream).first,
+      let refresh = CopyRepair(source, engine)?.refresh
+    else { return nil }
+    return ("\(refresh.next) \(next)", refresh.action.followed(by: action))
+  }
+
+  /// The mirrored streams have all current rows, so a copy that starts over has no others.
+  private var reloadOfCopies: Advice? {
+    guard case .source(let wanted) = settings.work else { return nil }
+    var actions: [ProblemAction] = []
+    for stream in streams
+    where wanted.contains(where: { $0.isMirrored && $0.stream == stream.name }) {
+      for sink in engine.connectors(that: .read, stream)
+      where CopyRepair(sink, engine)?.mode == .appendDedup {
+        actions.append(.reset(connector: sink.name, replacing: true))
+      }
+      for view in engine.queries(using: stream)
+      where view.kind == .view
+        && view.spec.settings["tables"]?.asTexts?.contains(stream.name) == true
+      {
+        actions.append(.reset(view, creating: []))
+      }
+    }
+    return (
+      "Before retention removes the latest refresh, reset the views over these tables, and reset "
+        + "their destinations with --replace.",
+      actions.reversed().reduce(dismissal.action) { $1.followed(by: $0) }
+    )
+  }
+}

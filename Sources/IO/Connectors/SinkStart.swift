@@ -1,0 +1,127 @@
+// Decides where a sink's run starts, and builds its input and catalog.
+import Engine
+import NIOCore
+import Wire
+
+/// The tails of `stream` must be current.
+struct SinkStart {
+  let plan: SinkPlan
+  let settings: ConnectorSettings
+  let stream: Stream
+  let specification: Specification?
+  let services: RunServices
+  let log: ConnectorLog
+
+  var keepsTables: Bool { specification?.keepsTables == true }
+  private var tails: [Offset] { stream.shards.map(\.tail) }
+
+  private var fingerprint: String {
+    var members = plan.document.asObject ?? [:]
+    (members["schema"], members["dead_letter"], members["stream"]) = (.none, .none, .none)
+    return String(KeyHash.xxh64(JSONValue.object(members).text()))
+  }
+
+  /// Returns nil if an overwritten table is up to date.
+  func position(after stored: SinkPosition?) -> SinkPosition? {
+    var position = stored ?? SinkPosition()
+    if stored == nil {
+      // A generation must differ from that of the rows which it replaces.
+      position.isReplacing = settings.replacesRows || plan.mode == .overwrite
+      if position.isReplacing { position.generation += Int64(settings.generation) << 32 }
+    } else if plan.mode == .overwrite {
+      let isUnchanged = position.restarts == settings.restarts
+      if position.isComplete, isUnchanged, position.stream?.offsets == tails { return nil }
+      // Other programs may empty the table at the start of every run, and a view's rows can have changed.
+      if position.isComplete || !isUnchanged || !keepsTables || stream.view != nil {
+        (position.stream, position.columns, position.differences) = (nil, nil, [])
+        (position.missedAt, position.droppedAt) = (nil, nil)
+        position.generation += 1
+      }
+      position.isReplacing = true
+    } else if position.fingerprint ?? fingerprint != fingerprint,
+      position.stream?.offsets.contains(where: { $0 > .zero }) == true
+    {
+      let message = "The filter, mode, key or target changed, which applies only to later records."
+      position.differences.note(CopyDifference(.settings, message, at: services.clock.now))
+    }
+    let hasColumns = plan.schema["properties"]?.asObject?.isEmpty == false
+    let needsColumns = !hasColumns && specification?.findsColumns != true
+    position.columns = needsColumns ? position.columns ?? RecordColumns() : nil
+    (position.isComplete, position.restarts, position.fingerprint) = (
+      false, settings.restarts, fingerprint
+    )
+    if position.stream?.incarnation != stream.incarnation { startOver(&position) }
+    for (shard, was) in position.stream?.cut(to: tails) ?? [] {
+      log.write(
+        .warn,
+        "Shard \(shard) of the stream has lost its most recent records: it ends at offset "
+          + "\(stream.shards[shard].tail), but was already read up to \(was). Resuming from the "
+          + "end of the shard.")
+    }
+    return position
+  }
+
+  private func startOver(_ position: inout SinkPosition) {
+    let earliest = stream.shards.map(\.earliest)
+    let removed = earliest.reduce(0) { $0 + $1.distance(from: .zero) }
+    let keepsEarlierRows = settings.generation > 0 && !position.isReplacing
+    position.stream = StreamPosition(incarnation: stream.incarnation, offsets: earliest)
+    (position.confirmedMilliseconds, position.removesUnmatched, position.snapshotAt) = (
+      0, true, nil
+    )
+    if stream.view != nil, plan.mode != .append || removed > 0 && !keepsEarlierRows {
+      position.snapshotAt = services.clock.now
+      // After a reset, the table can have rows that the retained changes delete.
+      if !keepsEarlierRows { position.stream?.offsets = tails }
+    } else if removed > 0 {
+      log.write(
+        .warn,
+        "The first \(removed) records of the stream were removed by retention before they were "
+          + "read.")
+      if keepsEarlierRows || plan.mode == .appendDedup && !position.isReplacing {
+        position.missedAt = services.clock.now
+      }
+    }
+  }
+
+  func input(at position: SinkPosition, queries: Queries?) -> SinkInput {
+    guard let start = position.stream else { preconditionFailure("the position has no offsets") }
+    let removesAll = stream.view != nil || position.removesUnmatched && keepsTables
+    let filter = SinkFilter(
+      plan, removal: plan.keepsUnmatched ? .none : removesAll ? .all : .changeRecords,
+      sendsDeletes: keepsTables, services)
+    let snapshot = position.snapshotAt.map {
+      [view = stream.view, executor = services.executor] time in
+      SinkInput.Snapshot(at: time, endsInput: plan.mode == .overwrite) { after, reply in
+        guard let view, let queries else { return reply(nil) }
+        let request = RowsRequest(.page(after: after, rowsMax: 10_000, bytesMax: 1 << 20))
+        let reply = Confined(reply, to: executor)
+        queries.rows(of: view, request, fresh: false, on: executor) { result in
+          // Later changes would not bring an older page up to date.
+          guard let page = try? result.get(), page.changes >= start.offsets[0] else {
+            return reply.value(nil)
+          }
+          reply.value((page.rows, page.hasMore))
+        }
+      }
+    }
+    return SinkInput(stream, at: start, snapshot: snapshot, filter: filter, services)
+  }
+
+  func catalog(at position: SinkPosition, sync: Int64) -> ConfiguredCatalog {
+    var (plan, catalog) = (plan, ConfiguredCatalog())
+    if let columns = position.columns { plan.schema = columns.schema(key: plan.primaryKey) }
+    catalog.add(
+      plan, generation: position.generation, keepsOlder: !position.isReplacing, sync: sync)
+    guard keepsTables else { return catalog }
+    var members: JSONObject = [
+      "origin": .string(String(stream.createdAt.milliseconds)), "shards": .int(stream.shards.count),
+      "rejects": .bool(plan.deadLetter != nil),
+    ]
+    if let time = position.confirmedMilliseconds {
+      members["confirmed_at"] = .some(time == 0 ? .null : .integer(time))
+    }
+    catalog.extend(0, with: members)
+    return catalog
+  }
+}
