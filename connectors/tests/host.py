@@ -29,6 +29,10 @@ class Result:
     def errors(self):
         return [trace["error"] for trace in self.all("TRACE") if trace["type"] == "ERROR"]
 
+    @property
+    def gaps(self):
+        return [trace["gap"] for trace in self.all("TRACE") if trace["type"] == "GAP"]
+
 
 def command(connector, name, **files):
     """The command line of `connector` with each of `files` written to a temporary JSON file; None is left out."""

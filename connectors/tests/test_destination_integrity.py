@@ -1,4 +1,4 @@
-"""A destination's table equals its input, or the run fails with an error that names a repair that works."""
+"""A destination's table equals its input, or the run reports why not and names a repair that works."""
 import hashlib
 import sqlite3
 
@@ -123,15 +123,67 @@ def test_overwrite_replaces_the_table_after_a_reset_but_not_after_a_lost_checkpo
     assert target.rows(ROWS) == [(2, 2), (3, 3)]
 
 
-def test_a_changed_table_fails_until_the_connector_is_reset(target):
+def test_a_changed_table_is_written_and_reported_until_the_connector_is_reset(target):
     target.write(*numbered(1, 2))
-    for change in ("DELETE FROM orders WHERE id = 1", "ALTER TABLE orders DROP n", "ALTER TABLE orders RENAME TO away"):
+    for change, finding in (("DELETE FROM orders WHERE id = 1", "1 rows instead of 2"),
+                            ("ALTER TABLE orders DROP n", "lost the column"), ("DROP TABLE orders", "dropped"),
+                            ("ALTER TABLE orders RENAME TO away", "renamed")):
         target.connection.execute(change)
-        for _ in range(2):
-            assert "Reset the connector" in target.config_error(*numbered(3), streams=[stream(confirmed_at=2000)])
-        target.write(*numbered(1, 2), streams=[stream(confirmed_at=None)])
-        assert target.rows(ROWS) == [(1, 1), (2, 2)]
-    assert "restored from a backup" in target.config_error(streams=[stream(confirmed_at=3000)])
+        [gap] = target.write(*numbered(3), streams=[stream(confirmed_at=2000)]).gaps
+        assert finding in gap["message"] and (3, 3) in target.rows(ROWS)
+        assert target.write(streams=[stream(confirmed_at=3000)]).gaps == [gap]
+        assert not target.write(*numbered(1, 2, 3), streams=[stream(confirmed_at=None)]).gaps
+        assert target.rows(ROWS) == [(1, 1), (2, 2), (3, 3)]
+    [gap] = target.write(streams=[stream(confirmed_at=4000)]).gaps
+    assert "restored from a backup" in gap["message"]
+    assert target.write(streams=[stream(confirmed_at=4000)]).gaps == [gap]
+    other_host = target.write()
+    assert not other_host.gaps and gap["message"] in other_host.all("LOG")[0]["message"]
+
+
+def test_a_replacement_can_change_the_mode_and_key_or_be_empty(target):
+    target.write(*numbered(7), record({"id": 7}))
+    runs = [("append_dedup", "id", [1, 2]), ("append_dedup", "n", []), ("append", "id", [3]), ("append", "id", [])]
+    for generation, (mode, key, numbers) in enumerate(runs, 2 ** 62 - len(runs)):
+        settings = {"mode": mode, "key": [key], "generation": generation}
+        target.write(*numbered(*numbers), complete(),
+                     streams=[stream(**settings, generation_min=generation, confirmed_at=None)])
+        assert not target.write(*numbered(4), streams=[stream(**settings, confirmed_at=1000)]).gaps
+        assert target.rows(ROWS) == [(n, n) for n in [*numbers, 4]]
+
+
+def test_a_replacement_survives_a_dropped_table_and_is_reported_if_abandoned(target):
+    target.write(*numbered(1))
+    target.write(*numbered(2), streams=[stream(generation=2, generation_min=2, confirmed_at=None)])
+    target.connection.execute("DROP TABLE orders")
+    target.write(*numbered(3), complete(), streams=[stream(generation=2, generation_min=2, confirmed_at=2000)])
+    assert target.rows(ROWS) == [(2, 2), (3, 3)]
+    target.write(*numbered(4), streams=[stream(generation=3, generation_min=3, confirmed_at=None)])
+    assert "not completed" in target.write(streams=[stream(generation=3, confirmed_at=4000)]).gaps[0]["message"]
+
+
+def test_deletes_before_the_first_row_create_no_columns(target):
+    target.write(*[record({"id": id, **DELETED}, id="2-0", emitted_at=5000) for id in ("x", None, 1)], streams=DEDUP)
+    columns = target.connection.execute("SELECT * FROM orders").description
+    assert all(column[0].startswith("_airbyte_") for column in columns)
+    assert not target.write(*numbered(1, 2), streams=[stream("append_dedup", confirmed_at=5000)]).gaps
+    assert target.rows(ROWS) == [(2, 2)]
+
+
+@pytest.mark.parametrize("target", ["postgres"], indirect=True)
+def test_a_delete_whose_key_does_not_fit_the_users_type_is_skipped(target):
+    target.write(*numbered(1, 2), streams=DEDUP)
+    target.connection.execute("ALTER TABLE orders ALTER id TYPE integer")
+    target.write(record({"id": "x", **DELETED}), record({"id": 1, **DELETED}), streams=DEDUP)
+    assert target.rows(ROWS) == [(2, 2)]
+
+
+def test_changes_of_a_view_replace_initial_rows_that_have_a_later_timestamp(target):
+    initial = [record({"id": n, "n": 0}, id=f"1-r{n}f", key=str(n), emitted_at=9000) for n in (1, 2)]
+    target.write(*initial, streams=[stream("append_dedup", shards=1, confirmed_at=None)])
+    delete = record({"key": "2", "value": None}, id="1-2", key="2", emitted_at=2000)
+    assert not target.write(*numbered(1), delete, streams=[stream("append_dedup", shards=1, confirmed_at=9000)]).gaps
+    assert target.rows(ROWS) == [(1, 1)]
 
 
 @only_sqlite
@@ -140,7 +192,7 @@ def test_a_run_without_verification_accepts_deleted_rows(target):
     target.connection.execute("DELETE FROM orders WHERE id = 1")
     for verifies in (False, True):
         target.config["verify_table"] = verifies
-        target.write(*numbered(3))
+        assert not target.write(*numbered(3)).all("LOG")
     assert target.rows(ROWS) == [(2, 2), (3, 3)]
 
 
@@ -149,8 +201,9 @@ def test_an_idle_run_detects_an_emptied_table(target):
     with target.start() as process:
         confirm(process, *numbered(1))
         target.connection.execute("DELETE FROM orders")
-        assert process.wait(600) == 1
-        assert b"has 0 rows instead of 1" in process.stdout.read()
+        assert b"has 0 rows instead of 1" in process.stdout.readline()
+        confirm(process, *numbered(2))
+    assert target.rows(ROWS) == [(2, 2)]
 
 
 @only_sqlite

@@ -101,7 +101,7 @@ class Scenario:
     def damage(self):
         self.target.connection.execute(self.chance.choice([
             "DELETE FROM orders", "DELETE FROM orders WHERE id = 1", "DROP TABLE orders", "ALTER TABLE orders DROP b"]))
-        assert "Reset the connector" in self.target.config_error(streams=self.catalog())
+        assert self.target.write(streams=self.catalog()).gaps
         self.offsets = [0 for _ in SHARDS]
 
     def add_column(self):

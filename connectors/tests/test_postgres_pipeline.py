@@ -94,8 +94,9 @@ def test_a_destination_table_that_is_dropped_during_a_run_is_reported(target):
     target.wait_for("SELECT id FROM orders", [(1,)])
     target.connection.execute("DROP TABLE orders")
     output, errors = process.communicate(lines([record({"id": 2})]), timeout=60)
-    [error] = host.Result(process.returncode, output, errors).errors
-    assert '"public"."orders" was dropped' in error["message"]
+    warning = host.Result(process.returncode, output, errors).all("LOG")[-1]
+    assert '"public"."orders" was dropped' in warning["message"]
+    assert target.rows("SELECT id FROM orders") == [(2,)]
 
 
 def test_a_view_that_blocks_a_type_change_is_named_with_its_table(target):

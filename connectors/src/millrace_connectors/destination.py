@@ -37,7 +37,7 @@ class Stream:
     # The remaining fields come from the optional `millrace` object of the configured stream.
     starts_over: bool = False  # the host delivers the stream from its beginning
     confirmed_ms: int = 0  # the greatest timestamp of a record that an earlier run confirmed, or 0 if unknown
-    reports_resets: bool = False  # the host sets `starts_over` after a reset
+    has_extensions: bool = False  # the host sets `starts_over` after a reset, and accepts GAP traces
     origin: str | None = None  # distinguishes servers whose record IDs may be equal
     is_ordered: bool = False  # the stream has one shard
     has_dead_letters: bool = False  # the host accepts REJECTED traces
@@ -67,7 +67,7 @@ class Stream:
         return cls(name, stream.get("namespace"), tuple(key), int(generation), int(generation_min),
                    configured.get("sync_id"), schema.get("properties") or {}, unnumbered,
                    starts_over=host.get("confirmed_at", 0) is None, confirmed_ms=int(host.get("confirmed_at") or 0),
-                   reports_resets="millrace" in configured, origin=host.get("origin"),
+                   has_extensions="millrace" in configured, origin=host.get("origin"),
                    is_ordered=host.get("shards") == 1, has_dead_letters=bool(host.get("rejects")))
 
 
@@ -182,7 +182,7 @@ class Store:
         raise NotImplementedError
 
     def verify(self, is_final: bool) -> None:
-        """Raises if stored records have been lost. Called after each batch, and regularly while the input is idle."""
+        """Reports stored records that were lost. Called after each batch, and regularly while the input is idle."""
 
     def close(self) -> None:
         raise NotImplementedError

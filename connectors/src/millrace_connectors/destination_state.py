@@ -37,6 +37,9 @@ class TableState:
     """The candidates of `KeyEncoding`."""
     keys: dict[str, list[str]] = field(default_factory=dict)
     """The primary key by table name, for a database whose indexes do not show it."""
+    gap: str | None = None
+    """The latest finding that the table differs from its input. It remains until the host starts over."""
+    gap_at_ms: int = 0
 
     def with_unique_ids(self, records: list[Record], origin: str | None) -> list[Record]:
         """Makes record IDs unique among servers. A record that may have been stored without its origin keeps its ID."""
@@ -99,9 +102,10 @@ class StateTable:
             self.state.newest_tombstone_ms = max(self.state.newest_tombstone_ms, newest_ms)
 
     def restart(self) -> None:
-        """Forgets the row counts and keys, before the stream is delivered from its beginning."""
+        """Forgets the row counts, keys and gap, before the stream is delivered from its beginning."""
         self._query(f"DELETE FROM {self.name} WHERE name <> 'state'")
         self.state.newest_tombstone_ms = 0
+        self.state.gap = None
         self.state.rows.clear()
         self.state.key_encodings.clear()
 

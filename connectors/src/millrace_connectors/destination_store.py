@@ -54,9 +54,15 @@ class SQLStore(Store):
 
     def verify(self, is_final: bool) -> None:
         if self.config["verify_table"] and (is_final or time.monotonic() >= self._verify_at):
-            # An unreachable database is not a failure while no record is waiting.
-            with contextlib.suppress(TransientError), self._transaction(self.streams, writes=False):
-                self._verify_rows()
+            try:
+                self._verify_if_reachable()
+            except ConnectorError:  # a table may have been dropped between two statements
+                self._verify_if_reachable()
+
+    def _verify_if_reachable(self) -> None:
+        """An unreachable database is not a failure while no record is waiting."""
+        with contextlib.suppress(TransientError), self._transaction(self.streams, writes=False):
+            self._verify_rows()
 
     def _verify_rows(self) -> None:
         began = time.monotonic()
@@ -74,7 +80,7 @@ class SQLStore(Store):
             self._save_or_split(stream, records[len(records) // 2:])
         else:
             with self._transaction([stream]):
-                self._tables[stream].reject(records[0], reason)
+                self._tables[stream].skip_or_reject(records[0], reason)
                 self._tables[stream].state_table.save()
 
     def _save_with_retries(self, records: dict[Stream, list[Record]], complete: list[Stream],
@@ -120,12 +126,23 @@ class SQLStore(Store):
             for record, message in table.rejected:
                 self._report_rejected(record, message)
             table.rejected.clear()
+            self._report_gap(table)
 
     def _abort(self, keeps_connection: bool) -> None:
         if keeps_connection:
             with contextlib.suppress(self.driver_error):
                 return self.rollback()
         self.close()
+
+    def _report_gap(self, table: Table) -> None:
+        """Reports the committed gap of the table, once per run."""
+        progress, state = self._progress[table.stream], table.state
+        if state.gap and progress.verifies and state.gap_at_ms != progress.reported_gap_ms:
+            progress.reported_gap_ms = state.gap_at_ms
+            self._output.log("WARN", f"{state.gap} {table.reload_advice()} If such changes are intended, set"
+                                     " 'verify_table' to false in the configuration.")
+            if table.stream.has_extensions:
+                self._output.gap(state.gap, state.gap_at_ms)
 
     def _report_rejected(self, record: Record, message: str) -> None:
         details = {"id": record["id"], "message": self._output.redact(message), "data": record["data"]}

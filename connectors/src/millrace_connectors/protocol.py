@@ -128,6 +128,12 @@ class Output:
         descriptor = {"name": stream} if namespace is None else {"name": stream, "namespace": namespace}
         self._trace("STREAM_STATUS", "stream_status", {"stream_descriptor": descriptor, "status": status})
 
+    def gap(self, message: str, at_ms: int) -> None:
+        """Sends a TRACE of type GAP at once. This Millrace extension reports that a copy differs from its input."""
+        now_ms = time.time_ns() // 1_000_000
+        trace = {"type": "GAP", "emitted_at": now_ms, "gap": {"message": self.redact(message), "at": at_ms}}
+        self.echo(encode({"type": "TRACE", "trace": trace}))
+
     def error(self, error: BaseException) -> None:
         """Sends a TRACE of type ERROR without secrets."""
         expected = isinstance(error, ConnectorError)
@@ -169,6 +175,11 @@ class Output:
                 self._file.flush()
             except OSError:
                 os._exit(1)  # the host has gone, and the other thread may be waiting for a database for ever
+
+
+def gap_time_ms(previous_ms: int = 0) -> int:
+    """Returns the time of a new gap. Times increase even if the clock steps back, because hosts dismiss by time."""
+    return max(time.time_ns() // 1_000_000, previous_ms + 1)
 
 
 def describe(error: BaseException) -> str:

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from .destination import Stream
 from .destination_keys import DELETED_AT, KeyEncoding, changes_of, is_null_record, latest, newest_time_ms
 from .destination_state import StateTable
-from .protocol import ConfigError
+from .protocol import ConfigError, gap_time_ms
 from .values import UNSTORABLE, identifier, json_text, milliseconds_of, moments, quoted
 
 COLUMNS_MAX = 1500  # PostgreSQL ends at 1600, SQLite at 2000
@@ -32,6 +32,7 @@ class Progress:
     verifies: bool  # the setting `verify_table`
     confirmed_ms: int  # the greatest timestamp of a committed record
     has_started: bool = False  # whether this run has committed a transaction
+    reported_gap_ms: int = 0  # the time of the last gap that this run has reported
 
 
 class Table:
@@ -63,15 +64,19 @@ class Table:
         self.next = (*schema, "_airbyte_next_" + suffix)
         self.create(self.target)
         self.columns = self.columns_of(self.target)  # types by name, without the bookkeeping
-        state_name = quoted(*schema, "_airbyte_state_" + suffix)
-        self.execute(f"CREATE TABLE IF NOT EXISTS {state_name} {self.state_definition}")
-        self.state_table = StateTable(state_name, self.query)
+        self.companion = (*schema, "_airbyte_state_" + suffix)
+        self.execute(f"CREATE TABLE IF NOT EXISTS {quoted(*self.companion)} {self.state_definition}")
+        self.state_table = StateTable(quoted(*self.companion), self.query)
         self.state = self.state_table.state
         if self.state_table.is_new and self.columns:
             self.adopt(progress)
+        earlier_gap_ms = self.state.gap_at_ms
         self.resume(progress)
         self.open_replacement()
-        if self.verifies and self.current[-1] not in self.state.rows:
+        for column in self.dropped_columns():
+            del self.state.columns[column]
+            self.state.rewrites_duplicates = bool(self.columns)
+        if self.verifies and (self.current[-1] not in self.state.rows or self.state.gap_at_ms != earlier_gap_ms):
             self.state.rows[self.current[-1]] = self.count_rows()
         # Key columns wait for a record that has them, so that a mistyped key leaves the table unchanged.
         self.is_key_ready = False
@@ -91,28 +96,27 @@ class Table:
         self.state.newest_ms = max(self.state.newest_without_origin_ms, progress.confirmed_ms)
 
     def resume(self, progress: Progress) -> None:
-        """Raises ConfigError if the table has lost data that the host will not deliver again."""
+        """Saves a gap if the table has lost data that the host will not deliver again."""
         stream, state = self.stream, self.state
         starts_over = stream.starts_over and not progress.has_started
         is_new_generation = stream.generation_min > 0 and state.generation != stream.generation
-        dropped = [name for name in state.columns if name not in self.columns]
         if starts_over or is_new_generation and not progress.confirmed_ms:
             self.state_table.restart()
-        elif self.verifies and state.newest_ms < progress.confirmed_ms:
-            raise self.damaged("lacks records that were already confirmed, so it is new or was restored from a backup")
-        elif self.verifies and dropped:
-            raise self.damaged(f"has lost the column {quoted(dropped[0])}" if self.columns
-                               else "was dropped or renamed")
-        elif is_new_generation and progress.has_started:
-            raise self.damaged("was replaced by another connector")
+        elif state.newest_ms < progress.confirmed_ms:
+            self.save_gap("lacks records that were already confirmed, so it is new or was restored from a backup")
+        elif is_new_generation and progress.has_started and state.generation is not None:
+            raise ConfigError(f"The table {quoted(*self.target)} was replaced by another connector. Give each connector"
+                              f" its own table. {self.reload_advice()}")
         elif is_new_generation:
             self.state_table.restart()
-        for name in dropped:
-            del state.columns[name]
-            state.rewrites_duplicates = bool(self.columns)
+        elif dropped := self.dropped_columns():
+            self.save_gap(f"has lost the column {quoted(dropped[0])}" if self.columns else "was dropped or renamed")
+        elif not stream.generation_min and self.next[-1] in state.rows:
+            self.save_gap("still has its earlier rows, because a replacement was not completed")
+        state.newest_ms = max(state.newest_ms, progress.confirmed_ms)
         if not self.verifies:
             state.rows.clear()
-            state.newest_ms = max(state.newest_ms, progress.confirmed_ms)
+            state.gap = None
         if stream.generation_min > 0:
             state.generation = stream.generation
         if starts_over and 0 < stream.generation_min == stream.generation:
@@ -120,6 +124,9 @@ class Table:
             self.execute(f"DROP TABLE IF EXISTS {quoted(*self.next)}")
             self.execute(f"UPDATE {quoted(*self.target)} SET _airbyte_generation_id = 0"
                          f" WHERE _airbyte_generation_id = {stream.generation}")
+
+    def dropped_columns(self) -> list[str]:
+        return [name for name in self.state.columns if name not in self.columns]
 
     def open_replacement(self) -> None:
         stream = self.stream
@@ -134,6 +141,10 @@ class Table:
         self.create(self.next)
         self.execute(f"DELETE FROM {quoted(*self.next)} {self.others}")
         present = self.columns_of(self.next)
+        for column in self.dropped_columns():
+            if column in present:
+                self.execute(f"ALTER TABLE {quoted(*self.target)} ADD COLUMN {quoted(column)} {present[column]}")
+                self.columns[column] = present[column]
         for column, type in self.columns.items():
             if column not in present:
                 self.execute(f"ALTER TABLE {quoted(*self.next)} ADD COLUMN {quoted(column)} {type}")
@@ -143,29 +154,41 @@ class Table:
     def is_current(self) -> bool:
         """Returns False if another client has changed the table's columns or its state."""
         return (self.exists(self.target) and self.columns_of(self.target) == self.columns
-                and self.state_table.is_current())
+                and self.exists(self.companion) and self.state_table.is_current())
 
     def count_rows(self) -> int:
         return self.query(f"SELECT count(*) FROM {quoted(*self.current)}")[0][0]
 
     def verify_rows(self) -> None:
-        """Raises ConfigError if another client has deleted or inserted rows."""
+        """Saves a gap and accepts the new count if another client has deleted or inserted rows."""
         if self.verifies and (found := self.count_rows()) != (expected := self.state.rows[self.current[-1]]):
-            raise self.damaged(f"has {found} rows instead of {expected}, so another client truncated or changed it")
+            self.state.rows[self.current[-1]] = found
+            self.save_gap(f"has {found} rows instead of {expected}, so another client truncated or changed it")
 
-    def damaged(self, finding: str) -> ConfigError:
-        return ConfigError(f"The table {quoted(*self.target)} {finding}. {self.reload_advice()} If the change is"
-                           " intended, set 'verify_table' to false in the configuration.")
+    def save_gap(self, finding: str) -> None:
+        """Saves at once, because later DDL commits in MySQL and may remove the evidence."""
+        if self.verifies:
+            self.state.gap = f"The table {quoted(*self.target)} {finding}."
+            self.state.gap_at_ms = gap_time_ms(self.state.gap_at_ms)
+            self.state_table.save()
 
-    def reload_advice(self, drops_table: bool = False) -> str:
-        first = f"First drop {quoted(*self.target)}. " if drops_table else ""
-        if not self.stream.reports_resets:
-            first = f"First drop {quoted(*self.target)} and {self.state_table.name}. "
-        return first + "Reset the connector to load the records again."
+    def reload_advice(self) -> str:
+        if self.stream.has_extensions:
+            return "To load the records again, call :reset?replace=true on the connector."
+        return (f"To load the records again, drop {quoted(*self.target)} and {self.state_table.name}, and reset the"
+                " connector.")
 
     def wrong_key(self, finding: str) -> ConfigError:
         return ConfigError(f"The rows of {quoted(*self.target)} {finding}. Correct 'mode' or 'primary_key', or reload"
-                           f" the table. {self.reload_advice(drops_table=True)}")
+                           f" the table. {self.reload_advice()}")
+
+    def skip_or_reject(self, record: dict, reason: str) -> None:
+        """Handles a record that the database rejected. A delete is skipped if no row can have its key."""
+        data = record["data"]
+        if data.get(DELETED_AT) is None or all(
+                self.can_parse(self.name_of(member), data.get(member)) for member in self.stream.key):
+            self.reject(record, reason)
+        self.state.newest_ms = max(self.state.newest_ms, newest_time_ms([record]))
 
     def reject(self, record: dict, reason: str) -> None:
         """Sets the record aside for the host's dead-letter stream. Raises ConfigError if the host has none."""
@@ -175,7 +198,6 @@ class Table:
         if not self.stream.has_dead_letters:
             raise ConfigError(f"{message} Correct the cause or filter out the record, and restart the connector.")
         self.rejected.append((record, message))
-        self.state.newest_ms = max(self.state.newest_ms, newest_time_ms([record]))
 
     @property
     def current(self) -> tuple:
@@ -251,14 +273,17 @@ class Table:
         """Inserts, updates and deletes rows by their key. Returns the change in the number of rows."""
         if not records:
             return 0
-        if not self.is_key_ready:
-            self.ensure_key(self.current)
         key = self.stream.key
         changes = changes_of(records, key)
+        # Deletes create no columns in an empty table, because their keys may have other types than those of the rows.
+        if not self.is_key_ready and (not all(change.is_delete for change in changes) or self.has_rows(self.current)):
+            self.ensure_key(self.current)
         fields = self.fit_columns([change.record["data"] for change in changes if not change.is_delete])
         newest = self.state_table.without_deleted(latest(changes))
         if not self.stream.is_ordered:
             self.state_table.add_tombstones(newest)
+        if not self.is_key_ready:
+            return 0
         if len(newest) < len(changes) or any(change.is_delete for change in changes):
             # A delete never changes a column's type, because a key that does not fit cannot be in the table.
             newest = [change for change in newest if not change.is_delete or all(
@@ -341,7 +366,7 @@ class Table:
 
     def ensure_key(self, table: tuple) -> None:
         """Creates the key's columns and index. Raises ConfigError if the key does not identify the existing rows."""
-        if not self.has_key_columns() and self.any(f"SELECT 1 FROM {quoted(*table)} LIMIT 1"):
+        if not self.has_key_columns() and self.has_rows(table):
             raise self.wrong_key(f"lack a field of the primary key ({', '.join(self.stream.key)})")
         for member in self.stream.key:
             self.column(member, self.type_of_schema({"type": "string"}))
@@ -366,6 +391,9 @@ class Table:
         self.create_key(f"{self.key_index_prefix(table)}_{secrets.token_hex(4)}", table, key)
         for name in earlier:
             self.execute(f"DROP INDEX {quoted(*table[:-1], name)}")
+
+    def has_rows(self, table: tuple) -> bool:
+        return self.any(f"SELECT 1 FROM {quoted(*table)} LIMIT 1")
 
     def any(self, query: str) -> bool:
         """Whether a query has rows."""
@@ -406,6 +434,10 @@ class Table:
     def may_hold(self, name: str, value) -> bool:
         """Returns False if the column's type rules out that a row has this value."""
         raise NotImplementedError
+
+    def can_parse(self, name: str, value: object) -> bool:
+        """Like `may_hold`, but asks the database. Only needed if a delete converts its key to the column's type."""
+        return True
 
     def columns_of(self, table: tuple) -> dict:
         raise NotImplementedError

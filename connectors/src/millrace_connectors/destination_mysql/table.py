@@ -271,7 +271,7 @@ class MySQLTable(Table):
 
     def replace_key(self, table: Name) -> None:
         earlier = self.state.keys.get(table[-1])
-        if earlier is not None and self.any(f"SELECT 1 FROM {quoted(*table)} LIMIT 1"):
+        if earlier is not None and self.has_rows(table):
             raise self.wrong_key(f"were written with the primary key ({', '.join(earlier)})" if earlier
                                  else "were written without a primary key")
         self.state.keys[table[-1]] = list(self.stream.key)

@@ -124,6 +124,9 @@ class PostgresTable(Table):
         return (value is None or self.has_user_type(name) or present in ("jsonb", fields.type_of({type(value)}))
                 or present == "numeric" and fields.fit_numeric([value]))
 
+    def can_parse(self, name: str, value: object) -> bool:
+        return value is None or name not in self.columns or self.accepts(name, [value], {type(value)})
+
     def encode(self, values: list, type: str, kinds: set) -> tuple:
         return fields.encode(values, type, kinds)
 
