@@ -322,3 +322,10 @@ def test_an_oversized_row_is_named_and_can_be_skipped(unsynced):
 def test_statements_are_classified_by_their_effect(text, expected):
     targets = Statement(text, "d", NO_BACKSLASH_ESCAPES).targets()
     assert " ".join(f"{effect.name} {schema}.{name}" for effect, schema, name in targets) == expected
+
+
+def test_a_refresh_ends_despite_follow(unsynced):
+    files = unsynced.files()
+    files["config"]["follow"] = True
+    files["catalog"]["streams"][0]["millrace"] = {"refresh": True}
+    assert len(host.run("source-mysql", "read", **files).all("RECORD")) == 3

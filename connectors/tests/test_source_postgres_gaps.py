@@ -42,4 +42,22 @@ def test_an_oversized_row_is_named_and_can_be_skipped(server, database, source):
     assert [record["data"]["id"] for record in replica.sync().all("RECORD")] == [1]
     assert row in gaps(replica)["row_skipped"]
     replica.catalog["streams"][0]["sync_mode"] = "full_refresh"
-    assert len(host.run("source-postgres", "read", **replica.files()).all("RECORD")) == 1
+    result = host.run("source-postgres", "read", **replica.files())
+    assert len(result.all("RECORD")) == 1 and row in result.gaps[0]["message"]
+
+
+def test_only_a_new_gap_advances_the_gap_time(server, database, source):
+    replica, times = Replica(server, database), []
+    replica.sync()
+    for statement in ("TRUNCATE item", "INSERT INTO item VALUES (3, 'three')", "TRUNCATE item"):
+        source.execute(statement)
+        replica.sync()
+        times.append(replica.state[0]["global"]["stream_states"][0]["stream_state"]["gap_at"])
+    assert 0 < times[0] == times[1] < times[2]
+
+
+def test_a_refresh_ends_despite_follow(server, database, source):
+    replica = Replica(server, database)
+    replica.config["follow"] = True
+    replica.catalog["streams"][0]["millrace"] = {"refresh": True}
+    assert len(replica.sync().all("RECORD")) == 2

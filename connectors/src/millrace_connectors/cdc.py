@@ -5,7 +5,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Protocol
 
-from .protocol import ConfigError, Output
+from .protocol import ConfigError, Output, gap_time_ms
 from .values import decode, json_text
 
 RECORDS_MAX = 5_000
@@ -17,7 +17,7 @@ ROW_LIMIT_BYTES_MIN = 1024
 KEY_BYTES_MAX = 16 << 10  # more than the JSON of a key that a database can index
 ENVELOPE_BYTES = 256  # allowance for what a host adds to a record besides its key
 ROW_SKIPPED = "row_skipped"
-REFRESH = "Refresh the stream to correct the destination"
+REFRESH_STEPS = "set 'mirror' on the streams and call :reset"
 
 
 def plain(kind: str, **more: str) -> dict[str, Any]:
@@ -36,6 +36,12 @@ def change_fields(lsn: int, updated_at: str, is_deleted: bool = False) -> str:
     """The fields that follow a row's columns. The result replaces the closing brace of the row's JSON object."""
     deleted_at = f'"{updated_at}"' if is_deleted else "null"
     return f',"_ab_cdc_lsn":{lsn},"_ab_cdc_updated_at":"{updated_at}","_ab_cdc_deleted_at":{deleted_at}}}'
+
+
+def config_for_run(config: Mapping[str, Any], catalog: Mapping[str, Any]) -> dict[str, Any]:
+    """Turns off `follow` during a refresh, because the host deletes the missing keys only when the run has ended."""
+    is_refresh = any((stream.get("millrace") or {}).get("refresh") for stream in catalog["streams"])
+    return {**config, "follow": config["follow"] and not is_refresh}
 
 
 class SourceTable(Protocol):
@@ -60,6 +66,7 @@ class RowSender:
             raise ConfigError(f"'row_bytes_max' is {self._row_bytes_max}, but must be at least {ROW_LIMIT_BYTES_MIN}")
         self._unchecked_bytes_max = self._row_bytes_max - KEY_BYTES_MAX
         self._records = self._bytes = 0
+        self._has_sent_gap = False
 
     def record(self, table: SourceTable, data: bytes, emitted_at: int | None = None) -> None:
         """Sends the JSON object `data`. Raises ConfigError if it is oversized and may not be skipped."""
@@ -70,8 +77,11 @@ class RowSender:
             self._bytes += size
 
     def gap(self, table: SourceTable, kind: str, message: str) -> None:
-        """Reports that the records of `table` no longer add up to its rows."""
+        """Reports that the records of `table` no longer add up to its rows. Only the first gap is sent as a TRACE."""
         self._output.warn_once(message)
+        if not self._has_sent_gap:
+            self._has_sent_gap = True
+            self._output.gap(f"{message}.", gap_time_ms())
 
     def _admits(self, table: SourceTable, data: bytes) -> bool:
         row = decode(data.decode())
@@ -83,7 +93,7 @@ class RowSender:
         text = f"{subject} needs {size} bytes, which exceeds the 'row_bytes_max' of {self._row_bytes_max}"
         if not self._skips_oversized:
             raise ConfigError(f"{text}. Set 'on_oversized_row' to 'skip', or raise the limit if the host allows more")
-        self.gap(table, ROW_SKIPPED, f"{text}. The row was skipped, and is sent when an update makes it small enough")
+        self.gap(table, ROW_SKIPPED, f"{text}, so the row was skipped")
         return False
 
 
@@ -91,7 +101,8 @@ class Checkpoints(RowSender):
     """The GLOBAL state of a source. Subclasses define the log position and the state of each stream.
 
     Invariant: a gap is saved no later than the position after its cause, and remains until its stream's state is
-    cleared. Only the first gap of each kind is kept for a stream, so the state stays small.
+    cleared. A stream keeps one message of each kind, from the latest checkpoint with such a gap, so the state stays
+    small. `gap_at` is the time of the stream's latest gap.
     """
 
     lsn: int
@@ -105,8 +116,10 @@ class Checkpoints(RowSender):
             for one in saved.get("stream_states", []) if one.get("stream_state") and self.saved_position}
         self._gaps: dict[tuple[str, str], dict[str, str]] = {
             name: dict(state.get("gaps", {})) for name, state in self.saved_streams.items()}
+        self._gap_at_ms = {name: int(state.get("gap_at", 0)) for name, state in self.saved_streams.items()}
+        self._unsaved_gaps: set[tuple[tuple[str, str], str]] = set()
         self._fails_on_gap = config["on_gap"] == "fail"
-        self._has_unsaved_gap = False
+        self._has_new_gap_kind = False
 
     def position_state(self) -> dict[str, Any]:
         raise NotImplementedError
@@ -116,36 +129,41 @@ class Checkpoints(RowSender):
         raise NotImplementedError
 
     def gap(self, table: SourceTable, kind: str, message: str) -> None:
-        super().gap(table, kind, message)
-        gaps = self._gaps.setdefault((table.schema, table.name), {})
-        if kind not in gaps:
+        self._output.warn_once(message)
+        name = table.schema, table.name
+        gaps = self._gaps.setdefault(name, {})
+        self._has_new_gap_kind |= kind not in gaps
+        if (name, kind) not in self._unsaved_gaps:
+            self._unsaved_gaps.add((name, kind))
             gaps[kind] = message
-            self._has_unsaved_gap = True
+            self._gap_at_ms[name] = gap_time_ms(max(self._gap_at_ms.values(), default=0))
 
     @property
-    def has_records(self) -> bool:
-        return self._records > 0
+    def has_changes(self) -> bool:
+        """Whether there are records or gaps that no state covers yet."""
+        return self._records > 0 or bool(self._unsaved_gaps)
 
     @property
     def is_due(self) -> bool:
         """Whether a state should be sent at the next opportunity."""
-        return self._records >= RECORDS_MAX or self._bytes >= BYTES_MAX or self._has_unsaved_gap
+        return self._records >= RECORDS_MAX or self._bytes >= BYTES_MAX or self._has_new_gap_kind
 
     def send(self) -> None:
         """Sends a state that covers all earlier records. Then raises ConfigError if `on_gap` forbids continuing."""
         streams, failures = [], []
         for (schema, name), state in self.stream_states():
             if gaps := self._gaps.get((schema, name)):
-                state["gaps"] = gaps
+                state.update(gaps=gaps, gap_at=self._gap_at_ms[schema, name])
                 failures += [message for kind, message in gaps.items() if kind != ROW_SKIPPED]
             streams.append({"stream_descriptor": {"name": name, "namespace": schema}, "stream_state": state})
         self._output.state({"type": "GLOBAL", "sourceStats": {"recordCount": float(self._records)},
                             "global": {"shared_state": self.position_state(), "stream_states": streams}})
         self._records = self._bytes = 0
-        self._has_unsaved_gap = False
+        self._has_new_gap_kind = False
+        self._unsaved_gaps.clear()
         if failures and self._fails_on_gap:
-            raise ConfigError(f"{'. '.join(failures[:3])}. To refresh a stream, empty its destination and clear the"
-                              " state (:reset). To accept the difference, set 'on_gap' to 'continue'")
+            raise ConfigError(f"{'. '.join(failures[:3])}. To repair the copy, {REFRESH_STEPS}."
+                              " To accept the difference, set 'on_gap' to 'continue'")
 
 
 class Log(Protocol):
@@ -177,7 +195,7 @@ def send_changes(reader: Log, changes: Decoder, progress: Checkpoints, end: floa
         now = time.monotonic()
         is_over = progress.lsn >= end or should_stop()
         pause = STATE_SECONDS_WHEN_IDLE if message is None else STATE_SECONDS
-        if is_over or progress.is_due or now - sent > (pause if progress.has_records else HEARTBEAT_SECONDS):
+        if is_over or progress.is_due or now - sent > (pause if progress.has_changes else HEARTBEAT_SECONDS):
             progress.send()
             sent = now
         if is_over:

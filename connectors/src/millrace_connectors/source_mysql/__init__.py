@@ -6,7 +6,7 @@ import sys
 from typing import Any
 
 from .. import protocol
-from ..cdc import RowSender
+from ..cdc import RowSender, config_for_run
 from ..mysql import Config, explained
 from ..protocol import ConfigError, Connector, Output
 from . import cascades, server, snapshot
@@ -44,7 +44,7 @@ class SourceMySQL(Connector):
                 if mode == "full_refresh":
                     snapshot.read_all(connection, table, RowSender(config, output))
             if captured := [table for table, mode in streams if mode != "full_refresh"]:
-                capture(connection, config, captured, state, output)
+                capture(connection, config_for_run(config, catalog), captured, state, output)
             for table, _ in streams:
                 output.stream_status(table.name, table.schema, "COMPLETE")
 

@@ -10,6 +10,7 @@ from typing import NamedTuple
 import pymysql
 from pymysql.constants import COMMAND
 
+from ..cdc import REFRESH_STEPS
 from ..mysql import Connection, error_code, query
 from ..protocol import ConfigError, TransientError
 from . import wire
@@ -32,7 +33,7 @@ OFFSET_BITS = 36  # a file exceeds the 1 GiB of max_binlog_size only by its last
 PROTOCOL_OFFSET_MAX = 0xFFFFFFFF
 HEARTBEAT_NANOSECONDS = 100_000_000
 CANNOT_READ_LOG = 1236
-REFRESH_ALL = "Changes may be missing. Refresh all streams: empty their destinations and clear the state (:reset)"
+REFRESH_ALL = f"Changes may be missing. Refresh all streams ({REFRESH_STEPS})"
 
 
 class Position(NamedTuple):

@@ -5,7 +5,7 @@ import time
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from ..cdc import REFRESH, change_fields
+from ..cdc import change_fields
 from ..mysql import Connection, is_mariadb, query, quote
 from ..protocol import ConfigError, Output
 from . import binlog, cascades, values
@@ -100,7 +100,7 @@ class Changes:
     def _missing(self, table: Table, cause: str) -> None:
         if self._is_after_snapshot(table):
             self._progress.gap(table, "changes_missing",
-                               f"Changes of {table.title} may be missing, because {cause}. {REFRESH}")
+                               f"Changes of {table.title} may be missing, because {cause}")
 
     def _reload(self, name: Name) -> Table:
         """Loads the current definition. A dropped table keeps its last one, because its DROP is still to be read."""
@@ -227,12 +227,12 @@ class Changes:
             self._missing(table, "a client wrote to the database while its binlog_format was not ROW")
         elif effect is Effect.TRUNCATES:
             self._progress.gap(table, "truncated", f"{table.title} was truncated. No deletes are sent, because the"
-                                                   f" binary log does not list the removed rows. {REFRESH}")
+                                                   " binary log does not list the removed rows")
         elif effect is not Effect.KEEPS_ROWS:
             self._progress.adopt_key(table)
             if effect is Effect.REPLACES_ROWS:
                 self._progress.gap(table, "table_changed", f"{table.title} was dropped, renamed or replaced, or DDL"
-                                                           f" removed rows from it. No deletes are sent. {REFRESH}")
+                                                           " removed rows from it. No deletes are sent")
             if table.key:
                 self._output.log("INFO", f"Copying {table.title} again, because DDL may have changed its rows")
                 self._progress[table].snapshot = "outdated"
@@ -240,4 +240,4 @@ class Changes:
                 self.needs_snapshot = True
             else:
                 self._progress.gap(table, "table_changed", f"DDL changed the rows of {table.title}, which cannot be"
-                                                           f" sent again because the table has no key. {REFRESH}")
+                                                           " sent again because the table has no key")

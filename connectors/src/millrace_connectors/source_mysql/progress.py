@@ -4,7 +4,7 @@ from __future__ import annotations
 from dataclasses import asdict, dataclass, field, fields
 from typing import Any, Literal
 
-from ..cdc import REFRESH, Checkpoints
+from ..cdc import Checkpoints
 from ..mysql import Config
 from ..protocol import Output
 from .binlog import Position
@@ -56,7 +56,7 @@ class Progress(Checkpoints):
         stream = self[table]
         if stream.key_signature != table.key_signature:
             self.gap(table, "table_changed", f"The key of {table.title} changed from ({stream.key_signature}) to"
-                                             f" ({table.key_signature}). Update the destination's key. {REFRESH}")
+                                             f" ({table.key_signature})")
             stream.key_signature, stream.last_key = table.key_signature, []
 
     def position_state(self) -> dict[str, Any]:

@@ -5,7 +5,7 @@ import pathlib
 import sys
 
 from .. import protocol
-from ..cdc import RowSender
+from ..cdc import RowSender, config_for_run
 from ..protocol import ConfigError, Connector, Output
 from . import history, problems, replication
 from .capture import capture
@@ -78,7 +78,7 @@ class SourcePostgres(Connector):
                         read_since(connection, table, configured, state, RowSender(config, output), output)
             captured = [table for configured, table in streams if configured["sync_mode"] == "incremental"]
             if captured and config["replication"]["method"] == "cdc":
-                capture(config, captured, state, output)
+                capture(config_for_run(config, catalog), captured, state, output)
             for _, table in streams:
                 output.stream_status(table.name, table.schema, "COMPLETE")
 

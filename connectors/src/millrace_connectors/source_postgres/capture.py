@@ -88,7 +88,7 @@ class Capture:
                 progress.gap(table, "changes_missing",
                              f"copying {table.title} again, because it was replaced or was temporarily not"
                              " in the publication. No deletes are sent for rows that were removed in the"
-                             " meantime. Refresh the stream to remove them from the destination")
+                             " meantime")
             if set(self.catalog.definitions[table.oid].inheritors) - self.fingerprints.keys():
                 self.output.log("WARN", f"The stream {table.title} does not include the rows of tables that inherit"
                                         " from it. Select those tables as separate streams")

@@ -6,7 +6,7 @@ import time
 
 from psycopg import errors, sql
 
-from ..cdc import REFRESH, change_fields
+from ..cdc import change_fields
 from ..protocol import Output, TransientError
 from . import publication
 from .catalog import quote
@@ -119,7 +119,7 @@ class Changes:
                 self._output.warn_once(f"Another table had the name {named.title}. Its changes are not sent")
             return
         if own and not self._is_seen(own):
-            self._missing(own, f"{own.title} was temporarily a partition, so changes are missing. {REFRESH}")
+            self._missing(own, f"{own.title} was temporarily a partition, so changes are missing")
         if not table or self._is_seen(table):
             return
         name = f"The partition {quote(origin.schema, origin.name)} of {table.title}"
@@ -128,12 +128,12 @@ class Changes:
         row = self._rows.get(oid) or self._row(table)
         needed = {root.columns[index].name for index in row.key or range(len(root.columns))}
         if flagged and not needed <= flagged:
-            self._missing(table, f"{name} had a different replica identity, so deletes may be missing. {REFRESH}")
+            self._missing(table, f"{name} had a different replica identity, so deletes may be missing")
         saved = self._progress[table].fingerprint
         if not saved or str(origin.oid) not in saved.partitions:
             self._wait_until_visible()
             if value(self._connection, "SELECT pg_partition_root(%s::oid)::oid", [origin.oid]) != oid:
-                self._missing(table, f"{name} was detached or dropped. No deletes are sent for its rows. {REFRESH}")
+                self._missing(table, f"{name} was detached or dropped. No deletes are sent for its rows")
             elif saved:
                 # The partition may be dropped before the next poll, which must then find it missing.
                 partitions = {**saved.partitions, str(origin.oid): ""}
@@ -184,7 +184,7 @@ class Changes:
             old = [value if index in row.key else UNCHANGED for index, value in enumerate(old)]
         if set(row.key_names) != set(row.table.key) or None in row.key_of(old):
             self._missing(row.table, f"Rows of {row.table.title} were deleted while it had a different key or replica"
-                                     f" identity, so the destination may not find them. {REFRESH}")
+                                     " identity, so the destination may not find them")
         members = row.members(old)
         if row not in self._deferred or not self._deferred[row].remove(members):
             self._record(row, members, lsn, True)
@@ -238,4 +238,4 @@ class Changes:
             if table and not self._is_seen(table):
                 self._progress.gap(table, "truncated",
                                    f"{table.title} was truncated. No deletes are sent, because the write-ahead log does"
-                                   " not list the removed rows. Refresh the stream to remove them from the destination")
+                                   " not list the removed rows")

@@ -27,7 +27,7 @@ SETTINGS = {
     "tcp_keepalives_count": "3",
 }
 ENCODING_ADVICE = ("A text value cannot be converted to UTF-8. Correct the value. If it was written after the initial"
-                   " snapshot began, it remains in the write-ahead log, so also refresh all streams (clear the state).")
+                   " snapshot began, it remains in the write-ahead log, so also refresh all streams (:reset).")
 CONFIG_STATES = {
     "22021": ENCODING_ADVICE,
     "22P05": ENCODING_ADVICE,

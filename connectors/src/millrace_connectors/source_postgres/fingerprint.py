@@ -9,7 +9,6 @@ import hashlib
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from ..cdc import REFRESH
 from .catalog import Attribute, Catalog, quote
 from .pgoutput import Relation
 from .tables import Table
@@ -105,13 +104,13 @@ def compare(saved: Fingerprint, catalog: Catalog, table: Table) -> Drift:
     if saved.key_numbers != now.key_numbers or saved.key != now.key:
         old, new = (", ".join(map(quote, key)) for key in (saved.key, now.key))
         drift.warnings.append(f"The key of {table.title} changed from ({old}) to ({new}). Records have the new key from"
-                              " now on. Update the primary key of the destination, and refresh the stream")
+                              " now on")
     if not same_publication(saved, now):
         drift.copies_table = True
         drift.warnings.append(
             f"Copying {table.title} again, because the publication {catalog.publication.title} was altered or"
             " temporarily did not include the table, so changes may be missing. No deletes are sent for rows that were"
-            f" removed in the meantime. {REFRESH}")
+            " removed in the meantime")
         return drift
     is_rewritten = saved.file != now.file
     for oid, version in now.partitions.items():
@@ -125,29 +124,29 @@ def compare(saved: Fingerprint, catalog: Catalog, table: Table) -> Drift:
             drift.warnings.append(rewrite_warning(name))
         elif not table.key:
             drift.warnings.append(f"{name} was attached. The rows that it had then are missing, because a table without"
-                                  f" a key cannot be copied in part. {REFRESH}")
+                                  " a key cannot be copied in part")
         else:
             drift.copied_partitions.append(partition.oid)
             if before:
                 drift.warnings.append(f"{name} was detached and attached again, so it is copied again. No deletes are"
-                                      f" sent for rows that were removed in the meantime. {REFRESH}")
+                                      " sent for rows that were removed in the meantime")
     if removed := saved.partitions.keys() - now.partitions.keys():
         drift.warnings.append(f"Partitions of {table.title} were detached or dropped ({len(removed)} in total). No"
-                              f" deletes are sent for their rows. {REFRESH}")
+                              " deletes are sent for their rows")
     # PostgreSQL does not allow SET UNLOGGED on a table that is listed by name, and the WAL reports its truncation.
     if saved.file != now.file and (table.oid not in catalog.publication.entries or catalog.publication.omitted):
         drift.warnings.append(rewrite_warning(table.title))
     if ((saved.column_numbers, saved.column_definitions) != (now.column_numbers, now.column_definitions)
             or (is_rewritten and saved.column_versions != now.column_versions)):
         drift.warnings.append(f"A column of {table.title} was renamed, dropped or converted. Rows that have not changed"
-                              f" since then are not sent again. {REFRESH}")
+                              " since then are not sent again")
     for column in published_columns(catalog, table):
         if column.number > saved.last_column and (column.has_default or is_rewritten):
             drift.warnings.append(f"The column {quote(column.name)} was added to {table.title}. Its value is missing"
-                                  f" for rows that have not changed since then. {REFRESH}")
+                                  " for rows that have not changed since then")
     return drift
 
 
 def rewrite_warning(name: str) -> str:
     return (f"{name} was truncated or rewritten. VACUUM FULL and CLUSTER are harmless, but after TRUNCATE or SET"
-            " UNLOGGED, changes are missing. In that case, refresh the stream to correct the destination")
+            " UNLOGGED, changes are missing")

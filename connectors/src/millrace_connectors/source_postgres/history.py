@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from ..cdc import REFRESH_STEPS
 from ..protocol import ConfigError
 from . import replication
 from .catalog import Connection
@@ -69,5 +70,5 @@ def verify_transactions(config: dict[str, Any], progress: Progress, slot: replic
 
 def diverged(evidence: str) -> ConfigError:
     return ConfigError(f"The database was restored from a backup or replaced: {evidence}. Resuming would skip changes,"
-                       " and the destination may have rows that the database has lost. Empty the destination and"
-                       " refresh all streams (clear the state)")
+                       " and the destination may have rows that the database has lost. To repair the copy,"
+                       f" refresh all streams ({REFRESH_STEPS})")

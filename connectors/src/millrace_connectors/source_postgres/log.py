@@ -13,6 +13,7 @@ from typing import Iterator
 import psycopg
 from psycopg import errors, pq, sql
 
+from ..cdc import REFRESH_STEPS
 from ..protocol import ConfigError, TransientError
 from .connection import connect
 from .replication import IN_USE_SECONDS, format_lsn
@@ -97,5 +98,5 @@ class LogReader:
             raise ConfigError(
                 f"{error.diag.message_primary} at this position in the write-ahead log. The publication was created"
                 " after the slot, or was dropped later. Drop the slot, make sure that the publication exists, and"
-                " refresh all streams")
+                f" refresh all streams ({REFRESH_STEPS})")
         raise error

@@ -8,6 +8,7 @@ import time
 
 from psycopg import errors, sql
 
+from ..cdc import REFRESH_STEPS
 from ..protocol import ConfigError, Output, TransientError
 
 IN_USE_SECONDS = 30
@@ -106,7 +107,7 @@ class Slot:
             raise ConfigError(
                 f"the slot '{name}' has lost changes, because PostgreSQL invalidated it (see max_slot_wal_keep_size"
                 " and idle_replication_slot_timeout)."
-                f" Run SELECT pg_drop_replication_slot('{name}'), then refresh all streams (clear the state)")
+                f" Run SELECT pg_drop_replication_slot('{name}'), then refresh all streams ({REFRESH_STEPS})")
         self.confirmed = parse_lsn(confirmed)
 
     def create(self, connection, output: Output) -> None:
@@ -117,12 +118,12 @@ class Slot:
         """Raises ConfigError unless the slot still has all changes from `lsn` on."""
         if not self.exists:
             raise ConfigError(f"the slot '{self.name}' no longer exists, so the changes since the saved state are lost."
-                              " Refresh all streams (clear the state)")
+                              f" Refresh all streams ({REFRESH_STEPS})")
         if lsn < self.confirmed:
             raise ConfigError(
                 f"the saved state is at {format_lsn(lsn)}, but the slot '{self.name}' has already advanced to"
-                f" {format_lsn(self.confirmed)}, so the changes in between are lost. Refresh all streams (clear the"
-                " state), and make sure that no other program uses the slot")
+                f" {format_lsn(self.confirmed)}, so the changes in between are lost. Refresh all streams"
+                f" ({REFRESH_STEPS}), and make sure that no other program uses the slot")
 
     def advance(self, connection, lsn: int) -> None:
         """Lets the server discard the WAL before `lsn`, which the host has confirmed."""
