@@ -3083,7 +3083,29 @@ paths:
       summary: Reset a connector
       description: |
         Discards the checkpoints of the connector and starts a new run from the beginning. Records that are already in
-        streams or destinations are not removed, and the new run transfers them again.
+        streams or destinations are transferred again. Rows that the input no longer has are removed only with
+        `replace`, in `overwrite` mode, or from a source stream with `mirror`. A reset also clears the problems
+        `copy_differs`, `records_missed` and `records_dropped`.
+      parameters:
+        - name: replace
+          in: query
+          description: |
+            Only for destinations. Replace all rows of the table with the present contents of the input, once these
+            are loaded. Rows from other writers, and rows whose records have been trimmed, are lost.
+          schema: { type: boolean, default: false }
+      responses: *shownConnector
+
+  /v1/connectors/{connector}:dismiss:
+    parameters:
+      - $ref: "#/components/parameters/connector"
+    post:
+      operationId: dismissConnector
+      security: [{ token: [connectors:admin] }]
+      tags: [connectors]
+      summary: Dismiss a connector's differences
+      description: |
+        Accepts the differences between the copy and its input so far, without repairing them. The problems
+        `copy_differs`, `records_missed` and `records_dropped` are no longer listed until a new difference occurs.
       responses: *shownConnector
 
   /v1/connectors/{connector}/state:
@@ -4272,7 +4294,7 @@ components:
 
         Changing, seeking or replaying a subscription, or resending an attempt, also requires `streams:read` for its
         stream. Changing, deleting or controlling a connector also requires `streams:append` for the streams of a source,
-        or `streams:read` for the stream of a destination.
+        or `streams:read` for the stream of a destination and `streams:append` for its dead-letter stream.
   parameters:
     token:
       name: token
@@ -5540,7 +5562,8 @@ components:
               24 hours).
             - `inbox`: `inbox_rejecting` (5 consecutive requests were rejected; ends with the next accepted event) and
               `inbox_stream_unusable` (its stream is deleted, expired, closed or a view).
-            - `connector`: `connector_failed`, `connector_retrying`, `records_missed` and `records_dropped`.
+            - `connector`: `connector_failed`, `connector_retrying`, `connector_lagging`, `copy_differs`,
+              `records_missed` and `records_dropped`. The last three stay listed until `:reset` or `:dismiss`.
             - `node`: `disk_full`, `disk_filling`, `data_corrupt`, `checkpoints_failing`, `storage_warning`,
               `clock_step`, `jwt_keys_stale`, `node_not_ready`, `node_down` and `node_unreachable`.
             - `nats_server`: `nats_server_down`.
@@ -5564,10 +5587,10 @@ components:
           required: [name, destructive, requests]
           properties:
             name:
-              anyOf: [{ enum: [resume, skip, reset, restart, delete, create_stream] }, { type: string }]
+              anyOf: [{ enum: [resume, skip, reset, restart, delete, create_stream, dismiss] }, { type: string }]
             destructive: { description: True if the action discards data or state., type: boolean }
             requests:
-              description: The requests to send, in order and without a body.
+              description: The requests to send, in order.
               type: array
               items:
                 type: object
@@ -5575,6 +5598,7 @@ components:
                 properties:
                   method: { type: string, examples: [POST] }
                   path: { type: string, examples: ["/v1/views/spend:reset"] }
+                  body: { description: "The JSON body of the request, if it has one.", type: object }
       examples:
         - { kind: webhook_failing, severity: warning, resource: { type: subscription, name: billing },
             since: "2026-01-01T00:00:00.000Z", message: The last 5 requests to the webhook endpoint failed.,
@@ -6641,6 +6665,12 @@ components:
             The fields that form the record key. Records with the same key go to the same shard, in order. If null, the
             source's default is used.
           oneOf: [{ $ref: "#/components/schemas/MemberPaths" }, { type: "null" }]
+        mirror:
+          description: |
+            If true, the server appends `null` for each key in the Millrace stream that the source no longer has. It
+            does so after each full refresh, and after the first successful run that follows `:reset`. Requires a
+            primary key, and no other source may write to the stream. Responses omit the field unless it is true.
+          type: boolean
     SourceStreamResponse:
       description: The response form of `SourceStream`.
       type: object
@@ -6675,8 +6705,9 @@ components:
             How a destination writes records.
 
             - `append`: Adds every record.
-            - `append_dedup`: Keeps only the latest record for each `primary_key`.
-            - `overwrite`: Replaces the target with the full contents of the stream on every run.
+            - `append_dedup`: Keeps only the latest record for each `primary_key`. In the included destinations, a
+              `null` value, `_ab_cdc_deleted_at` or a record that does not match `where` deletes the row.
+            - `overwrite`: Replaces the target with the full contents of the stream, or the rows of the view, on every run.
           enum: [append, append_dedup, overwrite]
         target: { description: "The name of the target in the destination, usually a table. The default is the name of the stream.", type: string }
         namespace: { description: The namespace of the target in the destination., type: [string, "null"] }
@@ -6687,6 +6718,16 @@ components:
         select:
           description: For a destination, SQL expressions whose results replace each value. Null removes them.
           type: [string, "null"]
+        keep_unmatched:
+          description: |
+            For `append_dedup`. If true, a record that does not match `where` is skipped, and does not delete the row
+            of its primary key. Use it for a stream that mixes kinds of records whose IDs overlap.
+          type: boolean
+        dead_letter:
+          description: |
+            For a destination, an existing stream that receives, at least once, the records for which the filter raised
+            an error and those that an included destination rejected. Null removes it.
+          $ref: "#/components/schemas/DeadLetter"
         schema:
           description: |
             A JSON Schema for the records, for destinations that need one. If it has no `properties`, the server infers
@@ -6706,6 +6747,7 @@ components:
           type: array
           minItems: 1
           items: { $ref: "#/components/schemas/SourceStreamResponse" }
+        dead_letter: { $ref: "#/components/schemas/DeadLetterResponse" }
         kind: { enum: [source, destination] }
         config:
           description: |

@@ -459,6 +459,7 @@ WAYS: dict[str, tuple[int, Way]] = {
     "getConnector": (2, PLAIN), "changeConnector": (1, lambda client: Ask({"config": {"count": client.any(10, 200)}})),
     "deleteConnector": (1, lambda client: Ask(names=client.own("connector"))), "pauseConnector": (1, PLAIN),
     "resumeConnector": (1, PLAIN), "restartConnector": (1, PLAIN), "resetConnector": (1, PLAIN),
+    "dismissConnector": (1, PLAIN),
     "getCheckpoint": (1, PLAIN), "readLogs": (2, read),
     "getCluster": (1, PLAIN), "listNodes": (1, LIST), "drainNode": (1, PLAIN), "resumeNode": (1, PLAIN),
     "followCluster": (1, PLAIN), "livez": (1, PLAIN), "readyz": (1, PLAIN), "metrics": (1, PLAIN),
