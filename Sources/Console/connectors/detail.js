@@ -8,7 +8,9 @@ import { streamLink } from "../subscriptions/model.js";
 import { button, emptyState, facts, notice, section, stats, tabs, toast } from "../ui/basics.js";
 import { curlButton } from "../ui/copy.js";
 import { confirmDialog } from "../ui/dialog.js";
+import { field } from "../ui/form.js";
 import { jsonView } from "../ui/json-view.js";
+import { watchProblems } from "../ui/problems.js";
 import { creatorFact } from "../ui/related.js";
 import { resourcePage, retained } from "../ui/resource.js";
 import { filterFacts } from "../ui/sql.js";
@@ -30,9 +32,12 @@ function reset(connector, refresh) {
       "Its checkpoints are discarded, and it starts again from the beginning.",
       connector.kind === "source"
         ? "Imported records stay in their streams and are appended again, which creates duplicates."
-        : "Exported records stay in the destination, and the whole stream is sent again.",
+        : "The whole stream is sent again.",
     ],
-    request: () => ({ method: "POST", path: pathOf(connector, ":reset") }),
+    body:
+      connector.kind === "destination" &&
+      field({ name: "replace", type: "checkbox", label: "Replace all rows of the target table" }),
+    request: ({ replace }) => ({ method: "POST", path: pathOf(connector, replace ? ":reset?replace=true" : ":reset") }),
     done() {
       toast("Reset the connector.");
       return refresh();
@@ -80,6 +85,15 @@ function actions(connector, etag, refresh) {
   ];
 }
 
+/**
+ * Offers to accept a difference instead of repairing it.
+ * @param {import("../ui/problems.js").Problem} problem
+ */
+function dismissal({ kind, resource, action }) {
+  if (kind.startsWith("connector_") || action?.name === "dismiss") return undefined;
+  return { name: "dismiss", destructive: true, requests: [{ method: "POST", path: pathOf(resource, ":dismiss") }] };
+}
+
 /** @param {Connector} connector */
 function warnings(connector) {
   const { name, state, last_error: error, ignored_records: ignored = "0" } = connector;
@@ -103,11 +117,10 @@ function warnings(connector) {
         h("pre", { class: "excerpt", tabindex: 0, role: "group", "aria-label": "Error message" }, error.message),
       ),
     ignored !== "0" &&
+      connector.kind === "source" &&
       notice(
         "warn",
-        connector.kind === "destination"
-          ? `The server did not export ${plural(ignored, "record")}, for example because the filter raised an error. The log has the reasons.`
-          : `The server did not append ${plural(ignored, "record")} from the source, because they were malformed or their stream is not selected.`,
+        `The server did not append ${plural(ignored, "record")} from the source, because they were malformed or their stream is not selected.`,
       ),
     missing.length > 0 &&
       notice("info", "Changing this connector also requires ", h("code", null, missing.join(", ")), "."),
@@ -136,6 +149,8 @@ function summary(connector) {
             ...filterFacts(connector),
             stream ? ["Mode", connector.mode] : null,
             connector.primary_key?.length ? ["Primary key", pathsText(connector.primary_key)] : null,
+            connector.keep_unmatched ? ["Unmatched rows", "Kept"] : null,
+            connector.dead_letter ? ["Dead-letter stream", streamLink(connector.dead_letter.stream)] : null,
             ["Schedule", connector.schedule],
             ["Guarantee", connector.guarantee === "exactly_once" ? "Exactly once" : "At least once"],
             caller.server.mode === "cluster" && ["Node", connector.node],
@@ -160,8 +175,10 @@ function summary(connector) {
               {
                 title: "Sync",
                 secondary: true,
-                cell: one =>
+                cell: one => [
                   one.sync_mode === "full_refresh" ? "Full refresh" : one.sync_mode ? "Incremental" : "Default",
+                  one.mirror && ", mirrored",
+                ],
               },
             ],
           }),
@@ -220,6 +237,7 @@ export function connectorPage(route) {
       const { id, panel } = offered.find(one => one.id === route.query.get("tab")) ?? offered[0];
       return [
         warnings(connector),
+        problems.notices(["connector_failed", "connector_retrying"]),
         stats([
           { label: "Records", value: count(connector.records), detail: `${bytes(connector.bytes)} since server start` },
           connector.kind === "destination" && {
@@ -241,5 +259,6 @@ export function connectorPage(route) {
       ];
     },
   });
+  const problems = watchProblems({ type: "connector", name: route.name }, route.signal, page, dismissal);
   return page.nodes;
 }

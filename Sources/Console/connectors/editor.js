@@ -33,6 +33,8 @@ const SETTINGS = /** @type {const} */ ([
   "target",
   "namespace",
   "primary_key",
+  "keep_unmatched",
+  "dead_letter",
 ]);
 
 /** @type {[string, string][]} */
@@ -78,13 +80,26 @@ function destinationFields({ spec }, stored) {
         placeholder: "id",
         hint: "Separate several fields with commas, and nested fields with dots.",
       }),
+      field({
+        name: "keep_unmatched",
+        type: "checkbox",
+        label: "Keep a row when a later record does not match the filter",
+        value: stored?.keep_unmatched,
+      }),
     ),
+    streamField({
+      name: "dead_letter",
+      label: "Dead-letter stream",
+      value: stored?.dead_letter?.stream,
+      hint: "Receives the records that the filter or the destination rejects.",
+    }),
   ];
 }
 
 /** @param {Values} values @param {Connector} [stored] */
 function destinationFrom(values, stored) {
   const stream = values.stream.trim();
+  const deadLetter = values.dead_letter.trim();
   return {
     stream,
     ...filterFrom(values),
@@ -93,6 +108,9 @@ function destinationFrom(values, stored) {
     namespace: values.namespace.trim() || undefined,
     primary_key:
       values.mode === "append_dedup" ? pathsFrom(values.primary_key, stored?.primary_key) : stored?.primary_key,
+    keep_unmatched:
+      values.mode === "append_dedup" && values.keep_unmatched ? true : stored?.keep_unmatched && false,
+    dead_letter: deadLetter ? { stream: deadLetter } : undefined,
   };
 }
 

@@ -10,6 +10,7 @@ import { badge } from "../ui/basics.js";
  * @property {string} stream
  * @property {string | null} [sync_mode]
  * @property {string[]} [cursor_field]
+ * @property {boolean} [mirror]
  * @property {string[][] | null} [primary_key]
  */
 /**
@@ -24,6 +25,8 @@ import { badge } from "../ui/basics.js";
  * @property {string} [where]
  * @property {string} [select]
  * @property {string} [mode]
+ * @property {boolean} [keep_unmatched]
+ * @property {{stream: string} | null} [dead_letter]
  * @property {string} [target]
  * @property {string | null} [namespace]
  * @property {string[][]} [primary_key]
@@ -70,8 +73,9 @@ export function pathOf({ name }, suffix = "") {
  * The scopes that the caller lacks to change or control a connector.
  * @param {Connector} connector
  */
-export function missingScopes({ streams, stream = "" }) {
+export function missingScopes({ streams, stream = "", dead_letter: deadLetter }) {
   const needed = streams?.map(one => ["streams:append", one.stream]) ?? [["streams:read", stream]];
+  if (deadLetter) needed.push(["streams:append", deadLetter.stream]);
   return [...new Set(needed.filter(([right, name]) => !can(right, name)).map(scope => scope.join(":")))];
 }
 

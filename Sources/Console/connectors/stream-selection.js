@@ -78,6 +78,7 @@ function streamRow(offer, stored) {
         value: pathsText(stored?.primary_key),
         placeholder: pathsText(offer.source_defined_primary_key) || "Source's default",
       }),
+      field({ name: `${id}-mirror`, type: "checkbox", label: "Delete vanished rows", value: stored?.mirror }),
     );
   }
 
@@ -103,6 +104,7 @@ function streamRow(offer, stored) {
         sync_mode: values[`${id}-mode`] || null,
         cursor_field: pathsFrom(values[`${id}-cursor`] ?? "", storedCursor)[0] ?? [],
         primary_key: key.length || key === stored?.primary_key ? key : null,
+        ...(values[`${id}-mirror`] && { mirror: true }),
       };
     },
   };

@@ -8,7 +8,7 @@ import { button, notice, toast, withCode } from "./basics.js";
 import { confirmDialog } from "./dialog.js";
 import { RESOURCE_TYPES, referenceKey } from "./related.js";
 
-/** @typedef {{method: string, path: string}} ActionRequest */
+/** @typedef {{method: string, path: string, body?: object}} ActionRequest */
 /**
  * @typedef {object} Problem
  * @property {string} kind
@@ -39,6 +39,7 @@ const ACTIONS = {
     done: "Reset",
     consequence: "Its state is discarded, and it starts again with the records that its inputs still have.",
   },
+  dismiss: { title: "Dismiss", done: "Dismissed the differences of", consequence: "The copy is not repaired." },
   delete: { title: "Delete", done: "Deleted", consequence: "Its settings and state are deleted permanently." },
 };
 
@@ -75,7 +76,7 @@ export function actionButton({ action, resource }, done) {
   const words = ACTIONS[name] ?? { title: "Fix", done: "Changed" };
   const subject = `${resource.type} ${resource.name}`;
   const send = async () => {
-    for (const { method, path } of requests) await call({ method, path });
+    for (const { method, path, body } of requests) await call({ method, path, body });
   };
   const finish = async () => {
     toast(`${words.done} the ${subject}.`);
@@ -84,15 +85,20 @@ export function actionButton({ action, resource }, done) {
   };
   const confirm = () =>
     confirmDialog({
-      title: `${words.title} the ${subject}?`,
+      title: `${words.title}${name === "dismiss" ? " the differences of" : ""} the ${subject}?`,
       submitLabel: words.title,
-      typeToConfirm: name === "skip" ? undefined : resource.name,
+      typeToConfirm: ["skip", "dismiss"].includes(name) ? undefined : resource.name,
       consequences: [
         words.consequence,
         name === "reset" && resource.type === "query" && "Its output stream receives those results a second time.",
         name === "delete" && resource.type === "view" && "Its rows are deleted, and everything that reads them stops.",
+        requests.some(({ path }) => path.endsWith("replace=true")) && "All rows of the target table are replaced.",
         "This cannot be undone.",
-        ...requests.map(({ method, path }) => ["The console sends ", h("code", null, `${method} ${path}`), "."]),
+        ...requests.map(({ method, path, body }) => [
+          "The console sends ",
+          h("code", null, `${method} ${path}`, body && ` ${JSON.stringify(body)}`),
+          ".",
+        ]),
       ],
       submit: send,
       done: finish,
@@ -109,8 +115,9 @@ export function actionButton({ action, resource }, done) {
  * @param {import("./related.js").Reference} resource
  * @param {AbortSignal} signal
  * @param {{redraw: () => unknown, refresh: () => unknown}} page
+ * @param {(problem: Problem) => Problem["action"]} [alternative] Returns a second action to offer.
  */
-export function watchProblems(resource, signal, page) {
+export function watchProblems(resource, signal, page, alternative) {
   /** @type {Problem[]} */
   let problems = [];
   async function load() {
@@ -133,8 +140,8 @@ export function watchProblems(resource, signal, page) {
       if (problem.action?.name !== "delete") return Promise.all([load(), page.refresh()]);
       return navigate(href(RESOURCE_TYPES[resource.type]?.page ?? "overview"));
     };
-    const action = actionButton(problem, done);
-    return [h("p", null, withCode(problem.next_step)), action && h("p", null, action)];
+    const buttons = [problem.action, alternative?.(problem)].map(action => actionButton({ ...problem, action }, done));
+    return [h("p", null, withCode(problem.next_step)), buttons.some(Boolean) && h("p", { class: "row" }, buttons)];
   }
 
   return {
