@@ -265,7 +265,8 @@ def mysql_stages(version: str, environment: dict[str, str]) -> list[Stage]:
     """Installs a major version of MySQL, and runs the tests that otherwise use MariaDB."""
     name = f"mysql-{version}"
     prefix = ROOT / ".connectors" / name
-    tests = ["-k", "mysql", "connectors/tests", "Tests/AcceptanceTests/test_connector_mysql.py"]
+    tests = ["-k", "mysql", "connectors/tests", "Tests/AcceptanceTests/test_connector_mysql.py",
+             "Tests/AcceptanceTests/test_connector_copies_random.py"]
     return [
         Stage(f"install-{name}", ["micromamba", "create", "--yes", "--quiet", "--prefix", str(prefix),
                                   "--override-channels", "--channel", "conda-forge", f"mysql-server={version}"]),

@@ -3,6 +3,7 @@
 import contextlib
 import itertools
 import pathlib
+import runpy
 import tempfile
 
 import pytest
@@ -12,7 +13,7 @@ from connectors import PostgreSQL
 from every_node import ON_CLUSTER, EveryNode, choose, others
 from offline import loopback_only
 from receiver import Hook
-from server import Server
+from server import ROOT, Server
 from shims import compiled
 from stored import Stored
 
@@ -71,6 +72,17 @@ def postgres():
     """A PostgreSQL of the tests' own."""
     with contextlib.closing(PostgreSQL()) as running:
         yield running
+
+
+@pytest.fixture(scope="module")
+def mysql():
+    """A MariaDB server, or the MySQL server that MYSQL_BIN selects."""
+    database_server = runpy.run_path(str(ROOT / "connectors/tests/mysql_server.py"))["Server"]()
+    try:
+        database_server.start()
+        yield database_server
+    finally:
+        database_server.remove()
 
 
 @pytest.fixture(scope="module")

@@ -35,6 +35,8 @@ def program(kind):
     """The command line of a type."""
     if kind == "source-odd" or kind == "destination-odd":
         return [*ODD, kind.removesuffix("-odd")]
+    if kind == "source-scripted":
+        return [sys.executable, "-S", str(ROOT / "Tests/AcceptanceTests/scripted_source.py")]
     if kind in OURS:
         return [str(pathlib.Path(sys.executable).parent / kind)]
     environment, command = REAL[kind]
@@ -58,7 +60,7 @@ def run_alone(kind, command, **files):
             path.write_text(json.dumps(value))
             line += [f"--{name}", str(path)]
         done = subprocess.run(
-            line, capture_output=True, timeout=300, env={**os.environ, "DO_NOT_TRACK": "1"}, check=False)
+            line, capture_output=True, timeout=300, env={**os.environ, "DO_NOT_TRACK": "true"}, check=False)
     assert done.returncode == 0, done.stdout[-2000:] + done.stderr[-2000:]
     return [line for line in done.stdout.splitlines() if line.startswith(b"{")]
 
@@ -83,7 +85,7 @@ class ConnectorServer(Server):
         types = self.directory / "types"
         types.mkdir(parents=True)
         for kind in kinds:
-            environment = {"DO_NOT_TRACK": "1"}
+            environment = {"DO_NOT_TRACK": "true"}
             if kind == "destination-pgvector":
                 environment["TIKTOKEN_CACHE_DIR"] = str(write_vocabulary(self.directory / "vocabulary"))
             (types / f"{kind}.json").write_text(json.dumps({"command": program(kind), "environment": environment}))

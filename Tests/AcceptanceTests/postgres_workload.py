@@ -42,10 +42,10 @@ class Expectation(NamedTuple):
     tolerates: str
 
 
-def write_types(directory):
+def write_types(directory, kinds=KINDS):
     """Registers the connectors so that they run the code of this checkout."""
     directory.mkdir(parents=True, exist_ok=True)
-    for kind in KINDS:
+    for kind in kinds:
         (directory / f"{kind}.json").write_text(json.dumps(
             {"command": program(kind), "environment": {"PYTHONPATH": str(ROOT / "connectors/src")}}))
 

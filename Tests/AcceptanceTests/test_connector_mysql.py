@@ -5,26 +5,15 @@ import concurrent.futures
 import contextlib
 import os
 import random
-import runpy
 import signal
 import threading
 
 import pytest
 
 from connectors import ConnectorServer, wait
-from server import PATIENCE, ROOT, drawn_seed
+from server import PATIENCE, drawn_seed
 
 TABLES = ("keyed", "keyless")
-
-
-@pytest.fixture(scope="module")
-def mysql():
-    database_server = runpy.run_path(str(ROOT / "connectors/tests/mysql_server.py"))["Server"]()
-    try:
-        database_server.start()
-        yield database_server
-    finally:
-        database_server.remove()
 
 
 @pytest.fixture

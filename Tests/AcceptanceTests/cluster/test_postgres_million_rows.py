@@ -1,43 +1,15 @@
 """The random PostgreSQL workload on three nodes, while a table of a million rows is copied and changed."""
 
 import contextlib
-import random
 
 import pytest
 
-from asking import is_whole, until
-from connectors import ConnectorServer, PostgreSQL
-from every_node import EveryNode
-from postgres_workload import Workload, write_types
+from connector_cluster import ConnectorCluster
+from connectors import PostgreSQL
+from postgres_workload import Workload
 from server import drawn_seed
 
 ROWS = 1_000_000
-
-
-class ConnectorCluster(EveryNode, ConnectorServer):
-    """Three nodes with the connector methods of a single server."""
-
-    def __init__(self, folder, seed):
-        write_types(folder / "types")
-        super().__init__("--connectors", str(folder / "types"), "--connector-key", str(folder / "connector.key"))
-        self.victims = random.Random(seed)
-
-    def programs(self, word):
-        found = []
-        for node in self.cluster.nodes:
-            self.process = node.process
-            found += super().programs(word)
-        return found
-
-    def wait_until_healthy(self):
-        until(lambda: is_whole(self.cluster), "every node sees three members and every shard has an owner")
-
-    def crash_node(self):
-        node = self.victims.choice(self.cluster.nodes)
-        node.kill()
-        node.start()
-        self.cluster.wait_ready([node], 120)
-        self.wait_until_healthy()
 
 
 @pytest.mark.long

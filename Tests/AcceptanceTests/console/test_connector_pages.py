@@ -12,12 +12,13 @@ from playwright.sync_api import expect
 from connectors import ConnectorServer, wait
 from console import form_source
 from console.form_source import MARKUP, PASSWORD
+from copies import Copy, Database, update, wait_for_no_problems
 from server import drawn_seed
 
 
 @pytest.fixture(scope="module")
 def server():
-    running = ConnectorServer(kinds=["destination-sqlite"])
+    running = ConnectorServer(kinds=["destination-sqlite", "source-scripted"])
     command = [sys.executable, "-S", form_source.__file__]
     (running.directory / "types/source-shop.json").write_text(json.dumps({"command": command}))
     with running:
@@ -144,6 +145,52 @@ def test_operate_the_sqlite_destination(console, server, tmp_path):
     console.click("Delete")
     console.see("Deleted the connector export.")
     assert server.get("/v1/connectors/export").status == 404
+
+
+def test_dismiss_and_repair_a_copy_and_edit_its_dead_letter_stream(console, server, tmp_path):
+    server.create("items")
+    server.create("dead")
+    server.append_lines("items", [{"id": n, "n": n} for n in (1, 2, 3)])
+    copy = Copy(server, Database.sqlite(tmp_path / "copy.db"), "copied", "items")
+    copy.expect((1, 1), (2, 2), (3, 3))
+    update(server, "copied", where="n > 1")
+    console.open(server, "/console/connectors/copied")
+    console.click("Dismiss connector copied")
+    console.click("Dismiss")
+    wait_for_no_problems(server, "copied")
+
+    console.click("Reset")
+    console.fill({"Replace all rows of the target table": True, "Type copied to confirm": "copied"})
+    console.click("Reset")
+    copy.expect((2, 2), (3, 3))
+
+    console.click("Settings")
+    console.fill({"Dead-letter stream": "dead", "Keep a row when a later record does not match the filter": True})
+    console.click("Save")
+    console.see("Unmatched rows")
+    assert server.connector("copied")["dead_letter"] == {"stream": "dead"}
+
+
+def test_an_action_sends_its_body_and_the_form_keeps_a_mirror(console, server):
+    stream = {"name": "rows", "stream": "rows", "primary_key": [["id"]]}
+    server.connect("file", "source-scripted", {"lines": []}, schedule="once", streams=[stream])
+    request = {"method": "PATCH", "path": "/v1/connectors/file", "body": {"streams": [{**stream, "mirror": True}]}}
+    problem = {
+        "kind": "copy_differs", "severity": "critical", "resource": {"type": "connector", "name": "file"},
+        "since": "2026-01-01T00:00:00.000Z", "message": "The table was truncated.", "next_step": "Mirror the stream.",
+        "action": {"name": "reset", "destructive": True, "requests": [request]}}
+    listing = {"items": [problem], "total": 1, "missing_nodes": []}
+    console.page.route("**/v1/problems", lambda route: route.fulfill(json=listing))
+    console.open(server, "/console/connectors/file")
+    console.click("Reset connector file")
+    console.see('"mirror":true')
+    console.fill({"Type file to confirm": "file"})
+    console.click("Reset")
+    console.see("mirrored")
+    console.click("Settings")
+    expect(control(console, "Delete vanished rows", "checkbox")).to_be_checked()
+    console.screenshot("connector-mirror")
+    assert console.copied(within=console.front.locator("form")).endswith("'{}'")
 
 
 ROUND_TRIPS = """async seed => {
