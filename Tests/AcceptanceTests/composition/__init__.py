@@ -4,7 +4,7 @@
 flow. After each round, `checks` compares every output with the `model` and resolves the listed problems.
 
 To add an event, write a function in `events`. To add a kind of resource, subclass `resource.Resource`, as `producers`,
-`queries`, `tables` and `consumers` do, and list the class in `graph`.
+`queries`, `tables`, `consumers` and `destinations` do, and list the class in `graph`.
 
 SEED selects the first seed and SEEDS the number of seeds. A seed fixes the graph and the events, but not their timing.
 COMPOSITION_ROUNDS changes the length of a run, and COMPOSITION_PATIENCE the seconds that a wait may take.

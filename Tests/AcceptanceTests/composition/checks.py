@@ -6,13 +6,14 @@ from server import TimedOut
 
 from .client import POLL_SECONDS, WAIT_SECONDS, wait_until
 
-NOTICES = {"records_missed", "disk_filling"}
+NOTICES = {("subscription", "records_missed"), ("node", "disk_filling")}
 """Problems that stay listed for some time after their cause, and do not explain why a resource is stopped."""
 RECOVERY_STEPS_MAX = 12
 
 
 def list_problems(client):
-    return [problem for problem in client.get("/v1/problems")["items"] if problem["kind"] not in NOTICES]
+    problems = client.get("/v1/problems")["items"]
+    return [problem for problem in problems if (problem["resource"]["type"], problem["kind"]) not in NOTICES]
 
 
 def concerns(problem, resource):
@@ -71,11 +72,13 @@ def perform_actions(graph, problems):
     """Sends each problem's action with the tenant's token, and waits until the problems have ended."""
     for problem in problems:
         [resource] = [resource for resource in graph.resources if concerns(problem, resource)]
+        if not resource.exists:
+            continue  # The action for another of its problems has deleted it.
         action = problem["action"]
         graph.trace(f"  {action['name']}, for {describe(problem)}")
         resource.before_action(action["name"])
         for request in action["requests"]:
-            resource.tenant.create(request["method"], request["path"])
+            resource.tenant.create(request["method"], request["path"], request.get("body"))
             # The action for a paused input resumes that view, and not the resource that is listed.
             for other in graph.resources:
                 if other.is_paused and request["path"] == f"{other.path}:resume":

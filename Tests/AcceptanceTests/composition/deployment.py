@@ -21,7 +21,7 @@ def common_flags(directory):
     flags = scripted_source.register(directory / "types")
     commands = {
         "source-numbered": [sys.executable, "-S", str(pathlib.Path(__file__).with_name("numbered_source.py"))],
-        "destination-odd": program("destination-odd")}
+        "destination-odd": program("destination-odd"), "destination-sqlite": program("destination-sqlite")}
     for name, command in commands.items():
         (directory / "types" / f"{name}.json").write_text(json.dumps({"command": command}))
     return [*flags, "--loops", "1", "--webhook-allow", "127.0.0.0/8"]

@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from .client import wait_until
 from .consumers import Consumer, Webhook
+from .destinations import StreamCopy, TableCopy
 from .graph import PRODUCERS, READERS
 from .producers import Appender
 from .queries import AnyView, Continuous
@@ -86,7 +87,7 @@ def trim_stream(graph):
 
 @event("change", weight=3)
 def trim_unread_records(graph):
-    reader = pick(graph, "pause, trim the input and resume", graph.existing((Continuous, Consumer)))
+    reader = pick(graph, "pause, trim the input and resume", graph.existing((Continuous, Consumer, StreamCopy)))
     reader.set_paused(True)
     graph.flow(3)
     reader.stream.trim()
@@ -143,6 +144,11 @@ def replace_statements(graph):
 def disable_webhook(graph):
     """The endpoint responds with 410 Gone until the problem's action resumes the webhook."""
     pick(graph, "respond with 410 to", graph.existing(Webhook)).response_status = 410
+
+
+@event("change", weight=2)
+def truncate_table(graph):
+    pick(graph, "truncate the table of", graph.existing(TableCopy)).truncate()
 
 
 @event("change")

@@ -7,6 +7,7 @@ import threading
 
 from .client import wait_until
 from .consumers import Pull, Sink, Webhook
+from .destinations import StreamCopy, ViewCopy
 from .producers import Appender, Inbox, Source
 from .queries import AnyView, Query, View
 from .resource import Stream
@@ -14,7 +15,7 @@ from .tables import Layer, LayeredView, TableQuery, TableView
 from .tenants import Tenant
 
 PRODUCERS = (Inbox, Source)
-READERS = (Query, View, TableView, TableQuery, LayeredView, Pull, Webhook, Sink)
+READERS = (Query, View, TableView, TableQuery, LayeredView, Pull, Webhook, Sink, StreamCopy, ViewCopy)
 """A graph has each of these kinds at least once."""
 DEPTH_MAX = 2
 CHAIN_LENGTH_MAX = 3
@@ -57,6 +58,8 @@ class Graph:
         """Adds a resource to the graph. `create_missing` creates it on the server."""
         if issubclass(kind, Layer):
             return self.add_layer(kind)
+        if kind is ViewCopy:
+            return self.add_view_copy()
         depth_max = 0 if kind in PRODUCERS else DEPTH_MAX - 1 if kind is Query else DEPTH_MAX
         stream = stream or self.rng.choice([stream for stream in self.streams if stream.depth <= depth_max])
         resource = kind(self, stream.tenant, stream)
@@ -74,6 +77,13 @@ class Graph:
         self.resources.append(layer)
         self.trace(f"  add {layer} on {parent}")
         return layer
+
+    def add_view_copy(self):
+        view = self.rng.choice([resource for resource in self.resources if isinstance(resource, View | TableView)])
+        copy = ViewCopy(self, view)
+        self.resources.append(copy)
+        self.trace(f"  add {copy} on {view}")
+        return copy
 
     def create_missing(self):
         """Creates everything that does not exist. Returns whether there was anything."""
