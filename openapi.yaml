@@ -1672,6 +1672,10 @@ paths:
           in: query
           description: Set to `true` to compute the rows again with the changed settings.
           schema: { type: boolean, default: false }
+        - name: force
+          in: query
+          description: Set to `true` to rebuild even if another query or view mentions a column that is removed.
+          schema: { type: boolean, default: false }
       requestBody:
         required: true
         content:
@@ -5587,7 +5591,7 @@ components:
           required: [name, destructive, requests]
           properties:
             name:
-              anyOf: [{ enum: [resume, skip, reset, restart, delete, create_stream, dismiss] }, { type: string }]
+              anyOf: [{ enum: [resume, skip, reset, restart, delete, create_stream, dismiss, cancel_rebuild] }, { type: string }]
             destructive: { description: True if the action discards data or state., type: boolean }
             requests:
               description: The requests to send, in order.

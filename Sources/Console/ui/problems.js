@@ -28,6 +28,7 @@ const REFRESH_MS = 5000;
 const ACTIONS = {
   resume: { title: "Resume", done: "Resumed" },
   restart: { title: "Restart", done: "Restarted" },
+  cancel_rebuild: { title: "Cancel rebuild", done: "Cancelled the rebuild of" },
   create_stream: { title: "Create stream", done: "Created the stream of" },
   skip: {
     title: "Skip and resume",
