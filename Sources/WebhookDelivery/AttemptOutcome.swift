@@ -71,7 +71,8 @@ struct AttemptResult: Sendable {
       result = WebhookRetryController.Result(
         outcome: outcome, latency: response.latency,
         retryAfter: mayWait ? response.retryAfter.flatMap { RetryAfter.parse($0, now: now) } : nil,
-        isOwnError: AttemptOutcome.isOwnError(status: response.status))
+        isOwnError: AttemptOutcome.isOwnError(status: response.status),
+        isRateLimit: response.status == 429)
       error = outcome == .delivered ? nil : Self.errorText(for: response)
       answer = response.body
       isCut = response.isCut

@@ -138,7 +138,10 @@ final class OAuthTokens {
       (1...tokenBytesMax).contains(token.utf8.count),
       token.utf8.allSatisfy({ (0x20...0x7e).contains($0) })
     else { throw failure("no JSON object with a valid access_token") }
-    guard (document?["token_type"]?.asString ?? "bearer").lowercased() == "bearer" else {
+    guard
+      ["bearer", "bearertoken"].contains(
+        document?["token_type"]?.asString?.lowercased() ?? "bearer")
+    else {
       throw failure("a token_type other than Bearer")
     }
     // Some providers send the number as a string.

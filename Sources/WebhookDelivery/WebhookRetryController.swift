@@ -49,6 +49,7 @@ struct WebhookRetryController: Sendable {
     var isOwnError = false
     /// Whether a token endpoint or the proxy failed, so that the records never reached the endpoint.
     var isOutage = false
+    var isRateLimit = false
   }
 
   struct Decision: Sendable, Equatable {
@@ -67,6 +68,7 @@ struct WebhookRetryController: Sendable {
   /// No request starts before this time.
   private(set) var heldUntil: Duration?
   private var failingSince: Duration?
+  private var failedAt: Duration?
   private var succeededAt: Duration?
   private(set) var isDisabled = false
   private var restarts = 0
@@ -100,6 +102,7 @@ struct WebhookRetryController: Sendable {
     return [
       "circuit": circuit.encoded(time), "held_until": time.encode(heldUntil),
       "failing_since": time.encode(failingSince), "succeeded_at": time.encode(succeededAt),
+      "failed_at": time.encode(failedAt),
     ]
   }
 
@@ -111,6 +114,7 @@ struct WebhookRetryController: Sendable {
     circuit.restore(stored, time)
     heldUntil = time.decode(health["held_until"])
     failingSince = time.decode(health["failing_since"])
+    failedAt = time.decode(health["failed_at"])
     succeededAt = time.decode(health["succeeded_at"])
     if circuit.openUntil != nil { concurrency.restart() }
   }
@@ -173,6 +177,10 @@ struct WebhookRetryController: Sendable {
       circuit.void(wasProbe: attempt.isProbe)
       return Decision(verdict: .retry(after: .zero, countsAsFailure: false))
     }
+    if payload.delivery == 1, !attempt.isProbe { forgetFailures(ifIdleUntil: attempt.startedAt) }
+    if result.isRateLimit, let wait = result.retryAfter {
+      return slowDown(attempt, for: wait, now: now)
+    }
     switch result.outcome {
     case .delivered:
       failingSince = nil
@@ -205,6 +213,23 @@ struct WebhookRetryController: Sendable {
       return Decision(verdict: verdict, disable: disabling(now), circuitChanged: closed)
     case .failed: return failed(attempt, payload, result, now: now, random: &random)
     }
+  }
+
+  /// A failure long ago does not show that the endpoint kept failing while there was nothing to send.
+  private mutating func forgetFailures(ifIdleUntil time: Duration) {
+    guard let failedAt, let period = policy.disableAfter else { return }
+    if time - max(failedAt, heldUntil ?? failedAt) >= period / 2 { failingSince = nil }
+  }
+
+  /// A request to slow down uses up no attempt and does not open the circuit. Only `disableAfter` bounds it.
+  private mutating func slowDown(_ attempt: Attempt, for requested: Duration, now: Duration)
+    -> Decision
+  {
+    let wait = max(requested, Self.pauseAfterVoid)
+    hold(until: now + wait)
+    circuit.void(wasProbe: attempt.isProbe)
+    concurrency.failed(startedAt: attempt.startedAt, now: now)
+    return Decision(verdict: .retry(after: wait, countsAsFailure: false), disable: disabling(now))
   }
 
   private mutating func failed(
@@ -256,7 +281,7 @@ struct WebhookRetryController: Sendable {
 
   private mutating func disabling(_ now: Duration) -> String? {
     let since = failingSince ?? now
-    failingSince = since
+    (failingSince, failedAt) = (since, now)
     guard let disableAfter = policy.disableAfter, now - since >= disableAfter, !isDisabled else {
       return nil
     }

@@ -92,6 +92,7 @@ package final class WebhookRunner {
     if sender.credentials != webhook.credentials {
       sender = WebhookSender(webhook.credentials, services, on: executor)
     }
+    sender.mask(headers: webhook.headers)
     // Earlier failures do not count against a new URL, new credentials or a re-enabled subscription.
     let isReset =
       old?.webhook.url != webhook.url || old?.webhook.credentials != webhook.credentials

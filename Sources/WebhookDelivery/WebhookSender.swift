@@ -7,6 +7,7 @@ import Wire
 /// Confined to the executor of the webhook's runner, which replaces it when the credentials change.
 final class WebhookSender {
   let credentials: WebhookCredentials
+  private var secrets: [String] = []
   private let client: OutboundClient
   private let executor: any Executor
   private let tokens: OAuthTokens?
@@ -20,6 +21,12 @@ final class WebhookSender {
     } else {
       tokens = nil
     }
+  }
+
+  /// Masks the values of the configured headers, and the password, in later responses.
+  func mask(headers: [String: String]) {
+    secrets = headers.values.sorted { $0.count > $1.count }
+    if case .basic(_, let password) = credentials.auth { secrets.append(password) }
   }
 
   /// Returns the `Authorization` header of RFC 7617.
@@ -66,29 +73,49 @@ final class WebhookSender {
     var request = request
     request.tls = credentials.tls
     if let authorization { request.headers.add("authorization", authorization) }
-    guard credentials.isURLSecret else {
-      client.send(request, on: executor, reply: reply)
-      return
-    }
-    let url = request.target.url
-    client.send(request, on: executor) { reply($0.map { Self.hiding(url, in: $0) }) }
+    let mask = ResponseMask(
+      url: credentials.isURLSecret ? request.target.url : nil, secrets: secrets,
+      authorization: authorization)
+    client.send(request, on: executor) { reply($0.map(mask.apply)) }
   }
+}
 
-  /// Masks a secret URL in a response, because redirects and error pages often repeat it or its parts.
-  private static func hiding(_ url: String, in answer: OutboundAnswer) -> OutboundAnswer {
+/// Hides credentials in a response, because redirects and error pages often repeat parts of the request.
+private struct ResponseMask: Sendable {
+  /// Shorter parts of a URL or header, such as `api` and `Bearer`, are too common to mask and too short to be a secret.
+  private static let partBytesMin = 10
+  private static let secretBytesMin = 4
+
+  var url: String?
+  var secrets: [String]
+  var authorization: String?
+
+  func apply(to answer: OutboundAnswer) -> OutboundAnswer {
     var answer = answer
-    answer.location = nil
-    guard answer.body.readableBytes > 0 else { return answer }
-    let path: String = url.split(separator: "/", maxSplits: 2).dropFirst(2).joined()
-    let parts = path.split { "/?&=".contains($0) }.filter { $0.count >= secretPartBytesMin }
+    if url != nil { answer.location = nil }
+    guard answer.body.readableBytes > 0, url != nil || authorization != nil || !secrets.isEmpty
+    else { return answer }
+    var hidden = ([authorization].compactMap { $0 } + secrets).filter {
+      $0.utf8.count >= Self.secretBytesMin
+    }
+    if let path = url?.split(separator: "/", maxSplits: 2).dropFirst(2).first {
+      hidden.append("/" + path)
+    }
+    // Parts also cover a secret whose separators the response has escaped.
+    hidden += hidden.flatMap { $0.split { "/?&=+ ".contains($0) } }.filter {
+      $0.count >= Self.partBytesMin
+    }.map(String.init)
     var body = Array(answer.body.readableBytesView)
-    for secret in ["/" + path] + parts.map({ String($0) }) where secret != "/" {
-      body.replace(Array(secret.utf8), with: Array(WebhookSpec.redacted.utf8))
+    for secret in hidden.map({ Array($0.utf8) }) {
+      body.replace(secret, with: Array(WebhookSpec.redacted.utf8))
+      guard answer.isCut,
+        let start = body.suffix(secret.count).indices.first(where: {
+          secret.starts(with: body[$0...])
+        })
+      else { continue }
+      body.removeSubrange(start...)
     }
     answer.body = ByteBuffer(bytes: body)
     return answer
   }
-
-  /// Shorter parts of a URL, such as `api` and `v1`, are too common to mask and too short to be a secret.
-  private static let secretPartBytesMin = 10
 }

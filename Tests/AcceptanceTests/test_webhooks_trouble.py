@@ -58,6 +58,22 @@ def test_retry_after_is_honoured(hook, status):
     assert posts[1].at - posts[0].at >= 0.8
 
 
+def test_a_rate_limit_uses_up_no_attempt(hook):
+    one = hook(Script(*[(429, {"retry-after": "0"}, b"")] * 4), retry=["1h"])
+    one.append(1)
+    one.receiver.wait_accepted(1)
+    assert [post.headers["millrace-delivery"] for post in one.receiver.posts] == ["1"] * 5
+
+
+def test_attempts_hide_credentials_that_the_receiver_repeats(hook):
+    def echo(post):
+        return 500, {}, f"got {post.headers['authorization']}, open-sesame, {post.headers['x-api-key']}".encode()
+
+    one = hook(echo, headers={"x-api-key": "key-12345"},
+               auth={"type": "basic", "username": "ada", "password": "open-sesame"})
+    assert "got ****, ****, ****" in str(one.post(":test").json)
+
+
 def test_410_disables_and_loses_nothing(hook):
     one = hook(Script(204, 410))
     one.append(1, 2, 3)

@@ -28,7 +28,11 @@ const REFRESH_MS = 5000;
 const ACTIONS = {
   resume: { title: "Resume", done: "Resumed" },
   restart: { title: "Restart", done: "Restarted" },
-  cancel_rebuild: { title: "Cancel rebuild", done: "Cancelled the rebuild of" },
+  cancel_rebuild: {
+    title: "Cancel rebuild",
+    done: "Cancelled the rebuild of",
+    consequence: "The view keeps its current statement.",
+  },
   create_stream: { title: "Create stream", done: "Created the stream of" },
   skip: {
     title: "Skip and resume",

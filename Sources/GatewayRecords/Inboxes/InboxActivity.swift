@@ -85,7 +85,7 @@ package struct RejectionStreak: Sendable {
 /// Thread-safe. Unverified requests never use up a limit that verified requests need.
 ///
 /// Invariants: `latest` has at most `latestPerReasonMax` entries per reason, so that junk cannot displace the failures
-/// of the real sender. `failures` and `verifiedAddresses` have at most `addressesMax` entries.
+/// of the real sender. `failures` and `verifiedAddresses` are bounded too.
 package final class InboxActivity: Sendable {
   private struct Entry {
     let time: Timestamp
@@ -100,14 +100,16 @@ package final class InboxActivity: Sendable {
     var latest: [InboxRejection.Reason: Deque<Entry>] = [:]
     var requests = TokenBucket()
     /// The bytes of large bodies that each address has had hashed without success.
-    var failures: [String: TokenBucket] = [:]
-    var verifiedAddresses: Set<String> = []
+    var failures: [SocketAddress?: TokenBucket] = [:]
+    var verifiedAddresses: Set<SocketAddress?> = []
+    var verificationOrder = Deque<SocketAddress?>()
     var acceptedAt: Timestamp?
     var streak: RejectionStreak?
   }
 
   private static let latestPerReasonMax = 20
   private static let addressesMax = 256
+  private static let verifiedAddressesMax = 8192
   private static let failureRate = TokenBucket.Rate(perSecond: 4 << 20)
   private let state = Mutex(State())
 
@@ -130,7 +132,9 @@ package final class InboxActivity: Sendable {
   }
 
   /// Charges the hashing of a large body to its address, unless that address has sent a verified request.
-  func admitHashing(_ bytes: Int, from address: String, at now: Duration) throws(InboxRejection) {
+  func admitHashing(_ bytes: Int, from address: SocketAddress?, at now: Duration)
+    throws(InboxRejection)
+  {
     let wait = state.withLock { state -> Duration? in
       if state.verifiedAddresses.contains(address) { return nil }
       if state.failures.count >= Self.addressesMax, state.failures[address] == nil {
@@ -150,14 +154,13 @@ package final class InboxActivity: Sendable {
     throw InboxRejection(problem)
   }
 
-  /// Whether any address is being charged for hashing.
-  var isChargingAddresses: Bool { state.withLock { !$0.failures.isEmpty } }
-
-  func noteVerified(_ address: String) {
+  func noteVerified(_ address: SocketAddress?) {
     state.withLock { state in
-      guard state.failures.removeValue(forKey: address) != nil else { return }
-      if state.verifiedAddresses.count >= Self.addressesMax { state.verifiedAddresses = [] }
-      state.verifiedAddresses.insert(address)
+      guard state.verifiedAddresses.insert(address).inserted else { return }
+      state.failures[address] = nil
+      state.verificationOrder.append(address)
+      guard state.verificationOrder.count > Self.verifiedAddressesMax else { return }
+      state.verifiedAddresses.remove(state.verificationOrder.removeFirst())
     }
   }
 

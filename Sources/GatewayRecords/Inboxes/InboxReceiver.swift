@@ -95,7 +95,12 @@ package struct InboxReceiver {
     return proof
   }
 
-  private var address: String { request.exchange.remoteAddress?.ipAddress ?? "" }
+  /// The sender's address without its port.
+  private var address: SocketAddress? {
+    var address = request.exchange.remoteAddress
+    if address?.port != nil { address?.port = 0 }
+    return address
+  }
 
   private func verify() throws(InboxRejection) {
     let (gateway, body) = (request.loop.gateway, request.exchange.body)
@@ -120,7 +125,7 @@ package struct InboxReceiver {
   }
 
   private func store(_ body: ByteBuffer) throws(InboxRejection) {
-    if activity.isChargingAddresses { activity.noteVerified(address) }
+    activity.noteVerified(address)
     try activity.admit(
       limit: verifier.settings.requestsPerSecond, isVerified: true, at: request.arrivalTime)
     do throws(Problem) {

@@ -169,11 +169,21 @@ import Wire
   @Test func `prolonged failure disables the webhook`() {
     var fixture = Fixture(retry: [.seconds(1)], disableAfter: .seconds(3600))
     #expect(fixture.attempt(.failed).disable == nil)
-    fixture.now += .seconds(3599)
-    #expect(fixture.attempt(.failed).disable == nil)
+    for seconds in [1200, 1200, 1199] {
+      fixture.now += .seconds(seconds)
+      #expect(fixture.attempt(.failed).disable == nil)
+    }
     fixture.now += .seconds(2)
     #expect(fixture.attempt(.failed).disable == "all attempts have failed for 1h")
     #expect(fixture.credit == 0)
+  }
+
+  @Test func `isolated failures do not disable a quiet webhook`() {
+    var fixture = Fixture(retry: [], disableAfter: .seconds(3600))
+    for record in UInt64(1)...4 {
+      #expect(fixture.attempt(.failed, record: record).disable == nil)
+      fixture.now += .seconds(4000)
+    }
   }
 
   @Test func `one success resets the time until disabling`() {
