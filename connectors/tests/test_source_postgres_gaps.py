@@ -59,5 +59,5 @@ def test_only_a_new_gap_advances_the_gap_time(server, database, source):
 def test_a_refresh_ends_despite_follow(server, database, source):
     replica = Replica(server, database)
     replica.config["follow"] = True
-    replica.catalog["streams"][0]["millrace"] = {"refresh": True}
+    replica.files()["catalog"]["streams"][0]["millrace"] = {"refresh": True}
     assert len(replica.sync().all("RECORD")) == 2
