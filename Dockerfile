@@ -16,9 +16,10 @@ FROM ${BASE}
 # hadolint ignore=DL3008
 RUN --mount=type=bind,from=package,source=/source/.build/packages,target=/packages \
   apt-get update \
-  && apt-get install -y --no-install-recommends curl /packages/millrace_*_"$(dpkg --print-architecture)".deb \
+  && apt-get install -y --no-install-recommends curl python3-venv \
+    /packages/millrace_*_"$(dpkg --print-architecture)".deb \
   && rm -rf /var/lib/apt/lists/* /var/cache/apt/* /var/cache/debconf/*-old /var/lib/dpkg/*-old \
-    /var/log/*.log /var/log/apt /etc/millrace \
+    /var/log/*.log /var/log/apt /etc/millrace/millrace.json \
   && useradd --system --uid 8420 --home-dir /data --shell /usr/sbin/nologin millrace \
   && install -d -o millrace -g millrace -m 700 /data
 # The stop timeout is 8 s, because `docker stop` kills the container after 10 s.
@@ -28,5 +29,5 @@ VOLUME /data
 EXPOSE 8420
 HEALTHCHECK --start-period=5m --interval=15s --timeout=5s \
   CMD ["sh", "-c", "curl -fs http://127.0.0.1:8420/livez || curl -fsk https://127.0.0.1:8420/livez"]
-ENTRYPOINT ["millrace"]
+ENTRYPOINT ["/usr/lib/millrace/with-connectors", "/etc/millrace/connectors", "millrace"]
 CMD ["serve"]

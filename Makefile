@@ -43,7 +43,8 @@ image: package ## Build the container image `millrace` with Docker or Podman
 	BUILDAH_FORMAT=docker $(firstword $(shell command -v docker podman) docker) build -t millrace .
 
 run: build ## Build and serve on http://127.0.0.1:8420, storing data in ./data (LISTEN=, DATA=)
-	$(MILLRACE) serve --data $(DATA) --listen $(LISTEN)
+	@mkdir -p .connectors/types
+	deploy/packages/with-connectors .connectors/types $(MILLRACE) serve --data $(DATA) --listen $(LISTEN)
 
 cluster: build ## Run three nodes and three NATS servers locally until Ctrl-C (DATA=DIR keeps their data)
 	@scripts/deps.sh cluster

@@ -29,6 +29,8 @@ ROOT = pathlib.Path(__file__).resolve().parents[1]
 BINARY = pathlib.Path(os.environ.get("MILLRACE_BINARY", ROOT / ".build/release/millrace"))
 PACKAGES = ROOT / ".build/packages"
 DEPLOY = ROOT / "deploy/packages"
+CONNECTOR_TYPES = "etc/millrace/connectors"
+LAUNCHER = "usr/lib/millrace/with-connectors"
 COMPLETIONS = {
     "bash": "usr/share/bash-completion/completions/millrace",
     "zsh": "usr/share/zsh/vendor-completions/_millrace",
@@ -101,12 +103,23 @@ class Package:
         output("patchelf", "--remove-rpath", program)
         return program
 
+    def connectors(self, tree: Tree, name: str) -> None:
+        """Adds the installer and the source code of the included connectors."""
+        root = ROOT / "connectors"
+        sources = [path for path in root.glob("src/millrace_connectors/**/*") if path.suffix in (".py", ".json", ".md")]
+        for path in (root / "install.py", root / "pyproject.toml", root / "README.md", *sources):
+            tree.write(f"{name}/{path.relative_to(root)}", path.read_bytes())
+
     def deb(self, folder: pathlib.Path) -> pathlib.Path:
         tree = Tree(folder / "deb")
         program = self.program(tree, "usr/bin/millrace")
         nats = tree.write(f"usr/lib/millrace/{self.nats.name}", self.nats.read_bytes())
         tree.write("usr/lib/systemd/system/millrace.service", packaged(self.unit))
         tree.write("etc/millrace/millrace.json", (DEPLOY / "millrace.json").read_bytes())
+        (tree.folder / CONNECTOR_TYPES).mkdir()
+        (tree.folder / CONNECTOR_TYPES).chmod(0o755)
+        tree.write(LAUNCHER, (DEPLOY / "with-connectors").read_bytes(), 0o755)
+        self.connectors(tree, "usr/share/millrace/connectors")
         for shell, place in COMPLETIONS.items():
             tree.write(place, self.completions[shell])
         tree.compress("usr/share/man/man1/millrace.1", self.manual)
@@ -154,6 +167,7 @@ class Package:
         for package in {line.partition(":")[0] for line in owners.splitlines()}:
             tree.write(f"lib/licenses/{package}", pathlib.Path("/usr/share/doc", package, "copyright").read_bytes())
         tree.write("LICENSE", (ROOT / "LICENSE").read_bytes())
+        self.connectors(tree, "connectors")
         tree.write("millrace.1", self.manual)
         tree.write("millrace.service", self.unit)
         for shell, script in self.completions.items():
@@ -178,9 +192,9 @@ def completion(shell: str) -> str:
 
 
 def packaged(unit: str) -> str:
-    """The unit for a program in /usr/bin, without what it says of installing it by hand."""
+    """Returns the unit with the package's paths and default connector directory, and without the manual steps."""
     start = unit.index("[Unit]")
-    return unit[start:].replace("/usr/local/bin/", "/usr/bin/")
+    return unit[start:].replace("ExecStart=/usr/local/bin/", f"ExecStart=/{LAUNCHER} /{CONNECTOR_TYPES} /usr/bin/")
 
 
 def depends(*files: pathlib.Path) -> str:

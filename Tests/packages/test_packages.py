@@ -140,6 +140,16 @@ wait $server"""], stdout=subprocess.PIPE, text=True, check=True).stdout
     assert "a cluster requires libnats" in refused and "install" in refused
 
 
+def test_both_packages_contain_the_connectors(packages: dict[str, pathlib.Path], tmp_path: pathlib.Path) -> None:
+    subprocess.run(["dpkg-deb", "--extract", packages["deb"], tmp_path], check=True)
+    with tarfile.open(packages["archive"]) as archive:
+        archive.extractall(tmp_path, filter="tar")
+    assert (tmp_path / "etc/millrace/connectors").is_dir()
+    for program in (tmp_path / "usr/bin/millrace", next(tmp_path.glob("millrace-*/millrace"))):
+        done = subprocess.run([program, "connectors", "install", "source-unknown"], capture_output=True, text=True)
+        assert done.returncode == 64 and "destination-sqlite" in done.stderr
+
+
 def test_nothing_names_where_it_was_built(packages: dict[str, pathlib.Path], tmp_path: pathlib.Path) -> None:
     subprocess.run(["dpkg-deb", "--raw-extract", packages["deb"], tmp_path / "deb"], check=True)
     with tarfile.open(packages["archive"]) as archive:
