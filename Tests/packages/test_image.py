@@ -16,8 +16,8 @@ from debian import ROOT, Debian
 pytestmark = pytest.mark.long
 # What Debian leaves out of the images that it publishes, and of what is installed there.
 SLIM = ["usr/share/doc", "usr/share/man", "usr/share/info", "usr/share/locale", "usr/share/lintian"]
-MEGABYTES_MAX = 140
-"""It has 129, of which the program is 31."""
+MEGABYTES_MAX = 180
+"""The image has about 129 MB without Python, which adds about 40 MB."""
 
 
 @pytest.fixture
