@@ -174,7 +174,7 @@ class Table:
 
     def reload_advice(self) -> str:
         if self.stream.has_extensions:
-            return "To load the records again, call :reset?replace=true on the connector."
+            return "Call :reset to load the records again, or :reset?replace=true to also remove all other rows."
         return (f"To load the records again, drop {quoted(*self.target)} and {self.state_table.name}, and reset the"
                 " connector.")
 
