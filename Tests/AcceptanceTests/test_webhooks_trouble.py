@@ -71,7 +71,7 @@ def test_attempts_hide_credentials_that_the_receiver_repeats(hook):
 
     one = hook(echo, headers={"x-api-key": "key-12345"},
                auth={"type": "basic", "username": "ada", "password": "open-sesame"})
-    assert "got ****, ****, ****" in str(one.post(":test").json)
+    assert "got ****, ****, ****" in one.post(":test")["answer"]
 
 
 def test_410_disables_and_loses_nothing(hook):

@@ -167,7 +167,7 @@ struct TypeFileReader {
 
   private mutating func environment(_ document: JSONObject) -> [(name: String, value: String)] {
     guard let value = document["environment"] else { return [] }
-    let example = #"such as {"DO_NOT_TRACK": "1"}."#
+    let example = #"such as {"DO_NOT_TRACK": "true"}."#
     guard case .object(let variables) = value else {
       reject(
         "/environment", "the value is not an object",
