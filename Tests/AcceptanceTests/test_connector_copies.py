@@ -37,7 +37,7 @@ def put(server, *pairs):
 
 
 def delete(server, key):
-    assert server.append("items", None, {"Millrace-Key": str(key)}).status == 200
+    assert server.append("items", None, {"Record-Key": str(key)}).status == 200
 
 
 def crash(server):
