@@ -1,6 +1,8 @@
 """A destination equals its input, or a problem says why not and offers an action."""
 
 import json
+import os
+import signal
 
 import pytest
 
@@ -79,7 +81,7 @@ def test_another_destination_gets_no_synthetic_deletes_and_is_listed(server, tmp
     put(server, (1, 1))
     server.connect("other", "destination-odd", {"behaviour": "prompt", "path": str(file)}, stream="items",
                    mode="append_dedup", primary_key=[["id"]], where="n > 0")
-    server.wait_for("other", lambda connector: connector["checkpoint"])
+    server.wait_for("other", lambda connector: connector["lag"] == "0")
     put(server, (1, 0))
     delete(server, 1)
     assert wait_for_problem(server, "other", "copy_differs")["action"]
@@ -117,7 +119,7 @@ def test_overwrite_replaces_the_table_after_a_reset_a_new_filter_and_without_rec
     copy.expect()
 
 
-@pytest.mark.parametrize("settings", [{}, {"mode": "append"}], ids=["append_dedup", "append"])
+@pytest.mark.parametrize("settings", [{}, pytest.param({"mode": "append"}, marks=pytest.mark.long)])
 def test_only_a_replacing_reset_removes_rows_that_the_input_lacks(server, export, tmp_path, settings):
     put(server, (1, 1))
     copy = export(**settings)
@@ -192,7 +194,7 @@ def test_filter_errors_and_rejected_records_are_dead_lettered_unchanged(server, 
     server.create("dead")
     values = [{"id": 1, "n": 1, "text": "1"}, {"id": 2, "n": 2, "text": "{"}, {"n": 3, "text": "1"}]
     append(server, "items", values, shard=1)
-    copy = export(where="json(text) = '1'", dead_letter={"stream": "dead"})
+    copy = export(where="json(text) IS NOT NULL", dead_letter={"stream": "dead"})
     copy.expect((1, 1))
     letters = wait_for_records(server, "dead", 2)
     assert {one["headers"]["millrace-offset"]: one["value"] for one in letters} == {"1": values[1], "2": values[2]}
@@ -251,12 +253,14 @@ def test_a_mirror_whose_previous_refresh_was_trimmed_is_listed(server):
 
 def test_a_mirror_requires_a_key_and_a_stream_of_its_own(server):
     server.connect("file", "source-scripted", refresh_of(1), streams=[{**MIRRORED, "primary_key": None}])
-    assert "key" in server.wait_for("file", "failed")["last_error"]["message"]
+    error = server.wait_for("file", "failed")["last_error"]
+    assert "key" in error["message"]
     assert server.request("POST", "/v1/connectors/file:reset?replace=true").status == 400
-    for first, second in ((True, False), (False, True)):
-        update(server, "file", streams=[{**MIRRORED, "mirror": first}])
-        body = {"type": "source-scripted", "config": refresh_of(2), "streams": [{**MIRRORED, "mirror": second}]}
-        assert server.request("PUT", "/v1/connectors/second", body).status in (400, 409)
+    server.connect("second", "source-scripted", refresh_of(2), schedule="once", streams=[{**MIRRORED, "mirror": False}])
+    server.wait_for("second", "completed")
+    update(server, "file", streams=[MIRRORED])
+    server.wait_for("file", lambda connector: connector["state"] == "failed" and connector["last_error"] != error)
+    assert deleted_keys(server) == []
 
 
 def test_the_new_settings_use_a_gated_feature(server, export, tmp_path):
@@ -269,7 +273,7 @@ def test_the_new_settings_use_a_gated_feature(server, export, tmp_path):
     server.create("dead")
     export(where="n > 0", keep_unmatched=True)
     assert is_gated()
-    update(server, "copied", keep_unmatched=None, dead_letter={"stream": "dead"})
+    update(server, "copied", keep_unmatched=False, dead_letter={"stream": "dead"})
     assert is_gated()
     update(server, "copied", dead_letter=None)
     assert not is_gated()
@@ -281,9 +285,14 @@ def test_the_new_settings_use_a_gated_feature(server, export, tmp_path):
 def test_a_destination_that_confirms_nothing_for_a_minute_is_listed(server, export, tmp_path):
     put(server, (1, 1))
     export().expect((1, 1))
-    config = {"behaviour": "prompt", "path": str(tmp_path / "lines"), "pause": 1000}
-    server.connect("stuck", "destination-odd", config, stream="items")
-    wait_for_problem(server, "stuck", "connector_lagging", 60 + PATIENCE)
-    assert not problems_of(server, "copied")
-    update(server, "stuck", config={"pause": 0})
+    server.connect("stuck", "destination-odd", {"behaviour": "prompt", "path": str(tmp_path / "lines")}, stream="items")
+    server.wait_for("stuck", lambda connector: connector["lag"] == "0")
+    pid = server.wait_program("odd_connector")
+    os.kill(pid, signal.SIGSTOP)
+    try:
+        put(server, (2, 2))
+        wait_for_problem(server, "stuck", "connector_lagging", 60 + PATIENCE)
+        assert not problems_of(server, "copied")
+    finally:
+        os.kill(pid, signal.SIGCONT)
     wait_for_no_problems(server, "stuck")

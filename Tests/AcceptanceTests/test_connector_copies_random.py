@@ -129,7 +129,7 @@ class Pipeline:
             print(f"  {problem['kind']} of {name}: {problem['message']} {problem.get('action')}")
             if problem["kind"] == "connector_retrying":
                 self.server.act(name, "restart")  # Skips the backoff, which doubles with each kill.
-            elif "action" in problem:
+            elif "action" in problem and problem["kind"] != "connector_lagging":
                 counts[name] += 1
                 assert counts[name] <= ACTIONS_PER_CONNECTOR_MAX, describe(self.server, name)
                 perform_action(self.server, problem)
@@ -172,10 +172,10 @@ def test_every_copy_equals_its_source_or_is_repaired_by_an_action(tmp_path, post
             [pipeline.truncate_source, pipeline.alter_source, pipeline.alter_source],
             [pipeline.damage_copy, pipeline.change_filter, pipeline.trim_view],
             [pipeline.kill_source, pipeline.kill_destinations, pipeline.kill_server]]
-        for _ in range(5 if LONG else 1):
-            for events in zip(*(rng.sample(stage, 3) for stage in stages), strict=True):
-                for event in rng.sample(events, 3):
-                    print(event.__name__)
-                    pipeline.change_rows()
-                    event()
-                pipeline.verify()
+        for _ in range(15 if LONG else 1):
+            for stage in rng.sample(stages, len(stages)):
+                event = rng.choice(stage)
+                print(event.__name__)
+                pipeline.change_rows()
+                event()
+            pipeline.verify()

@@ -117,7 +117,7 @@ def test_operate_the_sqlite_destination(console, server, tmp_path):
     console.click("Restart")
     console.see("Started a new run")
     console.click("Save")
-    server.wait_for("export", lambda connector: connector["checkpoint"])
+    server.wait_for("export", lambda connector: connector["lag"] == "0")
     with contextlib.closing(sqlite3.connect(tmp_path / "orders.db")) as database:
         assert database.execute("SELECT id, total FROM orders").fetchall() == [(1, 7)]
     expect(page.locator(".stats > div", has_text="Filtered out")).to_contain_text(re.compile("out[1-9]"))
