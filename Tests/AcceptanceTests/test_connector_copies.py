@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import signal
 
 import pytest
@@ -21,7 +22,7 @@ MIRRORED = {"name": "rows", "stream": "items", "sync_mode": "full_refresh", "pri
 @pytest.fixture
 def server(tmp_path):
     kinds = ("source-scripted", "destination-sqlite", "destination-odd")
-    with ConnectorServer(tmp_path / "server", kinds) as running:
+    with ConnectorServer(tmp_path / "server", kinds, ["--connector-key", str(tmp_path / "key")]) as running:
         running.create("items", {"shards": 2})
         yield running
 
@@ -164,6 +165,22 @@ def test_a_changed_filter_key_or_target_is_listed_and_repaired(server, export):
     update(server, "copied", target="moved")
     copy.repair("copy_differs")
     wait(lambda: copy.database.rows("moved", ["n"]) == {(2,): 1, (3,): 1})
+
+
+def test_rows_that_a_restored_server_has_lost_are_listed_and_removed(server, export, tmp_path):
+    put(server, (1, 1))
+    copy = export()
+    copy.expect((1, 1))
+    Cli(tmp_path, server).run("backup", "backup.tar")
+    put(server, (1, 5), (2, 2))
+    copy.expect((1, 5), (2, 2))
+    server.kill()
+    shutil.rmtree(server.directory / "data")
+    Cli(tmp_path).run("restore", "backup.tar", "--data", server.directory / "data")
+    server.start()
+    copy.repair("copy_differs")
+    copy.expect((1, 1))
+    wait_for_no_problems(server, "copied")
 
 
 def test_missed_records_stay_listed_until_they_are_dismissed(server, export, tmp_path):
