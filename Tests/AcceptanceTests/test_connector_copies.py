@@ -139,7 +139,9 @@ def test_only_a_replacing_reset_removes_rows_that_the_input_lacks(server, export
     copy.expect((2, 2), (3, 3))
 
 
-@pytest.mark.parametrize("damage", ["DELETE FROM copied", "DROP TABLE copied", "ALTER TABLE copied DROP COLUMN n"])
+@pytest.mark.parametrize("damage", [
+    "DELETE FROM copied", pytest.param("DROP TABLE copied", marks=pytest.mark.long),
+    pytest.param("ALTER TABLE copied DROP COLUMN n", marks=pytest.mark.long)])
 def test_a_damaged_table_is_listed_keeps_receiving_records_and_is_repaired(server, export, damage):
     put(server, (1, 1))
     copy = export()
@@ -153,6 +155,7 @@ def test_a_damaged_table_is_listed_keeps_receiving_records_and_is_repaired(serve
     wait_for_no_problems(server, "copied")
 
 
+@pytest.mark.long
 def test_a_changed_filter_key_or_target_is_listed_and_repaired(server, export):
     put(server, (1, 1), (2, 2), (2, 3))
     copy = export()
@@ -280,6 +283,7 @@ def test_a_mirror_requires_a_key_and_a_stream_of_its_own(server):
     assert deleted_keys(server) == []
 
 
+@pytest.mark.long
 def test_the_new_settings_use_a_gated_feature(server, export, tmp_path):
     def is_gated():
         server.kill()

@@ -147,6 +147,7 @@ def test_operate_the_sqlite_destination(console, server, tmp_path):
     assert server.get("/v1/connectors/export").status == 404
 
 
+@pytest.mark.long
 def test_dismiss_and_repair_a_copy_and_edit_its_dead_letter_stream(console, server, tmp_path):
     server.create("items")
     server.create("dead")
