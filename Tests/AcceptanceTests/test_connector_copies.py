@@ -1,6 +1,9 @@
 """A destination equals its input, or a problem says why not and offers an action."""
 
 import json
+import os
+import shutil
+import signal
 
 import pytest
 
@@ -19,7 +22,7 @@ MIRRORED = {"name": "rows", "stream": "items", "sync_mode": "full_refresh", "pri
 @pytest.fixture
 def server(tmp_path):
     kinds = ("source-scripted", "destination-sqlite", "destination-odd")
-    with ConnectorServer(tmp_path / "server", kinds) as running:
+    with ConnectorServer(tmp_path / "server", kinds, ["--connector-key", str(tmp_path / "key")]) as running:
         running.create("items", {"shards": 2})
         yield running
 
@@ -37,7 +40,7 @@ def put(server, *pairs):
 
 
 def delete(server, key):
-    assert server.append("items", None, {"Millrace-Key": str(key)}).status == 200
+    assert server.append("items", None, {"Record-Key": str(key)}).status == 200
 
 
 def crash(server):
@@ -79,7 +82,7 @@ def test_another_destination_gets_no_synthetic_deletes_and_is_listed(server, tmp
     put(server, (1, 1))
     server.connect("other", "destination-odd", {"behaviour": "prompt", "path": str(file)}, stream="items",
                    mode="append_dedup", primary_key=[["id"]], where="n > 0")
-    server.wait_for("other", lambda connector: connector["checkpoint"])
+    server.wait_for("other", lambda connector: connector["lag"] == "0")
     put(server, (1, 0))
     delete(server, 1)
     assert wait_for_problem(server, "other", "copy_differs")["action"]
@@ -117,7 +120,7 @@ def test_overwrite_replaces_the_table_after_a_reset_a_new_filter_and_without_rec
     copy.expect()
 
 
-@pytest.mark.parametrize("settings", [{}, {"mode": "append"}], ids=["append_dedup", "append"])
+@pytest.mark.parametrize("settings", [{}, pytest.param({"mode": "append"}, marks=pytest.mark.long)])
 def test_only_a_replacing_reset_removes_rows_that_the_input_lacks(server, export, tmp_path, settings):
     put(server, (1, 1))
     copy = export(**settings)
@@ -136,7 +139,9 @@ def test_only_a_replacing_reset_removes_rows_that_the_input_lacks(server, export
     copy.expect((2, 2), (3, 3))
 
 
-@pytest.mark.parametrize("damage", ["DELETE FROM copied", "DROP TABLE copied", "ALTER TABLE copied DROP COLUMN n"])
+@pytest.mark.parametrize("damage", [
+    "DELETE FROM copied", pytest.param("DROP TABLE copied", marks=pytest.mark.long),
+    pytest.param("ALTER TABLE copied DROP COLUMN n", marks=pytest.mark.long)])
 def test_a_damaged_table_is_listed_keeps_receiving_records_and_is_repaired(server, export, damage):
     put(server, (1, 1))
     copy = export()
@@ -150,6 +155,7 @@ def test_a_damaged_table_is_listed_keeps_receiving_records_and_is_repaired(serve
     wait_for_no_problems(server, "copied")
 
 
+@pytest.mark.long
 def test_a_changed_filter_key_or_target_is_listed_and_repaired(server, export):
     put(server, (1, 1), (2, 2), (2, 3))
     copy = export()
@@ -162,6 +168,22 @@ def test_a_changed_filter_key_or_target_is_listed_and_repaired(server, export):
     update(server, "copied", target="moved")
     copy.repair("copy_differs")
     wait(lambda: copy.database.rows("moved", ["n"]) == {(2,): 1, (3,): 1})
+
+
+def test_rows_that_a_restored_server_has_lost_are_listed_and_removed(server, export, tmp_path):
+    put(server, (1, 1))
+    copy = export()
+    copy.expect((1, 1))
+    Cli(tmp_path, server).run("backup", "backup.tar")
+    put(server, (1, 5), (2, 2))
+    copy.expect((1, 5), (2, 2))
+    server.kill()
+    shutil.rmtree(server.directory / "data")
+    Cli(tmp_path).run("restore", "backup.tar", "--data", server.directory / "data")
+    server.start()
+    copy.repair("copy_differs")
+    copy.expect((1, 1))
+    wait_for_no_problems(server, "copied")
 
 
 def test_missed_records_stay_listed_until_they_are_dismissed(server, export, tmp_path):
@@ -192,7 +214,7 @@ def test_filter_errors_and_rejected_records_are_dead_lettered_unchanged(server, 
     server.create("dead")
     values = [{"id": 1, "n": 1, "text": "1"}, {"id": 2, "n": 2, "text": "{"}, {"n": 3, "text": "1"}]
     append(server, "items", values, shard=1)
-    copy = export(where="json(text) = '1'", dead_letter={"stream": "dead"})
+    copy = export(where="json(text) IS NOT NULL", dead_letter={"stream": "dead"})
     copy.expect((1, 1))
     letters = wait_for_records(server, "dead", 2)
     assert {one["headers"]["millrace-offset"]: one["value"] for one in letters} == {"1": values[1], "2": values[2]}
@@ -251,14 +273,17 @@ def test_a_mirror_whose_previous_refresh_was_trimmed_is_listed(server):
 
 def test_a_mirror_requires_a_key_and_a_stream_of_its_own(server):
     server.connect("file", "source-scripted", refresh_of(1), streams=[{**MIRRORED, "primary_key": None}])
-    assert "key" in server.wait_for("file", "failed")["last_error"]["message"]
+    error = server.wait_for("file", "failed")["last_error"]
+    assert "key" in error["message"]
     assert server.request("POST", "/v1/connectors/file:reset?replace=true").status == 400
-    for first, second in ((True, False), (False, True)):
-        update(server, "file", streams=[{**MIRRORED, "mirror": first}])
-        body = {"type": "source-scripted", "config": refresh_of(2), "streams": [{**MIRRORED, "mirror": second}]}
-        assert server.request("PUT", "/v1/connectors/second", body).status in (400, 409)
+    server.connect("second", "source-scripted", refresh_of(2), schedule="once", streams=[{**MIRRORED, "mirror": False}])
+    server.wait_for("second", "completed")
+    update(server, "file", streams=[MIRRORED])
+    server.wait_for("file", lambda connector: connector["state"] == "failed" and connector["last_error"] != error)
+    assert deleted_keys(server) == []
 
 
+@pytest.mark.long
 def test_the_new_settings_use_a_gated_feature(server, export, tmp_path):
     def is_gated():
         server.kill()
@@ -269,7 +294,7 @@ def test_the_new_settings_use_a_gated_feature(server, export, tmp_path):
     server.create("dead")
     export(where="n > 0", keep_unmatched=True)
     assert is_gated()
-    update(server, "copied", keep_unmatched=None, dead_letter={"stream": "dead"})
+    update(server, "copied", keep_unmatched=False, dead_letter={"stream": "dead"})
     assert is_gated()
     update(server, "copied", dead_letter=None)
     assert not is_gated()
@@ -281,9 +306,14 @@ def test_the_new_settings_use_a_gated_feature(server, export, tmp_path):
 def test_a_destination_that_confirms_nothing_for_a_minute_is_listed(server, export, tmp_path):
     put(server, (1, 1))
     export().expect((1, 1))
-    config = {"behaviour": "prompt", "path": str(tmp_path / "lines"), "pause": 1000}
-    server.connect("stuck", "destination-odd", config, stream="items")
-    wait_for_problem(server, "stuck", "connector_lagging", 60 + PATIENCE)
-    assert not problems_of(server, "copied")
-    update(server, "stuck", config={"pause": 0})
+    server.connect("stuck", "destination-odd", {"behaviour": "prompt", "path": str(tmp_path / "lines")}, stream="items")
+    server.wait_for("stuck", lambda connector: connector["lag"] == "0")
+    pid = server.wait_program("odd_connector")
+    os.kill(pid, signal.SIGSTOP)
+    try:
+        put(server, (2, 2))
+        wait_for_problem(server, "stuck", "connector_lagging", 60 + PATIENCE)
+        assert not problems_of(server, "copied")
+    finally:
+        os.kill(pid, signal.SIGCONT)
     wait_for_no_problems(server, "stuck")
