@@ -1674,7 +1674,7 @@ paths:
           schema: { type: boolean, default: false }
         - name: force
           in: query
-          description: Set to `true` to rebuild even if another query or view mentions a column that is removed.
+          description: Set to `true` to rebuild even if a query, view or destination mentions a column that is removed.
           schema: { type: boolean, default: false }
       requestBody:
         required: true
@@ -5566,7 +5566,7 @@ components:
               24 hours).
             - `inbox`: `inbox_rejecting` (5 consecutive requests were rejected; ends with the next accepted event) and
               `inbox_stream_unusable` (its stream is deleted, expired, closed or a view).
-            - `connector`: `connector_failed`, `connector_retrying`, `connector_lagging`, `copy_differs`,
+            - `connector`: `connector_failed`, `connector_retrying`, `connector_lagging`, `filter_matches_nothing`, `copy_differs`,
               `records_missed` and `records_dropped`. The last three stay listed until `:reset` or `:dismiss`.
             - `node`: `disk_full`, `disk_filling`, `data_corrupt`, `checkpoints_failing`, `storage_warning`,
               `clock_step`, `jwt_keys_stale`, `node_not_ready`, `node_down` and `node_unreachable`.

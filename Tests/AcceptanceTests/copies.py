@@ -68,7 +68,7 @@ def wait_for_no_problems(server, name):
 def perform_action(server, problem):
     for request in problem["action"]["requests"]:
         response = server.request(request["method"], request["path"], request.get("body"))
-        assert response.status == 200, (request, response)
+        assert response.status in (200, 201), (request, response)
 
 
 def update(server, name, **settings):

@@ -2,6 +2,7 @@
 
 import json
 import os
+import random
 import shutil
 import signal
 
@@ -12,7 +13,7 @@ from connectors import ConnectorServer, wait
 from copies import Copy, Database, perform_action, problems_of, trim, update, wait_for_no_problems, wait_for_problem
 from query_api import append, create, rows, wait_for_records
 from scripted_source import record
-from server import PATIENCE
+from server import PATIENCE, drawn_seed
 from tokens import bearer
 
 DELETED = {"_ab_cdc_deleted_at": "2026-01-01T00:00:00Z"}
@@ -317,3 +318,48 @@ def test_a_destination_that_confirms_nothing_for_a_minute_is_listed(server, expo
     finally:
         os.kill(pid, signal.SIGCONT)
     wait_for_no_problems(server, "stuck")
+
+
+def test_a_copy_of_a_join_can_have_any_unique_key(server, export):
+    rng = random.Random(drawn_seed())
+    create(server, "views", "joined", "SELECT a.id * 10 + a.n % 2 AS id, coalesce(b.n, 9) AS n FROM items a "
+           "LEFT JOIN items b ON b.id = a.n", tables=["items"])
+    put(server, (7, 8))
+    copy = export("joined", where="n <> 3")
+    for round_number in range(4):
+        for key in rng.choices(range(6), k=12):
+            put(server, (key, rng.randrange(6))) if rng.random() < 0.7 else delete(server, key)
+        if round_number == 2:
+            crash(server)
+        copy.expect(*((row["id"], row["n"]) for row in rows(server, "joined").values() if row["n"] != 3))
+
+
+def test_a_key_that_is_not_unique_in_a_view_and_a_misspelled_filter_are_listed(server, export):
+    put(server, (1, 1), (1, 2))
+    create(server, "views", "pairs", "SELECT id, n FROM items GROUP BY id, n")
+    export("pairs")
+    export(name="misspelled", where="nn > 0")
+    assert "nn" in wait_for_problem(server, "misspelled", "filter_matches_nothing")["message"]
+    assert "not unique" in wait_for_problem(server, "copied", "copy_differs")["message"]
+
+
+def test_a_recreated_destination_of_a_view_reports_the_rows_that_it_found(server, export):
+    put(server, (1, 1), (2, 2))
+    create(server, "views", "current", "SELECT * FROM items", tables=["items"])
+    export("current").expect((1, 1), (2, 2))
+    assert server.request("DELETE", "/v1/connectors/copied").status == 204
+    delete(server, 1)
+    rows(server, "current")
+    copy = export("current")
+    copy.repair("copy_differs")
+    copy.expect((2, 2))
+
+
+def test_a_rejected_record_can_be_set_aside_and_a_retyped_key_replaces_its_row(server, export):
+    append(server, "items", [{"id": key, "n": n, "_ab_cdc_deleted_at": None} for key, n in ((1, 1), ("1", 2))],
+           key="id")
+    append(server, "items", [{"n": 3}])
+    copy = export()
+    copy.repair("connector_failed")
+    copy.expect(("1", 2))
+    assert wait_for_records(server, "copied.dead", 1)[0]["value"] == {"n": 3}

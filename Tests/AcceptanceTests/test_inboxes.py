@@ -279,6 +279,14 @@ def test_delivery_ids_last_three_days_across_restarts(clocked):
     assert tool("verify", data(server)).returncode == 0
 
 
+def test_a_verified_address_has_no_limit_on_large_events(fresh):
+    inbox = Inbox(fresh().start(), "events", "github")
+    assert inbox.github("{}", "small").status == 200
+    large = json.dumps("x" * 1_000_000)
+    assert {inbox.post(large, github_headers("wrong", large, "junk")).status for _ in range(20)} == {401}
+    assert inbox.github(large, "large").status == 200
+
+
 def test_limits_reject_openly_and_junk_does_not_use_them_up(fresh):
     server = fresh("--delivery-ids-max", "2").start()
     inbox = Inbox(server, "events", "github", limits={"requests_per_second": 1, "body_bytes": "200000"})

@@ -213,7 +213,7 @@ def test_a_token_is_cached_and_refreshed_once_after_401(hook, style):
 
 
 def test_an_expired_token_is_not_used(hook):
-    with Provider(expires_in="0") as provider:
+    with Provider(expires_in="0", token_type="BearerToken") as provider:
         one = hook(auth=provider.auth())
         one.post(":test")
         one.post(":test")

@@ -33,6 +33,8 @@ package protocol RunClient: AnyObject {
   func runIgnoredRecord()
   /// A sink's filter or destination rejected a record with this error. It can quote the record, so it is not logged.
   func run(filterRaised message: String)
+  /// The warning of a sink's filter that has matched no record in this run, or nil.
+  func run(filterMatchesNothing warning: String?)
   /// A sink skipped records that did not match its filter.
   func run(filtered records: Int)
   /// A source's record was invalid JSON, and is appended with changed values.

@@ -6,6 +6,8 @@ package struct CopyDifference: Equatable, Sendable {
   package enum Cause: String, Sendable {
     /// Another client changed the destination's table.
     case table
+    /// The table can have rows that the input does not have.
+    case surplus
     /// The sink's settings changed after it had written rows.
     case settings
     /// The source's log does not list the rows of some change.
@@ -28,7 +30,7 @@ package struct CopyDifference: Equatable, Sendable {
   /// Reads a `document`, or the `gap` of a program's trace.
   init?(_ document: JSONValue?, cause: Cause? = nil) {
     guard let message = document?["message"]?.asString, let at = document?["at"]?.asInteger,
-      let cause = cause ?? document?["cause"]?.asString.flatMap(Cause.init)
+      let cause = document?["cause"]?.asString.flatMap(Cause.init) ?? cause
     else { return nil }
     self.init(cause, message, at: Timestamp(milliseconds: at))
   }

@@ -32,15 +32,21 @@ package final class SinkFilter {
   private let key: [(name: String, pointer: JSONPointer)]
   private let removal: Removal
   private let sendsDeletes: Bool
+  /// Whether the destination knows the primary key of each record key.
+  private let deletesByRecordKey: Bool
   private let runner: FilterRunner
 
   /// Returns nil if the plan has no filter.
-  package init?(_ plan: SinkPlan, removal: Removal, sendsDeletes: Bool, _ services: RunServices) {
+  package init?(
+    _ plan: SinkPlan, removal: Removal, sendsDeletes: Bool, deletesByRecordKey: Bool,
+    _ services: RunServices
+  ) {
     guard let spec = plan.filter else { return nil }
     (self.spec, self.removal, self.sendsDeletes) = (spec, removal, sendsDeletes)
     key =
       plan.mode == .appendDedup
       ? plan.primaryKey.compactMap(\.first).map { ($0, JSONPointer(tokens: [$0])) } : []
+    self.deletesByRecordKey = deletesByRecordKey
     runner = FilterRunner(services.engine, on: services.executor)
   }
 
@@ -50,7 +56,8 @@ package final class SinkFilter {
     runner.evaluate(spec, chunk: chunk, range: records.range, shard: records.shard) {
       [self] outcome in
       // The primary key refers to the selected values, also for the records that do not match.
-      guard case .success(let result) = outcome, !key.isEmpty, sendsDeletes, spec.condition != nil,
+      guard case .success(let result) = outcome, !key.isEmpty, sendsDeletes, !deletesByRecordKey,
+        spec.condition != nil,
         result.matches.count < result.end.distance(from: start),
         let projection = FilterSpec(condition: nil, projection: spec.projection)
       else { return reply(outcome.map { batch(records, $0, projected: $0) }) }
@@ -108,6 +115,7 @@ package final class SinkFilter {
   private func delete(for record: RecordView, _ projected: ByteBuffer?, isChange: Bool)
     -> ByteBuffer?
   {
+    if deletesByRecordKey, record.key != nil { return ByteBuffer(staticString: "null") }
     var value: ByteBuffer?
     if !record.isTombstone, spec.projection != nil {
       value = projected?.withUnsafeReadableBytes { delete(row: $0, at: record.timestamp) }

@@ -32,6 +32,8 @@ package struct SinkPosition: Equatable {
   package var removesUnmatched = false
   /// A hash of the settings that determine the table's contents.
   package var fingerprint: String?
+  /// Identifies the last restore of the stream, or is its incarnation if there was none.
+  package var history: UInt64?
   package init() {}
 }
 
@@ -53,6 +55,7 @@ extension SinkPosition {
     if let snapshotAt { members["snapshot_at"] = .integer(snapshotAt.milliseconds) }
     if isReplacing { members["is_replacing"] = true }
     if removesUnmatched { members["removes_unmatched"] = true }
+    if let history { members["history"] = .string(String(history)) }
     if let fingerprint { members["fingerprint"] = .string(fingerprint) }
     JSONValue.object(members).write(into: &buffer)
     return buffer
@@ -79,6 +82,7 @@ extension SinkPosition {
     (isReplacing, removesUnmatched) = (
       value["is_replacing"] == true, value["removes_unmatched"] == true
     )
+    history = value["history"]?.asString.flatMap { UInt64($0) }
     fingerprint = value["fingerprint"]?.asString
     self.runsInBatches = runsInBatches
     self.hasEchoed = hasEchoed

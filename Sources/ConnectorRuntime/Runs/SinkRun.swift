@@ -32,7 +32,7 @@ package final class SinkRun: ConnectorRun, ProcessClient {
   private let isKeyed: Bool
   private let text: SinkEncoder
   /// Whether the run overwrites the table, in which case a partial run must never be reported as complete.
-  private let isReplacing: Bool
+  package let isReplacing: Bool
   private let startPlan: (SinkPosition) -> ProcessPlan
   private var position: SinkPosition
   private var pace: SinkPace
@@ -63,6 +63,7 @@ package final class SinkRun: ConnectorRun, ProcessClient {
   private var recordsSinceState = 0
   /// Whether the filter or a gap has skipped records that the saved position may not include yet.
   private var hasSkipped = false
+  private var hasMatched = false
   private var filterObservations = FieldObservations()
   private var loggedFilterWarnings: Set<String> = []
   private var lastState: UInt64 = 0
@@ -121,12 +122,15 @@ package final class SinkRun: ConnectorRun, ProcessClient {
   /// Starts the program once it has a record to write, or a table to replace or verify.
   /// - Parameter savesPosition: Whether the position is new or was moved back, and must be saved now. Otherwise the
   ///   next run could not tell which records it has missed.
-  package func start(savesPosition: Bool) {
+  package func start(savesPosition: Bool, wasRestarted: Bool) {
     guard !savesPosition else {
       store()
-      return whenAllStored { [self] in if !hasEnded { start(savesPosition: false) } }
+      return whenAllStored { [self] in
+        if !hasEnded { start(savesPosition: false, wasRestarted: wasRestarted) }
+      }
     }
-    let verifies = keepsTables && newestMilliseconds ?? 0 > 0 && !reader.isExhausted
+    let verifies =
+      keepsTables && newestMilliseconds ?? 0 > 0 && (wasRestarted || !reader.isExhausted)
     guard lag == 0, !isReplacing, !verifies else { return inferSchemaAndStart() }
     if pace.ending == .whenCaughtUp { return whenAllStored { self.end(.done) } }
     reader.wait { [self] in if !hasEnded { inferSchemaAndStart() } }
@@ -235,6 +239,8 @@ package final class SinkRun: ConnectorRun, ProcessClient {
     let (written, firstMisfit) = batch.output.isEmpty ? (0, nil) : send(batch)
     let end = firstMisfit ?? batch.source.range.upperBound
     input.advance(batch, to: end)
+    hasMatched = hasMatched || written > batch.removals
+    client.run(filterMatchesNothing: hasMatched ? nil : filterObservations.warnings.first)
     let failures = Array(batch.failures.prefix { $0.offset < end })
     report(failures, of: batch)
     if batch.hasUnsentDelete { noteUnsentDelete() }

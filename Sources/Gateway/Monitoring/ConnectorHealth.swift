@@ -49,8 +49,15 @@ extension HealthProblem {
         + "for over a minute.",
       nextStep: "\(logs) Check that its database is reachable and the table is not locked.",
       action: .restart(connector: connector.name))
+    let unmatched = view.filterWarning.map {
+      HealthProblem(
+        kind: .filterMatchesNothing, severity: .warning, resource: resource, since: now,
+        message: "The filter has matched no record.",
+        nextStep: "Correct it with \(repair.command("change", " --where CONDITION")).",
+        quoting: ("The filter has matched no record. \(sentence($0))", mayQuote(connector)))
+    }
     return [
-      HealthProblem(view, repair, now: now), differs.first, missed, dropped,
+      HealthProblem(view, repair, now: now), differs.first, missed, dropped, unmatched,
       view.isStalled ? lagging : nil,
     ].compactMap { $0 }
   }
@@ -99,6 +106,15 @@ extension HealthProblem {
       let refresh = repair.refresh
     {
       (nextStep, action) = (refresh.next, refresh.action)
+    } else if hasFailed, !connector.isSource, connector.spec.deadLetter == nil,
+      view.lastFailure?.failure.message.contains("cannot be stored in") == true
+    {
+      let stream = "\(name.prefix(200)).dead"
+      nextStep =
+        "Correct the settings or the table, and restart the connector. To set such records "
+        + "aside instead, create the stream \(stream) and run "
+        + "\(repair.command("change", " --dead-letter \(stream)"))."
+      action = .deadLetter(ofConnector: name, to: stream)
     } else if hasFailed {
       nextStep = logs + ", and then correct its configuration, or fix the cause and restart it."
       action = .restart(connector: name)

@@ -35,7 +35,8 @@ struct CopyRepair {
       case .sourceGap: refresh
       case .trimmedKeys: reloadOfCopies
       case .lasting: nil
-      case .table, .settings, nil: reload(replacing: mode != .append || cause == .settings)
+      case .settings, .surplus: reload(replacing: true)
+      case .table, nil: reload(replacing: mode != .append)
       }
     guard let repair else {
       return ("Copying again cannot repair this. " + dismissal.next, dismissal.action)

@@ -61,6 +61,13 @@ struct ProblemAction: Sendable {
       requests: [("PATCH", ResourceKind.view.path(view.name) + "?rebuild=true")], patch: [:])
   }
 
+  static func deadLetter(ofConnector name: String, to stream: String) -> Self {
+    Self(
+      name: .skip,
+      requests: create(stream: stream).requests + [("PATCH", ResourceKind.connector.path(name))],
+      patch: ["dead_letter": ["stream": .string(stream)]])
+  }
+
   static func dismiss(connector name: String) -> Self {
     Self(name: .dismiss, requests: [("POST", ResourceKind.connector.path(name) + ":dismiss")])
   }

@@ -45,6 +45,8 @@ public struct ConnectorView: Sendable {
   package var differences: [CopyDifference] = []
   /// Whether records are waiting, and the destination has stopped confirming any.
   package var isStalled = false
+  /// The likely reason why a sink's filter has matched no record.
+  package var filterWarning: String?
 }
 
 /// The totals of all connectors, for `/metrics`.

@@ -19,6 +19,7 @@ final class ConnectorRunner {
   private var statusWaiters: [() -> Void] = []
   private var counters = ConnectorCounters()
   private var filterError: String?
+  private var filterWarning: String?
   /// The latest checkpoint. The outer optional is nil until the journal has been read.
   private var checkpoint: ByteBuffer??
   private var timer: ScheduledJob?
@@ -120,6 +121,7 @@ final class ConnectorRunner {
   /// Applies the connector's latest settings.
   func update(to connector: Connector, _ settings: ConnectorSettings) {
     self.connector = connector
+    if settings.work != self.settings.work { filterWarning = nil }
     if settings.generation != self.settings.generation {
       (checkpoint, filterError) = (.some(nil), nil)
     }
@@ -347,7 +349,8 @@ final class ConnectorRunner {
       stored = kept
     }
     let start = SinkStart(
-      plan: plan, settings: settings, stream: stream, specification: specification,
+      connector: connector, plan: plan, settings: settings, stream: stream,
+      specification: specification,
       services: runServices, log: log)
     guard let position = start.position(after: stored) else { return ended(.done) }
     let isEndless = settings.schedule == .continuous && !position.isReplacing
@@ -365,7 +368,8 @@ final class ConnectorRunner {
     self.run = run
     run.start(
       savesPosition: position.stream != stored?.stream
-        || position.differences != stored?.differences || position.generation != stored?.generation)
+        || position.differences != stored?.differences || position.generation != stored?.generation
+        || position.history != stored?.history, wasRestarted: position.restarts != stored?.restarts)
   }
 
   // MARK: Status
@@ -389,7 +393,7 @@ final class ConnectorRunner {
       isAtLeastOnce: isAtLeastOnce, pause: pause,
       isAtClosedEnd: (run as? SinkRun)?.isAtClosedEnd ?? false, sinkPosition: sinkPosition,
       filterError: filterError, differences: differences,
-      isStalled: (run as? SinkRun)?.isStalled ?? false)
+      isStalled: (run as? SinkRun)?.isStalled ?? false, filterWarning: filterWarning)
   }
 
   private var differences: [CopyDifference] {
@@ -448,6 +452,8 @@ extension ConnectorRunner: RunClient {
 
   func run(filterRaised message: String) { filterError = log.scrubber.scrub(message) }
 
+  func run(filterMatchesNothing warning: String?) { filterWarning = warning }
+
   func run(filtered records: Int) {
     counters.filteredRecords += records
     services.totals.filteredRecords.wrappingAdd(records, ordering: .relaxed)
@@ -471,7 +477,13 @@ extension ConnectorRunner: RunClient {
     config = (document, config.seals.suffix(Self.sealsMax - 1) + [seal])
   }
 
-  func run(ended end: RunEnd) { ended(end) }
+  func run(ended end: RunEnd) {
+    guard end == .done, case .sink(let plan) = settings.work, plan.mode != .overwrite,
+      settings.schedule == .continuous, (run as? SinkRun)?.isReplacing == true
+    else { return ended(end) }
+    // After a replacement, the next run follows the stream without the usual pause.
+    ended(.stopped)
+  }
 
   private func ended(_ end: RunEnd) {
     run = nil

@@ -5,6 +5,7 @@ import Wire
 
 /// The tails of `stream` must be current.
 struct SinkStart {
+  let connector: Connector
   let plan: SinkPlan
   let settings: ConnectorSettings
   let stream: Stream
@@ -14,6 +15,21 @@ struct SinkStart {
 
   var keepsTables: Bool { specification?.keepsTables == true }
   private var tails: [Offset] { stream.shards.map(\.tail) }
+
+  /// A cursor beyond all records carries the ID of the last restore.
+  private var history: UInt64 {
+    stream.restores.cursor(incarnation: stream.incarnation, place: .shard(0, Offset(.max)))
+      .incarnation
+  }
+
+  /// Whether each record key is known to identify one row.
+  private var isTable: Bool {
+    stream.view != nil
+      || services.engine.queries(using: stream).contains {
+        $0.spec.into == stream.use
+          && $0.spec.settings["tables"]?.asTexts?.contains($0.spec.inputs[0].stream.name) == true
+      }
+  }
 
   private var fingerprint: String {
     var members = plan.document.asObject ?? [:]
@@ -29,7 +45,8 @@ struct SinkStart {
       position.isReplacing = settings.replacesRows || plan.mode == .overwrite
       if position.isReplacing { position.generation += Int64(settings.generation) << 32 }
     } else if plan.mode == .overwrite {
-      let isUnchanged = position.restarts == settings.restarts
+      let isUnchanged =
+        position.restarts == settings.restarts && position.history ?? history == history
       if position.isComplete, isUnchanged, position.stream?.offsets == tails { return nil }
       // Other programs may empty the table at the start of every run, and a view's rows can have changed.
       if position.isComplete || !isUnchanged || !keepsTables || stream.view != nil {
@@ -50,8 +67,17 @@ struct SinkStart {
     (position.isComplete, position.restarts, position.fingerprint) = (
       false, settings.restarts, fingerprint
     )
-    if position.stream?.incarnation != stream.incarnation { startOver(&position) }
+    if position.stream?.incarnation != stream.incarnation {
+      if position.stream != nil {
+        noteSurplus("The connector read another stream before", in: &position)
+      }
+      startOver(&position)
+    } else if position.history ?? history != history {
+      noteSurplus("The server's data was restored or copied", in: &position)
+    }
+    position.history = history
     for (shard, was) in position.stream?.cut(to: tails) ?? [] {
+      noteSurplus("The stream has lost its most recent records", in: &position)
       log.write(
         .warn,
         "Shard \(shard) of the stream has lost its most recent records: it ends at offset "
@@ -59,6 +85,12 @@ struct SinkStart {
           + "end of the shard.")
     }
     return position
+  }
+
+  private func noteSurplus(_ reason: String, in position: inout SinkPosition) {
+    guard plan.mode == .appendDedup else { return }
+    let message = "\(reason), so the table can have rows that its input does not have."
+    position.differences.note(CopyDifference(.surplus, message, at: services.clock.now))
   }
 
   private func startOver(_ position: inout SinkPosition) {
@@ -89,7 +121,7 @@ struct SinkStart {
     let removesAll = stream.view != nil || position.removesUnmatched && keepsTables
     let filter = SinkFilter(
       plan, removal: plan.keepsUnmatched ? .none : removesAll ? .all : .changeRecords,
-      sendsDeletes: keepsTables, services)
+      sendsDeletes: keepsTables, deletesByRecordKey: isTable && position.removesUnmatched, services)
     let snapshot = position.snapshotAt.map {
       [view = stream.view, executor = services.executor] time in
       SinkInput.Snapshot(at: time, endsInput: plan.mode == .overwrite) { after, reply in
@@ -120,6 +152,9 @@ struct SinkStart {
     ]
     if let time = position.confirmedMilliseconds {
       members["confirmed_at"] = .some(time == 0 ? .null : .integer(time))
+    }
+    if isTable {
+      members["table"] = .string("\(stream.incarnation)-\(connector.createdAt.milliseconds)")
     }
     catalog.extend(0, with: members)
     return catalog

@@ -41,6 +41,7 @@ class Stream:
     origin: str | None = None  # distinguishes servers whose record IDs may be equal
     is_ordered: bool = False  # the stream has one shard
     has_dead_letters: bool = False  # the host accepts REJECTED traces
+    row_source: str | None = None  # set if record keys identify rows, as in a view
 
     @classmethod
     def of(cls, configured: dict) -> Stream:
@@ -68,7 +69,8 @@ class Stream:
                    configured.get("sync_id"), schema.get("properties") or {}, unnumbered,
                    starts_over=host.get("confirmed_at", 0) is None, confirmed_ms=int(host.get("confirmed_at") or 0),
                    has_extensions="millrace" in configured, origin=host.get("origin"),
-                   is_ordered=host.get("shards") == 1, has_dead_letters=bool(host.get("rejects")))
+                   is_ordered=host.get("shards") == 1, has_dead_letters=bool(host.get("rejects")),
+                   row_source=repr((host["table"], key)) if key and host.get("table") else None)
 
 
 class Streams(dict):

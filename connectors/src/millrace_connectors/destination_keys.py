@@ -132,6 +132,10 @@ class KeyEncoding:
             for field in fields:
                 candidates[field] = ["text", "json", "either"] if len(fields) == 1 else list(range(len(fields)))
 
+    @property
+    def has_mixed_types(self) -> bool:
+        return list(self._candidates.values()) == [["either"]]
+
     def observe(self, records: Sequence[Record]) -> None:
         """Rules out the encodings that contradict the records, which must have a record key and all fields."""
         texts = [record["key"] for record in records]

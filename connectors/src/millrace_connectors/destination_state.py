@@ -4,7 +4,7 @@ from __future__ import annotations
 import dataclasses
 import hashlib
 import json
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
@@ -13,6 +13,8 @@ from .destination_keys import Change, Record, shard_of, times_of
 T = TypeVar("T")
 Query = Callable[[str], list[tuple[Any, ...]]]
 LIST_LENGTH_MAX = 500
+ROW_PREFIX = "r"
+"""Distinguishes the entries of `RowKeys` from tombstones, whose names are hexadecimal."""
 
 
 @dataclass
@@ -40,6 +42,10 @@ class TableState:
     gap: str | None = None
     """The latest finding that the table differs from its input. It remains until the host starts over."""
     gap_at_ms: int = 0
+    gap_cause: str | None = None
+    row_source: str | None = None
+    """Identifies the view, connector and primary key for which `RowKeys` has an entry for every row."""
+    ambiguous_rows: int = 0
 
     def with_unique_ids(self, records: list[Record], origin: str | None) -> list[Record]:
         """Makes record IDs unique among servers. A record that may have been stored without its origin keeps its ID."""
@@ -86,24 +92,35 @@ class StateTable:
         if not self.state.newest_tombstone_ms:
             return changes
         late = {digest(change.key): change for change in changes if change.time_ms < self.state.newest_tombstone_ms}
-        deleted = set()
-        for names in chunks(list(late)):
-            for name, value in self._query(f"SELECT name, value FROM {self.name} WHERE name IN {literals(names)}"):
-                if late[name].is_older_than(*json.loads(value)):
-                    deleted.add(late[name].key)
+        deleted = {late[name].key for name, value in self.entries(list(late)).items()
+                   if late[name].is_older_than(*json.loads(value))}
         return [change for change in changes if change.key not in deleted]
 
     def add_tombstones(self, changes: list[Change]) -> None:
         for deletes in chunks([change for change in changes if change.is_delete and shard_of(change.record["id"])]):
             rows = {digest(change.key): json.dumps([change.record["id"], change.time_ms]) for change in deletes}
-            self._query(f"DELETE FROM {self.name} WHERE name IN {literals(list(rows))}")
-            self._query(f"INSERT INTO {self.name} VALUES {', '.join(map(literals, rows.items()))}")
+            self.set_entries(rows)
             newest_ms = max(change.time_ms for change in deletes)
             self.state.newest_tombstone_ms = max(self.state.newest_tombstone_ms, newest_ms)
 
+    def entries(self, names: list[str]) -> dict[str, str]:
+        return {name: value for part in chunks(names)
+                for name, value in self._query(f"SELECT name, value FROM {self.name} WHERE name IN {literals(part)}")}
+
+    def set_entries(self, entries: Mapping[str, str | None]) -> None:
+        """A value of None deletes its entry."""
+        for names in chunks(list(entries)):
+            self._query(f"DELETE FROM {self.name} WHERE name IN {literals(names)}")
+            if rows := [literals((name, value)) for name in names if (value := entries[name]) is not None]:
+                self._query(f"INSERT INTO {self.name} VALUES {', '.join(rows)}")
+
+    def forget_rows(self) -> None:
+        self._query(f"DELETE FROM {self.name} WHERE substr(name, 1, 1) = '{ROW_PREFIX}'")
+        self.state.ambiguous_rows = 0
+
     def restart(self) -> None:
         """Forgets the row counts, keys and gap, before the stream is delivered from its beginning."""
-        self._query(f"DELETE FROM {self.name} WHERE name <> 'state'")
+        self._query(f"DELETE FROM {self.name} WHERE name <> 'state' AND substr(name, 1, 1) <> '{ROW_PREFIX}'")
         self.state.newest_tombstone_ms = 0
         self.state.gap = None
         self.state.rows.clear()

@@ -142,7 +142,7 @@ class SQLStore(Store):
             self._output.log("WARN", f"{state.gap} {table.reload_advice()} If such changes are intended, set"
                                      " 'verify_table' to false in the configuration.")
             if table.stream.has_extensions:
-                self._output.gap(state.gap, state.gap_at_ms)
+                self._output.gap(state.gap, state.gap_at_ms, state.gap_cause)
 
     def _report_rejected(self, record: Record, message: str) -> None:
         details = {"id": record["id"], "message": self._output.redact(message), "data": record["data"]}

@@ -128,10 +128,11 @@ class Output:
         descriptor = {"name": stream} if namespace is None else {"name": stream, "namespace": namespace}
         self._trace("STREAM_STATUS", "stream_status", {"stream_descriptor": descriptor, "status": status})
 
-    def gap(self, message: str, at_ms: int) -> None:
+    def gap(self, message: str, at_ms: int, cause: str | None = None) -> None:
         """Sends a TRACE of type GAP at once. This Millrace extension reports that a copy differs from its input."""
         now_ms = time.time_ns() // 1_000_000
-        trace = {"type": "GAP", "emitted_at": now_ms, "gap": {"message": self.redact(message), "at": at_ms}}
+        gap = {"message": self.redact(message), "at": at_ms, **({"cause": cause} if cause else {})}
+        trace = {"type": "GAP", "emitted_at": now_ms, "gap": gap}
         self.echo(encode({"type": "TRACE", "trace": trace}))
 
     def error(self, error: BaseException) -> None:

@@ -5,10 +5,12 @@ import hashlib
 import itertools
 import json
 import secrets
+import time
 from dataclasses import dataclass
 
 from .destination import Stream
 from .destination_keys import DELETED_AT, KeyEncoding, changes_of, is_null_record, latest, newest_time_ms
+from .destination_rows import RowKeys
 from .destination_state import StateTable
 from .protocol import ConfigError, gap_time_ms
 from .values import UNSTORABLE, identifier, json_text, milliseconds_of, moments, quoted
@@ -19,6 +21,7 @@ KEY_INDEX = "_airbyte_key_"
 # A second or restored server reuses record IDs, but a redelivered record also has the same timestamp.
 RECORD_IDENTITY = BOOKKEEPING[:2]
 SHOWN_KEY_LENGTH_MAX = 200
+AMBIGUOUS_SECONDS_MAX = 10  # a view can add a row before it removes the one with the same primary key
 
 
 class RecordError(ConfigError):
@@ -58,6 +61,7 @@ class Table:
         self.verifies = progress.verifies
         self.relaxes_types = False  # whether a type that the user chose may change for a value that does not fit
         self.rejected: list = []  # (record, message) for the host's dead-letter stream
+        self.unambiguous_at = time.monotonic()
         self.members: dict = {}  # column names by the data's member names
         suffix = hashlib.sha256(name.encode()).hexdigest()[:16]
         self.target = (*schema, name)
@@ -113,6 +117,11 @@ class Table:
             self.save_gap(f"has lost the column {quoted(dropped[0])}" if self.columns else "was dropped or renamed")
         elif not stream.generation_min and self.next[-1] in state.rows:
             self.save_gap("still has its earlier rows, because a replacement was not completed")
+        if starts_over and (stream.generation_min or state.row_source != stream.row_source):
+            self.state_table.forget_rows()
+            state.row_source = stream.row_source
+            if stream.row_source and not stream.generation_min and self.has_rows(self.target):
+                self.save_gap("had rows before this connector started, which the view may no longer have", "surplus")
         state.newest_ms = max(state.newest_ms, progress.confirmed_ms)
         if not self.verifies:
             state.rows.clear()
@@ -163,12 +172,18 @@ class Table:
         """Saves a gap and accepts the new count if another client has deleted or inserted rows."""
         if self.verifies and (found := self.count_rows()) != (expected := self.state.rows[self.current[-1]]):
             self.state.rows[self.current[-1]] = found
-            self.save_gap(f"has {found} rows instead of {expected}, so another client truncated or changed it")
+            self.save_gap(f"has {found} rows instead of {expected}, so another client truncated or changed it",
+                          "surplus" if found > expected and len(self.state.origins) < 2 else None)
+        if not self.state.ambiguous_rows:
+            self.unambiguous_at = time.monotonic()
+        elif time.monotonic() - self.unambiguous_at > AMBIGUOUS_SECONDS_MAX and not self.state.gap:
+            self.save_gap("lacks rows of the view, because 'primary_key' is not unique in it", "lasting")
 
-    def save_gap(self, finding: str) -> None:
+    def save_gap(self, finding: str, cause: str | None = None) -> None:
         """Saves at once, because later DDL commits in MySQL and may remove the evidence."""
         if self.verifies:
             self.state.gap = f"The table {quoted(*self.target)} {finding}."
+            self.state.gap_cause = cause
             self.state.gap_at_ms = gap_time_ms(self.state.gap_at_ms)
             self.state_table.save()
 
@@ -238,7 +253,11 @@ class Table:
     def insert(self, records: list) -> None:
         """Stores RECORD messages; one that is there already, by the stream's key or by its `id`, is not added again."""
         self.state.newest_ms = max(self.state.newest_ms, newest_time_ms(records))
-        if self.stream.key:
+        if self.stream.row_source and self.stream.row_source == self.state.row_source:
+            row_keys = RowKeys(self.stream.key, self.state_table)
+            added = self.apply(self.with_keys(row_keys.translate(records)))
+            row_keys.save()
+        elif self.stream.key:
             added = self.apply(self.with_keys(records))
         else:
             records = self.state.with_unique_ids(records, self.stream.origin)
@@ -253,11 +272,15 @@ class Table:
         encoding = KeyEncoding(self.stream.key, self.state.key_encodings)
         identified = [record for record in records if record["data"].keys() >= key]
         encoding.observe([record for record in identified if "key" in record])
-        if len(identified) == len(records):
+        if len(identified) == len(records) and not encoding.has_mixed_types:
             return records
         for record in records:
             data = record["data"]
             if data.keys() >= key:
+                if encoding.has_mixed_types and DELETED_AT in data and "key" in record:
+                    # The source has changed the type of its key, so the row may be stored under the earlier type.
+                    found += [{**record, "data": {**other, DELETED_AT: True}}
+                              for other in encoding.decode(record["key"])]
                 found.append(record)
             elif not is_null_record(record):
                 self.reject(record, f"the field '{min(key - data.keys())}' of 'primary_key' is missing. The record's"

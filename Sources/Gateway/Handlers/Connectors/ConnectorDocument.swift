@@ -99,6 +99,7 @@ enum ConnectorParser {
   }
 
   private static func flag(_ name: String, of object: JSONFields) throws(Problem) -> Bool {
+    if object[name] == .null { return false }
     guard let flag = (object[name] ?? false).asBool else {
       throw JSONFields.wrongType(JSONFields.pointer(object.pointer, name), "a boolean")
     }

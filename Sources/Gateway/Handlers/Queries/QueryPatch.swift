@@ -69,15 +69,23 @@ struct QueryPatch {
   static func checkUnused(_ removed: Set<String>, of view: ContinuousQuery, _ engine: Engine)
     throws(Problem)
   {
-    for reader in engine.output(of: view).map(engine.queries(using:)) ?? [] {
-      let words = (reader.spec.settings["sql"]?.asString ?? "").split {
-        !$0.isLetter && !$0.isNumber && $0 != "_"
+    guard let stream = engine.output(of: view) else { return }
+    var texts = engine.queries(using: stream).map {
+      ($0.resourceKind, $0.spec.settings["sql"]?.asString ?? "")
+    }
+    for connector in engine.connectors(that: .read, stream) {
+      for name in ["where", "select", "primary_key"] {
+        guard let value = connector.spec.settings["sink"]?[name] else { continue }
+        texts.append((.connector, "\(name) \(value.asString ?? value.text())"))
       }
+    }
+    for (kind, text) in texts {
+      let words = text.split { !$0.isLetter && !$0.isNumber && $0 != "_" }
       for (previous, word) in zip(words, words.dropFirst())
       where removed.contains(String(word)) && previous.lowercased() != "as" {
         throw JSONFields.badValue(
           "/sql",
-          "The new statement lacks the column \(word), which a \(reader.kind.rawValue) over this "
+          "The new statement lacks the column \(word), which a \(kind.rawValue) over this "
             + "view mentions. Keep the column until its readers have changed, or add ?force=true.")
       }
     }
