@@ -253,7 +253,7 @@ def test_a_mirror_deletes_vanished_rows_only_after_a_complete_refresh(server, ex
     update(server, "file", config=refresh_of(1, code=1))
     server.wait_for("file", lambda connector: connector["last_error"])
     assert deleted_keys(server) == []
-    update(server, "file", config=refresh_of(2, 4))
+    update(server, "file", config=refresh_of(2.0, 4))
     copy.expect((2, 1), (4, 1))
     assert list(rows(server, "total").values()) == [{"n": 2}]
     crash(server)
@@ -363,3 +363,17 @@ def test_a_rejected_record_can_be_set_aside_and_a_retyped_key_replaces_its_row(s
     copy.repair("connector_failed")
     copy.expect(("1", 2))
     assert wait_for_records(server, "copied.dead", 1)[0]["value"] == {"n": 3}
+
+
+def test_a_connector_whose_rows_another_one_replaced_loads_them_again(server, export):
+    put(server, (1, 1))
+    server.create("others")
+    append(server, "others", [{"id": 2, "n": 2}])
+    copy = export()
+    copy.expect((1, 1))
+    server.connect("second", "destination-sqlite", copy.database.config, stream="others", target="copied",
+                   mode="append_dedup", primary_key=[["id"]])
+    copy.expect((1, 1), (2, 2))
+    assert server.request("POST", "/v1/connectors/second:reset?replace=true").status == 200
+    copy.repair("copy_differs")
+    copy.expect((1, 1), (2, 2))

@@ -2,11 +2,12 @@
 import hashlib
 import sqlite3
 
-import destinations
 import pytest
-from destinations import complete, confirm, lines, record, stream
 from millrace_connectors import destination_sqlite, destination_store, protocol
 from millrace_connectors.destination import Stream
+
+import destinations
+from destinations import complete, confirm, lines, record, stream
 
 DEDUP = [stream("append_dedup")]
 DELETED = {"_ab_cdc_deleted_at": "2026-01-01T00:00:00Z"}

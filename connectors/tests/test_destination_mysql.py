@@ -2,11 +2,12 @@
 import json
 from decimal import Decimal
 
-import destinations
 import host
 import pytest
-from destinations import complete, confirm, record, stream
 from test_destination_postgres import raw
+
+import destinations
+from destinations import complete, confirm, record, stream
 
 DEDUP = [stream("append_dedup")]
 

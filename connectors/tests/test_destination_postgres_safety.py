@@ -1,8 +1,9 @@
 """destination-postgres in a database that has publications, and its handling of permanent errors."""
 import random
 
-import destinations
 import pytest
+
+import destinations
 from destinations import complete, lines, record, stream
 
 PUBLISH = "CREATE PUBLICATION everything FOR ALL TABLES"

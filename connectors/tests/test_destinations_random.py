@@ -8,8 +8,9 @@ import random
 import time
 from decimal import Decimal
 
-import destinations
 import pytest
+
+import destinations
 from destinations import complete, confirm, lines, record, state, stream
 
 ROUNDS = 40 if os.environ.get("MILLRACE_LONG") == "1" else 3

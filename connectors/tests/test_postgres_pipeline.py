@@ -1,13 +1,14 @@
 """Ordinary schemas and mistakes with the PostgreSQL connectors: every row arrives, or the cause is named."""
 import contextlib
 
-import destinations
 import host
 import postgres
 import pytest
-from destinations import lines, record, stream
 from test_source_postgres_changes import Replica, config_error
 from test_source_postgres_safety import ITEM, fix, warnings
+
+import destinations
+from destinations import lines, record, stream
 
 
 @pytest.fixture

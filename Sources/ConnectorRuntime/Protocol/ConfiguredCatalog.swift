@@ -12,6 +12,8 @@ package struct ConfiguredCatalog: Equatable {
   private var streams: [JSONValue] = []
   /// The source's streams that every run reads from the beginning (full refresh).
   package private(set) var fullRefreshStreams: Set<StreamName> = []
+  /// The source's streams that report deleted rows.
+  package private(set) var changeStreams: Set<StreamName> = []
   package init() {}
 
   var document: ByteBuffer {
@@ -73,6 +75,9 @@ package struct ConfiguredCatalog: Equatable {
           + "\(supported.joined(separator: " or ")).")
     }
     if mode == .fullRefresh { fullRefreshStreams.insert(name) }
+    if mode == .incremental, stream["json_schema"]?["properties"]?["_ab_cdc_deleted_at"] != nil {
+      changeStreams.insert(name)
+    }
     let key = wanted.primaryKey ?? stream["source_defined_primary_key"]?.asPaths ?? []
     add(stream, mode: mode.rawValue, cursor: cursor, key: key, destinationMode: "append")
     return (name, key.map { JSONPointer(tokens: $0) })

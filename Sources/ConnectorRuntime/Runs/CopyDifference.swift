@@ -8,6 +8,8 @@ package struct CopyDifference: Equatable, Sendable {
     case table
     /// The table can have rows that the input does not have.
     case surplus
+    /// Another connector has replaced the rows of a shared table.
+    case displaced
     /// The sink's settings changed after it had written rows.
     case settings
     /// The source's log does not list the rows of some change.

@@ -10,6 +10,7 @@ final class MirrorSweep {
   /// One scan of a shard, for the keys whose hash has the remainder `index` modulo `count`.
   private struct Pass {
     var shard: Shard
+    var key: [JSONPointer]
     var earlier: Range<Offset>
     var index, count: UInt64
   }
@@ -20,14 +21,19 @@ final class MirrorSweep {
 
   /// Whether records that could have vanished keys were trimmed.
   private(set) var hasMissedKeys = false
+  /// Whether a key from before the mirror, such as 1.0, is now spelled differently. Its delete can hit the new row.
+  private(set) var hasRespelledKeys = false
   private let services: RunServices
   private let extras: FrameExtras
   private var passes: [Pass] = []
   private var keys: Set<[UInt8]> = []
+  private var respelled: Set<[UInt8]> = []
 
-  init(_ streams: [Stream], _ notes: SourceNotes, extras: FrameExtras, _ services: RunServices) {
+  init(_ routes: [SourceRoute], _ notes: SourceNotes, extras: FrameExtras, _ services: RunServices)
+  {
     (self.extras, self.services) = (extras, services)
-    for stream in streams {
+    for route in routes {
+      let stream = route.stream
       guard let mirror = notes.mirrors[stream.incarnation], let refresh = mirror.refresh else {
         continue
       }
@@ -36,7 +42,7 @@ final class MirrorSweep {
         let count = UInt64(
           end.distance(from: min(end, max(start, shard.earliest))) / Self.recordsPerPass + 1)
         passes += (0..<count).map {
-          Pass(shard: shard, earlier: start..<end, index: $0, count: count)
+          Pass(shard: shard, key: route.key, earlier: start..<end, index: $0, count: count)
         }
       }
     }
@@ -45,7 +51,7 @@ final class MirrorSweep {
   /// Replies with the next deletes, or with nil at the end. All records of the refresh must be durable.
   func next(reply: @escaping (Result<[TargetFrame]?, CheckpointFailure>) -> Void) {
     guard let pass = passes.popLast() else { return reply(.success(nil)) }
-    keys = []
+    (keys, respelled) = ([], [])
     scan(pass, from: pass.earlier.lowerBound, Confined(reply, to: services.executor))
   }
 
@@ -77,6 +83,14 @@ final class MirrorSweep {
       guard let key = record.key, KeyHash.xxh64(key, seed: 1) % pass.count == pass.index else {
         return true
       }
+      if record.isTombstone {
+        respelled.remove(Array(key))
+      } else if key.contains(UInt8(ascii: ".")), record.contentType == nil,
+        RecordKey.text(of: pass.key, in: record.value, isMirrored: true)?.elementsEqual(key)
+          == false
+      {
+        respelled.insert(Array(key))
+      }
       if pass.earlier.contains(record.offset), !record.isTombstone {
         keys.insert(Array(key))
       } else {
@@ -87,6 +101,7 @@ final class MirrorSweep {
   }
 
   private func deletes(in shard: Shard) -> [TargetFrame] {
+    if !respelled.isDisjoint(with: keys) { hasRespelledKeys = true }
     var frames: [TargetFrame] = []
     for key in keys {
       if frames.last?.builder.byteCount ?? .max > Self.frameBytesMax {

@@ -14,6 +14,8 @@ struct SinkBatch {
   var fields = FieldObservations()
   /// The number of deletes in `output` that stand for unmatched records.
   var removals = 0
+  /// Whether a record matched and, if rows have a primary key, has a value in it.
+  var hasMatch = false
   /// Whether a row may have to be removed, but the destination cannot be told.
   var hasUnsentDelete = false
 }
@@ -75,6 +77,7 @@ package final class SinkFilter {
     batch.source.range = records.range.lowerBound..<projected.end
     guard !key.isEmpty else {
       (batch.output, batch.failures) = (records.chunk.copy(result.matches), result.failures)
+      batch.hasMatch = !result.matches.isEmpty
       return batch
     }
     var (matches, failures, rows) = (
@@ -100,6 +103,11 @@ package final class SinkFilter {
         if !isDelete { batch.removals += 1 }
       } else {
         if let match { output.append(match) }
+        if let match, !batch.hasMatch {
+          batch.hasMatch =
+            match.value?.withUnsafeReadableBytes { delete(row: $0, at: record.timestamp) != nil }
+            ?? true
+        }
         if let failure { batch.failures.append(failure) }
         if isDelete && (match == nil || spec.projection != nil) || isRemoved && !sendsDeletes {
           batch.hasUnsentDelete = true

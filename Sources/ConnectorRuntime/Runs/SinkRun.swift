@@ -239,7 +239,7 @@ package final class SinkRun: ConnectorRun, ProcessClient {
     let (written, firstMisfit) = batch.output.isEmpty ? (0, nil) : send(batch)
     let end = firstMisfit ?? batch.source.range.upperBound
     input.advance(batch, to: end)
-    hasMatched = hasMatched || written > batch.removals
+    hasMatched = hasMatched || batch.hasMatch
     client.run(filterMatchesNothing: hasMatched ? nil : filterObservations.warnings.first)
     let failures = Array(batch.failures.prefix { $0.offset < end })
     report(failures, of: batch)

@@ -72,7 +72,7 @@ struct SourceBatches {
     let route = batches[index].route
     let key =
       route.key.isEmpty
-      ? nil : RecordKey.text(of: route.key, in: record.data, allowsNull: route.isMirrored)
+      ? nil : RecordKey.text(of: route.key, in: record.data, isMirrored: route.isMirrored)
     if route.isMirrored, key == nil { keylessMirror = route.name }
     if record.hasLineBreaks {
       JSONScanner.flattened(record.data).withUnsafeReadableBytes { add($0, key, to: index) }
@@ -154,15 +154,22 @@ struct SourceBatches {
 /// Builds a record's key from its primary key fields.
 enum RecordKey {
   /// For one field, returns a string's contents or any other value's JSON. For several fields, returns a JSON array.
-  /// Returns nil if any field is missing, or is null and that is not allowed.
-  static func text(of key: [JSONPointer], in data: UnsafeRawBufferPointer, allowsNull: Bool = false)
+  /// Returns nil if any field is missing, or is null in a stream that is not mirrored.
+  static func text(of key: [JSONPointer], in data: UnsafeRawBufferPointer, isMirrored: Bool = false)
     -> [UInt8]?
   {
     var text: [UInt8] = []
     for (index, pointer) in key.enumerated() {
       guard let range = JSONScanner.locate(pointer, in: data) else { return nil }
-      let value = UnsafeRawBufferPointer(rebasing: data[range])
-      if !allowsNull, value.elementsEqual("null".utf8) { return nil }
+      var value = UnsafeRawBufferPointer(rebasing: data[range])
+      // 1 and 1.0 are one row of a destination, so a mirror must not delete one spelling when the other arrives.
+      if isMirrored, let point = value.firstIndex(of: UInt8(ascii: ".")),
+        !value.contains(where: { $0 > UInt8(ascii: "9") || $0 == UInt8(ascii: "\"") }),
+        let last = value.lastIndex(where: { $0 != UInt8(ascii: "0") })
+      {
+        value = UnsafeRawBufferPointer(rebasing: value[..<(last == point ? point : last + 1)])
+      }
+      if !isMirrored, value.elementsEqual("null".utf8) { return nil }
       if key.count == 1 {
         return value.first == UInt8(ascii: "\"") ? JSONScanner.unescaped(value) : Array(value)
       }

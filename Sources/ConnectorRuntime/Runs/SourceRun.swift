@@ -22,7 +22,7 @@ package final class SourceRun: ConnectorRun, ProcessClient {
   private var batches: SourceBatches
   private var states: SourceStates
   private let isRepeating: Bool
-  private let mirrored: [Stream]
+  private let mirrored: [SourceRoute]
   private var process: ConnectorProcess?
   private var isReadingPaused = false
   private var programFailure: ConnectorFailure?
@@ -53,7 +53,7 @@ package final class SourceRun: ConnectorRun, ProcessClient {
     self.client = client
     self.states = states
     self.isRepeating = isRepeating
-    mirrored = routes.map(\.stream).filter(states.notes.isRefreshing)
+    mirrored = routes.filter { states.notes.isRefreshing($0.stream) }
     writer = SourceWriter(opened, engine: services.engine, on: services.executor)
     batches = SourceBatches(
       routes, matcher, extras: writer.extras, storeFrameBytesMax: services.engine.frameBytesMax)
@@ -293,8 +293,12 @@ package final class SourceRun: ConnectorRun, ProcessClient {
         + "that have vanished from the source."
       states.notes.differences.note(CopyDifference(.trimmedKeys, message, at: services.clock.now))
     }
+    if sweep.hasRespelledKeys {
+      let message = "The spelling of keys has changed, so copies need another refresh."
+      states.notes.differences.note(CopyDifference(.sourceGap, message, at: services.clock.now))
+    }
     if let name = batches.keylessMirror {
-      let message = "Records of \(name) lack a primary key, so they cannot be mirrored."
+      let message = "Records of \(name) lack a field of primary_key, so they cannot be mirrored."
       states.notes.differences.note(CopyDifference(.lasting, message, at: services.clock.now))
     }
   }

@@ -106,7 +106,9 @@ package final class FeatureGate: Sendable {
     _ features: Set<Feature>, on executor: any Executor, reply: @escaping Catalog.Reply<Value>,
     write: @escaping @Sendable (_ reply: @escaping Catalog.Reply<Value>) -> Void
   ) {
-    guard let feature = features.first(where: { !isPinned($0) }) else { return write(reply) }
+    // A fixed order keeps simulations reproducible.
+    let next = Feature.allCases.first { features.contains($0) && !isPinned($0) }
+    guard let feature = next else { return write(reply) }
     count(from: [], to: [feature])
     let finish: Catalog.Reply<Value> = { [self] result in
       count(from: [feature], to: [])
@@ -159,8 +161,12 @@ package final class FeatureGate: Sendable {
   /// Deletes the markers of features that have lost their last user, and restores missing ones. After a failure, the
   /// next call tries again. The caller must not have exclusive access to a catalog entry.
   package func updateMarkers(on executor: any Executor, then: @escaping @Sendable () -> Void) {
-    let next = state.withLock { state in
-      state.catchUp.flatMap { catchUp in state.unchecked.popFirst().map { ($0, catchUp) } }
+    let next = state.withLock { state -> (Feature, CatchUp)? in
+      guard let catchUp = state.catchUp,
+        let feature = Feature.allCases.first(where: state.unchecked.contains)
+      else { return nil }
+      state.unchecked.remove(feature)
+      return (feature, catchUp)
     }
     guard let (feature, catchUp) = next else { return then() }
     let finish: @Sendable (_ isUpdated: Bool) -> Void = { [self] isUpdated in

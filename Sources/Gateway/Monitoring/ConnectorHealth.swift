@@ -52,9 +52,9 @@ extension HealthProblem {
     let unmatched = view.filterWarning.map {
       HealthProblem(
         kind: .filterMatchesNothing, severity: .warning, resource: resource, since: now,
-        message: "The filter has matched no record.",
-        nextStep: "Correct it with \(repair.command("change", " --where CONDITION")).",
-        quoting: ("The filter has matched no record. \(sentence($0))", mayQuote(connector)))
+        message: "The filter has selected no usable record.",
+        nextStep: "Correct it with \(repair.command("change")).",
+        quoting: ("The filter has selected no usable record. \(sentence($0))", mayQuote(connector)))
     }
     return [
       HealthProblem(view, repair, now: now), differs.first, missed, dropped, unmatched,

@@ -35,11 +35,15 @@ struct CopyRepair {
       case .sourceGap: refresh
       case .trimmedKeys: reloadOfCopies
       case .lasting: nil
+      case .displaced: reload(replacing: false)
       case .settings, .surplus: reload(replacing: true)
       case .table, nil: reload(replacing: mode != .append)
       }
     guard let repair else {
-      return ("Copying again cannot repair this. " + dismissal.next, dismissal.action)
+      return (
+        "If a setting is the cause, correct it and reset the connector. " + dismissal.next,
+        dismissal.action
+      )
     }
     return ("\(repair.next) \(dismissal.next)", repair.action)
   }

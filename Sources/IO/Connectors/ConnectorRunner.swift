@@ -321,6 +321,11 @@ final class ConnectorRunner {
       states = kept
     }
     var start = start
+    if settings.generation > 0, opened.position == nil,
+      let difference = start.differenceAfterReset(at: now)
+    {
+      states.notes.differences.note(difference)
+    }
     start.beginRefreshes(in: &states)
     let run = SourceRun(
       opened, start.routes, start.matcher, states, isRepeating: isRepeating == true,

@@ -43,6 +43,16 @@ struct SourceStart {
       ? nil : matcher.withAliases(catalog.fullRefreshStreams)
   }
 
+  /// A snapshot does not report the rows that were deleted before it.
+  func differenceAfterReset(at time: Timestamp) -> CopyDifference? {
+    routes.first { !$0.isMirrored && !$0.key.isEmpty && catalog.changeStreams.contains($0.name) }
+      .map {
+        let message =
+          "\($0.name) was reset without mirror, so deleted rows can remain in its copies."
+        return CopyDifference(.sourceGap, message, at: time)
+      }
+  }
+
   /// Marks the start of each mirrored stream that this run reads from the beginning.
   mutating func beginRefreshes(in states: inout SourceStates) {
     let isFirstRun = states.isEmpty

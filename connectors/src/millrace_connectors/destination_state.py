@@ -46,6 +46,8 @@ class TableState:
     row_source: str | None = None
     """Identifies the view, connector and primary key for which `RowKeys` has an entry for every row."""
     ambiguous_rows: int = 0
+    writers: dict[str, int] = field(default_factory=dict)
+    """For each origin, the time at which another one began to replace its rows, or 0."""
 
     def with_unique_ids(self, records: list[Record], origin: str | None) -> list[Record]:
         """Makes record IDs unique among servers. A record that may have been stored without its origin keeps its ID."""

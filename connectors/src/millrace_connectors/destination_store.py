@@ -137,7 +137,11 @@ class SQLStore(Store):
     def _report_gap(self, table: Table) -> None:
         """Reports the committed gap of the table, once per run."""
         progress, state = self._progress[table.stream], table.state
-        if state.gap and progress.verifies and state.gap_at_ms != progress.reported_gap_ms:
+        if replaced_ms := state.writers.get(table.stream.origin or ""):
+            if replaced_ms != progress.reported_gap_ms and table.next[-1] not in state.rows:
+                progress.reported_gap_ms = replaced_ms
+                self._output.gap("Another connector has replaced all rows of the table.", replaced_ms, "displaced")
+        elif state.gap and progress.verifies and state.gap_at_ms != progress.reported_gap_ms:
             progress.reported_gap_ms = state.gap_at_ms
             self._output.log("WARN", f"{state.gap} {table.reload_advice()} If such changes are intended, set"
                                      " 'verify_table' to false in the configuration.")

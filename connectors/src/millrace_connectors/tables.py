@@ -117,6 +117,10 @@ class Table:
             self.save_gap(f"has lost the column {quoted(dropped[0])}" if self.columns else "was dropped or renamed")
         elif not stream.generation_min and self.next[-1] in state.rows:
             self.save_gap("still has its earlier rows, because a replacement was not completed")
+        if starts_over and stream.generation_min:
+            state.writers = dict.fromkeys(state.writers, gap_time_ms())
+        if stream.origin and (starts_over or stream.origin not in state.writers):
+            state.writers[stream.origin] = 0
         if starts_over and (stream.generation_min or state.row_source != stream.row_source):
             self.state_table.forget_rows()
             state.row_source = stream.row_source
@@ -277,7 +281,7 @@ class Table:
         for record in records:
             data = record["data"]
             if data.keys() >= key:
-                if encoding.has_mixed_types and DELETED_AT in data and "key" in record:
+                if encoding.has_mixed_types and "key" in record:
                     # The source has changed the type of its key, so the row may be stored under the earlier type.
                     found += [{**record, "data": {**other, DELETED_AT: True}}
                               for other in encoding.decode(record["key"])]

@@ -107,7 +107,7 @@ final class TableView: ContinuousOperator {
       else { throw error }
       throw SQLError(
         error.kind,
-        "\(error.message) If a joined row is the cause, the change applies once that row is corrected."
+        "\(error.message) The change is tried again when a joined row changes."
       )
     }
   }
