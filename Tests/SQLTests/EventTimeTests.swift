@@ -112,24 +112,32 @@ private func interval(_ table: String, of stream: String? = nil, _ before: Int64
 }
 
 @Suite struct EventTimeTests {
-  /// An event that had a time and was not late, with the watermark at its arrival.
-  private struct Accepted {
+  /// An event that had a valid time, with the watermark at its arrival.
+  private struct Arrival {
     var event: Event
     var time: Int64
     var watermark: Int64
+    var isLate = false
+
+    /// The order in which a statement sees records.
+    func precedes(_ other: Self) -> Bool {
+      (time, event.shard, event.id) < (other.time, other.event.shard, other.event.id)
+    }
   }
 
   /// Feeds disordered events in random batches, with rebuilds in between, and checks the rejections.
-  /// - Returns: The accepted events in the order in which a statement sees them, and the output.
+  /// - Parameter isLate: Called once for each event, in the order in which its stream is read.
+  /// - Returns: The events with valid times in the order in which a statement sees them, and the output.
   private func feed(
     _ definition: ContinuousDefinition, _ random: inout Random,
-    isLate: (_ time: Int64, _ watermark: Int64) -> Bool
-  ) throws -> (accepted: [Accepted], output: [String]) {
+    isLate: (Arrival) -> Bool
+  ) throws -> (arrivals: [Arrival], output: [String]) {
     let driver = try Driver(definition)
     let streams = Set(driver.inputs.map(\.stream)).sorted()
+    let futureTime: Int64 = 3_600_001
     let lateness = Int64(random.below(20))
     var (clock, highest, id) = (Int64(-100), Int64(-1000), 0)
-    var accepted: [Accepted] = []
+    var arrivals: [Arrival] = []
     var expected: [RejectedRecord.Reason: Int] = [:]
     for _ in 0..<25 {
       let watermark = highest - lateness
@@ -141,17 +149,19 @@ private func interval(_ table: String, of stream: String? = nil, _ before: Int64
           id: id, stream: streams[random.below(streams.count)], shard: random.below(2),
           user: random.below(3), time: clock - Int64(random.below(random.oneIn(4) ? 50 : 5)))
         if random.oneIn(20) {
-          event.time = random.oneIn(2) ? nil : 3_600_001
+          event.time = random.oneIn(2) ? nil : futureTime
           expected[event.time == nil ? .missingTime : .futureTime, default: 0] += 1
         } else if let time = event.time {
           highest = max(highest, time)
-          if isLate(time, watermark) {
-            expected[.late, default: 0] += 1
-          } else {
-            accepted.append(Accepted(event: event, time: time, watermark: watermark))
-          }
         }
         events.append(event)
+      }
+      for event in events.sorted(by: { ($0.shard, $0.id) < ($1.shard, $1.id) }) {
+        guard let time = event.time, time != futureTime else { continue }
+        var arrival = Arrival(event: event, time: time, watermark: watermark)
+        arrival.isLate = isLate(arrival)
+        if arrival.isLate { expected[.late, default: 0] += 1 }
+        arrivals.append(arrival)
       }
       var batches: [ContinuousStep.Batch] = []
       for (index, input) in driver.inputs.enumerated() {
@@ -169,17 +179,15 @@ private func interval(_ table: String, of stream: String? = nil, _ before: Int64
     while let next = driver.last.nextCloseMilliseconds { try driver.run(watermark: next) }
     #expect(driver.last.size.rows == 0)
     #expect(Dictionary(grouping: driver.rejected, by: \.reason).mapValues(\.count) == expected)
-    accepted.sort {
-      ($0.time, $0.event.shard, $0.event.id) < ($1.time, $1.event.shard, $1.event.id)
-    }
-    return (accepted, driver.output)
+    arrivals.sort { $0.precedes($1) }
+    return (arrivals, driver.output)
   }
 
-  private func ids(_ events: [Accepted]) -> String {
+  private func ids(_ events: [Arrival]) -> String {
     events.map { "\($0.event.id)" }.joined(separator: ",")
   }
 
-  @Test(arguments: 0..<12 as Range<UInt64>)
+  @Test(arguments: seeds(48))
   func `tumbling and hopping windows equal a slicing`(seed: UInt64) throws {
     var random = Random(seed: seed)
     let every = Int64(1 + random.below(25))
@@ -190,14 +198,14 @@ private func interval(_ table: String, of stream: String? = nil, _ before: Int64
       joins
       ? "SELECT :start AS s, :end AS e, count(*) AS n FROM a JOIN b ON a.user = b.user"
       : "SELECT :start AS s, :end AS e, group_concat(id) AS n FROM a"
-    let (accepted, output) = try feed(
+    let (arrivals, output) = try feed(
       query(sql, window: .fixed(sizeMilliseconds: size, everyMilliseconds: every)), &random
-    ) { time, watermark in
-      !starts.contains { ($0..<$0 + size).contains(time) && $0 + size > watermark }
+    ) { arrival in
+      !starts.contains { ($0..<$0 + size).contains(arrival.time) && $0 + size > arrival.watermark }
     }
     let expected = starts.compactMap { start -> String? in
       let end = start + size
-      let slice = accepted.filter { (start..<end).contains($0.time) && end > $0.watermark }
+      let slice = arrivals.filter { (start..<end).contains($0.time) && end > $0.watermark }
       guard !slice.isEmpty else { return nil }
       let pairs = slice.filter { $0.event.stream == "a" }.reduce(0) { count, left in
         count + slice.count { $0.event.stream == "b" && $0.event.user == left.event.user }
@@ -207,7 +215,7 @@ private func interval(_ table: String, of stream: String? = nil, _ before: Int64
     #expect(output == expected)
   }
 
-  @Test(arguments: 0..<8 as Range<UInt64>)
+  @Test(arguments: seeds(32))
   func `sessions equal a slicing`(seed: UInt64) throws {
     var random = Random(seed: seed)
     let gap = Int64(1 + random.below(20))
@@ -215,23 +223,32 @@ private func interval(_ table: String, of stream: String? = nil, _ before: Int64
     let definition = query(
       "SELECT :start AS s, :end AS e, group_concat(id) AS n FROM a",
       window: .session(gapMilliseconds: gap, by: by), time: seed % 2 == 0 ? "ts" : "ts + 0.5")
-    let (accepted, output) = try feed(definition, &random) { $0 < $1 }
-    var sessions: [(start: Int64, end: Int64, group: Int, events: [Accepted])] = []
-    for event in accepted {
-      let group = event.event.user % groups
-      if let open = sessions.firstIndex(where: { $0.group == group && event.time < $0.end }) {
-        sessions[open].end = event.time + gap
-        sessions[open].events.append(event)
-      } else {
-        sessions.append((event.time, event.time + gap, group, [event]))
+    typealias Session = (start: Int64, end: Int64, group: Int, events: [Arrival])
+    var sessions: [Session] = []
+    // An event merges with the open sessions that it overlaps, and is late if the result has already closed.
+    let (_, output) = try feed(definition, &random) { arrival in
+      let own: Session = (arrival.time, arrival.time + gap, arrival.event.user % groups, [arrival])
+      func merges(_ other: Session) -> Bool {
+        other.group == own.group && other.end > arrival.watermark
+          && (other.start..<other.end).overlaps(own.start..<own.end)
       }
+      var merged = own
+      for other in sessions where merges(other) {
+        (merged.start, merged.end) = (min(merged.start, other.start), max(merged.end, other.end))
+        merged.events += other.events
+      }
+      guard merged.end > arrival.watermark else { return true }
+      merged.events.sort { $0.precedes($1) }
+      sessions.removeAll(where: merges)
+      sessions.append(merged)
+      return false
     }
     sessions.sort { ($0.end, $0.group) < ($1.end, $1.group) }
     #expect(
       output == sessions.map { #"{"s":\#($0.start),"e":\#($0.end),"n":"\#(ids($0.events))"}"# })
   }
 
-  @Test(arguments: 0..<12 as Range<UInt64>)
+  @Test(arguments: seeds(48))
   func `interval joins equal a comparison of all pairs`(seed: UInt64) throws {
     var random = Random(seed: seed)
     let (before, after) = (Int64(random.below(3) * random.below(15)), Int64(random.below(20)))
@@ -244,9 +261,14 @@ private func interval(_ table: String, of stream: String? = nil, _ before: Int64
     ]
     let form = Int(seed % 3)
     let definition = query(statements[form], joins: [interval("b", of: stream, before, after)])
-    let (accepted, output) = try feed(definition, &random) { $0 < $1 }
-    let expected = accepted.filter { $0.event.stream == "a" }.compactMap { source -> String? in
-      let matches = accepted.filter {
+    let (arrivals, output) = try feed(definition, &random) { arrival in
+      let lastSourceTime = arrival.event.stream == "a" ? arrival.time : arrival.time + before
+      return lastSourceTime + after < arrival.watermark
+    }
+    let sources = arrivals.filter { $0.event.stream == "a" && !$0.isLate }
+    let expected = sources.compactMap { source -> String? in
+      let whileOpen = arrivals.filter { $0.watermark <= source.time + after }
+      let matches = whileOpen.filter {
         $0.event.stream == stream && (-before...after).contains($0.time - source.time)
           && (form == 2 || $0.event.user == source.event.user)
           && (form != 1 || $0.event.id != source.event.id)

@@ -183,6 +183,7 @@ import Wire
     ("SELECT count(*) FROM s GROUP BY a COLLATE NOCASE", "lower()"),
     ("SELECT max(a COLLATE NOCASE) FROM s", "lower()"),
     ("SELECT count(*) FROM s GROUP BY a ORDER BY 1", "ORDER BY"),
+    ("SELECT a, count(*) AS n FROM s GROUP BY a ORDER BY n DESC LIMIT 3", "accepted"),
     ("SELECT count(*) FROM s LIMIT 1", "LIMIT"),
     ("SELECT count(*) FROM (SELECT a FROM s)", "subquery"),
     ("SELECT count(*) FROM s UNION ALL SELECT 1", "UNION"),
