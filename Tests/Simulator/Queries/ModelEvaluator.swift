@@ -1,4 +1,4 @@
-// Evaluates the three statements of the query simulation in place of SQLite. Each input record is a unique number.
+// Evaluates the statements of the query simulation in place of SQLite. Each input record is a unique number.
 import NIOCore
 import Wire
 
@@ -9,22 +9,43 @@ enum ModelStatement: String, CaseIterable {
   case copy
   /// A query that outputs each number when its window of append time closes, and rejects late ones.
   case windows
+  /// A view that reads the output of `copy` as a table, and shows the latest number of each key.
+  case latest
+  /// A view that reads the view `latest`, and lists its even numbers in one row and its odd numbers in another.
+  case parities
 
   static let input = "q.in"
   static let windowMilliseconds: Int64 = 20
 
+  var isView: Bool { self != .copy && self != .windows }
+
+  var source: String {
+    switch self {
+    case .totals, .copy, .windows: Self.input
+    case .latest: "copy.out"
+    case .parities: Self.latest.rawValue
+    }
+  }
+
   var plan: ContinuousPlan {
-    ContinuousPlan(
-      kind: self == .totals ? .view : .query,
-      inputs: [ContinuousPlan.Input(table: Self.input, stream: Self.input, role: .source)],
-      columns: [], isStateless: self == .copy, usesEventTime: self == .windows)
+    var input = ContinuousPlan.Input(table: source, stream: source, role: .source)
+    input.isTable = source != Self.input
+    return ContinuousPlan(
+      kind: isView ? .view : .query, inputs: [input], columns: [], isStateless: self == .copy,
+      usesEventTime: self == .windows)
   }
 
   static func group(of number: Int) -> String { "g\(number % 7)" }
+  static func parity(of number: Int) -> String { number % 2 == 0 ? "even" : "odd" }
+  /// Whether the number deletes the row of its key from a table.
+  static func isDeleteMarker(_ number: Int) -> Bool { number % 4 == 0 }
 }
 
 /// The contents of a state file: sorted text keys with lists of numbers.
 struct ModelState {
+  /// Starts the keys of a view's copy of its input table, which are not rows of the view.
+  private static let inputPrefix = "_"
+
   var entries: [String: [Int]] = [:]
   var version = StateVersion()
 
@@ -35,7 +56,7 @@ struct ModelState {
   }
 
   func rows(_ selection: RowsRequest.Selection) -> RowsPage {
-    var keys = entries.keys.sorted()
+    var keys = entries.keys.filter { !$0.hasPrefix(Self.inputPrefix) }.sorted()
     var count = 1
     switch selection {
     case .key(let key): keys = keys.filter { $0 == String(buffer: key) }
@@ -48,7 +69,8 @@ struct ModelState {
   }
 
   private func row(_ key: String) -> OutputRecord {
-    OutputRecord(key: ByteBuffer(string: key), value: (entries[key] ?? []).document)
+    OutputRecord(
+      key: ByteBuffer(string: key), value: entries[key]?.document ?? ByteBuffer(string: "null"))
   }
 
   private mutating func set(_ key: String, _ value: [Int]?, _ result: inout StepResult) {
@@ -61,7 +83,7 @@ struct ModelState {
     _ statement: ModelStatement, _ step: ContinuousStep, recordsMax: Int
   ) -> StepResult {
     var result = StepResult()
-    var touched: Set<String> = []
+    let entriesBefore = entries
     var left = recordsMax
     let watermark = step.watermarkMilliseconds ?? .min
     if statement == .windows { closeWindows(at: watermark, &result) }
@@ -77,7 +99,12 @@ struct ModelState {
           let key = ModelStatement.group(of: number)
           let before = entries[key] ?? [0, 0]
           set(key, [before[0] + 1, before[1] + number], &result)
-          touched.insert(key)
+        case .latest:
+          guard let key = record.keyText else { break }
+          set(key, ModelStatement.isDeleteMarker(number) ? nil : [number], &result)
+        case .parities:
+          let row = [Int](document: ByteBuffer(bytes: record.value))
+          replaceInputRow(record.keyText ?? "", with: row?.first, &result)
         case .copy where number % 5 != 0: result.output.append(Self.output(number))
         case .windows where windowEnd > watermark:
           set("n\(number)", [Int(windowEnd), number], &result)
@@ -95,13 +122,32 @@ struct ModelState {
       result.hasMore = result.hasMore || progress.end < batch.records.range.upperBound
       result.progress.append(progress)
     }
-    result.output += touched.sorted().map(row)
+    if statement.isView {
+      result.output = Set(entries.keys).union(entriesBefore.keys)
+        .filter { !$0.hasPrefix(Self.inputPrefix) && entries[$0] != entriesBefore[$0] }
+        .sorted().map(row)
+    }
     if statement == .windows {
       result.nextCloseMilliseconds = entries.values.map { Int64($0[0]) }.min()
     }
     if let request = step.sweep { sweep(request, &result) }
     result.size = StateSize(bytes: 20 * entries.count, rows: entries.count)
     return result
+  }
+
+  /// Retracts the key's previous number from its row of `parities`, and adds the new one.
+  private mutating func replaceInputRow(
+    _ key: String, with number: Int?, _ result: inout StepResult
+  ) {
+    if let old = entries[Self.inputPrefix + key]?.first {
+      let parity = ModelStatement.parity(of: old)
+      let others = entries[parity, default: []].filter { $0 != old }
+      set(parity, others.isEmpty ? nil : others, &result)
+    }
+    set(Self.inputPrefix + key, number.map { [$0] }, &result)
+    guard let number else { return }
+    let parity = ModelStatement.parity(of: number)
+    set(parity, (entries[parity, default: []] + [number]).sorted(), &result)
   }
 
   private mutating func closeWindows(at watermark: Int64, _ result: inout StepResult) {
@@ -125,4 +171,8 @@ struct ModelState {
       key: number % 3 == 0 ? nil : ByteBuffer(string: ModelStatement.group(of: number)),
       value: ByteBuffer(string: "\(number)"))
   }
+}
+
+extension RecordView {
+  var keyText: String? { key.map { String(decoding: $0, as: UTF8.self) } }
 }
