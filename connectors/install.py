@@ -26,7 +26,7 @@ from typing import Any, NoReturn
 SOURCES = Path(__file__).resolve().parent
 SYSTEM_CONFIG = Path("/etc/millrace/millrace.json")
 SYSTEM_TYPES = Path("/etc/millrace/connectors")
-HIDDEN_FROM_SERVICE = ("/home/", "/root/", "/run/user/", "/tmp/", "/var/tmp/")
+HIDDEN_FROM_SERVICE = ("/home", "/root", "/run/user", "/tmp", "/var/tmp")
 ENVIRONMENTS = ".environments"
 TYPE_MARKER = "millrace-type"
 """A file in each complete environment that contains the name of its type."""
@@ -189,7 +189,7 @@ def check_access(environment: Path, is_for_service: bool) -> None:
     python = (environment / "bin/python").resolve()
     private = [path for path in (*environment.parents, *python.parents)
                if (status := path.stat()).st_uid == status.st_gid == 0 and not status.st_mode & stat.S_IXOTH]
-    if is_for_service and (str(python).startswith(HIDDEN_FROM_SERVICE) or set(private) & set(python.parents)):
+    if is_for_service and (any(map(python.is_relative_to, HIDDEN_FROM_SERVICE)) or set(private) & set(python.parents)):
         raise InstallError(f"the millrace service cannot access {python}",
                            f"Install Python for all users under /usr or /opt, or {OTHER_PYTHON}.")
     if private:
