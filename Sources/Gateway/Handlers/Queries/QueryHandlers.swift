@@ -51,12 +51,27 @@ struct QueryHandlers {
 
   nonisolated(nonsending) func patch(_ request: Request) async throws(Problem) {
     let parameters = try request.query(kind == .view ? ["rebuild", "force"] : [])
-    var rebuilds = try parameters.flag("rebuild") ?? false
+    let rebuilds = try parameters.flag("rebuild") ?? false
+    let force = try parameters.flag("force") ?? false
     let patch = try await request.document(
       types: Request.patchTypes, bytesMax: StatementRequest.bodyBytesMax
     ) {
       body throws(Problem) in try QueryPatch(body, kind: kind)
     }
+    // A view changes its own revision when it switches statements. An outdated If-Match fails in every attempt.
+    for attemptsLeft in (0..<4).reversed() {
+      do throws(Problem) {
+        return try await apply(patch, rebuilds: rebuilds, force: force, request)
+      } catch {
+        guard error.status == 412, attemptsLeft > 0 else { throw error }
+      }
+    }
+  }
+
+  nonisolated(nonsending) private func apply(
+    _ patch: QueryPatch, rebuilds: Bool, force: Bool, _ request: Request
+  ) async throws(Problem) {
+    var rebuilds = rebuilds
     let (query, queries) = (try find(request), try request.queries())
     try requireStreams(of: query, request)
     guard var settings = StoredSettings(of: query) else {
@@ -72,7 +87,7 @@ struct QueryHandlers {
     let plan = try await request.call { request.plan(next, with: queries, then: $0) }
     // A repeated request must not start the build again.
     if next.adopting(plan).document == settings.replacement?.settings.document { rebuilds = false }
-    if rebuilds, try parameters.flag("force") != true {
+    if rebuilds, !force {
       let former = await request.wait { [settings] in
         queries.validate(settings.current, on: request.executor, reply: $0)
       }
