@@ -2,6 +2,7 @@
 
 import hashlib
 import json
+import os
 import random
 import re
 
@@ -12,6 +13,7 @@ import query_api
 from server import drawn_seed
 from test_differential import canonical_rows
 from test_times import rows, run
+from test_worker_limits import stat, workers
 
 PEOPLE = [
     {"id": 1, "oid": 7, "name": {"given": "Mira", "family": "Stone"}, "paid": True, "total": 5, "ref": "1",
@@ -181,13 +183,25 @@ def test_joins_on_expressions_and_unqualified_names_agree_with_duckdb(server, na
     database.close()
 
 
-def test_equality_joins_do_not_compare_all_pairs(server, name):
-    """Comparing 400 million pairs would exceed the time limit of a statement many times over."""
+def rows_without_comparing_all_pairs(server, sql):
+    """Hundreds of millions of pairs take minutes of CPU time. Unlike a timeout, that does not depend on other load."""
+    def cpu_seconds():
+        ticks = sum(int(field) for pid in workers(server, "statements") for field in stat(pid)[11:13])
+        return ticks / os.sysconf("SC_CLK_TCK")
+
+    before = cpu_seconds()
+    found = rows(server, sql)
+    assert cpu_seconds() - before < 20, sql
+    return found
+
+
+def test_equality_joins_do_not_compare_all_pairs(fresh, name):
+    server = fresh("--sql-timeout", "10m").start()
     load_pair(server, name, 20_000, 20_000, random.Random(1))
     for template in JOINS:
         for side in ["", "LEFT"] if "{side}" in template else [""]:
             sql = template.format(o=f'"{name}.o"', p=f'"{name}.p"', side=side)
-            assert rows(server, f"SELECT count(*) FROM ({sql})")[0][0] > 0
+            assert rows_without_comparing_all_pairs(server, f"SELECT count(*) FROM ({sql})")[0][0] > 0
 
 
 def test_a_name_is_bound_by_all_records_and_not_by_a_sample(server, name):
@@ -266,15 +280,16 @@ def test_a_query_joins_a_changing_table_on_a_nested_field(server, name, more):
     server.request("DELETE", f"/v1/views/{name}")
 
 
-def test_outer_joins_with_subqueries_use_an_index(server, stream):
-    """Comparing every pair of rows would exceed the time limit."""
+def test_outer_joins_with_subqueries_use_an_index(fresh):
+    server, stream = fresh("--sql-timeout", "10m").start(), "numbers"
+    server.create(stream)
     for start in range(0, 60_000, 10_000):
         query_api.append(server, stream, [{"n": start + number} for number in range(10_000)])
     right = f'(SELECT n + 10 AS n FROM "{stream}" GROUP BY 1 ORDER BY max(_time)) b'
     for left in (f'"{stream}" a', f'(SELECT n FROM "{stream}" GROUP BY n) a'):
         for kind, expected in (("FULL", [60_010, 60_000, 60_000]), ("RIGHT", [60_000, 59_990, 60_000])):
             sql = f"SELECT count(*), count(a.n), count(b.n) FROM {left} {kind} JOIN {right} ON a.n = b.n"
-            assert rows(server, sql) == [expected], sql
+            assert rows_without_comparing_all_pairs(server, sql) == [expected], sql
 
 
 def test_warnings_follow_the_values_that_a_statement_reads(server, stream):
