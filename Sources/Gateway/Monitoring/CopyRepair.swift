@@ -39,6 +39,13 @@ struct CopyRepair {
       case .settings, .surplus: reload(replacing: true)
       case .table, nil: reload(replacing: mode != .append)
       }
+    if repair == nil, cause == .table || cause == .displaced {
+      return (
+        "To load the rows whose records the stream still has, run \(command("reset")). "
+          + dismissal.next,
+        .reset(connector: connector.name)
+      )
+    }
     guard let repair else {
       return (
         "If a setting is the cause, correct it and reset the connector. " + dismissal.next,
@@ -74,7 +81,9 @@ struct CopyRepair {
     {
       return (next, action)
     }
+    // Other sources may not send all rows again, or may share their stream with clients.
     guard mode == .appendDedup, let source = engine.connectors(that: .write, stream).first,
+      ["source-postgres", "source-mysql"].contains(source.spec.settings["type"]?.asString),
       let refresh = CopyRepair(source, engine)?.refresh
     else { return nil }
     return ("\(refresh.next) \(next)", refresh.action.followed(by: action))

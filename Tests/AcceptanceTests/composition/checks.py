@@ -87,8 +87,12 @@ def perform_actions(graph, problems):
             stream.discover()
         resource.after_action(action["name"])
 
+    # A destination that starts over finds again that its first records were trimmed.
+    reset = [problem["resource"] for problem in problems if problem["action"]["name"] == "reset"]
+    resolved = [one for one in problems if one["kind"] != "records_missed" or one["resource"] not in reset]
+
     def remaining():
-        return set(map(describe, problems)) & set(map(describe, list_problems(graph.deployment.admin)))
+        return set(map(describe, resolved)) & set(map(describe, list_problems(graph.deployment.admin)))
 
     wait_until(lambda: not remaining(), lambda: f"these problems to end after their actions: {remaining()}")
 

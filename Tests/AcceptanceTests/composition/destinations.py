@@ -49,13 +49,19 @@ class StreamCopy(TableCopy):
             return "reads a deleted stream"
         latest = {key: entry for entry, key in log.keys.items()}
         unknown = {key for key, entry in latest.items() if entry in self.reading.excluded}
+        if self.reading.excluded:  # The table may keep rows that a restore removed from the stream.
+            unknown |= {key for key, _ in self.rows} - latest.keys()
         expected = [
             (key, entry.id) for key, entry in latest.items()
             if key not in unknown and self.WHERE.accepts(entry) and log.values[entry].get(DELETE_MARKER) is None]
         return describe_difference([row for row in self.rows.elements() if row[0] not in unknown], expected)
 
     def before_action(self, name):
-        self.reading.excluded |= self.reading.log.trimmed
+        log = self.reading.log
+        self.reading.excluded |= log.trimmed
+        # Without a complete stream, the only action may be one that accepts all differences so far.
+        if name == "dismiss" and log.trimmed:
+            self.reading.excluded |= set(log.keys)
 
 
 class ViewCopy(TableCopy):
