@@ -57,7 +57,7 @@ enum DismissConnector: ResourceAction {
 struct ConnectorsReset: ClientCommand {
   static let configuration = CommandConfiguration(
     commandName: "reset",
-    abstract: "Make a connector copy all data again. Without --replace, earlier copies are not "
+    abstract: "Copy all data of a connector again. Without --replace, earlier copies are not "
       + "deleted, so this can create duplicates.", discussion: ExitCodes.help)
 
   @Argument(help: "Name of the connector.") var name: String

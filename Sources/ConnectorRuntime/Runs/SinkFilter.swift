@@ -16,7 +16,7 @@ struct SinkBatch {
   var removals = 0
   /// Whether a record matched and, if rows have a primary key, has a value in it.
   var hasMatch = false
-  /// Whether a row may have to be removed, but the destination cannot be told.
+  /// Whether a row may have to be removed, but no delete can be sent to the destination.
   var hasUnsentDelete = false
 }
 

@@ -1,4 +1,4 @@
-// Chooses how to make a connector's copy equal to its input again.
+// Chooses the repair for a copy that differs from its input.
 import Engine
 import IO
 import Wire
