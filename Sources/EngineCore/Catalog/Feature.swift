@@ -21,6 +21,12 @@ package enum Feature: String, CaseIterable, Sendable {
   case queryState = "queries-2"
   /// `mirror` on sources, and `dead_letter` and `keep_unmatched` on sinks.
   case connectorTables = "connectors-2"
+  /// Inbox settings that go beyond an HMAC of the body, and inboxes that split arrays.
+  case inboxSchemes = "inboxes-2"
+  /// Webhooks that forward the original request, or whose URL a customer has set.
+  case webhookEndpoints = "webhooks-2"
+  /// Streams that close when their writer is silent, and subscriptions that are deleted with their stream.
+  case automaticCleanup = "lifecycle-2"
 
   /// Whether logs use the feature too. Frames outlive the entries of their streams, so the marker is then kept while
   /// the server runs, and is deleted only by a single server that finds no use at startup.
