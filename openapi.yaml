@@ -2027,7 +2027,7 @@ paths:
         default: { $ref: "#/components/responses/Problem" }
     get:
       operationId: getSubscription
-      security: [{ token: [subscriptions:consume] }, { token: [subscriptions:manage] }]
+      security: [{ token: [subscriptions:consume] }, { token: [subscriptions:manage] }, { token: [webhooks:operate] }]
       tags: [subscriptions]
       summary: Get a subscription
       description: |
@@ -2046,7 +2046,7 @@ paths:
         default: { $ref: "#/components/responses/Problem" }
     patch:
       operationId: changeSubscription
-      security: [{ token: [subscriptions:manage] }]
+      security: [{ token: [subscriptions:manage] }, { token: [webhooks:operate] }]
       tags: [subscriptions]
       summary: Update a subscription
       description: |
@@ -2107,12 +2107,57 @@ paths:
         "412": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
 
+  /v1/subscriptions/{subscription}/links:
+    parameters:
+      - $ref: "#/components/parameters/subscription"
+    post:
+      operationId: createEndpointLink
+      security: [{ token: [subscriptions:manage] }, { token: [webhooks:operate] }]
+      tags: [subscriptions]
+      summary: Create a link for the receiver of a webhook
+      description: |
+        Returns a credential with the scope `webhooks:operate` for this webhook, and a URL that opens the console with it.
+        The caller needs that scope, or `subscriptions:manage` and `streams:read` for the stream. The link stops working
+        when it expires, or when its issuer loses those rights. Authentication must be on.
+
+        With only that scope, a subscription is shown without its filter, status, headers, credentials and dead-letter
+        stream. `PATCH` can change only `delivery.url`, to a public address, and only if the webhook has no headers or
+        credentials. `:resume` does not end a pause.
+      requestBody:
+        required: false
+        content:
+          application/json:
+            schema:
+              type: object
+              additionalProperties: false
+              properties:
+                ttl: { description: From 1s to 24h. The default is 15m., $ref: "#/components/schemas/Duration" }
+            example: { ttl: 15m }
+      responses:
+        "201":
+          description: The link.
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [url, token, expires_at]
+                properties:
+                  url: { description: The path and fragment of the console page., type: string }
+                  token: { description: A bearer token for the API., type: string }
+                  expires_at: { $ref: "#/components/schemas/Time" }
+        "400": { $ref: "#/components/responses/Problem" }
+        "403": { $ref: "#/components/responses/Problem" }
+        "404": { $ref: "#/components/responses/Problem" }
+        "409": { $ref: "#/components/responses/Problem" }
+        "415": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+
   /v1/subscriptions/{subscription}/secrets:rotate:
     parameters:
       - $ref: "#/components/parameters/subscription"
     post:
       operationId: rotateSecret
-      security: [{ token: [subscriptions:manage] }]
+      security: [{ token: [subscriptions:manage] }, { token: [webhooks:operate] }]
       tags: [subscriptions]
       summary: Rotate a webhook secret
       description: |
@@ -2181,7 +2226,7 @@ paths:
       - $ref: "#/components/parameters/subscription"
     post:
       operationId: testWebhook
-      security: [{ token: [subscriptions:manage] }]
+      security: [{ token: [subscriptions:manage] }, { token: [webhooks:operate] }]
       tags: [subscriptions]
       summary: Test a webhook
       description: |
@@ -2208,7 +2253,7 @@ paths:
       - $ref: "#/components/parameters/subscription"
     get:
       operationId: listAttempts
-      security: [{ token: [subscriptions:manage] }]
+      security: [{ token: [subscriptions:manage] }, { token: [webhooks:operate] }]
       tags: [subscriptions]
       summary: List webhook attempts
       description: |
@@ -2270,7 +2315,7 @@ paths:
         schema: { type: string, minLength: 1, maxLength: 64 }
     get:
       operationId: getAttemptRequest
-      security: [{ token: [subscriptions:manage] }]
+      security: [{ token: [subscriptions:manage] }, { token: [webhooks:operate] }]
       tags: [subscriptions]
       summary: Get the request of a webhook attempt
       description: |
@@ -2310,13 +2355,13 @@ paths:
         schema: { type: string, minLength: 1, maxLength: 64 }
     post:
       operationId: resendAttempt
-      security: [{ token: [subscriptions:manage] }]
+      security: [{ token: [subscriptions:manage] }, { token: [webhooks:operate] }]
       tags: [subscriptions]
       summary: Resend a webhook attempt
       description: |
         Immediately resends the records of an earlier attempt, with the same `webhook-id` and a new signature, and
         returns the result. The resend ignores ordering, the state of the subscription and the circuit breaker. It does
-        not acknowledge the records, so any scheduled retry still takes place.
+        not acknowledge the records. If it succeeds, all records that wait for a retry are delivered at once, as with `:retry`.
       responses:
         "200":
           description: The result of the attempt.
@@ -2542,7 +2587,7 @@ paths:
       - $ref: "#/components/parameters/subscription"
     get:
       operationId: listDeadLetters
-      security: [{ token: [subscriptions:consume] }, { token: [subscriptions:manage] }]
+      security: [{ token: [subscriptions:consume] }, { token: [subscriptions:manage] }, { token: [webhooks:operate] }]
       tags: [consuming]
       summary: List dead letters
       description: Returns the last 1,000 dead-lettered records, in the order in which they were dead-lettered.
@@ -2572,7 +2617,7 @@ paths:
       - $ref: "#/components/parameters/subscription"
     post:
       operationId: replayDeadLetters
-      security: [{ token: [subscriptions:manage] }]
+      security: [{ token: [subscriptions:manage] }, { token: [webhooks:operate] }]
       tags: [consuming]
       summary: Replay dead letters
       description: |
@@ -2731,15 +2776,96 @@ paths:
         "404": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
 
+  /v1/subscriptions/{subscription}/retries:
+    parameters:
+      - $ref: "#/components/parameters/subscription"
+    get:
+      operationId: listRetries
+      security: [{ token: [subscriptions:consume] }, { token: [subscriptions:manage] }, { token: [webhooks:operate] }]
+      tags: [consuming]
+      summary: List the records that wait for a retry
+      description: |
+        Returns the records whose last delivery failed, sorted by shard and offset, followed by those of replays. Records
+        that only wait behind an earlier record of their key are not listed.
+      parameters:
+        - $ref: "#/components/parameters/pageSize"
+        - $ref: "#/components/parameters/pageToken"
+      responses:
+        "200":
+          description: A page of records.
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [items, next_page_token]
+                properties:
+                  items:
+                    type: array
+                    items:
+                      type: object
+                      required: [shard, offset, deliveries, next_attempt]
+                      properties:
+                        shard: { type: integer }
+                        offset: { type: string }
+                        deliveries: { description: The attempts that the record has used up., type: integer }
+                        next_attempt:
+                          description: The earliest time of the next attempt, or null while the subscription is not active.
+                          anyOf: [{ $ref: "#/components/schemas/Time" }, { type: "null" }]
+                  next_page_token: { $ref: "#/components/schemas/NextPageToken" }
+        "400": { $ref: "#/components/responses/Problem" }
+        "404": { $ref: "#/components/responses/Problem" }
+        "410": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+
+  /v1/subscriptions/{subscription}:retry:
+    parameters:
+      - $ref: "#/components/parameters/subscription"
+    post:
+      operationId: retryNow
+      security: [{ token: [subscriptions:manage] }, { token: [webhooks:operate] }]
+      tags: [consuming]
+      summary: Retry waiting records now
+      description: |
+        Ends the wait of all records that `listRetries` returns, or of one record and its batch. Ordering still applies.
+        A webhook also ends its `Retry-After` pause and probes an open circuit at once. If such an early attempt of a
+        webhook fails, the record keeps its attempts and returns to its schedule.
+      requestBody:
+        required: false
+        content:
+          application/json:
+            schema:
+              type: object
+              additionalProperties: false
+              properties:
+                shard: { description: The shard of the only record to retry., type: integer, minimum: 0, maximum: 65535 }
+                offset: { description: Required together with `shard`., type: string, pattern: "^(0|[1-9][0-9]{0,19})$" }
+            example: { shard: 0, offset: "120" }
+      responses:
+        "200":
+          description: The records are due.
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [released, state]
+                properties:
+                  released: { description: The number of records that were waiting., type: integer }
+                  state: { description: The state of the subscription. Only an `active` one delivers., type: string }
+        "400": { $ref: "#/components/responses/Problem" }
+        "404": { $ref: "#/components/responses/Problem" }
+        "410": { $ref: "#/components/responses/Problem" }
+        "415": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+
   /v1/subscriptions/{subscription}:resume:
     parameters:
       - $ref: "#/components/parameters/subscription"
     post:
       operationId: resume
-      security: [{ token: [subscriptions:manage] }]
+      security: [{ token: [subscriptions:manage] }, { token: [webhooks:operate] }]
       tags: [consuming]
       summary: Resume a subscription
-      description: Restarts delivery for a subscription that was paused, or that the server disabled.
+      description: Restarts delivery for a subscription that was paused, or that the server disabled. A webhook also retries its waiting records at once.
       responses: *state
 
   /v1/connector_types:
@@ -5217,7 +5343,7 @@ components:
         retry: { description: The number of milliseconds that the client should wait before reconnecting., type: integer }
     Scope:
       type: string
-      pattern: "^((streams:(read|append|create|manage)|subscriptions:(consume|manage)|queries:manage):([A-Za-z0-9][A-Za-z0-9._~-]{0,254}[*]?|[*])|streams:(read|manage):(_audit|_webhook_events)|connectors:admin|cluster:admin|metrics:read|sql:run|admin)$"
+      pattern: "^((streams:(read|append|create|manage)|subscriptions:(consume|manage)|webhooks:operate|queries:manage):([A-Za-z0-9][A-Za-z0-9._~-]{0,254}[*]?|[*])|streams:(read|manage):(_audit|_webhook_events)|connectors:admin|cluster:admin|metrics:read|sql:run|admin)$"
       examples: ["streams:read:orders.*", "subscriptions:consume:mailer", admin]
     Scopes:
       type: array
@@ -5591,7 +5717,7 @@ components:
           required: [name, destructive, requests]
           properties:
             name:
-              anyOf: [{ enum: [resume, skip, reset, restart, delete, create_stream, dismiss, cancel_rebuild] }, { type: string }]
+              anyOf: [{ enum: [resume, retry, skip, reset, restart, delete, create_stream, dismiss, cancel_rebuild] }, { type: string }]
             destructive: { description: True if the action discards data or state., type: boolean }
             requests:
               description: The requests to send, in order.
@@ -5836,6 +5962,18 @@ components:
             - { type: "null" }
           default: 120h
         secret_url: { $ref: "#/components/schemas/SecretURL" }
+        forward_headers:
+          description: |
+            The record headers that are also sent under their own names, such as `x-github-event`. This requires the
+            format `record`. Reserved names and those in `headers` are rejected.
+          type: [array, "null"]
+          maxItems: 32
+          items: { type: string, minLength: 1, maxLength: 128 }
+        public_only:
+          description: |
+            Blocks all addresses that are not public, even those in the server's `webhook-allow`. The server sets this
+            field when a client changes the URL with the scope `webhooks:operate`.
+          type: boolean
         auth: { $ref: "#/components/schemas/WebhookAuth" }
         tls: { $ref: "#/components/schemas/WebhookTLS" }
         headers:
@@ -6827,11 +6965,12 @@ components:
       required: [id, type, time, subscription, stream]
       properties:
         id: { type: string }
-        type: { anyOf: [{ enum: [webhook.disabled, webhook.dead_lettered, webhook.dropped, webhook.events_omitted] }, { type: string }] }
+        type: { anyOf: [{ enum: [webhook.down, webhook.recovered, webhook.disabled, webhook.dead_lettered, webhook.dropped, webhook.events_omitted] }, { type: string }] }
         time: { type: string, format: date-time }
         subscription: { type: string }
         stream: { description: The subscription's stream., type: string }
-        reason: { description: Why the webhook was disabled or the record failed., type: string }
+        down_since: { description: The time of the matching `webhook.down` event., type: string, format: date-time }
+        reason: { description: Why the endpoint or the record failed., type: string }
         shard: { type: integer }
         offset: { type: string }
         deliveries: { type: integer }

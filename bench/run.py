@@ -3,7 +3,7 @@
 
     bench/run.sh append|http2|batch|latency|streams|fanout|idle|catchup|restart|all
     bench/run.sh realistic-append|keyed-batch|pages|compression
-    bench/run.sh pull|consume-sse|webhooks|ingest|subscriptions|inflight
+    bench/run.sh pull|consume-sse|webhooks|webhook-scaling|ingest|subscriptions|inflight
     bench/run.sh short-streams|protocol-append|cluster-short-streams
     bench/run.sh connectors|database-connectors|membership|sql|nexmark|views
     bench/run.sh cluster|cluster-reads|cluster-faults|cluster-shards
@@ -60,11 +60,13 @@ from harness import (
     short_streams,
     sql,
     views,
+    webhook_scaling,
     workloads,
 )
 
 ALL = (workloads.ALL | realistic.ALL | compression.ALL | inboxes.ALL | connectors.ALL | cluster.ALL | outages.ALL
-       | databases.ALL | sql.ALL | nexmark.ALL | views.ALL | short_streams.ALL | {"membership": membership.measure})
+       | databases.ALL | sql.ALL | nexmark.ALL | views.ALL | short_streams.ALL | webhook_scaling.ALL
+       | {"membership": membership.measure})
 
 
 def main() -> int:

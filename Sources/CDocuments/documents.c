@@ -106,6 +106,9 @@ static const millrace_console_file files[] = {
   {"pages/connectors.js", (const unsigned char[]){
 #embed "../Console/pages/connectors.js" suffix(,)
   0}},
+  {"pages/endpoint.js", (const unsigned char[]){
+#embed "../Console/pages/endpoint.js" suffix(,)
+  0}},
   {"pages/inboxes.js", (const unsigned char[]){
 #embed "../Console/pages/inboxes.js" suffix(,)
   0}},

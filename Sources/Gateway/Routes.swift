@@ -175,33 +175,37 @@ enum Routes {
     Route(
       "GET", "/v1/subscriptions/{subscription}", "getSubscription",
       async: SubscriptionStateHandlers.get, .refreshesCatalog, on: .subscription,
-      needs: .anyOfSubscriptions),
+      needs: .inspectOrOperate),
     Route(
       "PATCH", "/v1/subscriptions/{subscription}", "changeSubscription",
       async: SubscriptionHandlers.change, .usesStreams, on: .subscription,
-      needs: .manageSubscriptions),
+      needs: .manageOrOperate),
     Route(
       "DELETE", "/v1/subscriptions/{subscription}", "deleteSubscription",
       async: SubscriptionHandlers.delete, on: .subscription, needs: .manageSubscriptions),
     Route(
       "POST", "/v1/subscriptions/{subscription}/secrets:rotate", "rotateSecret",
-      async: SecretHandlers.rotate, on: .subscription, needs: .manageSubscriptions),
+      async: SecretHandlers.rotate, on: .subscription, needs: .manageOrOperate),
   ]
 
   static let webhooks: [Route] = [
     Route(
+      "POST", "/v1/subscriptions/{subscription}/links", "createEndpointLink",
+      EndpointLinkHandler.issue, [.usesStreams, .refreshesCatalog, .servesOnAnyNode],
+      on: .subscription, needs: .manageOrOperate),
+    Route(
       "POST", "/v1/subscriptions/{subscription}:test", "testWebhook", async: WebhookHandlers.test,
-      on: .subscription, needs: .manageSubscriptions),
+      on: .subscription, needs: .manageOrOperate),
     Route(
       "GET", "/v1/subscriptions/{subscription}/attempts", "listAttempts",
-      async: WebhookHandlers.attempts, on: .subscription, needs: .manageSubscriptions),
+      async: WebhookHandlers.attempts, on: .subscription, needs: .manageOrOperate),
     Route(
       "GET", "/v1/subscriptions/{subscription}/attempts/{attempt}/request", "getAttemptRequest",
       async: WebhookHandlers.attemptRequest, .usesStreams, on: .subscription,
-      needs: .manageSubscriptions),
+      needs: .manageOrOperate),
     Route(
       "POST", "/v1/subscriptions/{subscription}/attempts/{attempt}:resend", "resendAttempt",
-      async: WebhookHandlers.resend, .usesStreams, on: .subscription, needs: .manageSubscriptions),
+      async: WebhookHandlers.resend, .usesStreams, on: .subscription, needs: .manageOrOperate),
   ]
 
   /// The rights on an inbox are those on its stream, which the handlers check.
@@ -255,18 +259,24 @@ enum Routes {
       "GET", "/v1/subscriptions/{subscription}/in_flight", "listInFlight",
       async: DeliveryListHandlers.inFlight, on: .subscription, needs: .anyOfSubscriptions),
     Route(
+      "GET", "/v1/subscriptions/{subscription}/retries", "listRetries", async: RetryHandlers.list,
+      on: .subscription, needs: .inspectOrOperate),
+    Route(
+      "POST", "/v1/subscriptions/{subscription}:retry", "retryNow", async: RetryHandlers.retry,
+      on: .subscription, needs: .manageOrOperate),
+    Route(
       "GET", "/v1/subscriptions/{subscription}/dead_letters", "listDeadLetters",
-      async: DeliveryListHandlers.deadLetters, on: .subscription, needs: .anyOfSubscriptions),
+      async: DeliveryListHandlers.deadLetters, on: .subscription, needs: .inspectOrOperate),
     Route(
       "POST", "/v1/subscriptions/{subscription}/dead_letters:replay", "replayDeadLetters",
       async: SeekHandlers.replayDeadLetters, .usesStreams, on: .subscription,
-      needs: .manageSubscriptions),
+      needs: .manageOrOperate),
     Route(
       "POST", "/v1/subscriptions/{subscription}:pause", "pause",
       async: SubscriptionStateHandlers.pause, on: .subscription, needs: .manageSubscriptions),
     Route(
       "POST", "/v1/subscriptions/{subscription}:resume", "resume",
-      async: SubscriptionStateHandlers.resume, on: .subscription, needs: .manageSubscriptions),
+      async: SubscriptionStateHandlers.resume, on: .subscription, needs: .manageOrOperate),
     Route(
       "POST", "/v1/subscriptions/{subscription}:seek", "seek", async: SeekHandlers.seek,
       [.usesStreams, .hasDryRun], on: .subscription, needs: .manageSubscriptions),

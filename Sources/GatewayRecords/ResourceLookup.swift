@@ -11,7 +11,11 @@ extension Request {
     }
     // Every use of a subscription to a system stream requires a scope that names that stream.
     let stream = subscription.spec.stream
-    if ResourceName.isSystemStream(stream) || route?.traits.contains(.usesStreams) == true {
+    let isCustomer = isCustomer(of: subscription)
+    guard !isCustomer || subscription.spec.webhook != nil else {
+      throw Problem(.forbidden, "The scope webhooks:operate applies only to webhooks.")
+    }
+    if ResourceName.isSystemStream(stream) || usesStreams && !isCustomer {
       try require(.readStreams, on: stream)
     }
     return subscription
@@ -23,7 +27,7 @@ extension Request {
     guard let connector = engine.connector(named: name) else {
       throw Problem(missing: .connector, name)
     }
-    if route?.traits.contains(.usesStreams) == true { try requireStreams(of: connector) }
+    if usesStreams { try requireStreams(of: connector) }
     return connector
   }
 

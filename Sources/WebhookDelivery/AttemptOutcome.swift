@@ -70,7 +70,8 @@ struct AttemptResult: Sendable {
       let mayWait = response.status == 429 || response.status == 503
       result = WebhookRetryController.Result(
         outcome: outcome, latency: response.latency,
-        retryAfter: mayWait ? response.retryAfter.flatMap { RetryAfter.parse($0, now: now) } : nil,
+        retryAfter: response.rateLimitPause.map { min($0, RetryAfter.max) }
+          ?? (mayWait ? response.retryAfter.flatMap { RetryAfter.parse($0, now: now) } : nil),
         isOwnError: AttemptOutcome.isOwnError(status: response.status),
         isRateLimit: response.status == 429)
       error = outcome == .delivered ? nil : Self.errorText(for: response)

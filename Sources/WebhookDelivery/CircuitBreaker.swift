@@ -60,6 +60,8 @@ package struct Circuit: Sendable {
     }
   }
 
+  mutating func allowProbe(at now: Duration) { openUntil = openUntil.map { min($0, now) } }
+
   /// Records the start of a request, and returns whether it is a probe.
   mutating func begin() -> Bool {
     guard openUntil != nil else { return false }

@@ -13,6 +13,7 @@ struct EndpointState: Sendable {
   var failingSince: Timestamp?
   var lastFailure: WebhookAttempt?
   var reported: WebhookEventReporter.Progress
+  var outages = WebhookEventReporter.Outages()
 
   var encoded: String {
     func time(_ time: Timestamp?) -> JSONValue { time.map { .integer($0.milliseconds) } ?? .null }
@@ -22,6 +23,10 @@ struct EndpointState: Sendable {
       "failing_since": time(failingSince), "reported_dead_letters": .int(reported.deadLetters),
       "reported_disabled_at": time(reported.disabledAt),
     ]
+    if let since = outages.downSince { document["down_since"] = time(since) }
+    if !outages.unreported.isEmpty {
+      document["unreported_events"] = .array(outages.unreported.map(JSONValue.object))
+    }
     if let failure = lastFailure {
       document["last_error"] = [
         "at": time(failure.startedAt), "error": .string(failure.error ?? ""),
@@ -49,6 +54,8 @@ extension EndpointState {
     reported = WebhookEventReporter.Progress(
       deadLetters: Int(document["reported_dead_letters"]?.asInteger ?? 0),
       disabledAt: time(document["reported_disabled_at"]))
+    outages.downSince = time(document["down_since"])
+    outages.unreported = document["unreported_events"]?.asArray?.compactMap(\.asObject) ?? []
     if let error = document["last_error"], let at = time(error["at"]) {
       lastFailure = WebhookAttempt(
         cause: .delivery, webhookID: "", records: [], delivery: 0, startedAt: at, latency: .zero,

@@ -1,4 +1,4 @@
-// Appends an event to the stream `_webhook_events` when a webhook is disabled or gives up on a record.
+// Appends an event to `_webhook_events` when a webhook goes down, recovers, is disabled or gives up a record.
 import Engine
 import Logging
 import NIOCore
@@ -14,12 +14,21 @@ package final class WebhookEventReporter {
     var disabledAt: Timestamp?
   }
 
+  /// The reported state of the endpoint, and the events about it that are not in the stream yet.
+  struct Outages: Sendable {
+    var downSince: Timestamp?
+    var unreported: [JSONObject] = []
+  }
+
+  /// While this many events wait, further outages are not reported.
+  private static let unreportedMax = 8
   /// A record header of each event. A dead letter keeps the headers of its record, so this one also marks the copies.
   private static let typeHeader = "millrace-event"
   private static let batchMax = 200
   private static let backoff = Backoff(from: .seconds(1), upTo: .seconds(30))
 
   private(set) var progress: Progress
+  var outages = Outages()
   private let services: WebhookServices
   private let subscription: Subscription
   private let progressed: () -> Void
@@ -59,10 +68,31 @@ package final class WebhookEventReporter {
     reportNext()
   }
 
+  func endpointFailed(_ reason: String, at time: Timestamp) {
+    guard outages.downSince == nil, outages.unreported.count < Self.unreportedMax,
+      subscription.spec.stream != ResourceName.webhookEventsStream
+    else { return }
+    outages.downSince = time
+    outages.unreported.append(
+      event("down", number: time.milliseconds, at: time, ["reason": .string(reason)]))
+    reportNext()
+  }
+
+  func endpointRecovered(at time: Timestamp) {
+    guard let since = outages.downSince.take() else { return }
+    outages.unreported.append(
+      event("recovered", number: since.milliseconds, at: time, ["down_since": .time(since)]))
+    reportNext()
+  }
+
   func end() { isEnded = true }
 
   private func reportNext() {
     guard !isBusy, !isEnded else { return }
+    if !outages.unreported.isEmpty {
+      isBusy = true
+      return append(outages.unreported, then: progress)
+    }
     if let (reason, at) = disabled, at != progress.disabledAt {
       isBusy = true
       let fields: JSONObject = ["reason": .string(reason)]
@@ -160,6 +190,7 @@ package final class WebhookEventReporter {
           switch $0 {
           case .success:
             reporter.value.services.totals.countEvents(events.count)
+            reporter.value.outages.unreported.removeAll(where: events.contains)
             reporter.value.finish(next)
           case .failure(let error): reporter.value.retry(after: "\(error)")
           }

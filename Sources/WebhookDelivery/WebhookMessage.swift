@@ -28,13 +28,17 @@ package struct WebhookMessageWriter: Sendable {
   /// Included in every message ID.
   private let incarnation: UInt64
   private let shards: [ShardID]
+  private let restores: RestoreHistory
+  private let forwardedHeaders: [String]
   /// The configured custom headers, sorted by name.
   private let headers: [(name: String, value: String)]
 
   init(
     _ webhook: WebhookSpec, subscription: String, incarnation: UInt64, stream: String,
-    streamIncarnation: UInt64, shards: [ShardID]
+    streamIncarnation: UInt64, shards: [ShardID], restores: RestoreHistory = RestoreHistory()
   ) {
+    self.restores = restores
+    forwardedHeaders = webhook.forwardedHeaders
     format = webhook.format
     source = EventSource(stream: stream, incarnation: streamIncarnation)
     self.subscription = subscription
@@ -147,6 +151,11 @@ package struct WebhookMessageWriter: Sendable {
     text.writeInteger(incarnation)
     for (shard, offsets) in offsets {
       text.writeInteger(shards[shard].rawValue)
+      if !restores.isEmpty, let newest = offsets.max(),
+        let restore = restores.restoreID(before: newest, inShard: shard)
+      {
+        text.writeInteger(restore)
+      }
       text.writeInteger(UInt32(offsets.count))
       for offset in records.count == 1 ? offsets : offsets.sorted() {
         text.writeInteger(offset.rawValue)
@@ -157,6 +166,11 @@ package struct WebhookMessageWriter: Sendable {
 
   // MARK: Bodies
 
+  private func source(of record: RecordView, _ shard: Int) -> EventSource {
+    restores.restoreID(before: record.offset, inShard: shard)
+      .map { EventSource(stream: stream, incarnation: $0) } ?? source
+  }
+
   private func writeBatch(_ pieces: [Delivery.Piece], into message: inout WebhookMessage) {
     message.headers.add("content-type", DeliveryText.structuredBatch)
     message.body.writeStaticString("[")
@@ -165,7 +179,9 @@ package struct WebhookMessageWriter: Sendable {
       piece.forEachRecord { record, _ in
         if !isFirst { message.body.writeStaticString(",") }
         isFirst = false
-        EventText.write(record, shard: piece.shardIndex, of: source, into: &message.body)
+        EventText.write(
+          record, shard: piece.shardIndex, of: source(of: record, piece.shardIndex),
+          into: &message.body)
         message.appendedAt = max(message.appendedAt, record.timestamp)
         return true
       }
@@ -178,8 +194,17 @@ package struct WebhookMessageWriter: Sendable {
     var headers = OutboundHeaders()
     swap(&headers, &message.headers)
     DeliveryText.write(
-      record, shard: shard, of: source, isStructured: format != .record, into: &message.body
+      record, shard: shard, of: source(of: record, shard), isStructured: format != .record,
+      into: &message.body
     ) { headers.add($0, $1) }
+    if !forwardedHeaders.isEmpty {
+      record.forEachHeader { name, value in
+        let name = String(decoding: name, as: UTF8.self).lowercased()
+        if forwardedHeaders.contains(name) {
+          headers.add(name, String(decoding: value, as: UTF8.self))
+        }
+      }
+    }
     swap(&headers, &message.headers)
   }
 }

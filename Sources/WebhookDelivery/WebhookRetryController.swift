@@ -96,6 +96,18 @@ struct WebhookRetryController: Sendable {
     circuit = Circuit(probesInFlight: old.circuit.probesInFlight)
   }
 
+  /// Lets the next request start now. An open circuit stays open until that request succeeds.
+  mutating func endPause(now: Duration) {
+    heldUntil = heldUntil.map { min($0, now) }
+    circuit.allowProbe(at: now)
+  }
+
+  /// Whether the endpoint is reported as down. A webhook with few keys or records never opens its circuit.
+  func isDown(now: Duration) -> Bool {
+    circuit.openUntil != nil
+      || circuit.consecutiveFailures >= 3 && failingSince.map { now - $0 >= .seconds(60) } == true
+  }
+
   /// Returns the endpoint's health state in its stored form.
   func health(now: Duration) -> JSONValue {
     let time = RelativeTime(origin: now)

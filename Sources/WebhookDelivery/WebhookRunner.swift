@@ -30,6 +30,7 @@ package final class WebhookRunner {
   private var attachFailures = 0
   /// The number of deliveries that the owner may still send.
   private var granted = 0
+  private var earlyRetries = EarlyRetries()
   private var prefersNewRecords = false
   private var timer: (due: Duration, job: ScheduledJob)?
   private var isStopping = false
@@ -105,7 +106,30 @@ package final class WebhookRunner {
     if isReset || oldState != subscription.spec.state { saveState() }
     events?.observe(subscription.spec.state)
     if old?.units != setup.units { leave() }
+    if let old = old?.webhook, isActive,
+      isReset || old.headers != webhook.headers || old.secrets != webhook.secrets
+        || old.isPublicOnly != webhook.isPublicOnly
+    {
+      retryNow()
+    }
     pump()
+  }
+
+  /// Delivers one or all of the records that wait for a retry as soon as possible. Replies with their number.
+  package func retryNow(
+    only position: RecordPosition? = nil,
+    reply: @escaping @Sendable (Result<Int, SubscriptionError>) -> Void = { _ in }
+  ) {
+    let runner = Confined(self, to: executor)
+    services.engine.retryNow(subscription, only: position, on: executor) { result in
+      let (runner, now) = (runner.value, runner.value.services.clock.monotonic)
+      if case .success(let retries) = result, position == nil || !retries.isEmpty {
+        runner.earlyRetries.add(retries, now: now)
+        runner.core.endPause(now: now)
+        runner.pump()
+      }
+      reply(result.map(\.count))
+    }
   }
 
   /// Stops delivering, because the subscription is no longer a webhook or its stream was deleted.
@@ -169,9 +193,13 @@ package final class WebhookRunner {
     case .failure(let error): joinLater(error)
     case .success(let journal):
       let stored = journal.endpoint.flatMap(EndpointState.init(decoding:))
+      // The webhook may have been repaired just before a crash or a move.
+      let isRepaired =
+        stored.map { $0.health.isNull || $0.urlHash != KeyHash.xxh64(setup.webhook.url) } ?? false
       if let stored, events == nil || stored.nextSerial > log.nextSerial {
         restore(stored, setup.webhook)
         startEvents(from: stored.reported)
+        events?.outages = stored.outages
       } else if events == nil {
         startEvents(from: .init(deadLetters: journal.deadLetterCount))
         // A filter can produce dead letters before any attempt has stored the state.
@@ -180,7 +208,9 @@ package final class WebhookRunner {
       events?.observe(deadLetterCount: journal.deadLetterCount)
       events?.observe(subscription.spec.state)
       if expiryTimer == nil { scheduleExpiry() }
-      if isActive { join(setup) } else { pump() }
+      guard isActive else { return pump() }
+      join(setup)
+      if isRepaired { retryNow() }
     }
   }
 
@@ -226,7 +256,8 @@ package final class WebhookRunner {
       savedAt: services.clock.now, nextSerial: log.nextSerial,
       health: isActive ? core.health(now: services.clock.monotonic) : .null,
       urlHash: KeyHash.xxh64(setup.webhook.url), lastSuccessAt: lastSuccessAt,
-      failingSince: failingSince, lastFailure: lastFailure, reported: events.progress
+      failingSince: failingSince, lastFailure: lastFailure, reported: events.progress,
+      outages: events.outages
     ).encoded
   }
 
@@ -383,11 +414,12 @@ package final class WebhookRunner {
     let wall = services.clock.now
     let outcome = AttemptResult(result, now: wall)
     let message = pending.message
-    let decision = core.finish(
+    var decision = core.finish(
       pending.attempt,
       WebhookRetryController.Payload(
         identity: message.identity, delivery: message.delivery, records: message.recordCount),
       outcome.result, now: now, random: &random)
+    decision.verdict = earlyRetries.adjust(decision.verdict, of: message.records, now: now)
     let wasFailing = failingSince != nil
     var attempt = outcome.attempt(.delivery, message, startedAt: pending.startedAt)
     if case .retry(let after, _) = decision.verdict { attempt.nextAttemptAt = wall + after }
@@ -398,6 +430,11 @@ package final class WebhookRunner {
     }
     metrics.count(outcome.httpClass)
     record(attempt)
+    if attempt.status == .succeeded {
+      events?.endpointRecovered(at: wall)
+    } else if core.isDown(now: now) {
+      events?.endpointFailed(outcome.error ?? "", at: wall)
+    }
     // Successes of a healthy endpoint change little, so they are stored with the next batch of attempts.
     if wasFailing || attempt.status == .failed || decision.circuitChanged { saveState() }
     settle(pending.lease, outcome.explained(decision.verdict))
@@ -456,7 +493,9 @@ package final class WebhookRunner {
       let runner = runner.value
       let outcome = AttemptResult(result, now: runner.services.clock.now)
       runner.metrics.count(outcome.httpClass)
-      confinedReply.value(runner.record(outcome.attempt(cause, message, startedAt: startedAt)))
+      let attempt = runner.record(outcome.attempt(cause, message, startedAt: startedAt))
+      if cause == .resend, attempt.status == .succeeded, runner.isActive { runner.retryNow() }
+      confinedReply.value(attempt)
     }
   }
 

@@ -23,7 +23,8 @@ struct WebhookSetup: Sendable {
     self.webhook = webhook
     messages = WebhookMessageWriter(
       webhook, subscription: subscription.name, incarnation: subscription.incarnation,
-      stream: stream.name, streamIncarnation: stream.incarnation, shards: stream.shards.map(\.id))
+      stream: stream.name, streamIncarnation: stream.incarnation, shards: stream.shards.map(\.id),
+      restores: stream.restores)
     units =
       webhook.format == .batch
       ? ConsumerOptions.Units(recordsMax: webhook.batchRecordsMax, linger: webhook.batchLinger)
@@ -44,8 +45,10 @@ struct WebhookSetup: Sendable {
     headers.add("webhook-timestamp", String(seconds))
     headers.add(
       "webhook-signature", signer.signature(id: message.id, seconds: seconds, body: message.body))
-    return OutboundRequest(
+    var request = OutboundRequest(
       to: target, headers: headers, body: message.body, timeout: webhook.timeout)
+    request.isPublicOnly = webhook.isPublicOnly
+    return request
   }
 }
 

@@ -1,6 +1,7 @@
 // The entry point of the `millrace` executable, and its list of commands.
 import ArgumentParser
 import CLI
+import Gateway
 import Glibc
 import IO
 import SQL
@@ -24,6 +25,7 @@ enum Program {
       SQLWorker.run()
     }
     reserveStandardOutput()
+    TrustStore.locateSystemBundle()
     do {
       var command = try Millrace.parseAsRoot()
       if !(command is any AsyncParsableCommand) {

@@ -74,6 +74,8 @@ RIGHTS = {
     "anyOfSubscriptions": ["subscriptions:consume", "subscriptions:manage"], "connectors": ["connectors:admin"],
     "cluster": ["cluster:admin"], "metrics": ["metrics:read"], "admin": ["admin"], "any": [None],
     "deleteInboxes": ["streams:append", "streams:manage"],
+    "manageOrOperate": ["subscriptions:manage", "webhooks:operate"],
+    "inspectOrOperate": ["subscriptions:consume", "subscriptions:manage", "webhooks:operate"],
     "manageQueries": ["queries:manage"], "anyOfViews": ["queries:manage", "streams:read"],
     "runSQL": ["sql:run"], "monitoring": ["metrics:read", "cluster:admin"]}
 """How scopes call what routes need."""

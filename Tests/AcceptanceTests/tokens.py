@@ -57,7 +57,8 @@ def foreign(folder):
 def closed():
     """Every operation that takes a token, as (METHOD, path that there is, scopes of which one is needed)."""
     for (method, path), operation, _ in operations():
-        needed = [scope for one in operation["security"] for scope in one["token"]]
+        # Errors do not suggest the scope for customers, which test_webhook_customers.py checks.
+        needed = [scope for one in operation["security"] for scope in one["token"] if scope != "webhooks:operate"]
         # A response to HEAD has no problem document. test_durable_streams.py checks its scopes.
         if operation["security"] and method != "HEAD":
             yield method, path.format(**PLACES), needed

@@ -21,6 +21,7 @@ struct SubscriptionsCommand: ParsableCommand {
       SubscriptionsSeek.self, SubscriptionsReplay.self, SubscriptionsDeadLetters.self,
       SubscriptionsConsumers.self, SubscriptionsInFlight.self, SubscriptionsAttempts.self,
       SubscriptionsResend.self, SubscriptionsTest.self, SubscriptionsRotateSecret.self,
+      SubscriptionsRetries.self, SubscriptionsRetry.self, SubscriptionsLink.self,
     ], defaultSubcommand: SubscriptionsList.self)
 }
 
@@ -127,6 +128,10 @@ struct SubscriptionFlags: ParsableArguments {
     help: ArgumentHelp(
       "Webhooks: an additional request header. Can be repeated.", valueName: "NAME=VALUE"))
   var header: [NameValue] = []
+  @Option(
+    help: ArgumentHelp(
+      "Webhooks: send this record header under its own name. Can be repeated.", valueName: "NAME"))
+  var forwardHeader: [String] = []
   @OptionGroup var credentials: WebhookCredentialFlags
   @OptionGroup var filter: FilterFlags
   @OptionGroup var extra: SettingOptions
@@ -150,6 +155,9 @@ struct SubscriptionFlags: ParsableArguments {
     if let format { delivery["format"] = .string(format) }
     if let concurrency { delivery["concurrency"] = .integer(Int64(concurrency)) }
     if !header.isEmpty { delivery["headers"] = NameValue.object(header, isChange: isChange) }
+    if !forwardHeader.isEmpty {
+      delivery["forward_headers"] = .array(forwardHeader.map(JSONValue.string))
+    }
     try credentials.add(to: &delivery)
     if !delivery.isEmpty { fields["delivery"] = .object(delivery) }
     return try extra.merged(fields)
@@ -375,107 +383,5 @@ struct SubscriptionsInFlight: ClientCommand {
         Column(">SHARD", "shard"), Column(">OFFSET", "offset"), Column(">DELIVERY", "delivery"),
         Column("CONSUMER", "consumer"), Column("DEADLINE", "deadline"),
       ], none: "No records are in flight.")
-  }
-}
-
-struct SubscriptionsAttempts: ClientCommand {
-  static let configuration = CommandConfiguration(
-    commandName: "attempts", abstract: "List a webhook's delivery attempts, newest first.",
-    discussion: """
-        millrace subscriptions attempts mailer --status failed --since 2h
-        millrace subscriptions attempts mailer --shard 0 --offset 1044
-
-      The server keeps attempts for 7 days, up to 16 MiB for each webhook.
-
-      \(ExitCodes.help)
-      """)
-
-  @Argument(help: "Subscription name.") var name: String
-  @Option(
-    help: ArgumentHelp(
-      "List only attempts with this status: succeeded or failed.", valueName: "STATUS"))
-  var status: String?
-  @Option(
-    help: ArgumentHelp(
-      "List only attempts from this time on: a timestamp, or a relative time such as 2h.",
-      valueName: "TIME"))
-  var since: String?
-  @Option(help: ArgumentHelp("List only attempts before this time.", valueName: "TIME"))
-  var until: String?
-  @Option(help: ArgumentHelp("List only attempts with a record of this shard.", valueName: "N"))
-  var shard: String?
-  @Option(help: ArgumentHelp("List only attempts with a record at this offset.", valueName: "N"))
-  var offset: String?
-  @Option(help: ArgumentHelp("List only attempts with this webhook-id header.", valueName: "ID"))
-  var webhookId: String?
-  @OptionGroup var response: ResponseOptions
-
-  func execute() throws(CommandError) {
-    var query = [
-      ("status", status), ("shard", shard), ("offset", offset), ("webhook_id", webhookId),
-    ]
-    if let since { query.append(("since", try PositionArgument.time(since, "--since"))) }
-    if let until { query.append(("until", try PositionArgument.time(until, "--until"))) }
-    try response.list(
-      ClientRequest.path("subscriptions", name, "attempts"), query: query,
-      [
-        Column("ID", "id"), Column("TIME", "started_at"), Column("STATUS", "status"),
-        Column(">HTTP", "http_status"), Column(">LATENCY", "latency"),
-        Column(">DELIVERY", "delivery"), Column("ERROR", "error"),
-      ], none: "There are no matching delivery attempts.")
-  }
-}
-
-struct SubscriptionsTest: ClientCommand {
-  static let configuration = CommandConfiguration(
-    commandName: "test", abstract: "Send a test event to a webhook endpoint and show the response.",
-    discussion: "The command exits with 1 if the endpoint fails.\n\n\(ExitCodes.help)")
-
-  @Argument(help: "Subscription name.") var name: String
-  @OptionGroup var response: ResponseOptions
-
-  func execute() throws(CommandError) {
-    try response.showAttempt(ClientRequest.path("subscriptions", name + ":test"))
-  }
-}
-
-struct SubscriptionsResend: ClientCommand {
-  static let configuration = CommandConfiguration(
-    commandName: "resend",
-    abstract: "Repeat a webhook delivery attempt and show the response.",
-    discussion: "The command exits with 1 if the endpoint fails.\n\n\(ExitCodes.help)")
-
-  @Argument(help: "Subscription name.") var name: String
-  @Argument(help: "Attempt ID, as listed by `millrace subscriptions attempts`.") var attempt: String
-  @OptionGroup var response: ResponseOptions
-
-  func execute() throws(CommandError) {
-    try response.showAttempt(
-      ClientRequest.path("subscriptions", name, "attempts", "\(attempt):resend"))
-  }
-}
-
-struct SubscriptionsRotateSecret: ClientCommand {
-  static let configuration = CommandConfiguration(
-    commandName: "rotate-secret",
-    abstract: "Rotate a webhook's signing secret and print the new secret.",
-    discussion: ExitCodes.help)
-
-  @Argument(help: "Subscription name.") var name: String
-  @Option(
-    help: ArgumentHelp(
-      """
-      Sign requests with both the old and the new secret for this long, such as 24h. By \
-      default, the old secret is used until the next rotation.
-      """,
-      valueName: "DURATION"))
-  var expireAfter: String?
-  @OptionGroup var response: ResponseOptions
-
-  func execute() throws(CommandError) {
-    let body: JSONValue = expireAfter.map { ["expire_after": DurationArgument.json($0)] } ?? [:]
-    try response.show(
-      ClientRequest("POST", ClientRequest.path("subscriptions", name, "secrets:rotate"), json: body)
-    )
   }
 }

@@ -5,7 +5,7 @@ import { ApiError } from "./api.js";
 import { connection, imported, sleep } from "./connection.js";
 import { h, replace } from "./dom.js";
 import { currentRoute, router, startRouter } from "./router.js";
-import { refreshCaller, session } from "./session.js";
+import { link, refreshCaller, session } from "./session.js";
 import { PAGES, canOpen, main, mountShell, updateNavigation } from "./shell.js";
 
 const LOADING_DELAY_MS = 250;
@@ -17,7 +17,9 @@ let renderedPath = "";
 
 /** @param {import("./router.js").Route} route @returns {Promise<import("./dom.js").Child>} */
 async function content(route) {
+  if (phase === "signedOut" && link) return pageHeader({ title: "This link has expired", description: "Request a new one." });
   if (phase === "signedOut") return (await imported(import("./sign-in.js"))).signInPage();
+  if (route.page === "endpoint") return (await imported(import("../pages/endpoint.js"))).default(route);
   const page = PAGES.find(({ id }) => id === route.page);
   if (!page)
     return [

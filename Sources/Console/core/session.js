@@ -23,6 +23,18 @@ export let isSessionTemporary = false;
 /** Emits `change` after the caller or its scopes have changed, and `signin` after a successful sign-in. */
 export const session = new EventTarget();
 
+/** The credential of a customer's link. It moves from the URL to the storage of this tab, so that a reload works. */
+export const link = location.pathname.startsWith("/console/endpoint/") && takeLink();
+
+function takeLink() {
+  if (location.hash.startsWith("#mrlink_")) sessionStorage.setItem(location.pathname, location.hash.slice(1));
+  history.replaceState(null, "", location.pathname + location.search);
+  addEventListener("hashchange", () => location.reload());
+  const token = sessionStorage.getItem(location.pathname);
+  setBearerToken(token ?? "");
+  return token;
+}
+
 let clockOffsetMs = 0;
 
 /**

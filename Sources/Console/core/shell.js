@@ -4,7 +4,7 @@ import { icon } from "../ui/icon.js";
 import { connection } from "./connection.js";
 import { h, replace, update } from "./dom.js";
 import { href } from "./router.js";
-import { caller, can, isSessionTemporary, signOut } from "./session.js";
+import { caller, can, isSessionTemporary, link, signOut } from "./session.js";
 import { applyTheme, toggleTheme } from "./theme.js";
 
 /**
@@ -69,7 +69,7 @@ export function mountShell() {
       { class: "sidebar" },
       h(
         "a",
-        { class: "brand", href: href("overview") },
+        { class: "brand", href: link ? location.pathname : href("overview") },
         h("img", { src: "/console/assets/style/icon.svg", alt: "", width: 24, height: 24 }),
         "Millrace",
       ),
@@ -95,6 +95,7 @@ export function mountShell() {
 
 /** @param {string | null} current The open page, or null while no caller is signed in. */
 export function updateNavigation(current) {
+  if (link) current = null;
   setMenuOpen(false);
   const leave = () => signOut().catch(error => toast(`Could not sign out. ${error.message}`, "bad"));
   update(

@@ -3,21 +3,22 @@ import { call } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { ago, count, duration, plural } from "../core/format.js";
 import { href } from "../core/router.js";
+import { caller } from "../core/session.js";
 import { button, notice, stats, tabs, toast } from "../ui/basics.js";
 import { curlButton } from "../ui/copy.js";
 import { resourcePage, retained } from "../ui/resource.js";
 import { deleteSubscription, pauseSubscription } from "./actions.js";
 import { editSubscription } from "./form.js";
-import { consumersPanel, deadLettersPanel, inFlightPanel } from "./messages.js";
+import { consumersPanel, deadLettersPanel, inFlightPanel, retriesPanel } from "./messages.js";
 import { canManage, canRedeliver, healthBadge, isFailing, pathOf, streamLink, sum } from "./model.js";
 import { seekSubscription } from "./seek.js";
 import { summaryPanel } from "./summary.js";
-import { attemptsPanel } from "./webhook.js";
+import { attemptsPanel, showLink } from "./webhook.js";
 
 /** @typedef {import("./model.js").Subscription} Subscription */
 
 /** @param {Subscription} subscription */
-function warnings(subscription) {
+export function warnings(subscription) {
   const { name, state, disabled, status, webhook } = subscription;
   const isDown = webhook?.circuit !== "closed";
   return [
@@ -113,6 +114,7 @@ function actions(subscription, etag, refresh) {
         ? button("Pause", () => pauseSubscription(subscription, refresh), { icon: "pause" })
         : button("Resume", resume, { icon: "play", kind: "primary" })),
     canRedeliver(subscription) && [
+      subscription.webhook && caller.authentication && button("Customer link", () => showLink(subscription)),
       button("Seek", () => seekSubscription(subscription, refresh)),
       button("Edit", () => editSubscription(subscription, etag, refresh)),
     ],
@@ -128,6 +130,7 @@ function panelsOf(subscription) {
     ...(isWebhook && canManage(subscription) ? [{ id: "attempts", title: "Attempts", panel: attemptsPanel }] : []),
     ...(isWebhook ? [] : [{ id: "consumers", title: "Consumers", panel: consumersPanel }]),
     { id: "in_flight", title: "In flight", panel: inFlightPanel },
+    { id: "retries", title: "Retries", panel: retriesPanel },
     { id: "dead_letters", title: "Dead letters", panel: deadLettersPanel },
   ];
 }

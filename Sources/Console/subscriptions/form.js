@@ -41,6 +41,8 @@ const DEFAULTS = {
   backoff: "1s, 5s, 30s",
   url: "",
   format: "record",
+  forward_headers: "",
+  public_only: "false",
   timeout: "15s",
   concurrency: "8",
   rate_limit: "",
@@ -82,7 +84,7 @@ function valuesFor(subscription) {
 function settingsFrom(values, readHeaders) {
   const text = (/** @type {string} */ key) => values[key].trim() || DEFAULTS[key];
   const integer = (/** @type {string} */ key) => integerFrom(values, key) ?? Number(DEFAULTS[key]);
-  const delays = (/** @type {string} */ key) => values[key].split(/[\s,]+/).filter(Boolean);
+  const list = (/** @type {string} */ key) => values[key].split(/[\s,]+/).filter(Boolean);
   const common = {
     ...filterFrom(values),
     delay: text("delay") || null,
@@ -94,7 +96,7 @@ function settingsFrom(values, readHeaders) {
       ...common,
       ack_deadline: text("ack_deadline"),
       max_deliveries: integer("max_deliveries"),
-      backoff: delays("backoff"),
+      backoff: list("backoff"),
       delivery: { type: "pull" },
     };
   }
@@ -104,10 +106,12 @@ function settingsFrom(values, readHeaders) {
       type: "webhook",
       url: text("url"),
       format: values.format,
+      forward_headers: values.format === "record" ? list("forward_headers") : [],
+      public_only: values.public_only === "true",
       timeout: text("timeout"),
       concurrency: integer("concurrency"),
       rate_limit: integerFrom(values, "rate_limit"),
-      retry: delays("retry"),
+      retry: list("retry"),
       disable_after: values.disable_after.trim() || null,
       headers: readHeaders(),
       ...credentialsFrom(values),
@@ -142,6 +146,13 @@ function settingsFields(values, headers) {
           ["record", "The record's value"],
           ["cloudevents", "One CloudEvent"],
           ["batch", "A batch of CloudEvents"],
+        ],
+      }),
+      conditional("format=record", delivery("forward_headers", "Record headers to forward", { placeholder: "None" })),
+      delivery("public_only", "Allowed addresses", {
+        options: [
+          ["false", "All that the server allows"],
+          ["true", "Only public addresses"],
         ],
       }),
       conditional(

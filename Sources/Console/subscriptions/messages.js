@@ -1,4 +1,4 @@
-// The tabs that list a subscription's consumers, in-flight messages and dead letters.
+// The tabs that list a subscription's consumers, in-flight messages, retries and dead letters.
 import { ApiError, call, path } from "../core/api.js";
 import { curl } from "../core/curl.js";
 import { h } from "../core/dom.js";
@@ -10,7 +10,7 @@ import { codeBlock, curlButton } from "../ui/copy.js";
 import { confirmDialog } from "../ui/dialog.js";
 import { listView, pageRequest } from "../ui/resource.js";
 import { view } from "../ui/view.js";
-import { canRedeliver, pathOf, streamLink, sum } from "./model.js";
+import { canManage, canResend, pathOf, streamLink, sum } from "./model.js";
 
 /** @typedef {import("./model.js").Subscription} Subscription */
 /** @typedef {{shard: number, offset: string}} Position */
@@ -138,6 +138,45 @@ export function inFlightPanel(subscription, signal) {
   );
 }
 
+/** @param {Subscription} subscription @param {AbortSignal} signal */
+export function retriesPanel(subscription, signal) {
+  const request = pageRequest(pathOf(subscription, "/retries"));
+  const canRetry = subscription.state === "active" && (canManage(subscription) || canResend(subscription));
+  /** @type {(body?: Position) => Promise<void>} */
+  const retry = async body => {
+    const { released } = await call({ method: "POST", path: pathOf(subscription, ":retry"), body });
+    toast(`Retrying ${plural(released, "record")}.`);
+    await list.refresh();
+  };
+  const list = listView({
+    signal,
+    label: "Retries",
+    load: attempt => call(request, attempt),
+    key: (/** @type {Position & {deliveries: number, next_attempt: string | null}} */ row) =>
+      `${row.shard}/${row.offset}`,
+    columns: [
+      { title: "Shard", cell: row => row.shard },
+      { title: "Offset", numeric: true, cell: row => row.offset },
+      { title: "Deliveries", numeric: true, secondary: true, cell: row => row.deliveries },
+      { title: "Next attempt", grow: true, cell: row => ago(row.next_attempt) },
+      canRetry && {
+        title: "Actions",
+        hideTitle: true,
+        cell: ({ shard, offset }) =>
+          button("Retry", () => retry({ shard, offset }), {
+            small: true,
+            label: `Retry offset ${offset} of shard ${shard}`,
+          }),
+      },
+    ],
+    empty: () => emptyState("No retries", "Records appear here when their delivery fails."),
+  });
+  return section(
+    { title: "Retries", actions: [curlButton(request), canRetry && button("Retry all now", () => retry())] },
+    list.node,
+  );
+}
+
 /**
  * @param {Subscription} subscription
  * @param {DeadLetter | null} only The record to replay, or null for all.
@@ -201,7 +240,7 @@ export function deadLettersPanel(subscription, signal, refreshStatus) {
           h("span", { title: row.reason }, row.reason === "max_deliveries" ? "Too many failed deliveries" : row.reason),
       },
       { title: "Deliveries", numeric: true, secondary: true, cell: row => row.deliveries },
-      canRedeliver(subscription) && {
+      canResend(subscription) && {
         title: "Actions",
         hideTitle: true,
         cell: row =>
@@ -220,7 +259,7 @@ export function deadLettersPanel(subscription, signal, refreshStatus) {
         ["Reason", row.reason],
         ["Dead-lettered", fullTime(row.at)],
       ]),
-      recordView(subscription, row, lifetime),
+      subscription.status && recordView(subscription, row, lifetime),
     ],
     empty: () =>
       emptyState("No dead letters", "Records appear here when a consumer rejects them or their last delivery fails."),
@@ -230,10 +269,11 @@ export function deadLettersPanel(subscription, signal, refreshStatus) {
       title: "Dead letters",
       description: subscription.dead_letter
         ? ["Copies are appended to ", streamLink(subscription.dead_letter.stream), "."]
-        : "There is no dead-letter stream, so these records can be replayed only while the source stream retains them.",
+        : subscription.status &&
+          "There is no dead-letter stream, so these records can be replayed only while the source stream retains them.",
       actions: [
         curlButton(request),
-        canRedeliver(subscription) && button("Replay all", () => replay(subscription, null, refresh)),
+        canResend(subscription) && button("Replay all", () => replay(subscription, null, refresh)),
       ],
     },
     list.node,

@@ -68,13 +68,21 @@ export function canManage({ name }) {
 }
 
 /**
- * Whether the caller can also edit, seek, replay and resend, which expose the stream's records.
+ * Whether the caller can also edit and seek, which expose the stream's records.
  * @param {Subscription} subscription
  */
 export function canRedeliver(subscription) {
   return (
     canManage(subscription) && can("streams:read", subscription.stream) && subscription.state !== "stream_replaced"
   );
+}
+
+/**
+ * Whether the caller can see and resend requests, and replay dead letters.
+ * @param {Subscription} subscription
+ */
+export function canResend(subscription) {
+  return canRedeliver(subscription) || (!!subscription.webhook && can("webhooks:operate", subscription.name));
 }
 
 /**
@@ -94,11 +102,11 @@ export function healthBadge({ state, status, stats, webhook = stats?.webhook }) 
   if (state === "stream_replaced") return badge("Stream deleted", "bad");
   if (state === "disabled") return badge("Disabled", "bad");
   if (state === "paused") return badge("Paused");
-  if (!current) return badge("Unknown");
-  if (current.blocked_by) return badge("Blocked", "bad");
+  if (!current && !webhook) return badge("Unknown");
+  if (current?.blocked_by) return badge("Blocked", "bad");
   if (webhook && webhook.circuit !== "closed") return badge("Endpoint down", "bad");
   if (webhook && isFailing(webhook)) return badge("Failing", "warn");
-  if (!webhook && current.consumers === 0 && current.backlog.records !== "0") return badge("No consumers", "warn");
+  if (!webhook && current?.consumers === 0 && current.backlog.records !== "0") return badge("No consumers", "warn");
   return badge("Active", "good");
 }
 

@@ -12,7 +12,7 @@ import { jsonView, textView } from "../ui/json-view.js";
 import { listView, pageRequest } from "../ui/resource.js";
 import { showSecret } from "../ui/secret.js";
 import { view } from "../ui/view.js";
-import { canRedeliver, pathOf } from "./model.js";
+import { canResend, pathOf } from "./model.js";
 
 /** @typedef {import("./model.js").Subscription} Subscription */
 /**
@@ -95,7 +95,7 @@ function responseView(attempt) {
 
 /** @param {Subscription} subscription @param {Attempt} attempt @param {AbortSignal} signal */
 function requestView(subscription, attempt, signal) {
-  if (!canRedeliver(subscription))
+  if (!canResend(subscription))
     return notice(
       "info",
       "Showing the request requires the scope ",
@@ -151,7 +151,7 @@ function resend(subscription, attempt, refresh) {
     danger: false,
     consequences: [
       "The endpoint receives the same records with the same webhook ID now, regardless of ordering.",
-      "A successful resend does not acknowledge the records, so a scheduled retry still takes place.",
+      "A successful resend does not acknowledge the records. All records that wait for a retry are then sent at once.",
     ],
     request: () => ({ method: "POST", path: pathOf(subscription, path`/attempts/${attempt.id}:resend`) }),
     done(result) {
@@ -159,6 +159,12 @@ function resend(subscription, attempt, refresh) {
       return refresh();
     },
   });
+}
+
+/** @param {Subscription} subscription */
+export async function showLink(subscription) {
+  const { url } = await call({ method: "POST", path: pathOf(subscription, "/links") });
+  showSecret("Customer link", location.origin + url, "The link opens only this webhook, for 15 minutes.");
 }
 
 /** @param {string} secret */
@@ -265,7 +271,7 @@ export function attemptsPanel(subscription, signal) {
         cell: ({ error }) => h("span", { class: "muted", title: error }, error),
       },
       { title: "Latency", numeric: true, secondary: true, cell: attempt => attempt.latency },
-      canRedeliver(subscription) && {
+      canResend(subscription) && {
         title: "Actions",
         hideTitle: true,
         cell: attempt =>

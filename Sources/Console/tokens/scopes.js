@@ -14,6 +14,7 @@ const PERMISSIONS = [
   ["streams:manage:", "Manage streams"],
   ["subscriptions:consume:", "Consume from subscriptions"],
   ["subscriptions:manage:", "Manage subscriptions"],
+  ["webhooks:operate:", "Operate webhooks as their receiver"],
   ["queries:manage:", "Manage continuous queries and views"],
   ["sql:run", "Run SQL statements on readable streams"],
   ["connectors:admin", "Manage connectors"],

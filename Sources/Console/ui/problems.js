@@ -27,6 +27,7 @@ const REFRESH_MS = 5000;
 /** @type {Record<string, {title: string, done: string, consequence?: string} | undefined>} */
 const ACTIONS = {
   resume: { title: "Resume", done: "Resumed" },
+  retry: { title: "Retry now", done: "Retrying" },
   restart: { title: "Restart", done: "Restarted" },
   cancel_rebuild: {
     title: "Cancel rebuild",

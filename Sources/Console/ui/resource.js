@@ -33,7 +33,7 @@ export function retained(signal) {
 /**
  * A page about one resource. The title stays while the resource is loading or missing.
  * @template Data
- * @param {{route: import("../core/router.js").Route, parent: {title: string, href: string}, request: Request,
+ * @param {{route: import("../core/router.js").Route, parent?: {title: string, href: string}, request: Request,
  *   header: (data: Data, etag: string) => {badges?: Child, description?: Child, actions?: Child},
  *   render: (data: Data, etag: string) => Child}} options
  */

@@ -41,6 +41,8 @@ public struct WebhookFields: Sendable, Equatable {
   /// All headers for PUT, and only the headers to change for PATCH.
   public var headers: Field<[String: HeaderChange]> = .absent
   package var credentials = CredentialFields()
+  package var forwardedHeaders: Field<[String]> = .absent
+  package var isPublicOnly: Field<Bool> = .absent
   public init() {}
 }
 
@@ -200,6 +202,21 @@ extension WebhookFields {
       }
     }
     try credentials.patch(&spec, previous: previous)
+    isPublicOnly.patch(&spec.isPublicOnly)
+    try patchForwardedHeaders(&spec)
+  }
+
+  private func patchForwardedHeaders(_ spec: inout WebhookSpec) throws(CatalogError) {
+    forwardedHeaders.patch(&spec.forwardedHeaders)
+    let field = "delivery.forward_headers"
+    guard spec.format == .record || spec.forwardedHeaders.isEmpty else {
+      throw .invalid(field: field, reason: "this field requires the format record.")
+    }
+    for name in spec.forwardedHeaders
+    where spec.headers[name] != nil || name == "authorization" && spec.credentials.auth != nil {
+      throw .invalid(
+        field: field, reason: "the webhook sets the header \(name) itself. Remove one of the two.")
+    }
   }
 
   /// A secret URL is kept if the request repeats its redacted form, and is revealed only to a client that knows it.
@@ -230,6 +247,8 @@ extension WebhookFields {
     different.compare(batchLinger, with: spec.batchLinger, "batch.linger")
     different.compare(retry, with: spec.retry, "retry")
     different.compare(disableAfter, with: spec.disableAfter, "disable_after")
+    different.compare(forwardedHeaders, with: spec.forwardedHeaders, "forward_headers")
+    different.compare(isPublicOnly, with: spec.isPublicOnly, "public_only")
     if case .set(let wanted) = headers, isDifferent(wanted, from: spec.headers) {
       different.names.append("headers")
     }
@@ -256,6 +275,7 @@ extension WebhookFields {
       name(concurrency, "concurrency"), name(rateLimit, "rate_limit"),
       name(batchRecordsMax, "batch.max_records"), name(batchLinger, "batch.linger"),
       name(retry, "retry"), name(disableAfter, "disable_after"), name(headers, "headers"),
+      name(forwardedHeaders, "forward_headers"), name(isPublicOnly, "public_only"),
     ]
     return names.compactMap { $0 }.first ?? credentials.firstPresent
   }

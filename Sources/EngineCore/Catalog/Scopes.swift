@@ -22,8 +22,12 @@ public struct Rights: OptionSet, Hashable, Sendable {
   package static let manageQueries = Rights(rawValue: 1 << 11)
   /// Creates a stream by appending to it.
   package static let createStreams = Rights(rawValue: 1 << 13)
+  /// Lets the receiver of a webhook inspect and repair its deliveries, without access to the stream.
+  package static let operateWebhooks = Rights(rawValue: 1 << 14)
 
-  public static let any = Rights(rawValue: 1023).union([.manageQueries, .createStreams])
+  public static let any = Rights(rawValue: 1023).union([
+    .manageQueries, .createStreams, .operateWebhooks,
+  ])
   public static let anyOfStreams: Rights = [.readStreams, .appendToStreams, .manageStreams]
   public static let anyOfSubscriptions: Rights = [.consumeSubscriptions, .manageSubscriptions]
 
@@ -33,6 +37,7 @@ public struct Rights: OptionSet, Hashable, Sendable {
     (.createStreams, "streams:create", true), (.manageStreams, "streams:manage", true),
     (.consumeSubscriptions, "subscriptions:consume", true),
     (.manageSubscriptions, "subscriptions:manage", true),
+    (.operateWebhooks, "webhooks:operate", true),
     (.manageQueries, "queries:manage", true),
     (.connectors, "connectors:admin", false), (.cluster, "cluster:admin", false),
     (.metrics, "metrics:read", false), (.runSQL, "sql:run", false), (.admin, "admin", false),

@@ -163,6 +163,9 @@ package struct StoredSubscription: DirectoryDocument {
     if spec.stream == ResourceName.webhookEventsStream { features.insert(.webhookEvents) }
     if spec.filter != nil { features.insert(.filters) }
     if spec.webhook?.credentials.isEmpty == false { features.insert(.webhookAuth) }
+    if let webhook = spec.webhook, webhook.isPublicOnly || !webhook.forwardedHeaders.isEmpty {
+      features.insert(.webhookEndpoints)
+    }
     return features
   }
 
@@ -232,6 +235,7 @@ package struct StoredSubscription: DirectoryDocument {
         JSONObject(webhook.headers.sorted { $0.key < $1.key }.map { ($0.key, .string($0.value)) })),
     ]
     webhook.credentials.write(into: &document, placeholder: nil)
+    webhook.writeEndpointSettings(into: &document)
     return .object(document)
   }
 }
@@ -308,6 +312,8 @@ extension StoredSubscription {
     }
     webhook.headers = try reader.texts("headers")
     webhook.credentials = try WebhookCredentials(stored: reader)
+    webhook.forwardedHeaders = try reader.optional("forward_headers", \.asTexts) ?? []
+    webhook.isPublicOnly = try reader.optional("public_only", \.asBool) ?? false
     return webhook
   }
 }

@@ -23,6 +23,26 @@ extension FrameChunk {
     runs.finishFrame()
     return runs.chunks
   }
+
+  /// Returns the records in consecutive small chunks. Finding a record takes time in proportion to its position in its
+  /// frame, so a consumer that takes few records at a time would need quadratic time for a large frame.
+  package func pieces() -> [FrameChunk] {
+    let recordsMax = 32
+    guard end.distance(from: start) > recordsMax else { return [self] }
+    var pieces: [FrameChunk] = []
+    var runs = RunBuilder()
+    forEachRecord(from: start) { record in
+      runs.append(record, value: record.value, contentType: record.contentType)
+      let next = record.offset + 1
+      if next == end || next.distance(from: start) % recordsMax == 0 {
+        runs.finishFrame()
+        pieces += runs.chunks
+        runs = RunBuilder()
+      }
+      return true
+    }
+    return pieces
+  }
 }
 
 private struct RunBuilder {

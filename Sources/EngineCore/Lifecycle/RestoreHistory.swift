@@ -13,6 +13,8 @@ public struct RestoreHistory: Sendable, Equatable {
     /// Allocated like a shard ID, so that it differs from every incarnation.
     var id: UInt64
     var tails: [Offset]
+    /// False if an earlier release recorded the restore, and so has delivered the later records with the plain IDs.
+    var changesEventIDs = true
   }
 
   public enum Validity: Sendable, Equatable {
@@ -38,6 +40,12 @@ public struct RestoreHistory: Sendable, Equatable {
     // The earliest tails stay, because they limit the cursors that carry the incarnation. The earliest ID is forgotten.
     let second = restores.remove(at: 1)
     restores[0].id = second.id
+  }
+
+  /// Returns the ID of the last restore before a record was appended, which distinguishes it from the lost record that
+  /// had its offset.
+  package func restoreID(before offset: Offset, inShard shard: Int) -> UInt64? {
+    restores.last { $0.changesEventIDs && $0.tails[shard] <= offset }?.id
   }
 
   /// The cursor for `place` in the stream that has this history and `incarnation`.
@@ -76,6 +84,7 @@ public struct RestoreHistory: Sendable, Equatable {
       restores.map { restore in
         [
           "id": .string(String(restore.id)),
+          "event_ids": .bool(restore.changesEventIDs),
           "tails": .array(restore.tails.map { .string($0.description) }),
         ]
       })
@@ -87,7 +96,10 @@ public struct RestoreHistory: Sendable, Equatable {
     for fields in try stream.array("restores", { StoredFields(name: stream.name, value: $0) }) {
       let tails = try fields.array("tails") { $0.asString.flatMap(UInt64.init).map { Offset($0) } }
       guard tails.count == shardCount else { throw stream.damage("restores") }
-      restores.append(Restore(id: try fields.unsigned("id"), tails: tails))
+      restores.append(
+        Restore(
+          id: try fields.unsigned("id"), tails: tails, changesEventIDs: fields["event_ids"] == true)
+      )
     }
   }
 }

@@ -10,6 +10,8 @@ package final class SubscriptionStats: Sendable {
     package var settledAbove = 0
     package var inFlight = 0
     package var counts = SubscriptionCounts()
+    /// For each shard, the offset from which a filter index has found no match. The owner skips such records later.
+    package var waitingOffsets: [Offset?] = []
 
     package init(
       floors: [Offset], settledAbove: Int = 0, inFlight: Int = 0,
@@ -94,7 +96,8 @@ package final class SubscriptionStats: Sendable {
       var records = -snapshot.settledAbove
       var oldest: Timestamp?
       for index in view.indices {
-        let (floor, tail) = (snapshot.floors[index], view[index].tail)
+        let waiting = index < snapshot.waitingOffsets.count ? snapshot.waitingOffsets[index] : nil
+        let (floor, tail) = (snapshot.floors[index], waiting ?? view[index].tail)
         let first = max(floor, view[index].earliest)
         isOverrun = isOverrun || first > floor
         guard first < tail else { continue }

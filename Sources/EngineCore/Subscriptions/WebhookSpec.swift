@@ -32,6 +32,10 @@ public struct WebhookSpec: Sendable, Equatable {
   /// Additional request headers, keyed by lowercase name.
   public var headers: [String: String] = [:]
   package var credentials = WebhookCredentials()
+  /// The lowercase names of the record headers that are also sent under their own names.
+  package var forwardedHeaders: [String] = []
+  /// Whether the URL may reach only public addresses, whatever ranges the server allows.
+  package var isPublicOnly = false
 
   public init(url: String, secrets: [WebhookSecret]) {
     self.url = url
@@ -91,4 +95,12 @@ public enum HeaderChange: Sendable, Equatable {
 extension WebhookSpec {
   /// The placeholder for secrets in responses.
   package static let redacted = "****"
+
+  /// Adds the members of the feature `webhookEndpoints` that are in use.
+  package func writeEndpointSettings(into document: inout JSONObject) {
+    if !forwardedHeaders.isEmpty {
+      document["forward_headers"] = .array(forwardedHeaders.map(JSONValue.string))
+    }
+    if isPublicOnly { document["public_only"] = true }
+  }
 }

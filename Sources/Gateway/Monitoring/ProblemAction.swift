@@ -5,7 +5,7 @@ import Wire
 struct ProblemAction: Sendable {
   /// The raw values are part of the API.
   private enum Name: String {
-    case resume, skip, reset, restart, delete, dismiss, createStream = "create_stream"
+    case resume, retry, skip, reset, restart, delete, dismiss, createStream = "create_stream"
     case cancelRebuild = "cancel_rebuild"
   }
 
@@ -49,6 +49,10 @@ struct ProblemAction: Sendable {
       requests: streams.flatMap { create(stream: $0).requests } + [
         ("POST", query.resourceKind.path(query.name) + ":reset")
       ])
+  }
+
+  static func retry(subscription name: String) -> Self {
+    Self(name: .retry, requests: [("POST", ResourceKind.subscription.path(name) + ":retry")])
   }
 
   static func restart(connector name: String) -> Self {

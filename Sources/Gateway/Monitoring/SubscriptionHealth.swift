@@ -136,8 +136,9 @@ struct SubscriptionHealth: Sendable {
     return problem(
       .webhookFailing, isDown ? .critical : .warning, since: webhook.failingSince ?? now,
       state + (webhook.lastFailure?.error.map { " " + HealthProblem.sentence($0) } ?? ""),
-      next: "See the responses of the endpoint with \(command("attempts")). Delivery resumes "
-        + "automatically when the endpoint recovers.")
+      next: "See the responses of the endpoint with \(command("attempts")). After a repair, "
+        + "\(command("retry")) delivers the waiting records ahead of their schedule.",
+      action: .retry(subscription: subscription.name))
   }
 
   private func lag(_ summary: SubscriptionSummary, _ now: Timestamp) -> HealthProblem? {
@@ -159,7 +160,7 @@ struct SubscriptionHealth: Sendable {
         next: isUnused
           ? "Start a consumer, or pause or delete the subscription if it is not needed now."
           : "Look for a stuck or repeatedly failing record with "
-            + "\(command(isWebhook ? "attempts" : "in-flight")).")
+            + "\(command(isWebhook ? "retries" : "in-flight")).")
     }
     guard summary.isLagGrowing else { return nil }
     return problem(

@@ -10,6 +10,7 @@ package final class Access: Sendable {
     case secret(hash: [UInt8])
     case ticket(String, path: String)
     case session(String)
+    case endpointLink(String)
     /// The name in a TLS client certificate.
     case certificate(String)
   }
@@ -30,6 +31,9 @@ package final class Access: Sendable {
 
   /// Whether the client presented a valid ticket.
   var isTicket: Bool { if case .ticket = credential { true } else { false } }
+
+  /// Whether the client presented an `EndpointLink`, from which no other credential may be derived.
+  package var isLink: Bool { if case .endpointLink = credential { true } else { false } }
 
   private init(_ scopes: Scopes, holder: String?) {
     self.scopes = scopes
@@ -80,7 +84,8 @@ package final class Access: Sendable {
 
   /// Omits the newer scopes that `route` cannot need. An older node would grant nothing if it saw an unknown scope.
   func forwardedHeader(for route: Route) -> String {
-    let omitted = Rights([.runSQL, .manageQueries, .createStreams]).subtracting(route.needs ?? [])
+    let omitted = Rights([.runSQL, .manageQueries, .createStreams, .operateWebhooks]).subtracting(
+      route.needs ?? [])
     return (holder ?? "-") + " "
       + scopes.all.filter { !omitted.contains($0.right) }.map(\.text).joined(separator: " ")
   }
@@ -109,7 +114,9 @@ extension Request {
     if let name, ResourceName.isSystemStream(name), rights == .appendToStreams {
       throw Problem.readOnly(systemStream: name)
     }
-    let wanted = Rights.words.filter { rights.contains($0.right) }.map { _, word, isNamed in
+    // The scope for customers allows only some forms of a request, so it is not suggested.
+    let named = rights.subtracting(.operateWebhooks)
+    let wanted = Rights.words.filter { named.contains($0.right) }.map { _, word, isNamed in
       isNamed ? "\(word):\(name ?? "*")" : word
     }
     var problem = Problem(
@@ -122,6 +129,17 @@ extension Request {
       )
     ]
     throw problem
+  }
+
+  package var usesStreams: Bool { route?.traits.contains(.usesStreams) == true }
+
+  /// Whether only the scope `webhooks:operate` allows this request. The handler must then apply `CustomerRules`.
+  package func isCustomer(of subscription: Subscription) -> Bool {
+    guard let needed = route?.needs, needed.contains(.operateWebhooks),
+      may(.operateWebhooks, subscription.name)
+    else { return false }
+    return !may(needed.subtracting(.operateWebhooks), subscription.name)
+      || usesStreams && !may(.readStreams, subscription.spec.stream)
   }
 
   /// Whether `name`, from this request's path, is a system stream.
@@ -208,7 +226,8 @@ final class AccessControl {
       return known.access
     }
     let access = try gateway.access(for: credential, head)
-    known[slot] = CacheEntry(authorization: authorization, access: access)
+    // A link also depends on its subscription, which `holds` does not check.
+    if !access.isLink { known[slot] = CacheEntry(authorization: authorization, access: access) }
     return access
   }
 
@@ -371,6 +390,7 @@ extension Gateway {
       return access
     case .authorization(let authorization):
       let secret = try AuthorizationHeader.token(in: authorization)
+      if secret.hasPrefix(EndpointLink.prefix) { return try access(by: .endpointLink(secret)) }
       let hash = TokenSecret.hash(of: secret)
       if let token = try signedToken(secret, hash: hash) {
         return Access(token, token.spec.keys[0], by: .secret(hash: hash))
@@ -413,6 +433,12 @@ extension Gateway {
         throw Problem(unauthenticated: "The session has ended. Sign in again.")
       }
       access = Access(token, key, by: credential, until: seal.expiresAt)
+    case .endpointLink(let text):
+      guard let link = EndpointLink.verify(text, self) else {
+        throw Problem(
+          unauthenticated: "The link is no longer valid. Request a new one.", isGuess: true)
+      }
+      access = Access(link.token, link.key, by: credential, link.scopes, until: link.end)
     case .ticket(let ticket, let path):
       guard let (seal, token, key) = basis(of: ticket, .ticket, for: path) else {
         throw Problem(

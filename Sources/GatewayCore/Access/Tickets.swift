@@ -10,6 +10,7 @@ package struct AccessSeal: Sendable {
   package enum Purpose: UInt8 {
     case ticket = 1
     case session = 2
+    case endpointLink = 4
   }
   var purpose: Purpose
   var expiresAt: Timestamp

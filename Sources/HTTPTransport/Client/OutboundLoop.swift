@@ -127,12 +127,13 @@ final class OutboundLoop {
       guard message.pointee.msg == CURLMSG_DONE else { continue }
       let transfer = OutboundTransfer.of(message.pointee.easy_handle)
       let result = millrace_curl_message_result(message)
-      guard let address = transfer.nextTunnel(after: result) else {
+      let address = transfer.nextTunnel(after: result)
+      guard address != nil || transfer.isRefused(result) else {
         finish(transfer, transfer.outcome(result))
         continue
       }
       curl_multi_remove_handle(multi, transfer.easy)
-      transfer.prepareTunnel(to: address)
+      if let address { transfer.prepareTunnel(to: address) } else { transfer.prepareRepeat() }
       add(transfer)
     }
   }

@@ -13,6 +13,8 @@ public struct OutboundRequest: Sendable {
   public var timeout: Duration
   /// The client certificate and additional CAs. Only requests with equal values share a connection or TLS session.
   package var tls: WebhookTLS?
+  /// Whether the ranges that the egress policy allows are blocked for this request.
+  package var isPublicOnly = false
 
   public init(
     to target: OutboundTarget, headers: OutboundHeaders, body: ByteBuffer, timeout: Duration
@@ -41,6 +43,8 @@ public struct OutboundAnswer: Sendable {
   /// The server's IP address.
   public var remoteAddress: String
   public var protocolVersion: OutboundProtocol
+  /// The pause that a 429 response asks for, if `retryAfter` does not state it in the standard way.
+  package var rateLimitPause: Duration?
 }
 
 public enum OutboundProtocol: String, Sendable { case http1 = "HTTP/1.1", http2 = "HTTP/2" }

@@ -31,6 +31,9 @@ final class OutboundTransfer {
   private var hasAttemptedConnection = false
   /// Whether creating a socket failed locally, which is not the endpoint's fault.
   private var lacksSockets = false
+  /// How often the request was repeated on a new connection, and the time that the earlier tries took.
+  private var repeats = (count: 0, elapsed: Duration.zero)
+  private static let repeatsMax = 2
   private var pinned: UnsafeMutablePointer<curl_slist>?
   private let errorText = UnsafeMutablePointer<CChar>.allocate(capacity: Int(CURL_ERROR_SIZE))
 
@@ -171,6 +174,12 @@ final class OutboundTransfer {
     }
     millrace_curl_set_open_socket(easy, open)
     set(CURLOPT_OPENSOCKETDATA, pointer: me)
+    let check: curl_prereq_callback = { context, address, _, _, _ in
+      let transfer = Unmanaged<OutboundTransfer>.fromOpaque(context!).takeUnretainedValue()
+      return transfer.maySend(to: address) ? CURL_PREREQFUNC_OK : CURL_PREREQFUNC_ABORT
+    }
+    set(CURLOPT_PREREQFUNCTION, pointer: unsafeBitCast(check, to: UnsafeRawPointer.self))
+    set(CURLOPT_PREREQDATA, pointer: me)
     // A connection outlives the transfer that opened it, so the close callback goes to `OutboundSockets`.
     let close: curl_closesocket_callback = { context, socket in
       Unmanaged<OutboundSockets>.fromOpaque(context!).takeUnretainedValue().close(socket)
@@ -270,7 +279,24 @@ final class OutboundTransfer {
     refused = nil
     hasAttemptedConnection = false
     lacksSockets = false
+    if repeats.count > 0 { set(CURLOPT_FRESH_CONNECT, 0) }
+    repeats = (0, .zero)
     return call
+  }
+
+  /// Whether an HTTP/2 connection ended before any response, as it does for a request that GOAWAY refuses (RFC 9113
+  /// §8.7). libcurl 7.88 does not repeat such a request by itself.
+  func isRefused(_ result: CURLcode) -> Bool {
+    result == CURLE_HTTP2 && headBytes == 0 && repeats.count < Self.repeatsMax
+  }
+
+  /// Configures another try on a new connection. The handle must already be removed from the multi handle.
+  func prepareRepeat() {
+    guard let call else { preconditionFailure("there is no request to repeat") }
+    repeats = (repeats.count + 1, repeats.elapsed + passTime)
+    set(CURLOPT_FRESH_CONNECT, 1)
+    prepareTimeout(call.request.timeout - repeats.elapsed - (route?.elapsed ?? .zero))
+    errorText.pointee = 0
   }
 
   // MARK: - Proxy
@@ -320,6 +346,12 @@ final class OutboundTransfer {
       failure.outagePause = OutboundProxy.outagePause
     } else if status >= 300 {
       failure.text = "the proxy returned \(status) when asked to connect to \(address)"
+    } else if status == 0, hasAttemptedConnection, result == CURLE_OPERATION_TIMEDOUT,
+      long(CURLINFO_REQUEST_SIZE) > 0
+    {
+      // A proxy responds to CONNECT only after it has reached the endpoint.
+      failure.reason = .timeout
+      failure.text = "the connection attempt to \(address) through the proxy timed out"
     } else if result == CURLE_COULDNT_RESOLVE_PROXY || result == CURLE_COULDNT_CONNECT
       || (status == 0 && hasAttemptedConnection)
     {
@@ -333,6 +365,19 @@ final class OutboundTransfer {
 
   // MARK: - libcurl callbacks
 
+  private var policy: EgressPolicy {
+    call?.request.isPublicOnly == true ? EgressPolicy() : loop.settings.policy
+  }
+
+  /// Checks a reused connection, which a request with a wider policy may have opened.
+  private func maySend(to text: UnsafePointer<CChar>?) -> Bool {
+    guard call?.request.isPublicOnly == true, route == nil else { return true }
+    guard let address = text.flatMap({ IPAddress(String(cString: $0)) }) else { return false }
+    guard let kind = policy.refusal(of: address) else { return true }
+    refused = (address, kind)
+    return false
+  }
+
   private func open(_ address: UnsafeMutablePointer<curl_sockaddr>) -> curl_socket_t {
     let bytes = Int(address.pointee.addrlen)
     // This is the exact address that connect() will use, so it cannot change after the check.
@@ -340,7 +385,7 @@ final class OutboundTransfer {
     guard let found else { return CURL_SOCKET_BAD }
     // The socket for a tunnel goes to the proxy, and the tunnel's address was checked in the first pass.
     if route?.address == nil {
-      if let kind = loop.settings.policy.refusal(of: found) {
+      if let kind = policy.refusal(of: found) {
         refused = (found, kind)
         return CURL_SOCKET_BAD
       }
@@ -374,12 +419,18 @@ final class OutboundTransfer {
 
   /// Converts libcurl's result. Must be called before `release`.
   func outcome(_ result: CURLcode) -> Result<OutboundAnswer, OutboundFailure> {
-    let latency = passTime + (route?.elapsed ?? .zero)
+    let latency = passTime + repeats.elapsed + (route?.elapsed ?? .zero)
     var result = result
     if result == CURLE_OK, !hasCompleteHead { result = CURLE_GOT_NOTHING }
     if result == CURLE_HTTP2_STREAM, isWhole { result = CURLE_OK }
     if lacksSockets, result == CURLE_COULDNT_CONNECT {
       return .failure(OutboundFailure(.internalTrouble))
+    }
+    if call?.request.isPublicOnly == true, !hasAttemptedConnection, let (address, kind) = refused {
+      let text = "the host's address is not public (\(kind)), which this webhook requires"
+      return .failure(
+        OutboundFailure(reason: .refusedAddress(address, range: kind), text: text, latency: latency)
+      )
     }
     if let failure = proxyFailure(result, latency: latency) { return .failure(failure) }
     guard result == CURLE_OK || (result == CURLE_WRITE_ERROR && isCut) else {
@@ -396,15 +447,19 @@ final class OutboundTransfer {
         location: (300...399).contains(status) ? header("location") : nil,
         cacheControl: method == "GET" ? header("cache-control") : nil,
         body: body, isCut: isCut, latency: latency, remoteAddress: remoteAddress ?? "",
-        protocolVersion: long(CURLINFO_HTTP_VERSION) == CURL_HTTP_VERSION_2_0 ? .http2 : .http1))
+        protocolVersion: long(CURLINFO_HTTP_VERSION) == CURL_HTTP_VERSION_2_0 ? .http2 : .http1,
+        rateLimitPause: status == 429 ? RateLimitHeaders.pause(header) : nil))
   }
 
-  /// Whether the whole declared body has arrived. An HTTP/2 server such as nginx may respond before it has read the
+  /// Whether the whole response has arrived. An HTTP/2 server such as nginx may respond before it has read the
   /// request and then reset the stream (RFC 9113 §8.1), which libcurl reports as a failure.
   private var isWhole: Bool {
     var announced: curl_off_t = -1
     millrace_curl_get_size(easy, CURLINFO_CONTENT_LENGTH_DOWNLOAD_T, &announced)
-    return hasCompleteHead && announced == body.readableBytes
+    guard hasCompleteHead, long(CURLINFO_RESPONSE_CODE) >= 200 else { return false }
+    // Without a declared length, only libcurl's message shows whether the reset had an error code.
+    return announced < 0
+      ? !String(cString: errorText).contains("not closed cleanly") : announced == body.readableBytes
   }
 
   private var passTime: Duration {

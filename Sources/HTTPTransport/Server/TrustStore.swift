@@ -1,5 +1,6 @@
 // The CA certificates that outbound connections trust: the system's, and those of one optional file.
 import COpenSSL
+import Glibc
 
 /// Owns an immutable, reference-counted `X509_STORE`, which is loaded once and shared by all connections.
 public final class TrustStore: @unchecked Sendable {
@@ -25,6 +26,27 @@ public final class TrustStore: @unchecked Sendable {
     }
   }
 
+  /// The CA bundles of Debian, of Fedora and RHEL, of openSUSE, and of Alpine and Arch.
+  private static let bundles = [
+    "/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt",
+    "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem", "/etc/ssl/ca-bundle.pem",
+    "/etc/ssl/cert.pem",
+  ]
+
+  /// Sets `SSL_CERT_FILE` to the system's CA bundle if OpenSSL would find none. The archive's OpenSSL knows only
+  /// Debian's layout. Call it before any other thread starts.
+  package static func locateSystemBundle() {
+    guard getenv("SSL_CERT_DIR") == nil, access(X509_get_default_cert_file(), R_OK) != 0,
+      let bundle = bundles.first(where: { access($0, R_OK) == 0 })
+    else { return }
+    setenv("SSL_CERT_FILE", bundle, 0)
+  }
+
+  /// The certificates are never changed after they are read.
+  nonisolated(unsafe) private static let systemBundle = PEM.Certificates(
+    file: getenv("SSL_CERT_FILE").map { String(cString: $0) }
+      ?? String(cString: X509_get_default_cert_file()))
+
   deinit { X509_STORE_free(store) }
 
   /// Makes one of libcurl's `SSL_CTX` objects verify certificates against this store.
@@ -37,7 +59,7 @@ public final class TrustStore: @unchecked Sendable {
   func copy(into context: UnsafeMutableRawPointer) {
     let context = OpaquePointer(context)
     SSL_CTX_set_default_verify_dir(context)
-    for certificate in added?.all ?? [] {
+    for certificate in Self.systemBundle.all + (added?.all ?? []) {
       X509_STORE_add_cert(SSL_CTX_get_cert_store(context), certificate)
     }
   }

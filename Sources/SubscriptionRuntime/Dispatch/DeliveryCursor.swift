@@ -13,7 +13,7 @@ struct DeliveryCursor {
   /// The exclusive end of a replay, or `UInt64.max` for the cursor of a shard.
   let end: UInt64
   let only: OffsetRanges?
-  /// All records below this offset are durably settled.
+  /// All records below this offset are durably settled, or in `skipped`.
   private(set) var floor: UInt64
   private(set) var fetched: UInt64
   /// No record at or above this offset has been considered for a lease yet.
@@ -32,6 +32,8 @@ struct DeliveryCursor {
   private(set) var queuedCount = 0
   /// The offsets that were acknowledged since the changes were last drained.
   var acked: [UInt64] = []
+  /// The records that a filter index ruled out and that are not journaled yet. A recovery would skip them again.
+  var skipped = OffsetRanges()
   var inFlight = 0
   /// The journaled state of records that have not been fetched yet.
   var restored: RestoredRecords

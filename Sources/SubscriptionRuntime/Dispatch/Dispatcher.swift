@@ -40,9 +40,11 @@ struct Dispatcher {
   private(set) var scheduler: RecordScheduler
   private(set) var changeLog: ChangeLog
   private var leases: LeaseTable
-  private var batches: BatchTable
+  private(set) var batches: BatchTable
   private var deadLetters: DeadLetterQueue
   private var nextCursor: UInt32
+  /// Whether skipped records are journaled even if there is no other change.
+  private(set) var savesSkipped = false
 
   /// Resumes from `state`.
   /// - Parameters:
@@ -187,6 +189,20 @@ struct Dispatcher {
   private mutating func reject(_ record: RecordRef, reason: String?, _ now: Instants) {
     guard let reason else { return scheduler.skip(record, now) }
     markUndeliverable(record, reason: reason, now)
+  }
+
+  /// Settles the shard's next records below `end`, which do not match the filter, in constant time. They are journaled
+  /// with the next change, or after `saveSkipped`. Returns whether there were any.
+  mutating func skipUnmatched(inShard index: Int, to end: Offset) -> Bool {
+    let before = scheduler.filtered
+    scheduler.skipUnfetched(in: index, to: end.rawValue)
+    return scheduler.filtered > before
+  }
+
+  /// Returns whether this call has caused a change to drain.
+  mutating func saveSkipped() -> Bool {
+    defer { savesSkipped = scheduler.hasSkipped }
+    return scheduler.hasSkipped && !savesSkipped
   }
 
   /// Handles a trim of the shard. Unsettled records below the offset become a gap, and their ack IDs become stale.
@@ -498,6 +514,18 @@ struct Dispatcher {
     requeue(record, failure, now)
   }
 
+  /// Makes a record that `waitingRetries` has just returned due, together with its batch.
+  mutating func endBackoff(of retry: WaitingRetry, now: Instants) {
+    guard !now.hasReached(retry.batch.map { batches[$0].due } ?? retry.due) else { return }
+    if let batch = retry.batch {
+      batches.retry(batch, after: 0, &scheduler.timers, now)
+      return journalAttempt(ofBatch: batch, now)
+    }
+    let record = RecordRef(
+      cursorIndex: scheduler.existingIndex(of: retry.cursor), offset: retry.offset.rawValue)
+    changeLog.append(.attempted(retry.cursor, scheduler.endBackoff(of: record, now)))
+  }
+
   private func retryDelay(after failure: Failure, failures: Int) -> Int64 {
     switch failure {
     case .failed(let delay?), .returned(let delay): delay
@@ -572,6 +600,10 @@ struct Dispatcher {
       batch, after: retryDelay(after: failure, failures: batches[batch].failures),
       &scheduler.timers, now)
     if case .returned(delay: 0) = failure { return }
+    journalAttempt(ofBatch: batch, now)
+  }
+
+  private mutating func journalAttempt(ofBatch batch: UInt32, _ now: Instants) {
     let state = batches[batch]
     changeLog.append(
       .batchTried(
@@ -643,7 +675,12 @@ struct Dispatcher {
   /// order, and then call `committed`. If that fails, it must replace the dispatcher with one from the journal.
   mutating func drainChanges() -> DispatchChanges? {
     checkInvariants()
-    return changeLog.drain(settled: scheduler.drainAcknowledged())
+    var settled = scheduler.drainAcknowledged()
+    if savesSkipped || !settled.isEmpty || !changeLog.events.isEmpty {
+      scheduler.drainSkipped(into: &settled)
+    }
+    savesSkipped = false
+    return changeLog.drain(settled: settled)
   }
 
   /// Applies the effects of the oldest drained change set, which is now durable.

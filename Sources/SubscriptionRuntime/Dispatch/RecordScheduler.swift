@@ -49,6 +49,8 @@ struct RecordScheduler {
   private(set) var redeliveries = 0
   /// The number of records that were skipped because they did not match the filter.
   private(set) var filtered = 0
+  /// Whether any cursor has `skipped` records.
+  private(set) var hasSkipped = false
   /// The number of slots and queue entries visited. Tests use it to measure the work per record.
   var steps = 0
 
@@ -421,6 +423,33 @@ struct RecordScheduler {
     filtered += 1
   }
 
+  /// Settles a shard's unfetched records below `end` without giving them slots. Stops at a record with a retry state.
+  mutating func skipUnfetched(in index: Int, to end: UInt64) {
+    while case let start = cursors[index].nextFetch, start < end {
+      let range = cursors[index].restored.settle(start..<end)
+      guard !range.isEmpty else { return }
+      cursors[index].skipped.insert(range)
+      hasSkipped = true
+      filtered += range.upperBound.distance(from: range.lowerBound)
+      advanceFloor(of: index)
+    }
+  }
+
+  /// Adds the records that `skipUnfetched` has settled since the last call.
+  mutating func drainSkipped(into settled: inout [DispatchChanges.Settled]) {
+    guard hasSkipped else { return }
+    hasSkipped = false
+    for index in 0..<shardCount where !cursors[index].skipped.isEmpty {
+      let id = cursors[index].id
+      let position = settled.partitionPoint { $0.cursor < id }
+      if position == settled.count || settled[position].cursor != id {
+        settled.insert(.init(cursor: id, offsets: OffsetRanges()), at: position)
+      }
+      settled[position].offsets.formUnion(cursors[index].skipped.ranges)
+      cursors[index].skipped = OffsetRanges()
+    }
+  }
+
   /// Returns the acknowledgements since the last call, sorted by cursor ID.
   mutating func drainAcknowledged() -> [DispatchChanges.Settled] {
     var settled: [DispatchChanges.Settled] = []
@@ -453,7 +482,7 @@ struct RecordScheduler {
   {
     for range in ranges {
       let start = max(range.lowerBound.rawValue, cursors[index].floor)
-      for offset in start..<max(start, range.upperBound.rawValue) {
+      for offset in start..<max(start, min(range.upperBound.rawValue, cursors[index].fetched)) {
         steps &+= 1
         guard cursors[index].holds(offset), cursors[index][offset].state == .settling else {
           continue
@@ -474,6 +503,20 @@ struct RecordScheduler {
   }
 
   // MARK: Making records ready
+
+  /// Makes a waiting record due, whether or not it has been fetched, and returns its new retry state.
+  mutating func endBackoff(of record: RecordRef, _ now: Instants) -> CursorState.Attempt {
+    guard cursors[record.cursorIndex].holds(record.offset) else {
+      return cursors[record.cursorIndex].restored.endBackoff(at: Offset(record.offset))
+    }
+    self[record].due = 0
+    if self[record].keyQueue != 0 {
+      scheduleKey(of: record, now)
+    } else if record.offset < cursors[record.cursorIndex].scanOffset, !self[record].isQueued {
+      enqueue(record)
+    }
+    return self[record].attempt(at: record.offset, now)
+  }
 
   /// Stops a held record from blocking the later records of its key.
   mutating func releaseKey(of record: RecordRef, _ now: Instants) {

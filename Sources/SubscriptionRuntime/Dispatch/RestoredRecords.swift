@@ -1,4 +1,4 @@
-// The state that the journal holds for records that a cursor has not fetched since recovery.
+// The state that the journal holds for records that a cursor has not fetched, or has skipped.
 import EngineCore
 import Wire
 
@@ -34,6 +34,30 @@ struct RestoredRecords {
   mutating func add(_ offsets: OffsetRanges, of batch: UInt32) {
     members += offsets.ranges.map { ($0, batch) }
     members.sort { $0.offsets.lowerBound < $1.offsets.lowerBound }
+  }
+
+  /// Settles the records in `offsets` up to the first one that has any state, and returns them.
+  mutating func settle(_ offsets: Range<UInt64>) -> Range<Offset> {
+    let start = offsets.lowerBound
+    let known = [
+      settled.ranges.dropFirst(settled.firstIndex(endingAbove: Offset(start))).first?.lowerBound,
+      attempts(from: start).first?.offset, undeliverable(from: start).first.map { Offset($0) },
+      members(from: start, to: offsets.upperBound).first?.offsets.lowerBound,
+    ]
+    let end = known.reduce(Offset(offsets.upperBound)) { min($0, $1 ?? $0) }
+    let range = Offset(start)..<max(end, Offset(start))
+    settled.remove(below: Offset(advancedTo))
+    settledIndex = 0
+    settled.insert(range)
+    settledAhead += range.upperBound.distance(from: range.lowerBound)
+    return range
+  }
+
+  /// Makes a record that has a retry state due, and returns that state.
+  mutating func endBackoff(at offset: Offset) -> CursorState.Attempt {
+    let index = attempts.partitionPoint { $0.offset < offset }
+    attempts[index].notBefore = Timestamp(milliseconds: 0)
+    return attempts[index]
   }
 
   /// Returns the end of the settled range that contains `offset`, or `offset` if that record is not settled.

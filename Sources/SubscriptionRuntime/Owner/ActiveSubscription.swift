@@ -80,7 +80,9 @@ package final class ActiveSubscription {
     builder = DeliveryBuilder(session, fetcher, filter, journal)
   }
 
-  var hasWritesInFlight: Bool { journal.owesReplies || deadLetters.isWriting }
+  var hasWritesInFlight: Bool {
+    journal.owesReplies || deadLetters.isWriting || session.dispatcher.savesSkipped
+  }
   var isIdle: Bool { journal.isIdle && !session.isSeeking && deadLetters.isIdle }
 
   /// Whether the stream is closed and all of its records are durably settled. Only a seek or a replay changes that.

@@ -14,6 +14,8 @@ final class ChunkCache {
     var serial: UInt64
     /// The filter's result for some or all of the chunk's records.
     var evaluation: Evaluation?
+    /// The parts of `chunk`, which share its buffers. Empty until `narrow` needs them.
+    var pieces: [FrameChunk] = []
     var byteCount: Int { chunk.byteCount + (evaluation?.byteCount ?? 0) }
   }
 
@@ -41,6 +43,24 @@ final class ChunkCache {
     return entries[index].chunk
   }
 
+  /// Returns a part of the cached `chunk` that contains `offsets` and few records before them.
+  func narrow(_ chunk: FrameChunk, _ shard: Int, to offsets: Range<Offset>) -> FrameChunk {
+    let (first, end) = (offsets.lowerBound, offsets.upperBound)
+    guard first.distance(from: chunk.start) > 256 + 16 * end.distance(from: first),
+      case let index = rows[shard].partitionPoint({ $0.chunk.end <= first }),
+      index < rows[shard].count, rows[shard][index].chunk.hasSameRecords(as: chunk)
+    else { return chunk }
+    if rows[shard][index].pieces.isEmpty {
+      let pieces = chunk.pieces()
+      let joined = FrameChunk(joining: pieces[...])
+      count(joined.byteCount - rows[shard][index].chunk.byteCount)
+      (rows[shard][index].chunk, rows[shard][index].pieces) = (joined, pieces)
+    }
+    let pieces = rows[shard][index].pieces
+    return FrameChunk(
+      joining: pieces[pieces.partitionPoint { $0.end <= first }...].prefix { $0.start < end })
+  }
+
   /// Returns the evaluation that includes the record at `offset`.
   func evaluation(_ shard: Int, at offset: Offset) -> Evaluation? {
     let index = rows[shard].partitionPoint { $0.chunk.end <= offset }
@@ -60,15 +80,17 @@ final class ChunkCache {
 
   func put(_ chunk: FrameChunk, _ shard: Int, evaluation: Evaluation? = nil) {
     guard !chunk.isEmpty else { return }
-    let entries = rows[shard]
     // The chunk replaces all chunks that it overlaps, because two reads can split the same records differently.
-    let first = entries.partitionPoint { $0.chunk.end <= chunk.start }
+    let first = rows[shard].partitionPoint { $0.chunk.end <= chunk.start }
     var last = first
-    while last < entries.count, entries[last].chunk.start < chunk.end { last += 1 }
-    for entry in entries[first..<last] { count(-entry.byteCount) }
+    while last < rows[shard].count, rows[shard][last].chunk.start < chunk.end { last += 1 }
+    for entry in rows[shard][first..<last] { count(-entry.byteCount) }
     entryCount += 1 - (last - first)
     lastSerial += 1
-    let entry = Entry(chunk: chunk, serial: lastSerial, evaluation: evaluation)
+    var entry = Entry(chunk: chunk, serial: lastSerial, evaluation: evaluation)
+    if first < last, rows[shard][first].chunk.hasSameRecords(as: chunk) {
+      (entry.chunk, entry.pieces) = (rows[shard][first].chunk, rows[shard][first].pieces)
+    }
     rows[shard].replaceSubrange(first..<last, with: CollectionOfOne(entry))
     insertions.append((shard, chunk.start, lastSerial))
     count(entry.byteCount)
@@ -127,6 +149,15 @@ final class ChunkCache {
 }
 
 extension FrameChunk {
+  fileprivate init(joining pieces: ArraySlice<FrameChunk>) {
+    self = pieces[pieces.startIndex]
+    for piece in pieces.dropFirst() { append(piece) }
+  }
+
+  fileprivate func hasSameRecords(as other: FrameChunk) -> Bool {
+    start == other.start && end == other.end
+  }
+
   /// Returns the XXH64 hash of each record's key, or 0 for a record without a key. The chunk must contain `offsets`.
   func keyHashes(of offsets: Range<Offset>) -> [UInt64] {
     var hashes: [UInt64] = []

@@ -66,8 +66,10 @@ final class PendingDelivery {
     let picks = piece.picks[start..<pickIndex].map {
       Delivery.Pick(offset: $0.offset, delivery: UInt32(clamping: $0.delivery))
     }
+    let part = session.cache.narrow(
+      chunk, piece.shardIndex, to: picks[0].offset..<(picks[picks.count - 1].offset + 1))
     return Delivery.Piece(
-      track: piece.cursor.rawValue, shardIndex: piece.shardIndex, chunk: chunk, picks: picks)
+      track: piece.cursor.rawValue, shardIndex: piece.shardIndex, chunk: part, picks: picks)
   }
 
   func skipRecords(below end: Offset) {
@@ -113,6 +115,7 @@ final class PendingDelivery {
     pieces.indices.reduce(0) { sum, index in
       let isShared =
         index > 0 && pieces[index - 1].chunk.start == pieces[index].chunk.start
+        && pieces[index - 1].chunk.end == pieces[index].chunk.end
         && pieces[index - 1].shardIndex == pieces[index].shardIndex
       return isShared ? sum : sum + pieces[index].chunk.byteCount
     }

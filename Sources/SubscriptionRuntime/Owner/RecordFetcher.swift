@@ -23,6 +23,8 @@ final class RecordFetcher {
   /// The time since which no consumer has wanted records, while tails are followed or chunks are cached.
   private(set) var idleSince: Duration?
 
+  let skipper: RecordSkipper
+
   private let session: DispatchSession
   private let owner: SubscriptionOwner
   private let filter: SubscriptionFilter
@@ -46,6 +48,7 @@ final class RecordFetcher {
     self.filter = filter
     self.session = session
     owner = session.owner
+    skipper = RecordSkipper(session)
     shardFetches = Array(repeating: CursorFetch(), count: session.stream.shards.count)
   }
 
@@ -138,7 +141,8 @@ final class RecordFetcher {
     guard session.isOpen, owner.isDelivering else { return }
     guard !owner.consumers.queue.isEmpty, session.dispatcher.demand > 0 else {
       if idleSince == nil,
-        session.cache.byteCount > 0 || shardFetches.contains(where: { $0.following != nil })
+        session.cache.byteCount > 0 || skipper.isMember
+          || shardFetches.contains(where: { $0.following != nil })
       {
         idleSince = now.monotonic
       }
@@ -194,6 +198,11 @@ final class RecordFetcher {
     {
       return
     }
+    if end == nil, filter.spec != nil, filter.evaluation(shard.index, at: offset) == nil,
+      fetchCandidates(in: shard, now)
+    {
+      return
+    }
     if let chunk = session.cache.chunk(shard.index, at: offset) ?? takeUnevaluated(cursor, offset) {
       updateSize(now)
       admit(chunk, cursor, shard, end: end)
@@ -207,17 +216,42 @@ final class RecordFetcher {
     let fetcher = Confined(self, to: owner.executor)
     if offset < shard.tail {
       updateSize(now)
-      self[cursor].isBusy = true
-      reads += 1
-      session.engine.read(shard, from: offset, bytesMax: size.bytes, on: owner.executor) {
-        fetcher.value.readCompleted($0, cursor, shard, end: end)
-      }
+      read(cursor, shard, from: offset, end: end, bytesMax: size.bytes)
     } else if end == nil {
       self[cursor].isBusy = true
       session.engine.follow(
         shard, from: offset, on: owner.executor,
         deliver: { fetcher.value.received($0, from: shard) },
         reply: { fetcher.value.followCompleted($0, shard) })
+    }
+  }
+
+  /// Fetches only the records that may match the filter. Returns false if no index knows them.
+  private func fetchCandidates(in shard: Shard, _ now: Instants) -> Bool {
+    let (cursor, step) = (CursorID(shard), skipper.step(in: shard, now))
+    if case .unindexed = step { return false }
+    stopFollowing(shard.index)
+    evictSettledChunks(of: shard)
+    guard case .evaluate(let offsets, let recent) = step else { return true }
+    updateSize(now)
+    let (start, end) = (offsets.lowerBound, offsets.upperBound)
+    if let chunk = session.cache.chunk(shard.index, at: start) ?? recent {
+      admit(chunk, cursor, shard, end: end)
+      if !self[cursor].isBusy { owner.schedulePass() }
+    } else if cursorRetries[cursor]?.isBackingOff != true {
+      read(cursor, shard, from: start, end: end, bytesMax: start + 1 == end ? 1 : size.bytes)
+    }
+    return true
+  }
+
+  private func read(
+    _ cursor: CursorID, _ shard: Shard, from offset: Offset, end: Offset?, bytesMax: Int
+  ) {
+    self[cursor].isBusy = true
+    reads += 1
+    let fetcher = Confined(self, to: owner.executor)
+    session.engine.read(shard, from: offset, bytesMax: bytesMax, on: owner.executor) {
+      fetcher.value.readCompleted($0, cursor, shard, end: end)
     }
   }
 
@@ -351,11 +385,9 @@ final class RecordFetcher {
     guard wanted > 0, owner.isDelivering, !session.isSeeking,
       session.dispatcher.fetchWindow(cursor)?.offset == start
     else { return }
-    if start == session.dispatcher.floor(of: CursorID(shard)) {
-      owner.stats.setOldest(start, inShard: shard.index, from: chunk)
-    }
     let (end, matches) = filter.admit(
-      offsets.clamped(to: evaluation.range), of: chunk, evaluation, to: cursor, matchesMax: wanted)
+      offsets.clamped(to: evaluation.range), of: chunk, evaluation, to: cursor, shard: shard.index,
+      matchesMax: wanted)
     size.recordsInBurst += matches
     bytesAhead += chunk.byteCount * matches / chunk.end.distance(from: chunk.start)
     bytesAhead += evaluation.matches(in: start..<end).reduce(0) {
@@ -395,6 +427,7 @@ final class RecordFetcher {
 
   /// Turns unsettled records that were trimmed into gaps, even if they are cached or were never fetched.
   func applyTrims() {
+    skipper.catchUp()
     func apply(to cursor: CursorID, of shard: Shard) {
       let earliest = shard.earliest
       guard let floor = session.dispatcher.floor(of: cursor), floor < earliest else { return }
@@ -454,6 +487,7 @@ final class RecordFetcher {
   }
 
   func stopFollowing() {
+    skipper.leave()
     for index in shardFetches.indices { stopFollowing(index) }
     idleSince = nil
   }

@@ -54,9 +54,10 @@ package final class StatsPublisher {
     guard let session = owner.active?.session else { return }
     let summary = session.dispatcher.summary
     let cursors = summary.cursors.prefix(session.stream.shards.count)
-    let snapshot = SubscriptionStats.Snapshot(
+    var snapshot = SubscriptionStats.Snapshot(
       floors: cursors.map(\.floor), settledAbove: cursors.reduce(0) { $0 + $1.settled },
       inFlight: summary.inFlight, counts: counts(summary, session.dispatcher.history))
+    snapshot.waitingOffsets = owner.active?.fetcher.skipper.waitingOffsets ?? []
     owner.subscription.local.stats.publish(snapshot)
     observe(snapshot, session.stream)
     for (cursor, shard) in zip(cursors, session.stream.shards) where cursor.floor < shard.tail {

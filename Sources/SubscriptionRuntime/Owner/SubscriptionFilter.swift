@@ -19,7 +19,8 @@ struct Evaluation {
     range = start..<result.end
     matches = result.matches
     failures = result.failures.map { failure in
-      let reason = "filter_error: \(failure.message)".unicodeScalars.prefix(Self.reasonLengthMax)
+      let reason = (DeadLetter.filterErrorPrefix + failure.message).unicodeScalars.prefix(
+        Self.reasonLengthMax)
       return FilterResult.Failure(offset: failure.offset, message: String(reason))
     }
     byteCount =
@@ -104,7 +105,7 @@ package final class SubscriptionFilter {
   /// - Returns: The end of the admitted records and the number of matches among them.
   func admit(
     _ offsets: Range<Offset>, of chunk: FrameChunk, _ evaluation: Evaluation, to cursor: CursorID,
-    matchesMax: Int
+    shard: Int, matchesMax: Int
   ) -> (end: Offset, matches: Int) {
     let start = offsets.lowerBound
     var end = min(offsets.upperBound, start + Self.admittedRecordsMax)
@@ -115,6 +116,10 @@ package final class SubscriptionFilter {
       end = last.offset
     }
     let matches = evaluation.matches(in: start..<end).map(\.offset)
+    let chunk = session.cache.narrow(chunk, shard, to: start..<end)
+    if start == session.dispatcher.floor(of: CursorID(UInt32(shard))) {
+      owner.stats.setOldest(start, inShard: shard, from: chunk)
+    }
     let needsKeys = session.dispatcher.policy.ordering == .key
     session.dispatcher.arrived(
       cursor, start..<end, keys: needsKeys ? chunk.keyHashes(of: start..<end) : [],
@@ -122,4 +127,11 @@ package final class SubscriptionFilter {
     owner.stats.markChanged()
     return (end, matches.count)
   }
+}
+
+extension DeadLetter {
+  fileprivate static let filterErrorPrefix = "filter_error: "
+
+  /// Whether the filter raised an error, so that the record may not have been meant for this subscription.
+  package var isFilterError: Bool { reason.hasPrefix(Self.filterErrorPrefix) }
 }

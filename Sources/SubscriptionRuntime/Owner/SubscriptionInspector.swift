@@ -108,7 +108,7 @@ package struct SubscriptionInspector {
   }
 
   /// Parses a page token of `inFlight`, which has the form `cursor:offset`.
-  private static func position(_ token: String) -> (CursorID, Offset)? {
+  static func position(_ token: String) -> (CursorID, Offset)? {
     let parts = token.split(separator: ":", omittingEmptySubsequences: false)
     guard parts.count == 2, let cursor = UInt32(parts[0]), let offset = UInt64(parts[1]),
       offset < .max

@@ -254,6 +254,7 @@ package final class SubscriptionOwner: SubscriptionService {
 
   /// Leaves the current phase, and fails all requests that depend on it with `error`.
   private func deactivate(_ error: SubscriptionError, entering next: Phase) {
+    self.active?.fetcher.skipper.leave()
     stats.publish()
     let active = active
     phase = .deactivating
@@ -301,6 +302,7 @@ package final class SubscriptionOwner: SubscriptionService {
       let now = now
       active.runPass(now)
       expirePulls()
+      if consumers.queue.isEmpty { active.fetcher.skipper.stopWaiting() }
       housekeeping.run(at: now.monotonic)
     } else {
       expirePulls()
@@ -354,6 +356,7 @@ package final class SubscriptionOwner: SubscriptionService {
     let wasWebhook = subscription.spec.webhook != nil
     let isFilterChanged = subscription.spec.filter != changed.spec.filter
     if subscription.spec.delay != changed.spec.delay { active?.fetcher.delayChanged() }
+    active?.fetcher.skipper.leave()
     subscription = changed
     if isFilterChanged {
       stats.filterDiagnostics = FilterDiagnostics()
@@ -372,6 +375,7 @@ package final class SubscriptionOwner: SubscriptionService {
   package func refuse() {
     guard !isStopping else { return }
     isStopping = true
+    active?.fetcher.skipper.leave()
     consumers.disconnectAll(endError ?? .stopping)
   }
 

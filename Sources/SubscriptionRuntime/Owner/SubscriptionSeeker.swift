@@ -10,6 +10,7 @@ struct SubscriptionSeeker {
 
   func seek(to target: SeekTarget, reply: SubscriptionReply<[Offset]>) {
     owner.whenRefreshed(orFail: reply) { active in
+      active.fetcher.skipper.catchUp()
       let floors = active.session.dispatcher.summary.cursors.prefix(
         active.session.stream.shards.count
       ).map(\.floor)
@@ -85,6 +86,7 @@ struct SubscriptionSeeker {
     guard session.replays.count <= Self.replaysMax * shards.count else {
       throw .busy("the limit of \(Self.replaysMax) concurrent replays has been reached")
     }
+    active.fetcher.skipper.catchUp()
     let cursors = session.dispatcher.summary.cursors
     var started: [CursorID] = []
     for index in shards.indices {

@@ -84,7 +84,19 @@ class Webhook(Subscription):
     def __init__(self, graph, tenant, stream):
         super().__init__(graph, tenant, stream)
         self.response_status = 204
-        self.receiver = Receiver(lambda post: self.response_status).start()
+        self.rate_limit = (0, "0")
+        """The number of further requests that get 429, and their Retry-After."""
+        self.receiver = Receiver(self.respond).start()
+
+    def respond(self, post):
+        remaining, seconds = self.rate_limit
+        self.rate_limit = (max(0, remaining - 1), seconds)
+        return (429, {"Retry-After": seconds}, b"") if remaining else self.response_status
+
+    def work(self):
+        """Only a repair ends a long pause."""
+        if self.rate_limit[1] != "0":
+            self.tenant.client.send("POST", f"{self.path}:retry")
 
     def settings(self):
         # The path tells this incarnation's requests from late ones of its predecessor.
@@ -96,6 +108,8 @@ class Webhook(Subscription):
 
     def deliveries(self):
         assert not self.receiver.unsigned
+        pairs = {(post.id, post.json["id"]) for post in self.receiver.accepted}
+        assert len(pairs) == len(dict(pairs)), "different records have the same webhook-id"
         return {
             Entry(*post.place, post.json["id"]) for post in self.receiver.accepted if post.path.endswith(self.suffix)}
 

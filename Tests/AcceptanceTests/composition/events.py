@@ -146,6 +146,12 @@ def disable_webhook(graph):
     pick(graph, "respond with 410 to", graph.existing(Webhook)).response_status = 410
 
 
+@event("change")
+def rate_limit_webhook(graph):
+    """More requests get 429 than a record has attempts, or one asks for a pause that outlasts the test."""
+    pick(graph, "respond with 429 to", graph.existing(Webhook)).rate_limit = graph.rng.choice([(12, "0"), (1, "3000")])
+
+
 @event("change", weight=2)
 def truncate_table(graph):
     pick(graph, "truncate the table of", graph.existing(TableCopy)).truncate()

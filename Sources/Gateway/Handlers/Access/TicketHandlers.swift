@@ -276,6 +276,10 @@ extension Gateway {
 
   func makeSession(_ access: Access, until end: Timestamp) throws(Problem) -> String {
     guard let basis = access.basis else { return "" }
+    // A session has all scopes of its token.
+    guard !access.isLink else {
+      throw Problem(.forbidden, "A link cannot start a session. Send it as a bearer token.")
+    }
     let (token, key) = try sealed(basis.token, basis.key, access.scopes)
     return AccessSeal(.session, until: end, node: "", token: token).text(key.sealing)
   }

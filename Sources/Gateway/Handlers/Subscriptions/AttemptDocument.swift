@@ -52,9 +52,11 @@ enum AttemptDocument {
   private static let bodyBytesMax = 64 << 10
 
   /// Describes the request that sent `message` at `time`, with its credentials and signature masked.
-  static func request(_ message: WebhookMessage, to url: String, at time: Timestamp) -> JSONObject {
+  static func request(
+    _ message: WebhookMessage, to url: String, at time: Timestamp, omitting hidden: [String]
+  ) -> JSONObject {
     var headers = JSONObject()
-    for (name, value) in message.headers.fields {
+    for (name, value) in message.headers.fields where !hidden.contains(name) {
       let isSecret = WebhookHeaders.isCredential(name)
       headers[name] = .string(isSecret ? WebhookSpec.redacted : value)
     }

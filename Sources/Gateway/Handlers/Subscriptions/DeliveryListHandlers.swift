@@ -33,6 +33,13 @@ enum DeliveryListHandlers {
       request.engine.deadLetters(
         of: subscription, after: page.after, limit: page.size, on: request.executor, reply: $0)
     }
+    if request.isCustomer(of: subscription) {
+      return request.respond(page, list.items.filter { !$0.isFilterError }, next: list.next) {
+        var document = $0.document
+        document["place"] = .some(.null)
+        return document
+      }
+    }
     // Consumers and filters supply reasons, which can quote records.
     let isHidden =
       (subscription.spec.webhook == nil || subscription.spec.filter != nil)
@@ -45,7 +52,7 @@ enum DeliveryListHandlers {
   }
 
   /// - Parameter tokenParts: The number of colon-separated integers in the list's page tokens.
-  private static func parts(
+  static func parts(
     _ request: Request, tokenParts: Int = 1
   ) throws(Problem) -> (Subscription, Page) {
     let page = try Page(try request.query(["page_size", "page_token"]))

@@ -6,7 +6,7 @@ enum DeliveryParser {
   static let known =
     [
       "type", "url", "format", "secret", "timeout", "concurrency", "rate_limit", "batch", "retry",
-      "disable_after", "headers",
+      "disable_after", "headers", "forward_headers", "public_only",
     ] + CredentialParser.known
 
   /// - Parameter policy: Rejects a URL that the server would never be allowed to call.
@@ -76,6 +76,12 @@ enum DeliveryParser {
     if let headers = try object.object("headers", known: nil) {
       fields.headers = .set(try WebhookHeaders.read(headers, allowsRemoval: isPatch))
     }
+    if let names = object["forward_headers"] {
+      fields.forwardedHeaders = .set(try WebhookHeaders.forwarded(names))
+    }
+    if let isPublicOnly = try object.flag("public_only") {
+      fields.isPublicOnly = .set(isPublicOnly)
+    }
     fields.credentials = try CredentialParser.fields(of: object, policy)
     return fields
   }
@@ -140,6 +146,21 @@ enum WebhookHeaders {
       throw JSONFields.badValue(object.pointer, "a webhook can have at most \(countMax) headers.")
     }
     return headers
+  }
+
+  static func forwarded(_ value: JSONValue) throws(Problem) -> [String] {
+    let (pointer, countMax) = ("/delivery/forward_headers", SubscriptionLimits.headersMax)
+    guard let names = value.isNull ? [] : value.asTexts?.map({ $0.lowercased() }) else {
+      throw JSONFields.wrongType(pointer, "an array of header names")
+    }
+    guard names.count <= countMax else {
+      throw JSONFields.badValue(pointer, "a webhook can forward at most \(countMax) headers.")
+    }
+    // The encoding describes the stored body, which is sent unchanged.
+    for (index, name) in names.enumerated() where name != "content-encoding" {
+      try checkName(name, "\(pointer)/\(index)")
+    }
+    return names
   }
 
   private static func checkName(_ name: String, _ pointer: String) throws(Problem) {

@@ -59,6 +59,7 @@ enum SubscriptionDocument {
       "headers": .strings(headers),
     ]
     webhook.credentials.write(into: &document, placeholder: WebhookSpec.redacted)
+    webhook.writeEndpointSettings(into: &document)
     return .object(document)
   }
 

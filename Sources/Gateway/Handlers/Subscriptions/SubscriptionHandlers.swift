@@ -16,6 +16,7 @@ enum SubscriptionHandlers {
       try SubscriptionDocument.fields(of: body, isPatch: false, egress)
     }
     fields.createdBy = request.access.holder
+    try CustomerRules.checkPublicURL(fields, of: nil)
     try request.requireStreams(of: fields)
     try await request.check(fields.filter)
     if fields.stream == .set(ResourceName.webhookEventsStream) {
@@ -45,6 +46,7 @@ enum SubscriptionHandlers {
     let isReplaced = request.engine.source(of: subscription) == nil
     var document = SubscriptionDocument.value(subscription, isReplaced: isReplaced, secret: secret)
     for (name, value) in extraMembers { document[name] = value }
+    if request.isCustomer(of: subscription) { document = CustomerRules.redacted(document) }
     request.show(
       document, of: .subscription, subscription.name, subscription.version, isCreated: isCreated,
       caching: secret == nil ? Request.noCache : Request.noStore)
@@ -54,13 +56,19 @@ enum SubscriptionHandlers {
     _ = try request.query([])
     let subscription = try request.subscription()
     let egress = request.loop.configuration.egressPolicy
-    let fields = try await request.document(
+    var fields = try await request.document(
       types: Request.patchTypes, bytesMax: request.limits.documentBytesMax
     ) { body throws(Problem) in
       try SubscriptionDocument.fields(of: body, isPatch: true, egress)
     }
     try request.requireStreams(of: fields)
-    let revision = try request.expectedRevision(of: subscription.version, .subscription)
+    var revision = try request.expectedRevision(of: subscription.version, .subscription)
+    if request.isCustomer(of: subscription), let webhook = subscription.spec.webhook {
+      try CustomerRules.restrict(&fields, of: webhook)
+      // The check holds only for this revision, because the operator may be adding credentials.
+      revision = subscription.revision
+    }
+    try CustomerRules.checkPublicURL(fields, of: subscription.spec.webhook)
     try await request.check(fields.filter)
     let fresh = SigningSecret.generate()
     let changed = try await request.change(.subscription) {

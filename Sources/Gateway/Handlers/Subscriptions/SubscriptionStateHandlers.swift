@@ -19,8 +19,16 @@ enum SubscriptionStateHandlers {
     _ = try request.query([])
     let subscription = try request.subscription()
     try request.requireNoFields()
+    guard subscription.spec.state != .paused || !request.isCustomer(of: subscription) else {
+      throw Problem(
+        .forbidden, "The operator has paused this webhook. Ask the operator to resume it.")
+    }
     let changed = try await request.change(.subscription) {
       request.engine.setState(of: subscription, to: state, on: request.executor, reply: $0)
+    }
+    // After a change of the state, the runner releases the records by itself.
+    if state == .active, subscription.spec.state == .active, changed.spec.webhook != nil {
+      _ = try await RetryHandlers.release(changed, only: nil, request)
     }
     SubscriptionHandlers.show(changed, request)
   }

@@ -24,7 +24,9 @@ enum WebhookHandlers {
       }
     }
     let (shown, next) = page.cut(found, key: AttemptDocument.id(of:))
-    let mayQuote = subscription.mayBeQuoted(to: request.access.scopes)
+    let mayQuote =
+      subscription.mayBeQuoted(to: request.access.scopes)
+      || request.may(.operateWebhooks, subscription.name)
     request.respondJSON(headers: Request.noStore, bytesHint: 512 * shown.count + 64) { buffer in
       page.write(shown, next: next, into: &buffer) { attempt, buffer in
         var attempt = attempt
@@ -88,6 +90,7 @@ enum WebhookHandlers {
     _ = try request.query([])
     let subscription = try webhook(request)
     let engine = request.engine
+    let isCustomer = request.isCustomer(of: subscription)
     let document: JSONObject = try await withAttempt(of: subscription, request) {
       runner, attempt, pieces, reply in
       guard let messages = runner.messages, let webhook = runner.subscription.spec.webhook else {
@@ -98,7 +101,9 @@ enum WebhookHandlers {
         if webhook.credentials.auth != nil {
           message.headers.add("authorization", WebhookSpec.redacted)
         }
-        return AttemptDocument.request(message, to: webhook.shownURL, at: attempt.startedAt)
+        return AttemptDocument.request(
+          message, to: webhook.shownURL, at: attempt.startedAt,
+          omitting: isCustomer ? Array(webhook.headers.keys) : [])
       }
       guard !pieces.isEmpty else {
         return TestEvent.data(for: runner.subscription, engine, at: attempt.startedAt) { result in
@@ -178,7 +183,7 @@ enum WebhookHandlers {
       "The subscription's stream, \"\(subscription.spec.stream)\", was deleted.")
   }
 
-  private static func webhook(_ request: Request) throws(Problem) -> Subscription {
+  static func webhook(_ request: Request) throws(Problem) -> Subscription {
     let subscription = try request.subscription()
     guard subscription.spec.webhook != nil else {
       throw Problem(
