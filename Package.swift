@@ -61,6 +61,7 @@ let package = Package(
     .systemLibrary(name: "CSQLite", providers: [.apt(["libsqlite3-dev"])]),
     .systemLibrary(
       name: "CCurl", pkgConfig: "libcurl", providers: [.apt(["libcurl4-openssl-dev"])]),
+    .target(name: "CCurlWorkaround", dependencies: ["CCurl", "CNghttp2"], publicHeadersPath: "."),
     // Compiled against the headers of libnats-dev. The library itself is loaded at run time, and only for a cluster.
     .target(name: "CNats", publicHeadersPath: "."),
     .systemLibrary(name: "CZlib", pkgConfig: "zlib", providers: [.apt(["zlib1g-dev"])]),
@@ -101,7 +102,8 @@ let package = Package(
     .executableTarget(
       name: "millrace",
       dependencies: [
-        "Gateway", "CLI", "SQL", "Membership", "CPlatform", nio, posix, logging, arguments,
+        "Gateway", "CLI", "SQL", "Membership", "CCurlWorkaround", "CPlatform", nio, posix, logging,
+        arguments,
       ], swiftSettings: Optimization.none.settings),
     // Helpers that several test modules share: seed counts, random JSON and records, and free ports.
     .target(

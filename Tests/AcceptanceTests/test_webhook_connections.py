@@ -70,7 +70,8 @@ def test_a_request_that_goaway_refuses_is_repeated_within_its_attempt(hook, tmp_
 
 def test_a_tunnel_that_times_out_is_a_failure_of_the_endpoint(fresh):
     with socket.create_server(("127.0.0.1", 0)) as proxy:
-        server = fresh("--webhook-allow", "127.0.0.0/8", "--webhook-proxy", f"http://127.0.0.1:{proxy.getsockname()[1]}")
+        url = f"http://127.0.0.1:{proxy.getsockname()[1]}"
+        server = fresh("--webhook-allow", "127.0.0.0/8", "--webhook-proxy", url)
         hook = Hook(server.start(), "slow", timeout="1s", retry=[], dead_letter=True)
         hook.append(1)
         assert "timed out" in hook.dead_letters(1)[0]["headers"]["millrace-reason"]

@@ -48,8 +48,8 @@ def customer(request, tokens, name):
 
 
 def test_a_customer_sees_and_repairs_only_its_own_deliveries(tokens, customer):
-    for value in {"customer": "hidden", "note": "hidden"}, {"customer": "hidden", "note": 1}, {"customer": "ada", "note": 1}:
-        tokens.ask("POST", "/v1/streams/orders/records", value)
+    for owner, note in ("hidden", "hidden"), ("hidden", 1), ("ada", 1):
+        tokens.ask("POST", "/v1/streams/orders/records", {"customer": owner, "note": note})
     until(lambda: len(tokens.ask("GET", f"{PATH}/dead_letters")[2]["items"]) == 2)
     assert not {"where", "status", "created_by"} & set(customer.ask("GET"))
     [dead] = customer.ask("GET", "/dead_letters")["items"]

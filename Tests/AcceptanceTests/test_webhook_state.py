@@ -94,10 +94,10 @@ def test_the_circuit_and_the_history_move_to_another_node():
         assert hook.show()["webhook"]["circuit"] != "closed" and all_attempts(hook)[-5:] == oldest
         answer[0] = 204
         until(lambda: len({post.place for post in hook.receiver.accepted}) == 20)
-        subscribe(server, "operator", EVENTS)
+        subscribe(server, "operator", EVENTS, where="type = 'webhook.disabled'")
         answer[0] = 410
         hook.append(1)
-        assert take(server, "operator", 1)[0]["record"]["value"]["type"] == "webhook.disabled"
+        assert take(server, "operator", 1)[0]["record"]["value"]["subscription"] == "moving"
         hook.close()
 
 
@@ -115,7 +115,7 @@ def test_retry_after_survives_a_restart_until_the_webhook_is_resumed(node, make)
     hook.post(":pause")
     restart(node)
     hook.post(":resume")
-    assert hook.receiver.wait_accepted(1)[0].json == 2
+    assert sorted(post.json for post in hook.receiver.wait_accepted(2)) == [1, 2]
 
 
 @pytest.mark.long

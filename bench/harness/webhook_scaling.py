@@ -59,7 +59,8 @@ def backlog(append_records: int, batch_records: int, server: Any) -> dict[str, f
         call(connection, "POST", APPEND + "?split=true", records)
     batching = {"format": "batch", "batch": {"max_records": batch_records}} if batch_records > 1 else {}
     before, started = cpu_seconds(server.process.pid), time.monotonic()
-    call(connection, "PUT", "/v1/subscriptions/all", {"stream": "s00000", "delivery": hook(server.endpoint.port, **batching)})
+    call(connection, "PUT", "/v1/subscriptions/all", {
+        "stream": "s00000", "delivery": hook(server.endpoint.port, **batching)})
     wait_for(server, total // batch_records)
     while call(connection, "GET", "/v1/subscriptions/all")["status"]["backlog"]["records"] != "0":
         time.sleep(0.01)

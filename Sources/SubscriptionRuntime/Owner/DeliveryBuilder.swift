@@ -12,6 +12,7 @@ final class DeliveryBuilder {
   private let fetcher: RecordFetcher
   private let filter: SubscriptionFilter
   private let journal: SubscriptionJournal
+  private var lastServedAt = Duration.zero
 
   init(
     _ session: DispatchSession, _ fetcher: RecordFetcher, _ filter: SubscriptionFilter,
@@ -28,15 +29,15 @@ final class DeliveryBuilder {
   var nextDue: Duration? {
     var due = owner.consumers.queue.isEmpty ? nil : fetcher.initialReadsDeadline
     guard owner.subscription.spec.webhook != nil else { return due }
-    // A consumer whose linger time has passed is blocked by something else, which schedules its own pass.
-    let time = owner.services.time.monotonic
+    // A consumer whose linger time had passed at the last pass is blocked by something that schedules its own pass.
     due.lower(
-      to: owner.consumers.registry.all.compactMap(\.lingersUntil).filter { $0 > time }.min())
+      to: owner.consumers.registry.all.compactMap(\.lingersUntil).filter { $0 > lastServedAt }.min())
     return due
   }
 
   /// Serves the consumers in turn until none of them can get a record.
   func serveConsumers(_ now: Instants) {
+    lastServedAt = now.monotonic
     guard owner.isDelivering, !fetcher.blocksDelivery, !filter.retry.isBackingOff else { return }
     let consumers = owner.consumers
     var budget = Self.recordsPerPassMax

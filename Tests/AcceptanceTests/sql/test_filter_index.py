@@ -13,7 +13,7 @@ from receiver import SECRET, Receiver
 from server import Server, drawn_seed
 
 # With one event loop, all subscriptions share their indexes.
-FLAGS = ("--webhook-allow", "127.0.0.0/8", "--threads", "1")
+FLAGS = ("--webhook-allow", "127.0.0.0/8", "--loops", "1")
 VALUES = [
     '"a"', '"A"', '"\\u0061"', '"it\'s"', '"é"', '"1"', "1", "1.0", "10e-1", "-0.0", "0", "true", "false", "null",
     '["a"]', '{"b":"a"}', '{"b":1}', '"{\\"b\\":\\"a\\"}"', '"2026-03-05"', '"2026-03-05T01:00:00+01:00"',
@@ -95,7 +95,7 @@ def test_random_filters_deliver_what_a_read_returns(receiver, is_cluster):
             page = server.get(f"/v1/streams/events/records?from=earliest&limit=1000&where={urllib.parse.quote(where)}")
             assert {(str(record["shard"]), record["offset"]) for record in page.json["records"]} == {
                 (event["millraceshard"], event["millraceoffset"]) for post in receiver.accepted
-                if post.path.endswith(f"/{name}") and post not in receiver.unsigned for event in post.json}, where
+                if post.path.endswith(f"/{name}") for event in post.json}, where
 
 
 def test_skipped_records_are_neither_lag_nor_missed(node, receiver):
@@ -105,7 +105,8 @@ def test_skipped_records_are_neither_lag_nor_missed(node, receiver):
     wait_until_settled(node, customers())
     append(node, *[99] * 50, 0)
     receiver.wait_accepted(2)
-    until(lambda: re.findall(r"subscription_backlog_records\{.*\} (\S+)", node.get("/metrics").body.decode()) == ["0"] * 6)
+    backlog = re.compile(r"subscription_backlog_records\{.*\} (\S+)")
+    until(lambda: backlog.findall(node.get("/metrics").body.decode()) == ["0"] * 6)
     wait_until_settled(node, ["c0"])
     assert node.request("POST", "/v1/streams/events/shards/0:trim", {"before": "52"}).status == 200
     assert status(node, "c1")["counts"]["filtered"] == "52"
