@@ -46,8 +46,8 @@ struct InboxSecretOption: ParsableArguments {
   @Option(
     help: ArgumentHelp(
       """
-      File that contains the sender's secret, or - for standard input. Without it, the server \
-      generates a secret and shows it once.
+      File that contains the sender's secret or public key, or - for standard input. Without it, \
+      the server generates a secret and shows it once.
       """, valueName: "PATH"))
   var secretFile: String?
 
@@ -79,6 +79,10 @@ struct InboxFields: ParsableArguments {
     help: ArgumentHelp(
       "How far a signed timestamp may differ from the clock. (default: 5m)", valueName: "DURATION"))
   var tolerance: String?
+  @Option(
+    help: ArgumentHelp(
+      "URL of the inbox as the sender knows it, for senders that sign the URL.", valueName: "URL"))
+  var publicUrl: String?
   @OptionGroup var extra: SettingOptions
 
   func body(_ more: JSONObject = [:]) throws(CommandError) -> JSONValue {
@@ -86,6 +90,7 @@ struct InboxFields: ParsableArguments {
     if !keepHeader.isEmpty { fields["headers"] = .array(keepHeader.map { .string($0) }) }
     if let raw { fields["raw"] = .bool(raw) }
     if let tolerance { fields["tolerance"] = DurationArgument.json(tolerance) }
+    if let publicUrl { fields["public_url"] = .string(publicUrl) }
     return try extra.merged(fields)
   }
 }
@@ -107,12 +112,18 @@ struct InboxesCreate: ClientCommand {
   @Option(
     help: """
       How the sender is verified: standard_webhooks, svix, github, stripe, slack, shopify, gitlab, \
-      hmac or url.
+      twilio, zoom, meta, microsoft_graph, discord, sendgrid, mailgun, paddle, square, hubspot, \
+      pagerduty, linear, telegram, url, or hmac or custom with --settings.
       """)
   var scheme: String
   @Option(
     help: ArgumentHelp("JSON pointer to the record key, such as /user/id.", valueName: "POINTER"))
   var keyPointer: String?
+  @Option(
+    help: ArgumentHelp(
+      "JSON pointer to an array whose elements become records. Use '' if the body is the array.",
+      valueName: "POINTER"))
+  var split: String?
   @OptionGroup var secret: InboxSecretOption
   @OptionGroup var fields: InboxFields
   @OptionGroup var response: ResponseOptions
@@ -122,11 +133,13 @@ struct InboxesCreate: ClientCommand {
     given["stream"] = .string(stream)
     given["scheme"] = .string(scheme)
     if let keyPointer { given["key_pointer"] = .string(keyPointer) }
-    // A retry would succeed without showing a generated secret.
+    if let split { given["split"] = .string(split) }
+    // A retry would succeed without showing a generated secret or verification token.
+    let body = try fields.body(given)
     try response.show(
       ClientRequest(
-        "PUT", ClientRequest.path("inboxes", name), json: try fields.body(given),
-        isIdempotent: secret.secretFile != nil))
+        "PUT", ClientRequest.path("inboxes", name), json: body,
+        isIdempotent: secret.secretFile != nil && scheme != "meta" && body["challenges"] == nil))
   }
 }
 

@@ -7,7 +7,7 @@ import { can } from "../core/session.js";
 import { button, emptyState, facts, missingNodesNotice, pageHeader, section, toast } from "../ui/basics.js";
 import { codeBlock, curlButton } from "../ui/copy.js";
 import { confirmDialog, formDialog } from "../ui/dialog.js";
-import { field } from "../ui/form.js";
+import { field, FieldError } from "../ui/form.js";
 import { conditional, nameField, nameFrom, showSections, streamField } from "../ui/inputs.js";
 import { watchProblems } from "../ui/problems.js";
 import { creatorFact } from "../ui/related.js";
@@ -24,6 +24,9 @@ import { view } from "../ui/view.js";
  * @property {string} path
  * @property {string} [secret]
  * @property {string} [key_pointer]
+ * @property {string} [public_url]
+ * @property {string} [verify_token]
+ * @property {string | false} [split]
  * @property {string[]} [headers]
  * @property {boolean} [raw]
  * @property {string | null} created_by
@@ -35,13 +38,27 @@ import { view } from "../ui/view.js";
 /** @type {[string, string][]} */
 const SCHEMES = [
   ["github", "GitHub"],
+  ["discord", "Discord"],
   ["gitlab", "GitLab"],
+  ["hubspot", "HubSpot"],
+  ["linear", "Linear"],
+  ["mailgun", "Mailgun"],
+  ["meta", "Meta"],
+  ["microsoft_graph", "Microsoft Graph"],
+  ["paddle", "Paddle"],
+  ["pagerduty", "PagerDuty"],
+  ["sendgrid", "SendGrid"],
   ["shopify", "Shopify"],
   ["slack", "Slack"],
-  ["stripe", "Stripe"],
+  ["square", "Square"],
   ["standard_webhooks", "Standard Webhooks"],
+  ["stripe", "Stripe"],
   ["svix", "Svix"],
+  ["telegram", "Telegram"],
+  ["twilio", "Twilio"],
+  ["zoom", "Zoom"],
   ["hmac", "Other HMAC signature"],
+  ["custom", "Custom signature or token"],
   ["url", "Secret URL, without a signature"],
 ];
 
@@ -57,16 +74,62 @@ function secretField() {
     name: "secret",
     label: "Secret",
     type: "password",
-    hint: "Stripe, Slack, Shopify and Svix issue the secret. For other senders, leave this empty to generate one.",
+    hint: "The secret or public key that the sender issues. If it issues none, leave this empty to generate one.",
     attributes: { autocomplete: "off" },
   });
 }
 
 /** @param {Inbox} inbox */
-function showGeneratedSecret({ name, scheme, secret, path: target }) {
+function showGeneratedSecret({ name, scheme, secret, path: target, verify_token: token }) {
+  if (token) showSecret(`Verification token of ${name}`, token, "Enter it in the webhook settings of the sender.");
   if (!secret) return;
   if (scheme === "url") showSecret(`URL of ${name}`, location.origin + target, "Give this URL to the sender.");
   else showSecret(`Secret of ${name}`, secret, "Enter it in the webhook settings of the sender.");
+}
+
+/** @param {Partial<Inbox>} inbox */
+function editableFields(inbox) {
+  return [
+    field({ name: "public_url", label: "Public URL", value: inbox.public_url, hint: "For senders that sign the URL." }),
+    field({ name: "headers", label: "Stored headers", value: inbox.headers?.join(", ") }),
+    field({
+      name: "raw",
+      type: "checkbox",
+      label: "Store the exact bytes and the signature instead of JSON",
+      value: inbox.raw,
+    }),
+    field({ name: "more", type: "textarea", label: "More settings", hint: "JSON fields such as signature or split." }),
+  ];
+}
+
+/** @param {import("../ui/form.js").Values} values @param {null} [empty] The value of an empty field. */
+function editableSettings(values, empty) {
+  try {
+    return {
+      public_url: values.public_url.trim() || empty,
+      headers: values.headers.match(/[^\s,]+/g) ?? empty,
+      raw: values.raw ? true : empty,
+      ...JSON.parse(values.more.trim() || "{}"),
+    };
+  } catch {
+    throw new FieldError("more", "Enter a JSON object.");
+  }
+}
+
+/** @param {Inbox} inbox @param {string} etag @param {() => unknown} done */
+function editInbox(inbox, etag, done) {
+  formDialog({
+    title: `Edit ${inbox.name}`,
+    submitLabel: "Save",
+    body: editableFields(inbox),
+    request: values => ({
+      method: "PATCH",
+      path: pathOf(inbox.name),
+      headers: { "If-Match": etag },
+      body: editableSettings(values, null),
+    }),
+    done,
+  });
 }
 
 function createInbox() {
@@ -90,7 +153,7 @@ function createInbox() {
         ),
         secretField(),
         field({ name: "key_pointer", label: "Record key", placeholder: "None, or a JSON pointer such as /user/id" }),
-        field({ name: "raw", type: "checkbox", label: "Store the exact bytes and the signature instead of JSON" }),
+        editableFields({}),
       ),
     ),
     request: values => ({
@@ -102,7 +165,7 @@ function createInbox() {
         scheme: values.scheme,
         ...(values.secret && { secret: values.secret }),
         ...(values.key_pointer && { key_pointer: values.key_pointer }),
-        ...(values.raw && { raw: true }),
+        ...editableSettings(values),
         ...(values.scheme === "hmac" && {
           hmac: {
             header: values.header,
@@ -231,6 +294,7 @@ function settings(inbox) {
       ["Sender", senderOf(inbox)],
       ["Stream", streamLink(inbox)],
       ["Record key", inbox.key_pointer ?? "None"],
+      typeof inbox.split === "string" && ["Split array", inbox.split || "The body"],
       ["Stored as", inbox.raw ? "Exact bytes" : "JSON"],
       ["Stored headers", inbox.headers?.join(", ") || "None"],
       ["Current secret", ["Set ", ago(inbox.secrets[0].created_at)]],
@@ -258,7 +322,10 @@ export default function inboxes(route) {
       problems.notices(),
       section(
         { title: "URL" },
-        codeBlock(location.origin + inbox.path + (inbox.scheme === "url" ? "?secret=SECRET" : ""), "Copy the URL"),
+        codeBlock(
+          (inbox.public_url ?? location.origin + inbox.path) + (inbox.scheme === "url" ? "?secret=SECRET" : ""),
+          "Copy the URL",
+        ),
       ),
       section({ title: "Settings" }, settings(inbox)),
       section(
@@ -269,6 +336,7 @@ export default function inboxes(route) {
     header: (inbox, etag) => ({
       actions: [
         curlButton(request),
+        can("streams:append", inbox.stream) && button("Edit", () => editInbox(inbox, etag, refresh)),
         can("streams:append", inbox.stream) && button("Rotate secret", () => rotateSecret(inbox, refresh)),
         (can("streams:append", inbox.stream) || can("streams:manage", inbox.stream)) &&
           button("Delete", () => deleteInbox(inbox, etag), { kind: "danger" }),

@@ -5,7 +5,7 @@ import Wire
 enum InboxHandlers {
   private static let overlap = Duration.zero...Duration.seconds(365 * 86_400)
   /// A different key or delivery ID would defeat the deduplication of events that are still being retried.
-  private static let fixedFields = ["scheme", "key_pointer", "delivery_id"]
+  private static let fixedFields = ["scheme", "key_pointer", "delivery_id", "split"]
 
   nonisolated(nonsending) static func ensure(_ request: Request) async throws(Problem) {
     _ = try request.query([])
@@ -20,14 +20,17 @@ enum InboxHandlers {
       throw Problem(inbox: .missing(field: "stream"))
     }
     try request.require(.appendToStreams, on: stream)
-    let document = body.merging(["stream": .null, "secret": .null])
+    let document = try InboxSecrets.hashingVerifyToken(
+      in: body.merging(["stream": .null, "secret": .null]))
     let settings = try InboxSettings(document)
     let given = try object.text("secret")
     let differences: @Sendable (Inbox) -> [String] = { inbox in
       let current = inbox.spec
       let isSameSecret = given.map { TokenSecret.areEqual($0, current.secrets[0].text) } ?? true
       return (current.stream == stream ? [] : ["stream"]) + (isSameSecret ? [] : ["secret"])
-        + InboxSettings.fields.filter { current.settings[$0] != document[$0] }
+        + InboxSettings.fields.filter {
+          current.settings[$0] != document[$0] && ($0 != "verify_token" || document[$0] != nil)
+        }
     }
     // An existing inbox needs no secret in the request, even if only the provider can issue one.
     if let existing {
@@ -37,10 +40,13 @@ enum InboxHandlers {
       return show(existing, request)
     }
     if request.engine.stream(named: stream)?.view != nil { throw Problem(appendingToView: stream) }
-    let secret = if let given { given } else { try SenderVerifier.generateSecret(for: settings) }
-    _ = try SenderVerifier.key(of: secret, settings)
+    let secret = if let given { given } else { try InboxSecrets.generate(for: settings) }
+    _ = try InboxSecrets.key(of: secret, settings)
+    let verifyToken = settings.lacksVerifyToken ? InboxSecrets.randomText() : nil
+    let generated = try InboxSecrets.hashingVerifyToken(
+      in: verifyToken.map { ["verify_token": .string($0)] } ?? [:])
     let spec = InboxSpec(
-      stream: stream, settings: document,
+      stream: stream, settings: document.merging(generated),
       secrets: [InboxSecret(secret, createdAt: request.loop.gateway.clock.now)],
       createdBy: request.access.holder)
     let outcome = try await request.change(.inbox) {
@@ -50,7 +56,9 @@ enum InboxHandlers {
     }
     switch outcome {
     case .created(let inbox):
-      show(inbox, request, isCreated: true, secret: given == nil ? secret : nil)
+      show(
+        inbox, request, isCreated: true, secret: given == nil ? secret : nil,
+        verifyToken: verifyToken)
     case .exists(let inbox): show(inbox, request)
     }
   }
@@ -88,10 +96,12 @@ enum InboxHandlers {
     }
     let patched: @Sendable (InboxSpec) throws(Problem) -> InboxSpec = { spec throws(Problem) in
       var changed = spec
-      changed.settings = spec.settings.merging(patch).merging(["stream": .null])
+      changed.settings = spec.settings.merging(try InboxSecrets.hashingVerifyToken(in: patch))
+        .merging(["stream": .null])
       for field in fixedFields where changed.settings[field] != spec.settings[field] {
         throw Problem(inbox: .fixed(field: field))
       }
+      try InboxSettings(changed.settings).checkChange(from: InboxSettings(spec.settings))
       _ = try SenderVerifier(changed)
       return changed
     }
@@ -124,8 +134,8 @@ enum InboxHandlers {
     let object = try JSONFields(try request.jsonBody() ?? [:], known: ["secret", "expire_after"])
     let overlap = try object.duration("expire_after", in: Self.overlap) ?? .seconds(86_400)
     let (settings, given) = (try inbox.verifier().settings, try object.text("secret"))
-    let secret = if let given { given } else { try SenderVerifier.generateSecret(for: settings) }
-    _ = try SenderVerifier.key(of: secret, settings)
+    let secret = if let given { given } else { try InboxSecrets.generate(for: settings) }
+    _ = try InboxSecrets.key(of: secret, settings)
     let now = request.loop.gateway.clock.now
     let rotated = try await edit(inbox, request) { spec throws(CatalogError) in
       try spec.rotate(to: secret, overlap: overlap, at: now)
@@ -166,17 +176,20 @@ enum InboxHandlers {
     ])
   }
 
-  /// - Parameter secret: A generated secret, which only this response shows.
+  /// `secret` and `verifyToken` are generated values, which only this response shows.
   private static func show(
-    _ inbox: Inbox, _ request: Request, isCreated: Bool = false, secret: String? = nil
+    _ inbox: Inbox, _ request: Request, isCreated: Bool = false, secret: String? = nil,
+    verifyToken: String? = nil
   ) {
     var document = document(inbox, request)
     if let secret {
       document["secret"] = .string(secret)
-      if inbox.spec.settings["scheme"] == .string(InboxScheme.url.rawValue) {
-        document["path"] = .string("/hooks/\(inbox.name)?secret=\(secret)")
+      if let parameter = try? inbox.verifier().settings.secretParameter {
+        let name = parameter.percentEncoded(keeping: "-._~")
+        document["path"] = .string("/hooks/\(inbox.name)?\(name)=\(secret)")
       }
     }
+    if let verifyToken { document["verify_token"] = .string(verifyToken) }
     request.show(document, of: .inbox, inbox.name, inbox.version, isCreated: isCreated)
   }
 
@@ -186,7 +199,9 @@ enum InboxHandlers {
       "name": .string(inbox.name), "stream": .string(spec.stream),
       "path": .string("/hooks/\(inbox.name)"),
     ]
-    for field in InboxSettings.fields { document[field] = spec.settings[field] }
+    for field in InboxSettings.fields where field != "verify_token" {
+      document[field] = spec.settings[field]
+    }
     let secrets = spec.secrets.filter { $0.expiresAt.map { now < $0 } != false }
     document["secrets"] = .array(
       secrets.map {

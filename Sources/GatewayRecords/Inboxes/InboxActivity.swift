@@ -85,7 +85,7 @@ package struct RejectionStreak: Sendable {
 /// Thread-safe. Unverified requests never use up a limit that verified requests need.
 ///
 /// Invariants: `latest` has at most `latestPerReasonMax` entries per reason, so that junk cannot displace the failures
-/// of the real sender. `failures` and `verifiedAddresses` are bounded too.
+/// of the real sender.
 package final class InboxActivity: Sendable {
   private struct Entry {
     let time: Timestamp
@@ -99,18 +99,13 @@ package final class InboxActivity: Sendable {
     var counts = InboxCounts()
     var latest: [InboxRejection.Reason: Deque<Entry>] = [:]
     var requests = TokenBucket()
-    /// The bytes of large bodies that each address has had hashed without success.
-    var failures: [SocketAddress?: TokenBucket] = [:]
-    var verifiedAddresses: Set<SocketAddress?> = []
-    var verificationOrder = Deque<SocketAddress?>()
     var acceptedAt: Timestamp?
     var streak: RejectionStreak?
   }
 
   private static let latestPerReasonMax = 20
-  private static let addressesMax = 256
-  private static let verifiedAddressesMax = 8192
-  private static let failureRate = TokenBucket.Rate(perSecond: 4 << 20)
+  let throttle = VerificationThrottle()
+  let nonces = NonceCache()
   private let state = Mutex(State())
 
   /// Checks the inbox's rate limit.
@@ -129,39 +124,6 @@ package final class InboxActivity: Sendable {
       facts: Problem.limit("requests_per_second", limit))
     problem.retryAfter = wait
     throw InboxRejection(problem)
-  }
-
-  /// Charges the hashing of a large body to its address, unless that address has sent a verified request.
-  func admitHashing(_ bytes: Int, from address: SocketAddress?, at now: Duration)
-    throws(InboxRejection)
-  {
-    let wait = state.withLock { state -> Duration? in
-      if state.verifiedAddresses.contains(address) { return nil }
-      if state.failures.count >= Self.addressesMax, state.failures[address] == nil {
-        state.failures = [:]
-      }
-      var bucket = state.failures[address] ?? TokenBucket()
-      let wait = bucket.wait(of: Self.failureRate, at: now)
-      if wait == nil { bucket.take(bytes, of: Self.failureRate, at: now) }
-      state.failures[address] = bucket
-      return wait
-    }
-    guard let wait else { return }
-    var problem = Problem(
-      .rateLimited,
-      "This address has sent too many large requests that could not be verified. Retry later.")
-    problem.retryAfter = wait
-    throw InboxRejection(problem)
-  }
-
-  func noteVerified(_ address: SocketAddress?) {
-    state.withLock { state in
-      guard state.verifiedAddresses.insert(address).inserted else { return }
-      state.failures[address] = nil
-      state.verificationOrder.append(address)
-      guard state.verificationOrder.count > Self.verifiedAddressesMax else { return }
-      state.verifiedAddresses.remove(state.verificationOrder.removeFirst())
-    }
   }
 
   func count(isDuplicate: Bool, of gateway: Gateway) {

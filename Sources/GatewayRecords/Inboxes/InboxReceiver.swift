@@ -9,60 +9,111 @@ package struct InboxReceiver {
   /// Hashing a smaller body costs about as much as rejecting it, so such a request is always verified.
   private static let smallBodyBytes = 64 << 10
 
+  /// The largest body that is parsed to find out whether an unverified request is a challenge.
+  private static let challengeBytesMax = 4096
+
+  /// Parses the settings and secrets of an inbox.
+  package typealias Compiler = (InboxSpec) throws(Problem) -> SenderVerifier
+
   private let request: Request
   private let inbox: Inbox
   private let verifier: SenderVerifier
   private let activity: InboxActivity
 
-  package static func receive(_ request: Request) throws(Problem) {
+  package init(_ request: Request, _ compile: Compiler) throws(Problem) {
     // Requests without credentials must not cause reads of the cluster's catalog.
     request.mayRetryAfterRefresh = false
-    let inbox = try request.inboxForSender()
-    let receiver = InboxReceiver(
-      request: request, inbox: inbox, verifier: try inbox.verifier(), activity: inbox.localActivity)
-    do throws(InboxRejection) { try receiver.verify() } catch { receiver.reject(error) }
+    self.request = request
+    inbox = try request.inboxForSender()
+    verifier = try inbox.verifier(compiledBy: compile)
+    activity = inbox.localActivity
   }
 
-  /// `GET` and `HEAD`, with which senders such as Mailchimp and Trello test a URL before they accept it. Those requests
-  /// are not signed, so only a secret in the URL is checked.
-  package static func probe(_ request: Request) throws(Problem) {
-    request.mayRetryAfterRefresh = false
-    let inbox = try request.inboxForSender()
-    let (verifier, now) = (try inbox.verifier(), request.loop.gateway.clock.now)
+  /// Handles `POST`, which carries events or a challenge.
+  package func receive() {
+    do throws(InboxRejection) { try verify() } catch { handleUnverified(error) }
+  }
+
+  /// Handles `GET` and `HEAD`, which are challenges or tests of the URL. Senders such as Mailchimp and Trello do not
+  /// sign their tests, so only a secret in the URL is checked.
+  package func probe() {
+    let fields = RequestFields(request.head)
+    let challenge = verifier.settings.challenges.first { $0.method == .get && $0.matches(fields) }
+    let parameter = verifier.settings.secretParameter
     do throws(InboxRejection) {
-      if verifier.settings.scheme == .url {
-        try verifier.verify(try verifier.proof(in: request.head, now: now), ByteBuffer(), now: now)
+      if challenge?.isSigned ?? (parameter != nil) {
+        _ = try verifier.verify(
+          nil, message(ByteBuffer()), activity.nonces, now: request.loop.gateway.clock.now)
       }
+      if let challenge { return try respond(to: challenge, fields) }
       // A success would tell a sender that puts its events in the query that they were stored.
-      let parameters = request.head.query?.split(whereSeparator: SenderVerifier.separatesParameters)
+      let allowed = parameter ?? "secret"
       guard request.exchange.body.readableBytes == 0,
-        (parameters ?? []).allSatisfy({ $0.hasPrefix("secret=") })
+        fields.parameters.allSatisfy({ $0.name == allowed })
       else {
         throw InboxRejection(
           Problem(
             .badParameter,
             "\(request.head.method) only tests the URL, and accepts no body and no parameter other "
-              + "than secret. Send events with POST."))
+              + "than \(allowed). Send events with POST."))
       }
       request.respond(200, Headers(Request.noStore), ByteBuffer())
     } catch {
-      reject(error, request, inbox.localActivity)
+      reject(error)
     }
   }
 
   /// Applies the checks that need no body to a request whose body has not been read yet.
   package static func admit(
     _ head: RequestHead, to name: String, contentLength: Int?, origin: () -> RequestOrigin,
-    _ gateway: Gateway
+    _ gateway: Gateway, _ compile: Compiler
   ) throws(Problem) {
     guard let inbox = gateway.engine.inbox(named: name) else { throw Problem(missingInbox: name) }
-    let (verifier, activity) = (try inbox.verifier(), inbox.localActivity)
+    let (verifier, activity) = (try inbox.verifier(compiledBy: compile), inbox.localActivity)
     do throws(InboxRejection) {
       _ = try precheck(head, bodyBytes: contentLength ?? 0, verifier, activity, gateway)
     } catch {
+      if mayBeChallenge(error, bodyBytes: contentLength ?? 0, verifier) { return }
       activity.record(error, from: origin(), of: gateway)
       throw error.problem
     }
+  }
+
+  private static func mayBeChallenge(
+    _ rejection: InboxRejection, bodyBytes: Int, _ verifier: SenderVerifier
+  ) -> Bool {
+    rejection.problem.errorCode == .invalidSignature && bodyBytes <= challengeBytesMax
+      && verifier.settings.challenges.contains { $0.method == .post && !$0.isSigned }
+  }
+
+  /// Unsigned challenges are looked for only after verification has failed, so they never replace a genuine event.
+  private func handleUnverified(_ rejection: InboxRejection) {
+    var message = message(request.exchange.body)
+    guard Self.mayBeChallenge(rejection, bodyBytes: message.body.readableBytes, verifier) else {
+      return reject(rejection)
+    }
+    message.bytesMax = Self.challengeBytesMax
+    let fields = RequestFields(request.head, json: try? message.json())
+    let challenge = verifier.settings.challenges.first {
+      $0.method == .post && !$0.isSigned && $0.matches(fields)
+    }
+    guard let challenge else { return reject(rejection) }
+    do throws(InboxRejection) { try respond(to: challenge, fields) } catch { reject(error) }
+  }
+
+  private func respond(to challenge: ResponseRule, _ fields: RequestFields) throws(InboxRejection) {
+    if let source = challenge.token { try verifier.checkVerifyToken(at: source, fields) }
+    do throws(Problem) {
+      try challenge.response(fields, key: nil).send(to: request)
+    } catch {
+      throw InboxRejection(error)
+    }
+  }
+
+  private func message(_ body: ByteBuffer) -> InboxMessage {
+    InboxMessage(
+      head: request.head, body: body, limits: request.limits,
+      bytesMax: Self.bodyBytesMax(verifier.settings, request.limits))
   }
 
   private static func bodyBytesMax(_ settings: InboxSettings, _ limits: RequestLimits) -> Int {
@@ -72,7 +123,7 @@ package struct InboxReceiver {
   private static func precheck(
     _ head: RequestHead, bodyBytes: Int, _ verifier: SenderVerifier, _ activity: InboxActivity,
     _ gateway: Gateway
-  ) throws(InboxRejection) -> SenderVerifier.Proof {
+  ) throws(InboxRejection) -> SignatureCheck.Proof? {
     let bytesMax = bodyBytesMax(verifier.settings, gateway.configuration.limits)
     guard bodyBytes <= bytesMax else {
       let limits = gateway.configuration.limits
@@ -103,29 +154,31 @@ package struct InboxReceiver {
   }
 
   private func verify() throws(InboxRejection) {
-    let (gateway, body) = (request.loop.gateway, request.exchange.body)
-    let proof = try Self.precheck(
-      request.head, bodyBytes: body.readableBytes, verifier, activity, gateway)
+    let (gateway, message) = (request.loop.gateway, message(request.exchange.body))
+    let bytes = message.body.readableBytes
+    let proof = try Self.precheck(request.head, bodyBytes: bytes, verifier, activity, gateway)
     let now = gateway.clock.now
-    guard verifier.hashesBody, body.readableBytes > Self.smallBodyBytes else {
-      try verifier.verify(proof, body, now: now)
-      return try store(body)
+    let isLarge =
+      proof == nil
+      ? request.exchange.hasBody(over: Self.smallBodyBytes)
+      : verifier.keyKind != .token && bytes > Self.smallBodyBytes
+    guard isLarge || verifier.keyKind == .publicKey else {
+      return try store(message, key: try verifier.verify(proof, message, activity.nonces, now: now))
     }
-    try activity.admitHashing(body.readableBytes, from: address, at: request.arrivalTime)
-    request.offload { [verifier] in
-      Result { () throws(InboxRejection) in try verifier.verify(proof, body, now: now) }
-    } then: { _, result in
+    try activity.throttle.run(for: request, bytes: bytes, from: address) {
+      [verifier, activity] () throws(InboxRejection) in
+      try verifier.verify(proof, message, activity.nonces, now: now)
+    } then: { result in
       do throws(InboxRejection) {
-        try result.mapError { InboxRejection($0) }.get().get()
-        try store(body)
+        try store(message, key: try result.get())
       } catch {
-        reject(error)
+        handleUnverified(error)
       }
     }
   }
 
-  private func store(_ body: ByteBuffer) throws(InboxRejection) {
-    activity.noteVerified(address)
+  private func store(_ message: InboxMessage, key: InboxKey) throws(InboxRejection) {
+    activity.throttle.noteVerified(address)
     try activity.admit(
       limit: verifier.settings.requestsPerSecond, isVerified: true, at: request.arrivalTime)
     do throws(Problem) {
@@ -141,10 +194,11 @@ package struct InboxReceiver {
       }
       let appender = try Appender(request, to: stream, shard: nil)
       let event = InboxEvent(
-        inbox: inbox.name, verifier: verifier, headers: request.head.sharedHeaders, body: body,
-        target: appender.target(advancesRotation: true),
-        bodyBytesMax: Self.bodyBytesMax(verifier.settings, request.limits))
-      guard request.exchange.hasBody(over: Self.smallBodyBytes) else {
+        inbox: inbox.name, verifier: verifier, key: key, message: message,
+        target: appender.target(advancesRotation: true))
+      // Even a small array can make thousands of records.
+      guard request.exchange.hasBody(over: Self.smallBodyBytes) || verifier.settings.split != nil
+      else {
         return try submit(try event.convert(), to: appender)
       }
       request.offload { () throws(Problem) in
@@ -163,10 +217,15 @@ package struct InboxReceiver {
 
   private func submit(_ outcome: InboxEvent.Outcome, to appender: Appender) throws(Problem) {
     switch outcome {
-    case .handshake(let response): request.respond(response)
-    case .record(let batch):
-      // Slack shows the body of a response to the user who ran a command.
-      let isSilent = verifier.settings.scheme == .slack
+    case .challenge(let response): response.send(to: request)
+    case .records(let records, let stream, let response):
+      SplitAppend(records, to: stream, for: request, activity) { result in
+        switch result {
+        case .failure(let problem): reject(InboxRejection(problem))
+        case .success(let receipt): (response ?? receipt).send(to: request)
+        }
+      }.start()
+    case .record(let batch, let response):
       try appender.append(batch) { [activity] request, result in
         switch result {
         case .failure(let problem): Self.reject(InboxRejection(problem), request, activity)
@@ -174,7 +233,7 @@ package struct InboxReceiver {
         case .success(.shard(let index, let appended)):
           let loop = request.loop
           activity.count(isDuplicate: appended.isDuplicate, of: loop.gateway)
-          if isSilent { return request.respond(200, Headers(), ByteBuffer()) }
+          if let response { return response.send(to: request) }
           AppendResponse.write(
             count: 1, isDuplicate: appended.isDuplicate,
             CollectionOfOne((index, appended.offsets)), opaqueType: nil, over: &loop.appendResponse)

@@ -1,239 +1,128 @@
-// Parses and validates the settings of an inbox, and supplies the defaults of each provider.
-import GatewayCore
+// The validated settings of an inbox, including those of its preset. `Gateway/Inboxes` parses them.
 import Wire
 
-/// How a sender proves its identity.
-package enum InboxScheme: String, CaseIterable, Sendable {
-  case standardWebhooks = "standard_webhooks"
-  case svix, github, stripe, slack, shopify, gitlab, hmac, url
-
-  /// Whether only the provider can choose the secret.
-  var providerIssuesSecret: Bool { [.svix, .stripe, .slack, .shopify].contains(self) }
-
-  /// Where the delivery ID is. The first source that has a value applies.
-  fileprivate var deliveryID: [FieldSource] {
-    switch self {
-    case .standardWebhooks, .svix: [.header("webhook-id"), .header("svix-id")]
-    case .github: [.header("x-github-delivery")]
-    case .stripe: [.member("id")]
-    case .slack: [.member("event_id"), .member("trigger_id")]
-    case .shopify: [.header("x-shopify-webhook-id"), .header("x-shopify-event-id")]
-    case .gitlab:
-      [.header("idempotency-key"), .header("webhook-id"), .header("x-gitlab-event-uuid")]
-    case .hmac, .url: [.header("idempotency-key")]
-    }
-  }
-
-  fileprivate var eventType: [FieldSource] {
-    switch self {
-    case .standardWebhooks: [.member("type")]
-    case .svix: [.member("type"), .member("event_type"), .member("eventType")]
-    case .github: [.header("x-github-event")]
-    case .stripe: [.member("type")]
-    case .slack: [.member("event", "type"), .member("type"), .member("command")]
-    case .shopify: [.header("x-shopify-topic")]
-    case .gitlab: [.header("x-gitlab-event")]
-    case .hmac, .url: []
-    }
-  }
-}
-
-/// A request header, or a value in the body.
-enum FieldSource: Sendable {
-  case header(String)
-  case pointer(JSONPointer)
-
-  fileprivate static func member(_ path: String...) -> FieldSource {
-    .pointer(JSONPointer(tokens: path))
-  }
-}
-
-/// A signature that is an HMAC of the body, optionally preceded by a timestamp.
-struct HMACSettings: Sendable {
-  enum Algorithm: String, CaseIterable { case sha1, sha256, sha512 }
-  enum Encoding: String, CaseIterable { case hex, base64 }
-  enum SecretEncoding: String, CaseIterable { case text, hex, base64 }
-
-  var header: String
-  var algorithm = Algorithm.sha256
-  var encoding = Encoding.hex
-  var prefix = ""
-  var secretEncoding = SecretEncoding.text
-  var timestampHeader: String?
-  /// The signed text before and after the timestamp. The body follows.
-  var aroundTimestamp = (before: "", after: ".")
-}
-
 package struct InboxSettings: Sendable {
-  package static let fields = [
-    "scheme", "hmac", "tolerance", "delivery_id", "event_type", "headers", "key_pointer", "raw",
-    "limits",
-  ]
-  private static let headersMax = 32
-  private static let textBytesMax = 256
-  /// These carry credentials, which readers of the stream must not get.
-  private static let secretHeaders = [
-    "authorization", "proxy-authorization", "cookie", "x-gitlab-token",
-  ]
-
-  let scheme: InboxScheme
-  /// Set for the scheme `hmac`, and for the presets that are instances of it.
-  let hmac: HMACSettings?
-  let tolerance: Duration
-  let deliveryID: [FieldSource]
-  let hasCustomDeliveryID: Bool
-  let eventType: [FieldSource]
+  package let scheme: String
+  /// The first format whose conditions hold applies, or else the last. Never empty. All use the same kind of key.
+  package let signatures: [SignatureFormat]
+  package var tolerance = Duration.seconds(300)
+  /// The URL that the sender uses, without a query.
+  package var publicURL: String?
+  package var challenges: [ResponseRule] = []
+  package var verifyTokenHash: [UInt8]?
+  /// The responses to stored events, if the sender expects particular ones.
+  package var responses: [ResponseRule] = []
+  /// The array whose elements are the events.
+  package var split: JSONPointer?
+  /// The members of an event that are not stored, because they are credentials.
+  package var omitted: [String] = []
+  /// In this list and the next two, the first source that has a value applies.
+  package var deliveryID: [FieldSource] = []
+  package var identities: [EventIdentity] = []
+  package var eventType: [FieldSource] = []
   /// The request headers that become record headers, in lower case.
-  let headers: [String]
-  let keyPointer: JSONPointer?
-  let isRaw: Bool
-  let bodyBytesMax: Int?
-  let requestsPerSecond: Int?
+  package var headers: [String] = []
+  /// The query parameters that are never stored, in lower case.
+  package var secretParameters: [String] = []
+  package var keyPointer: JSONPointer?
+  package var isRaw = false
+  package var bodyBytesMax: Int?
+  package var requestsPerSecond: Int?
 
-  package init(_ document: JSONValue) throws(Problem) {
-    let object = try JSONFields(document, known: Self.fields)
-    guard let scheme = try object.choice("scheme", of: InboxScheme.self) else {
-      throw Problem(inbox: .missing(field: "scheme"))
-    }
-    self.scheme = scheme
-    let hmac = try Self.hmac(object, scheme)
-    self.hmac = hmac
-    let tolerance = try object.duration("tolerance", in: .seconds(1)...DeliveryKey.extraRetention)
-    guard
-      tolerance == nil || hmac?.timestampHeader != nil
-        || [.standardWebhooks, .svix, .stripe].contains(scheme)
-    else {
-      throw JSONFields.badValue("/tolerance", "this inbox's signatures have no timestamp.")
-    }
-    self.tolerance = tolerance ?? .seconds(300)
-    let customID = try Self.source("delivery_id", in: object)
-    hasCustomDeliveryID = customID != nil
-    deliveryID = customID ?? scheme.deliveryID
-    eventType = try Self.source("event_type", in: object) ?? scheme.eventType
-    headers = try Self.headers(object)
-    keyPointer = try Self.pointer("key_pointer", in: object)
-    guard let isRaw = (object["raw"] ?? .bool(false)).asBool else {
-      throw JSONFields.wrongType("/raw", "true or false")
-    }
-    self.isRaw = isRaw
-    let limits = try object.object("limits", known: ["body_bytes", "requests_per_second"])
-    var bodyBytesMax: Int?
-    if case .set(let bytes)? = try limits?.bytesOrNull("body_bytes") { bodyBytesMax = bytes }
-    self.bodyBytesMax = bodyBytesMax
-    requestsPerSecond = try limits?.integer("requests_per_second", in: 1...1_000_000_000)
+  package init(scheme: String, signatures: [SignatureFormat]) {
+    precondition(!signatures.isEmpty, "every inbox verifies its sender")
+    (self.scheme, self.signatures) = (scheme, signatures)
   }
 
-  private static func hmac(
-    _ object: JSONFields, _ scheme: InboxScheme
-  ) throws(Problem) -> HMACSettings? {
-    let known = [
-      "header", "algorithm", "encoding", "prefix", "secret_encoding", "timestamp_header",
-      "signed_content",
-    ]
-    guard let fields = try object.object("hmac", known: known) else {
-      switch scheme {
-      case .hmac: throw Problem(inbox: .missing(field: "hmac.header"))
-      case .github: return HMACSettings(header: "x-hub-signature-256", prefix: "sha256=")
-      case .shopify: return HMACSettings(header: "x-shopify-hmac-sha256", encoding: .base64)
-      case .slack:
-        return HMACSettings(
-          header: "x-slack-signature", prefix: "v0=", timestampHeader: "x-slack-request-timestamp",
-          aroundTimestamp: ("v0:", ":"))
-      case .standardWebhooks, .svix, .stripe, .gitlab, .url: return nil
-      }
-    }
-    guard scheme == .hmac else {
-      throw JSONFields.badValue("/hmac", "this field applies only to the scheme hmac.")
-    }
-    guard let header = try fields.text("header") else {
-      throw Problem(inbox: .missing(field: "hmac.header"))
-    }
-    var hmac = HMACSettings(header: try headerName(header, at: "/hmac/header", isStored: false))
-    hmac.algorithm = try fields.choice("algorithm", of: HMACSettings.Algorithm.self) ?? .sha256
-    hmac.encoding = try fields.choice("encoding", of: HMACSettings.Encoding.self) ?? .hex
-    hmac.secretEncoding =
-      try fields.choice("secret_encoding", of: HMACSettings.SecretEncoding.self) ?? .text
-    hmac.prefix = try shortText("prefix", in: fields) ?? ""
-    if let name = try fields.text("timestamp_header") {
-      hmac.timestampHeader = try headerName(name, at: "/hmac/timestamp_header")
-    }
-    guard let content = try shortText("signed_content", in: fields) else { return hmac }
-    let parts = content.dropLast("{body}".count)
-      .split(omittingEmptySubsequences: false) { $0 == "{" || $0 == "}" }
-    guard hmac.timestampHeader != nil, content.hasSuffix("{body}"), parts.count == 3,
-      content == "\(parts[0]){timestamp}\(parts[2]){body}"
-    else {
-      throw JSONFields.badValue(
-        "/hmac/signed_content",
-        "the value must contain {timestamp} once and end with {body}, as in "
-          + "\"v0:{timestamp}:{body}\", and it requires timestamp_header.")
-    }
-    hmac.aroundTimestamp = (String(parts[0]), String(parts[2]))
-    return hmac
-  }
-
-  private static func source(
-    _ name: String, in object: JSONFields
-  ) throws(Problem) -> [FieldSource]? {
-    guard let fields = try object.object(name, known: ["header", "pointer"]) else { return nil }
-    switch (try fields.text("header"), try pointer("pointer", in: fields)) {
-    case (let header?, nil): return [.header(try headerName(header, at: "/\(name)/header"))]
-    case (nil, let pointer?): return [.pointer(pointer)]
-    default: throw JSONFields.badValue("/\(name)", "give either header or pointer.")
-    }
-  }
-
-  private static func headers(_ object: JSONFields) throws(Problem) -> [String] {
-    guard let value = object["headers"] else { return [] }
-    guard let texts = value.asTexts, texts.count <= headersMax else {
-      throw JSONFields.wrongType("/headers", "an array of at most \(headersMax) header names")
-    }
-    var names: [String] = []
-    for (index, text) in texts.enumerated() {
-      let name = try headerName(text, at: "/headers/\(index)")
-      guard name != InboxEvent.idHeader, name != InboxEvent.typeHeader else {
-        throw JSONFields.badValue(
-          "/headers/\(index)",
-          "the inbox sets the record header \(name) itself. Use delivery_id or event_type.")
-      }
-      if !names.contains(name) { names.append(name) }
-    }
-    return names
-  }
-
-  private static func headerName(
-    _ text: String, at pointer: String, isStored: Bool = true
-  ) throws(Problem) -> String {
-    guard (1...textBytesMax).contains(text.utf8.count), text.utf8.allSatisfy(\.isHTTPToken)
-    else {
-      throw JSONFields.badValue(
-        pointer, "the value must be an HTTP header name of at most \(textBytesMax) bytes.")
-    }
-    let name = text.lowercased()
-    guard !isStored || !secretHeaders.contains(name) else {
-      throw JSONFields.badValue(pointer, "\(name) carries a credential and cannot be stored.")
-    }
+  /// The query parameter that holds the secret, if the inbox is protected by its URL.
+  package var secretParameter: String? {
+    guard signatures[0].algorithm == .token, case .parameter(let name) = signatures[0].sources[0]
+    else { return nil }
     return name
   }
+}
 
-  private static func shortText(_ name: String, in object: JSONFields) throws(Problem) -> String? {
-    guard let text = try object.text(name) else { return nil }
-    guard text.utf8.count <= textBytesMax else {
-      throw JSONFields.badValue(
-        JSONFields.pointer(object.pointer, name), "the limit is \(textBytesMax) bytes.")
+/// Defines when two events are the same.
+package struct EventIdentity: Sendable {
+  /// Nil if the content alone identifies an event.
+  package var source: FieldSource?
+  /// Whether a duplicate must also have the same type and content, because different events can share the ID.
+  package var includesContent = false
+  /// The members of the content that change between attempts.
+  package var ignored: [String] = []
+
+  package init() {}
+}
+
+/// A literal text or a placeholder of a template such as `v0:{timestamp}:{body}`.
+package enum TemplatePart: Sendable, Equatable {
+  case text(String)
+  case field(FieldSource)
+  /// These occur only in signed content.
+  case body, timestamp, url, form
+  /// The HMAC-SHA256 of a value in the body. It occurs only in the response to a signed challenge.
+  case hmac(JSONPointer)
+}
+
+/// Describes where a request has its signature or token, and what is signed.
+package struct SignatureFormat: Sendable {
+  package enum KeyKind: Sendable { case hmac, publicKey, token }
+
+  package enum Algorithm: String, CaseIterable, Sendable {
+    case hmacSHA1 = "hmac_sha1"
+    case hmacSHA256 = "hmac_sha256"
+    case hmacSHA512 = "hmac_sha512"
+    case rsaSHA256 = "rsa_sha256"
+    case ed25519, ecdsa, token
+
+    package var keyKind: KeyKind {
+      switch self {
+      case .hmacSHA1, .hmacSHA256, .hmacSHA512: .hmac
+      case .rsaSHA256, .ed25519, .ecdsa: .publicKey
+      case .token: .token
+      }
     }
-    return text
   }
 
-  private static func pointer(
-    _ name: String, in object: JSONFields
-  ) throws(Problem) -> JSONPointer? {
-    guard let text = try shortText(name, in: object) else { return nil }
-    guard let pointer = JSONPointer(text) else {
-      throw JSONFields.badValue(
-        JSONFields.pointer(object.pointer, name),
-        "the value must be a JSON pointer (RFC 6901) such as /user/id.")
-    }
-    return pointer
+  package enum Encoding: String, CaseIterable, Sendable { case hex, base64 }
+  package enum SecretEncoding: String, CaseIterable, Sendable { case text, hex, base64, whsec }
+
+  /// The spellings of the URL that a sender may have signed.
+  package enum URLForm: String, CaseIterable, Sendable {
+    case exact, decoded
+    case optionalPort = "optional_port"
+  }
+
+  package var conditions: [FieldCondition] = []
+  /// Never empty. A signature in any of them is sufficient.
+  package let sources: [FieldSource]
+  package var algorithm = Algorithm.hmacSHA256
+  package var encoding = Encoding.hex
+  package var secretEncoding = SecretEncoding.text
+  /// The ASCII characters that separate the items of a value. If there are none, the value is one item.
+  package var separators: [UInt8] = []
+  package var prefix = ""
+  package var timestamp: FieldSource?
+  /// If set, the timestamp is the item with this prefix.
+  package var timestampPrefix: String?
+  package var content: [TemplatePart] = []
+  package var urlForm = URLForm.exact
+  /// A signed value that is the SHA-256 hash of the body, in hexadecimal.
+  package var bodyHash: FieldSource?
+  /// A signed value that the sender uses for only one body.
+  package var nonce: FieldSource?
+  /// Headers that must not differ, so that a replay cannot add an unsigned alias of a signed delivery ID.
+  package var equalHeaders: [String] = []
+
+  package init(sources: [FieldSource]) { self.sources = sources }
+
+  package var signedFields: [FieldSource] {
+    content.compactMap { if case .field(let source) = $0 { source } else { nil } }
+  }
+
+  /// All values that verification reads.
+  package var inputs: [FieldSource] {
+    signedFields + [timestamp, bodyHash, nonce].compactMap { $0 } + sources
+      + conditions.map(\.source)
   }
 }

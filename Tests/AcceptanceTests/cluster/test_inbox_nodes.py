@@ -28,3 +28,22 @@ def test_any_node_accepts_and_deduplicates(cluster):
             until(lambda delivery=delivery: post(nodes[2], delivery) is True, "the retry is a duplicate")
         cluster.wait_ready([node.start()], 60)
     assert len(get(nodes[2], "/v1/streams/s0/records")["records"]) == 12
+
+
+def test_overlapping_arrays_on_different_nodes_store_each_event_once_and_in_order(cluster):
+    nodes = cluster.nodes
+    assert nodes[0].call("PUT", "/v1/streams/batches", {"shards": 4})[0] == 201
+    settings = {"stream": "batches", "scheme": "url", "split": "", "key_pointer": "/key",
+                "delivery_id": {"pointer": "/id"}}
+    url = json.loads(nodes[0].call("PUT", "/v1/inboxes/batches", settings)[1])["path"]
+
+    def repeated(node, count):
+        events = [{"id": number, "key": number % 9} for number in range(count)]
+        return json.loads(node.call("POST", url, json.dumps(events))[1]).get("repeated")
+
+    assert [repeated(node, 30 * (index + 1)) for index, node in enumerate(nodes)] == [0, 30, 60]
+    nodes[0].kill()
+    until(lambda: repeated(nodes[1], 99) == 99, "all events are stored")
+    cluster.wait_ready([nodes[0].start()], 60)
+    records = sorted(get(nodes[1], "/v1/streams/batches/records")["records"], key=lambda record: record["key"])
+    assert [record["value"]["id"] for record in records] == sorted(range(99), key=lambda number: number % 9)

@@ -23,3 +23,21 @@ def test_create_inspect_rotate_and_delete_an_inbox(console, fresh):
     console.dialog.get_by_role("textbox").fill("github")
     console.click("Delete")
     console.see("No inboxes yet")
+
+
+def test_create_an_inbox_with_a_verification_token_and_edit_it(console, fresh):
+    server = fresh().start()
+    server.create("messages")
+    console.open(server, "/console/inboxes")
+    console.click("Create inbox")
+    console.dialog.get_by_label("Sender", exact=True).select_option("meta")
+    console.fill({"Name": "meta", "Stream": "messages", "Secret": "issued", "More settings": '{"split":"/entry"}'})
+    console.click("Create")
+    expect(console.dialog).to_contain_text("Verification token of meta")
+    console.click("Done")
+    console.click("Edit")
+    console.fill({"Stored headers": "x-a, x-b"})
+    console.click("Save")
+    console.see("x-a, x-b")
+    inbox = server.get("/v1/inboxes/meta").json
+    assert (inbox["headers"], inbox["split"]) == (["x-a", "x-b"], "/entry")
