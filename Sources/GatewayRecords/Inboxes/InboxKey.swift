@@ -22,7 +22,7 @@ package final class InboxKey: Sendable {
     self.text = text
   }
 
-  /// Whether `value` contains the secret, as a URL of the inbox does. A short secret could occur by chance, and is not
+  /// Whether `value` contains the secret, as a URL of the inbox does. A short secret could match other text, and is not
   /// looked for. The time is not constant, so call this only for a request that this key has verified.
   func isQuoted(in value: String) -> Bool {
     text.utf8.count >= 16

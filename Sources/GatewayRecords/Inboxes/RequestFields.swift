@@ -69,8 +69,14 @@ struct RequestFields {
 
     var rawName: Substring { Substring(text.utf8.prefix { $0 != UInt8(ascii: "=") }) }
     var rawValue: Substring { Substring(text.utf8.drop { $0 != UInt8(ascii: "=") }.dropFirst()) }
-    var name: String? { PercentCoding.decoded(String(rawName), plusIsSpace: true) }
-    var value: String? { PercentCoding.decoded(String(rawValue), plusIsSpace: true) }
+    var name: String? { Self.decoded(rawName) }
+    var value: String? { Self.decoded(rawValue) }
+
+    /// `PercentCoding` is generic and not specialized across modules, so plain text bypasses it.
+    private static func decoded(_ raw: Substring) -> String? {
+      raw.utf8.contains { $0 == UInt8(ascii: "%") || $0 == UInt8(ascii: "+") }
+        ? PercentCoding.decoded(raw, plusIsSpace: true) : String(raw)
+    }
   }
 
   let head: RequestHead

@@ -2,7 +2,7 @@
 import GatewayCore
 
 enum StoredQueryString {
-  /// A parameter is taken for a credential if the letters of its name end with one of these.
+  /// A parameter counts as a credential if the letters of its name end with one of these.
   private static let credentialSuffixes = [
     "secret", "token", "password", "apikey", "authorization",
   ]
