@@ -3673,8 +3673,9 @@ paths:
       tags: [inboxes]
       summary: Receive a webhook
       description: |
-        Verifies the sender as the inbox's `scheme` specifies, and appends the body as one record. The response is sent
-        once the record is durable. A retry with the same delivery ID is deduplicated for three days.
+        Verifies the sender as the inbox's `scheme` specifies, and appends the body as one record, or as one record for
+        each event if the inbox splits arrays. The response is sent once all are durable. A retry with the same delivery ID
+        is deduplicated for three days. Other query parameters are stored in the record header `query-string`.
       parameters:
         - name: secret
           in: query
@@ -3691,7 +3692,7 @@ paths:
             schema: { type: object }
       responses:
         "200":
-          description: The event is durable. For Slack, the body is empty or holds the URL verification challenge.
+          description: The events are durable, or the request was a challenge. A scheme can define its own response.
           content:
             application/json:
               schema:
@@ -3700,6 +3701,12 @@ paths:
                   - type: object
                     properties:
                       challenge: { type: string }
+            text/plain:
+              schema: { type: string }
+            text/xml:
+              schema: { type: string }
+        "204":
+          description: The same as 200, for senders such as Discord that expect this status.
         "400": { $ref: "#/components/responses/Problem" }
         "401": { $ref: "#/components/responses/Problem" }
         "404": { $ref: "#/components/responses/Problem" }
@@ -3721,7 +3728,7 @@ paths:
           schema: { type: string }
       responses:
         "200":
-          description: The inbox exists. The body is empty.
+          description: The inbox exists. The body is empty, unless the request is a challenge such as that of Meta.
         "400": { $ref: "#/components/responses/Problem" }
         "401": { $ref: "#/components/responses/Problem" }
         "404": { $ref: "#/components/responses/Problem" }
@@ -5356,19 +5363,24 @@ components:
     InboxScheme:
       description: How the sender is verified.
       type: string
-      enum: [standard_webhooks, svix, github, stripe, slack, shopify, gitlab, hmac, url]
+      enum:
+        [standard_webhooks, svix, github, stripe, slack, shopify, gitlab, hmac, url, custom, twilio, zoom, meta,
+         microsoft_graph, discord, sendgrid, mailgun, paddle, square, hubspot, pagerduty, linear, telegram]
     InboxSecret:
-      description: Required for `svix`, `stripe`, `slack` and `shopify`. For other schemes, the server can generate it.
+      description: The shared secret or the sender's public key. The server can generate a secret that the provider does not issue.
       type: string
       minLength: 1
       maxLength: 1024
     InboxSource:
-      description: Either a request header or a JSON pointer into the body.
+      description: One of a request header, a query parameter and a JSON pointer into the body.
       type: object
       additionalProperties: false
       properties: &inboxSource
         header: { type: string }
         pointer: { type: string }
+        parameter: { type: string }
+        content: { description: "In `delivery_id`, whether a duplicate must also have the same content.", type: boolean }
+        ignore: { description: The top-level members that `content` does not compare., type: array, items: { type: string } }
     InboxSourceResponse:
       description: The response form of `InboxSource`.
       type: object
@@ -5393,6 +5405,74 @@ components:
       type: object
       required: [header]
       properties: *inboxHMAC
+    InboxSelector:
+      description: Selects a value with one of `header`, `parameter` and `pointer`.
+      type: object
+      additionalProperties: false
+      properties:
+        header: { type: string }
+        parameter: { type: string }
+        pointer: { type: string }
+        prefix: { description: "In `timestamp`, selects the item with this prefix.", type: string }
+        equals: { description: "In `when`, the required text.", type: string }
+        contains: { description: "In `when`, a required part of the text.", type: string }
+        present: { description: "In `when`, whether the value must exist. The default is true.", type: boolean }
+    InboxSignature:
+      description: A signature format of the scheme `custom`.
+      type: object
+      additionalProperties: false
+      required: [from]
+      properties:
+        from:
+          description: Where the signature or token is.
+          anyOf:
+            - { $ref: "#/components/schemas/InboxSelector" }
+            - { type: array, maxItems: 8, items: { $ref: "#/components/schemas/InboxSelector" } }
+        when:
+          description: The conditions that select this format. The last format has none.
+          anyOf:
+            - { $ref: "#/components/schemas/InboxSelector" }
+            - { type: array, maxItems: 8, items: { $ref: "#/components/schemas/InboxSelector" } }
+        algorithm:
+          description: One of `hmac_sha256` (the default), `hmac_sha1`, `hmac_sha512`, `ed25519`, `ecdsa`, `rsa_sha256` and `token`.
+          type: string
+        encoding: { description: Either `hex` (the default) or `base64`., type: string }
+        secret_encoding: { description: "One of `text` (the default), `hex`, `base64` and `whsec`.", type: string }
+        prefix: { description: The text before each signature., type: string }
+        separators: { description: The characters between several items in one value., type: string }
+        signed_content:
+          description: Text with `{body}`, `{timestamp}`, `{url}`, `{form}`, `{header:NAME}`, `{parameter:NAME}` or `{pointer:/PATH}`.
+          type: string
+        url_form: { description: "One of `exact` (the default), `optional_port` and `decoded`.", type: string }
+        equal_headers: { description: Headers that must not differ., type: array, items: { type: string } }
+        timestamp:
+          description: The signed timestamp.
+          $ref: "#/components/schemas/InboxSelector"
+        body_hash:
+          description: The signed SHA-256 hash of the body.
+          $ref: "#/components/schemas/InboxSelector"
+        nonce:
+          description: A signed value that is valid for only one body.
+          $ref: "#/components/schemas/InboxSelector"
+    InboxRule:
+      description: The response to matching requests. Only challenges have `method`, `signed` and `token`.
+      type: object
+      additionalProperties: false
+      properties:
+        when:
+          description: The conditions, which must all hold.
+          anyOf:
+            - { $ref: "#/components/schemas/InboxSelector" }
+            - { type: array, maxItems: 8, items: { $ref: "#/components/schemas/InboxSelector" } }
+        status: { type: integer, minimum: 200, maximum: 204 }
+        text: { description: "A plain text body, with placeholders such as `{parameter:NAME}`.", type: string }
+        json: { description: A JSON body. A string in it can be a placeholder. }
+        xml: { description: A fixed XML body., type: string }
+        method: { description: Either `POST` (the default) or `GET`., type: string }
+        signed: { description: Whether the challenge is signed. The default is true without `token`., type: boolean }
+        token:
+          description: Where the challenge must have the inbox's `verify_token`.
+          $ref: "#/components/schemas/InboxSelector"
     InboxLimits:
       type: object
       additionalProperties: false
@@ -5412,15 +5492,40 @@ components:
         scheme: { $ref: "#/components/schemas/InboxScheme" }
         secret: { $ref: "#/components/schemas/InboxSecret" }
         hmac: { $ref: "#/components/schemas/InboxHMAC" }
+        signature:
+          description: The signature formats of the scheme `custom`.
+          anyOf:
+            - { $ref: "#/components/schemas/InboxSignature" }
+            - { type: array, maxItems: 8, items: { $ref: "#/components/schemas/InboxSignature" } }
+        challenges:
+          description: The requests that test the URL and are not stored.
+          anyOf:
+            - { $ref: "#/components/schemas/InboxRule" }
+            - { type: array, maxItems: 8, items: { $ref: "#/components/schemas/InboxRule" } }
+        responses:
+          description: The responses to stored events.
+          anyOf:
+            - { $ref: "#/components/schemas/InboxRule" }
+            - { type: array, maxItems: 8, items: { $ref: "#/components/schemas/InboxRule" } }
+        public_url: { description: "The URL that the sender signs, without its query.", type: string }
+        split:
+          description: A JSON pointer to an array whose elements become records, or false. The default depends on the scheme.
+          type: [string, boolean]
+        omit: { description: Top-level members that the scheme `custom` does not store., type: array, items: { type: string } }
+        verify_token: { description: The token that a challenge must present. The server can generate it., type: string }
         tolerance:
           description: How far a signed timestamp may differ from the server's clock, from 1s to 3d. The default is 5m.
           $ref: "#/components/schemas/Duration"
         delivery_id:
           description: Where the ID that deduplicates retries is. The default depends on the scheme.
-          $ref: "#/components/schemas/InboxSource"
+          anyOf:
+            - { $ref: "#/components/schemas/InboxSource" }
+            - { type: array, maxItems: 8, items: { $ref: "#/components/schemas/InboxSource" } }
         event_type:
           description: Where the event type is. The default depends on the scheme.
-          $ref: "#/components/schemas/InboxSource"
+          anyOf:
+            - { $ref: "#/components/schemas/InboxSource" }
+            - { type: array, maxItems: 8, items: { $ref: "#/components/schemas/InboxSource" } }
         headers:
           description: The request headers to store as record headers.
           type: array
@@ -5435,8 +5540,14 @@ components:
       additionalProperties: false
       properties:
         hmac: { type: object }
+        signature: { type: [object, array], items: { type: object } }
+        challenges: { type: [array, "null"], items: { type: object } }
+        responses: { type: [array, "null"], items: { type: object } }
+        public_url: { type: [string, "null"] }
+        verify_token: { type: [string, "null"] }
+        omit: { type: [array, "null"], items: { type: string } }
         tolerance: { type: [string, "null"] }
-        event_type: { type: [object, "null"] }
+        event_type: { type: [object, array, "null"], items: { type: object } }
         headers: { type: [array, "null"], items: { type: string } }
         raw: { type: [boolean, "null"] }
         limits: { type: [object, "null"] }
@@ -5452,15 +5563,37 @@ components:
           type: string
         scheme: { $ref: "#/components/schemas/InboxSchemeResponse" }
         hmac: { $ref: "#/components/schemas/InboxHMACResponse" }
+        signature:
+          description: The signature formats of the scheme `custom`, in the form of `InboxSignature`.
+          type: [object, array]
+          items: { type: object }
+        challenges:
+          description: The requests that test the URL and are not stored, in the form of `InboxRule`.
+          type: [object, array]
+          items: { type: object }
+        responses:
+          description: The responses to stored events, in the form of `InboxRule`.
+          type: [object, array]
+          items: { type: object }
+        public_url: { description: "The URL that the sender signs, without its query.", type: string }
+        split:
+          description: A JSON pointer to an array whose elements become records, or false. The default depends on the scheme.
+          type: [string, boolean]
+        omit: { description: Top-level members that the scheme `custom` does not store., type: array, items: { type: string } }
+        verify_token: { description: A token that the server has just generated. It is never shown again., type: string }
         tolerance:
           description: How far a signed timestamp may differ from the server's clock, from 1s to 3d. The default is 5m.
           $ref: "#/components/schemas/Duration"
         delivery_id:
           description: Where the ID that deduplicates retries is. The default depends on the scheme.
-          $ref: "#/components/schemas/InboxSourceResponse"
+          anyOf:
+            - { $ref: "#/components/schemas/InboxSourceResponse" }
+            - { type: array, maxItems: 8, items: { $ref: "#/components/schemas/InboxSourceResponse" } }
         event_type:
           description: Where the event type is. The default depends on the scheme.
-          $ref: "#/components/schemas/InboxSourceResponse"
+          anyOf:
+            - { $ref: "#/components/schemas/InboxSourceResponse" }
+            - { type: array, maxItems: 8, items: { $ref: "#/components/schemas/InboxSourceResponse" } }
         headers:
           description: The request headers to store as record headers.
           type: array
@@ -6323,6 +6456,7 @@ components:
         repeated:
           description: |
             For an upload with an `Idempotency-Key`, the number of records that an earlier request had already appended.
+            For an array that an inbox splits, the number of events that were duplicates.
           type: integer
           minimum: 0
         duplicate:
