@@ -60,18 +60,9 @@ package final class SinkDeadLetters {
     _ value: UnsafeRawBufferPointer, _ attributes: RecordAttributes,
     at origin: (shard: Int, offset: Offset)?, reason: String, _ message: String
   ) {
-    // Headers are also sent as HTTP headers, so only printable ASCII is kept.
-    let error = String(
-      decoding: message.utf8.prefix(512).map { (32..<127).contains($0) ? $0 : 63 }, as: UTF8.self)
-    var headers = [
-      ("millrace-connector", connector.name), ("millrace-stream", source.name),
-      ("millrace-reason", reason), ("millrace-error", error),
-    ]
-    if let origin {
-      headers += [
-        ("millrace-shard", String(origin.shard)), ("millrace-offset", origin.offset.description),
-      ]
-    }
+    let headers = DeadLetterHeaders.make(
+      owner: ("connector", connector.name), stream: source.name, origin: origin, reason: reason,
+      message: message)
     let shard =
       attributes.key.flatMap {
         services.engine.stream(named: name)?.shard(forKeyHash: KeyHash.xxh64($0)).index

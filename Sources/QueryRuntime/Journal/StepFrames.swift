@@ -92,13 +92,9 @@ struct StepFrames {
     from query: ContinuousQuery, to stream: Stream
   ) {
     func headers(_ record: RejectedRecord) -> [(String, String)] {
-      [
-        ("millrace-\(query.kind.rawValue)", query.name),
-        ("millrace-stream", inputs[record.input].name),
-        ("millrace-shard", String(record.shard)), ("millrace-offset", record.offset.description),
-        ("millrace-reason", record.reason.name),
-        ("millrace-error", Self.headerValue(record.message)),
-      ]
+      DeadLetterHeaders.make(
+        owner: (query.kind.rawValue, query.name), stream: inputs[record.input].name,
+        origin: (record.shard, record.offset), reason: record.reason.name, message: record.message)
     }
     var inBatches: [InputShard: [Offset: RejectedRecord]] = [:]
     for record in rejected {
@@ -146,11 +142,5 @@ struct StepFrames {
       ?? stream.shards[source % stream.shards.count]
     let index = frame(of: shard.id, for: bytes)
     frames[index].builder.append(value, original, adding: headers)
-  }
-
-  /// A message can quote a record. Headers are also sent as HTTP headers, so only printable ASCII is kept.
-  private static func headerValue(_ message: String) -> String {
-    String(
-      decoding: message.utf8.prefix(256).map { (32..<127).contains($0) ? $0 : 63 }, as: UTF8.self)
   }
 }
