@@ -66,6 +66,11 @@ package struct CheckpointRecovery {
     self.generation == generation ? newest : nil
   }
 
+  /// Returns the position that a reset has discarded, until `generation` has a commit.
+  package func position(before generation: UInt64) -> ByteBuffer? {
+    self.generation < generation ? newest : nil
+  }
+
   /// Adds the last frame that the connector appended to a target shard. The frame determines the position only if it is
   /// newer than everything in the journal.
   mutating func add(target entry: RunJournal.Entry) {

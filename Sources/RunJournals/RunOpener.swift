@@ -37,6 +37,8 @@ package struct OpenedRun {
   /// The sequence of this connector's last frame in each target shard.
   var sequences: [ShardID: UInt64]
   var appenders: [ShardID: SequencedAppender]
+  /// The position that a reset has discarded, if there has been no commit since.
+  package var positionBeforeReset: ByteBuffer?
 }
 
 /// Confined to one executor until it has replied.
@@ -189,7 +191,7 @@ package final class RunOpener {
     let opened = OpenedRun(
       journal: journal, commit: recovery.commit,
       position: hasFinished ? position.flatMap(remainder) : position, sequences: sequences,
-      appenders: appenders)
+      appenders: appenders, positionBeforeReset: recovery.position(before: generation))
     GroupCopy.copy(missing, journal, to: { appenders[$0] }) { [self] failure in
       if let failure { return reply(.failure(failure)) }
       if recovery.isInJournal, !hasFinished, !owner.keepsState { return reply(.success(opened)) }

@@ -22,9 +22,10 @@ VIEW = "SELECT id % 7 AS bucket, count(*) AS members, max(n) AS n FROM items WHE
 ROUTES = {
     "direct": {"stream": "items"},
     "filtered": {"stream": "items", "where": "n > 3", "select": "id, n + 1 AS n, note"},
+    "rekeyed": {"stream": "items", "select": "id * 1000 + coalesce(n, 99) AS code, n", "primary_key": [["code"]]},
     "viewed": {"stream": "buckets", "where": "n > 5", "primary_key": [["bucket"]]}}
-ACTIONS_PER_CONNECTOR_MAX = 5
-"""A round causes at most three differences, so more actions than this do not converge."""
+ACTIONS_PER_CONNECTOR_MAX = 6
+"""A round causes at most four differences, so more actions than this do not converge."""
 
 
 class Pipeline:
@@ -81,16 +82,25 @@ class Pipeline:
     def damage_copy(self):
         copy = self.pick_copy()
         statement = self.rng.choice([
-            "DELETE FROM {}", "DELETE FROM {} WHERE n > 7", "DROP TABLE {}", "ALTER TABLE {} DROP COLUMN n"])
+            "DELETE FROM {}", "DELETE FROM {} WHERE n > 7", "DROP TABLE {}", "ALTER TABLE {} DROP COLUMN n",
+            "UPDATE {} SET n = n + 1 WHERE n > 5", "UPDATE {} SET {key} = {key} + 1000000 WHERE n > 7"])
+        [[key]] = self.copies[copy].get("primary_key", [["id"]])
         print(f"  {statement}")
         # The statement can lose a deadlock against the connector.
         with contextlib.suppress(*DATABASE_ERRORS):
-            copy.database.execute(statement.format(copy.name))
+            copy.database.execute(statement.format(copy.name, key=key))
 
     def change_filter(self):
         copy = self.pick_copy()
         self.copies[copy]["where"] = where = f"n > {self.rng.randrange(8)}"
         update(self.server, copy.name, where=where)
+
+    def change_key_and_reset(self):
+        copy = self.pick_copy("items")
+        [[key]] = self.copies[copy].get("primary_key", [["id"]])
+        self.copies[copy]["select"] = select = f"id + {next(self.numbers)} AS {key}, n"
+        update(self.server, copy.name, select=select)
+        self.server.act(copy.name, "reset")
 
     def trim_view(self):
         with self.pick_copy("buckets").paused():
@@ -163,14 +173,16 @@ def test_every_copy_equals_its_source_or_is_repaired_by_an_action(tmp_path, post
     servers = {"postgres": postgres, "mysql": mysql}
     targets = [Database.sqlite(tmp_path / "copies.db"), *itertools.starmap(Database.create, servers.items())]
     rng.shuffle(targets)
+    pairs = zip(ROUTES, itertools.cycle(targets))
     with ConnectorServer(tmp_path / "server", OURS) as server:
         pipeline = Pipeline(server, Database.create(kind, servers[kind]), rng)
-        for route, target in itertools.product(ROUTES, targets) if LONG else zip(ROUTES, targets, strict=True):
+        for route, target in itertools.product(ROUTES, targets) if LONG else pairs:
             pipeline.add_copy(route, target)
         pipeline.verify()
         stages = [
             [pipeline.truncate_source, pipeline.alter_source, pipeline.alter_source],
-            [pipeline.damage_copy, pipeline.change_filter, pipeline.trim_view],
+            [pipeline.damage_copy],
+            [pipeline.change_filter, pipeline.change_key_and_reset, pipeline.trim_view],
             [pipeline.kill_source, pipeline.kill_destinations, pipeline.kill_server]]
         for _ in range(15 if LONG else 1):
             for stage in rng.sample(stages, len(stages)):

@@ -91,7 +91,7 @@ class Scenario:
 
     def deliver(self):
         messages = [message for records, _ in self.unconfirmed() for message in records]
-        self.target.write(*messages, complete(), streams=self.catalog())
+        assert not self.target.write(*messages, complete(), streams=self.catalog()).gaps
         self.offsets = list(map(len, self.shards))
 
     def refresh(self):
@@ -104,6 +104,11 @@ class Scenario:
             "DELETE FROM orders", "DELETE FROM orders WHERE id = 1", "DROP TABLE orders", "ALTER TABLE orders DROP b"]))
         assert self.target.write(streams=self.catalog()).gaps
         self.offsets = [0 for _ in SHARDS]
+
+    def update(self):
+        self.target.connection.execute(f"UPDATE orders SET {self.chance.choice('abc')} = NULL WHERE shop = 'first'")
+        assert self.target.write(streams=self.catalog()).gaps
+        self.refresh()
 
     def add_column(self):
         self.target.connection.execute(f"ALTER TABLE orders ADD own_{self.time_ms} int NOT NULL DEFAULT 1")
@@ -133,7 +138,7 @@ def test_the_table_equals_the_model(request, kind, mode):
     scenario = Scenario(destinations.open_target(kind, request), mode, chance)
     for number in range(ROUNDS):
         if number:
-            event = chance.choice([scenario.refresh, scenario.damage, scenario.add_column])
+            event = chance.choice([scenario.refresh, scenario.damage, scenario.update, scenario.add_column])
             print(number, event.__name__)
             event()
         scenario.produce()

@@ -29,8 +29,18 @@ public struct ConnectorFailure: Error, Sendable, Equatable {
     case transient = "transient_error"
     case system = "system_error"
   }
+  /// The `remedy` of an error or a failed check, which is a protocol extension of the included connectors.
+  package enum Remedy: String, Sendable {
+    /// The source must read all rows again.
+    case refresh
+    /// The destination can continue if it may set a record aside.
+    case deadLetter = "dead_letter"
+
+    package init?(in report: JSONValue?) { self.init(rawValue: report?["remedy"]?.asString ?? "") }
+  }
   public var kind: Kind
   public var message: String
+  package var remedy: Remedy?
   public init(_ kind: Kind, _ message: String) {
     self.kind = kind
     self.message = message
@@ -38,11 +48,17 @@ public struct ConnectorFailure: Error, Sendable, Equatable {
 }
 
 extension ConnectorFailure {
+  package init(_ kind: Kind, _ message: String, remedy: Remedy?) {
+    self.init(kind, message)
+    self.remedy = remedy
+  }
+
   /// Parses the `error` field of a TRACE message.
   package init(trace error: JSONValue) {
     let kind = error["failure_type"]?.asString.flatMap { Kind(rawValue: $0) } ?? .system
     let message = error["message"]?.asString ?? error["internal_message"]?.asString
-    self.init(kind, message ?? "The connector failed without an error message.")
+    self.init(
+      kind, message ?? "The connector failed without an error message.", remedy: Remedy(in: error))
   }
 
   /// Returns the messages and the stack trace of a TRACE error, for the log.
@@ -55,7 +71,7 @@ extension ConnectorFailure {
   /// even after a brief outage, so the earlier error decides whether to retry.
   func combined(up earlier: ConnectorFailure?) -> ConnectorFailure {
     guard kind == .configuration, let earlier else { return self }
-    return ConnectorFailure(earlier.kind, message)
+    return ConnectorFailure(earlier.kind, message, remedy: remedy)
   }
 
   /// Describes an exit for which the connector reported no error.

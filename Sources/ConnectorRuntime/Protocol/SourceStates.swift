@@ -27,7 +27,7 @@ package struct SourceStates: Equatable, Sendable {
         found.append(
           CopyDifference(
             kind == "row_skipped" ? .lasting : .sourceGap, message.asString ?? "",
-            at: Timestamp(milliseconds: time)))
+            at: Timestamp(milliseconds: state["gap_times"]?[kind]?.asInteger ?? time)))
       }
     }
     return found

@@ -6,6 +6,8 @@ package struct CopyDifference: Equatable, Sendable {
   package enum Cause: String, Sendable {
     /// Another client changed the destination's table.
     case table
+    /// Another client changed some rows of a table that no other connector writes.
+    case edited
     /// The table can have rows that the input does not have.
     case surplus
     /// Another connector has replaced the rows of a shared table.
@@ -18,6 +20,11 @@ package struct CopyDifference: Equatable, Sendable {
     case trimmedKeys = "trimmed_keys"
     /// Copying again would give the same result.
     case lasting
+    /// `overwrite` writes each record of a change stream as a row.
+    case versions
+
+    /// Whether wrong rows can remain after the input has been loaded again.
+    package var needsReplacement: Bool { self == .surplus || self == .settings }
   }
 
   package var cause: Cause
@@ -46,8 +53,15 @@ package struct CopyDifference: Equatable, Sendable {
 }
 
 extension [CopyDifference] {
-  /// Keeps the latest difference of each cause.
+  private static let lastingMax = 8
+
+  /// Keeps the latest difference of each cause. Lasting ones are unrelated to each other, so several are kept.
   package mutating func note(_ difference: CopyDifference) {
-    self = filter { $0.cause != difference.cause } + [difference]
+    removeAll {
+      $0.cause == difference.cause && ($0.cause != .lasting || $0.message == difference.message)
+    }
+    append(difference)
+    let lasting = indices.filter { self[$0].cause == .lasting }
+    if lasting.count > Self.lastingMax { remove(at: lasting[0]) }
   }
 }

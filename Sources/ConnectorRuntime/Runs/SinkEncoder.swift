@@ -28,7 +28,8 @@ struct SinkEncoder {
   /// Writes a record. The unique `id` is an extension of the protocol, with which a destination can deduplicate records
   /// after a crash. Other destinations ignore it.
   func write(
-    _ record: RecordView, of shard: ShardID, isSnapshot: Bool, into buffer: inout ByteBuffer
+    _ record: RecordView, of shard: ShardID, isSnapshot: Bool, isChange: Bool,
+    into buffer: inout ByteBuffer
   ) {
     buffer.writeImmutableBuffer(recordHead)
     JSONText.writeDecimal(UInt64(clamping: record.timestamp.milliseconds), into: &buffer)
@@ -42,7 +43,10 @@ struct SinkEncoder {
       JSONText.writeDecimal(record.offset.rawValue, into: &buffer)
     }
     buffer.writeStaticString("\"")
-    if sendsKeys, let key = record.key, !record.value.starts(with: SinkFilter.deletePrefix) {
+    if sendsKeys, let key = record.key,
+      isChange || !record.value.starts(with: SinkFilter.deletePrefix)
+    {
+      if isChange { buffer.writeStaticString(",\"change\":true") }
       buffer.writeStaticString(",\"key\":")
       JSONText.writeEscapedString(key, into: &buffer)
     }

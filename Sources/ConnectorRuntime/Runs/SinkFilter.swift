@@ -27,7 +27,6 @@ package final class SinkFilter {
 
   /// Every delete that the filter builds starts with these bytes.
   static let deletePrefix = Array("{\"_ab_cdc_deleted_at\":".utf8)
-  private static let marker = JSONPointer(tokens: ["_ab_cdc_deleted_at"])
 
   private let spec: FilterSpec
   /// The fields of the primary key. Empty unless records replace rows.
@@ -88,11 +87,8 @@ package final class SinkFilter {
       let match = matches.first?.offset == record.offset ? matches.popFirst() : nil
       let failure = failures.first?.offset == record.offset ? failures.popFirst() : nil
       let row = rows.first?.offset == record.offset ? rows.popFirst()?.value : nil
-      let marker =
-        record.contentType == nil ? JSONScanner.locate(Self.marker, in: record.value) : nil
-      let isDelete =
-        record.isTombstone
-        || marker.map { record.value[$0.lowerBound] != UInt8(ascii: "n") } == true
+      let marker = record.deleteMarker
+      let isDelete = record.isTombstone || marker == true
       let isRemoved =
         match == nil && failure == nil
         && (removal == .all || removal == .changeRecords && marker != nil)
@@ -148,9 +144,4 @@ package final class SinkFilter {
     value.writeStaticString("}")
     return hasKey ? value : nil
   }
-}
-
-extension RecordView {
-  /// Whether the record is `null` and has a key, which deletes that key from a table.
-  var isTombstone: Bool { key != nil && contentType == nil && value.first == UInt8(ascii: "n") }
 }

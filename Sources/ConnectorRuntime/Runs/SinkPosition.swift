@@ -30,6 +30,8 @@ package struct SinkPosition: Equatable {
   package var isReplacing = false
   /// False for a position that version 0.2 started, in which unmatched events did not remove rows.
   package var removesUnmatched = false
+  /// Whether the stream is known to hold the changes of a table, so that each record key identifies a row.
+  package var isChangeStream = false
   /// A hash of the settings that determine the table's contents.
   package var fingerprint: String?
   /// Identifies the last restore of the stream, or is its incarnation if there was none.
@@ -55,6 +57,7 @@ extension SinkPosition {
     if let snapshotAt { members["snapshot_at"] = .integer(snapshotAt.milliseconds) }
     if isReplacing { members["is_replacing"] = true }
     if removesUnmatched { members["removes_unmatched"] = true }
+    if isChangeStream { members["is_change_stream"] = true }
     if let history { members["history"] = .string(String(history)) }
     if let fingerprint { members["fingerprint"] = .string(fingerprint) }
     JSONValue.object(members).write(into: &buffer)
@@ -82,6 +85,7 @@ extension SinkPosition {
     (isReplacing, removesUnmatched) = (
       value["is_replacing"] == true, value["removes_unmatched"] == true
     )
+    isChangeStream = value["is_change_stream"] == true
     history = value["history"]?.asString.flatMap { UInt64($0) }
     fingerprint = value["fingerprint"]?.asString
     self.runsInBatches = runsInBatches

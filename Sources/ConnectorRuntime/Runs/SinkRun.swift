@@ -29,7 +29,9 @@ package final class SinkRun: ConnectorRun, ProcessClient {
   private let deadLetters: SinkDeadLetters?
   /// Whether the program applies deletes and verifies its table, as the included destinations do.
   private let keepsTables: Bool
-  private let isKeyed: Bool
+  private let mode: SinkPlan.Mode
+  /// The primary key, if the program would keep outdated rows when it differs from the key of a change stream.
+  private var unverifiedKey: [JSONPointer]?
   private let text: SinkEncoder
   /// Whether the run overwrites the table, in which case a partial run must never be reported as complete.
   package let isReplacing: Bool
@@ -90,8 +92,11 @@ package final class SinkRun: ConnectorRun, ProcessClient {
     journal = opened.journal
     commit = opened.commit
     began = services.clock.now
-    isKeyed = sink.mode == .appendDedup
-    text = SinkEncoder(sink, sendsKeys: keepsTables && isKeyed)
+    mode = sink.mode
+    if mode == .appendDedup, !keepsTables, !sink.hasHistoryKey {
+      unverifiedKey = sink.primaryKey.map { JSONPointer(tokens: $0) }
+    }
+    text = SinkEncoder(sink, sendsKeys: keepsTables && mode == .appendDedup)
     (isReplacing, newestMilliseconds) = (position.isReplacing, position.confirmedMilliseconds)
     pace = SinkPace(
       ending, runsInBatches: position.runsInBatches, hasEchoed: position.hasEchoed,
@@ -129,8 +134,11 @@ package final class SinkRun: ConnectorRun, ProcessClient {
         if !hasEnded { start(savesPosition: false, wasRestarted: wasRestarted) }
       }
     }
+    let mayHaveRows =
+      newestMilliseconds ?? 0 > 0 || !position.differences.isEmpty
+      || !reader.stream.restores.isEmpty
     let verifies =
-      keepsTables && newestMilliseconds ?? 0 > 0 && (wasRestarted || !reader.isExhausted)
+      keepsTables && mayHaveRows && (wasRestarted || !reader.isExhausted)
     guard lag == 0, !isReplacing, !verifies else { return inferSchemaAndStart() }
     if pace.ending == .whenCaughtUp { return whenAllStored { self.end(.done) } }
     reader.wait { [self] in if !hasEnded { inferSchemaAndStart() } }
@@ -236,6 +244,7 @@ package final class SinkRun: ConnectorRun, ProcessClient {
     for warning in filterObservations.warnings where loggedFilterWarnings.insert(warning).inserted {
       client.run(logs: .warn, "Check the filter. \(warning)")
     }
+    if mode != .append, reader.stream.view == nil { detectChanges(in: batch) }
     let (written, firstMisfit) = batch.output.isEmpty ? (0, nil) : send(batch)
     let end = firstMisfit ?? batch.source.range.upperBound
     input.advance(batch, to: end)
@@ -257,13 +266,36 @@ package final class SinkRun: ConnectorRun, ProcessClient {
     finish()
   }
 
-  /// Only the first one is noted, so that a dismissal lasts.
+  private func detectChanges(in batch: SinkBatch) {
+    position.isChangeStream = position.isChangeStream || batch.source.hasChangeRecord
+    guard position.isChangeStream, mode == .overwrite else { return }
+    noteOnce(
+      .versions,
+      "The stream holds the changes of a table, and the mode overwrite writes every version and "
+        + "every delete as a row.")
+  }
+
+  private func verifyKey(of record: RecordView) {
+    guard let key = unverifiedKey, record.hasKey(otherThan: key) else { return }
+    unverifiedKey = nil
+    noteOnce(
+      .lasting,
+      "The primary key differs from the key of the change stream, so updates and deletes can leave "
+        + "outdated rows. Use the stream's key, or an included destination.")
+  }
+
   private func noteUnsentDelete() {
-    guard !position.differences.contains(where: { $0.cause == .lasting }) else { return }
-    let message =
+    noteOnce(
+      .lasting,
       "Rows that were deleted or stopped matching can remain in the table. Removing "
-      + "them needs an included destination, and deletes that have a key."
-    position.differences.note(CopyDifference(.lasting, message, at: services.clock.now))
+        + "them needs an included destination, and deletes that have a key.")
+  }
+
+  /// Notes only the first occurrence, so that a dismissal lasts.
+  private func noteOnce(_ cause: CopyDifference.Cause, _ message: String) {
+    guard !position.differences.contains(where: { $0.message == message }) else { return }
+    client.run(logs: .warn, message)
+    position.differences.note(CopyDifference(cause, message, at: services.clock.now))
   }
 
   private func report(_ failures: [FilterResult.Failure], of batch: SinkBatch) {
@@ -309,8 +341,11 @@ package final class SinkRun: ConnectorRun, ProcessClient {
           firstMisfit = record.offset
           return false
         }
-        if isKeyed, !keepsTables, record.isTombstone { noteUnsentDelete() }
-        text.write(record, of: shard, isSnapshot: batch.isSnapshot, into: &buffer)
+        if mode == .appendDedup, !keepsTables, record.isTombstone { noteUnsentDelete() }
+        if position.isChangeStream { verifyKey(of: record) }
+        text.write(
+          record, of: shard, isSnapshot: batch.isSnapshot, isChange: position.isChangeStream,
+          into: &buffer)
         newestMilliseconds = max(newestMilliseconds ?? 0, record.timestamp.milliseconds)
         count += 1
         return true
@@ -412,6 +447,9 @@ package final class SinkRun: ConnectorRun, ProcessClient {
       client.runIgnoredRecord()
       client.run(filterRaised: rejected["message"]?.asString ?? "")
       deadLetters?.add(rejected: rejected, in: line)
+    } else if trace?["type"]?.asString == "EMPTY" {
+      position.differences.removeAll(where: \.cause.needsReplacement)
+      store()
     } else if let gap = CopyDifference(trace?["gap"], cause: .table),
       !position.differences.contains(gap)
     {

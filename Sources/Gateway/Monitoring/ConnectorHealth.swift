@@ -6,19 +6,24 @@ extension HealthProblem {
   static func all(of connector: Connector, _ view: ConnectorView?, _ engine: Engine, now: Timestamp)
     -> [HealthProblem]
   {
-    guard let view, let repair = CopyRepair(connector, engine) else { return [] }
+    guard let view,
+      let repair = CopyRepair(connector, engine, sourceResendsRows: view.sourceResendsRows)
+    else { return [] }
     let resource = Resource(kind: .connector, name: connector.name)
     let logs = "See the details with \(repair.command("logs"))."
+    func isListed(_ time: Timestamp) -> Bool {
+      repair.settings.dismissedAt.map { $0 < time } ?? true
+    }
     func loss(
       _ kind: Kind, at time: Timestamp?, _ message: String, _ detail: String?,
       _ advice: () -> CopyRepair.Advice
     ) -> HealthProblem? {
-      guard let time, repair.settings.dismissedAt.map({ $0 < time }) ?? true else { return nil }
+      guard let time, isListed(time) else { return nil }
       let (next, action) = advice()
       return HealthProblem(
         kind: kind, severity: .critical, resource: resource, since: time, message: message,
         nextStep: next, action: action,
-        quoting: detail.map { ("\(message) \(sentence($0))", mayQuote(connector)) })
+        quoting: detail.map { ("\(message) \($0)", mayQuote(connector)) })
     }
     let missed = loss(
       .recordsMissed, at: view.sinkPosition?.missedAt,
@@ -27,7 +32,7 @@ extension HealthProblem {
     let dropped = loss(
       .recordsDropped, at: view.sinkPosition?.droppedAt,
       "The destination lacks records that it rejected, or for which its filter raised an error.",
-      view.filterError
+      view.filterError.map(sentence)
     ) {
       let place = connector.spec.deadLetter.map { "The stream \($0) has them." } ?? logs
       return (
@@ -35,13 +40,16 @@ extension HealthProblem {
         repair.dismissal.action
       )
     }
-    // A dismissal also hides the differences that could be repaired, so those come first.
-    let differs = view.differences.sorted { $0.cause != .lasting && $1.cause == .lasting }
-      .compactMap { found in
-        loss(.copyDiffers, at: found.at, "The copy differs from its input.", found.message) {
-          repair.advice(for: found.cause)
-        }
-      }
+    // A dismissal accepts all differences, so the problem names them together and prefers a repair.
+    let differences = view.differences.filter { isListed($0.at) }
+    let differs = loss(
+      .copyDiffers, at: differences.map(\.at).min(), "The copy differs from its input.",
+      summary(of: differences)
+    ) {
+      let causes = differences.map(\.cause)
+      let advice = (causes.filter(\.needsReplacement) + causes).lazy.map { repair.advice(for: $0) }
+      return advice.first { !$0.action.isDismissal } ?? advice.first ?? repair.dismissal
+    }
     let lagging = HealthProblem(
       kind: .connectorLagging, severity: .warning, resource: resource, since: now,
       message:
@@ -57,9 +65,19 @@ extension HealthProblem {
         quoting: ("The filter has selected no usable record. \(sentence($0))", mayQuote(connector)))
     }
     return [
-      HealthProblem(view, repair, now: now), differs.first, missed, dropped, unmatched,
+      HealthProblem(view, repair, now: now), differs, missed, dropped, unmatched,
       view.isStalled ? lagging : nil,
     ].compactMap { $0 }
+  }
+
+  private static let namedDifferencesMax = 5
+
+  private static func summary(of differences: [CopyDifference]) -> String {
+    var seen: Set<String> = []
+    let messages = differences.map { sentence($0.message) }.filter { seen.insert($0).inserted }
+    let omitted = messages.count - namedDifferencesMax
+    return messages.prefix(namedDifferencesMax).joined(separator: " ")
+      + (omitted > 0 ? " The connector's state lists \(omitted) more." : "")
   }
 
   private static func mayQuote(_ connector: Connector) -> @Sendable (Scopes) -> Bool {
@@ -102,12 +120,12 @@ extension HealthProblem {
     } else if let stream = connector.spec.deadLetter, engine.stream(named: stream) == nil {
       nextStep = "Create the dead-letter stream with `millrace streams create \(stream)`."
       action = .create(stream: stream).followed(by: .restart(connector: name))
-    } else if hasFailed, view.lastFailure?.failure.message.contains(":reset") == true,
+    } else if hasFailed, view.lastFailure?.failure.remedy == .refresh,
       let refresh = repair.refresh
     {
       (nextStep, action) = (refresh.next, refresh.action)
     } else if hasFailed, !connector.isSource, connector.spec.deadLetter == nil,
-      view.lastFailure?.failure.message.contains("cannot be stored in") == true
+      view.lastFailure?.failure.remedy == .deadLetter
     {
       let stream = "\(name.prefix(200)).dead"
       nextStep =

@@ -9,10 +9,12 @@ struct CopyRepair {
   let connector: Connector
   let settings: ConnectorSettings
   let engine: Engine
+  private let sourceResendsRows: Bool
 
-  init?(_ connector: Connector, _ engine: Engine) {
+  init?(_ connector: Connector, _ engine: Engine, sourceResendsRows: Bool = false) {
     guard let settings = ConnectorSettings(connector.spec.settings) else { return nil }
     (self.connector, self.settings, self.engine) = (connector, settings, engine)
+    self.sourceResendsRows = sourceResendsRows
   }
 
   private var streams: [Stream] { connector.spec.streams.compactMap(engine.stream(of:)) }
@@ -36,10 +38,11 @@ struct CopyRepair {
       case .trimmedKeys: reloadOfCopies
       case .lasting: nil
       case .displaced: reload(replacing: false)
-      case .settings, .surplus: reload(replacing: true)
+      case .versions: deduplication
+      case .settings, .surplus, .edited: reload(replacing: true)
       case .table, nil: reload(replacing: mode != .append)
       }
-    if repair == nil, cause == .table || cause == .displaced {
+    if repair == nil, cause == .table || cause == .edited || cause == .displaced {
       return (
         "To load the rows whose records the stream still has, run \(command("reset")). "
           + dismissal.next,
@@ -69,6 +72,16 @@ struct CopyRepair {
     )
   }
 
+  /// Without a primary key, the only action is a dismissal.
+  private var deduplication: Advice? {
+    guard case .sink(let plan) = settings.work else { return nil }
+    return (
+      "To keep only the current rows, set the mode append_dedup with a primary_key, and run "
+        + "\(command("reset", " --replace")).",
+      plan.primaryKey.isEmpty ? dismissal.action : .deduplicate(connector: connector.name)
+    )
+  }
+
   private func reload(replacing: Bool) -> Advice? {
     guard let stream = streams.first else { return nil }
     let action = ProblemAction.reset(connector: connector.name, replacing: replacing)
@@ -83,7 +96,7 @@ struct CopyRepair {
     }
     // Other sources may not send all rows again, or may share their stream with clients.
     guard mode == .appendDedup, let source = engine.connectors(that: .write, stream).first,
-      ["source-postgres", "source-mysql"].contains(source.spec.settings["type"]?.asString),
+      sourceResendsRows,
       let refresh = CopyRepair(source, engine)?.refresh
     else { return nil }
     return ("\(refresh.next) \(next)", refresh.action.followed(by: action))

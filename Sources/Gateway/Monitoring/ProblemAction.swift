@@ -15,6 +15,8 @@ struct ProblemAction: Sendable {
   /// The body of the PATCH request, of which there is at most one.
   private var patch: JSONValue?
 
+  var isDismissal: Bool { name == .dismiss }
+
   var document: JSONValue {
     [
       "name": .string(name.rawValue),
@@ -90,6 +92,14 @@ struct ProblemAction: Sendable {
       patch: ["streams": .array(streams.map(\.document))]
     )
     .followed(by: .reset(connector: name))
+  }
+
+  static func deduplicate(connector name: String) -> Self {
+    Self(
+      name: .reset, requests: [("PATCH", ResourceKind.connector.path(name))],
+      patch: ["mode": .string(SinkPlan.Mode.appendDedup.rawValue)]
+    )
+    .followed(by: .reset(connector: name, replacing: true))
   }
 
   func followed(by next: Self) -> Self {

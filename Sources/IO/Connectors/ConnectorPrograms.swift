@@ -147,7 +147,9 @@ final class ConnectorPrograms: Sendable {
           let status = message["connectionStatus"]
           if status?["status"]?.asString == "SUCCEEDED" { return .success(()) }
           let reason = status?["message"]?.asString ?? "The connector did not give a reason."
-          return .failure(ConnectorFailure(.configuration, pending.value.scrubber.scrub(reason)))
+          return .failure(
+            ConnectorFailure(
+              .configuration, pending.value.scrubber.scrub(reason), remedy: .init(in: status)))
         })
     }
   }
@@ -183,7 +185,8 @@ final class ConnectorPrograms: Sendable {
           reply(
             listener.deliver(end, time).mapError { failure in
               let message = pending.value.scrubber.scrub(failure.message)
-              return ConnectorFailure(failure.kind, message.cut(toBytes: 4 << 10))
+              return ConnectorFailure(
+                failure.kind, message.cut(toBytes: 4 << 10), remedy: failure.remedy)
             })
         })
     }

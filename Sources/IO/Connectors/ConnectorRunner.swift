@@ -22,6 +22,9 @@ final class ConnectorRunner {
   private var filterWarning: String?
   /// The latest checkpoint. The outer optional is nil until the journal has been read.
   private var checkpoint: ByteBuffer??
+  /// The checkpoint that the last reset discarded.
+  private var checkpointBeforeReset: ByteBuffer?
+  private var sourceResendsRows = false
   private var timer: ScheduledJob?
   private var run: (any ConnectorRun)?
   /// The `check` or `discover` command of the run that is being prepared.
@@ -90,6 +93,8 @@ final class ConnectorRunner {
   private func begin(_ recovery: CheckpointRecovery) {
     journalFailure = nil
     checkpoint = .some(recovery.position(of: settings.generation))
+    checkpointBeforeReset = recovery.position(before: settings.generation)
+    inspectSource()
     counters.checkpointAt = recovery.committedAt
     let finished = recovery.finished(of: settings.generation)
     isRepeating = finished?.isRepeating
@@ -123,6 +128,7 @@ final class ConnectorRunner {
     self.connector = connector
     if settings.work != self.settings.work { filterWarning = nil }
     if settings.generation != self.settings.generation {
+      if case let document?? = checkpoint { checkpointBeforeReset = document }
       (checkpoint, filterError) = (.some(nil), nil)
     }
     self.settings = settings
@@ -356,8 +362,9 @@ final class ConnectorRunner {
     let start = SinkStart(
       connector: connector, plan: plan, settings: settings, stream: stream,
       specification: specification,
-      services: runServices, log: log)
-    guard let position = start.position(after: stored) else { return ended(.done) }
+      services: runServices, log: log, stored: stored)
+    let discarded = opened.positionBeforeReset.flatMap { SinkPosition($0) }
+    guard let position = start.position(discarded: discarded) else { return ended(.done) }
     let isEndless = settings.schedule == .continuous && !position.isReplacing
     let run = SinkRun(
       opened, start.input(at: position, queries: services.views.queries), plan, at: position,
@@ -389,8 +396,22 @@ final class ConnectorRunner {
     ) { result in reply(result.map { $0.position(of: generation) }) }
   }
 
-  var view: ConnectorView {
-    ConnectorView(
+  /// Updates `sourceResendsRows`, at once if the specification is cached. The source can run on another node.
+  private func inspectSource() {
+    guard !connector.isSource,
+      let stream = connector.spec.streams.first.flatMap(services.engine.stream(of:)),
+      let source = services.engine.connectors(that: .write, stream).first,
+      let name = ConnectorSettings(source.spec.settings)?.type,
+      let type = services.programs.types[name]
+    else { return sourceResendsRows = false }
+    services.programs.specification(of: type, at: runExecutor) { [confined] in
+      confined.value.sourceResendsRows = (try? $0.get())?.resendsRows == true
+    }
+  }
+
+  func view() -> ConnectorView {
+    inspectSource()
+    return ConnectorView(
       state: (lifecycle?.state ?? (settings.isPaused ? .paused : .created)).rawValue,
       nextRunAt: lifecycle?.nextRun, restarts: lifecycle?.restarts ?? 0,
       lastFailure: lifecycle?.lastFailure ?? journalFailure,
@@ -398,14 +419,23 @@ final class ConnectorRunner {
       isAtLeastOnce: isAtLeastOnce, pause: pause,
       isAtClosedEnd: (run as? SinkRun)?.isAtClosedEnd ?? false, sinkPosition: sinkPosition,
       filterError: filterError, differences: differences,
-      isStalled: (run as? SinkRun)?.isStalled ?? false, filterWarning: filterWarning)
+      isStalled: (run as? SinkRun)?.isStalled ?? false, filterWarning: filterWarning,
+      sourceResendsRows: sourceResendsRows)
   }
 
   private var differences: [CopyDifference] {
     guard case .source = settings.work, case let document?? = checkpoint else {
-      return sinkPosition?.differences ?? []
+      return sinkPosition?.differences ?? differencesAfterReset
     }
     return document.withUnsafeReadableBytes { SourceStates(array: $0) }?.differences ?? []
+  }
+
+  /// The differences that stay listed between a reset and the first checkpoint after it.
+  private var differencesAfterReset: [CopyDifference] {
+    guard case .sink(let plan) = settings.work, plan.mode != .overwrite, !settings.replacesRows,
+      let discarded = checkpointBeforeReset.flatMap({ SinkPosition($0) })
+    else { return [] }
+    return discarded.differences.filter(\.cause.needsReplacement)
   }
 
   private var sinkPosition: SinkPosition? {
@@ -499,7 +529,7 @@ extension ConnectorRunner: RunClient {
     let hidden: RunEnd
     if case .failed(let failure) = end {
       let message = log.scrubber.scrub(failure.message).cut(toBytes: 4 << 10)
-      hidden = .failed(ConnectorFailure(failure.kind, message))
+      hidden = .failed(ConnectorFailure(failure.kind, message, remedy: failure.remedy))
       log.write(.error, message)
       services.totals.countFailure()
       services.logger.warning(

@@ -132,7 +132,7 @@ public final class Connectors: Sendable {
   ) {
     withRunner(of: connector) { runner in
       guard let runner else { return reply(nil) }
-      runner.whenKnown { reply(runner.view) }
+      runner.whenKnown { reply(runner.view()) }
     }
   }
 
@@ -140,7 +140,7 @@ public final class Connectors: Sendable {
   package func currentView(
     of connector: Connector, reply: @escaping @Sendable (ConnectorView?) -> Void
   ) {
-    withRunner(of: connector) { reply($0?.view) }
+    withRunner(of: connector) { reply($0?.view()) }
   }
 
   /// Calls `body` on the runner's executor, or with nil if the connector has no runner.

@@ -12,6 +12,8 @@ struct SinkStart {
   let specification: Specification?
   let services: RunServices
   let log: ConnectorLog
+  /// Nil for the first run, and for the first one after a reset.
+  let stored: SinkPosition?
 
   var keepsTables: Bool { specification?.keepsTables == true }
   private var tails: [Offset] { stream.shards.map(\.tail) }
@@ -31,6 +33,15 @@ struct SinkStart {
       }
   }
 
+  private var isMirrored: Bool {
+    services.engine.connectors(that: .write, stream).contains { source in
+      guard case .source(let wanted)? = ConnectorSettings(source.spec.settings)?.work else {
+        return false
+      }
+      return wanted.contains { $0.isMirrored && $0.stream == stream.name }
+    }
+  }
+
   private var fingerprint: String {
     var members = plan.document.asObject ?? [:]
     (members["schema"], members["dead_letter"], members["stream"]) = (.none, .none, .none)
@@ -38,28 +49,38 @@ struct SinkStart {
   }
 
   /// Returns nil if an overwritten table is up to date.
-  func position(after stored: SinkPosition?) -> SinkPosition? {
+  /// - Parameter discarded: The position before the reset, if `stored` is nil because of one.
+  func position(discarded: SinkPosition?) -> SinkPosition? {
     var position = stored ?? SinkPosition()
     if stored == nil {
       // A generation must differ from that of the rows which it replaces.
       position.isReplacing = settings.replacesRows || plan.mode == .overwrite
       if position.isReplacing { position.generation += Int64(settings.generation) << 32 }
+      if !position.isReplacing {
+        if let discarded { inherit(from: discarded, into: &position) }
+        noteChanges(since: discarded ?? SinkPosition(), in: &position)
+      }
     } else if plan.mode == .overwrite {
       let isUnchanged =
         position.restarts == settings.restarts && position.history ?? history == history
       if position.isComplete, isUnchanged, position.stream?.offsets == tails { return nil }
       // Other programs may empty the table at the start of every run, and a view's rows can have changed.
       if position.isComplete || !isUnchanged || !keepsTables || stream.view != nil {
-        (position.stream, position.columns, position.differences) = (nil, nil, [])
+        (position.stream, position.columns) = (nil, nil)
+        position.differences.removeAll { $0.cause != .versions }
         (position.missedAt, position.droppedAt) = (nil, nil)
         position.generation += 1
       }
       position.isReplacing = true
-    } else if position.fingerprint ?? fingerprint != fingerprint,
-      position.stream?.offsets.contains(where: { $0 > .zero }) == true
-    {
-      let message = "The filter, mode, key or target changed, which applies only to later records."
-      position.differences.note(CopyDifference(.settings, message, at: services.clock.now))
+    } else if let stored {
+      noteChanges(since: stored, in: &position)
+    }
+    let earlier = stored ?? discarded
+    position.isChangeStream =
+      earlier?.isChangeStream == true && earlier?.stream?.incarnation == stream.incarnation
+      || isMirrored || isTable && stream.view == nil && plan.mode == .overwrite
+    if plan.mode != .overwrite || !position.isChangeStream {
+      position.differences.removeAll { $0.cause == .versions }
     }
     let hasColumns = plan.schema["properties"]?.asObject?.isEmpty == false
     let needsColumns = !hasColumns && specification?.findsColumns != true
@@ -67,17 +88,9 @@ struct SinkStart {
     (position.isComplete, position.restarts, position.fingerprint) = (
       false, settings.restarts, fingerprint
     )
-    if position.stream?.incarnation != stream.incarnation {
-      if position.stream != nil {
-        noteSurplus("The connector read another stream before", in: &position)
-      }
-      startOver(&position)
-    } else if position.history ?? history != history {
-      noteSurplus("The server's data was restored or copied", in: &position)
-    }
+    if position.stream?.incarnation != stream.incarnation { startOver(&position) }
     position.history = history
     for (shard, was) in position.stream?.cut(to: tails) ?? [] {
-      noteSurplus("The stream has lost its most recent records", in: &position)
       log.write(
         .warn,
         "Shard \(shard) of the stream has lost its most recent records: it ends at offset "
@@ -85,6 +98,43 @@ struct SinkStart {
           + "end of the shard.")
     }
     return position
+  }
+
+  /// Keeps the findings that loading the input again does not resolve.
+  private func inherit(from discarded: SinkPosition, into position: inout SinkPosition) {
+    position.differences = discarded.differences.filter(\.cause.needsReplacement)
+    if discarded.isReplacing {
+      let message = "A replacement was not completed, so the table still has its earlier rows."
+      position.differences.note(CopyDifference(.surplus, message, at: services.clock.now))
+    }
+    // The current rows of a view do not show which rows its trimmed changes have deleted.
+    guard stream.view != nil, let read = discarded.stream, read.incarnation == stream.incarnation
+    else { return }
+    let hasMissed = zip(read.offsets, stream.shards).contains { $0 < $1.earliest }
+    position.missedAt = hasMissed ? services.clock.now : discarded.missedAt
+  }
+
+  /// Notes the changes of the settings and the stream that invalidate the rows written up to `earlier`.
+  private func noteChanges(since earlier: SinkPosition, in position: inout SinkPosition) {
+    // Rows can be written before any is confirmed.
+    if earlier.fingerprint ?? fingerprint != fingerprint,
+      earlier.stream?.offsets.contains(where: { $0 > .zero }) == true
+        || keepsTables && tails.contains(where: { $0 > .zero })
+    {
+      let message = "The filter, mode, key or target changed after records had been exported."
+      position.differences.note(CopyDifference(.settings, message, at: services.clock.now))
+    }
+    // Restores and connectors take their IDs from one increasing sequence.
+    let wasRestored =
+      earlier.history.map { $0 != history }
+      ?? (!stream.restores.isEmpty && connector.incarnation < history)
+    if let read = earlier.stream, read.incarnation != stream.incarnation {
+      noteSurplus("The connector read another stream before", in: &position)
+    } else if zip(earlier.stream?.offsets ?? [], tails).contains(where: { $0 > $1 }) {
+      noteSurplus("The stream has lost its most recent records", in: &position)
+    } else if wasRestored {
+      noteSurplus("The server's data was restored or copied", in: &position)
+    }
   }
 
   private func noteSurplus(_ reason: String, in position: inout SinkPosition) {
@@ -148,8 +198,16 @@ struct SinkStart {
     guard keepsTables else { return catalog }
     var members: JSONObject = [
       "origin": .string(String(stream.createdAt.milliseconds)), "shards": .int(stream.shards.count),
-      "rejects": .bool(plan.deadLetter != nil),
+      "rejects": .bool(plan.deadLetter != nil), "restore": .string(String(history)),
+      "keeps_versions": .bool(plan.hasHistoryKey),
+      "ends_at_tail": .bool(settings.schedule != .continuous),
     ]
+    let hasSkippedNothing =
+      stored == nil || position.snapshotAt != nil
+      || position.stream?.offsets.allSatisfy { $0 == .zero } == true
+    if hasSkippedNothing, position.differences.contains(where: \.cause.needsReplacement) {
+      members["reports_empty"] = true
+    }
     if let time = position.confirmedMilliseconds {
       members["confirmed_at"] = .some(time == 0 ? .null : .integer(time))
     }

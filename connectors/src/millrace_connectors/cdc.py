@@ -5,7 +5,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Protocol
 
-from .protocol import ConfigError, Output, gap_time_ms
+from .protocol import ConfigError, Output, RefreshRequired, gap_time_ms
 from .values import decode, json_text
 
 RECORDS_MAX = 5_000
@@ -102,7 +102,7 @@ class Checkpoints(RowSender):
 
     Invariant: a gap is saved no later than the position after its cause, and remains until its stream's state is
     cleared. A stream keeps one message of each kind, from the latest checkpoint with such a gap, so the state stays
-    small. `gap_at` is the time of the stream's latest gap.
+    small. `gap_times` has the time of each message, and `gap_at` the latest of them.
     """
 
     lsn: int
@@ -116,7 +116,9 @@ class Checkpoints(RowSender):
             for one in saved.get("stream_states", []) if one.get("stream_state") and self.saved_position}
         self._gaps: dict[tuple[str, str], dict[str, str]] = {
             name: dict(state.get("gaps", {})) for name, state in self.saved_streams.items()}
-        self._gap_at_ms = {name: int(state.get("gap_at", 0)) for name, state in self.saved_streams.items()}
+        self._gap_times_ms: dict[tuple[str, str], dict[str, int]] = {
+            name: {**dict.fromkeys(self._gaps[name], int(state.get("gap_at", 0))), **state.get("gap_times", {})}
+            for name, state in self.saved_streams.items()}
         self._unsaved_gaps: set[tuple[tuple[str, str], str]] = set()
         self._fails_on_gap = config["on_gap"] == "fail"
         self._has_new_gap_kind = False
@@ -136,7 +138,8 @@ class Checkpoints(RowSender):
         if (name, kind) not in self._unsaved_gaps:
             self._unsaved_gaps.add((name, kind))
             gaps[kind] = message
-            self._gap_at_ms[name] = gap_time_ms(max(self._gap_at_ms.values(), default=0))
+            latest_ms = max((at_ms for times in self._gap_times_ms.values() for at_ms in times.values()), default=0)
+            self._gap_times_ms.setdefault(name, {})[kind] = gap_time_ms(latest_ms)
 
     @property
     def has_changes(self) -> bool:
@@ -153,7 +156,8 @@ class Checkpoints(RowSender):
         streams, failures = [], []
         for (schema, name), state in self.stream_states():
             if gaps := self._gaps.get((schema, name)):
-                state.update(gaps=gaps, gap_at=self._gap_at_ms[schema, name])
+                times = self._gap_times_ms[schema, name]
+                state.update(gaps=gaps, gap_times=times, gap_at=max(times.values()))
                 failures += [message for kind, message in gaps.items() if kind != ROW_SKIPPED]
             streams.append({"stream_descriptor": {"name": name, "namespace": schema}, "stream_state": state})
         self._output.state({"type": "GLOBAL", "sourceStats": {"recordCount": float(self._records)},
@@ -162,8 +166,8 @@ class Checkpoints(RowSender):
         self._has_new_gap_kind = False
         self._unsaved_gaps.clear()
         if failures and self._fails_on_gap:
-            raise ConfigError(f"{'. '.join(failures[:3])}. To repair the copy, {REFRESH_STEPS}."
-                              " To accept the difference, set 'on_gap' to 'continue'")
+            raise RefreshRequired(f"{'. '.join(failures[:3])}. To repair the copy, {REFRESH_STEPS}."
+                                  " To accept the difference, set 'on_gap' to 'continue'")
 
 
 class Log(Protocol):

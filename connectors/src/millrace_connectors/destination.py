@@ -42,6 +42,10 @@ class Stream:
     is_ordered: bool = False  # the stream has one shard
     has_dead_letters: bool = False  # the host accepts REJECTED traces
     row_source: str | None = None  # set if record keys identify rows, as in a view
+    restore: str | None = None  # changes when the host is restored from a backup
+    keeps_versions: bool = False  # each version of a change stream's row is meant to have its own primary key
+    ends_at_tail: bool = False  # the stream is complete only when all of its shards have been read to their end
+    reports_empty: bool = False  # the host wants an EMPTY trace if the run starts with an empty table
 
     @classmethod
     def of(cls, configured: dict) -> Stream:
@@ -70,7 +74,9 @@ class Stream:
                    starts_over=host.get("confirmed_at", 0) is None, confirmed_ms=int(host.get("confirmed_at") or 0),
                    has_extensions="millrace" in configured, origin=host.get("origin"),
                    is_ordered=host.get("shards") == 1, has_dead_letters=bool(host.get("rejects")),
-                   row_source=repr((host["table"], key)) if key and host.get("table") else None)
+                   row_source=repr((host["table"], key)) if key and host.get("table") else None,
+                   restore=host.get("restore"), keeps_versions=bool(host.get("keeps_versions")),
+                   ends_at_tail=bool(host.get("ends_at_tail")), reports_empty=bool(host.get("reports_empty")))
 
 
 class Streams(dict):

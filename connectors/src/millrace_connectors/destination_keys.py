@@ -110,7 +110,12 @@ def times_of(records: Sequence[Record]) -> list[int]:
 def is_null_record(record: Record) -> bool:
     """Whether the record is Millrace's wrapper for a key with the value null, which deletes that key."""
     data = record["data"]
-    return bool(data.keys() - {DELETED_AT} == {"key", "value"} and data["value"] is None and type(data["key"]) is str)
+    return bool(type(data.get("key")) is str and data.keys() - {DELETED_AT} == {"key", "value"}
+                and data["value"] is None)
+
+
+def is_delete(record: Record) -> bool:
+    return record["data"].get(DELETED_AT) is not None or is_null_record(record)
 
 
 class KeyEncoding:
@@ -131,6 +136,11 @@ class KeyEncoding:
             candidates.clear()
             for field in fields:
                 candidates[field] = ["text", "json", "either"] if len(fields) == 1 else list(range(len(fields)))
+
+    @property
+    def matches(self) -> bool:
+        """Whether the record keys so far encode the primary key."""
+        return all(self._candidates.values())
 
     @property
     def has_mixed_types(self) -> bool:
@@ -157,7 +167,7 @@ class KeyEncoding:
 
     def decode(self, text: str) -> list[dict[str, Any]]:
         """Returns the primary keys that the record key stands for, or none if record keys encode something else."""
-        if not all(self._candidates.values()):
+        if not self.matches:
             return []
         if len(self._fields) == 1:
             [(field, candidates)] = self._candidates.items()

@@ -1,7 +1,6 @@
 """Stores what a destination knows about a table in a companion table, in the same transactions as the rows."""
 from __future__ import annotations
 
-import dataclasses
 import hashlib
 import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -13,13 +12,45 @@ from .destination_keys import Change, Record, shard_of, times_of
 T = TypeVar("T")
 Query = Callable[[str], list[tuple[Any, ...]]]
 LIST_LENGTH_MAX = 500
-ROW_PREFIX = "r"
-"""Distinguishes the entries of `RowKeys` from tombstones, whose names are hexadecimal."""
+STATEMENT_BYTES = 1 << 20
+ROW_PREFIX, CHANGE_PREFIX = "r", "k"
+"""The entries of `RowKeys` for a view and for a change stream. The names of tombstones are hexadecimal."""
+
+
+@dataclass
+class Gap:
+    """A finding that the table differs from its input."""
+
+    message: str
+    at_ms: int
+    cause: str | None
+
+
+@dataclass
+class ChecksumState:
+    table: str
+    format: str
+    columns: dict[str, str]
+    """The type of each hashed column, in hashing order."""
+    total: int = 0
+    due_ms: int = 0
+
+
+@dataclass
+class ChangeState:
+    has_entries: bool = False
+    """Whether `RowKeys` has seen every record since the stream's beginning."""
+    differs: bool = False
+    """Whether some change record had a record key other than its primary key."""
+    extends_key: bool = True
+    """Whether each such primary key consisted of the record key and more fields."""
+    probed_records: int = 0
+    ambiguous_rows: int = 0
 
 
 @dataclass
 class TableState:
-    """The field names are stored, and must not change."""
+    """The field names are stored, as are those of the nested classes, and must not change."""
 
     columns: dict[str, str | None] = field(default_factory=dict)
     """The columns that records write, each with the type that the connector gave it, or None if the user created it."""
@@ -34,20 +65,34 @@ class TableState:
     origins: dict[str, int | None] = field(default_factory=dict)
     """For each origin, the timestamp after which its record IDs get a suffix. The first origin needs no suffix."""
     rewrites_duplicates: bool = False
-    """Whether a redelivered record rewrites its row in append mode, which refills a column that was dropped."""
+    """Whether a redelivered record rewrites its row in append mode, which repairs its values."""
     key_encodings: dict[str, list[Any]] = field(default_factory=dict)
     """The candidates of `KeyEncoding`."""
     keys: dict[str, list[str]] = field(default_factory=dict)
     """The primary key by table name, for a database whose indexes do not show it."""
-    gap: str | None = None
-    """The latest finding that the table differs from its input. It remains until the host starts over."""
+    gaps: dict[str, Gap] = field(default_factory=dict)
+    """The latest finding of each kind. They remain until the host starts over."""
     gap_at_ms: int = 0
-    gap_cause: str | None = None
+    """The time of the latest finding."""
+    checksum: ChecksumState | None = None
+    changes: dict[str, ChangeState] = field(default_factory=dict)
+    """By the prefix of the entries, which identifies the origin and the primary key."""
+    restores: dict[str, str] = field(default_factory=dict)
+    """For each origin, its last known restore."""
     row_source: str | None = None
     """Identifies the view, connector and primary key for which `RowKeys` has an entry for every row."""
     ambiguous_rows: int = 0
     writers: dict[str, int] = field(default_factory=dict)
     """For each origin, the time at which another one began to replace its rows, or 0."""
+
+    @classmethod
+    def parse(cls, document: str) -> TableState:
+        stored = json.loads(document)
+        state = from_fields(cls, stored)
+        state.gaps = {kind: from_fields(Gap, gap) for kind, gap in stored.get("gaps", {}).items()}
+        state.changes = {name: from_fields(ChangeState, one) for name, one in stored.get("changes", {}).items()}
+        state.checksum = from_fields(ChecksumState, stored["checksum"]) if stored.get("checksum") else None
+        return state
 
     def with_unique_ids(self, records: list[Record], origin: str | None) -> list[Record]:
         """Makes record IDs unique among servers. A record that may have been stored without its origin keeps its ID."""
@@ -73,16 +118,14 @@ class StateTable:
         self._query = query
         self._document = self._read()
         self.is_new = self._document is None
-        stored = json.loads(self._document or "{}")
-        known = {member.name for member in dataclasses.fields(TableState)}
-        self.state = TableState(**{name: value for name, value in stored.items() if name in known})
+        self.state = TableState.parse(self._document or "{}")
 
     def is_current(self) -> bool:
         """Returns False if another connector has written the table since this object loaded or saved the state."""
         return self._read() == self._document
 
     def save(self) -> None:
-        document = json.dumps(vars(self.state))
+        document = json.dumps(self.state, default=vars)
         if self._document is None:
             self._query(f"INSERT INTO {self.name} VALUES ('state', {literal(document)})")
         elif document != self._document:
@@ -113,24 +156,32 @@ class StateTable:
         """A value of None deletes its entry."""
         for names in chunks(list(entries)):
             self._query(f"DELETE FROM {self.name} WHERE name IN {literals(names)}")
-            if rows := [literals((name, value)) for name in names if (value := entries[name]) is not None]:
-                self._query(f"INSERT INTO {self.name} VALUES {', '.join(rows)}")
+            rows = [literals((name, value)) for name in names if (value := entries[name]) is not None]
+            step = max(1, STATEMENT_BYTES // max(map(len, rows), default=1))
+            for start in range(0, len(rows), step):
+                self._query(f"INSERT INTO {self.name} VALUES {', '.join(rows[start:start + step])}")
 
-    def forget_rows(self) -> None:
-        self._query(f"DELETE FROM {self.name} WHERE substr(name, 1, 1) = '{ROW_PREFIX}'")
-        self.state.ambiguous_rows = 0
+    def forget(self, prefix: str) -> None:
+        self._query(f"DELETE FROM {self.name} WHERE substr(name, 1, {len(prefix)}) = {literal(prefix)}")
 
     def restart(self) -> None:
-        """Forgets the row counts, keys and gap, before the stream is delivered from its beginning."""
-        self._query(f"DELETE FROM {self.name} WHERE name <> 'state' AND substr(name, 1, 1) <> '{ROW_PREFIX}'")
+        """Forgets the row counts, checksum, keys and gaps, before the stream is delivered from its beginning."""
+        self._query(f"DELETE FROM {self.name} WHERE name <> 'state'"
+                    f" AND substr(name, 1, 1) NOT IN {literals((ROW_PREFIX, CHANGE_PREFIX))}")
         self.state.newest_tombstone_ms = 0
-        self.state.gap = None
+        self.state.gaps.clear()
+        self.state.checksum = None
         self.state.rows.clear()
         self.state.key_encodings.clear()
 
     def _read(self) -> str | None:
         rows = self._query(f"SELECT value FROM {self.name} WHERE name = 'state'")
         return str(rows[0][0]) if rows else None
+
+
+def from_fields(kind: Callable[..., T], stored: Mapping[str, Any]) -> T:
+    """Creates a data class, and ignores the fields of later versions."""
+    return kind(**{name: value for name, value in stored.items() if name in kind.__annotations__})
 
 
 def digest(text: str) -> str:

@@ -7,17 +7,16 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from .destination import Store, Stream
+from .destination_checksum import CHECKSUM_ROWS_MAX, VERIFY_TIME_SHARE
 from .destination_keys import Record
 from .protocol import ConnectorError, Output, TransientError
 from .tables import Progress, RecordError, Table
-from .values import Number, json_text
+from .values import Number, json_text, quoted
 
 WAIT_SECONDS_MAX = 45
 """How long a batch waits for the database or a lock. The run then fails, so that the host reports a problem."""
 RETRY_SECONDS_MAX = 5
 VERIFY_SECONDS_MIN = 2
-VERIFY_TIME_SHARE = 0.01
-"""The share of time that is spent on counting rows. A larger table is therefore verified less often."""
 
 
 class SQLStore(Store):
@@ -36,7 +35,11 @@ class SQLStore(Store):
     def start(self) -> None:
         """Creates or verifies the tables. A database that is unreachable now is not retried."""
         with self._transaction(self.streams):
-            self._verify_rows()
+            self._verify_rows(is_run_boundary=True)
+            is_empty = any(table.stream.reports_empty and not table.has_rows(table.target)
+                           for table in self._tables.values())
+        if is_empty:
+            self._output.empty_table()
 
     def save(self, records: dict[Stream, list[Record]], complete: list[Stream]) -> None:
         """Stores the batch in one transaction, or in several if the database rejects some of its records."""
@@ -53,22 +56,28 @@ class SQLStore(Store):
         self._save_with_retries({}, complete, relaxes_types=False)
 
     def verify(self, is_final: bool) -> None:
-        if self.config["verify_table"] and (is_final or time.monotonic() >= self._verify_at):
+        if is_final or time.monotonic() >= self._verify_at:
             try:
-                self._verify_if_reachable()
+                self._verify_if_reachable(is_final)
             except ConnectorError:  # a table may have been dropped between two statements
-                self._verify_if_reachable()
+                self._verify_if_reachable(is_final)
 
-    def _verify_if_reachable(self) -> None:
+    def _verify_if_reachable(self, is_final: bool) -> None:
         """An unreachable database is not a failure while no record is waiting."""
         with contextlib.suppress(TransientError), self._transaction(self.streams, writes=False):
-            self._verify_rows()
+            self._verify_rows(is_run_boundary=is_final)
 
-    def _verify_rows(self) -> None:
+    def _verify_rows(self, is_run_boundary: bool) -> None:
         began = time.monotonic()
         for table in self._tables.values():
             table.verify_rows()
         self._verify_at = began + max(VERIFY_SECONDS_MIN, (time.monotonic() - began) / VERIFY_TIME_SHARE)
+        for table in self._tables.values():
+            if table.checksum.is_table_too_large:
+                self._output.warn_once(f"The table {quoted(*table.target)} has more than {CHECKSUM_ROWS_MAX} rows, so"
+                                       " updates by other clients are not detected. Its rows are still counted.")
+            elif table.checksum.is_due(is_run_boundary):
+                table.verify_values()
 
     def _save_or_split(self, stream: Stream, records: list[Record]) -> None:
         try:
@@ -126,7 +135,7 @@ class SQLStore(Store):
             for record, message in table.rejected:
                 self._report_rejected(record, message)
             table.rejected.clear()
-            self._report_gap(table)
+            self._report_gaps(table)
 
     def _abort(self, keeps_connection: bool) -> None:
         if keeps_connection:
@@ -134,19 +143,21 @@ class SQLStore(Store):
                 return self.rollback()
         self.close()
 
-    def _report_gap(self, table: Table) -> None:
-        """Reports the committed gap of the table, once per run."""
+    def _report_gaps(self, table: Table) -> None:
+        """Reports each committed gap of the table once per run."""
         progress, state = self._progress[table.stream], table.state
-        if replaced_ms := state.writers.get(table.stream.origin or ""):
-            if replaced_ms != progress.reported_gap_ms and table.next[-1] not in state.rows:
-                progress.reported_gap_ms = replaced_ms
-                self._output.gap("Another connector has replaced all rows of the table.", replaced_ms, "displaced")
-        elif state.gap and progress.verifies and state.gap_at_ms != progress.reported_gap_ms:
-            progress.reported_gap_ms = state.gap_at_ms
-            self._output.log("WARN", f"{state.gap} {table.reload_advice()} If such changes are intended, set"
-                                     " 'verify_table' to false in the configuration.")
-            if table.stream.has_extensions:
-                self._output.gap(state.gap, state.gap_at_ms, state.gap_cause)
+        replaced_ms = state.writers.get(table.stream.origin or "")
+        if replaced_ms and replaced_ms != progress.reported_replacement_ms and table.next[-1] not in state.rows:
+            progress.reported_replacement_ms = replaced_ms
+            self._output.gap("Another connector has replaced all rows of the table.", replaced_ms, "displaced")
+        for gap in sorted(state.gaps.values(), key=lambda gap: gap.at_ms):
+            if gap.at_ms > progress.reported_gap_ms:
+                progress.reported_gap_ms = gap.at_ms
+                advice = (f" {table.reload_advice()} If such changes are intended, set 'verify_table' to false in the"
+                          " configuration.")
+                self._output.log("WARN", gap.message + ("" if gap.cause == "lasting" else advice))
+                if table.stream.has_extensions:
+                    self._output.gap(gap.message, gap.at_ms, gap.cause)
 
     def _report_rejected(self, record: Record, message: str) -> None:
         details = {"id": record["id"], "message": self._output.redact(message), "data": record["data"]}

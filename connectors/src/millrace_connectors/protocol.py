@@ -33,12 +33,26 @@ class ConnectorError(Exception):
     """Ends a command with a message for the user; hosts retry unless the failure is a `config_error`."""
 
     failure_type = "system_error"
+    remedy: str | None = None
+    """A Millrace extension that selects the action of the connector's problem."""
 
 
 class ConfigError(ConnectorError):
     """The configuration or the catalog must be changed before another attempt can succeed."""
 
     failure_type = "config_error"
+
+
+class RefreshRequired(ConfigError):
+    """A source cannot resume from its state, and must read all rows again."""
+
+    remedy = "refresh"
+
+
+class RecordRejected(ConfigError):
+    """A destination cannot store one record, and could continue if the host had a dead-letter stream."""
+
+    remedy = "dead_letter"
 
 
 class TransientError(ConnectorError):
@@ -135,12 +149,16 @@ class Output:
         trace = {"type": "GAP", "emitted_at": now_ms, "gap": gap}
         self.echo(encode({"type": "TRACE", "trace": trace}))
 
+    def empty_table(self) -> None:
+        """Sends a TRACE of type EMPTY. This Millrace extension reports that a table has no earlier rows."""
+        self._trace("EMPTY", "empty", {})
+
     def error(self, error: BaseException) -> None:
         """Sends a TRACE of type ERROR without secrets."""
         expected = isinstance(error, ConnectorError)
         details = {"message": self.redact(describe(error)),
                    "internal_message": self.redact(f"{type(error).__name__}: {error}"),
-                   "failure_type": error.failure_type if expected else "system_error"}
+                   "failure_type": error.failure_type if expected else "system_error", **remedy_of(error)}
         if not expected:
             trace = traceback.format_exception(type(error), error, error.__traceback__)
             details["stack_trace"] = self.redact("".join(trace))
@@ -181,6 +199,10 @@ class Output:
 def gap_time_ms(previous_ms: int = 0) -> int:
     """Returns the time of a new gap. Times increase even if the clock steps back, because hosts dismiss by time."""
     return max(time.time_ns() // 1_000_000, previous_ms + 1)
+
+
+def remedy_of(error: BaseException) -> dict[str, str]:
+    return {"remedy": error.remedy} if isinstance(error, ConnectorError) and error.remedy else {}
 
 
 def describe(error: BaseException) -> str:
@@ -294,7 +316,7 @@ def main(connector: Connector, arguments: list | None = None) -> int:
             raise
         except Exception as error:
             if parsed.command == "check":
-                status = {"status": "FAILED", "message": output.redact(describe(error))}
+                status = {"status": "FAILED", "message": output.redact(describe(error)), **remedy_of(error)}
                 output.message({"type": "CONNECTION_STATUS", "connectionStatus": status})
             else:
                 output.error(error)

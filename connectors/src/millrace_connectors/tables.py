@@ -9,10 +9,12 @@ import time
 from dataclasses import dataclass
 
 from .destination import Stream
-from .destination_keys import DELETED_AT, KeyEncoding, changes_of, is_null_record, latest, newest_time_ms
+from .destination_changes import ChangeKeys
+from .destination_checksum import TableChecksum
+from .destination_keys import DELETED_AT, KeyEncoding, changes_of, is_delete, is_null_record, latest, newest_time_ms
 from .destination_rows import RowKeys
-from .destination_state import StateTable
-from .protocol import ConfigError, gap_time_ms
+from .destination_state import ROW_PREFIX, Gap, StateTable
+from .protocol import ConfigError, RecordRejected, gap_time_ms
 from .values import UNSTORABLE, identifier, json_text, milliseconds_of, moments, quoted
 
 COLUMNS_MAX = 1500  # PostgreSQL ends at 1600, SQLite at 2000
@@ -22,6 +24,13 @@ KEY_INDEX = "_airbyte_key_"
 RECORD_IDENTITY = BOOKKEEPING[:2]
 SHOWN_KEY_LENGTH_MAX = 200
 AMBIGUOUS_SECONDS_MAX = 10  # a view can add a row before it removes the one with the same primary key
+BACKLOG_MS = 60_000  # while a run reads older records, its shards can be far apart
+# The findings about the primary key, with their causes. They do not depend on `verify_table`.
+KEY_GAPS = {
+    "ambiguous": ("lacks rows of its input, because 'primary_key' is not unique in it", "lasting"),
+    "outdated": ("can have outdated rows, because 'primary_key' differs from the key of the change stream", "surplus"),
+    "versions": ("keeps several versions of a row, because 'primary_key' adds a field that changes to the key of the"
+                 " change stream. To keep only the current rows, remove that field from 'primary_key'", "lasting")}
 
 
 class RecordError(ConfigError):
@@ -36,6 +45,7 @@ class Progress:
     confirmed_ms: int  # the greatest timestamp of a committed record
     has_started: bool = False  # whether this run has committed a transaction
     reported_gap_ms: int = 0  # the time of the last gap that this run has reported
+    reported_replacement_ms: int = 0
 
 
 class Table:
@@ -49,6 +59,7 @@ class Table:
     """
 
     bookkeeping_types: tuple
+    hash_format: str  # changes if the same rows may get other hashes
     nearest = staticmethod(lambda value: value)  # what the database holds in place of a value
     fold = staticmethod(lambda name: name)  # names that are equal after it are the same for the database
     null: str | None = None  # the encoded form of NULL
@@ -72,6 +83,10 @@ class Table:
         self.execute(f"CREATE TABLE IF NOT EXISTS {quoted(*self.companion)} {self.state_definition}")
         self.state_table = StateTable(quoted(*self.companion), self.query)
         self.state = self.state_table.state
+        self.checksum = TableChecksum(self)
+        self.change_keys = ChangeKeys(stream, self.state_table)
+        self.compares_times = True  # whether a stored row can be newer than a record of the current batch
+        self.replaces = False
         if self.state_table.is_new and self.columns:
             self.adopt(progress)
         earlier_gap_ms = self.state.gap_at_ms
@@ -82,6 +97,7 @@ class Table:
             self.state.rewrites_duplicates = bool(self.columns)
         if self.verifies and (self.current[-1] not in self.state.rows or self.state.gap_at_ms != earlier_gap_ms):
             self.state.rows[self.current[-1]] = self.count_rows()
+            self.state.checksum = None
         # Key columns wait for a record that has them, so that a mistyped key leaves the table unchanged.
         self.is_key_ready = False
         for member, member_schema in stream.properties.items():
@@ -90,6 +106,7 @@ class Table:
                 self.column(member, type)
         if self.has_key_columns():
             self.ensure_key(self.current)
+        self.checksum.ensure()
         self.state_table.save()
 
     def adopt(self, progress: Progress) -> None:
@@ -104,7 +121,9 @@ class Table:
         stream, state = self.stream, self.state
         starts_over = stream.starts_over and not progress.has_started
         is_new_generation = stream.generation_min > 0 and state.generation != stream.generation
-        if starts_over or is_new_generation and not progress.confirmed_ms:
+        if starts_over and not stream.generation_min:
+            self.restart_with_rows()
+        elif starts_over or is_new_generation and not progress.confirmed_ms:
             self.state_table.restart()
         elif state.newest_ms < progress.confirmed_ms:
             self.save_gap("lacks records that were already confirmed, so it is new or was restored from a backup")
@@ -122,14 +141,18 @@ class Table:
         if stream.origin and (starts_over or stream.origin not in state.writers):
             state.writers[stream.origin] = 0
         if starts_over and (stream.generation_min or state.row_source != stream.row_source):
-            self.state_table.forget_rows()
-            state.row_source = stream.row_source
+            self.state_table.forget(ROW_PREFIX)
+            state.row_source, state.ambiguous_rows = stream.row_source, 0
             if stream.row_source and not stream.generation_min and self.has_rows(self.target):
                 self.save_gap("had rows before this connector started, which the view may no longer have", "surplus")
+        if starts_over:
+            self.change_keys.start_over(replaces=stream.generation_min > 0)
+        if stream.origin and stream.restore and not progress.has_started:
+            state.restores[stream.origin] = stream.restore
         state.newest_ms = max(state.newest_ms, progress.confirmed_ms)
         if not self.verifies:
             state.rows.clear()
-            state.gap = None
+            state.gaps = {kind: gap for kind, gap in state.gaps.items() if kind in KEY_GAPS}
         if stream.generation_min > 0:
             state.generation = stream.generation
         if starts_over and 0 < stream.generation_min == stream.generation:
@@ -137,6 +160,20 @@ class Table:
             self.execute(f"DROP TABLE IF EXISTS {quoted(*self.next)}")
             self.execute(f"UPDATE {quoted(*self.target)} SET _airbyte_generation_id = 0"
                          f" WHERE _airbyte_generation_id = {stream.generation}")
+
+    def restart_with_rows(self) -> None:
+        """Starts over without a replacement, which repairs everything except rows that the input does not have."""
+        stream, state, surplus = self.stream, self.state, None
+        if self.has_rows(self.target):
+            if self.target[-1] in state.rows:
+                self.verify_rows()
+                self.verify_values()
+            if stream.key and state.restores.get(stream.origin or "", stream.restore) != stream.restore:
+                self.save_gap("can have rows that the server lost when it was restored", "surplus")
+            surplus = state.gaps.get("surplus")
+        self.state_table.restart()
+        if surplus:
+            state.gaps["surplus"] = surplus
 
     def dropped_columns(self) -> list[str]:
         return [name for name in self.state.columns if name not in self.columns]
@@ -173,22 +210,56 @@ class Table:
         return self.query(f"SELECT count(*) FROM {quoted(*self.current)}")[0][0]
 
     def verify_rows(self) -> None:
-        """Saves a gap and accepts the new count if another client has deleted or inserted rows."""
+        """Saves a gap and accepts the present rows if another client has deleted or inserted some."""
         if self.verifies and (found := self.count_rows()) != (expected := self.state.rows[self.current[-1]]):
             self.state.rows[self.current[-1]] = found
-            self.save_gap(f"has {found} rows instead of {expected}, so another client truncated or changed it",
-                          "surplus" if found > expected and len(self.state.origins) < 2 else None)
-        if not self.state.ambiguous_rows:
-            self.unambiguous_at = time.monotonic()
-        elif time.monotonic() - self.unambiguous_at > AMBIGUOUS_SECONDS_MAX and not self.state.gap:
-            self.save_gap("lacks rows of the view, because 'primary_key' is not unique in it", "lasting")
+            self.checksum.finds_change()
+            self.save_edit(f"has {found} rows instead of {expected}, so another client truncated or changed it",
+                           "surplus" if found > expected else "edited" if found else None)
+        self.verify_key(AMBIGUOUS_SECONDS_MAX)
 
-    def save_gap(self, finding: str, cause: str | None = None) -> None:
+    def verify_values(self) -> None:
+        """Saves a gap and accepts the present rows if another client has changed any."""
+        if not self.verifies:
+            return
+        if self.checksum.finds_change():
+            earlier_gap_ms = self.state.gap_at_ms
+            self.verify_rows()
+            if self.state.gap_at_ms == earlier_gap_ms:
+                # A reload repairs changed values, but a changed key needs a replacement.
+                for cause in ("edited", "surplus"):
+                    self.save_edit("has rows that another client updated or replaced", cause)
+        self.state_table.save()
+
+    def verify_key(self, patience_seconds: float) -> None:
+        changes = self.change_keys.state
+        if not (self.state.ambiguous_rows or changes.differs and changes.ambiguous_rows):
+            self.unambiguous_at = time.monotonic()
+        elif time.monotonic() - self.unambiguous_at >= patience_seconds:
+            self.save_key_gap("ambiguous")
+
+    def save_edit(self, finding: str, cause: str | None) -> None:
+        """Asks for no replacement if other servers may append to the table, because it would delete their rows."""
+        state = self.state
+        state.rewrites_duplicates |= cause is not None
+        if cause == "surplus" and len(state.origins) > 1:
+            self.save_gap(finding, "lasting", kind=cause)
+        elif cause == "edited" and (len(state.origins) > 1 or state.newest_without_origin_ms):
+            self.save_gap(finding)
+        else:
+            self.save_gap(finding, cause)
+
+    def save_key_gap(self, kind: str) -> None:
+        """Saves only the first occurrence, so that a dismissal lasts."""
+        if kind not in self.state.gaps:
+            self.save_gap(*KEY_GAPS[kind], kind)
+
+    def save_gap(self, finding: str, cause: str | None = None, kind: str | None = None) -> None:
         """Saves at once, because later DDL commits in MySQL and may remove the evidence."""
-        if self.verifies:
-            self.state.gap = f"The table {quoted(*self.target)} {finding}."
-            self.state.gap_cause = cause
+        if self.verifies or kind in KEY_GAPS:
             self.state.gap_at_ms = gap_time_ms(self.state.gap_at_ms)
+            message = f"The table {quoted(*self.target)} {finding}."
+            self.state.gaps[kind or cause or "table"] = Gap(message, self.state.gap_at_ms, cause)
             self.state_table.save()
 
     def reload_advice(self) -> str:
@@ -215,7 +286,7 @@ class Table:
         named = f" with the key {json_text(key)[:SHOWN_KEY_LENGTH_MAX]}" if key else ""
         message = f"Record {record['id']}{named} cannot be stored in {quoted(*self.target)}: {reason}."
         if not self.stream.has_dead_letters:
-            raise ConfigError(f"{message} Correct the cause or filter out the record, and restart the connector.")
+            raise RecordRejected(f"{message} Correct the cause or filter out the record, and restart the connector.")
         self.rejected.append((record, message))
 
     @property
@@ -241,7 +312,10 @@ class Table:
                     return None
                 self.alter(f"ADD COLUMN {quoted(name)} {type}")
                 self.columns[name] = self.state.columns[name] = type
-            self.state.columns.setdefault(name, None)
+                self.checksum.add_empty_column(name)
+            elif name not in self.state.columns:
+                self.verify_values()  # the checksum starts again with this column
+                self.state.columns[name] = None
             self.members[member] = name
         return name
 
@@ -256,13 +330,12 @@ class Table:
 
     def insert(self, records: list) -> None:
         """Stores RECORD messages; one that is there already, by the stream's key or by its `id`, is not added again."""
-        self.state.newest_ms = max(self.state.newest_ms, newest_time_ms(records))
-        if self.stream.row_source and self.stream.row_source == self.state.row_source:
-            row_keys = RowKeys(self.stream.key, self.state_table)
-            added = self.apply(self.with_keys(row_keys.translate(records)))
-            row_keys.save()
-        elif self.stream.key:
-            added = self.apply(self.with_keys(records))
+        newest_ms = newest_time_ms(records)
+        self.state.newest_ms = max(self.state.newest_ms, newest_ms)
+        if not self.stream.is_ordered and newest_ms < time.time() * 1000 - BACKLOG_MS:
+            self.unambiguous_at = time.monotonic()
+        if self.stream.key:
+            added = self.insert_by_key(records)
         else:
             records = self.state.with_unique_ids(records, self.stream.origin)
             added = self.append(self.encode_records(records, self.fit_columns([record["data"] for record in records])))
@@ -270,18 +343,51 @@ class Table:
             self.state.rows[self.current[-1]] += added
         self.state_table.save()
 
-    def with_keys(self, records: list) -> list:
+    def insert_by_key(self, records: list) -> int:
+        """Returns the change in the number of rows."""
+        stream, key = self.stream, set(self.stream.key)
+        if stream.row_source and stream.row_source == self.state.row_source:
+            row_keys = RowKeys(stream.key, self.state_table, ROW_PREFIX, is_ordered=stream.is_ordered,
+                               saves_records=not stream.is_ordered)
+            added = self.apply(self.with_keys(row_keys.translate(records)), compares_times=stream.is_ordered)
+            row_keys.save()
+            self.state.ambiguous_rows += row_keys.added_ambiguous_rows
+            return added
+        encoding, changes = KeyEncoding(stream.key, self.state.key_encodings), self.change_keys.state
+        encoding.observe([record for record in records if "key" in record and record["data"].keys() >= key])
+        if stream.keeps_versions:
+            versions = [record for record in records
+                        if record["data"].keys() >= key or not ("change" in record and is_delete(record))]
+            return self.apply(self.with_keys(versions, encoding))
+        self.change_keys.observe(records, encoding.matches)
+        if not changes.has_entries:
+            if changes.differs:
+                self.save_key_gap("outdated")
+                # The gap covers the deletes whose row is unknown.
+                records = [record for record in records if record["data"].keys() >= key or not is_delete(record)]
+            return self.apply(self.with_keys(records, encoding))
+        row_keys = self.change_keys.row_keys()
+        translated = row_keys.translate(records)
+        if row_keys.has_kept_version:
+            self.save_key_gap("versions")
+        if changes.differs:
+            added = self.apply(self.with_keys(translated), compares_times=False)
+        else:
+            added = self.apply(self.with_keys(records, encoding))
+        row_keys.save()
+        changes.ambiguous_rows += row_keys.added_ambiguous_rows
+        return added
+
+    def with_keys(self, records: list, encoding: KeyEncoding | None = None) -> list:
         """Turns null records into deletes, and rejects the records that do not identify a row."""
         key, found = set(self.stream.key), []
-        encoding = KeyEncoding(self.stream.key, self.state.key_encodings)
-        identified = [record for record in records if record["data"].keys() >= key]
-        encoding.observe([record for record in identified if "key" in record])
-        if len(identified) == len(records) and not encoding.has_mixed_types:
+        has_mixed_types = encoding is not None and encoding.has_mixed_types
+        if not has_mixed_types and all(record["data"].keys() >= key for record in records):
             return records
         for record in records:
             data = record["data"]
             if data.keys() >= key:
-                if encoding.has_mixed_types and "key" in record:
+                if has_mixed_types and "key" in record:
                     # The source has changed the type of its key, so the row may be stored under the earlier type.
                     found += [{**record, "data": {**other, DELETED_AT: True}}
                               for other in encoding.decode(record["key"])]
@@ -289,26 +395,29 @@ class Table:
             elif not is_null_record(record):
                 self.reject(record, f"the field '{min(key - data.keys())}' of 'primary_key' is missing. The record's"
                                     f" fields are {json_text(list(data))[:SHOWN_KEY_LENGTH_MAX]}")
-            elif "key" in record and (keys := encoding.decode(record["key"])):
+            elif encoding and "key" in record and (keys := encoding.decode(record["key"])):
                 found += [{**record, "data": {**fields, DELETED_AT: True}} for fields in keys]
             else:
                 self.reject(record, f"it deletes the record key '{data['key'][:SHOWN_KEY_LENGTH_MAX]}', but the"
-                                    " stream's record keys are not known to match 'primary_key'")
+                                    " stream's record keys are not known to match 'primary_key'. Use the record key"
+                                    " as 'primary_key', or export a view that lists the stream in 'tables'")
         return found
 
-    def apply(self, records: list) -> int:
+    def apply(self, records: list, compares_times: bool = True) -> int:
         """Inserts, updates and deletes rows by their key. Returns the change in the number of rows."""
         if not records:
             return 0
-        key = self.stream.key
+        key, self.compares_times = self.stream.key, compares_times
         changes = changes_of(records, key)
         # Deletes create no columns in an empty table, because their keys may have other types than those of the rows.
         if not self.is_key_ready and (not all(change.is_delete for change in changes) or self.has_rows(self.current)):
             self.ensure_key(self.current)
         fields = self.fit_columns([change.record["data"] for change in changes if not change.is_delete])
-        newest = self.state_table.without_deleted(latest(changes))
-        if not self.stream.is_ordered:
-            self.state_table.add_tombstones(newest)
+        newest = latest(changes)
+        if compares_times:
+            newest = self.state_table.without_deleted(newest)
+            if not self.stream.is_ordered:
+                self.state_table.add_tombstones(newest)
         if not self.is_key_ready:
             return 0
         if len(newest) < len(changes) or any(change.is_delete for change in changes):
@@ -327,6 +436,7 @@ class Table:
                 self.column_for(member, values, kinds)
             elif (name := self.name_of(member)) in self.columns:
                 self.column(member, self.columns[name])
+        self.checksum.ensure()
         return fields
 
     def encode_records(self, records: list, fields: list) -> dict:
@@ -367,6 +477,8 @@ class Table:
 
         Rows are copied and the table stays, and with it its views, its grants and its readers.
         """
+        if self.stream.ends_at_tail:
+            self.verify_key(patience_seconds=0)
         if not self.replaces:
             return
         self.verify_rows()
@@ -381,6 +493,7 @@ class Table:
         self.execute(f"INSERT INTO {old} ({names}) SELECT {names} FROM {new}")
         self.replaces = False
         self.state.rows = {self.target[-1]: self.count_rows()} if self.verifies else {}
+        self.checksum.ensure()
         self.state_table.save()
         self.execute(f"DROP TABLE {new}")
 
@@ -448,6 +561,10 @@ class Table:
         raise NotImplementedError
 
     def exists(self, table: tuple) -> bool:
+        raise NotImplementedError
+
+    def hash_all_rows(self) -> int:
+        """Sums the hashes of `checksum.columns` over all rows. `append` and `merge` must add their differences."""
         raise NotImplementedError
 
     def likely_written_columns(self) -> dict:

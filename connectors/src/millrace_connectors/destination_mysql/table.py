@@ -55,6 +55,7 @@ class MySQLTable(Table):
     nearest = staticmethod(without_half_pairs)
     fold = staticmethod(fold)
     null = fields.NULL
+    hash_format = "1"
     invalid_in_names = INVALID_IN_NAMES
     internal_columns = (*BOOKKEEPING, KEY)
     state_definition = f"(name varchar(32) PRIMARY KEY, value longtext NOT NULL) {TABLE_OPTIONS}"
@@ -75,8 +76,8 @@ class MySQLTable(Table):
             return len(rows)
         stored = self._versions(list(rows))
         if self.state.rewrites_duplicates:
-            self._insert(columns, [rows[key] for key in stored], updates=True)
-        self._insert(columns, [row for key, row in rows.items() if key not in stored])
+            self._insert(columns, rows, list(stored), updates=True)
+        self._insert(columns, rows, [key for key in rows if key not in stored])
         self._expects_new = not stored
         return len(rows) - len(stored)
 
@@ -92,13 +93,14 @@ class MySQLTable(Table):
             if key not in stored:
                 if not change.is_delete:
                     inserted.append(key)
-            elif not change.is_older_than(*stored[key]):
+            elif not (self.compares_times and change.is_older_than(*stored[key])):
                 (deleted if change.is_delete else updated).append(key)
+        self.checksum.add(-self._hash_rows(deleted))
         for keys in chunks(deleted):
             self.execute(f"DELETE FROM {quoted(*self.current)} WHERE {KEY} IN {literals(keys)}")
-        self._insert(columns, [rows[key] for key in updated], updates=True)
+        self._insert(columns, rows, updated, updates=True)
         # With ON DUPLICATE KEY UPDATE, a new row that violates a user's unique index would overwrite another row.
-        self._insert(columns, [rows[key] for key in inserted])
+        self._insert(columns, rows, inserted)
         self._expects_new = not stored
         return len(inserted) - len(deleted)
 
@@ -126,7 +128,7 @@ class MySQLTable(Table):
             return False
         self.execute("SAVEPOINT all_new")
         try:
-            self._insert(columns, list(rows.values()))
+            self._insert(columns, rows, list(rows))
         except pymysql.IntegrityError as error:
             if mysql.error_code(error) != DUPLICATE_KEY:
                 raise
@@ -134,9 +136,11 @@ class MySQLTable(Table):
             return False
         return True
 
-    def _insert(self, columns: Columns, rows: list[str], updates: bool = False) -> None:
-        if not rows:
+    def _insert(self, columns: Columns, rows_by_key: dict[str, str], keys: list[str], updates: bool = False) -> None:
+        if not keys:
             return
+        rows = [rows_by_key[key] for key in keys]
+        replaced_total = self._hash_rows(keys) if updates else 0
         names = list(map(quoted, columns))
         head = f"INSERT INTO {quoted(*self.current)} ({', '.join(names)}, {KEY}) VALUES ("
         assignments = ", ".join(f"{name} = VALUES({name})" for name in names)
@@ -144,6 +148,26 @@ class MySQLTable(Table):
         step = max(1, len(rows) * STATEMENT_BYTES // sum(map(len, rows)))
         for start in range(0, len(rows), step):
             self._send(head, rows[start:start + step], tail)
+        self.checksum.add(self._hash_rows(keys) - replaced_total)
+
+    def hash_all_rows(self) -> int:
+        return self._sum_hashes(quoted(*self.current))
+
+    def _hash_rows(self, keys: list[str]) -> int:
+        """Sums the hashes of rows that exist. Adjacent keys, as in a load, are read as one range."""
+        if not keys or not self.checksum.columns:
+            return 0
+        table = f"{quoted(*self.current)} FORCE INDEX (PRIMARY)"
+        in_range = f"{table} WHERE {KEY} BETWEEN {literal(min(keys))} AND {literal(max(keys))}"
+        if not self.any(f"SELECT 1 FROM {in_range} LIMIT 1 OFFSET {len(keys)}"):
+            return self._sum_hashes(in_range)
+        return sum(self._sum_hashes(f"{table} WHERE {KEY} IN {literals(chunk)}") for chunk in chunks(keys))
+
+    def _sum_hashes(self, rows: str) -> int:
+        """Hashes the decimal text of each value's CRC, because the linear differences of CRCs can cancel in a sum."""
+        values = (f"CRC32({quoted(name)}) + {index << 32}" for index, name in enumerate(self.checksum.columns))
+        row_hash = f"CRC32(CONCAT(CRC32(CONCAT_WS(',', {', '.join(values)}))))"
+        return int(self.query(f"SELECT COALESCE(SUM({row_hash}), 0) FROM {rows}")[0][0])
 
     def _send(self, head: str, rows: list[str], tail: str) -> None:
         statement = head + "),(".join(rows) + tail
@@ -183,6 +207,7 @@ class MySQLTable(Table):
         if (widened := fields.widest(present, wanted)) != present:
             if widened == fields.JSON and not any(self._has_values(table, name) for table in self.tables):
                 widened = wanted
+            self.verify_values()  # the checksum starts again with the new type
             # After a crash between the two tables, `open_replacement` converts the second one.
             for table in self.tables:
                 self.convert(table, name, present, widened)

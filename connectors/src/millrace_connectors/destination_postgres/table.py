@@ -26,6 +26,9 @@ AND strpos(stored._airbyte_raw_id, '-') - 1 BETWEEN 1 AND {SHARD_DIGITS_MAX}
 AND strpos(given._airbyte_raw_id, '-') - 1 BETWEEN 1 AND {SHARD_DIGITS_MAX}
 AND split_part(stored._airbyte_raw_id, '-', 1) <> split_part(given._airbyte_raw_id, '-', 1))"""
 IS_DELETE = "given._airbyte_generation_id IS NULL"  # how the temporary table marks a delete
+# These settings change the text of values, and therefore their hashes.
+TEXT_SETTINGS = "SELECT " + ", ".join(f"current_setting('{name}')" for name in (
+    "TimeZone", "IntervalStyle", "extra_float_digits", "bytea_output", "lc_monetary"))
 INDEXES = "SELECT relname FROM pg_index JOIN pg_class ON pg_class.oid = indexrelid WHERE indrelid = %s::regclass"
 LACKS_IDENTITY = """
 SELECT FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
@@ -45,6 +48,8 @@ class PostgresTable(Table):
         self.batch = ("pg_temp", f"_airbyte_batch_{number}")
         self.batch_columns: list | None = None
         self.expects_new = True
+        [settings] = self.query(TEXT_SETTINGS)
+        self.hash_format = " ".join([str(connection.info.server_version // 10000), *settings])
         super().__init__(*stream_and_names)
 
     def create(self, table: tuple) -> None:
@@ -86,6 +91,7 @@ class PostgresTable(Table):
                    for table in self.tables)
 
     def retype(self, name: str, type: str, expression: str) -> None:
+        self.verify_values()  # the checksum starts again with the new type
         try:
             self.alter(f"ALTER COLUMN {quoted(name)} TYPE {type} USING {expression}")
         except psycopg.errors.FeatureNotSupported as error:
@@ -131,15 +137,12 @@ class PostgresTable(Table):
         return fields.encode(values, type, kinds)
 
     def append(self, columns: dict) -> int:
-        if (added := self.copy_or_stage(columns)) is not None:
+        if (added := self.stage_and_insert(columns)) is not None:
             return added
         if self.state.rewrites_duplicates:
             added = self.merge_staged(has_deletes=False, may_repeat_keys=True)
         else:
-            names = ", ".join(map(quoted, columns))
-            added = self.execute(
-                f"INSERT INTO {quoted(*self.current)} ({names}) SELECT {names} FROM {quoted(*self.batch)}"
-                f" ON CONFLICT ({', '.join(RECORD_IDENTITY)}) DO NOTHING")
+            added = self.write(f"{self.insert_staged()} ON CONFLICT ({', '.join(RECORD_IDENTITY)}) DO NOTHING")
         self.expects_new = added == len(columns["_airbyte_raw_id"])
         return added
 
@@ -150,22 +153,45 @@ class PostgresTable(Table):
             self.expects_new = False
         # Keys that differ as JSON can be equal in the user's type, or after `nearest`.
         may_repeat_keys = any(map(self.has_user_type, self.key_columns())) or any(columns["_airbyte_meta"])
-        added = self.copy_or_stage(columns)
+        added = self.stage_and_insert(columns)
         return self.merge_staged(None in generations, may_repeat_keys) if added is None else added
 
-    def copy_or_stage(self, columns: dict) -> int | None:
-        """Copies new rows straight to the table and returns their number, or fills the temporary table instead."""
+    def stage_and_insert(self, columns: dict) -> int | None:
+        """Fills the temporary table. If all of its rows are new, inserts them and returns their number."""
         for name in BOOKKEEPING:
             columns[name] = fields.escape(columns[name])
+        self.clear_batch()
+        self.copy(self.batch, columns)
         if self.expects_new:
             try:
                 with self.connection.transaction():
-                    return self.copy(self.current, columns)
+                    return self.write(self.insert_staged())
             except psycopg.errors.UniqueViolation:
                 self.expects_new = False
-        self.clear_batch()
-        self.copy(self.batch, columns)
         return None
+
+    def insert_staged(self) -> str:
+        table, names = quoted(*self.current), ", ".join(map(quoted, self.written_columns))
+        return f"INSERT INTO {table} AS stored ({names}) SELECT {names} FROM {quoted(*self.batch)} given"
+
+    def write(self, statement: str, sign: int = 1) -> int:
+        """Returns the number of rows that the statement affects, and adds their hashes to the checksum with `sign`."""
+        [(count, total)] = self.query(f"WITH written AS ({statement} RETURNING {self.row_hash()} AS hash)"
+                                      " SELECT count(*), coalesce(sum(hash), 0) FROM written")
+        self.checksum.add(sign * int(total))
+        return count
+
+    def row_hash(self) -> str:
+        """The hash of the row `stored`. In the text of a row, a null is empty and a value's commas are quoted."""
+        values = ", ".join(f"stored.{quoted(name)}" for name in self.checksum.columns)
+        return f"hashtext(rtrim(ROW({values})::text, ',)'))" if values else "0"
+
+    def hash_all_rows(self) -> int:
+        return int(self.query(f"SELECT coalesce(sum({self.row_hash()}), 0) FROM {quoted(*self.current)} stored")[0][0])
+
+    @property
+    def is_replaceable(self) -> str:
+        return IS_REPLACEABLE if self.compares_times else "true"
 
     def copy(self, table: tuple, columns: dict) -> int:
         text = "\n".join(map("\t".join, zip(*columns.values()))) + "\n"
@@ -196,26 +222,30 @@ class PostgresTable(Table):
             if has_nulls:
                 # Statistics may not show these nulls yet, and a nested loop without an index takes quadratic time.
                 self.execute(f"CREATE INDEX IF NOT EXISTS {quoted(self.batch[-1] + '_key')} ON {batch} ({key})")
-            matches = f"{selected} AND {same} AND {IS_REPLACEABLE}"
+            matches = f"{selected} AND {same} AND {self.is_replaceable} AND {IS_DELETE}"
             if has_deletes:
-                added -= self.execute(f"DELETE FROM {table} stored USING {batch} given WHERE {matches} AND {IS_DELETE}")
+                added -= self.write(f"DELETE FROM {table} stored USING {batch} given WHERE {matches}", sign=-1)
             added += self.upsert(f"{selected} AND NOT {IS_DELETE}", same, has_nulls)
         return added
 
     def upsert(self, selected: str, same: str, has_nulls: bool) -> int:
         """Writes the selected rows of the temporary table, and returns how many are new."""
         table, names = quoted(*self.current), list(map(quoted, self.written_columns))
-        rows = f"FROM {quoted(*self.batch)} given WHERE {selected}"
-        insert = f"INSERT INTO {table} AS stored ({', '.join(names)}) SELECT {', '.join(names)} {rows}"
+        insert = f"{self.insert_staged()} WHERE {selected}"
         # Unlike NOT EXISTS, a scalar subquery is not planned as a join that reads the whole table for each batch.
-        is_new = f"(SELECT 1 FROM {table} stored WHERE {same}) IS NULL"
+        replaced_hash = (f"(SELECT CASE WHEN {self.is_replaceable} THEN {self.row_hash()} ELSE 0 END"
+                         f" FROM {table} stored WHERE {same})")
+        [(added, total)] = self.query(
+            f"SELECT count(*) - count(hash), coalesce(sum(hash), 0) FROM (SELECT {replaced_hash} AS hash"
+            f" FROM {quoted(*self.batch)} given WHERE {selected} OFFSET 0) replaced")
+        self.checksum.add(-int(total))
         if has_nulls and self.connection.info.server_version < 150000:  # nulls never conflict
-            self.update(self.current, self.batch, f"{selected} AND {same} AND {IS_REPLACEABLE}")
-            return self.execute(f"{insert} AND {is_new}")
-        [(added,)] = self.query(f"SELECT count(*) {rows} AND {is_new}")
-        self.execute(f"{insert} ON CONFLICT ({', '.join(map(quoted, self.key_columns()))}) DO UPDATE SET"
-                     f" {', '.join(f'{name} = excluded.{name}' for name in names)}"
-                     f" WHERE {IS_REPLACEABLE.replace('given.', 'excluded.')}")
+            matches = f"{selected} AND {same} AND {self.is_replaceable}"
+            self.write(self.update_statement(self.current, self.batch, matches))
+            return self.write(f"{insert} AND {replaced_hash} IS NULL")
+        self.write(f"{insert} ON CONFLICT ({', '.join(map(quoted, self.key_columns()))}) DO UPDATE SET"
+                   f" {', '.join(f'{name} = excluded.{name}' for name in names)}"
+                   f" WHERE {self.is_replaceable.replace('given.', 'excluded.')}")
         return added
 
     def key_conditions(self, source: tuple):
@@ -231,13 +261,13 @@ class PostgresTable(Table):
                    " AND ".join(f"stored.{name} " + ("IS NULL" if is_null else f"= given.{name}")
                                 for name, is_null in pattern), any(nulls))
 
-    def update(self, table: tuple, source: tuple, condition: str) -> None:
+    def update_statement(self, table: tuple, source: tuple, condition: str) -> str:
         values = ", ".join(f"{name} = given.{name}" for name in map(quoted, self.written_columns))
-        self.execute(f"UPDATE {quoted(*table)} stored SET {values} FROM {quoted(*source)} given WHERE {condition}")
+        return f"UPDATE {quoted(*table)} stored SET {values} FROM {quoted(*source)} given WHERE {condition}"
 
     def move_matching_rows(self) -> None:
         for selected, same, _ in self.key_conditions(self.next):
-            self.update(self.target, self.next, f"{selected} AND {same}")
+            self.execute(self.update_statement(self.target, self.next, f"{selected} AND {same}"))
             self.execute(f"DELETE FROM {quoted(*self.next)} given USING {quoted(*self.target)} stored"
                          f" WHERE {selected} AND {same}")
 
@@ -256,6 +286,8 @@ class PostgresTable(Table):
         return {name: type for name, type in self.columns.items() if name in plain and type in OWN_TYPES}
 
     def columns_of(self, table: tuple) -> dict:
+        """The lock keeps the result valid until the transaction ends."""
+        self.execute(f"LOCK TABLE {quoted(*table)} IN ACCESS SHARE MODE")
         columns = dict(self.connection.execute(COLUMNS, [quoted(*table)]).fetchall())
         self.refuse_foreign(table, columns)
         return {name: type for name, type in columns.items() if name not in BOOKKEEPING}

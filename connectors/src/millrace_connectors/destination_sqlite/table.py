@@ -1,15 +1,21 @@
 """SQLite's dialect of a stream's table: columns without a type, in which each value keeps its own."""
 from __future__ import annotations
 
+import contextlib
 import itertools
 import math
 import sqlite3
+import zlib
+from collections.abc import Callable, Iterable, Sequence
 from decimal import Decimal
 
 from ..tables import BOOKKEEPING, RECORD_IDENTITY, Table
 from ..values import HALF_PAIR, Number, quoted, readable_json, without_half_pairs
 
 INTEGER_MAX = (1 << 63) - 1
+HASH_MODULUS = (1 << 32) - 5
+NULL_SUFFIX = ", None)"  # no other value's representation ends with one of these characters
+PARAMETERS_MAX = 999  # the limit before SQLite 3.32
 # The negation of Change.is_older_than. The first two parameters of each row are the record's ID and timestamp.
 IS_REPLACEABLE = "NOT (_airbyte_extracted_at > ?2 AND are_from_different_shards(_airbyte_raw_id, ?1))"
 
@@ -42,10 +48,12 @@ class SQLiteTable(Table):
     bookkeeping_types = ("TEXT NOT NULL", "TEXT NOT NULL", "TEXT", "INTEGER NOT NULL")
     nearest = staticmethod(without_half_pairs)
     fold = staticmethod(str.lower)
+    hash_format = "1"
 
     def __init__(self, connection: sqlite3.Connection, *stream_and_names):
         self.connection = connection
         super().__init__(*stream_and_names)
+        self.expects_new = not self.has_rows(self.current)
 
     def column_for(self, member: str, values: list, kinds: set) -> str | None:
         return self.column(member, "")
@@ -60,32 +68,101 @@ class SQLiteTable(Table):
         return found, [row for row, value in enumerate(values) if found[row] != value]
 
     def append(self, columns: dict) -> int:
-        if self.state.rewrites_duplicates:
-            return self.upsert(list(columns), list(zip(*columns.values())))
-        return self.connection.executemany(
-            f"INSERT INTO {quoted(*self.current)} ({', '.join(map(quoted, columns))})"
-            f" VALUES ({', '.join('?' * len(columns))}) ON CONFLICT ({', '.join(RECORD_IDENTITY)}) DO NOTHING",
-            zip(*columns.values())).rowcount
+        write = self.upsert if self.state.rewrites_duplicates else self.insert_rows
+        return self.insert_if_all_new(columns) or self.write_by_key(
+            columns, lambda: write(list(columns), zip(*columns.values())))
 
     def merge(self, columns: dict, changes: list) -> int:
+        has_null_key = any(None in columns[name] for name in self.key_columns())
+        if has_null_key or any(change.is_delete for change in changes):
+            self.expects_new = False
+        return self.insert_if_all_new(columns) or self.write_by_key(
+            columns, lambda: self.merge_rows(columns, changes, self.upsert_nullable if has_null_key else self.upsert))
+
+    def insert_if_all_new(self, columns: dict) -> int:
+        """Inserts all rows or none, and returns their number. This saves the lookup of the keys during a load."""
+        if not self.expects_new:
+            return 0
+        [(last,)] = self.query(f"SELECT coalesce(max(rowid), 0) FROM {quoted(*self.current)}")
+        self.execute("SAVEPOINT all_new")
+        with contextlib.suppress(sqlite3.IntegrityError):  # an update may not violate the user's constraint
+            self.insert_rows(list(columns), zip(*columns.values()))
+        added, total = self.tally(f"rowid > {last}")
+        if added != len(columns["_airbyte_raw_id"]):
+            self.execute("ROLLBACK TO all_new")
+            return 0
+        self.checksum.add(total)
+        return added
+
+    def write_by_key(self, columns: dict, write: Callable[[], None]) -> int:
+        """Compares the rows that have the keys of a batch before and after `write`, and returns the rows gained."""
+        keys = list(dict.fromkeys(zip(*(columns[name] for name in self.key_columns()))))
+        count_before, total_before = self.tally_keys(keys)
+        write()
+        count, total = self.tally_keys(keys)
+        self.checksum.add(total - total_before)
+        self.expects_new = not count_before
+        return count - count_before
+
+    def tally_keys(self, keys: list) -> tuple[int, int]:
+        names, tallies = self.key_columns(), []
+        same = " AND ".join(f"stored.{quoted(name)} IS given.column{index}" for index, name in enumerate(names, 1))
+        step = PARAMETERS_MAX // len(names)
+        for part in (keys[start:start + step] for start in range(0, len(keys), step)):
+            values = ",".join([f"({','.join('?' * len(names))})"] * len(part))
+            rows = f"SELECT stored.rowid FROM (VALUES {values}) given CROSS JOIN {quoted(*self.current)} stored"
+            tallies.append(self.tally(f"rowid IN ({rows} ON {same})", list(itertools.chain.from_iterable(part))))
+        return sum(count for count, _ in tallies), sum(total for _, total in tallies)
+
+    def hash_all_rows(self) -> int:
+        return self.tally("1")[1]
+
+    def tally(self, condition: str, parameters: Sequence = ()) -> tuple[int, int]:
+        """Counts rows and sums their hashes. Each CRC is squared, because linear differences can cancel in a sum."""
+        names = ", ".join(map(quoted, self.checksum.columns)) or "1"
+        count = total = 0
+        self.connection.text_factory = bytes  # another client can store invalid UTF-8
+        try:
+            rows = self.connection.execute(f"SELECT {names} FROM {quoted(*self.current)} WHERE {condition}", parameters)
+            for text in map(repr, rows):
+                count += 1
+                total += zlib.crc32(text.rstrip(NULL_SUFFIX).encode()) ** 2 % HASH_MODULUS
+        finally:
+            self.connection.text_factory = str
+        return count, total
+
+    @property
+    def is_replaceable(self) -> str:
+        return IS_REPLACEABLE if self.compares_times else "1"
+
+    def merge_rows(self, columns: dict, changes: list, upsert: Callable[[list, list], None]) -> None:
         table, key = quoted(*self.current), self.key_columns()
         versioned = [*RECORD_IDENTITY, *key]
         matches = self.matches(versioned)
         rows, keys = zip(*columns.values()), list(zip(*(columns[name] for name in versioned)))
         # Earlier releases stored every version of a key that contains a null.
-        added = -self.connection.executemany(
+        self.connection.executemany(
             f"DELETE FROM {table} WHERE {matches} AND rowid < (SELECT max(rowid) FROM {table} WHERE {matches})",
-            [values for values in keys if None in values]).rowcount
+            [values for values in keys if None in values])
         for is_delete, run in itertools.groupby(zip(changes, keys, rows), lambda item: item[0].is_delete):
             if is_delete:
-                added -= self.connection.executemany(f"DELETE FROM {table} WHERE {matches} AND {IS_REPLACEABLE}",
-                                                     [values for _, values, _ in run]).rowcount
+                self.connection.executemany(f"DELETE FROM {table} WHERE {matches} AND {self.is_replaceable}",
+                                            [values for _, values, _ in run])
             else:
-                added += self.upsert(list(columns), [row for _, _, row in run])
-        return added
+                upsert(list(columns), [row for _, _, row in run])
 
-    def upsert(self, names: list, rows: list) -> int:
-        """Returns the number of new rows. ON CONFLICT would miss a key that contains a null."""
+    def insert_rows(self, names: list, rows: Iterable, on_conflict: str = "NOTHING") -> None:
+        self.connection.executemany(
+            f"INSERT INTO {quoted(*self.current)} ({', '.join(map(quoted, names))})"
+            f" VALUES ({', '.join('?' * len(names))})"
+            f" ON CONFLICT ({', '.join(map(quoted, self.key_columns()))}) DO {on_conflict}", rows)
+
+    def upsert(self, names: list, rows: Iterable) -> None:
+        values = ", ".join(f"{name} = excluded.{name}" for name in map(quoted, names))
+        self.insert_rows(names, rows, f"UPDATE SET {values} WHERE {self.is_replaceable}")
+
+    def upsert_nullable(self, names: list, rows: list) -> None:
+        """ON CONFLICT would miss a key that contains a null."""
         table, matches, listed = quoted(*self.current), self.matches(names), ", ".join(map(quoted, names))
         values = ", ".join(f"?{number + 1}" for number in range(len(names)))
         added = self.connection.executemany(
@@ -93,8 +170,7 @@ class SQLiteTable(Table):
             rows).rowcount
         if added < len(rows):
             self.connection.executemany(
-                f"UPDATE {table} SET ({listed}) = ({values}) WHERE {matches} AND {IS_REPLACEABLE}", rows)
-        return added
+                f"UPDATE {table} SET ({listed}) = ({values}) WHERE {matches} AND {self.is_replaceable}", rows)
 
     def matches(self, parameters: list) -> str:
         return " AND ".join(f"{quoted(name)} IS ?{parameters.index(name) + 1}" for name in self.key_columns())

@@ -12,7 +12,7 @@ from pymysql.constants import COMMAND
 
 from ..cdc import REFRESH_STEPS
 from ..mysql import Connection, error_code, query
-from ..protocol import ConfigError, TransientError
+from ..protocol import RefreshRequired, TransientError
 from . import wire
 
 QUERY, ROTATE, FORMAT_DESCRIPTION, XID, LOAD_QUERY, TABLE_MAP, XA_PREPARE = 2, 4, 15, 16, 18, 19, 38
@@ -89,7 +89,7 @@ class LogReader:
                 name = packet[HEADER.size + 8:-4 if has_valid_checksum(packet) else None].decode()
                 previous, position = position, Position(name, FIRST_OFFSET)
                 if position.file_number - previous.file_number not in (0, 1):
-                    raise ConfigError(f"The binary log continues with {name} after {previous.file}. {REFRESH_ALL}")
+                    raise RefreshRequired(f"The binary log continues with {name} after {previous.file}. {REFRESH_ALL}")
             elif kind != START_ENCRYPTION and not flags & ARTIFICIAL_FLAG:
                 if kind == FORMAT_DESCRIPTION:
                     self._open_file(packet)

@@ -9,7 +9,7 @@ import pymysql
 from pymysql.constants import ER
 
 from ..mysql import Config, Connection, error_code, is_mariadb, query, quote, version
-from ..protocol import ConfigError, TransientError
+from ..protocol import ConfigError, RefreshRequired, TransientError
 from .binlog import FIRST_OFFSET, REFRESH_ALL, LogReader, Position
 from .tables import Table
 from .wire import connect
@@ -91,8 +91,8 @@ def verify_position(connection: Connection, config: Config, position: Position, 
     """Raises ConfigError unless the log that was read up to `position` still exists."""
     sizes = {name: size for name, size, *_ in query(connection, "SHOW BINARY LOGS")}
     if not sizes.get(position.file):
-        raise ConfigError(f"The binary log {position.file} was purged before the connector finished reading it."
-                          f" {REFRESH_ALL}. To keep logs longer, increase binlog_expire_logs_seconds")
+        raise RefreshRequired(f"The binary log {position.file} was purged before the connector finished reading it."
+                              f" {REFRESH_ALL}. To keep logs longer, increase binlog_expire_logs_seconds")
     if sizes[position.file] < position.offset or file_identity(config, position.file) != identity:
-        raise ConfigError(f"The binary log {position.file} differs from the one that was read up to offset"
-                          f" {position.offset}, so the server was reset, restored or replaced. {REFRESH_ALL}")
+        raise RefreshRequired(f"The binary log {position.file} differs from the one that was read up to offset"
+                              f" {position.offset}, so the server was reset, restored or replaced. {REFRESH_ALL}")

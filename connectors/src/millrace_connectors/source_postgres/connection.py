@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import psycopg
 
-from ..protocol import ConfigError, ConnectorError, TransientError
+from ..protocol import ConfigError, ConnectorError, RefreshRequired, TransientError
 
 VERSION_MIN = 130000  # wal_status of slots, publish_via_partition_root
 SETTINGS = {
@@ -73,7 +73,7 @@ def reading(title: str) -> Iterator[None]:
     try:
         yield
     except (psycopg.errors.CharacterNotInRepertoire, psycopg.errors.UntranslatableCharacter) as error:
-        raise ConfigError(f"Cannot read {title}: {error.diag.message_primary}. {ENCODING_ADVICE}") from error
+        raise RefreshRequired(f"Cannot read {title}: {error.diag.message_primary}. {ENCODING_ADVICE}") from error
 
 
 def explain(error: psycopg.Error, config: dict) -> ConnectorError:
@@ -86,7 +86,8 @@ def explain(error: psycopg.Error, config: dict) -> ConnectorError:
                                   " Check 'host', 'port' and 'ssl_mode', and check that the server is running.")
     advice = CONFIG_STATES.get(state) or CONFIG_STATES.get((state or "")[:2])
     if advice:
-        return ConfigError(f"{text}. {advice}")
+        kind = RefreshRequired if advice is ENCODING_ADVICE else ConfigError
+        return kind(f"{text}. {advice}")
     if isinstance(error, (psycopg.errors.UndefinedColumn, psycopg.errors.UndefinedTable)):
         return TransientError(f"a table changed while it was being read: {text}. The next run uses its new definition")
     if isinstance(error, psycopg.OperationalError):

@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Any
 
 from ..cdc import REFRESH_STEPS
-from ..protocol import ConfigError
+from ..protocol import ConfigError, RefreshRequired
 from . import replication
 from .catalog import Connection
 from .log import LogReader, run_command
@@ -69,6 +69,7 @@ def verify_transactions(config: dict[str, Any], progress: Progress, slot: replic
 
 
 def diverged(evidence: str) -> ConfigError:
-    return ConfigError(f"The database was restored from a backup or replaced: {evidence}. Resuming would skip changes,"
-                       " and the destination may have rows that the database has lost. To repair the copy,"
-                       f" refresh all streams ({REFRESH_STEPS})")
+    return RefreshRequired(
+        f"The database was restored from a backup or replaced: {evidence}. Resuming would skip changes,"
+        " and the destination may have rows that the database has lost. To repair the copy,"
+        f" refresh all streams ({REFRESH_STEPS})")

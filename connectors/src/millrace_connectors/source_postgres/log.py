@@ -14,7 +14,7 @@ import psycopg
 from psycopg import errors, pq, sql
 
 from ..cdc import REFRESH_STEPS
-from ..protocol import ConfigError, TransientError
+from ..protocol import RefreshRequired, TransientError
 from .connection import connect
 from .replication import IN_USE_SECONDS, format_lsn
 
@@ -95,7 +95,7 @@ class LogReader:
             raise TransientError("PostgreSQL closed the replication stream; it may be shutting down")
         error = errors.error_from_result(result)
         if isinstance(error, errors.UndefinedObject):
-            raise ConfigError(
+            raise RefreshRequired(
                 f"{error.diag.message_primary} at this position in the write-ahead log. The publication was created"
                 " after the slot, or was dropped later. Drop the slot, make sure that the publication exists, and"
                 f" refresh all streams ({REFRESH_STEPS})")

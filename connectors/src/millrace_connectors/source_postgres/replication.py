@@ -9,7 +9,7 @@ import time
 from psycopg import errors, sql
 
 from ..cdc import REFRESH_STEPS
-from ..protocol import ConfigError, Output, TransientError
+from ..protocol import ConfigError, Output, RefreshRequired, TransientError
 
 IN_USE_SECONDS = 30
 
@@ -104,7 +104,7 @@ class Slot:
         if plugin != "pgoutput" or not is_here:
             raise ConfigError(f"the slot '{name}' belongs to another database or plugin. Configure a different 'slot'")
         if wal_status == "lost" or confirmed is None:
-            raise ConfigError(
+            raise RefreshRequired(
                 f"the slot '{name}' has lost changes, because PostgreSQL invalidated it (see max_slot_wal_keep_size"
                 " and idle_replication_slot_timeout)."
                 f" Run SELECT pg_drop_replication_slot('{name}'), then refresh all streams ({REFRESH_STEPS})")
@@ -117,10 +117,11 @@ class Slot:
     def require(self, lsn: int) -> None:
         """Raises ConfigError unless the slot still has all changes from `lsn` on."""
         if not self.exists:
-            raise ConfigError(f"the slot '{self.name}' no longer exists, so the changes since the saved state are lost."
-                              f" Refresh all streams ({REFRESH_STEPS})")
+            raise RefreshRequired(
+                f"the slot '{self.name}' no longer exists, so the changes since the saved state are lost."
+                f" Refresh all streams ({REFRESH_STEPS})")
         if lsn < self.confirmed:
-            raise ConfigError(
+            raise RefreshRequired(
                 f"the saved state is at {format_lsn(lsn)}, but the slot '{self.name}' has already advanced to"
                 f" {format_lsn(self.confirmed)}, so the changes in between are lost. Refresh all streams"
                 f" ({REFRESH_STEPS}), and make sure that no other program uses the slot")

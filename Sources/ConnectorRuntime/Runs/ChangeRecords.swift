@@ -1,0 +1,52 @@
+// Recognizes the records of a change stream, and compares their record keys with a sink's primary key.
+import EngineCore
+import Wire
+
+extension RecordView {
+  private static let marker = JSONPointer(tokens: ["_ab_cdc_deleted_at"])
+
+  /// Whether the record is `null` and has a key, which deletes that key from a table.
+  var isTombstone: Bool { key != nil && contentType == nil && value.first == UInt8(ascii: "n") }
+
+  /// Whether the delete marker is set, or nil if the record does not have that field.
+  var deleteMarker: Bool? {
+    guard contentType == nil else { return nil }
+    return JSONScanner.locate(Self.marker, in: value).map {
+      value[$0.lowerBound] != UInt8(ascii: "n")
+    }
+  }
+
+  /// Whether the record key consists of other values than these fields. Their order does not matter.
+  func hasKey(otherThan fields: [JSONPointer]) -> Bool {
+    guard let key else { return false }
+    return [false, true].allSatisfy { isMirrored in
+      guard let text = RecordKey.text(of: fields, in: value, isMirrored: isMirrored) else {
+        return !isTombstone
+      }
+      return fields.count == 1 ? !text.elementsEqual(key) : text.sorted() != key.sorted()
+    }
+  }
+}
+
+extension ScanBatch {
+  /// Whether a record is an insert or update from change data capture. Other streams mark only their deletes.
+  var hasChangeRecord: Bool {
+    var isFound = false
+    chunk.forEachRecord(from: range.lowerBound) { record in
+      isFound = record.key != nil && record.deleteMarker == false
+      return !isFound
+    }
+    return isFound
+  }
+}
+
+extension SinkPlan {
+  /// Whether the primary key has the position or time of a change, so that each version is meant to be a row.
+  package var hasHistoryKey: Bool {
+    primaryKey.compactMap { $0.last?.lowercased() }.contains { name in
+      name.hasPrefix("_ab_cdc_")
+        || primaryKey.count > 1
+          && ["lsn", "updated", "modified", "changed"].contains { name.firstRange(of: $0) != nil }
+    }
+  }
+}
