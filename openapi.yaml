@@ -3215,7 +3215,7 @@ paths:
         Discards the checkpoints of the connector and starts a new run from the beginning. Records that are already in
         streams or destinations are transferred again. Rows that the input no longer has are removed only with
         `replace`, in `overwrite` mode, or from a source stream with `mirror`. A reset also clears the problems
-        `copy_differs`, `records_missed` and `records_dropped`.
+        `copy_differs`, `records_missed` and `records_dropped`, unless the table can still have such rows.
       parameters:
         - name: replace
           in: query
