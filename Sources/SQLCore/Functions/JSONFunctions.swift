@@ -147,7 +147,7 @@ enum JSONFunctions {
 
   private static func isValid(_ call: FunctionCall) throws(SQLError) {
     guard let text = call.text(0) else { return }
-    call.finish(.integer((try? JSONScanner.value(text)) == nil ? 0 : 1))
+    call.finish(.integer((try? JSONScanner.recordExtent(text)) == nil ? 0 : 1))
   }
 
   // MARK: Building
@@ -157,7 +157,7 @@ enum JSONFunctions {
     case .null: return
     case .text(let text), .blob(let text), .json(let text):
       do {
-        _ = try JSONScanner.value(text)
+        _ = try JSONScanner.recordExtent(text)
       } catch {
         throw SQLError(.failed, "json() received invalid JSON: \(error).")
       }
@@ -201,7 +201,8 @@ enum JSONFunctions {
 
   /// Sets a result that nests other values, after checking that it is no deeper than a record may be.
   static func finish(_ call: FunctionCall, built json: RawBytes) throws(SQLError) {
-    guard json.count <= 2 * JSONScanner.depthMax || (try? JSONScanner.value(json)) != nil else {
+    guard json.count <= 2 * JSONScanner.depthMax || (try? JSONScanner.recordExtent(json)) != nil
+    else {
       throw SQLError(
         .failed, "A JSON value is nested more than \(JSONScanner.depthMax) levels deep.")
     }
@@ -256,7 +257,7 @@ extension SQLValue {
     case .null: return
     case .json(let json): return try body(json)
     case .text(let bytes), .blob(let bytes):
-      if let range = try? JSONScanner.value(bytes) {
+      if let range = try? JSONScanner.recordExtent(bytes).range {
         return try body(RawBytes(rebasing: bytes[range]))
       }
       if case .blob = self { return }

@@ -34,7 +34,7 @@ extension SQLValue {
       if !bytes.isValidUTF8 { return .invalidUTF8 }
     case .json(let bytes): buffer.writeBytes(bytes)
     case .blob(let bytes):
-      guard let extent = try? JSONScanner.extent(bytes) else {
+      guard let extent = try? JSONScanner.recordExtent(bytes) else {
         buffer.writeASCII("\"")
         Base64.encode(bytes, into: &buffer)
         buffer.writeASCII("\"")

@@ -174,7 +174,7 @@ final class RowEncoder {
     case .null: true
     case .json(let bytes): JSONMembers(object: bytes) != nil
     case .blob(let bytes):
-      JSONMembers(object: bytes) != nil && (try? JSONScanner.value(bytes)) != nil
+      JSONMembers(object: bytes) != nil && (try? JSONScanner.recordExtent(bytes)) != nil
     default: false
     }
   }

@@ -46,7 +46,17 @@ public enum JSONScanner {
 
   /// Like `value`, but also reports whether the value contains line breaks.
   public static func extent(_ bytes: UnsafeRawBufferPointer) throws(JSONFault) -> JSONExtent {
-    let scan = JSONScan(bytes)
+    try extent(of: JSONScan(bytes))
+  }
+
+  /// Like `extent`, but accepts unpaired surrogate escapes such as `\ud83d`, which a stored record can contain.
+  package static func recordExtent(_ bytes: UnsafeRawBufferPointer) throws(JSONFault) -> JSONExtent
+  {
+    try extent(of: JSONScan(bytes, allowsUnpairedSurrogates: true))
+  }
+
+  @inline(always)
+  private static func extent(of scan: JSONScan) throws(JSONFault) -> JSONExtent {
     var breaks = false
     let start = scan.skipSpace(0, breakable: true, &breaks)
     breaks = false
@@ -54,7 +64,7 @@ public enum JSONScanner {
     guard end >= 0 else { throw JSONScan.fault(end, from: 0) }
     let hasLineBreaks = breaks
     let rest = scan.skipSpace(end, breakable: true, &breaks)
-    guard rest == bytes.count else { throw JSONScan.trailing(rest, from: 0) }
+    guard rest == scan.end else { throw JSONScan.trailing(rest, from: 0) }
     return JSONExtent(range: start..<end, hasLineBreaks: hasLineBreaks)
   }
 
@@ -101,9 +111,11 @@ struct JSONScan {
   /// Only the bytes before `base + end` are read.
   private let base: UnsafePointer<UInt8>
   let end: Int
+  private let allowsUnpairedSurrogates: Bool
 
   @inline(always)
-  init(_ bytes: UnsafeRawBufferPointer) {
+  init(_ bytes: UnsafeRawBufferPointer, allowsUnpairedSurrogates: Bool = false) {
+    self.allowsUnpairedSurrogates = allowsUnpairedSurrogates
     // An empty buffer may have no address. The placeholder is never dereferenced.
     base =
       bytes.baseAddress?.assumingMemoryBound(to: UInt8.self)
@@ -315,7 +327,8 @@ struct JSONScan {
   private func unicodeEscape(_ start: Int) -> Int {
     let text = UnsafeRawBufferPointer(start: base, count: end)
     guard let escape = JSONEscape.unicode(in: text, at: start) else { return fail(.escape, start) }
-    return escape.scalar == nil ? fail(.surrogate, start) : start &+ escape.byteCount
+    return escape.scalar == nil && !allowsUnpairedSurrogates
+      ? fail(.surrogate, start) : start &+ escape.byteCount
   }
 
   // MARK: Numbers and literals

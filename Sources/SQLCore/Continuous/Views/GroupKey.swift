@@ -65,7 +65,7 @@ enum GroupKey {
   private static func isJSON(_ text: RawBytes) -> Bool {
     switch Unicode.Scalar(text[0]) {
     case "[", "{": true
-    case "-", "0"..."9", "\0"..." ": (try? JSONScanner.extent(text)) != nil
+    case "-", "0"..."9", "\0"..." ": (try? JSONScanner.recordExtent(text)) != nil
     case "f", "n", "t": text.count <= 5 && ["false", "null", "true"].contains(text.string)
     default: false
     }
@@ -73,7 +73,7 @@ enum GroupKey {
 
   /// Whether the bytes are JSON that SQL represents as a blob: an object, an array or an integer beyond 64 bits.
   private static func isOnlyBlob(_ bytes: RawBytes) -> Bool {
-    guard !bytes.isEmpty, let extent = try? JSONScanner.extent(bytes),
+    guard !bytes.isEmpty, let extent = try? JSONScanner.recordExtent(bytes),
       extent.range.count == bytes.count, !extent.hasLineBreaks
     else { return false }
     return JSONMembers(bytes) != nil || (JSONNumber.isInteger(bytes) && Int64(bytes.string) == nil)
