@@ -29,6 +29,14 @@ extension Engine {
         "Streams that this server deleted because they had expired.",
         value: Double(meters.streamsExpired.load(ordering: .relaxed))),
       MetricSample(
+        "millrace_records_expired_unsettled_total", .counter,
+        "Records that a subscription had not settled when their stream expired.",
+        value: Double(meters.unsettledRecordsExpired.load(ordering: .relaxed))),
+      MetricSample(
+        "millrace_streams_closed_silent_total", .counter,
+        "Streams that this server closed because close_after passed without an append.",
+        value: Double(meters.silentStreamsClosed.load(ordering: .relaxed))),
+      MetricSample(
         "millrace_shards_closed_total", .counter, "Shards closed since the server started.",
         value: Double(meters.shardsClosed.load(ordering: .relaxed))),
       MetricSample(

@@ -30,6 +30,7 @@ extension Engine {
           for lane in lanes { lane.execute { IdleShardOpener(engine, on: lane).schedule() } }
         }
         ExpirySweeper.start(in: engine)
+        SubscriptionCleanup(engine).start()
         let mayUseFeatures = (log as? any RecoveredWriteStates)?.hadWriteStates ?? true
         engine.catalog.features.start(on: lanes[0], logsMayUseFeatures: mayUseFeatures) {
           [weak engine] executor, then in

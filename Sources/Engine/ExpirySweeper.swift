@@ -30,6 +30,7 @@ struct ExpirySweeper: Sendable {
   }
 
   static func start(in engine: Engine) {
+    PendingWorkCall(engine).serve { $0.pendingWork(of: $1, reply: $2) }
     engine.catalog.expiries.start { [timer = Timer(engine: engine)] in timer.start() }
   }
 
@@ -47,42 +48,74 @@ struct ExpirySweeper: Sendable {
   }
 
   private func check(_ stream: Stream) {
-    guard let left = expiry.timeLeft(of: stream) else { return }
-    guard left <= .zero else {
-      return schedule.check(stream, after: min(left, renewIfUsed(stream) ?? left))
+    let untilClose = SilentStreamCloser(engine).check(stream)
+    let checkAgain: @Sendable (_ delay: Duration?) -> Void = { [schedule] delay in
+      if let delay = delay ?? untilClose {
+        schedule.check(stream, after: min(delay, untilClose ?? delay))
+      }
     }
+    guard let left = expiry.timeLeft(of: stream) else { return checkAgain(nil) }
+    guard left <= .zero else { return checkAgain(min(left, renewIfUsed(stream) ?? left)) }
     guard engine.home(of: stream.shards[0]) == .here else {
       _ = renewIfUsed(stream)
-      return schedule.check(stream, after: ExpiryCheck.retryDelay)
+      return checkAgain(ExpiryCheck.retryDelay)
     }
     schedule.countDeletions(1)
-    let finish: @Sendable (_ delay: Duration) -> Void = { [schedule] delay in
+    deleteIfUnused(stream) { [schedule] delay in
       schedule.countDeletions(-1)
-      schedule.check(stream, after: delay)
-    }
-    expiry.askOtherNodes(about: stream) { elsewhere in
-      let left = max(elsewhere, expiry.timeLeft(of: stream) ?? .zero)
-      guard left <= .zero else { return finish(left) }
-      delete(stream, on: lane) { _ in finish(ExpiryCheck.retryDelay) }
+      checkAgain(delay)
     }
   }
 
-  /// Deletes this revision of the stream. Replies with nil if it no longer exists.
+  private func deleteIfUnused(
+    _ stream: Stream, then finish: @escaping @Sendable (_ delay: Duration) -> Void
+  ) {
+    // The survey can take a while, so the uses are checked after it.
+    ExpirySurvey.run(stream, in: engine, on: lane) { survey in
+      if stream.spec.lifecycle.idleTTL != nil, survey.isWorkInProgress {
+        stream.markUsed()
+        return finish(ExpiryCheck.retryDelay)
+      }
+      expiry.askOtherNodes(about: stream) { elsewhere in
+        let left = max(elsewhere, expiry.timeLeft(of: stream) ?? .zero)
+        guard left <= .zero else { return finish(left) }
+        delete(stream, after: survey, on: lane) { _ in finish(ExpiryCheck.retryDelay) }
+      }
+    }
+  }
+
+  /// Deletes this revision of a stream that has expired. Replies with nil if it no longer exists.
   func delete(
     _ stream: Stream, on executor: any Executor, then: @escaping @Sendable (CatalogError?) -> Void
   ) {
+    ExpirySurvey.run(stream, in: engine, on: executor) { survey in
+      delete(stream, after: survey, on: executor, then: then)
+    }
+  }
+
+  private func delete(
+    _ stream: Stream, after survey: ExpirySurvey, on executor: any Executor,
+    then: @escaping @Sendable (CatalogError?) -> Void
+  ) {
     let shard = stream.shards[0]
+    // If the stream was deleted meanwhile, the survey has found only unavailable subscriptions.
+    guard engine.stream(named: stream.name) === stream else { return then(nil) }
     shard.use.isExpiring.store(true, ordering: .releasing)
-    engine.deleteStream(stream.name, ifRevision: stream.revision, force: true, on: executor) {
-      result in
-      guard let error = result.failure else {
-        engine.services.meters.streamsExpired.wrappingAdd(1, ordering: .relaxed)
-        return then(nil)
-      }
+    let fail: @Sendable (CatalogError) -> Void = { error in
       shard.use.isExpiring.store(false, ordering: .releasing)
       switch error {
       case .notFound, .revisionMismatch: then(nil)
       default: then(error)
+      }
+    }
+    survey.store(on: executor) { error in
+      if let error { return fail(error) }
+      engine.deleteStream(stream.name, ifRevision: stream.revision, force: true, on: executor) {
+        result in
+        if let error = result.failure { return fail(error) }
+        engine.services.meters.streamsExpired.wrappingAdd(1, ordering: .relaxed)
+        survey.report()
+        then(nil)
       }
     }
   }

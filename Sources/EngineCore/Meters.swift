@@ -11,6 +11,8 @@ package final class Meters: Sendable {
   package let streamsCreated = Atomic<Int>(0)
   package let streamsDeleted = Atomic<Int>(0)
   package let streamsExpired = Atomic<Int>(0)
+  package let silentStreamsClosed = Atomic<Int>(0)
+  package let unsettledRecordsExpired = Atomic<Int>(0)
   package let shardsClosed = Atomic<Int>(0)
   /// The records that subscriptions have delivered, and their approximate stored size.
   package let deliveredRecords = Atomic<Int>(0)

@@ -30,3 +30,12 @@ extension RandomAccessCollection where Index == Int {
 extension Atomic<Int> {
   package func add(_ count: Int) { wrappingAdd(count, ordering: .relaxed) }
 }
+
+extension Dictionary {
+  /// Frees the storage of a large dictionary that is almost empty. Removing elements never does that.
+  @inlinable
+  package mutating func shrinkIfSparse() {
+    guard capacity > 1024, count < capacity / 16 else { return }
+    self = Dictionary(uniqueKeysWithValues: lazy.map { ($0.key, $0.value) })
+  }
+}

@@ -112,6 +112,7 @@ package final class Lane {
 
   func remove(_ id: ShardID) {
     guard let shard = shards.removeValue(forKey: id) else { return }
+    shards.shrinkIfSparse()
     counters.shards.set(shards.count)
     shard.isRemoved = true
     shard.client = nil

@@ -3,6 +3,8 @@
 import datetime
 import time
 
+from consumers import ack, subscribe, take, until
+
 CLOSE = {"Stream-Closed": "true"}
 
 
@@ -62,3 +64,48 @@ def check_states(server, prefix=""):
         assert server.append(prefix + name, 1, {**CLOSE, **producer(0)}).json["duplicate"], name
     assert code(server.append(prefix + "sequenced", 2, {"Stream-Seq": "m"})) == (409, "stale_stream_seq")
     assert "closed" not in server.read(prefix + "sequenced").json
+
+
+def change(server, stream, **fields):
+    response = server.request("PATCH", f"/v1/streams/{stream}", fields)
+    assert response.status == 200, response
+
+
+def check_leases_and_losses(server, names):
+    """A lease keeps each idle stream. When it expires later, the other subscriptions report their loss."""
+    leases = {}
+    for name in names:
+        server.append(name, 1, query="?create=true")
+        subscribe(server, f"{name}.worker", name, ack_deadline="1h", delete_with_stream=True)
+        subscribe(server, f"{name}.kept", name)
+        subscribe(server, f"{name}.deleted", name, delete_with_stream=True)
+        leases[name] = take(server, f"{name}.worker", 1)
+        change(server, name, idle_ttl="100ms")
+    server.create("timer", {"idle_ttl": "1s"})
+    until(lambda: not exists(server, "timer"))
+    for name in names:
+        assert exists(server, name)
+        ack(server, f"{name}.worker", leases[name])
+
+    def losses():
+        return {problem["resource"]["name"] for problem in server.get("/v1/problems").json["items"]
+                if "expired with up to 1 record " in problem["message"]}
+
+    until(lambda: losses() == {f"{name}.{suffix}" for name in names for suffix in ("kept", "deleted")})
+    until(lambda: all(server.get(f"/v1/subscriptions/{name}.worker").status == 404 for name in names))
+    for name in names:
+        assert server.get(f"/v1/subscriptions/{name}.kept").json["expired_records"] == "1"
+        assert server.request("DELETE", f"/v1/subscriptions/{name}.kept").status == 204
+
+
+def check_close_after(server, name):
+    """The stream closes no earlier than `close_after` after its last record, whichever shard has that."""
+    server.create(name, {"shards": 4, "close_after": "1h", "idle_ttl": "1h"})
+    server.append(name, "first")
+    change(server, name, close_after="1s")
+    for shard in [1, 2, 3] * 3:
+        time.sleep(0.15)
+        assert server.append(name, shard, shard=shard).status in (200, 409)
+    until(lambda: server.read(name).json.get("closed"))
+    assert max(record["timestamp"] for record in server.read_all(name)) <= in_seconds(-1)
+    assert code(server.append(name, "late")) == (409, "stream_closed")

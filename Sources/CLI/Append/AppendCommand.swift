@@ -122,7 +122,7 @@ struct AppendCommand: ClientCommand {
           + "-f \(encoding) -t UTF-8 FILE | millrace append \(stream)")
     }
     if expiry.isSet, !create {
-      throw ValidationError("--idle-ttl and --expires-at require --create.")
+      throw ValidationError("--idle-ttl, --expires-at and --close-after require --create.")
     }
     if let shard, shard < 0 { throw ValidationError("--shard must be 0 or greater.") }
     guard recordHeaders.count == recordHeader.count else {

@@ -13,14 +13,19 @@ struct ExpiryOptions: ParsableArguments {
       "Delete the stream at this time, such as 2030-01-01T00:00:00Z, or `none`.", valueName: "TIME")
   )
   var expiresAt: String?
+  @Option(
+    help: ArgumentHelp(
+      "Close the stream after this long without an append, such as 5m, or `none`.",
+      valueName: "DURATION"))
+  var closeAfter: String?
 
-  var isSet: Bool { idleTtl != nil || expiresAt != nil }
+  var isSet: Bool { idleTtl != nil || expiresAt != nil || closeAfter != nil }
 
   /// The same settings as parameters of an append.
   var query: [(name: String, value: String)] {
     var fields = JSONObject()
     add(to: &fields)
-    return ["idle_ttl", "expires_at"].compactMap { name in
+    return ["idle_ttl", "expires_at", "close_after"].compactMap { name in
       JSONValue.object(fields)[name]?.asString.map { (name: name, value: $0) }
     }
   }
@@ -28,6 +33,10 @@ struct ExpiryOptions: ParsableArguments {
   func add(to fields: inout JSONObject) {
     if let idleTtl {
       fields["idle_ttl"] = .some(idleTtl == "none" ? .null : DurationArgument.json(idleTtl))
+    }
+    if let closeAfter {
+      fields["close_after"] = .some(
+        closeAfter == "none" ? .null : DurationArgument.json(closeAfter))
     }
     if let expiresAt {
       fields["expires_at"] = .some(expiresAt == "none" ? .null : .string(expiresAt))

@@ -53,9 +53,9 @@ function changed(text, before) {
 
 /**
  * The fields that both dialogs have.
- * @param {Pick<Stream, "retention" | "labels" | "limits" | "idle_ttl" | "expires_at">} stream
+ * @param {Pick<Stream, "retention" | "labels" | "limits" | "idle_ttl" | "expires_at" | "close_after">} stream
  */
-function settingsFields({ retention, labels, limits, idle_ttl: idleTTL, expires_at: expiresAt }) {
+function settingsFields({ retention, labels, limits, idle_ttl: idleTTL, expires_at: expiresAt, close_after: close }) {
   const labelsField = pairsField({ title: "Labels", noun: "label", pointer: "/labels", initial: labels });
   const placeholder = "No limit";
   const nodes = [
@@ -83,7 +83,7 @@ function settingsFields({ retention, labels, limits, idle_ttl: idleTTL, expires_
     labelsField.node,
     h(
       "details",
-      { open: Boolean(idleTTL ?? expiresAt) },
+      { open: Boolean(idleTTL ?? expiresAt ?? close) },
       h("summary", null, "Expiry"),
       h("p", { class: "hint" }, "An expired stream is deleted with all of its records. Set at most one of these."),
       h(
@@ -98,6 +98,7 @@ function settingsFields({ retention, labels, limits, idle_ttl: idleTTL, expires_
           placeholder: "2030-01-01T00:00:00Z",
         }),
       ),
+      field({ label: "Close after no append for", name: "silence", pointer: "/close_after", value: close }),
     ),
     h(
       "details",
@@ -143,6 +144,7 @@ function settingsFields({ retention, labels, limits, idle_ttl: idleTTL, expires_
       retention: { age: values.age.replaceAll(" ", "") || null, bytes: readSize(values, "size") },
       idle_ttl: changed(values.idle, idleTTL),
       expires_at: changed(values.expires, expiresAt),
+      close_after: changed(values.silence, close),
       // In a merge patch, null removes a label.
       labels: { ...Object.fromEntries(Object.keys(labels).map(name => [name, null])), ...labelsField.read() },
       limits: limits || Object.values(newLimits).some(limit => limit !== null) ? newLimits : undefined,

@@ -143,6 +143,7 @@ function settingsTab(stream, request) {
         ["Bytes per second", size(limits?.bytes_per_second)],
         ["Storage quota", size(limits?.stored_bytes)],
         ["Expires", stream.expires_at ? fullTime(stream.expires_at) : expiry],
+        stream.close_after ? ["Closes", `After ${stream.close_after} without an append`] : null,
         ["Content type", stream.content_type ?? "Any"],
         ["Labels", badges.length ? h("div", { class: "row" }, badges) : "None"],
         ["Created", fullTime(createdAt)],

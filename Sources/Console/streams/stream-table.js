@@ -24,6 +24,7 @@ import { table } from "../ui/table.js";
  * @property {string} [content_type]
  * @property {string} [expires_at]
  * @property {string} [idle_ttl]
+ * @property {string} [close_after]
  * @property {{records: string, bytes: string, last_record_at: string | null, records_per_second: number,
  *   bytes_per_second: number, history: number[], complete: boolean}} stats
  */

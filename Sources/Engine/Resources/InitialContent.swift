@@ -5,14 +5,18 @@ import Wire
 /// The content of one request to create a stream. Each attempt after a conflict in the catalog fills a new shard.
 final class InitialContent: Sendable {
   private let drafts: [FrameDraft]
+  /// The timestamps of the first frames.
+  private let timestamps: [Timestamp]
   private let engine: Engine
   private let executor: any Executor
   private let filled = Mutex<[ShardID]>([])
 
-  init(_ drafts: [FrameDraft], engine: Engine, on executor: any Executor) {
+  init(_ drafts: [FrameDraft], _ timestamps: [Timestamp], engine: Engine, on executor: any Executor)
+  {
     precondition(
       drafts.dropLast().allSatisfy { !$0.flags.contains(.closes) }, "a frame follows the close")
     self.drafts = drafts
+    self.timestamps = timestamps
     self.engine = engine
     self.executor = executor
   }
@@ -43,7 +47,7 @@ final class InitialContent: Sendable {
     filled.withLock { $0.append(shard) }
     let services = engine.services
     services.mailboxes.post(to: services.log.executor(of: shard)) { [self] in
-      ShardFiller(shard, drafts, services) { [self] result in
+      ShardFiller(shard, drafts, timestamps, services) { [self] result in
         if case .success(let summary) = result { engine.catalog.prefilled.add(summary, of: shard) }
         services.mailboxes.post(to: executor) { then(result.failure) }
       }.start()
@@ -62,7 +66,8 @@ final class InitialContent: Sendable {
         services.meters.shardsClosed.wrappingAdd(1, ordering: .relaxed)
       }
       if stream.shards[0].tail > .zero {
-        stream.shards[0].activity.setLastRecord(at: stream.createdAt)
+        let inherited = timestamps.count == drafts.count ? timestamps.last : nil
+        stream.shards[0].activity.setLastRecord(at: inherited ?? stream.createdAt)
       }
       services.meters.activity.resized(stream.shards[0])
     // The entry of the last attempt may have been stored.
@@ -84,17 +89,20 @@ private final class ShardFiller: LogClient {
   private let services: OwnerServices
   private let epoch: Epoch
   private var drafts: ArraySlice<FrameDraft>
+  private var timestamps: ArraySlice<Timestamp>
+  private var lastTimestamp: Timestamp?
   private var queuedBytes = 0
   /// Includes the queued frames.
   private var summary = ShardSummary(earliest: .zero, tail: .zero, bytes: 0)
   private var reply: (@Sendable (Result<ShardSummary, AppendError>) -> Void)?
 
   init(
-    _ shard: ShardID, _ drafts: [FrameDraft], _ services: OwnerServices,
+    _ shard: ShardID, _ drafts: [FrameDraft], _ timestamps: [Timestamp], _ services: OwnerServices,
     reply: @escaping @Sendable (Result<ShardSummary, AppendError>) -> Void
   ) {
     self.shard = shard
     self.drafts = drafts[...]
+    self.timestamps = timestamps[...]
     self.services = services
     self.reply = reply
     epoch = services.cluster?.epochs.current ?? services.epoch
@@ -115,8 +123,12 @@ private final class ShardFiller: LogClient {
     let now = services.time.now
     while queuedBytes < Self.queuedBytesMax, let draft = drafts.popFirst() {
       do { try draft.check() } catch { return fail(.device("\(error)", applied: .no)) }
+      // As in `ShardCore`, small clock skew must not make timestamps decrease.
+      let current = lastTimestamp.map { $0.isFarAhead(of: now) ? now : max($0, now) } ?? now
+      let timestamp = timestamps.popFirst() ?? current
+      lastTimestamp = timestamp
       let frame = draft.reopened().seal(
-        shard: shard, baseOffset: summary.tail, epoch: epoch, timestamp: now)
+        shard: shard, baseOffset: summary.tail, epoch: epoch, timestamp: timestamp)
       summary.tail = frame.endOffset
       summary.isClosed = frame.flags.contains(.closes)
       if frame.count > 0 { summary.bytes += frame.byteCount }
@@ -135,7 +147,7 @@ private final class ShardFiller: LogClient {
     queueFrames()
     guard queuedBytes == 0, let reply = reply.take() else { return }
     // The store may retain its client, which must not keep the content in memory.
-    drafts = []
+    (drafts, timestamps) = ([], [])
     services.log.release(shard) { [summary] in reply(.success(summary)) }
   }
 

@@ -19,25 +19,29 @@ extension Engine {
   /// Like the public `ensureStream`. A stream that this call creates has one shard, which contains exactly `content`.
   /// An existing stream is only compared with `fields`.
   /// - Parameter content: Only the last frame may close the stream.
+  /// - Parameter timestamps: The timestamps of the first frames. The others get the current time.
   package func ensureStream(
-    _ name: String, _ fields: StreamFields, content: [FrameDraft], createOnly: Bool,
+    _ name: String, _ fields: StreamFields, content: [FrameDraft], timestamps: [Timestamp] = [],
+    createOnly: Bool,
     on executor: any Executor, reply: @escaping CatalogReply<EnsureOutcome>
   ) {
     if let expired = stream(named: name), hasExpired(expired) {
       return ExpirySweeper(self).delete(expired, on: executor) { [self] error in
         if let error { return reply(.failure(error)) }
         ensureStream(
-          name, fields, content: content, createOnly: createOnly, on: executor, reply: reply)
+          name, fields, content: content, timestamps: timestamps, createOnly: createOnly,
+          on: executor, reply: reply)
       }
     }
-    let initial = content.isEmpty ? nil : InitialContent(content, engine: self, on: executor)
+    let initial =
+      content.isEmpty ? nil : InitialContent(content, timestamps, engine: self, on: executor)
     let change = ResourceChange(.stream, name, self, on: executor)
     change.ensure(
       in: catalog.streams, createOnly: createOnly,
       reply: { reply($0.map { $0.convert(EnsureOutcome.created, EnsureOutcome.exists) }) },
       differences: { fields.differences(from: $0.spec) },
       draft: { reply throws(CatalogError) in
-        try change.draftStream(fields.spec) { drafted in
+        try change.draftStream(fields.spec(createdAt: change.catalog.time.now)) { drafted in
           guard let initial, case .success(let document) = drafted else { return reply(drafted) }
           initial.write(for: document, reply: reply)
         }
@@ -66,6 +70,10 @@ extension Engine {
       guard new.expiry == nil || name != ResourceName.auditStream else {
         let field = new.idleTTL == nil ? "expires_at" : "idle_ttl"
         throw .invalid(field: field, reason: "the audit stream cannot expire.")
+      }
+      guard new.closeAfter == nil || stream.view == nil && !ResourceName.isSystemStream(name) else {
+        throw .invalid(
+          field: "close_after", reason: "a system stream or the stream of a view cannot be closed.")
       }
       if new.expiry != old.expiry { document.usedAt = new.expiry == nil ? nil : time.now }
     }
@@ -98,6 +106,21 @@ extension Engine {
   }
 }
 
+extension StreamFields {
+  /// Like `spec`, but extends the default retention to the stream's TTL.
+  fileprivate func spec(createdAt now: Timestamp) -> StreamSpec {
+    var spec = spec
+    guard case .absent = retentionAge, let age = spec.retention.age else { return spec }
+    let day: Int64 = 86_400_000
+    let untilEnd = spec.lifecycle.expiresAt.map { end in
+      Duration.milliseconds(((end - now).milliseconds + day - 1) / day * day)
+    }
+    let ttl = spec.lifecycle.idleTTL ?? untilEnd ?? age
+    spec.retention.age = ttl > StreamExpiry.idleMax ? nil : max(age, ttl)
+    return spec
+  }
+}
+
 /// A view is stored in the entry of its stream, so these functions also serve views.
 extension ResourceChange {
   func draftStream(_ spec: StreamSpec, reply: @escaping Reply<StoredStream>) throws(CatalogError) {
@@ -106,7 +129,10 @@ extension ResourceChange {
     let source = spec.lifecycle.fork.flatMap {
       catalog.stream(named: $0.source, incarnation: $0.sourceIncarnation)
     }
-    allocateShards(spec.shardCount, reply: reply) { [name] ids, now in
+    let isLocal = engine.attachments.value(LaneAffinity.init).prefers(
+      executor, for: spec, in: engine)
+    allocateShards(spec.shardCount, skipsMax: isLocal ? engine.lanes.count - 1 : 0, reply: reply) {
+      [name] ids, now in
       var document = StoredStream(name: name, spec: spec, createdAt: now, shards: ids)
       if let source { document.restores = source.restores }
       return document
@@ -141,9 +167,12 @@ extension ResourceChange {
   /// Only a request to delete a view deletes a view's stream.
   func deleteStream(ifRevision: Revision?, force: Bool, reply: @escaping Reply<Void>) {
     precondition(kind == .stream || kind == .view, "a \(kind) has no stream of its own")
+    let cleanUp: Reply<Void> = onSuccess(else: reply) { [self] _ in
+      SubscriptionCleanup(engine).run(for: name, on: executor) { reply(.success(())) }
+    }
     let proceed: Reply<Void> = prepare(reply: reply) { [self] _ in
       delete(
-        from: catalog.streams, ifRevision: ifRevision, reply: reply,
+        from: catalog.streams, ifRevision: ifRevision, reply: cleanUp,
         allow: { [self] stream throws(CatalogError) in
           if kind == .view, stream.view == nil { throw .notFound }
           if kind == .stream, stream.view != nil {
@@ -164,7 +193,10 @@ extension ResourceChange {
   private func checkUnused(_ stream: Stream) throws(CatalogError) {
     var users: [ResourceKind: [String]] = [:]
     for kind in ResourceKind.protectingStreams {
-      let stored = catalog.users(of: stream, kind).map(\.name)
+      let stored = catalog.users(of: stream, kind).filter { user in
+        guard let spec = (user as? Subscription)?.spec else { return true }
+        return !spec.isDeletedWithStream || spec.streamIncarnation != stream.incarnation
+      }.map(\.name)
       let claiming = Set(catalog.ledger.claims(on: stream.name, kind)).subtracting(stored)
       users[kind] = stored + claiming.sorted()
     }

@@ -67,6 +67,9 @@ package final class Directory<Entry: DirectoryEntry>: AnyDirectory {
     var stale: [String: UInt64] = [:]
     /// The names whose change another node may already have confirmed to its client, although it is not loaded here.
     var distrusted: Set<String> = []
+    var highestIncarnation: UInt64 = 0
+    /// For each name that may be in the process of being created, `highestIncarnation` when that began.
+    var creations: [String: UInt64] = [:]
     private var invalidationCount: UInt64 = 0
 
     mutating func invalidate(_ name: String) {
@@ -102,6 +105,7 @@ package final class Directory<Entry: DirectoryEntry>: AnyDirectory {
     for (document, revision) in stored {
       let entry = make(document, revision, nil)
       initial.entries[entry.name] = entry
+      initial.highestIncarnation = max(initial.highestIncarnation, entry.incarnation)
       gate.count(from: [], to: document.features)
     }
     initial.names = NameList(initial.entries.keys)
@@ -121,6 +125,12 @@ package final class Directory<Entry: DirectoryEntry>: AnyDirectory {
 
   package var count: Int { state.withLock { $0.entries.count } }
 
+  /// Concurrent creations can finish out of order. Unless the directory is shared, none that is unfinished will get
+  /// this incarnation or a lower one.
+  var announcedIncarnation: UInt64 {
+    state.withLock { $0.creations.values.min() ?? $0.highestIncarnation }
+  }
+
   /// Rejects new changes. Those that are already queued still run.
   package func stop() { queue.stop() }
 
@@ -132,7 +142,9 @@ package final class Directory<Entry: DirectoryEntry>: AnyDirectory {
     _ body: @escaping @Sendable (_ finish: @escaping Reply<Value>) -> Void
   ) {
     let isQueued = queue.enqueue(name) { [self] done in
-      let finish: Reply<Value> = { outcome in
+      state.withLock { if $0.entries[name] == nil { $0.creations[name] = $0.highestIncarnation } }
+      let finish: Reply<Value> = { [self] outcome in
+        state.withLock { $0.creations[name] = nil }
         done()
         reply(outcome)
       }
@@ -161,6 +173,8 @@ package final class Directory<Entry: DirectoryEntry>: AnyDirectory {
       state.entries[name] = now
       if before == nil { state.names.insert(name) }
       if now == nil { state.names.remove(name) }
+      state.entries.shrinkIfSparse()
+      state.highestIncarnation = max(state.highestIncarnation, now?.incarnation ?? 0)
     }
     gate.count(from: before?.document.features ?? [], to: now?.document.features ?? [])
     changed(before, now)

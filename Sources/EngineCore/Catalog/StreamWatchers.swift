@@ -3,7 +3,7 @@ import Synchronization
 
 /// A notification costs one lookup per distinct prefix length, regardless of the number of watchers.
 final class StreamWatchers: Sendable {
-  typealias Notify = @Sendable () -> Void
+  typealias Notify = @Sendable (_ name: String) -> Void
 
   private struct State {
     /// The watchers by the length of their prefix, by prefix and by ID. No dictionary is empty.
@@ -40,7 +40,7 @@ final class StreamWatchers: Sendable {
     let matching = state.withLock { state in
       state.watchers.flatMap { length, prefixes in prefixes[name.prefix(length)] ?? [:] }
     }
-    for (_, notify) in matching { notify() }
+    for (_, notify) in matching { notify(name) }
   }
 }
 
@@ -62,9 +62,14 @@ package final class StreamWatch: Sendable {
 }
 
 extension Engine {
+  /// On a single server, every stream that watchers have not been told about yet will have a greater incarnation.
+  package var announcedIncarnation: UInt64 { catalog.streams.announcedIncarnation }
+
   /// Calls `notify` on any thread after a stream that starts with one of `prefixes` is created or deleted, for as long
   /// as the caller retains the result.
-  package func watchStreams(prefixes: [String], _ notify: @escaping @Sendable () -> Void)
+  package func watchStreams(
+    prefixes: [String], _ notify: @escaping @Sendable (_ name: String) -> Void
+  )
     -> StreamWatch
   {
     StreamWatch(catalog.streamWatchers, prefixes, notify)

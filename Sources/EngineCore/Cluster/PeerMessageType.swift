@@ -13,6 +13,8 @@ package enum PeerMessageType: UInt8 {
   case nodeQuestion = 105
   case queryCall = 119
   case streamExpiry = 120
+  case streamSilence = 121
+  case pendingWork = 122
   /// Followed by 1 to drain the node or 0 to resume it.
   case drain = 200
 

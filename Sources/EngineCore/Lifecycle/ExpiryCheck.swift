@@ -1,4 +1,4 @@
-// Computes how long a stream has left until it expires, on this node and on the others.
+// Computes how long a stream has left until it expires or is closed, on this node and on the others.
 import NIOCore
 import Synchronization
 import Wire
@@ -17,8 +17,6 @@ extension Engine {
 package struct ExpiryCheck: Sendable {
   /// The delay after a failure, and between the checks of a node that does not own the stream.
   package static let retryDelay = Duration.seconds(1)
-  /// The type of the peer message. It differs from the first byte of every other one.
-  private static let messageType = PeerMessageType.streamExpiry.rawValue
 
   private let engine: Engine
   private var time: any TimeSource { engine.services.time }
@@ -55,6 +53,20 @@ package struct ExpiryCheck: Sendable {
     return max(deadline.time - now, appended.map { min(ttl, ttl - (wall - $0)) } ?? .zero)
   }
 
+  /// Returns the time until `close_after` has passed according to this node, or nil if there is nothing to close.
+  package func timeUntilClose(of stream: Stream) -> Duration? {
+    guard let limit = stream.spec.lifecycle.closeAfter, !stream.isClosed else { return nil }
+    let (shard, now) = (stream.shards[0], time.monotonic)
+    let appended = stream.shards.compactMap { $0.activity.lastRecordAt }.max() ?? stream.createdAt
+    let silence = engine.clock.retentionTime(forAge: limit * 2) - max(appended, stream.createdAt)
+    // A writer could not append while the server was down, and needs time to reconnect.
+    var left = max(min(limit, limit - silence), forgottenAt + min(limit, IdleDeadline.grace) - now)
+    let setAt = shard.use.closeAfterSetAt.load(ordering: .relaxed)
+    if setAt != .min { left = max(left, .milliseconds(setAt) + limit - now) }
+    let isReceiving = shard.use.writers.load(ordering: .sequentiallyConsistent) > 0
+    return isReceiving ? max(left, Self.retryDelay) : left
+  }
+
   package func lastUse(of stream: Stream) -> Duration? {
     let milliseconds = stream.shards[0].use.lastUse.load(ordering: .sequentiallyConsistent)
     return milliseconds == .min ? nil : .milliseconds(milliseconds)
@@ -69,10 +81,23 @@ package struct ExpiryCheck: Sendable {
 
   /// Replies with the longest time that another node still needs the stream. A node that does not respond needs it.
   package func askOtherNodes(about stream: Stream, reply: @escaping @Sendable (Duration) -> Void) {
-    guard let cluster = engine.services.cluster, stream.spec.lifecycle.idleTTL != nil,
-      case let others = cluster.others, !others.isEmpty
+    guard stream.spec.lifecycle.idleTTL != nil else { return reply(.zero) }
+    askOtherNodes(.streamExpiry, stream, reply: reply)
+  }
+
+  /// Replies with the longest `timeUntilClose` of another node.
+  package func askOtherNodes(
+    aboutClosing stream: Stream, reply: @escaping @Sendable (Duration) -> Void
+  ) {
+    askOtherNodes(.streamSilence, stream, reply: reply)
+  }
+
+  private func askOtherNodes(
+    _ type: PeerMessageType, _ stream: Stream, reply: @escaping @Sendable (Duration) -> Void
+  ) {
+    guard let cluster = engine.services.cluster, case let others = cluster.others, !others.isEmpty
     else { return reply(.zero) }
-    var message = ByteBuffer(integer: Self.messageType)
+    var message = type.emptyMessage
     message.writePeer(stream.name)
     message.writePeer(number: stream.incarnation)
     let all = JoinAll<Duration>(others.count) { reply($0.max() ?? .zero) }
@@ -90,10 +115,13 @@ package struct ExpiryCheck: Sendable {
   /// Returns the response if `message` comes from `askOtherNodes`.
   package func response(to message: ByteBuffer) -> ByteBuffer? {
     var reader = PeerReader(message)
-    guard (try? reader.byte()) == Self.messageType, let name = try? reader.text(),
+    guard let type = (try? reader.byte()).flatMap(PeerMessageType.init(rawValue:)),
+      type == .streamExpiry || type == .streamSilence, let name = try? reader.text(),
       let incarnation = try? reader.number()
     else { return nil }
-    let left = engine.catalog.stream(named: name, incarnation: incarnation).flatMap(timeLeft(of:))
+    let left = engine.catalog.stream(named: name, incarnation: incarnation).flatMap {
+      type == .streamExpiry ? timeLeft(of: $0) : timeUntilClose(of: $0)
+    }
     return PeerResponse.done {
       $0.writePeer(left.map { $0 > .zero ? Int($0.milliseconds) + 1 : 0 } ?? 0)
     }

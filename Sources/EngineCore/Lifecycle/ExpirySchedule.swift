@@ -1,4 +1,4 @@
-// The times at which streams with an expiry must be checked, so that a sweep visits only those that are due.
+// The times at which streams must be checked for expiry or closing, so that a sweep visits only those that are due.
 import HeapModule
 import Synchronization
 import Wire
@@ -24,6 +24,8 @@ package final class ExpirySchedule: Sendable {
     var lastID: UInt64 = 0
     /// The number of streams that have an expiry.
     var streamCount = 0
+    /// The number of streams that have an expiry or `close_after`.
+    var scheduledCount = 0
     var deletionsInFlight = 0
     var isTimerPending = false
     var startTimer: (@Sendable () -> Void)?
@@ -55,7 +57,7 @@ package final class ExpirySchedule: Sendable {
   private func update<Value: Sendable>(_ body: (inout State) -> Value) -> Value {
     let (value, startTimer) = state.withLock { state in
       let value = body(&state)
-      if state.heap.count > 2 * state.streamCount + 64 {
+      if state.heap.count > 2 * state.scheduledCount + 64 || state.scheduledCount == 0 {
         state.heap = Heap(state.heap.unordered.filter(\.isValid))
       }
       let needsTimer = !state.isTimerPending && !state.heap.isEmpty && state.startTimer != nil
@@ -70,12 +72,18 @@ package final class ExpirySchedule: Sendable {
   /// - Parameter isStored: Whether `now` was loaded at startup.
   func replace(_ before: Stream?, with now: Stream?, isStored: Bool = false) {
     let (old, new) = (before?.spec.lifecycle.expiry, now?.spec.lifecycle.expiry)
-    guard old != nil || new != nil, let shard = (now ?? before)?.shards[0] else { return }
+    let wasScheduled = before?.spec.lifecycle.hasDeadline == true
+    let isScheduled = now?.spec.lifecycle.hasDeadline == true
+    guard wasScheduled || isScheduled, let shard = (now ?? before)?.shards[0] else { return }
     let instant = time.monotonic
+    if before?.spec.lifecycle.closeAfter != now?.spec.lifecycle.closeAfter, !isStored {
+      shard.use.closeAfterSetAt.store(instant.milliseconds + 1, ordering: .relaxed)
+    }
     if old != new, !isStored { shard.use.lastUse.max(instant.milliseconds + 1, ordering: .relaxed) }
     update { state in
       state.streamCount += (new == nil ? 0 : 1) - (old == nil ? 0 : 1)
-      if new == nil {
+      state.scheduledCount += (isScheduled ? 1 : 0) - (wasScheduled ? 1 : 0)
+      if !isScheduled {
         shard.use.scheduleEntry.store(0, ordering: .relaxed)
       } else {
         Self.add(shard, at: instant, to: &state)

@@ -32,6 +32,13 @@ public struct RestoreHistory: Sendable, Equatable {
 
   public var isEmpty: Bool { restores.isEmpty }
 
+  package var latestID: UInt64? { restores.last?.id }
+
+  /// Returns the tails at the first restore after the one with `id`, or at the first of all if `id` is unknown.
+  package func tails(after id: UInt64) -> [Offset]? {
+    restores.dropFirst(restores.firstIndex { $0.id == id }.map { $0 + 1 } ?? 0).first?.tails
+  }
+
   package mutating func record(id: UInt64, tails: [Offset]) {
     // Without records since the previous restore, no valid cursor carries its ID.
     if restores.last?.tails == tails { restores.removeLast() }

@@ -47,7 +47,11 @@ package struct StreamFork: Sendable, Equatable {
 package struct StreamLifecycle: Sendable, Equatable {
   /// The media type that every append must have, in lower case and without parameters. It cannot be changed.
   package var contentType: String?
+  /// The `charset` with which the Durable Streams protocol created the stream, in lower case.
+  package var charset: String?
   package var expiry: StreamExpiry?
+  /// The time without an append after which the server closes the stream.
+  package var closeAfter: Duration?
   package var fork: StreamFork?
 
   package init() {}
@@ -56,7 +60,25 @@ package struct StreamLifecycle: Sendable, Equatable {
   package var idleTTL: Duration? { if case .idle(let ttl) = expiry { ttl } else { nil } }
   package var expiresAt: Timestamp? { if case .at(let time) = expiry { time } else { nil } }
 
+  /// Whether the stream's text has a charset that is not a subset of UTF-8.
+  package var hasForeignCharset: Bool { charset.map { !Self.isUTF8(charset: $0) } ?? false }
+
+  package static func isUTF8(charset: String) -> Bool {
+    charset == "utf-8" || charset == "utf8" || charset == "us-ascii"
+  }
+
+  /// Whether the `ExpirySchedule` must check the stream.
+  var hasDeadline: Bool { expiry != nil || closeAfter != nil }
+
+  var features: Set<Feature> {
+    isEmpty
+      ? []
+      : closeAfter != nil || hasForeignCharset ? [.lifecycle, .automaticCleanup] : [.lifecycle]
+  }
+
   func store(in document: inout JSONObject) {
+    if let charset { document["charset"] = .string(charset) }
+    if let closeAfter { document["close_after_ms"] = .integer(closeAfter.milliseconds) }
     if let contentType { document["content_type"] = .string(contentType) }
     if let expiresAt { document["expires_at"] = .integer(expiresAt.milliseconds) }
     if let idleTTL { document["idle_ttl_ms"] = .integer(idleTTL.milliseconds) }
@@ -74,6 +96,8 @@ package struct StreamLifecycle: Sendable, Equatable {
 
   init(in reader: StoredFields) throws(CatalogLoadError) {
     contentType = try reader.optional("content_type", \.asString)
+    charset = try reader.optional("charset", \.asString)
+    closeAfter = try reader.optional("close_after_ms") { $0.asInteger.map { .milliseconds($0) } }
     if let time = try reader.optional("expires_at", \.asInteger) {
       expiry = .at(Timestamp(milliseconds: time))
     } else if let ttl = try reader.optional("idle_ttl_ms", \.asInteger) {
@@ -102,12 +126,16 @@ package struct LifecycleFields: Sendable, Equatable {
   package var contentType: Field<String?> = .absent
   package var expiresAt: Field<Timestamp?> = .absent
   package var idleTTL: Field<Duration?> = .absent
+  package var closeAfter: Field<Duration?> = .absent
+  package var charset: Field<String?> = .absent
   package var fork: Field<StreamFork?> = .absent
 
   package init() {}
 
   func patch(_ lifecycle: inout StreamLifecycle) {
     contentType.patch(&lifecycle.contentType)
+    charset.patch(&lifecycle.charset)
+    closeAfter.patch(&lifecycle.closeAfter)
     fork.patch(&lifecycle.fork)
     if case .set(let time) = expiresAt, time != nil || lifecycle.expiresAt != nil {
       lifecycle.expiry = time.map(StreamExpiry.at)
@@ -121,6 +149,7 @@ package struct LifecycleFields: Sendable, Equatable {
     different.compare(contentType, with: lifecycle.contentType, "content_type")
     different.compare(expiresAt, with: lifecycle.expiresAt, "expires_at")
     different.compare(idleTTL, with: lifecycle.idleTTL, "idle_ttl")
+    different.compare(closeAfter, with: lifecycle.closeAfter, "close_after")
     different.compare(fork, with: lifecycle.fork, "fork")
   }
 }

@@ -8,6 +8,12 @@ package struct StreamUse: ~Copyable, Sendable {
   let lastUse = Atomic<Int64>(.min)
   /// The reads and uploads that are in progress.
   package let holders = Atomic<Int>(0)
+  /// The appends whose body is still arriving.
+  let writers = Atomic<Int>(0)
+  /// When `close_after` was last changed.
+  let closeAfterSetAt = Atomic<Int64>(.min)
+  /// The time before which no further attempt to close a silent stream starts. It is `.max` during an attempt.
+  package let nextCloseAttempt = Atomic<Int64>(.min)
   /// A use at or after this time must be written to the catalog.
   package let renewalDue = Atomic<Int64>(.max)
   /// Set while the stream is being deleted because it has expired.
@@ -38,13 +44,20 @@ extension Stream {
 /// Keeps a stream from expiring by idleness until this object is released.
 package final class StreamHold: Sendable {
   private let stream: Stream
+  private let writerCount: Int
 
-  package init(_ stream: Stream) {
+  /// - Parameter isWriter: Whether the hold also keeps the stream from being closed by `close_after`.
+  package init(_ stream: Stream, isWriter: Bool = false) {
     self.stream = stream
+    writerCount = isWriter ? 1 : 0
+    stream.shards[0].use.writers.add(writerCount, ordering: .sequentiallyConsistent)
     stream.beginUse()
   }
 
-  deinit { stream.endUse() }
+  deinit {
+    stream.endUse()
+    stream.shards[0].use.writers.subtract(writerCount, ordering: .sequentiallyConsistent)
+  }
 }
 
 /// Decides when an idle stream may be deleted. All times are monotonic.

@@ -42,6 +42,7 @@ private struct PeerRequestHandler: Sendable {
     if let response = ExpiryCheck(engine).response(to: message) {
       return executor.execute { reply(response) }
     }
+    if PendingWorkCall(engine).answers(message, on: executor, reply: reply) { return }
     if ShardSurvey(engine: engine).answers(message, on: executor, reply: reply) { return }
     if engine.answersQueryCall(message, on: executor, reply: reply) { return }
     if StreamRanking.answers(message, of: engine, on: executor, reply: reply) { return }

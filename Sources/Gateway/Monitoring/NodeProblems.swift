@@ -83,7 +83,7 @@ final class NodeProblems: Sendable {
           finish(
             Findings(
               problems: healths.flatMap { $0.problems(now: now) } + connectorProblems
-                + checkQueries(gateway),
+                + checkQueries(gateway) + HealthProblem.expiryLosses(in: engine, now: now),
               unknown: unknown.map(\.subscription.name)),
             validUntil: gateway.clock.monotonic + max(lifetime, .milliseconds(500)))
         }

@@ -1,9 +1,9 @@
-// Parses and builds the fields `content_type`, `expires_at` and `idle_ttl` of a stream.
+// Parses and builds the fields `content_type`, `expires_at`, `idle_ttl` and `close_after` of a stream.
 import GatewayCore
 import Wire
 
 package enum LifecycleDocument {
-  static let names = ["content_type", "expires_at", "idle_ttl"]
+  static let names = ["content_type", "expires_at", "idle_ttl", "close_after"]
   package static let contentTypeBytesMax = 255
 
   /// Adds only the fields that are in use.
@@ -12,6 +12,7 @@ package enum LifecycleDocument {
     if let type = lifecycle.contentType { document["content_type"] = .string(type) }
     if let time = lifecycle.expiresAt { document["expires_at"] = .time(time) }
     if let ttl = lifecycle.idleTTL { document["idle_ttl"] = .duration(ttl) }
+    if let limit = lifecycle.closeAfter { document["close_after"] = .duration(limit) }
     if stream.isClosed { document["closed"] = true }
   }
 
@@ -46,7 +47,10 @@ package enum LifecycleDocument {
   /// - Parameter place: What the request can use instead, such as "field".
   package static func rejectProtocolHeaders(of request: Request, use place: String) throws(Problem)
   {
-    let replacements = [(DurableHeader.ttl, "idle_ttl"), (DurableHeader.expiresAt, "expires_at")]
+    let replacements = [
+      (DurableHeader.ttl, "idle_ttl"), (DurableHeader.expiresAt, "expires_at"),
+      (DurableHeader.closeAfter, "close_after"),
+    ]
     for (header, name) in replacements where request.head.sharedHeaders[header] != nil {
       throw Problem(
         .badHeader,
@@ -83,6 +87,10 @@ package enum LifecycleDocument {
       if text != nil, ttl.map({ $0 > .zero && $0 <= StreamExpiry.idleMax }) != true {
         return "the value must be a positive duration of at most "
           + "\(DurationText.format(StreamExpiry.idleMax)), such as \"30s\" or \"12h\"."
+      }
+      if name == "close_after" {
+        fields.closeAfter = .set(ttl)
+        return nil
       }
       if ttl != nil, case .set(_?) = fields.expiresAt {
         return "a stream can have expires_at or idle_ttl, but not both."

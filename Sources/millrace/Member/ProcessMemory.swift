@@ -69,4 +69,16 @@ struct ProcessMemory {
 extension ProcessMemory {
   /// Makes malloc return large freed blocks to the system. Call this once, before any thread starts.
   static func releaseLargeBlocks() { millrace_give_back_large_blocks() }
+
+  static func trimHeaps() { millrace_trim_heap() }
+
+  /// `trimHeaps` skips the free end of a thread's heap. That is released when the thread frees a large block, but only
+  /// above the trim threshold.
+  @_optimize(none)  // The optimizer would remove the allocation.
+  static func trimEndOfOwnHeap() {
+    let bytes = 128 << 10
+    _ = mallopt(M_TRIM_THRESHOLD, CInt(bytes))
+    free(malloc(bytes))
+    millrace_give_back_large_blocks()
+  }
 }

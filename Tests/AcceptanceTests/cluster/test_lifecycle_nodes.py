@@ -4,7 +4,7 @@ import contextlib
 import shutil
 
 from asking import is_served, until
-from lifecycle import check_states, close, exists, write_states
+from lifecycle import check_close_after, check_leases_and_losses, check_states, close, exists, write_states
 from server import BINARY, EventReader, Server
 from test_damage import tool
 from test_migrate import Node, run
@@ -27,6 +27,14 @@ def test_a_reader_on_any_node_keeps_an_idle_stream_and_sees_the_close(cluster):
             close(nodes[0], name)
             assert reader.take(1, "end") == [{"reason": "closed"}]
     until(lambda: not any(exists(nodes[2], name) for name, _ in readers), "the streams expire")
+
+
+def test_expiry_asks_the_subscriptions_on_every_node(cluster):
+    check_leases_and_losses(Node(cluster["n1"]), ["job1", "job2", "job3"])
+
+
+def test_an_append_on_any_node_postpones_close_after(cluster):
+    check_close_after(Node(cluster["n1"]), "silent")
 
 
 def test_closes_survive_a_failover(cluster):

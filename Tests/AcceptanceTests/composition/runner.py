@@ -7,6 +7,7 @@ import time
 from . import events
 from .checks import check_and_recover
 from .graph import Graph
+from .jobs import Job
 
 
 def run(deployment, seed, rounds, directory):
@@ -36,6 +37,7 @@ def play(graph, rounds):
     check_and_recover(graph)
     for number in range(1, rounds + 1):
         graph.deployment.choose_node(planner)
+        job = Job(graph) if number % 2 else None
         with graph.traffic():
             graph.flow()
             for event in events.draw_round(planner, graph.deployment.features):
@@ -43,6 +45,8 @@ def play(graph, rounds):
                 event.apply(graph)
                 graph.flow()
         check_and_recover(graph)
+        if job:
+            job.finish()
     graph.trace("end: resume everything, so that every output must equal the model")
     events.resume(graph)
     check_and_recover(graph)

@@ -1,0 +1,28 @@
+// Determines the work that a subscription still has to do on its stream.
+import EngineCore
+import Wire
+
+extension Engine {
+  /// Loads the subscription, which this node must own, because retries in its journal outlast a restart.
+  package func pendingWork(of subscription: Subscription, reply: @escaping PendingWorkCall.Reply) {
+    let finish: @Sendable (Result<PendingWork, SubscriptionError>) -> Void = {
+      reply(try? $0.get())
+    }
+    use(subscription, subscription.journal.executor, finish) { owner, reply in
+      owner.whenRefreshed(orFail: reply) { reply(.success($0.pendingWork())) }
+    }
+  }
+}
+
+extension ActiveSubscription {
+  fileprivate func pendingWork() -> PendingWork {
+    let owner = session.owner
+    owner.stats.refresh()
+    let (spec, summary) = (owner.subscription.spec, session.dispatcher.summary)
+    let unsettled = session.replayStatus.reduce(owner.stats.backlog.records) { $0 + $1.left }
+    let isSending = spec.webhook != nil && spec.state == .active && unsettled > 0
+    return PendingWork(
+      records: max(unsettled, summary.deadLettersWaiting),
+      isInProgress: isSending || summary.inFlight > 0 || summary.deadLettersWaiting > 0)
+  }
+}
