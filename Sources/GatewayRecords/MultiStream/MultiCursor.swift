@@ -26,12 +26,23 @@ struct MultiCursor {
 
   /// In ascending order of incarnation.
   var entries: [Entry] = []
+  /// The streams under a prefix whose `closed` event was sent. An entry takes precedence over this set.
+  var finished = StreamSet()
+  /// The latest restore that `finished` takes into account, or 0.
+  var finishedRestoreID: UInt64 = 0
+  /// Identifies the scopes under which `finished` was summarized. It is 0 if they cover the whole prefix.
+  var scopesHash: UInt64 = 0
+  /// The streams that were closed at the first request, and of which `from` selects the last `lastCount` records of
+  /// each shard. An entry and `finished` take precedence over this set.
+  var startsLate = StreamSet()
+  var lastCount: UInt64 = 0
   /// Whether the cursor comes from the end event.
   var isEnded = false
   /// The seed of the checksum, which binds the cursor to its selection.
   private let seed: UInt64
 
   private static let version: UInt8 = 0x98
+  private static let (hasFinished, hasLateStarts): (UInt8, UInt8) = (2, 4)
 
   init(for selection: StreamSelection) { seed = KeyHash.xxh64(selection.target) }
 
@@ -51,12 +62,22 @@ struct MultiCursor {
     var bytes = bytes
     guard bytes.readableBytes > 4, var body = bytes.readSlice(length: bytes.readableBytes - 4),
       bytes.readInteger() == checksum(of: body), let head = body.readInteger(as: UInt8.self),
-      head & ~1 == Self.version
+      head & ~7 == Self.version
     else { return false }
     isEnded = head & 1 == 1
+    if head & Self.hasFinished != 0 {
+      guard selection.names.isEmpty, let set = StreamSet(reading: &body),
+        let restore = body.takeVarint(), let hash = body.takeVarint()
+      else { return false }
+      (finished, finishedRestoreID, scopesHash) = (set, restore, hash)
+    }
+    if head & Self.hasLateStarts != 0 {
+      guard let set = StreamSet(reading: &body), let count = body.takeVarint() else { return false }
+      (startsLate, lastCount) = (set, count)
+    }
     var (incarnation, restoreID): (UInt64, UInt64) = (0, 0)
     while body.readableBytes > 0 {
-      guard entries.count < StreamSelection.shardsMax, let step = body.takeVarint(), step > 0,
+      guard entries.count < 2 * StreamSelection.shardsMax, let step = body.takeVarint(), step > 0,
         step <= .max - incarnation, let tag = body.takeVarint(),
         let stage = Stage(rawValue: tag & 3),
         tag >> 3 < UInt64(ReadTarget.shardsMax)
@@ -87,7 +108,18 @@ struct MultiCursor {
   func write(hasNames: Bool, into buffer: inout ByteBuffer) {
     var body = ByteBuffer()
     body.reserveCapacity(16 + 8 * entries.count)
-    body.writeInteger(Self.version | (isEnded ? 1 : 0))
+    let sets =
+      (finished.isEmpty ? 0 : Self.hasFinished) | (startsLate.isEmpty ? 0 : Self.hasLateStarts)
+    body.writeInteger(Self.version | sets | (isEnded ? 1 : 0))
+    if !finished.isEmpty {
+      finished.write(into: &body)
+      body.putVarint(finishedRestoreID)
+      body.putVarint(finished.hasSummary ? scopesHash : 0)
+    }
+    if !startsLate.isEmpty {
+      startsLate.write(into: &body)
+      body.putVarint(lastCount)
+    }
     var (incarnation, restoreID): (UInt64, UInt64) = (0, 0)
     for entry in entries {
       body.putVarint(entry.incarnation - incarnation)
@@ -137,6 +169,22 @@ struct MultiCursor {
     }
   }
 
+  func hasFinished(_ stream: Stream) -> Bool {
+    self[stream.incarnation] == nil && finished.covers(stream)
+  }
+
+  /// The offsets at which to start a stream that has no entry.
+  func start(of stream: Stream) -> [Offset] {
+    startsLate.covers(stream) ? lateStart(of: stream) : stream.shards.map(\.earliest)
+  }
+
+  func lateStart(of stream: Stream) -> [Offset] {
+    stream.shards.map { shard in
+      let tail = shard.tail.rawValue
+      return max(shard.earliest, Offset(tail - min(tail, lastCount)))
+    }
+  }
+
   /// Records that the next record of `shard` in `stream`, which must have an entry, is at `offset`.
   mutating func move(_ stream: Stream, shard: Int, to offset: Offset) {
     let index = index(of: stream.incarnation)
@@ -155,7 +203,7 @@ extension MultiCursor.Entry {
 }
 
 extension ByteBuffer {
-  fileprivate mutating func putVarint(_ value: UInt64) {
+  mutating func putVarint(_ value: UInt64) {
     var rest = value
     while rest >= 0x80 {
       writeInteger(UInt8(truncatingIfNeeded: rest) | 0x80)
@@ -164,7 +212,7 @@ extension ByteBuffer {
     writeInteger(UInt8(rest))
   }
 
-  fileprivate mutating func takeVarint() -> UInt64? {
+  mutating func takeVarint() -> UInt64? {
     var value: UInt64 = 0
     for shift in stride(from: 0, to: 64, by: 7) {
       guard let byte = readInteger(as: UInt8.self) else { return nil }
@@ -172,5 +220,30 @@ extension ByteBuffer {
       if byte < 0x80 { return value }
     }
     return nil
+  }
+}
+
+extension MultiCursor {
+  /// False for a stream that is finished and has not been restored since.
+  func mayHaveEvents(_ stream: Stream) -> Bool {
+    !hasFinished(stream) || stream.restores.tails(after: finishedRestoreID) != nil
+  }
+
+  /// Returns how many streams in the summary of `finished` are no longer among `streams`.
+  /// - Throws: `bad_cursor` if the summary may cover streams that the client has not read.
+  func countRemovedFromSummary(
+    _ streams: some Sequence<Stream>, _ selection: StreamSelection, _ scopes: Scopes
+  ) throws(Problem) -> Int {
+    guard finished.hasSummary else { return 0 }
+    let count = streams.count { hasFinished($0) && !finished.lists($0.incarnation) }
+    guard count <= finished.summarizedCount,
+      scopesHash == 0 || scopesHash == selection.hash(of: scopes)
+    else {
+      throw Problem(
+        .badCursor,
+        "The cursor no longer identifies the finished streams, because the token's scopes have "
+          + "changed or a backup was restored. Read again without a cursor.")
+    }
+    return finished.summarizedCount - count
   }
 }

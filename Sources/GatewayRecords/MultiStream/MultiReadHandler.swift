@@ -65,6 +65,9 @@ private final class MultiReadStart {
   private let query: ReadQuery
   private let isResuming: Bool
   private var cursor: MultiCursor
+  private let order: CreationOrder
+  /// The streams that may have events, and the offsets that `from` selects in them.
+  private var starts: [(stream: Stream, offsets: [Offset])] = []
   private var pendingCount = 1
   private var failure: Problem?
 
@@ -74,19 +77,54 @@ private final class MultiReadStart {
     self.selection = selection
     self.query = query
     isResuming = cursor != nil
+    order = CreationOrder(for: request)
     self.cursor = cursor ?? MultiCursor(for: selection)
     self.cursor.isEnded = false
   }
 
   func run() {
     do throws(Problem) {
-      for stream in try selection.streams(in: request.engine, for: request.access.scopes) {
-        try resolve(stream)
+      let streams = try selection.streams(in: request.engine, for: request.access.scopes)
+      _ = try cursor.countRemovedFromSummary(streams, selection, request.access.scopes)
+      let unfinished = streams.filter(cursor.mayHaveEvents)
+      // A node of a cluster learns which streams are closed only when it resolves them.
+      if !request.engine.isClustered || !request.engine.mayHaveClosedStreams {
+        try checkLimit(unfinished.filter(isFollowed))
+      }
+      if request.engine.isClustered || !isResuming {
+        for stream in unfinished { try resolve(stream) }
       }
     } catch {
       failure = error
     }
     finishOne()
+  }
+
+  private func isFollowed(_ stream: Stream) -> Bool { !selection.names.isEmpty || !stream.isClosed }
+
+  private func checkLimit(_ streams: [Stream]) throws(Problem) {
+    guard streams.reduce(0, { $0 + $1.shards.count }) <= StreamSelection.shardsMax else {
+      throw StreamSelection.overLimit
+    }
+  }
+
+  /// Puts `starts` into the cursor. A closed stream under a prefix needs an entry only if `from` is a time within it.
+  private func recordStarts() throws(Problem) {
+    guard !isResuming else { return try checkLimit(starts.map(\.stream).filter(isFollowed)) }
+    if case .last(let count) = query.start { cursor.lastCount = count }
+    var (entered, late, whole): ([Stream], [Stream], [Stream]) = ([], [], [])
+    for (stream, offsets) in starts {
+      if !isFollowed(stream), query.start != .earliest, offsets == cursor.lateStart(of: stream) {
+        late.append(stream)
+      } else if !isFollowed(stream), offsets == stream.shards.map(\.earliest) {
+        whole.append(stream)
+      } else {
+        entered.append(stream)
+        try checkLimit(entered)
+        cursor[stream.incarnation] = MultiCursor.Entry(stream, in: selection, at: offsets)
+      }
+    }
+    cursor.startsLate.replaceList(with: late, summarizing: order.isOld(excluding: whole))
   }
 
   private func resolve(_ stream: Stream) throws(Problem) {
@@ -96,9 +134,7 @@ private final class MultiReadStart {
     pendingCount += 1
     ReadPlan.resolve(single, target, on: request.loop.tails) { [self] result in
       switch result {
-      case .success(let plan) where !isResuming:
-        cursor[stream.incarnation] = MultiCursor.Entry(stream, in: selection, at: plan.range.start)
-      case .success: break
+      case .success(let plan): starts.append((stream, plan.range.start))
       case .failure(let problem) where problem.errorCode.missing == .stream:
         // The stream was deleted in the meantime. The reader reports that if the client knows the stream.
         break
@@ -112,6 +148,7 @@ private final class MultiReadStart {
     pendingCount -= 1
     guard pendingCount == 0 else { return }
     if let failure { return fail(failure) }
+    do throws(Problem) { try recordStarts() } catch { return fail(error) }
     if request.loop.isDraining { return fail(.stopping) }
     if query.isLive || query.wait != nil {
       do throws(Problem) { try request.countLive() } catch { return request.refuse(error) }
@@ -123,6 +160,20 @@ private final class MultiReadStart {
 }
 
 extension StreamSelection {
+  /// Whether the selection includes a name that starts with one of its `prefixes`.
+  func includes(_ name: String) -> Bool {
+    names.isEmpty ? name != ResourceName.auditStream : names.contains(name)
+  }
+
+  /// Identifies the part of a prefix that `scopes` may read. Returns 0 for all of it.
+  func hash(of scopes: Scopes) -> UInt64 {
+    guard case .prefix(let prefix) = self, !scopes.allow(.readStreams, on: prefix + "*") else {
+      return 0
+    }
+    let patterns = scopes.onlyReading.all.compactMap(\.pattern).filter { $0.hasPrefix(prefix) }
+    return KeyHash.xxh64(patterns.sorted().joined(separator: " ")) >> 32 | 1
+  }
+
   /// Returns the selected streams that exist and that `scopes` may read, in order of name.
   /// - Throws: `too_many_shards`, or `forbidden` if a listed stream may no longer be read.
   func streams(in engine: Engine, for scopes: Scopes) throws(Problem) -> [Stream] {
@@ -135,15 +186,14 @@ extension StreamSelection {
       streams = names.compactMap { engine.stream(named: $0) }
     case .prefix(let prefix):
       streams = scopes.visible(
-        .readStreams, prefix: prefix, after: nil, limit: Self.shardsMax + 2, name: \.name,
+        .readStreams, prefix: prefix, after: nil, limit: Int(Int32.max), name: \.name,
         page: engine.streams(prefix:after:limit:))
       streams.removeAll { $0.name == ResourceName.auditStream }
     }
-    guard streams.reduce(0, { $0 + $1.shards.count }) <= Self.shardsMax else {
-      throw Self.overLimit
-    }
     // This rejects a stream with more shards than any whole-stream read supports.
-    for stream in streams { _ = try ReadTarget(stream, nil, ReadQuery()) }
+    for stream in streams where stream.shards.count > 1 {
+      _ = try ReadTarget(stream, nil, ReadQuery())
+    }
     return streams.filter { !engine.hasExpired($0) }
   }
 }

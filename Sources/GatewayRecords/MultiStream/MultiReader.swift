@@ -1,4 +1,4 @@
-// Serves one multi-stream read: tracks which streams are selected, and reads their logs in turn.
+// Serves one multi-stream read: reports which streams are selected, and reads their logs in turn.
 import DequeModule
 import GatewayCore
 import NIOCore
@@ -7,8 +7,8 @@ import Wire
 /// Records always come from the log, one read at a time, so a slow client costs no memory. A stream without unread
 /// records waits at its shared `StreamTail`, as a long poll does.
 ///
-/// Invariants: every member has an entry in the cursor. The cursor changes only together with an event, so a client
-/// that resumes from any event gets exactly the events after it.
+/// Invariants: each selected stream is queued in the roster, or is a member with an entry in the cursor, or is in the
+/// cursor's `finished` set. A client that resumes from any event gets exactly the events after it.
 final class MultiReader: LiveReader {
   var listSlot = 0
 
@@ -19,7 +19,13 @@ final class MultiReader: LiveReader {
     var wait: (tail: StreamTail, poller: TailPoller)?
     /// Whether the reader keeps the stream's idle TTL from running out.
     var isInUse = false
-    init(_ stream: Stream) { self.stream = stream }
+    /// Whether the stream was already closed when a prefix reader began to read it. It then does not count as followed.
+    let isBacklog: Bool
+
+    init(_ stream: Stream, isBacklog: Bool) {
+      self.stream = stream
+      self.isBacklog = isBacklog
+    }
 
     func release() {
       if let wait { wait.tail.remove(wait.poller) }
@@ -34,16 +40,19 @@ final class MultiReader: LiveReader {
   private let query: ReadQuery
   let readers: LiveReaders<MultiReader>
   private var writer: MultiWriter
-  /// The selected streams by incarnation.
+  /// The streams that are being read, by incarnation.
   private var members: [UInt64: Member] = [:]
+  /// The number of members that are backlog, and the number of shards of the others.
+  private var (backlogCount, followedShards) = (0, 0)
   /// The members that may have events to send.
   private var ready: Deque<Member> = []
   /// Records that were read but have not fitted into the output yet.
   private var unsent: (member: Member, shard: Int, chunk: FrameChunk)?
-  private var watch: StreamWatch?
+  /// Nil unless the reader is running.
+  private var roster: StreamRoster?
   /// The permissions for which `members` was computed.
   private var access: Access
-  private var isSelectionStale = true
+  private var isSelectionStale = false
   private var isReading = false
   private var isPumping = false
   private var isClosed = false
@@ -52,6 +61,10 @@ final class MultiReader: LiveReader {
   private var cancelWait: (() -> Void)?
   var lastWriteTick: Int
 
+  /// The most closed streams that a prefix reader reads at a time.
+  private static let backlogMax = 4
+  /// After this many steps, the reader lets the event loop poll its sockets.
+  private static let stepsMax = 1000
   private static let readBytesMax = 64 << 10
   /// The size at which a live read sends its output, and checks for backpressure.
   private static let chunkBytesMax = 64 << 10
@@ -61,7 +74,6 @@ final class MultiReader: LiveReader {
   private var hub: TailHub { request.loop.tails }
   var exchange: any Exchange { request.exchange }
 
-  /// - Parameter cursor: Streams without an entry are read from their earliest record.
   init(_ request: Request, _ selection: StreamSelection, _ query: ReadQuery, at cursor: MultiCursor)
   {
     self.request = request
@@ -91,8 +103,14 @@ final class MultiReader: LiveReader {
       exchange.onInputEnd = { [self] in stopWaiting() }
     }
     listen()
-    watch = request.engine.watchStreams(prefixes: selection.prefixes) {
-      reader.executor.execute { reader.value.selectionChanged() }
+    do throws(Problem) {
+      let roster = try StreamRoster(request, selection) {
+        reader.executor.execute { reader.value.selectionChanged() }
+      }
+      self.roster = roster
+      try reconcile(with: roster)
+    } catch {
+      return fail(error)
     }
     pump()
   }
@@ -114,27 +132,45 @@ final class MultiReader: LiveReader {
     guard !isPumping else { return }
     isPumping = true
     defer { isPumping = false }
-    while !isClosed, !isReading {
+    var steps = 0
+    while let roster, !isReading {
+      steps += 1
+      if steps > Self.stepsMax {
+        let reader = Confined(self, to: hub.executor)
+        hub.executor.schedule(after: .microseconds(10)) { reader.value.pump() }
+        break
+      }
       if isOutputFull {
         guard query.isLive else { return sendPage(isUpToDate: false) }
         flush()
       }
       if query.isLive, isSlow { break }
-      if let (member, shard, chunk) = unsent {
-        write(chunk, of: member, shard: shard)
-      } else if isSelectionStale {
-        do throws(Problem) { try updateMembers() } catch { return fail(error) }
-      } else if let member = ready.popFirst() {
-        if members[member.stream.incarnation] === member { serve(member) }
-      } else {
-        caughtUp()
-        break
-      }
+      do throws(Problem) { if try step(roster) { continue } } catch { return fail(error) }
+      caughtUp()
+      break
     }
     if Invariants.isEnabled {
       precondition(members.keys.allSatisfy { writer.cursor[$0] != nil }, "a member has no entry")
     }
     if !isClosed { flush() }
+  }
+
+  /// Returns false if there is nothing to do.
+  private func step(_ roster: StreamRoster) throws(Problem) -> Bool {
+    if let (member, shard, chunk) = unsent {
+      write(chunk, of: member, shard: shard)
+    } else if roster.hasChanges {
+      if let stream = try roster.applyChange() {
+        remove(stream.incarnation, name: stream.name, wasQueued: roster.dequeue(stream))
+      }
+    } else if isSelectionStale {
+      isSelectionStale = false
+      try roster.collectChanges()
+    } else if try !admit(from: roster) {
+      guard let member = ready.popFirst() else { return false }
+      if members[member.stream.incarnation] === member { serve(member) }
+    }
+    return true
   }
 
   private var isOutputFull: Bool {
@@ -162,16 +198,31 @@ final class MultiReader: LiveReader {
   // MARK: Membership
 
   /// Compares the cursor with the catalog. Removals come first, so that a recreated stream follows the old one.
-  private func updateMembers() throws(Problem) {
-    isSelectionStale = false
-    let streams = try selection.streams(in: request.engine, for: access.scopes)
-    let current = Set(streams.map(\.incarnation))
-    for entry in writer.cursor.entries
-    where !current.contains(entry.incarnation) && entry.stage != .closedAndRemoved {
-      remove(entry)
+  private func reconcile(with roster: StreamRoster) throws(Problem) {
+    let cursor = writer.cursor
+    let removedCount = try cursor.countRemovedFromSummary(
+      roster.streams.values, selection, access.scopes)
+    let known = cursor.entries.filter { $0.stage != .closedAndRemoved }.map(\.incarnation)
+    for incarnation in known + cursor.finished.listed where roster.streams[incarnation] == nil {
+      remove(incarnation, name: nil, wasQueued: false)
+    }
+    if removedCount > 0 {
+      writer.cursor.finished.summarizedCount -= removedCount
+      writer.write(
+        "removed", ["stream": .null, "count": .integer(Int64(removedCount))])
     }
     var added: [Member] = []
-    for stream in streams where members[stream.incarnation] == nil { added.append(try add(stream)) }
+    for stream in roster.sorted(roster.streams.values.filter(cursor.mayHaveEvents)) {
+      if cursor.hasFinished(stream) { reopenIfRestored(stream) }
+      if writer.cursor[stream.incarnation] != nil {
+        added.append(try add(stream))
+      } else if !cursor.hasFinished(stream) {
+        roster.enqueue(stream)
+      }
+    }
+    if !writer.cursor.finished.hasSummary {
+      writer.cursor.scopesHash = selection.hash(of: access.scopes)
+    }
     // Pages start at varying streams, so that those with a large backlog cannot starve the others.
     if !query.isLive, !added.isEmpty {
       let progress = writer.cursor.entries.reduce(0) { $0 &+ $1.offsets[0].rawValue }
@@ -181,22 +232,82 @@ final class MultiReader: LiveReader {
     ready.append(contentsOf: added)
   }
 
-  private func remove(_ entry: MultiCursor.Entry) {
-    let member = members.removeValue(forKey: entry.incarnation)
-    member?.release()
-    let listed = selection.names.isEmpty ? nil : selection.names[entry.nameIndex]
-    if listed != nil, entry.stage == .closed {
-      writer.cursor[entry.incarnation]?.stage = .closedAndRemoved
-    } else {
-      writer.cursor[entry.incarnation] = nil
+  /// A restore can undo the close of a finished stream, whose offsets the cursor no longer has.
+  private func reopenIfRestored(_ stream: Stream) {
+    guard let tails = stream.restores.tails(after: writer.cursor.finishedRestoreID),
+      !stream.shards.areExhausted(at: tails)
+    else { return }
+    var entry = MultiCursor.Entry(stream, in: selection, at: tails)
+    entry.stage = .announced
+    writer.cursor.finished.remove(stream.incarnation)
+    writer.cursor[stream.incarnation] = entry
+    writer.write("restored", identity(of: stream))
+  }
+
+  /// Begins to read a queued stream. Returns false if there is none, or no room for one.
+  private func admit(from roster: StreamRoster) throws(Problem) -> Bool {
+    var next = backlogCount < Self.backlogMax ? roster.firstClosed : nil
+    if let stream = roster.firstOpen {
+      if stream.isClosed, selection.names.isEmpty {
+        roster.dequeue(stream)
+        roster.enqueue(stream)
+        return true
+      }
+      let limit = StreamSelection.shardsMax
+      if followedShards + stream.shards.count <= limit, members.count < limit + Self.backlogMax {
+        next = stream
+      } else if !selection.names.isEmpty || !members.values.contains(where: \.stream.isClosed) {
+        throw StreamSelection.overLimit
+      }
     }
-    let name = (member?.stream.name ?? listed).map(JSONValue.string) ?? .null
-    writer.write("removed", ["stream": name, "incarnation": .string(String(entry.incarnation))])
+    guard let next else { return false }
+    roster.dequeue(next)
+    ready.append(try add(next))
+    if roster.firstOpen == nil, roster.firstClosed == nil {
+      writer.cursor.startsLate = StreamSet()
+      writer.cursor.scopesHash = selection.hash(of: access.scopes)
+    }
+    return true
+  }
+
+  private func remove(_ incarnation: UInt64, name: String?, wasQueued: Bool) {
+    var name = name
+    if let entry = writer.cursor[incarnation] {
+      removeMember(incarnation)
+      if !selection.names.isEmpty { name = selection.names[entry.nameIndex] }
+      if !selection.names.isEmpty, entry.stage == .closed {
+        writer.cursor[incarnation]?.stage = .closedAndRemoved
+      } else {
+        writer.cursor[incarnation] = nil
+      }
+    } else if !wasQueued {
+      writer.cursor.finished.remove(incarnation)
+    }
+    writer.write(
+      "removed",
+      ["stream": name.map(JSONValue.string) ?? .null, "incarnation": .string(String(incarnation))])
+  }
+
+  private func removeMember(_ incarnation: UInt64) {
+    guard let member = members.removeValue(forKey: incarnation) else { return }
+    member.release()
+    if member.isBacklog { backlogCount -= 1 } else { followedShards -= member.stream.shards.count }
+  }
+
+  /// Notes in the cursor that the stream has been read to its end.
+  private func finish(_ stream: Stream) {
+    writer.cursor[stream.incarnation]?.stage = .closed
+    guard selection.names.isEmpty else { return }
+    removeMember(stream.incarnation)
+    writer.cursor[stream.incarnation] = nil
+    writer.cursor.finished.insert(stream.incarnation)
+    if let id = stream.restores.latestID { writer.cursor.finishedRestoreID = id }
+    roster?.compact(&writer.cursor.finished)
   }
 
   private func add(_ stream: Stream) throws(Problem) -> Member {
     if writer.cursor[stream.incarnation] == nil {
-      let entry = MultiCursor.Entry(stream, in: selection, at: stream.shards.map(\.earliest))
+      let entry = MultiCursor.Entry(stream, in: selection, at: writer.cursor.start(of: stream))
       writer.cursor.entries.removeAll {
         $0.stage == .closedAndRemoved && $0.nameIndex == entry.nameIndex
       }
@@ -204,7 +315,8 @@ final class MultiReader: LiveReader {
     } else {
       try resume(stream)
     }
-    let member = Member(stream)
+    let member = Member(stream, isBacklog: selection.names.isEmpty && stream.isClosed)
+    if member.isBacklog { backlogCount += 1 } else { followedShards += stream.shards.count }
     members[stream.incarnation] = member
     // A reader of a prefix does not count as a use, or none of its streams would ever expire.
     if !selection.names.isEmpty {
@@ -267,8 +379,8 @@ final class MultiReader: LiveReader {
     }
     if shards.areExhausted(at: entry.offsets) {
       member.release()
+      finish(stream)
       guard entry.stage != .closed else { return }
-      writer.cursor[stream.incarnation]?.stage = .closed
       return writer.write("closed", identity(of: stream))
     }
     guard query.isLive || mayWait else { return }
@@ -378,6 +490,7 @@ final class MultiReader: LiveReader {
   func ticked() {
     if query.isLive || mayWait, let current = request.staysOpen()?.access, current !== access {
       access = current
+      roster?.scopes = current.scopes
       isSelectionStale = true
     }
     pump()
@@ -403,7 +516,7 @@ final class MultiReader: LiveReader {
     guard !isClosed else { return }
     isClosed = true
     for member in members.values { member.release() }
-    (members, ready, unsent, watch) = ([:], [], nil, nil)
+    (members, ready, unsent, roster) = ([:], [], nil, nil)
     cancelWait?()
     cancelWait = nil
     readers.remove(self)
