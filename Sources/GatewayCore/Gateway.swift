@@ -191,16 +191,23 @@ public final class Gateway: Sendable {
 
   private static let smallBodyBytes = 64 << 10
 
-  /// Keeps the stream of an authorized append from expiring while the request's body arrives. The handler cannot do
-  /// that, because it runs only when the body is complete.
-  package func holdStream(awaitingBodyOf head: RequestHead) -> StreamHold? {
+  /// Keeps the stream of an authorized append from expiring or closing while the request's body arrives. The handler
+  /// cannot do that, because it runs only when the body is complete. Clients of the Durable Streams protocol pipe a
+  /// model's output into one request, so their bodies may be slow.
+  package func pendingBody(of head: RequestHead) -> PendingBody {
     let headInfo = headInfo(of: head)
-    guard let route = headInfo.route, route.resource == .stream, route.needs == .appendToStreams,
-      let stream = headInfo.name.flatMap(engine.stream(named:)),
-      stream.spec.lifecycle.idleTTL != nil, let access = try? authenticateEarly(head, at: route),
-      access.scopes.allow(.appendToStreams, on: stream.name)
-    else { return nil }
-    return StreamHold(stream)
+    guard let route = headInfo.route, route.resource == .stream, let name = headInfo.name,
+      route.needs == .appendToStreams || headInfo.isDurableStreams && route.method == "PUT"
+    else { return PendingBody() }
+    let stream = engine.stream(named: name)
+    let mayBeSlow = headInfo.isDurableStreams && (stream != nil || route.method == "PUT")
+    let lifecycle = stream?.spec.lifecycle
+    guard mayBeSlow || lifecycle?.idleTTL != nil || lifecycle?.closeAfter != nil,
+      let access = try? authenticateEarly(head, at: route),
+      access.scopes.allow(.appendToStreams, on: name)
+    else { return PendingBody() }
+    return PendingBody(
+      retaining: stream.map { StreamHold($0, isWriter: true) }, mayBeSlow: mayBeSlow)
   }
 
   /// Whether the request's handler consumes the body while it is still arriving.

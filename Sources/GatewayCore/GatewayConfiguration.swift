@@ -49,6 +49,8 @@ public struct GatewayConfiguration: Sendable, Equatable {
   public var reconnectDelay = Duration.seconds(2)
   /// The maximum `wait` of a long poll.
   public var waitMax = Duration.seconds(60)
+  /// How long a long poll of the Durable Streams protocol waits for data.
+  package var longPollTimeout = Duration.seconds(20)
   /// The addresses that webhooks may connect to.
   public var egressPolicy = EgressPolicy()
   /// The number of unsent bytes above which a live reader falls back to reading from the log.

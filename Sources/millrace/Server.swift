@@ -102,6 +102,7 @@ final class Server: Sendable {
     gateway.attach(queries)
     cluster?.attach(to: gateway, engine)
     gateway.startMonitoring(on: lanes[0])
+    HeapTrimmer(engine).start()
     gateway.setStarting(true)
     await queries.startAndMeasureStates()
     http = try await Self.listen(configuration, for: gateway, descriptors, on: group, lanes)
@@ -123,7 +124,7 @@ final class Server: Sendable {
       transport.limits.connectionsMax = descriptors.connections
       transport.limits.rejectedConnectionsMax = descriptors.rejectedConnections
       transport.admit = { gateway.admit($0, contentLength: $1, origin: $2) }
-      transport.awaitsBody = { gateway.holdStream(awaitingBodyOf: $0) }
+      transport.awaitsBody = { gateway.pendingBody(of: $0) }
       transport.rejectedBody = { gateway.noteRejectedBody(of: $0, from: $1) }
       transport.isBulk = { gateway.isBulk($0) }
       transport.takesOpenBody = { gateway.takesOpenBody($0) }
@@ -364,6 +365,7 @@ extension Configuration {
     gateway.allowedOrigins = corsOrigins
     gateway.heartbeatInterval = heartbeat
     gateway.compression = compression
+    gateway.longPollTimeout = longPollTimeout
     // Compression may use half of the cores, which leaves the rest to the event loops.
     gateway.compressionThreads = max(1, Cores.allowed / 2)
     // With `--insecure`, any Host header is accepted, and access control is left to the network.

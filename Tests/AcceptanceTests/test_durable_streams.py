@@ -52,7 +52,7 @@ def test_a_path_is_a_native_stream_without_retention(server, name):
     assert Durable(server, f"{name}/a/b", JSON).read()[0] == [{"n": 1}, [2], 3]
 
 
-@pytest.mark.parametrize("path", ["a~b", "a%7Eb", "a//b", "a/", "a/../b", "a/%2E/b", "_audit", "a:b", "%FF", "a" * 256])
+@pytest.mark.parametrize("path", ["a~b", "a%7Eb", "a//b", "a/", "a/../b", "a/%2E/b", "_audit", "%00", "%FF", "a" * 256])
 def test_invalid_paths_are_rejected(server, path):
     assert code(Durable(server, path).request("PUT")) == (400, "bad_name")
 

@@ -55,7 +55,8 @@ package struct CopyEndpoint {
     body.writeString("]}")
     var request = ClientRequest("POST", path(shard), isIdempotent: true)
     request.headers = [
-      ("content-type", "application/vnd.millrace.records+json"), ("if-match", "\"\(tail)\""),
+      ("content-type", "application/vnd.millrace.records+json; surrogates=keep"),
+      ("if-match", "\"\(tail)\""),
     ]
     request.body = body
     _ = try client.send(request, retryPolicy: retryPolicy)

@@ -6,9 +6,11 @@ struct DurableCreation {
   private let request: Request
   private let name: String
   private let headers: AppendHeaders
-  /// A fork inherits each of these two from its source if the request omits it.
+  /// A fork inherits each of these three from its source if the request omits it.
   private let contentType: String?
+  private let charset: String?
   private let expiry: StreamExpiry?
+  private let closeAfter: Duration?
   private let fork: ForkRequest?
 
   static func handle(_ request: Request) throws(Problem) { try DurableCreation(request).start() }
@@ -19,7 +21,31 @@ struct DurableCreation {
     headers = try AppendHeaders(request.head.sharedHeaders)
     fork = try ForkRequest(request)
     contentType = try Self.contentType(headers) ?? (fork == nil ? AppendBody.unknownType : nil)
+    // JSON is always UTF-8.
+    charset = contentType == "application/json" ? nil : Self.charset(headers)
     expiry = try Self.expiry(request)
+    closeAfter = try request.header(DurableHeader.closeAfter).map { text throws(Problem) in
+      try Self.seconds(text, in: DurableHeader.closeAfter, from: 1)
+    }
+  }
+
+  /// Ignores a value that cannot be the name of a charset, which has at most 40 characters (RFC 2978).
+  private static func charset(_ headers: AppendHeaders) -> String? {
+    let name = headers.contentType.flatMap { MediaType.parameter("charset", in: $0) } ?? ""
+    return (1...40).contains(name.utf8.count) && name.utf8.allSatisfy(\.isHTTPToken) ? name : nil
+  }
+
+  private static func seconds(_ text: String, in header: String, from secondsMin: Int)
+    throws(Problem) -> Duration
+  {
+    let secondsMax = StreamExpiry.idleMax.components.seconds
+    guard let seconds = Int(decimal: text), seconds >= secondsMin, seconds <= secondsMax else {
+      throw Problem.invalidHeader(
+        header,
+        "The value must be a number of seconds from \(secondsMin) to \(secondsMax), without a "
+          + "sign or leading zeros.")
+    }
+    return .seconds(seconds)
   }
 
   private static func contentType(_ headers: AppendHeaders) throws(Problem) -> String? {
@@ -36,15 +62,7 @@ struct DurableCreation {
   private static func expiry(_ request: Request) throws(Problem) -> StreamExpiry? {
     switch (try request.header(DurableHeader.ttl), try request.header(DurableHeader.expiresAt)) {
     case (nil, nil): return nil
-    case (let text?, nil):
-      let secondsMax = StreamExpiry.idleMax.components.seconds
-      guard let seconds = Int(decimal: text), seconds <= secondsMax else {
-        throw Problem.invalidHeader(
-          DurableHeader.ttl,
-          "The value must be a number of seconds from 0 to \(secondsMax), without a sign or "
-            + "leading zeros.")
-      }
-      return .idle(.seconds(seconds))
+    case (let text?, nil): return .idle(try seconds(text, in: DurableHeader.ttl, from: 0))
     case (nil, let text?):
       guard let time = RFC3339.parse(text) else {
         throw Problem.invalidHeader(
@@ -66,19 +84,26 @@ struct DurableCreation {
     guard !request.engine.hasForks(name) else { throw Problem(.streamInUse, deletedSource: name) }
     var lifecycle = StreamLifecycle()
     (lifecycle.contentType, lifecycle.expiry) = (contentType, expiry)
+    (lifecycle.charset, lifecycle.closeAfter) = (charset, closeAfter)
     guard let fork else {
       return try parseBody(lifecycle) { [lifecycle] content throws(Problem) in
         try create(lifecycle, content)
       }
     }
     let source = try fork.findSource(for: request, contentType: contentType)
+    guard source.accepts(charset: charset) else {
+      throw Problem(contentType: headers.contentType ?? "", differingFrom: source)
+    }
+    lifecycle.charset = source.spec.lifecycle.charset ?? charset
     lifecycle.contentType = source.spec.lifecycle.contentType
     lifecycle.expiry = expiry ?? source.spec.lifecycle.expiry
     try parseBody(lifecycle) { [lifecycle] content in
       ForkCopier.copy(fork, from: source, for: request) { copy throws(Problem) in
         var lifecycle = lifecycle
         lifecycle.fork = copy.fork
-        try create(lifecycle, copy.frames + content, retaining: copy.reservation)
+        try create(
+          lifecycle, copy.frames + content, timestamps: copy.timestamps, retaining: copy.reservation
+        )
       }
     }
   }
@@ -106,9 +131,13 @@ struct DurableCreation {
 
   /// - Parameter reservation: Is released when the content has been written.
   private func create(
-    _ lifecycle: StreamLifecycle, _ content: [FrameDraft],
+    _ lifecycle: StreamLifecycle, _ content: [FrameDraft], timestamps: [Timestamp] = [],
     retaining reservation: ForkCopier.Reservation? = nil
   ) throws(Problem) {
+    let bytesMax = request.engine.frameBytesMax
+    if let large = content.first(where: { $0.byteCount > bytesMax }) {
+      throw Problem(AppendError.tooLarge(bytes: large.byteCount, bytesMax: bytesMax))
+    }
     if content.contains(where: { $0.count > 0 }) {
       try request.holdRoom(
         for: content.reduce(0) { $0 + $1.byteCount }, in: .placeholder(name, on: request.executor))
@@ -121,10 +150,12 @@ struct DurableCreation {
     fields.lifecycle.contentType = .set(lifecycle.contentType)
     fields.lifecycle.idleTTL = .set(lifecycle.idleTTL)
     fields.lifecycle.expiresAt = .set(lifecycle.expiresAt)
+    fields.lifecycle.charset = .set(lifecycle.charset)
+    fields.lifecycle.closeAfter = .set(lifecycle.closeAfter)
     fields.lifecycle.fork = .set(lifecycle.fork)
     let confined = Confined((self, reservation), to: request.executor)
     request.engine.ensureStream(
-      name, fields, content: content, createOnly: true, on: request.executor
+      name, fields, content: content, timestamps: timestamps, createOnly: true, on: request.executor
     ) { result in
       let (creation, reservation) = confined.value
       reservation?.release()
@@ -143,7 +174,11 @@ struct DurableCreation {
         throw Problem(.catalogFailed, "The stream was deleted concurrently. Retry the request.")
       }
       confirm(existing)
-    case .failure(let error): throw Problem(error, of: .stream)
+    // The protocol's clients take status 409 to mean that the stream exists.
+    case .failure(.limit(let reason)): throw Problem(.quotaFull, reason)
+    case .failure(let error):
+      throw error.unsupportedFeature.map { Problem(.catalogFailed, $0) }
+        ?? Problem(error, of: .stream)
     }
   }
 
@@ -160,10 +195,13 @@ struct DurableCreation {
     request.refresh(stream) { request throws(Problem) in
       let lifecycle = stream.spec.lifecycle
       var different: [String] = []
-      if let contentType, contentType != stream.durableContentType {
+      if let contentType,
+        contentType != stream.durableContentType || !stream.accepts(charset: charset)
+      {
         different.append("content_type")
       }
       if expiry != nil || fork == nil, expiry != lifecycle.expiry { different.append("expiry") }
+      if let closeAfter, closeAfter != lifecycle.closeAfter { different.append("close_after") }
       if headers.closesDurableStream != stream.isClosed { different.append("closed") }
       if !(fork?.matches(stream) ?? (lifecycle.fork == nil)) { different.append("fork") }
       guard different.isEmpty else {

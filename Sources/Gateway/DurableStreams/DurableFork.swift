@@ -71,6 +71,8 @@ final class ForkCopier {
   struct Copy {
     let fork: StreamFork
     let frames: [FrameDraft]
+    /// One for each frame.
+    let timestamps: [Timestamp]
     let reservation: Reservation
   }
 
@@ -97,6 +99,7 @@ final class ForkCopier {
   private let reservation: Reservation
   private let completion: Completion
   private var frames: [FrameDraft] = []
+  private var timestamps: [Timestamp] = []
   private var byteCount = 0
   /// The offset of the next frame to read.
   private var next = Offset.zero
@@ -145,7 +148,8 @@ final class ForkCopier {
     do throws(Problem) {
       if let outcome { try add(outcome) }
       guard next < fork.offset || remainder > 0 else {
-        return try completion(Copy(fork: fork, frames: frames, reservation: reservation))
+        return try completion(
+          Copy(fork: fork, frames: frames, timestamps: timestamps, reservation: reservation))
       }
     } catch {
       reservation.release()
@@ -199,6 +203,7 @@ final class ForkCopier {
     let draft = builder.finish()
     byteCount += draft.byteCount
     frames.append(draft)
+    timestamps.append(header.timestamp)
   }
 
   /// Adds as much of `record` as the sub-offset still covers.

@@ -9,37 +9,77 @@ extension Rights {
 }
 
 /// The path `/v1/stream/chat/42` is the stream `chat~42`.
+///
+/// A segment with characters that a name cannot have is escaped and marked: `chat/user:42` is `chat~~user_3A42`. No
+/// plain path produces a marker. The marker precedes the segment, so the scope for `chat/user/` or `chat/user_*` never
+/// covers it.
 package enum DurablePath {
   package static let prefix = "/v1/stream/"
   /// The first segment of the protocol's optional subscription API.
   private static let reserved = "__ds"
+  private static let marker = "~"
+  /// Marks an escaped first segment, because a name must start with a letter or digit.
+  private static let firstMarker = "0path~.~"
 
   /// - Parameter raw: The percent-encoded part of a path after `prefix`.
   /// - Throws: `bad_name`, or `unsupported_method` for the subscription API.
   package static func name(of raw: String) throws(Problem) -> String {
     let path = PercentCoding.decoded(raw, plusIsSpace: false) ?? ""
-    let segments = path.split(separator: "/", omittingEmptySubsequences: false)
+    let segments = path.utf8.split(separator: UInt8(ascii: "/"), omittingEmptySubsequences: false)
+      .map { String(decoding: $0, as: UTF8.self) }
     guard segments[0] != reserved else {
       throw Problem(
         .unsupportedMethod,
         "The subscriptions of the Durable Streams protocol are not implemented. Create a "
           + "subscription with PUT /v1/subscriptions/NAME instead.")
     }
-    let name = segments.joined(separator: "~")
-    guard ResourceName.isValid(name), !path.contains("~"),
+    let name = segments.enumerated().map { escaped($1, isFirst: $0 == 0) }.joined(separator: "~")
+    guard ResourceName.isValid(name), !ResourceName.isSystemStream(path),
+      path.utf8.allSatisfy({ $0 >= 0x20 && $0 != 0x7f && $0 != UInt8(ascii: "~") }),
       segments.allSatisfy({ !$0.isEmpty && $0 != "." && $0 != ".." })
     else {
       throw Problem(
         .badName,
-        "A stream's path must start with a letter or digit and have at most 255 characters. It can "
-          + "contain ASCII letters, digits, \".\", \"_\", \"-\" and \"/\". No segment can be "
-          + "empty, \".\" or \"..\".", facts: [("name", .text(raw))])
+        "A stream's path must be UTF-8 without \"~\" or control characters, and cannot name a "
+          + "system stream. No segment can be empty, \".\" or \"..\". The stream's name can have "
+          + "255 characters, of which each escaped byte takes three.",
+        facts: [("name", .text(raw))])
     }
     return name
   }
 
-  static func path(of name: String) -> String {
-    prefix + name.split(separator: "~", omittingEmptySubsequences: false).joined(separator: "/")
+  private static func escaped(_ segment: String, isFirst: Bool) -> String {
+    // Only the first segment must start like a name.
+    if ResourceName.isValid(isFirst ? segment : "0" + segment) { return segment }
+    return segment.utf8.reduce(into: isFirst ? firstMarker : marker) { text, byte in
+      switch Unicode.Scalar(byte) {
+      case "0"..."9", "A"..."Z", "a"..."z", ".", "-":
+        text.unicodeScalars.append(Unicode.Scalar(byte))
+      default: text += "_" + String(byte, radix: 16, uppercase: true)
+      }
+    }
+  }
+
+  /// Returns the percent-encoded path of a name that `name(of:)` returned.
+  package static func path(of name: String) -> String {
+    var isEscaped = name.hasPrefix(firstMarker)
+    var segments: [String] = []
+    for part in name.dropFirst(isEscaped ? firstMarker.count : 0).split(
+      separator: "~", omittingEmptySubsequences: false)
+    {
+      if !part.isEmpty { segments.append(String(part.map { isEscaped && $0 == "_" ? "%" : $0 })) }
+      isEscaped = part.isEmpty
+    }
+    return prefix + segments.joined(separator: "/")
+  }
+
+  /// Returns one spelling for all encodings of a path with escaped segments, because clients differ in the characters
+  /// that they percent-encode. Any other path is returned unchanged.
+  package static func canonical(_ path: String) -> String {
+    guard path.hasPrefix(prefix), let name = try? name(of: String(path.dropFirst(prefix.count))),
+      name.hasPrefix(firstMarker) || name.firstRange(of: "~" + marker) != nil
+    else { return path }
+    return Self.path(of: name)
   }
 }
 
@@ -118,6 +158,8 @@ package enum DurableHeader {
   package static let cursor = "stream-cursor"
   package static let ttl = "stream-ttl"
   package static let expiresAt = "stream-expires-at"
+  /// An extension of the protocol.
+  package static let closeAfter = "stream-close-after"
   package static let forkedFrom = "stream-forked-from"
   package static let forkOffset = "stream-fork-offset"
   package static let forkSubOffset = "stream-fork-sub-offset"

@@ -9,6 +9,15 @@ package struct MediaType {
     essence = text.prefix { $0 != ";" }.trimmed().lowercased()
   }
 
+  /// Returns the value of a parameter of the media type `text`, in lower case and without quotes.
+  package static func parameter(_ name: String, in text: String) -> String? {
+    for part in text.split(separator: ";").dropFirst() {
+      let pair = part.split(separator: "=", maxSplits: 1).map { $0.trimmed().lowercased() }
+      if pair.count == 2, pair[0] == name { return pair[1].filter { $0 != "\"" } }
+    }
+    return nil
+  }
+
   /// Whether the type has the form TYPE/SUBTYPE (RFC 9110 §8.3.1).
   package var isValid: Bool {
     let parts = essence.split(separator: "/", omittingEmptySubsequences: false)

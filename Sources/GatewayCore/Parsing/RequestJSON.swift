@@ -100,9 +100,12 @@ package struct JSONBody {
   package let hasLineBreaks: Bool
 
   /// - Throws: `bad_json`.
-  package init(_ bytes: UnsafeRawBufferPointer) throws(Problem) {
+  package init(_ bytes: UnsafeRawBufferPointer, allowsUnpairedSurrogates: Bool = false)
+    throws(Problem)
+  {
     do throws(JSONFault) {
-      let extent = try JSONScanner.extent(bytes)
+      let extent =
+        try allowsUnpairedSurrogates ? JSONScanner.recordExtent(bytes) : JSONScanner.extent(bytes)
       value = UnsafeRawBufferPointer(rebasing: bytes[extent.range])
       hasLineBreaks = extent.hasLineBreaks
     } catch {

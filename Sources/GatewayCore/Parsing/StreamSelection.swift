@@ -12,7 +12,7 @@ package enum StreamSelection {
     "streams", "prefix", "from", "cursor", "live", "event", "limit", "max_bytes", "wait",
     "lastEventId", "ticket",
   ]
-  /// The limit for the shards of all selected streams. A cursor has an offset for each, and this keeps it below the
+  /// The limit for the shards that one read follows. A cursor has an offset for each, and this keeps it below the
   /// 8 KiB that proxies commonly allow for one header.
   package static let shardsMax = 500
 
@@ -60,7 +60,7 @@ package enum StreamSelection {
     guard head.path == path,
       let query = try? Query(head.query ?? "", known: StreamSelection.parameters),
       let selection = try? StreamSelection(query)
-    else { return head.path }
+    else { return DurablePath.canonical(head.path) }
     return selection.target
   }
 
@@ -86,7 +86,8 @@ package enum StreamSelection {
     Problem(
       .tooManyShards,
       "The selected streams have more than \(shardsMax) shards in total, which is the limit for "
-        + "one read. Use a longer prefix or a shorter list, or delete finished streams.",
+        + "one read. Use a longer prefix or a shorter list, or close finished streams, which do "
+        + "not count for a prefix.",
       facts: [("shards_max", .number(shardsMax))])
   }
 }

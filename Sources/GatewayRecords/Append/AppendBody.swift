@@ -129,6 +129,7 @@ package struct AppendBody {
   /// Whether each element of a JSON array becomes a separate record.
   let isSplit: Bool
   let limits: RequestLimits
+  var allowsUnpairedSurrogates = false
 
   func read(_ bytes: UnsafeRawBufferPointer, into partitioner: inout RecordPartitioner)
     throws(Problem)
@@ -138,7 +139,7 @@ package struct AppendBody {
     case .json: try readJSON(bytes, into: &partitioner)
     case .ndjson: try readLines(bytes, into: &partitioner)
     case .envelope:
-      var reader = try EnvelopeParser(bytes, limits)
+      var reader = try EnvelopeParser(bytes, limits, contentType: headers.contentType)
       try reader.read(into: &partitioner)
     case .event: try CloudEventParser(bytes, limits).readOne(headers, into: &partitioner)
     case .eventBatch: try CloudEventParser(bytes, limits).readBatch(into: &partitioner)
@@ -160,7 +161,7 @@ package struct AppendBody {
   private func readJSON(
     _ bytes: UnsafeRawBufferPointer, into partitioner: inout RecordPartitioner
   ) throws(Problem) {
-    let body = try JSONBody(bytes)
+    let body = try JSONBody(bytes, allowsUnpairedSurrogates: allowsUnpairedSurrogates)
     guard body.hasLineBreaks else { return try addJSON(body.value, into: &partitioner) }
     let flat = JSONScanner.flattened(body.value)
     try flat.withUnsafeReadableBytes { value throws(Problem) in
@@ -188,7 +189,7 @@ package struct AppendBody {
   private func readElements(
     _ bytes: UnsafeRawBufferPointer, into partitioner: inout RecordPartitioner
   ) throws(Problem) {
-    let body = try JSONBody(bytes)
+    let body = try JSONBody(bytes, allowsUnpairedSurrogates: allowsUnpairedSurrogates)
     let isArray = try JSONScanner.forEachElement(in: body.value) { range throws(Problem) in
       let element = UnsafeRawBufferPointer(rebasing: body.value[range])
       if body.hasLineBreaks {

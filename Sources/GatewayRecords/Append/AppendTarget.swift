@@ -39,7 +39,7 @@ package struct AppendTarget: Sendable {
   let shard: Shard?
   /// The round-robin counter that selects the shard for records without a key.
   let rotation: Int
-  let limits: RequestLimits
+  var limits: RequestLimits
   let deadline: Duration?
 
   /// Builds a batch from the records that `fill` adds, of which there must be at least one.

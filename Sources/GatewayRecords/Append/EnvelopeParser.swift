@@ -12,8 +12,12 @@ struct EnvelopeParser {
   private var scratch = ByteBuffer()
 
   /// - Throws: `bad_json`.
-  init(_ bytes: UnsafeRawBufferPointer, _ limits: RequestLimits) throws(Problem) {
-    let body = try JSONBody(bytes)
+  init(_ bytes: UnsafeRawBufferPointer, _ limits: RequestLimits, contentType: String?)
+    throws(Problem)
+  {
+    // A copy must accept every record that the Durable Streams protocol can store.
+    let surrogates = contentType.flatMap { MediaType.parameter("surrogates", in: $0) }
+    let body = try JSONBody(bytes, allowsUnpairedSurrogates: surrogates == "keep")
     self.bytes = body.value
     hasLineBreaks = body.hasLineBreaks
     self.limits = limits

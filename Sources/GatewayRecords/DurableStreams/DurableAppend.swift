@@ -55,12 +55,15 @@ package enum DurableAppend {
   {
     let expected = stream.durableContentType
     if headers.contentType == expected { return nil }
-    guard let type = headers.contentType.map(MediaType.init), type.isValid else {
+    guard let text = headers.contentType, case let type = MediaType(text), type.isValid else {
       throw Problem.invalidHeader(
         "content-type", "The header is missing or malformed. This stream accepts \(expected).")
     }
-    return type.essence == expected
-      ? nil : Problem(contentType: type.essence, differingFrom: stream)
+    guard type.essence == expected else {
+      return Problem(contentType: type.essence, differingFrom: stream)
+    }
+    return stream.accepts(charset: MediaType.parameter("charset", in: text))
+      ? nil : Problem(contentType: text, differingFrom: stream)
   }
 
   private static func batch(of body: DurableBody, by producer: ProducerStamp?) throws(Problem)
@@ -141,8 +144,8 @@ extension Problem {
   package init(contentType: String, differingFrom stream: Stream) {
     self.init(
       .contentTypeMismatch,
-      "The stream \"\(stream.name)\" has the content type \(stream.durableContentType), but the "
-        + "request has \(contentType). Send \(stream.durableContentType).",
+      "The stream \"\(stream.name)\" has the content type \(stream.fullContentType), but the "
+        + "request has \(contentType). Send \(stream.fullContentType).",
       facts: [("content_type", .text(stream.durableContentType))])
   }
 }

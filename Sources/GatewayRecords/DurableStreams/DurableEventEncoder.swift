@@ -13,25 +13,29 @@ package struct DurableEventEncoder: Hashable, Sendable {
   /// The suffix that binds each event ID to the reader's ticket.
   private let mark: String?
   private let clock: any TimeSource
-  /// A cursor that exceeds the one in the reader's request. Nil if the output is for several readers.
-  private var readerCursor: Int?
+  /// Keeps each cursor above the one in the reader's request.
+  private let cursorMin: Int
+  /// Whether the output is for several readers.
+  private var isShared = false
 
-  init(_ stream: Stream, mark: String?, clock: any TimeSource, readerCursor: Int) {
+  init(_ stream: Stream, mark: String?, clock: any TimeSource, cursorMin: Int) {
     mode = stream.durableMode
     self.stream = stream
     self.mark = mark
     self.clock = clock
-    self.readerCursor = readerCursor
+    self.cursorMin = cursorMin
   }
 
   /// The encoder for buffers that several readers receive.
   var forBroadcast: DurableEventEncoder {
     var encoder = self
-    encoder.readerCursor = nil
+    encoder.isShared = true
     return encoder
   }
 
-  package static func == (left: Self, right: Self) -> Bool { left.mode == right.mode }
+  package static func == (left: Self, right: Self) -> Bool {
+    left.mode == right.mode && left.cursorMin == right.cursorMin
+  }
   package func hash(into hasher: inout Hasher) { hasher.combine(mode) }
 
   /// Returns the offset at which to resume after the event with this ID, or nil if that event ended the stream.
@@ -44,26 +48,41 @@ package struct DurableEventEncoder: Hashable, Sendable {
   /// - Parameter values: The records before `end`, as `DurableMode.write` wrote them.
   /// - Returns: True if the events report the end of the stream, so that nothing may follow. A shared encoder leaves
   ///   that to each reader.
-  func write(_ values: ByteBuffer, endingAt end: Offset, into buffer: inout ByteBuffer) -> Bool {
-    buffer.writeStaticString("event: data\n")
-    values.withUnsafeReadableBytes { values in
-      switch mode {
-      case .json:
-        buffer.writeStaticString("data:[")
-        buffer.writeBytes(values)
-        buffer.writeStaticString("]\n")
-      case .binary:
-        buffer.writeStaticString("data:")
-        Base64.encode(values, into: &buffer)
-        buffer.writeStaticString("\n")
-      case .text: Self.writeLines(values, into: &buffer)
-      }
+  func write(
+    _ values: ByteBuffer, endingAt end: Offset, _ boundary: inout TextBoundary,
+    into buffer: inout ByteBuffer
+  ) -> Bool {
+    let isClosed = !isShared && stream.shards.areExhausted(at: [end])
+    switch mode {
+    case .json:
+      buffer.writeStaticString("event: data\ndata:[")
+      buffer.writeImmutableBuffer(values)
+      buffer.writeStaticString("]\n")
+      writeID(end, isClosed: false, into: &buffer)
+    case .binary:
+      buffer.writeStaticString("event: data\ndata:")
+      values.withUnsafeReadableBytes { Base64.encode($0, into: &buffer) }
+      buffer.writeStaticString("\n")
+      writeID(end, isClosed: false, into: &buffer)
+    case .text: write(boundary.text(of: values, isLast: isClosed), endingAt: end, into: &buffer)
     }
-    writeID(end, isClosed: false, into: &buffer)
-    let isClosed = readerCursor != nil && stream.shards.areExhausted(at: [end])
     writeControl(
       at: end, isUpToDate: end >= stream.shards[0].tail, isClosed: isClosed, into: &buffer)
     return isClosed
+  }
+
+  /// Reports the end of a closed stream, after U+FFFD if its last character is incomplete.
+  func writeEnd(at end: Offset, _ boundary: TextBoundary, into buffer: inout ByteBuffer) {
+    if boundary.incompleteCount > 0 { write("\u{fffd}", endingAt: end, into: &buffer) }
+    writeControl(at: end, isUpToDate: true, isClosed: true, into: &buffer)
+  }
+
+  private func write(_ text: consuming String, endingAt end: Offset, into buffer: inout ByteBuffer)
+  {
+    guard !text.isEmpty else { return }
+    buffer.writeStaticString("event: data\n")
+    text.withUTF8 { Self.writeLines(UnsafeRawBufferPointer($0), into: &buffer) }
+    writeID(end, isClosed: false, into: &buffer)
   }
 
   func writeControl(
@@ -71,7 +90,7 @@ package struct DurableEventEncoder: Hashable, Sendable {
   ) {
     var control: JSONObject = ["streamNextOffset": .string(stream.durableOffset(offset))]
     if !isClosed {
-      control["streamCursor"] = "\(max(readerCursor ?? 0, DurableCursor.current(at: clock.now)))"
+      control["streamCursor"] = "\(max(cursorMin, DurableCursor.current(at: clock.now)))"
     }
     if isUpToDate || isClosed { control["upToDate"] = true }
     if isClosed { control["streamClosed"] = true }

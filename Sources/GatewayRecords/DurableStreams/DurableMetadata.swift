@@ -14,7 +14,7 @@ package enum DurableMetadata {
     let (shard, lifecycle) = (stream.shards[0], stream.spec.lifecycle)
     let finalTail = shard.finalTail
     var headers = Headers([
-      ("content-type", stream.durableContentType), ("cache-control", "no-store"),
+      ("content-type", stream.fullContentType), ("cache-control", "no-store"),
       (DurableHeader.nextOffset, stream.durableOffset(finalTail ?? shard.tail)),
     ])
     if finalTail != nil { headers.fields.append((DurableHeader.closed, "true")) }

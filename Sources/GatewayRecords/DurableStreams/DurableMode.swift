@@ -38,7 +38,23 @@ package enum DurableMode: Hashable, Sendable {
 extension Stream {
   /// A native stream without a fixed content type is served as JSON.
   package var durableContentType: String { spec.lifecycle.contentType ?? ReadFormat.json }
-  package var durableMode: DurableMode { DurableMode(contentType: durableContentType) }
+
+  /// Events are UTF-8, so they carry text in any other charset as Base64.
+  package var durableMode: DurableMode {
+    spec.lifecycle.hasForeignCharset ? .binary : DurableMode(contentType: durableContentType)
+  }
+
+  /// The content type with the charset, if the stream has one.
+  package var fullContentType: String {
+    spec.lifecycle.charset.map { "\(durableContentType); charset=\($0)" } ?? durableContentType
+  }
+
+  /// Whether text in `charset` can be mixed with the stream's. A charset that was not declared matches every other.
+  package func accepts(charset: String?) -> Bool {
+    guard let charset, let own = spec.lifecycle.charset else { return true }
+    return charset == own
+      || StreamLifecycle.isUTF8(charset: charset) && StreamLifecycle.isUTF8(charset: own)
+  }
 }
 
 /// The body of a request that creates or appends. It can be parsed on any thread.
@@ -50,6 +66,9 @@ package struct DurableBody: Sendable {
   package init(bytes: ByteBuffer, headers: AppendHeaders, target: AppendTarget) {
     self.bytes = bytes
     self.headers = headers
+    var target = target
+    // The protocol's producers limit a batch only by its size, and cannot split one that is rejected.
+    target.limits.batchRecordsMax = .max
     self.target = target
   }
 
@@ -64,13 +83,9 @@ package struct DurableBody: Sendable {
     if mode == .json { try body.skipByteOrderMark() }
     let extras =
       isDeduplicated ? try headers.extras(for: body, keyPointer: nil, shard: nil, limits) : .none
-    if mode == .json {
-      guard Self.isArray(body) else {
-        return try target.batch(json: body, extras: extras, expectedTail: nil)
-      }
-      if body.readableBytesView.lazy.filter({ !Self.isSpace($0) }).elementsEqual("[]".utf8) {
-        return nil
-      }
+    let isArray = mode == .json && Self.isArray(body)
+    if isArray, body.readableBytesView.lazy.filter({ !Self.isSpace($0) }).elementsEqual("[]".utf8) {
+      return nil
     }
     return try target.batch(extras: extras, bytesHint: body.readableBytes) {
       partitioner throws(Problem) in
@@ -79,7 +94,8 @@ package struct DurableBody: Sendable {
           return try cut(bytes, isText: mode == .text, into: &partitioner)
         }
         try AppendBody(
-          format: .json, headers: headers, keyPointer: nil, isSplit: true, limits: limits
+          format: .json, headers: headers, keyPointer: nil, isSplit: isArray, limits: limits,
+          allowsUnpairedSurrogates: true
         ).read(bytes, into: &partitioner)
       }
     }
@@ -99,7 +115,10 @@ package struct DurableBody: Sendable {
   ) throws(Problem) {
     let characterBytesMax = 4
     var parts = RecordParts(target.limits)
-    parts.setContentType(target.stream.durableContentType.utf8)
+    let stream = target.stream
+    let type =
+      stream.spec.lifecycle.hasForeignCharset ? stream.fullContentType : stream.durableContentType
+    parts.setContentType(type.utf8)
     let bytesMax = max(characterBytesMax, target.limits.recordBytesMax - parts.byteCount)
     var start = 0
     while start < bytes.count {

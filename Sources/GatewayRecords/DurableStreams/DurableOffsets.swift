@@ -88,12 +88,22 @@ enum DurableCursor {
     Int(max(0, now.milliseconds - epochMilliseconds) / intervalMilliseconds)
   }
 
+  /// Returns the lowest cursor that an event stream may carry, or 0 if the clock is ahead of the client. Readers with
+  /// the same result share their encoded events, so it is rounded up instead of being random.
+  static func minimum(after text: String?, at now: Timestamp) -> Int {
+    ahead(text, at: now).map { ($0 / jitterMax + 1) * jitterMax } ?? 0
+  }
+
+  /// Returns the client's cursor unless the clock has passed it.
+  private static func ahead(_ text: String?, at now: Timestamp) -> Int? {
+    text.flatMap { Int(decimal: $0) }.flatMap {
+      $0 >= current(at: now) && $0 < .max - jitterMax ? $0 : nil
+    }
+  }
+
   /// Returns a cursor that is greater than the client's. Text that is not a cursor is ignored.
   static func next(after text: String?, at now: Timestamp) -> Int {
-    let current = current(at: now)
-    guard let given = text.flatMap({ Int(decimal: $0) }), given >= current,
-      given < .max - jitterMax
-    else { return current }
+    guard let given = ahead(text, at: now) else { return current(at: now) }
     // The jitter only has to differ between requests, so the clock supplies it.
     return given + 1 + Int(now.milliseconds.magnitude % UInt64(jitterMax))
   }

@@ -9,8 +9,6 @@ package struct DurableRead {
     case sse
   }
 
-  private static let longPollTimeout = Duration.seconds(20)
-
   private let request: Request
   private let stream: Stream
   private let live: Live?
@@ -51,9 +49,11 @@ package struct DurableRead {
     query.format = .durable(stream.durableMode)
     query.start = try Self.start(offset, in: stream)
     query.isLive = live == .sse
-    query.filter.remaining = ReadQuery.limitMax
+    // Only its size limits a page, because some clients read just one unless they follow the stream.
+    query.filter.remaining = ReadQuery.bytesMaxDefault
     if live == .longPoll {
-      query.wait = min(Self.longPollTimeout, request.loop.configuration.waitMax)
+      query.wait = min(
+        request.loop.configuration.longPollTimeout, request.loop.configuration.waitMax)
     }
   }
 
@@ -80,7 +80,7 @@ package struct DurableRead {
     ReadPlan.resolve(query, try ReadTarget(stream, nil, query), on: request.loop.tails) { result in
       switch result {
       case .failure(let problem): fail(problem)
-      case .success(let plan) where live == .sse: follow(from: plan.range)
+      case .success(let plan) where live == .sse: prepareEvents(from: plan.range)
       case .success(var plan):
         // A catch-up read from `now` must return no data, even if some has just arrived.
         if live == nil, query.start == .tail { plan = plan.endingAtStart }
@@ -122,7 +122,7 @@ package struct DurableRead {
         return request.respond(304, headers, nil)
       }
     }
-    headers.fields.append(("content-type", stream.durableContentType))
+    headers.fields.append(("content-type", stream.fullContentType))
     request.loop.metrics.countRead(records: page.recordCount)
     request.loop.metrics.countServed(records: page.recordCount, bytes: page.body.readableBytes)
     request.respond(200, headers, page.body)
@@ -136,12 +136,37 @@ package struct DurableRead {
     guard page.plan.range.isFixed, live != nil || !page.isUpToDate else {
       return isPrivate ? "private, no-cache" : "no-cache"
     }
-    return "\(isPrivate ? "private" : "public"), max-age=60, stale-while-revalidate=300"
+    // No cache may serve the page after the stream could have expired.
+    let lifecycle = stream.spec.lifecycle
+    let life = lifecycle.idleTTL ?? lifecycle.expiresAt.map { $0 - now }
+    let seconds = max(0, life?.components.seconds ?? .max)
+    let stale = seconds > 60 ? ", stale-while-revalidate=\(min(300, seconds - 60))" : ""
+    return "\(isPrivate ? "private" : "public"), max-age=\(min(60, seconds))\(stale)"
   }
 
   // MARK: Server-sent events
 
-  private func follow(from range: ReadRange) {
+  private func prepareEvents(from range: ReadRange) {
+    guard stream.durableMode == .text, !stream.shards.areExhausted(at: range.start) else {
+      return follow(from: range, TextBoundary())
+    }
+    var isDisconnected = false
+    request.exchange.onClose = { isDisconnected = true }
+    let proceed = Confined(
+      { (result: Result<TextBoundary, LogError>) in
+        guard !isDisconnected else { return }
+        request.exchange.onClose = nil
+        switch result {
+        case .success(let boundary): follow(from: range, boundary)
+        case .failure(let error): fail(Problem(error))
+        }
+      }, to: request.executor)
+    TextBoundary.read(
+      before: range.start[0], in: stream.shards[0], request.engine, on: request.executor
+    ) { proceed.value($0) }
+  }
+
+  private func follow(from range: ReadRange, _ boundary: TextBoundary) {
     let (tails, shard, start) = (request.loop.tails, stream.shards[0], range.start[0])
     // Shutdown may have begun while the offset was being resolved.
     if tails.isDraining { return fail(.stopping) }
@@ -149,8 +174,15 @@ package struct DurableRead {
     do throws(Problem) { try request.countLive() } catch { return request.refuse(error) }
     let encoder = DurableEventEncoder(
       stream, mark: request.access.mark, clock: tails.clock,
-      readerCursor: DurableCursor.next(after: clientCursor, at: now))
-    request.start(200, eventHeaders)
+      cursorMin: DurableCursor.minimum(after: clientCursor, at: now))
+    var headers = eventHeaders
+    if stream.shards.areExhausted(at: range.start) {
+      headers.fields += [
+        (DurableHeader.nextOffset, stream.durableOffset(start)), (DurableHeader.upToDate, "true"),
+        (DurableHeader.closed, "true"),
+      ]
+    }
+    request.start(200, headers)
     if start >= shard.tail, shard.finalTail == nil {
       request.exchange.write(
         BodyChunk { encoder.writeControl(at: start, isUpToDate: true, isClosed: false, into: &$0) })
@@ -158,7 +190,9 @@ package struct DurableRead {
     let tailRequest = TailRequest(
       stream: stream, shardIndex: nil, format: .durable(encoder), filter: nil,
       mark: request.access.mark)
-    TailReader(tailRequest, from: range.start, request.exchange, on: tails).start()
+    let reader = TailReader(tailRequest, from: range.start, request.exchange, on: tails)
+    reader.boundary = boundary
+    reader.start()
   }
 
   private var eventHeaders: Headers {

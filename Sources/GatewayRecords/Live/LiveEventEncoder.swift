@@ -53,6 +53,8 @@ struct LiveWriter {
   /// A batch event ends when it reaches this many records or exceeds `batchBytesMax`.
   static let batchRecordsMax = 500
   static let batchBytesMax = 256 << 10
+  /// The most records of one chunk that are encoded at once. A Durable Streams append can have millions.
+  static let chunkRecordsMax = 50_000
 
   private let scope: ReadScope
   private let format: LiveFormat
@@ -66,6 +68,10 @@ struct LiveWriter {
   private var batchValues: ByteBuffer?
   /// Whether an event has reported the end of a closed stream.
   private(set) var hasWrittenEnd = false
+  /// The end of the text before `offsets`, for Durable Streams events.
+  var boundary = TextBoundary()
+  /// Writing stops after this many records, even within a chunk.
+  var recordsMax = Int.max
 
   init(_ format: LiveFormat, _ scope: ReadScope, at offsets: [Offset]) {
     self.format = format
@@ -78,7 +84,7 @@ struct LiveWriter {
     var encoder = RecordEncoder(shard: scope.shardIndex(of: slot))
     chunk.forEachRecord(from: offsets[slot]) { record in
       write(record, nil, slot: slot, &encoder, into: &buffer)
-      return true
+      return records < recordsMax
     }
   }
 
@@ -97,7 +103,9 @@ struct LiveWriter {
     var selection = SelectionCursor(selection)
     var isPast = false
     chunk.forEachRecord(from: offsets[slot]) { record in
-      if filter.remaining == 0 || record.offset >= selection.end { return false }
+      if filter.remaining == 0 || records >= recordsMax || record.offset >= selection.end {
+        return false
+      }
       if filter.isPast(record) {
         isPast = true
         return false
@@ -173,7 +181,7 @@ struct LiveWriter {
     guard batchRecords > 0 else { return }
     batchRecords = 0
     if case .durable(let durable) = format, let values = batchValues.take() {
-      hasWrittenEnd = durable.write(values, endingAt: offsets[0], into: &buffer)
+      hasWrittenEnd = durable.write(values, endingAt: offsets[0], &boundary, into: &buffer)
       return
     }
     buffer.writeStaticString("]\n")

@@ -29,6 +29,9 @@ final class TailChannel {
   var lastWriteTick: Int
   /// Whether a SQL filter has skipped records since the readers last received a cursor.
   var hasUnreportedProgress = false
+  /// The end of the text at the tail's `sharedOffsets`, and at the start of the latest round.
+  var boundary = TextBoundary()
+  var boundaryBeforeRound = TextBoundary()
   init(_ format: LiveFormat, tick: Int) {
     self.format = format
     lastWriteTick = tick
@@ -166,7 +169,8 @@ final class StreamTail {
       } else {
         pending.append(TailChunk(slot: slot, chunk: chunk))
         pendingBytes += chunk.byteCount
-        if pendingBytes > hub.settings.pendingBytesMax { dropPending() }
+        let isHuge = chunk.end.distance(from: chunk.start) > LiveWriter.chunkRecordsMax
+        if isHuge || pendingBytes > hub.settings.pendingBytesMax { dropPending() }
       }
       wakePollers()
       schedule()
@@ -199,7 +203,7 @@ final class StreamTail {
       for slot in 0..<channel.readers.end {
         guard let reader = channel.readers[slot] else { continue }
         channel.readers.remove(reader)
-        reader.fallBehind(at: sharedOffsets)
+        reader.fallBehind(at: sharedOffsets, channel.boundary)
         tasks.append(task(reader))
       }
     }
@@ -456,6 +460,7 @@ final class StreamTail {
   ) -> BodyChunk? {
     BodyChunk.unlessEmpty(bytesHint: bytesHint) { buffer in
       var writer = LiveWriter(channel.format, scope, at: start)
+      (writer.boundary, channel.boundaryBeforeRound) = (channel.boundary, channel.boundary)
       for item in chunks {
         if let selection = item.selection {
           var everything = RecordFilter.everything
@@ -465,6 +470,7 @@ final class StreamTail {
         }
       }
       writer.closeBatch(into: &buffer)
+      channel.boundary = writer.boundary
       channel.hasUnreportedProgress = writer.hasSkipped
     }
   }
@@ -504,7 +510,7 @@ final class StreamTail {
         if isFiltered { reader.countScanned(round.chunks) }
       } else if !round.isHeartbeat {
         broadcast.channel.readers.remove(reader)
-        reader.fallBehind(at: round.start)
+        reader.fallBehind(at: round.start, broadcast.channel.boundaryBeforeRound)
       } else if let chunk = broadcast.chunk, reader.acceptsHeartbeat {
         reader.exchange.write(chunk)
       }

@@ -37,6 +37,8 @@ final class TailReader: SlotListMember, HistoryConsumer, ResponseProducer {
   /// The offsets, filter and buffers, which a shared reader does not need.
   private var state: ReadState? { didSet { oldValue?.history.end() } }
   private var lastWriteTick: Int
+  /// The end of the text that was sent. While the reader is sharing, its channel has the current value.
+  var boundary = TextBoundary()
 
   private enum Phase {
     case catchingUp
@@ -152,7 +154,9 @@ final class TailReader: SlotListMember, HistoryConsumer, ResponseProducer {
     guard let state else { return }
     let selection = state.history.selection
     state.scannedBytes += selection?.scannedBytes ?? chunk.byteCount
-    write([TailChunk(slot: slot, chunk: chunk, selection: selection)], state)
+    write(
+      [TailChunk(slot: slot, chunk: chunk, selection: selection)], state,
+      recordsMax: LiveWriter.chunkRecordsMax)
     state.history.scan.advanceShard(of: slot)
   }
 
@@ -289,6 +293,7 @@ final class TailReader: SlotListMember, HistoryConsumer, ResponseProducer {
     tail.remove(individual: self)
     let channel = tail.addShared(self, request.format.forBroadcast)
     if state.hasUnreportedProgress { channel.hasUnreportedProgress = true }
+    channel.boundary = boundary
     phase = .sharing(channel)
     self.state = nil
     checkInvariants()
@@ -313,7 +318,8 @@ final class TailReader: SlotListMember, HistoryConsumer, ResponseProducer {
   }
 
   /// Returns to catching up after the tail has removed this shared reader, which has everything before `offsets`.
-  func fallBehind(at offsets: [Offset]) {
+  func fallBehind(at offsets: [Offset], _ boundary: TextBoundary) {
+    self.boundary = boundary
     phase = .catchingUp
     beginScan(from: offsets, to: shards.map(\.tail), nil)
     if request.liveFilter == nil {
@@ -327,8 +333,9 @@ final class TailReader: SlotListMember, HistoryConsumer, ResponseProducer {
 
   // MARK: Writing
 
-  private func write(_ chunks: [TailChunk], _ state: ReadState) {
+  private func write(_ chunks: [TailChunk], _ state: ReadState, recordsMax: Int = .max) {
     var writer = LiveWriter(request.format, scope, at: state.history.scan.offsets)
+    (writer.boundary, writer.recordsMax) = (boundary, recordsMax)
     let bytes = chunks.reduce(0) { $0 + $1.chunk.byteCount }
     let isUnfiltered = state.filter == nil && request.liveFilter == nil
     var filter = state.filter ?? .everything
@@ -346,6 +353,7 @@ final class TailReader: SlotListMember, HistoryConsumer, ResponseProducer {
       }
       writer.closeBatch(into: &buffer)
     }
+    boundary = writer.boundary
     state.filter?.remaining = filter.remaining
     for slot in writer.offsets.indices { state.history.scan.move(slot, to: writer.offsets[slot]) }
     if let chunk {
@@ -434,8 +442,7 @@ final class TailReader: SlotListMember, HistoryConsumer, ResponseProducer {
         return exchange.finish(Problem(LogError.gone), retry: settings.reconnectDelay)
       }
       let end = cursor.positions[0]
-      exchange.write(
-        BodyChunk { encoder.writeControl(at: end, isUpToDate: true, isClosed: true, into: &$0) })
+      exchange.write(BodyChunk { encoder.writeEnd(at: end, boundary, into: &$0) })
     }
     exchange.finish()
   }

@@ -15,6 +15,9 @@ struct PageBody {
   private var buffer: ByteBuffer
   private(set) var records = 0
   private(set) var isFull = false
+  /// The timestamp of the last record, if the page is Durable Streams text and ends inside a character.
+  private(set) var splitCharacterAt: Timestamp?
+  private var boundary = TextBoundary()
   /// The reports of a JSON page, which follow its records.
   private var skipped: [JSONValue] = []
   private var skippedCount = 0
@@ -39,6 +42,9 @@ struct PageBody {
   /// Whether the page has neither records nor reports of skipped ones.
   var isEmpty: Bool { records == 0 && skippedCount == 0 }
   var recordsLeft: Int { recordsMax - records }
+  var byteCount: Int { buffer.readableBytes }
+  /// A page may grow beyond its size to complete a character.
+  private var currentBytesMax: Int { splitCharacterAt == nil ? bytesMax : 2 * bytesMax }
   var bytesLeft: Int { max(0, bytesMax - buffer.readableBytes) }
 
   /// Reserves capacity for as many of the records as the page can hold, so that the body is not copied as it grows.
@@ -67,13 +73,17 @@ struct PageBody {
       if records > 0 { buffer.writeInteger(UInt8(ascii: ",")) }
       encoder.write(record, projection, into: &buffer)
     }
-    if buffer.writerIndex > bytesMax, records > 0 {
+    if buffer.writerIndex > currentBytesMax, records > 0 {
       buffer.moveWriterIndex(to: start)
       isFull = true
       return false
     }
     records += 1
-    if records == recordsMax || buffer.writerIndex >= bytesMax { isFull = true }
+    if case .durable(.text) = format {
+      boundary.advance(over: record.value)
+      splitCharacterAt = boundary.incompleteCount > 0 ? record.timestamp : nil
+    }
+    if records == recordsMax || buffer.writerIndex >= currentBytesMax { isFull = true }
     return true
   }
 

@@ -37,6 +37,11 @@ final class PageReader: HistoryConsumer {
   private static let evaluationBytes = 2 << 20
   /// The milliseconds after which encoding yields to other work. Records with many headers are slow to encode.
   private static let yieldAfter: Int64 = 5
+  /// Some clients decode each page separately, so a small page of text waits for the rest of its last character. These
+  /// limit the writer's pause, the total wait beyond the request's own, and the memory that is held meanwhile.
+  private static let characterWait = (
+    pause: Duration.seconds(2), total: Duration.seconds(5), bytes: 128 << 10
+  )
 
   private let request: Request
   private let exchange: any Exchange
@@ -129,7 +134,7 @@ final class PageReader: HistoryConsumer {
   }
 
   func reachedStops() -> Bool {
-    if page.records == 0, mayWait {
+    if mayWait {
       if wait() { return false }
       // Records arrived in the meantime.
       history.scan.setStops(shards.map(\.tail))
@@ -164,7 +169,7 @@ final class PageReader: HistoryConsumer {
     let isForLines = plan.query.format == .raw(.newline)
     let filter = plan.query.filter
     var isOpaque = false
-    let start = StallMonitor.now
+    var start = StallMonitor.now
     var mustYield = false
     var offset = history.scan.offsets[slot]
     let first = offset
@@ -175,6 +180,8 @@ final class PageReader: HistoryConsumer {
     if page.isEmpty, isUnfiltered { reserveBody(forRecordsLike: chunk) }
     chunk.forEachRecord(from: offset) { record in
       if record.offset >= stop || isQuantumUsed || mustYield || page.isFull { return false }
+      // Skipping into a large frame is repeated after each yield, so that time does not count.
+      if record.offset == first { start = StallMonitor.now }
       if filter.isPast(record) {
         history.scan.finish(slot)
         return false
@@ -243,8 +250,19 @@ final class PageReader: HistoryConsumer {
 
   // MARK: Waiting
 
+  /// How much longer the page can wait for a record.
+  private var waitLeft: Duration {
+    let (now, limit) = (tails.clock.monotonic, Self.characterWait)
+    guard page.records > 0 else { return deadline - now }
+    guard let appendedAt = page.splitCharacterAt, page.byteCount <= limit.bytes else {
+      return .zero
+    }
+    let left = min(limit.pause - (tails.clock.now - appendedAt), deadline + limit.total - now)
+    return min(left, request.timeLeft ?? left)
+  }
+
   private var mayWait: Bool {
-    deadline > tails.clock.monotonic && !request.isHead && !tails.isDraining
+    waitLeft > .zero && !request.isHead && !tails.isDraining
       && !history.scan.isFinished && !shards.areExhausted(at: history.scan.offsets)
   }
 
@@ -253,14 +271,14 @@ final class PageReader: HistoryConsumer {
     do throws(Problem) {
       try request.countLive()
     } catch {
-      fail(error)
+      if page.records == 0 { fail(error) } else { complete() }
       return true
     }
     let tail = tails.tail(of: plan.target.stream, shardIndex: plan.target.shardIndex)
     let poller = TailPoller(offsets: history.scan.offsets) { [self] in woken() }
     guard tail.add(poller) else { return false }
     let reader = Confined(self, to: tails.executor)
-    let timer = tails.executor.schedule(after: deadline - tails.clock.monotonic) {
+    let timer = tails.executor.schedule(after: waitLeft) {
       reader.value.timedOut()
     }
     waiting = (tail, poller, timer)

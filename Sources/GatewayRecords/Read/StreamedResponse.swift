@@ -89,7 +89,8 @@ final class StreamedResponse: HistoryConsumer, ResponseProducer {
 
   func consume(_ chunk: FrameChunk, _ slot: Int) {
     let start = history.scan.offsets[slot]
-    let end = min(chunk.end, history.scan.stops[slot], history.selection?.end ?? chunk.end)
+    var end = min(chunk.end, history.scan.stops[slot], history.selection?.end ?? chunk.end)
+    if !isRaw { end = min(end, start + LiveWriter.chunkRecordsMax) }
     if plan.query.format == .raw(.newline), chunk.hasOpaque, hasOpaque(chunk, from: start, to: end)
     {
       return fail(RawEncoder.opaque)

@@ -19,7 +19,7 @@ final class HTTP1Exchange: SessionExchange {
   var hasRespondedEarly = false
   var openBody: OpenBody?
   /// The result of the hook `awaitsBody`.
-  var bodyHold: AnyObject?
+  var pendingBody = PendingBody()
   /// Whether the client is waiting for `100 Continue` before it sends the body.
   var owesContinue = false
   /// Whether the connection closes after this response.

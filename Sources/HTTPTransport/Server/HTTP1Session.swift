@@ -191,7 +191,7 @@ final class HTTP1Session: HTTPSession {
       return
     }
     hasReportedPendingBody = true
-    exchange.bodyHold = loop.hooks.awaitsBody(exchange.request)
+    exchange.pendingBody = loop.hooks.awaitsBody(exchange.request)
   }
 
   private func makeOpenBody() -> OpenBody {
@@ -265,7 +265,7 @@ final class HTTP1Session: HTTPSession {
   func release(_ exchange: HTTP1Exchange) {
     loop.counters.heldBodyBytes -= exchange.heldBodyBytes
     exchange.heldBodyBytes = 0
-    exchange.bodyHold = nil
+    exchange.pendingBody = PendingBody()
     exchange.body = ByteBuffer()
   }
 
@@ -511,7 +511,7 @@ final class HTTP1Session: HTTPSession {
     if let exchange = receiving, exchange.openBody == nil, !isInputOver {
       let checkTick = phaseStart + loop.ticks(limits.bodyStallTime)
       if now < checkTick { return checkTick }
-      if bodyBytesSeen - bodyBytesChecked < limits.bytesRequired(within: limits.bodyStallTime) {
+      if exchange.pendingBody.timesOut(afterReceiving: bodyBytesSeen - bodyBytesChecked, limits) {
         if exchange.hasRespondedEarly {
           connection.abort()
         } else {

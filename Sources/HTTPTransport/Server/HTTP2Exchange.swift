@@ -24,7 +24,7 @@ final class HTTP2Exchange: SessionExchange {
   var hasRespondedEarly = false
   var openBody: OpenBody?
   /// The result of the hook `awaitsBody`.
-  var bodyHold: AnyObject?
+  var pendingBody = PendingBody()
   /// Whether the handler is reading the body while it arrives.
   var isOpen: Bool { openBody != nil && phase == .handling }
   /// Bytes that were received and not yet returned to the stream's flow-control window.

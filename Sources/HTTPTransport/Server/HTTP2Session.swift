@@ -114,7 +114,7 @@ final class HTTP2Session: HTTP2Callbacks, HTTPSession {
   private func reportPendingBodies() {
     for exchange in newRequestsWithBody
     where exchange.phase == .receiving && exchange.session != nil {
-      exchange.bodyHold = loop.hooks.awaitsBody(exchange.request)
+      exchange.pendingBody = loop.hooks.awaitsBody(exchange.request)
     }
     newRequestsWithBody.removeAll(keepingCapacity: true)
   }
@@ -499,7 +499,7 @@ final class HTTP2Session: HTTP2Callbacks, HTTPSession {
     if now >= exchange.bodyCheckedTick + interval {
       let grownBytes = exchange.bodyBytesSeen - exchange.bodyBytesChecked
       if exchange.phase == .receiving, exchange.windowOwed == 0,
-        grownBytes < limits.bytesRequired(within: limits.bodyStallTime)
+        exchange.pendingBody.timesOut(afterReceiving: grownBytes, limits)
       {
         refuse(exchange, .bodyTimeout(after: limits.bodyStallTime))
       }
@@ -624,7 +624,7 @@ extension HTTP2Session {
     heldBytes -= freedBytes
     loop.counters.heldBodyBytes -= freedBytes
     exchange.heldBodyBytes = 0
-    exchange.bodyHold = nil
+    exchange.pendingBody = PendingBody()
     if exchange.body.capacity > 0 {
       loop.keep(exchange.body)
       exchange.body = ByteBuffer()

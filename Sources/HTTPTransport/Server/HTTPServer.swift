@@ -33,7 +33,7 @@ public final class HTTPServer: Sendable {
     public var takesOpenBody: @Sendable (RequestHead) -> Bool = { _ in false }
     /// Called once for an admitted request whose body is incomplete after the read that brought its head. The result is
     /// retained until the body is freed.
-    package var awaitsBody: @Sendable (RequestHead) -> AnyObject? = { _ in nil }
+    package var awaitsBody: @Sendable (RequestHead) -> PendingBody = { _ in PendingBody() }
     /// Called for a request whose body exceeds `TransportLimits.bodyBytesMax`, which no handler sees.
     package var rejectedBody: @Sendable (RequestHead, RequestOrigin) -> Void = { _, _ in }
     /// Builds the response for a request that the transport rejects.

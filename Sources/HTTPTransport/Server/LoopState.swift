@@ -22,7 +22,7 @@ struct TransportHooks: Sendable {
   var admit: @Sendable (RequestHead, Int?, () -> RequestOrigin) -> BufferedResponse?
   var isBulk: @Sendable (RequestHead) -> Bool
   var takesOpenBody: @Sendable (RequestHead) -> Bool = { _ in false }
-  var awaitsBody: @Sendable (RequestHead) -> AnyObject? = { _ in nil }
+  var awaitsBody: @Sendable (RequestHead) -> PendingBody = { _ in PendingBody() }
   var rejectedBody: @Sendable (RequestHead, RequestOrigin) -> Void = { _, _ in }
   var render: @Sendable (TransportProblem, String) -> BufferedResponse
   var accessLog: (@Sendable (AccessRecord) -> Void)?

@@ -231,6 +231,12 @@ struct Configuration: Sendable, Equatable {
   var bodyTimeout: Duration = .seconds(30)
   @Declared(
     .duration(
+      "long-poll-timeout",
+      "How long a long poll of the Durable Streams protocol waits for data before it returns 204.",
+      \.longPollTimeout, in: .milliseconds(100) ... .seconds(60)))
+  var longPollTimeout: Duration = .seconds(20)
+  @Declared(
+    .duration(
       "write-timeout",
       """
       Abort a response if the client stops reading for this long. The timeout grows by one second \

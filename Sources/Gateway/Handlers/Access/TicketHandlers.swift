@@ -5,6 +5,7 @@ import Wire
 
 enum TicketHandlers {
   private static let ttl = Duration.seconds(1)...Duration.seconds(600)
+  private static let readingSessionTTL = Duration.seconds(1)...Duration.seconds(86_400)
   private static let paths: Set = [
     "readStream", "readShard", "listRows", "getRow", "readDurableStream",
   ]
@@ -16,6 +17,19 @@ enum TicketHandlers {
   private struct Validity {
     var ttl: Duration
     var isReusable: Bool
+
+    /// A session consists of a catch-up read and any number of live reads, which can begin before the stream exists.
+    init(_ object: JSONFields) throws(Problem) {
+      let isSession = try object.flag("session") ?? false
+      ttl =
+        try object.duration("ttl", in: isSession ? readingSessionTTL : TicketHandlers.ttl)
+        ?? .seconds(isSession ? 600 : 60)
+      isReusable = try object.flag("reusable") ?? isSession
+      guard isReusable || !isSession else {
+        throw JSONFields.badValue(
+          "/reusable", "a session ticket is always reusable. Omit this field.")
+      }
+    }
   }
 
   /// `POST /v1/tickets {"path":"/v1/streams/orders/records","ttl":"60s","where":"user = 'ada'"}`.
@@ -25,14 +39,13 @@ enum TicketHandlers {
       throw Problem(
         .missingField, "The field \"path\" is required.", facts: [("pointer", .text("/path"))])
     }
-    let object = try JSONFields(body, known: ["path", "ttl", "where", "sql", "params", "reusable"])
+    let object = try JSONFields(
+      body, known: ["path", "ttl", "where", "sql", "params", "reusable", "session"])
     guard let path = try object.text("path") else {
       throw Problem(
         .missingField, "The field \"path\" is required.", facts: [("pointer", .text("/path"))])
     }
-    let validity = Validity(
-      ttl: try object.duration("ttl", in: Self.ttl) ?? .seconds(60),
-      isReusable: try object.flag("reusable") ?? false)
+    let validity = try Validity(object)
     if path == StatementURL.path || path.hasPrefix(StatementURL.path + "?") {
       return try issue(request, forStatementIn: object, path: path, validity)
     }
@@ -57,7 +70,7 @@ enum TicketHandlers {
     guard let condition = try object.text("where"),
       let spec = FilterSpec(pinned: condition, condition: nil, projection: nil)
     else {
-      return try issue(request, path, scopes: reading([name]), validity)
+      return try issue(request, DurablePath.canonical(path), scopes: reading([name]), validity)
     }
     guard route.resource == .stream else {
       throw JSONFields.badValue(
