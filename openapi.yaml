@@ -508,6 +508,7 @@ paths:
         - $ref: "#/components/parameters/createContentType"
         - $ref: "#/components/parameters/createExpiresAt"
         - $ref: "#/components/parameters/createIdleTTL"
+        - $ref: "#/components/parameters/createCloseAfter"
       requestBody: &records
         required: true
         description: |
@@ -601,6 +602,7 @@ paths:
         - $ref: "#/components/parameters/createContentType"
         - $ref: "#/components/parameters/createExpiresAt"
         - $ref: "#/components/parameters/createIdleTTL"
+        - $ref: "#/components/parameters/createCloseAfter"
       requestBody: &lines
         description: One record per line. An empty body is accepted, because a pipe may produce no lines.
         content:
@@ -727,7 +729,7 @@ paths:
         Reads a list of streams or all streams with a prefix, including streams that are created later. Set exactly one of
         `streams` and `prefix`. The token must be allowed to read every listed stream. A prefix selects only the streams
         that the token may read. The selected streams can have at most 500 shards in total and 64 each; beyond that, the
-        read fails with `too_many_shards`.
+        read fails with `too_many_shards`. Closed streams under a prefix do not count towards the 500.
 
         The response is a JSON page, server-sent events or live NDJSON. Each has the events of `StreamEvent`. A live
         response begins with `open`, and every event has a cursor (the SSE `id`) that resumes exactly after it. When all
@@ -1007,8 +1009,9 @@ paths:
         required: true
         description: |
           The path of the stream, which may contain slashes. The path `chat/42` is the stream `chat~42` in the native API
-          and in scopes. Paths below `__ds`, the protocol's optional subscriptions, return 501.
-        schema: { type: string, pattern: "^[A-Za-z0-9][A-Za-z0-9._/-]{0,254}$" }
+          and in scopes. Paths below `__ds`, the protocol's optional subscriptions, return 501. Segments with characters
+          that a name cannot have are escaped, so `chat/user:42` is `chat~~user_3A42`.
+        schema: { type: string, pattern: "^[^~]{1,255}$" }
         example: orders
     put:
       operationId: createDurableStream
@@ -1018,12 +1021,16 @@ paths:
       description: |
         Creates a stream with one shard and no retention limit. `Content-Type` becomes its fixed content type; the default
         is `application/octet-stream`. A body or `Stream-Closed` also requires the scope `streams:append`, and a fork
-        requires `streams:read` for its source.
+        requires `streams:read` for its source. At the limit of streams, the response is 429.
       parameters:
         - name: Stream-TTL
           in: header
           description: The stream is deleted after this many seconds without a read or an append.
           schema: { type: integer, minimum: 0, maximum: 315360000 }
+        - name: Stream-Close-After
+          in: header
+          description: The stream is closed after this many seconds without an append. This extends the protocol.
+          schema: { type: integer, minimum: 1, maximum: 315360000 }
         - name: Stream-Expires-At
           in: header
           description: The time at which the stream is deleted. It excludes `Stream-TTL`.
@@ -1133,7 +1140,7 @@ paths:
           schema: { type: string, pattern: "^(-1|now|[0-9a-f]{16}(_[0-9a-f]{16}){1,2})$" }
         - name: live
           in: query
-          description: Whether to wait up to 20 seconds for data, or to follow the stream with server-sent events.
+          description: Whether to wait for data, by default up to 20 seconds, or to follow the stream with server-sent events.
           schema: { type: string, enum: [long-poll, sse] }
         - name: cursor
           in: query
@@ -4110,6 +4117,11 @@ paths:
                 params:
                   description: The parameters of `sql`, as an object or an array.
                   oneOf: [{ type: object }, { type: array, items: {} }]
+                session:
+                  description: |
+                    Set to `true` for a reading session, such as a catch-up read followed by live reads. The ticket is
+                    reusable, and its `ttl` is `10m` by default and at most `24h`.
+                  type: boolean
                 reusable:
                   description: Set to `true` to allow any number of requests within `ttl`, for a tool that fetches a URL several times.
                   type: boolean
@@ -4806,6 +4818,11 @@ components:
       in: query
       description: The time at which the stream is deleted, if this request creates it.
       schema: { $ref: "#/components/schemas/Time" }
+    createCloseAfter:
+      name: close_after
+      in: query
+      description: The time without an append after which the stream is closed, if this request creates it.
+      schema: { $ref: "#/components/schemas/Duration" }
     createIdleTTL:
       name: idle_ttl
       in: query
@@ -5052,10 +5069,15 @@ components:
       anyOf:
         - { $ref: "#/components/schemas/Time" }
         - { type: "null" }
+    StreamCloseAfter:
+      description: The stream is closed after this long without an append. The maximum is `3650d`.
+      anyOf:
+        - { $ref: "#/components/schemas/Duration" }
+        - { type: "null" }
     StreamIdleTTL:
       description: |
         The stream is deleted after this long without an append, a read or an open live reader. The maximum is `3650d`.
-        It excludes `expires_at`.
+        Leases, retries and unsent webhooks postpone that. It excludes `expires_at`.
       anyOf:
         - { $ref: "#/components/schemas/Duration" }
         - { type: "null" }
@@ -5079,6 +5101,7 @@ components:
         content_type: { $ref: "#/components/schemas/StreamContentType" }
         expires_at: { $ref: "#/components/schemas/StreamExpiresAt" }
         idle_ttl: { $ref: "#/components/schemas/StreamIdleTTL" }
+        close_after: { $ref: "#/components/schemas/StreamCloseAfter" }
     StreamPatch:
       type: object
       additionalProperties: false
@@ -5097,6 +5120,7 @@ components:
         content_type: { $ref: "#/components/schemas/StreamContentType" }
         expires_at: { $ref: "#/components/schemas/StreamExpiresAt" }
         idle_ttl: { $ref: "#/components/schemas/StreamIdleTTL" }
+        close_after: { $ref: "#/components/schemas/StreamCloseAfter" }
     SQLResult:
       type: object
       required: [columns, rows, row_count, scanned, elapsed, warnings]
@@ -5730,6 +5754,7 @@ components:
         stats: { $ref: "#/components/schemas/StreamStats" }
         content_type: { description: Present only if the stream has a fixed content type., type: string }
         expires_at: { description: Present only if the stream expires at a time., $ref: "#/components/schemas/Time" }
+        close_after: { description: Present only if the stream closes when its writer is silent., $ref: "#/components/schemas/Duration" }
         idle_ttl: { description: Present only if the stream expires when it is idle., $ref: "#/components/schemas/Duration" }
         closed: { description: "Present and true if all shards are closed. In a cluster, a list of streams may not show it yet.", type: boolean }
       examples:
@@ -5992,6 +6017,7 @@ components:
           items: { $ref: "#/components/schemas/DurationOrZero" }
           default: [1s, 5s, 30s]
         delay: { $ref: "#/components/schemas/SubscriptionDelay" }
+        delete_with_stream: { description: Whether the subscription is deleted when its stream expires or is deleted., type: boolean }
         where: &sub_where
           description: |
             A SQL condition of up to 4 KiB. Records that do not match are settled without a delivery. A record for which
@@ -6022,6 +6048,7 @@ components:
         max_deliveries: *sub_max_deliveries
         backoff: *sub_backoff
         delay: { $ref: "#/components/schemas/SubscriptionDelay" }
+        delete_with_stream: { description: Whether the subscription is deleted when its stream expires or is deleted., type: boolean }
         where: *sub_where
         select: *sub_select
         dead_letter: *sub_dead_letter
@@ -6216,6 +6243,10 @@ components:
           description: |
             The time allowed for settling a message. Omitted for webhooks, as are `max_deliveries` and `backoff`.
           $ref: "#/components/schemas/Duration"
+        delete_with_stream: { description: Present and true if the subscription is deleted with its stream., type: boolean }
+        expired_records:
+          description: The number of records that were unsettled when the stream expired. Omitted if there were none.
+          $ref: "#/components/schemas/UInt64"
         delay: { description: The time from append to delivery. Omitted if there is none., type: string }
         where: { description: The SQL condition. Omitted if there is none., type: string }
         select: { description: The SQL projection. Omitted if there is none., type: string }
@@ -6335,6 +6366,11 @@ components:
         incarnation:
           description: Identifies the stream in `stream`, `closed`, `removed` and `restored`.
           $ref: "#/components/schemas/UInt64"
+        count:
+          description: |
+            Replaces `incarnation` in a `removed` event for finished streams that the cursor had summarized, which happens
+            only if a prefix has more than 500 streams.
+          type: integer
     Record:
       type: object
       required: [shard, offset, timestamp]

@@ -109,6 +109,9 @@ struct SubscriptionFlags: ParsableArguments {
       "Deliver each record this long after it was appended. `0s` removes the delay.",
       valueName: "DURATION"))
   var delay: String?
+  @Flag(
+    inversion: .prefixedNo, help: "Delete the subscription when its stream expires or is deleted.")
+  var deleteWithStream: Bool?
   @Option(help: ArgumentHelp("Deliver records to this URL with HTTP POST.", valueName: "URL"))
   var webhook: String?
   @Option(
@@ -141,6 +144,7 @@ struct SubscriptionFlags: ParsableArguments {
     for (name, value) in filter.fields { fields[name] = value }
     if let ackDeadline { fields["ack_deadline"] = DurationArgument.json(ackDeadline) }
     if let delay { fields["delay"] = DurationArgument.json(delay) }
+    if let deleteWithStream { fields["delete_with_stream"] = .bool(deleteWithStream) }
     if let maxInFlight { fields["max_in_flight"] = .integer(Int64(maxInFlight)) }
     if let maxDeliveries { fields["max_deliveries"] = .integer(Int64(maxDeliveries)) }
     if let deadLetter {

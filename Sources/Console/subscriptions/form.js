@@ -34,6 +34,7 @@ const DEFAULTS = {
   where: "",
   select: "",
   delay: "",
+  delete_with_stream: "",
   dead_letter: "",
   max_in_flight: "1000",
   ack_deadline: "30s",
@@ -88,6 +89,7 @@ function settingsFrom(values, readHeaders) {
   const common = {
     ...filterFrom(values),
     delay: text("delay") || null,
+    delete_with_stream: Boolean(values.delete_with_stream),
     max_in_flight: integer("max_in_flight"),
     dead_letter: text("dead_letter") ? { stream: text("dead_letter") } : null,
   };
@@ -211,6 +213,7 @@ function settingsFields(values, headers) {
         ),
         setting("delay", "Delay after the append", { placeholder: "None", hint: "For example 30s or 2h." }),
         setting("max_in_flight", "Maximum records in flight"),
+        setting("delete_with_stream", "Delete together with the stream", { type: "checkbox" }),
       ),
     ),
   ];

@@ -38,6 +38,7 @@ import { badge } from "../ui/basics.js";
  * @property {"active" | "paused" | "disabled" | "stream_replaced"} state
  * @property {{reason: string, at: string}} [disabled]
  * @property {string} [delay]
+ * @property {boolean} [delete_with_stream]
  * @property {string} [ack_deadline]
  * @property {number} [max_deliveries]
  * @property {string[]} [backoff]

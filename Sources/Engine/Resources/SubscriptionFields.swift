@@ -13,6 +13,7 @@ public struct SubscriptionFields: Sendable, Equatable {
   public var delivery: Field<DeliveryFields> = .absent
   package var filter = FilterFields()
   package var delay: Field<Duration?> = .absent
+  package var isDeletedWithStream: Field<Bool> = .absent
   /// Applies only to a new subscription.
   package var createdBy: String?
   public init() {}
@@ -62,6 +63,7 @@ extension SubscriptionFields {
     maxInFlight.patch(&spec.maxInFlight)
     filter.patch(&spec.filter)
     delay.patch(&spec.delay)
+    isDeletedWithStream.patch(&spec.isDeletedWithStream)
     if case .set(let wanted) = deadLetter {
       guard wanted != spec.stream else {
         throw .invalid(
@@ -113,6 +115,7 @@ extension SubscriptionFields {
     different.compare(maxDeliveries, with: spec.maxDeliveries, "max_deliveries")
     different.compare(backoff, with: spec.backoff, "backoff")
     different.compare(deadLetter, with: spec.deadLetter, "dead_letter")
+    different.compare(isDeletedWithStream, with: spec.isDeletedWithStream, "delete_with_stream")
     different.compare(delay, with: spec.delay, "delay")
     different.names += filter.differences(from: spec.filter)
     if case .set(let wanted) = delivery {

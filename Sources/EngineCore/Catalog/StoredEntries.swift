@@ -25,7 +25,7 @@ package struct StoredStream: DirectoryDocument {
   package var incarnation: UInt64 { shards[0].rawValue }
 
   package var features: Set<Feature> {
-    (view?.features ?? []).union(spec.lifecycle.isEmpty ? [] : [.lifecycle])
+    (view?.features ?? []).union(spec.lifecycle.features)
   }
 
   /// - Parameter before: The stream's previous revision, whose quota usage is carried over.
@@ -159,6 +159,7 @@ package struct StoredSubscription: DirectoryDocument {
 
   package var features: Set<Feature> {
     var features: Set<Feature> = []
+    if spec.isDeletedWithStream { features.insert(.automaticCleanup) }
     if spec.delay != nil { features.insert(.delay) }
     if spec.stream == ResourceName.webhookEventsStream { features.insert(.webhookEvents) }
     if spec.filter != nil { features.insert(.filters) }
@@ -197,6 +198,10 @@ package struct StoredSubscription: DirectoryDocument {
     ]
     spec.filter?.write(into: &document)
     document.storeCreator(spec.createdBy)
+    if spec.isDeletedWithStream { document["delete_with_stream"] = true }
+    if spec.expiredRecords > 0 {
+      document["expired_records"] = .integer(Int64(spec.expiredRecords))
+    }
     if let delay = spec.delay { document["delay_ms"] = .integer(delay.milliseconds) }
     // No stream has the incarnation 0, so an earlier release cannot resume or change the subscription.
     if !features.isEmpty { document.gate(with: ["stream_incarnation": "0", "state": "paused"]) }
@@ -263,6 +268,8 @@ extension StoredSubscription {
     spec.backoff = try reader.durations("backoff_ms")
     spec.deadLetter = try reader.optional("dead_letter", \.asString)
     spec.createdBy = try reader.creator()
+    spec.isDeletedWithStream = reader["delete_with_stream"] == true
+    spec.expiredRecords = Int(try reader.optional("expired_records", \.asInteger) ?? 0)
     spec.delay = try reader.optional("delay_ms") { $0.asInteger.map { .milliseconds($0) } }
     spec.filter = FilterSpec(
       condition: try reader.optional("where", \.asString),

@@ -81,6 +81,9 @@ public struct SubscriptionSpec: Sendable, Equatable {
   package var filter: FilterSpec?
   /// How long after its append a record becomes available for delivery. Never zero.
   package var delay: Duration?
+  package var isDeletedWithStream = false
+  /// The number of unsettled records when the stream expired. It is meaningful only once the stream is gone.
+  package var expiredRecords = 0
   /// The name of the token that created the subscription. Nil if authentication was off, or before version 0.3.
   package var createdBy: String?
 

@@ -80,6 +80,9 @@ struct SubscriptionHealth: Sendable {
 
   /// The most specific reason why records are not being processed. A paused subscription has none.
   private func delivery(_ now: Timestamp) -> HealthProblem? {
+    if isStreamDeleted, subscription.spec.expiredRecords > 0 {
+      return HealthProblem(ExpiryLoss(subscription, at: now), isSubscriptionKept: true)
+    }
     if isStreamDeleted {
       return problem(
         .subscriptionStreamDeleted, .warning, since: now,

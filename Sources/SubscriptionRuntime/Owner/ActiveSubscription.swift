@@ -23,6 +23,12 @@ final class DispatchSession {
   /// The replays as of the last `refreshReplays`. Some may have finished since.
   private(set) var replays: [Replay] = []
   private(set) var isOpen = true
+  private var holdsStream = false {
+    didSet {
+      guard holdsStream != oldValue else { return }
+      if holdsStream { stream.beginUse() } else { stream.endUse() }
+    }
+  }
 
   init(
     _ owner: SubscriptionOwner, _ engine: Engine, _ stream: Stream, _ cache: ChunkCache,
@@ -36,7 +42,10 @@ final class DispatchSession {
     refreshReplays()
   }
 
-  func close() { isOpen = false }
+  func close() { (isOpen, holdsStream) = (false, false) }
+
+  /// Keeps the stream's idle TTL from running while a lease or a retry is pending.
+  func updateStreamHold() { holdsStream = isOpen && dispatcher.nextDue != nil }
 
   func refreshReplays() {
     replays = dispatcher.summary.cursors.compactMap { summary in
@@ -124,6 +133,7 @@ package final class ActiveSubscription {
     // With no waiting consumers, this call starts the fetcher's idle timeout.
     if !wasShort || owner.consumers.queue.isEmpty { fetcher.fetch(now) }
     session.cache.yieldToOthers()
+    session.updateStreamHold()
     if isFinished { owner.consumers.endAtClose() }
   }
 

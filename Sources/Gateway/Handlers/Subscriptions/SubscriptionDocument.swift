@@ -20,6 +20,10 @@ enum SubscriptionDocument {
     ]
     spec.filter?.write(into: &document)
     if let delay = spec.delay { document["delay"] = .duration(delay) }
+    if spec.isDeletedWithStream { document["delete_with_stream"] = true }
+    if isReplaced, spec.expiredRecords > 0 {
+      document["expired_records"] = "\(spec.expiredRecords)"
+    }
     if spec.webhook == nil {
       document["ack_deadline"] = .duration(spec.ackDeadline)
       document["max_deliveries"] = .int(spec.maxDeliveries)
@@ -67,7 +71,7 @@ enum SubscriptionDocument {
 
   private static let known = [
     "stream", "start", "ordering", "ack_deadline", "max_in_flight", "max_deliveries", "backoff",
-    "dead_letter", "delay", "delivery", "where", "select",
+    "dead_letter", "delay", "delivery", "where", "select", "delete_with_stream",
   ]
 
   /// Parses the body of a PUT or PATCH.
@@ -112,6 +116,7 @@ enum SubscriptionDocument {
     } else if let delay = try object.duration("delay", in: SubscriptionLimits.delay) {
       fields.delay = .set(delay == .zero ? nil : delay)
     }
+    if let flag = try object.flag("delete_with_stream") { fields.isDeletedWithStream = .set(flag) }
     fields.filter = try FilterFields(object)
     fields.deadLetter = try deadLetter(object)
     if let delivery = try object.object("delivery", known: DeliveryParser.known) {
