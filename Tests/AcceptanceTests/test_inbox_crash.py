@@ -8,6 +8,9 @@ import random
 import threading
 import time
 
+import pytest
+
+from consumers import until
 from receiver import SECRET, Hook
 from server import PATIENCE, drawn_seed
 from test_inboxes import Inbox, standard_headers
@@ -17,11 +20,18 @@ ROUNDS = 40 if os.environ.get("MILLRACE_LONG") else 4
 EVENTS_PER_ROUND = 10
 
 
-def test_each_event_is_stored_once_and_delivered_in_key_order(fresh):
+@pytest.mark.parametrize("backoff", ["200ms", "1h"])
+def test_each_event_is_stored_once_and_delivered_in_key_order(fresh, backoff):
+    """With the long backoff, only a repair releases the records whose delivery has failed."""
     seed = drawn_seed()
     chance = random.Random(seed)
     server = fresh("--webhook-allow", "127.0.0.0/8").start()
-    hook = Hook(server, "events", shards=3, ordering="key", retry=["200ms"] * 20)
+    limits = random.Random(chance.random())
+
+    def respond(post):
+        return (429, {"X-RateLimit-Reset-After": "0.05"}, b"") if limits.random() < 0.05 else 204
+
+    hook = Hook(server, "events", respond, shards=3, ordering="key", retry=[backoff] * 20)
     inbox = Inbox(server, "events", "standard_webhooks", shards=3, secret=SECRET, key_pointer="/key")
     acknowledged = threading.Semaphore(0)
 
@@ -69,10 +79,13 @@ def test_each_event_is_stored_once_and_delivered_in_key_order(fresh):
         def received():
             return by_key([post.json for post in hook.receiver.accepted])
 
+        def is_complete():
+            if backoff == "1h":
+                hook.post(":retry")
+            return all(set(numbers) == set(expected[key]) for key, numbers in received().items())
+
         assert by_key([record["value"] for record in inbox.records()]) == expected, seed
-        hook.receiver.wait(
-            lambda *_: all(set(numbers) == set(expected[key]) for key, numbers in received().items()),
-            what=f"every event, seed {seed}")
+        until(is_complete)
         # A restart can repeat deliveries, but the first delivery of each event is in order.
         assert {key: list(dict.fromkeys(numbers)) for key, numbers in received().items()} == expected, seed
         assert hook.receiver.unsigned == []
