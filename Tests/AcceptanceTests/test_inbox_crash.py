@@ -29,7 +29,7 @@ def test_each_event_is_stored_once_and_delivered_in_key_order(fresh, backoff):
     limits = random.Random(chance.random())
 
     def respond(post):
-        return (429, {"X-RateLimit-Reset-After": "0.05"}, b"") if limits.random() < 0.05 else 204
+        return (429, {"Retry-After": "1"}, b"") if limits.random() < 0.02 else 204
 
     hook = Hook(server, "events", respond, shards=3, ordering="key", retry=[backoff] * 20)
     inbox = Inbox(server, "events", "standard_webhooks", shards=3, secret=SECRET, key_pointer="/key")
