@@ -202,3 +202,10 @@ def test_command_line(server, stream, name, tmp_path):
     Cli(tmp_path, server).run("inboxes", "create", name, *options, "--settings", json.dumps({"signature": HEADER}))
     inbox = server.get(f"/v1/inboxes/{name}").json
     assert (inbox["split"], inbox["public_url"], inbox["signature"]) == ("", PUBLIC, HEADER)
+
+
+def test_equal_events_in_different_envelopes_are_not_duplicates(server, name):
+    inbox = Inbox(server, name, "url", split="/events", delivery_id={"content": True, "ignore": ["attempt"]})
+    for attempt, account in enumerate("aba"):
+        assert inbox.post(json.dumps({"account": account, "attempt": attempt, "events": [{"n": 1}]})).status == 200
+    assert [json.loads(record["headers"]["event-envelope"])["account"] for record in inbox.records()] == ["a", "b"]

@@ -27,6 +27,8 @@ package struct InboxEvent: Sendable {
     var headers: [(name: String, value: String)] = []
     /// The type of an event that has none of its own.
     var type: String?
+    /// For each identity, the digest of the body around the array. Equal events of two accounts differ only there.
+    var envelopeDigests: [String] = []
   }
 
   let inbox: String
@@ -71,6 +73,10 @@ package struct InboxEvent: Sendable {
     }
     if let envelope = InboxBody.envelope(around: split, in: json) {
       shared.headers.append((Self.envelopeHeader, String(buffer: envelope)))
+      shared.envelopeDigests = verifier.settings.identities.map { identity in
+        let digest = Digest.bodyDigest(of: InboxBody.removing(identity.ignored, from: envelope))
+        return "\n\(digest.high)\n\(digest.low)"
+      }
       shared.type =
         RequestFields(message.head, json: envelope).first(of: verifier.settings.eventType)?.text
     }
@@ -139,7 +145,7 @@ package struct InboxEvent: Sendable {
       parts.setContentType((type ?? AppendBody.unknownType).utf8)
     }
     let batch = try target.batch(
-      key: key, extras: extras(fields, id: id, type: type, index: index),
+      key: key, extras: extras(fields, id: id, type: type, index: index, shared),
       bytesHint: value.readableBytes + parts.byteCount
     ) { partitioner throws(Problem) in
       try value.withUnsafeReadableBytes { bytes throws(Problem) in try partitioner.add(bytes, parts)
@@ -153,9 +159,10 @@ package struct InboxEvent: Sendable {
 
   /// The hashed text is stored, so a change to it would make the retries of earlier events look new.
   private func extras(
-    _ fields: RequestFields, id: (source: FieldSource, text: String)?, type: String?, index: Int?
+    _ fields: RequestFields, id: (source: FieldSource, text: String)?, type: String?, index: Int?,
+    _ shared: Shared
   ) -> FrameExtras {
-    for identity in verifier.settings.identities {
+    for (position, identity) in verifier.settings.identities.enumerated() {
       var text = inbox + "\n"
       if let source = identity.source {
         guard let found = source == id?.source ? id : fields.first(of: CollectionOfOne(source))
@@ -170,6 +177,7 @@ package struct InboxEvent: Sendable {
           isWhole ? nil : fields.json.map { InboxBody.removing(identity.ignored, from: $0) }
         let digest = Digest.bodyDigest(of: part ?? message.body)
         text += "\n\(type ?? "")\n\(digest.high)\n\(digest.low)"
+        text += shared.envelopeDigests.dropFirst(position).first ?? ""
       }
       return text.withUTF8 { DeliveryKey.extras(for: UnsafeRawBufferPointer($0)) }
     }

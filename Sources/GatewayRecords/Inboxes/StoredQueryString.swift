@@ -4,8 +4,10 @@ import GatewayCore
 enum StoredQueryString {
   /// A parameter counts as a credential if the letters of its name end with one of these.
   private static let credentialSuffixes = [
-    "secret", "token", "password", "apikey", "authorization",
+    "secret", "token", "password", "apikey", "authorization", "secretkey", "accesskey",
+    "privatekey", "signature",
   ]
+  private static let credentialNames: Set = ["auth", "sig"]
 
   /// Returns the query as it was sent, without the parameters that verify the sender, and with the values of other
   /// credentials replaced. Returns nil if no parameter remains.
@@ -24,7 +26,7 @@ enum StoredQueryString {
       if !text.isEmpty { text += continuesValue && !followsCredential ? "?" : "&" }
       let letters = name.filter(\.isLetter)
       followsCredential =
-        credentialSuffixes.contains { letters.hasSuffix($0) }
+        credentialSuffixes.contains { letters.hasSuffix($0) } || credentialNames.contains(letters)
         || key.isQuoted(in: parameter.value ?? String(parameter.rawValue))
         || verifier.isSecret(parameter.value ?? "") || verifier.isSecret(String(parameter.rawValue))
       if verifier.isSecret(String(parameter.text)) || key.isQuoted(in: String(parameter.rawName)) {
