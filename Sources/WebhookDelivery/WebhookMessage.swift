@@ -29,14 +29,17 @@ package struct WebhookMessageWriter: Sendable {
   private let incarnation: UInt64
   private let shards: [ShardID]
   private let restores: RestoreHistory
+  private let hasTimeInIDs: Bool
   private let forwardedHeaders: [String]
   /// The configured custom headers, sorted by name.
   private let headers: [(name: String, value: String)]
 
   init(
     _ webhook: WebhookSpec, subscription: String, incarnation: UInt64, stream: String,
-    streamIncarnation: UInt64, shards: [ShardID], restores: RestoreHistory = RestoreHistory()
+    streamIncarnation: UInt64, shards: [ShardID], restores: RestoreHistory = RestoreHistory(),
+    hasTimeInIDs: Bool = false
   ) {
+    self.hasTimeInIDs = hasTimeInIDs
     self.restores = restores
     forwardedHeaders = webhook.forwardedHeaders
     format = webhook.format
@@ -51,7 +54,7 @@ package struct WebhookMessageWriter: Sendable {
   /// Builds the message for `pieces`, which must contain at least one record.
   package func message(_ pieces: [Delivery.Piece]) -> WebhookMessage {
     let records = Self.runs(of: pieces)
-    let digest = digest(of: records)
+    let digest = digest(of: records, appendedAt: hasTimeInIDs ? Self.newestTime(in: pieces) : nil)
     let id =
       DeliveryText.idPrefix
       + digest.withUnsafeBytes {
@@ -136,9 +139,20 @@ package struct WebhookMessageWriter: Sendable {
     return runs
   }
 
+  private static func newestTime(in pieces: [Delivery.Piece]) -> Timestamp {
+    var newest = Timestamp(milliseconds: .min)
+    for piece in pieces {
+      piece.forEachRecord { record, _ in
+        newest = max(newest, record.timestamp)
+        return true
+      }
+    }
+    return newest
+  }
+
   /// Hashes the records' shards and offsets in sorted order. The ID must stay the same after a restart, when the
   /// records may arrive in a different order and in different chunks.
-  private func digest(of records: [AttemptRecords]) -> [UInt8] {
+  private func digest(of records: [AttemptRecords], appendedAt: Timestamp?) -> [UInt8] {
     var offsets: [(shard: Int, offsets: [Offset])] = []
     for run in records.count == 1 ? records : records.sorted(by: { $0.shard < $1.shard }) {
       if offsets.last?.shard == run.shard {
@@ -149,6 +163,7 @@ package struct WebhookMessageWriter: Sendable {
     }
     var text = ByteBuffer()
     text.writeInteger(incarnation)
+    if let appendedAt { text.writeInteger(appendedAt.milliseconds) }
     for (shard, offsets) in offsets {
       text.writeInteger(shards[shard].rawValue)
       if !restores.isEmpty, let newest = offsets.max(),

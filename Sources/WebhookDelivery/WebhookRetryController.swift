@@ -72,6 +72,7 @@ struct WebhookRetryController: Sendable {
   private var succeededAt: Duration?
   private(set) var isDisabled = false
   private var restarts = 0
+  private var rateLimited = RateLimitBackoff()
 
   init(_ policy: WebhookPolicy) {
     self.policy = policy
@@ -191,8 +192,9 @@ struct WebhookRetryController: Sendable {
     }
     if payload.delivery == 1, !attempt.isProbe { forgetFailures(ifIdleUntil: attempt.startedAt) }
     if result.isRateLimit, let wait = result.retryAfter {
-      return slowDown(attempt, for: wait, now: now)
+      return slowDown(attempt, payload, for: wait, now: now)
     }
+    rateLimited.forget(payload.identity)
     switch result.outcome {
     case .delivered:
       failingSince = nil
@@ -234,14 +236,18 @@ struct WebhookRetryController: Sendable {
   }
 
   /// A request to slow down uses up no attempt and does not open the circuit. Only `disableAfter` bounds it.
-  private mutating func slowDown(_ attempt: Attempt, for requested: Duration, now: Duration)
+  private mutating func slowDown(
+    _ attempt: Attempt, _ payload: Payload, for requested: Duration, now: Duration
+  )
     -> Decision
   {
     let wait = max(requested, Self.pauseAfterVoid)
     hold(until: now + wait)
     circuit.void(wasProbe: attempt.isProbe)
     concurrency.failed(startedAt: attempt.startedAt, now: now)
-    return Decision(verdict: .retry(after: wait, countsAsFailure: false), disable: disabling(now))
+    let delay = rateLimited.delay(
+      of: payload.identity, pause: wait, succeededAt: succeededAt, now: now)
+    return Decision(verdict: .retry(after: delay, countsAsFailure: false), disable: disabling(now))
   }
 
   private mutating func failed(

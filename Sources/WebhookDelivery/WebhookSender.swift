@@ -1,7 +1,6 @@
 // Sends the requests of one webhook with its credentials.
 import Engine
 import HTTPTransport
-import NIOCore
 import Wire
 
 /// Confined to the executor of the webhook's runner, which replaces it when the credentials change.
@@ -77,45 +76,5 @@ final class WebhookSender {
       url: credentials.isURLSecret ? request.target.url : nil, secrets: secrets,
       authorization: authorization)
     client.send(request, on: executor) { reply($0.map(mask.apply)) }
-  }
-}
-
-/// Hides credentials in a response, because redirects and error pages often repeat parts of the request.
-private struct ResponseMask: Sendable {
-  /// Shorter parts of a URL or header, such as `api` and `Bearer`, are too common to mask and too short to be a secret.
-  private static let partBytesMin = 10
-  private static let secretBytesMin = 4
-
-  var url: String?
-  var secrets: [String]
-  var authorization: String?
-
-  func apply(to answer: OutboundAnswer) -> OutboundAnswer {
-    var answer = answer
-    if url != nil { answer.location = nil }
-    guard answer.body.readableBytes > 0, url != nil || authorization != nil || !secrets.isEmpty
-    else { return answer }
-    var hidden = ([authorization].compactMap { $0 } + secrets).filter {
-      $0.utf8.count >= Self.secretBytesMin
-    }
-    if let path = url?.split(separator: "/", maxSplits: 2).dropFirst(2).first {
-      hidden.append("/" + path)
-    }
-    // Parts also cover a secret whose separators the response has escaped.
-    hidden += hidden.flatMap { $0.split { "/?&=+ ".contains($0) } }.filter {
-      $0.count >= Self.partBytesMin
-    }.map(String.init)
-    var body = Array(answer.body.readableBytesView)
-    for secret in hidden.map({ Array($0.utf8) }) {
-      body.replace(secret, with: Array(WebhookSpec.redacted.utf8))
-      guard answer.isCut,
-        let start = body.suffix(secret.count).indices.first(where: {
-          secret.starts(with: body[$0...])
-        })
-      else { continue }
-      body.removeSubrange(start...)
-    }
-    answer.body = ByteBuffer(bytes: body)
-    return answer
   }
 }

@@ -24,7 +24,7 @@ struct WebhookSetup: Sendable {
     messages = WebhookMessageWriter(
       webhook, subscription: subscription.name, incarnation: subscription.incarnation,
       stream: stream.name, streamIncarnation: stream.incarnation, shards: stream.shards.map(\.id),
-      restores: stream.restores)
+      restores: stream.restores, hasTimeInIDs: subscription.spec.hasTimeInIDs)
     units =
       webhook.format == .batch
       ? ConsumerOptions.Units(recordsMax: webhook.batchRecordsMax, linger: webhook.batchLinger)

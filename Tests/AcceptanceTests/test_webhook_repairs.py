@@ -1,8 +1,10 @@
 """Waiting records can be listed and retried at once, and event IDs stay distinct across a restore."""
 
+import html
 import json
 import random
 import subprocess
+from urllib.parse import quote
 
 import jsonschema
 import pytest
@@ -88,6 +90,7 @@ def test_a_pull_subscription_can_end_its_backoffs(server, stream):
 
 
 @pytest.mark.parametrize("headers", [
+    {"RateLimit-Reset": "1700000000"}, {"X-RateLimit-Reset": "1700000000000"},
     {"Retry-After": "3000", "X-RateLimit-Reset-After": "0.2"}, {"X-RateLimit-Reset-After": "0.2"},
     {"Retry-After": "0.2"}, {"x-ms-retry-after-ms": "200"}])
 def test_other_rate_limit_headers_use_up_no_attempt(hook, headers):
@@ -174,3 +177,29 @@ def test_single_deliveries_from_a_large_append_keep_their_attributes(hook, where
     expected = [((0, n), f"k{n}", n) for n in range(700) if not where or n % 3]
     posts = one.receiver.wait_accepted(len(expected))
     assert sorted((post.place, post.key, post.json["n"]) for post in posts) == expected
+
+
+def test_a_record_that_is_always_rate_limited_lets_the_others_pass(hook):
+    one = hook(lambda post: (429, {"Retry-After": "0"}, b"") if post.json == 0 else 204, retry=[], concurrency=1)
+    one.append_keyed([(str(n), n) for n in range(100)])
+    until(lambda: len(accepted(one)) == 99)
+    one.receiver.respond = lambda post: 204
+    until(lambda: accepted(one)[-1] == 0)
+
+
+def test_two_servers_use_different_ids(fresh):
+    identifiers = set()
+    for _ in range(2):
+        hook = Hook(fresh(*LOOPBACK).start(), "orders")
+        hook.append(1)
+        identifiers.add(hook.receiver.wait_accepted(1)[0].id)
+        hook.receiver.stop()
+    assert len(identifiers) == 2
+
+
+def test_an_echoed_token_is_masked_however_it_is_escaped(hook):
+    token = "Zk9/a+Qx7&Lm'N0pRs=="
+    one = hook(headers={"authorization": f"Bearer {token}"})
+    for text in (token, token.replace("/", "\\/").replace("+", "\\u002B"), quote(token, safe=""), html.escape(token)):
+        one.receiver.respond = lambda post, text=text: (401, {}, f"Bearer: {text}.".encode())
+        assert one.post(":test")["answer"] == "Bearer: ****."

@@ -327,10 +327,15 @@ struct SubscriptionsReplay: ClientCommand {
       "from": try from?.json("--from") ?? "earliest", "only": failed ? "failed" : "all",
     ]
     if let to { body["to"] = try to.json("--to") }
-    try response.show(
-      ClientRequest(
-        "POST", ClientRequest.path("subscriptions", name + ":replay"), json: .object(body)),
-      none: "There are no \(failed ? "dead-lettered " : "")records to redeliver.")
+    let path = ClientRequest.path("subscriptions", name)
+    let none = "There are no \(failed ? "dead-lettered " : "")records to redeliver."
+    do throws(CommandError) {
+      try response.show(ClientRequest("POST", path + ":replay", json: .object(body)), none: none)
+    } catch {
+      // The scope `webhooks:operate` allows only the route for dead letters.
+      guard error.problem?.code == "forbidden", from == nil, to == nil else { throw error }
+      try response.show(ClientRequest("POST", path + "/dead_letters:replay"), none: none)
+    }
   }
 }
 

@@ -16,6 +16,8 @@ public struct SubscriptionFields: Sendable, Equatable {
   package var isDeletedWithStream: Field<Bool> = .absent
   /// Applies only to a new subscription.
   package var createdBy: String?
+  /// Applies only to a new webhook.
+  package var hasTimeInIDs = false
   public init() {}
 }
 

@@ -123,6 +123,7 @@ extension ResourceChange {
     if case .set(let start) = fields.start { spec.start = start }
     if case .set(let ordering) = fields.ordering { spec.ordering = ordering }
     try fields.patch(&spec, freshSecret: freshSecret, now: catalog.time.now)
+    spec.hasTimeInIDs = fields.hasTimeInIDs && spec.webhook != nil
     let bind: Reply<[Stream]> = onSuccess(else: reply) { [self, spec] streams in
       let store: Reply<[Offset]> = onSuccess(else: reply) { [self] start in
         assert(start.count == streams[0].shards.count, "each shard needs a start offset")

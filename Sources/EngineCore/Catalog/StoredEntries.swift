@@ -199,6 +199,7 @@ package struct StoredSubscription: DirectoryDocument {
     spec.filter?.write(into: &document)
     document.storeCreator(spec.createdBy)
     if spec.isDeletedWithStream { document["delete_with_stream"] = true }
+    if spec.hasTimeInIDs { document["time_in_ids"] = true }
     if spec.expiredRecords > 0 {
       document["expired_records"] = .integer(Int64(spec.expiredRecords))
     }
@@ -269,6 +270,7 @@ extension StoredSubscription {
     spec.deadLetter = try reader.optional("dead_letter", \.asString)
     spec.createdBy = try reader.creator()
     spec.isDeletedWithStream = reader["delete_with_stream"] == true
+    spec.hasTimeInIDs = reader["time_in_ids"] == true
     spec.expiredRecords = Int(try reader.optional("expired_records", \.asInteger) ?? 0)
     spec.delay = try reader.optional("delay_ms") { $0.asInteger.map { .milliseconds($0) } }
     spec.filter = FilterSpec(

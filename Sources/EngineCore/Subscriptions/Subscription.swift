@@ -81,6 +81,9 @@ public struct SubscriptionSpec: Sendable, Equatable {
   package var filter: FilterSpec?
   /// How long after its append a record becomes available for delivery. Never zero.
   package var delay: Duration?
+  /// Whether webhook IDs cover the time of their records, which distinguishes them from those of other servers. It is
+  /// false for subscriptions of earlier releases, whose IDs must not change.
+  package var hasTimeInIDs = false
   package var isDeletedWithStream = false
   /// The number of unsettled records when the stream expired. It is meaningful only once the stream is gone.
   package var expiredRecords = 0

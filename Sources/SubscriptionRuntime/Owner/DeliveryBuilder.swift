@@ -30,8 +30,8 @@ final class DeliveryBuilder {
     var due = owner.consumers.queue.isEmpty ? nil : fetcher.initialReadsDeadline
     guard owner.subscription.spec.webhook != nil else { return due }
     // A consumer whose linger time had passed at the last pass is blocked by something that schedules its own pass.
-    due.lower(
-      to: owner.consumers.registry.all.compactMap(\.lingersUntil).filter { $0 > lastServedAt }.min())
+    let lingerEnds = owner.consumers.registry.all.compactMap(\.lingersUntil)
+    due.lower(to: lingerEnds.filter { $0 > lastServedAt }.min())
     return due
   }
 

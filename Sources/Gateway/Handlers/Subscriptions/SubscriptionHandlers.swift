@@ -16,6 +16,7 @@ enum SubscriptionHandlers {
       try SubscriptionDocument.fields(of: body, isPatch: false, egress)
     }
     fields.createdBy = request.access.holder
+    fields.hasTimeInIDs = true
     try CustomerRules.checkPublicURL(fields, of: nil)
     try request.requireStreams(of: fields)
     try await request.check(fields.filter)

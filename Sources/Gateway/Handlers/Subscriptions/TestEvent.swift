@@ -5,7 +5,7 @@ import Wire
 enum TestEvent {
   /// Replies on the subscription's executor with the event's data as JSON. `where` does not apply.
   static func data(
-    for subscription: Subscription, _ engine: Engine, at time: Timestamp,
+    for subscription: Subscription, _ engine: Engine, at time: Timestamp, isCustomer: Bool,
     reply: @escaping (Result<String, Problem>) -> Void
   ) {
     let data = WebhookMessage.testData(subscription: subscription.name)
@@ -28,7 +28,11 @@ enum TestEvent {
               "/select",
               "the expression failed for the test event \(data). "
                 + (result.failures.first?.message ?? ""))))
-      case .failure(let error): reply(.failure(Problem(error, in: filter)))
+      case .failure(let error):
+        let problem = Problem(error, in: filter)
+        // The error can quote the operator's SQL.
+        let hidden = "The test event could not be built. Resend an earlier attempt instead."
+        reply(.failure(isCustomer ? Problem(problem.errorCode, hidden) : problem))
       }
     }
   }

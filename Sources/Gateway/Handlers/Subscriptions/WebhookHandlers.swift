@@ -44,21 +44,22 @@ enum WebhookHandlers {
     try request.requireNoFields()
     // The runner would notice a deleted stream only when it next requests records.
     guard request.engine.source(of: subscription) != nil else { throw streamDeleted(subscription) }
-    let engine = request.engine
+    let (engine, isCustomer) = (request.engine, request.isCustomer(of: subscription))
     let attempt = try await request.call { (reply: @escaping Reply<WebhookAttempt>) in
       request.loop.gateway.withRunner(of: subscription) { runner in
         guard let runner else { return reply(.failure(streamDeleted(subscription))) }
-        postTest(.test, runner, engine, reply)
+        postTest(.test, runner, engine, isCustomer: isCustomer, reply)
       }
     }
     respond(with: attempt, request)
   }
 
   private static func postTest(
-    _ cause: WebhookAttempt.Cause, _ runner: WebhookRunner, _ engine: Engine,
+    _ cause: WebhookAttempt.Cause, _ runner: WebhookRunner, _ engine: Engine, isCustomer: Bool,
     _ reply: @escaping Reply<WebhookAttempt>
   ) {
-    TestEvent.data(for: runner.subscription, engine, at: runner.now) { result in
+    TestEvent.data(for: runner.subscription, engine, at: runner.now, isCustomer: isCustomer) {
+      result in
       switch result.map({ runner.testMessage(data: $0) }) {
       case .success(let message?): runner.postUnsettled(cause, message) { reply(.success($0)) }
       case .success(nil): reply(.failure(streamDeleted(runner.subscription)))
@@ -72,11 +73,11 @@ enum WebhookHandlers {
     _ = try request.query([])
     let subscription = try webhook(request)
     try request.requireNoFields()
-    let engine = request.engine
+    let (engine, isCustomer) = (request.engine, request.isCustomer(of: subscription))
     let attempt: WebhookAttempt = try await withAttempt(of: subscription, request) {
       runner, _, pieces, reply in
       // An attempt without records is a test event.
-      if pieces.isEmpty { return postTest(.resend, runner, engine, reply) }
+      if pieces.isEmpty { return postTest(.resend, runner, engine, isCustomer: isCustomer, reply) }
       guard let message = runner.messages?.message(pieces)
       else { return reply(.failure(streamDeleted(subscription))) }
       runner.postUnsettled(.resend, message) { reply(.success($0)) }
@@ -106,7 +107,9 @@ enum WebhookHandlers {
           omitting: isCustomer ? Array(webhook.headers.keys) : [])
       }
       guard !pieces.isEmpty else {
-        return TestEvent.data(for: runner.subscription, engine, at: attempt.startedAt) { result in
+        return TestEvent.data(
+          for: runner.subscription, engine, at: attempt.startedAt, isCustomer: isCustomer
+        ) { result in
           reply(result.map { describe(messages.test(of: attempt, data: $0)) })
         }
       }
