@@ -30,7 +30,7 @@ extension Engine {
         value: Double(meters.streamsExpired.load(ordering: .relaxed))),
       MetricSample(
         "millrace_records_expired_unsettled_total", .counter,
-        "Records that a subscription had not settled when their stream expired.",
+        "Records that a reader had not processed when their stream expired.",
         value: Double(meters.unsettledRecordsExpired.load(ordering: .relaxed))),
       MetricSample(
         "millrace_streams_closed_silent_total", .counter,

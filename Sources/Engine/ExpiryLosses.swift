@@ -1,22 +1,25 @@
-// Finds, stores and reports the records that subscriptions lose when their stream expires.
+// Finds, stores and reports the records that readers lose when their stream expires.
 import Synchronization
 import Wire
 
 package struct ExpiryLoss: Sendable {
-  package let subscription: String
+  package let kind: ResourceKind
+  package let name: String
   package let stream: String
   package let records: Int
   package let at: Timestamp
+}
 
+extension ExpiryLoss {
   package init(_ subscription: Subscription, at: Timestamp) {
-    self.subscription = subscription.name
+    (kind, name) = (.subscription, subscription.name)
     stream = subscription.spec.stream
     records = subscription.spec.expiredRecords
     self.at = at
   }
 }
 
-/// The latest losses of subscriptions that were deleted with their stream, and so have no entry that reports them.
+/// The latest losses that no subscription's entry reports.
 package final class ExpiryLosses: Sendable {
   private static let countMax = 100
   private let losses = Mutex<[ExpiryLoss]>([])
@@ -26,7 +29,9 @@ package final class ExpiryLosses: Sendable {
   func add(_ loss: ExpiryLoss) {
     losses.withLock { losses in
       losses =
-        losses.filter { $0.subscription != loss.subscription }.suffix(Self.countMax - 1) + [loss]
+        losses.filter { ($0.kind, $0.name) != (loss.kind, loss.name) }.suffix(Self.countMax - 1) + [
+          loss
+        ]
     }
   }
 }
@@ -35,33 +40,29 @@ extension Engine {
   package var expiryLosses: ExpiryLosses { attachments.value(ExpiryLosses.init) }
 }
 
-/// The pending work of all subscriptions of a stream that is about to expire.
+/// The pending work of all readers of a stream that is about to expire.
 struct ExpirySurvey: Sendable {
   private let engine: Engine
-  private let findings: [(subscription: Subscription, work: PendingWork)]
+  private let findings: [(reader: any JournaledReader, work: PendingWork)]
 
-  /// Replies immediately or on `executor`. A subscription that is unavailable is assumed to be working on every record.
+  /// Replies immediately or on `executor`. A reader that is unavailable is assumed to be working on every record.
   static func run(
     _ stream: Stream, in engine: Engine, on executor: any Executor,
     reply: @escaping @Sendable (ExpirySurvey) -> Void
   ) {
-    let subscriptions = engine.subscriptions(
-      using: stream.name, prefix: "", after: nil, limit: .max
-    )
-    .filter { $0.spec.streamIncarnation == stream.incarnation }
-    guard !subscriptions.isEmpty else { return reply(ExpirySurvey(engine: engine, findings: [])) }
-    let all = JoinAll<PendingWork>(subscriptions.count) { found in
+    let readers = ResourceKind.protectingStreams.flatMap { engine.catalog.users(of: stream, $0) }
+      .filter { $0.streamReferences.contains { $0.access == .read && $0.refers(to: stream) } }
+      .compactMap { $0 as? any JournaledReader }
+    guard !readers.isEmpty else { return reply(ExpirySurvey(engine: engine, findings: [])) }
+    let all = JoinAll<PendingWork>(readers.count) { found in
       executor.execute {
-        reply(ExpirySurvey(engine: engine, findings: zip(subscriptions, found).map { ($0, $1) }))
+        reply(ExpirySurvey(engine: engine, findings: zip(readers, found).map { ($0, $1) }))
       }
     }
     engine.refresh(stream.shards, on: executor) { _ in
-      let stored = stream.shards.reduce(0) { sum, shard in
-        let earliest = shard.earliest
-        return sum + shard.tail.distance(from: earliest)
-      }
-      for (index, subscription) in subscriptions.enumerated() {
-        PendingWorkCall(engine).ask(about: subscription, on: executor) {
+      let stored = stream.countRecords(from: nil)
+      for (index, reader) in readers.enumerated() {
+        PendingWorkCall(engine).ask(about: reader, of: stream, on: executor) {
           all.finish(index, $0 ?? PendingWork(records: stored, isInProgress: true))
         }
       }
@@ -72,7 +73,9 @@ struct ExpirySurvey: Sendable {
 
   /// Writes each loss to the subscription's entry. Call it before the deletion, so that a crash cannot hide a loss.
   func store(on executor: any Executor, then: @escaping @Sendable (CatalogError?) -> Void) {
-    let changed = findings.filter { $0.work.records != $0.subscription.spec.expiredRecords }
+    let changed = findings.compactMap { reader, work in (reader as? Subscription).map { ($0, work) }
+    }
+    .filter { $1.records != $0.spec.expiredRecords }
     guard !changed.isEmpty else { return then(nil) }
     let all = JoinAll<CatalogError?>(changed.count) { errors in
       executor.execute { then(errors.compactMap { $0 }.first) }
@@ -90,12 +93,17 @@ struct ExpirySurvey: Sendable {
   }
 
   /// Logs and counts the losses after the stream was deleted.
-  func report() {
-    for (subscription, work) in findings where work.records > 0 {
+  func report(of stream: String) {
+    for (reader, work) in findings where work.records > 0 {
       engine.services.meters.unsettledRecordsExpired.wrappingAdd(work.records, ordering: .relaxed)
       engine.services.notice(
-        "stream \(subscription.spec.stream) expired before subscription \(subscription.name) had "
+        "stream \(stream) expired before \(reader.resourceKind.rawValue) \(reader.name) had "
           + "settled up to \(work.records) of its records")
+      guard reader.resourceKind != .subscription else { continue }
+      engine.expiryLosses.add(
+        ExpiryLoss(
+          kind: reader.resourceKind, name: reader.name, stream: stream, records: work.records,
+          at: engine.services.time.now))
     }
   }
 }

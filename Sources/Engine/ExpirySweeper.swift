@@ -30,7 +30,7 @@ struct ExpirySweeper: Sendable {
   }
 
   static func start(in engine: Engine) {
-    PendingWorkCall(engine).serve { $0.pendingWork(of: $1, reply: $2) }
+    PendingWorkCall(engine).serve(Subscription.self) { $0.pendingWork(of: $1, reply: $3) }
     engine.catalog.expiries.start { [timer = Timer(engine: engine)] in timer.start() }
   }
 
@@ -98,7 +98,7 @@ struct ExpirySweeper: Sendable {
     then: @escaping @Sendable (CatalogError?) -> Void
   ) {
     let shard = stream.shards[0]
-    // If the stream was deleted meanwhile, the survey has found only unavailable subscriptions.
+    // If the stream was deleted meanwhile, the survey has found only unavailable readers.
     guard engine.stream(named: stream.name) === stream else { return then(nil) }
     shard.use.isExpiring.store(true, ordering: .releasing)
     let fail: @Sendable (CatalogError) -> Void = { error in
@@ -114,7 +114,7 @@ struct ExpirySweeper: Sendable {
         result in
         if let error = result.failure { return fail(error) }
         engine.services.meters.streamsExpired.wrappingAdd(1, ordering: .relaxed)
-        survey.report()
+        survey.report(of: stream.name)
         then(nil)
       }
     }

@@ -16,6 +16,12 @@ struct SilentStreamCloser: Sendable {
     guard let left = expiry.timeUntilClose(of: stream) else { return nil }
     guard left <= .zero else { return left }
     let shard = stream.shards[0]
+    if left < .zero - ExpiryCheck.retryDelay,
+      shard.use.nextCloseAttempt.load(ordering: .relaxed) < (now + left).milliseconds
+    {
+      // The check is late, so the process may have been suspended while an append was waiting in its socket.
+      shard.use.nextCloseAttempt.store((now + .seconds(2)).milliseconds, ordering: .relaxed)
+    }
     if engine.home(of: shard) == .here,
       shard.use.nextCloseAttempt.load(ordering: .relaxed) <= now.milliseconds
     {

@@ -164,7 +164,12 @@ public final class Gateway: Sendable {
         }
         let access = try authenticateEarly(head, at: route)
         if route.resource == .stream, route.needs == .appendToStreams, let name = headInfo.name {
-          try checkAppendLimits(head, to: name, access)
+          do throws(Problem) {
+            try checkAppendLimits(head, to: name, access)
+          } catch {
+            postponeClose(of: name, after: error, for: access)
+            throw error
+          }
         }
       }
       return nil
@@ -187,6 +192,15 @@ public final class Gateway: Sendable {
       let name = headInfo.name
     else { return }
     try? handlers.admitToInbox(head, name, configuration.limits.bodyBytesMax + 1, { origin }, self)
+  }
+
+  /// A writer whose append was rejected for now is not silent, so `close_after` must not cut it off.
+  func postponeClose(of name: String, after problem: Problem, for access: Access) {
+    guard problem.status == 429 || problem.status >= 500, let stream = engine.stream(named: name),
+      stream.spec.lifecycle.closeAfter != nil, access.scopes.allow(.appendToStreams, on: name)
+    else { return }
+    let retryAt = engine.services.time.monotonic + (problem.retryAfter ?? .seconds(5))
+    stream.shards[0].use.silenceStart.max(retryAt.milliseconds, ordering: .relaxed)
   }
 
   private static let smallBodyBytes = 64 << 10

@@ -309,6 +309,9 @@ package final class Request {
       mayRetryAfterRefresh = false
       return loop.refreshCatalog(kind, for: self, route)
     }
+    if headInfo.route?.needs == .appendToStreams, let name = headInfo.name {
+      loop.gateway.postponeClose(of: name, after: problem, for: access)
+    }
     let problem = problem.withClusterLimit(of: engine)
     respond(
       problem.status, problem.responseHeaders,

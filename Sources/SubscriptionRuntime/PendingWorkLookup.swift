@@ -21,8 +21,11 @@ extension ActiveSubscription {
     let (spec, summary) = (owner.subscription.spec, session.dispatcher.summary)
     let unsettled = session.replayStatus.reduce(owner.stats.backlog.records) { $0 + $1.left }
     let isSending = spec.webhook != nil && spec.state == .active && unsettled > 0
+    // Dropped records could still be replayed, and their report would disappear with the subscription.
+    let failures = spec.isDeletedWithStream ? owner.stats.failures : nil
+    let dropped = failures.map { $0.wasLastDropped ? $0.count : 0 } ?? 0
     return PendingWork(
-      records: max(unsettled, summary.deadLettersWaiting),
+      records: max(unsettled, summary.deadLettersWaiting) + dropped,
       isInProgress: isSending || summary.inFlight > 0 || summary.deadLettersWaiting > 0)
   }
 }

@@ -98,6 +98,8 @@ final class Server: Sendable {
     gateway.attach(webhooks)
     connectors = try Self.makeConnectors(engine, configuration, clock: clock, logger: logger)
     connectors.readViews(through: queries)
+    connectors.reportPendingWork(to: engine)
+    queries.reportPendingWork(to: engine)
     gateway.attach(connectors)
     gateway.attach(queries)
     cluster?.attach(to: gateway, engine)

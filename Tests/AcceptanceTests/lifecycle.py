@@ -71,6 +71,11 @@ def change(server, stream, **fields):
     assert response.status == 200, response
 
 
+def losses(server):
+    return {problem["resource"]["name"] for problem in server.get("/v1/problems").json["items"]
+            if "expired with up to 1 record " in problem["message"]}
+
+
 def check_leases_and_losses(server, names):
     """A lease keeps each idle stream. When it expires later, the other subscriptions report their loss."""
     leases = {}
@@ -86,12 +91,7 @@ def check_leases_and_losses(server, names):
     for name in names:
         assert exists(server, name)
         ack(server, f"{name}.worker", leases[name])
-
-    def losses():
-        return {problem["resource"]["name"] for problem in server.get("/v1/problems").json["items"]
-                if "expired with up to 1 record " in problem["message"]}
-
-    until(lambda: losses() == {f"{name}.{suffix}" for name in names for suffix in ("kept", "deleted")})
+    until(lambda: losses(server) == {f"{name}.{suffix}" for name in names for suffix in ("kept", "deleted")})
     until(lambda: all(server.get(f"/v1/subscriptions/{name}.worker").status == 404 for name in names))
     for name in names:
         assert server.get(f"/v1/subscriptions/{name}.kept").json["expired_records"] == "1"

@@ -1,11 +1,13 @@
 """Expiry with pending work, `delete_with_stream`, `close_after`, and the retention of streams with a TTL."""
 
 import contextlib
+import sqlite3
 
 from cli import Cli
+from connectors import OURS, ConnectorServer
 from consumers import subscribe, until
 from durable import Durable
-from lifecycle import change, check_close_after, check_leases_and_losses, code, exists, in_seconds
+from lifecycle import change, check_close_after, check_leases_and_losses, code, exists, in_seconds, losses
 from receiver import Receiver
 from test_expiry import wait_for_sweep
 
@@ -69,3 +71,39 @@ def test_the_default_retention_covers_the_ttl(server, name):
     for number, (fields, age) in enumerate(cases):
         assert server.create(f"{name}.{number}", fields)["retention"]["age"] == age
         assert server.request("PUT", f"/v1/streams/{name}.{number}", fields).status == 200
+
+
+def test_a_rate_limited_writer_is_not_silent(server, name):
+    server.create(name, {"close_after": "1h", "limits": {"bytes_per_second": "100"}})
+    until(lambda: server.append(name, "x" * 50_000).status == 429)
+    change(server, name, close_after="100ms")
+    wait_for_sweep(server, name, "1s")
+    assert not server.read(name).json.get("closed")
+
+
+def test_a_working_destination_keeps_its_stream_and_paused_readers_report_their_loss():
+    with ConnectorServer(kinds=OURS) as server:
+        for name in "working", "paused":
+            server.connect(name, "destination-sqlite", {"path": str(server.directory / name)}, stream="job", target="t")
+        server.act("paused", "pause")
+        for name in "current", "behind":
+            sql = "SELECT n, count(*) AS c FROM job GROUP BY n"
+            assert server.request("PUT", f"/v1/views/{name}", {"sql": sql}).status == 201
+        assert server.request("POST", "/v1/views/behind:pause").status == 200
+        with contextlib.closing(sqlite3.connect(server.directory / "working", timeout=60)) as database:
+            database.execute("BEGIN EXCLUSIVE")
+            server.append("job", {"n": 7})
+            change(server, "job", idle_ttl="100ms")
+            wait_for_sweep(server, "job", "1s")
+            assert exists(server, "job")
+            database.rollback()
+            until(lambda: losses(server) == {"paused", "behind"})
+            assert database.execute("SELECT n FROM t").fetchall() == [(7,)]
+
+
+def test_dropped_records_stay_reported_after_their_subscription_is_deleted(hook):
+    one = hook(lambda post: 400, retry=[])
+    assert one.server.request("PATCH", one.path, {"delete_with_stream": True}).status == 200
+    one.append(1)
+    change(one.server, one.name, idle_ttl="100ms")
+    until(lambda: one.server.get(one.path).status == 404 and one.name in losses(one.server))

@@ -98,6 +98,12 @@ struct StreamsCopy: ClientCommand {
       guard error.problem?.code == "stream_not_found" else { throw error }
       var settings = JSONObject()
       for field in ["shards", "retention", "labels"] { settings[field] = original[field] }
+      let omitted = ["content_type", "idle_ttl", "expires_at", "close_after"].filter {
+        original[$0] != nil
+      }
+      if !omitted.isEmpty {
+        Messages.warning("the copy does not get the source's \(omitted.joined(separator: ", "))")
+      }
       if let shards { settings["shards"] = .integer(Int64(shards)) }
       return try writer.json(ClientRequest("PUT", path, json: .object(settings)))
     }

@@ -61,7 +61,7 @@ package struct ExpiryCheck: Sendable {
     let silence = engine.clock.retentionTime(forAge: limit * 2) - max(appended, stream.createdAt)
     // A writer could not append while the server was down, and needs time to reconnect.
     var left = max(min(limit, limit - silence), forgottenAt + min(limit, IdleDeadline.grace) - now)
-    let setAt = shard.use.closeAfterSetAt.load(ordering: .relaxed)
+    let setAt = shard.use.silenceStart.load(ordering: .relaxed)
     if setAt != .min { left = max(left, .milliseconds(setAt) + limit - now) }
     let isReceiving = shard.use.writers.load(ordering: .sequentiallyConsistent) > 0
     return isReceiving ? max(left, Self.retryDelay) : left

@@ -77,7 +77,7 @@ package final class ExpirySchedule: Sendable {
     guard wasScheduled || isScheduled, let shard = (now ?? before)?.shards[0] else { return }
     let instant = time.monotonic
     if before?.spec.lifecycle.closeAfter != now?.spec.lifecycle.closeAfter, !isStored {
-      shard.use.closeAfterSetAt.store(instant.milliseconds + 1, ordering: .relaxed)
+      shard.use.silenceStart.max(instant.milliseconds + 1, ordering: .relaxed)
     }
     if old != new, !isStored { shard.use.lastUse.max(instant.milliseconds + 1, ordering: .relaxed) }
     update { state in

@@ -1,12 +1,12 @@
-// Asks the owner of a subscription, on any node, which work the expiry of its stream would destroy.
+// Asks the owner of a subscription or another reader, on any node, which work the expiry of its stream would destroy.
 import NIOCore
 import Synchronization
 import Wire
 
 package struct PendingWork: Sendable {
-  /// The unsettled records, including those that the subscription's filter has not seen yet.
+  /// The unsettled records, including those that a filter has not seen yet.
   package var records: Int
-  /// Whether a consumer holds a lease, or the server has a retry, a webhook or a dead letter to send.
+  /// Whether a consumer holds a lease, or the server will process a record without any further request.
   package var isInProgress: Bool
 
   package init(records: Int, isInProgress: Bool) {
@@ -15,13 +15,34 @@ package struct PendingWork: Sendable {
   }
 }
 
+/// A resource that keeps its position in a journal.
+package protocol JournaledReader: StreamUser {
+  var incarnation: UInt64 { get }
+  var journal: Shard { get }
+}
+
+extension Subscription: JournaledReader {}
+extension Connector: JournaledReader {}
+extension ContinuousQuery: JournaledReader {}
+
+extension Stream {
+  /// Counts the retained records from the given offset of each shard on, or all of them.
+  package func countRecords(from offsets: [Offset]?) -> Int {
+    shards.reduce(0) { sum, shard in
+      let start = max(shard.earliest, offsets?.dropFirst(shard.index).first ?? .zero)
+      return sum + max(start, shard.tail).distance(from: start)
+    }
+  }
+}
+
 package struct PendingWorkCall: Sendable {
-  /// Receives nil if the subscription's state is unavailable.
+  /// Receives nil if the reader's state is unavailable.
   package typealias Reply = @Sendable (PendingWork?) -> Void
-  package typealias Inspect = @Sendable (Engine, Subscription, @escaping Reply) -> Void
+  private typealias Inspect =
+    @Sendable (Engine, any JournaledReader, Stream, @escaping Reply) -> Bool
 
   private final class Inspector: Sendable {
-    let inspect = Mutex<Inspect?>(nil)
+    let inspect = Mutex<[Inspect]>([])
   }
 
   private let engine: Engine
@@ -29,21 +50,32 @@ package struct PendingWorkCall: Sendable {
 
   package init(_ engine: Engine) { self.engine = engine }
 
-  /// Sets the function that inspects a subscription of this node, which belongs to a higher module.
-  package func serve(with inspect: @escaping Inspect) {
-    inspector.inspect.withLock { $0 = inspect }
+  /// Sets the function that inspects one type of reader on this node, which belongs to a higher module.
+  package func serve<Reader: JournaledReader>(
+    _: Reader.Type,
+    with inspect: @escaping @Sendable (Engine, Reader, Stream, @escaping Reply) -> Void
+  ) {
+    let erased: Inspect = { engine, reader, stream, reply in
+      guard let reader = reader as? Reader else { return false }
+      inspect(engine, reader, stream, reply)
+      return true
+    }
+    inspector.inspect.withLock { $0.append(erased) }
   }
 
   /// Replies on any thread.
   package func ask(
-    about subscription: Subscription, on executor: any Executor, reply: @escaping Reply
+    about reader: any JournaledReader, of stream: Stream, on executor: any Executor,
+    reply: @escaping Reply
   ) {
     guard let cluster = engine.services.cluster,
-      case .node(let node) = engine.home(of: subscription.journal)
-    else { return inspect(subscription, reply: reply) }
+      case .node(let node) = engine.home(of: reader.journal)
+    else { return inspect(reader, stream, reply: reply) }
     var message = PeerMessageType.pendingWork.emptyMessage
-    message.writePeer(subscription.name)
-    message.writePeer(number: subscription.incarnation)
+    message.writePeer(reader.resourceKind.rawValue)
+    message.writePeer(reader.name)
+    message.writePeer(number: reader.incarnation)
+    message.writePeer(stream.name)
     cluster.peers.call(node, message, within: .seconds(5), on: executor) { outcome in
       guard case .success(let response) = outcome,
         case .success(let work)? = try? PeerResponse.read(response, Self.read)
@@ -62,10 +94,12 @@ package struct PendingWorkCall: Sendable {
     reply: @escaping @Sendable (ByteBuffer) -> Void
   ) -> Bool {
     guard var reader = PeerMessageType.pendingWork.body(of: message).map({ PeerReader($0) }),
-      let name = try? reader.text(), let incarnation = try? reader.number()
+      let kind = (try? reader.text()).flatMap(ResourceKind.init(rawValue:)),
+      let name = try? reader.text(), let incarnation = try? reader.number(),
+      let stream = try? reader.text()
     else { return false }
-    inspect(engine.subscription(named: name).flatMap { $0.incarnation == incarnation ? $0 : nil }) {
-      work in
+    let found = engine.catalog.user(kind, named: name) as? any JournaledReader
+    inspect(found?.incarnation == incarnation ? found : nil, engine.stream(named: stream)) { work in
       let response = work.map { work in
         PeerResponse.done {
           $0.writePeer(work.records)
@@ -77,10 +111,12 @@ package struct PendingWorkCall: Sendable {
     return true
   }
 
-  private func inspect(_ subscription: Subscription?, reply: @escaping Reply) {
-    guard let subscription, let inspect = inspector.inspect.withLock({ $0 }) else {
-      return reply(nil)
+  private func inspect(_ reader: (any JournaledReader)?, _ stream: Stream?, reply: @escaping Reply)
+  {
+    guard let reader, let stream else { return reply(nil) }
+    for inspect in inspector.inspect.withLock({ $0 }) where inspect(engine, reader, stream, reply) {
+      return
     }
-    inspect(engine, subscription, reply)
+    reply(nil)
   }
 }

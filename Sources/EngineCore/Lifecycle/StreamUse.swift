@@ -10,8 +10,8 @@ package struct StreamUse: ~Copyable, Sendable {
   package let holders = Atomic<Int>(0)
   /// The appends whose body is still arriving.
   let writers = Atomic<Int>(0)
-  /// When `close_after` was last changed.
-  let closeAfterSetAt = Atomic<Int64>(.min)
+  /// When `close_after` was last changed, or when a rejected writer may retry. Earlier silence does not count.
+  package let silenceStart = Atomic<Int64>(.min)
   /// The time before which no further attempt to close a silent stream starts. It is `.max` during an attempt.
   package let nextCloseAttempt = Atomic<Int64>(.min)
   /// A use at or after this time must be written to the catalog.

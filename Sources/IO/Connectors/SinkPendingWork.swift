@@ -1,0 +1,24 @@
+// Determines the work that a destination still has to do on a stream that is about to expire.
+import Wire
+
+extension Connectors {
+  package func reportPendingWork(to engine: Engine) {
+    PendingWorkCall(engine).serve(Connector.self) { [weak self] engine, connector, stream, reply in
+      guard let self else { return reply(nil) }
+      engine.refresh(stream.shards, on: connector.journal.executor) { error in
+        guard error == nil else { return reply(nil) }
+        self.view(of: connector) { reply($0?.pendingWork(on: stream)) }
+      }
+    }
+  }
+}
+
+extension ConnectorView {
+  fileprivate func pendingWork(on stream: Stream) -> PendingWork {
+    let isScheduled = nextRunAt != nil && state != "paused"
+    let isFinished = state == "completed" && !isScheduled
+    let records = isFinished ? 0 : lag ?? stream.countRecords(from: sinkPosition?.stream?.offsets)
+    let isStopped = (state == "paused" || state == "failed") && !isScheduled
+    return PendingWork(records: records, isInProgress: records > 0 && !isStopped)
+  }
+}
