@@ -36,7 +36,7 @@
 %% request took effect: `no', `yes' or `maybe'. See {@link format_error/1}.
 -type append_options() :: #{
     idempotency_key => binary(), close => boolean(),
-    create => boolean() | #{idle_ttl | expires_at | content_type => binary()}}.
+    create => boolean() | #{idle_ttl | expires_at | close_after | content_type => binary()}}.
 %% The options of an append. `close' closes the stream atomically with the append. `create' creates a missing stream,
 %% optionally with settings.
 -type selection() :: [binary()] | {prefix, unicode:chardata()}.

@@ -94,7 +94,7 @@ is_valid(selection, {prefix, Prefix}) -> is_valid(text, Prefix);
 is_valid(selection, Names) -> Names =/= [] andalso lists:all(fun(Name) -> is_valid(name, Name) end, Names);
 is_valid(create, Value) ->
     is_boolean(Value) orelse lists:all(fun({Name, Text}) ->
-        lists:member(Name, [idle_ttl, expires_at, content_type]) andalso is_valid(name, Text)
+        lists:member(Name, [idle_ttl, expires_at, close_after, content_type]) andalso is_valid(name, Text)
     end, maps:to_list(Value));
 is_valid(params, Values) -> (is_map(Values) orelse is_list(Values)) andalso millrace_json:encode(Values, 1) =/= [];
 is_valid(urls, Urls) -> Urls =/= [] andalso lists:all(fun(Url) -> millrace_http:address(Url) =/= error end, Urls);
@@ -108,7 +108,8 @@ is_valid(handler, Module) ->
     code:ensure_loaded(Module) =:= {module, Module} andalso erlang:function_exported(Module, handle_message, 2).
 
 describe(selection) -> "a list of stream names as binaries, or {prefix, Text}";
-describe(create) -> "true, false, or a map with binaries for idle_ttl, expires_at or content_type";
+describe(create) ->
+    "true, false, or a map with binaries for idle_ttl, expires_at, close_after or content_type";
 describe(any) -> "the name of a client";
 describe(atom) -> "an atom";
 describe(function) -> "a function of one argument";
