@@ -230,8 +230,8 @@ def test_the_limit_on_shards_names_its_cause_and_its_setting(store):
 def test_short_streams_have_a_lower_limit_than_other_streams(store):
     node = store.start().node("--short-stream-shards-max", "1")
     node.create("first", {"idle_ttl": "1h"})
-    for response in (node.request("PUT", "/v1/streams/second", {"idle_ttl": "1h"}),
-                     node.request("PUT", "/v1/stream/second")):
-        assert response.json["code"] == "catalog_full"
+    for code, response in (("catalog_full", node.request("PUT", "/v1/streams/second", {"idle_ttl": "1h"})),
+                           ("quota_full", node.request("PUT", "/v1/stream/second"))):
+        assert response.json["code"] == code
         assert "--short-stream-shards-max" in response.json["detail"]
     node.create("second")
