@@ -442,6 +442,7 @@ WAYS: dict[str, tuple[int, Way]] = {
     "deleteSubscription": (2, lambda client: Ask(names=client.own("subscription"))),
     "rotateSecret": (1, lambda client: Ask({"expire_after": "1s"})), "testWebhook": (2, HOOK),
     "listAttempts": (2, HOOK), "resendAttempt": (4, lambda client: Ask(names=client.attempt)),
+    "listRetries": (1, HOOK), "retryNow": (1, HOOK), "createEndpointLink": (1, HOOK),
     "pull": (12, pull), "settle": (12, settle),
     "streamMessages": (4, lambda client: Ask(query=client.any("", "?consumer=a&max_in_flight=3"), is_live=True)),
     "listConsumers": (1, LIST), "listInFlight": (1, LIST), "listDeadLetters": (2, LIST),
