@@ -13,7 +13,7 @@ final class SignatureCheck: Sendable {
     let candidates: [[UInt8]]
   }
 
-  /// Each signature costs a public-key operation and a pass over the body.
+  /// Each signature costs a public-key operation and a scan of the body.
   private static let publicKeySignaturesMax = 4
 
   let format: SignatureFormat
