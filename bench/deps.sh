@@ -17,6 +17,7 @@ missing=""
 need() { command -v "$1" >/dev/null 2>&1 || missing="$missing $2"; }
 need nginx nginx
 [ -x "$redis" ] || need redis-server redis-server
+need valgrind valgrind
 need wrk wrk
 need h2load nghttp2-client
 need openssl openssl

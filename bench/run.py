@@ -2,12 +2,12 @@
 """Runs benchmarks by name and prints Markdown tables. The raw results are saved in bench/results/NAME.json.
 
     bench/run.sh append|http2|batch|latency|streams|fanout|idle|catchup|restart|all
-    bench/run.sh realistic-append|keyed-batch|pages|compression
+    bench/run.sh realistic-append|keyed-batch|pages|compression|append-instructions
     bench/run.sh pull|consume-sse|webhooks|webhook-scaling|ingest|subscriptions|inflight
     bench/run.sh short-streams|protocol-append|cluster-short-streams
     bench/run.sh connectors|database-connectors|membership|sql|nexmark|views
     bench/run.sh cluster|cluster-reads|cluster-faults|cluster-shards
-    BEFORE=/old/millrace bench/run.sh attempt-history
+    BEFORE=/old/millrace bench/run.sh attempt-history|baseline
     BEFORE=/old/millrace bench/run.sh change [ROW…]   Fails if a row is more than 10 % behind BEFORE
     bench/run.sh headline                             Runs the benchmarks that the docs quote
     bench/run.sh publish                              Regenerates the docs' tables and chart from the saved results
@@ -20,7 +20,7 @@ Environment variables:
     BENCH_RESULTS  Directory for results (default: bench/results)
     MILLRACE       Binary to measure instead of the current build
     BENCH_COMMIT   Commit to record in the results. Results for MILLRACE cannot be published without it.
-    BEFORE         Binary to compare with in change, pages and attempt-history
+    BEFORE         Binary to compare with in change, baseline, pages and attempt-history
     BEFORE_COMMIT  Commit of that binary, to record in the results
     FILL_GB        Gigabytes to store for the restart and sql benchmarks (default: 10)
     SHORT_STREAMS  Number of streams in the short-streams benchmark (default: 1000000)
@@ -45,6 +45,7 @@ import sys
 import membership
 import publish
 from harness import (
+    baseline,
     changes,
     cluster,
     compression,
@@ -52,6 +53,7 @@ from harness import (
     databases,
     headline,
     inboxes,
+    instructions,
     machine,
     nexmark,
     outages,
@@ -66,7 +68,7 @@ from harness import (
 
 ALL = (workloads.ALL | realistic.ALL | compression.ALL | inboxes.ALL | connectors.ALL | cluster.ALL | outages.ALL
        | databases.ALL | sql.ALL | nexmark.ALL | views.ALL | short_streams.ALL | webhook_scaling.ALL
-       | {"membership": membership.measure})
+       | instructions.ALL | baseline.ALL | {"membership": membership.measure})
 
 
 def main() -> int:
@@ -78,7 +80,7 @@ def main() -> int:
     if names == ["publish"]:
         return publish.publish(settings.RESULTS, settings.BENCH.parent, list(ALL))
     if names == ["all"]:
-        names = list(ALL)
+        names = [name for name in ALL if settings.BEFORE or name not in baseline.ALL]
     if not names or any(name not in ALL for name in names):
         print(__doc__, file=sys.stderr)
         return 2

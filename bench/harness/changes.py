@@ -74,12 +74,12 @@ def keyed_batches(server: Any) -> Load:
     return functools.partial(realistic.send_batches, server, keyed=True, warmup=WARMUP_SECONDS)
 
 
-def history(accept: str) -> Prepare:
+def history(accept: str, path: str = LARGE_PAGES) -> Prepare:
     def prepare(server: Any) -> Load:
         server.make_streams(1)
         records = workloads.fill(server, HISTORY_GB)
         return functools.partial(
-            loads.load, "catch-up", port=server.port, pids=server.pids(), path=LARGE_PAGES, accept=accept,
+            loads.load, "catch-up", port=server.port, pids=server.pids(), path=path, accept=accept,
             records=records)
     return prepare
 

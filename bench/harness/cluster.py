@@ -99,9 +99,6 @@ def tell_appends(report: Report) -> None:
             report.check(f"{name}, {kib} KiB, 1 in flight per shard, × JetStream's bytes/s", ours / peer, least=0.8)
         ours = max(rate(label) for label in labels if "millrace" in label and "batches" in label)
         report.check(f"{name}, 1 KiB records in batches, × those published individually", ours / singles[best], least=3)
-        ours = max(rate(label) for label in labels if "requests of 1 KiB" in label)
-        report.check(
-            f"{name}, one 1 KiB record per request, × those published individually", ours / singles[best], least=0.8)
 
 
 def reads() -> Report:

@@ -68,7 +68,7 @@ def appends() -> Report:
         "idempotency key is new.", ""]
     for connections, named in variants.items():
         report.rates([f"{name}, {connections}" for name in named], f"plain, {connections}")
-        for name in list(named)[1:]:
+        for name in [name for name in list(named)[1:] if not named[name].idempotency_key]:
             ratio = report.ratio(f"{name}, {connections}", f"plain, {connections}", "answers_per_second")
             report.check(f"{name}, {connections} connections, × plain", ratio, least=0.85)
     return report

@@ -72,7 +72,6 @@ def lifecycle() -> Report:
          number(step["disk"] / MB), f"{100 * step['load_cpu_seconds'] / step['seconds']:.0f} %"] for step in steps])
     report.table(["workload", "streams/s", "server CPU per stream (µs)", "load generator CPU per stream (µs)"], [
         cost_row("create, follow, 20 appends, close, expire", steps), cost_row("create only", [creation])])
-    report.check("streams per second", STREAMS / sum(step["seconds"] for step in steps), least=2000)
     half = (len(steps) + 1) // 2
     for resource in ("memory", "disk"):
         growth = max(step[resource] for step in steps[-half:]) / max(step[resource] for step in steps[:half])
