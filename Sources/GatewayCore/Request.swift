@@ -88,6 +88,7 @@ package final class Request {
 
   /// The monotonic time by which internal operations must finish, or nil if the client set no timeout.
   package var deadline: Duration? { maxWait.map { arrivalTime + $0.internalTimeout } }
+  package var timeout: Duration? { maxWait?.internalTimeout }
   package var timeLeft: Duration? { deadline.map { max(.zero, $0 - loop.gateway.clock.monotonic) } }
 
   package var engine: Engine { loop.engine }
@@ -253,6 +254,13 @@ package final class Request {
     count(status)
     quotaHold = nil
     return exchange.respond(status, finalHeaders(headers), body)
+  }
+
+  /// Like `respond`, for a body in several buffers. The request must not be audited.
+  package func respond(_ status: Int, _ headers: Headers, parts: [ByteBuffer]) {
+    guard parts.count > 1 else { return respond(status, headers, parts.first ?? ByteBuffer()) }
+    count(status)
+    exchange.respond(status, finalHeaders(headers), parts: parts)
   }
 
   /// Sends the JSON that `write` produces.

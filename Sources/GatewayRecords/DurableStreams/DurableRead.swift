@@ -124,8 +124,8 @@ package struct DurableRead {
     }
     headers.fields.append(("content-type", stream.fullContentType))
     request.loop.metrics.countRead(records: page.recordCount)
-    request.loop.metrics.countServed(records: page.recordCount, bytes: page.body.readableBytes)
-    request.respond(200, headers, page.body)
+    request.loop.metrics.countServed(records: page.recordCount, bytes: page.byteCount)
+    request.respond(200, headers, parts: page.body)
   }
 
   private func cacheControl(_ page: RecordPage) -> String {

@@ -13,6 +13,8 @@ struct PageBody {
   private let recordsMax: Int
   private let bytesMax: Int
   private var buffer: ByteBuffer
+  /// Replaces `buffer` in a page that is built with `appendLines`.
+  private var lines = LineSlices()
   private(set) var records = 0
   private(set) var isFull = false
   /// The timestamp of the last record, if the page is Durable Streams text and ends inside a character.
@@ -42,10 +44,10 @@ struct PageBody {
   /// Whether the page has neither records nor reports of skipped ones.
   var isEmpty: Bool { records == 0 && skippedCount == 0 }
   var recordsLeft: Int { recordsMax - records }
-  var byteCount: Int { buffer.readableBytes }
+  var byteCount: Int { buffer.readableBytes + lines.byteCount }
   /// A page may grow beyond its size to complete a character.
   private var currentBytesMax: Int { splitCharacterAt == nil ? bytesMax : 2 * bytesMax }
-  var bytesLeft: Int { max(0, bytesMax - buffer.readableBytes) }
+  var bytesLeft: Int { max(0, bytesMax - byteCount) }
 
   /// Reserves capacity for as many of the records as the page can hold, so that the body is not copied as it grows.
   mutating func reserve(records count: Int, storedBytesEach: Int, from cache: PageCache) {
@@ -87,6 +89,27 @@ struct PageBody {
     return true
   }
 
+  /// Appends the values from `start` as lines, for as long as `accepts` returns true and the page has room, by the same
+  /// rules as `append`. Returns the offset after them.
+  @inline(__always)
+  mutating func appendLines(
+    _ chunk: FrameChunk, from start: Offset, while accepts: (RecordView) -> Bool
+  ) -> Offset {
+    var (end, bytes) = (start, lines.byteCount)
+    chunk.forEachRecord(from: start) { record in
+      guard !isFull, accepts(record) else { return false }
+      bytes += record.value.count + 1
+      if bytes <= bytesMax || records == 0 {
+        records += 1
+        end += 1
+      }
+      isFull = records == recordsMax || bytes >= bytesMax
+      return true
+    }
+    lines.append(chunk, start..<end)
+    return end
+  }
+
   /// Reports a record for which the filter raised an error.
   mutating func append(_ record: SkippedRecord) {
     skippedCount += 1
@@ -108,7 +131,8 @@ struct PageBody {
 
   mutating func finish(
     _ cursor: Cursor, isUpToDate: Bool, isClosed: Bool = false, warnings: [String]
-  ) -> ByteBuffer {
+  ) -> [ByteBuffer] {
+    if lines.byteCount > 0 { return lines.parts }
     if format == .lines { FilterReport.write(warnings: warnings, .lines, into: &buffer) }
     if format == .durable(.json) { buffer.writeStaticString("]") }
     if format == .page {
@@ -123,7 +147,7 @@ struct PageBody {
     }
     // Only the readable bytes count towards the memory limit for responses, so drop a reservation that was too large.
     let isOversized = buffer.capacity > 4 * max(buffer.readableBytes, 4096)
-    return isOversized ? buffer.withUnsafeReadableBytes { ByteBuffer(bytes: $0) } : buffer
+    return [isOversized ? buffer.withUnsafeReadableBytes { ByteBuffer(bytes: $0) } : buffer]
   }
 }
 

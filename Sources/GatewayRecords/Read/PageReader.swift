@@ -5,7 +5,8 @@ import Wire
 
 struct RecordPage {
   let plan: ReadPlan
-  let body: ByteBuffer
+  let body: [ByteBuffer]
+  var byteCount: Int { body.reduce(0) { $0 + $1.readableBytes } }
   let recordCount: Int
   /// The position after the page.
   let cursor: Cursor
@@ -165,7 +166,40 @@ final class PageReader: HistoryConsumer {
 
   func readFailed(_ error: LogError, _ slot: Int) { filterFailed(Problem(error)) }
 
-  func consume(_ chunk: FrameChunk, _ slot: Int) {
+  /// How far the page got in one chunk.
+  private struct Progress {
+    var end: Offset
+    /// Whether it stopped at a value that cannot be sent as a line.
+    var isOpaque = false
+    var mustYield = false
+  }
+
+  private var isQuantumUsed: Bool {
+    quantumRecords >= page.quantumRecordsMax || quantumBytes >= page.quantumBytesMax
+  }
+
+  /// Whether the body consists of the stored bytes.
+  private var isVerbatim: Bool {
+    plan.query.format == .raw(.newline) && isUnfiltered && plan.query.filter.until == nil
+  }
+
+  private func sliceLines(_ chunk: FrameChunk, _ slot: Int) -> Progress {
+    let stop = history.scan.stops[slot]
+    let (recordsMax, bytesMax) = (page.quantumRecordsMax, page.quantumBytesMax)
+    var isOpaque = false
+    let end = page.appendLines(chunk, from: history.scan.offsets[slot]) { record in
+      guard record.offset < stop, quantumRecords < recordsMax, quantumBytes < bytesMax else {
+        return false
+      }
+      quantumRecords += 1
+      quantumBytes += record.value.count + 64
+      isOpaque = record.contentType != nil
+      return !isOpaque
+    }
+    return Progress(end: end, isOpaque: isOpaque)
+  }
+
+  private func encode(_ chunk: FrameChunk, _ slot: Int) -> Progress {
     let isForLines = plan.query.format == .raw(.newline)
     let filter = plan.query.filter
     var isOpaque = false
@@ -176,7 +210,6 @@ final class PageReader: HistoryConsumer {
     var selection = SelectionCursor(history.selection)
     let stop = min(history.scan.stops[slot], selection.end)
     var encoder = RecordEncoder(shard: shards[slot].index)
-    var isQuantumUsed = false
     if page.isEmpty, isUnfiltered { reserveBody(forRecordsLike: chunk) }
     chunk.forEachRecord(from: offset) { record in
       if record.offset >= stop || isQuantumUsed || mustYield || page.isFull { return false }
@@ -200,12 +233,17 @@ final class PageReader: HistoryConsumer {
       }
       offset = record.offset + 1
       quantumBytes += record.value.count + 64
-      isQuantumUsed =
-        quantumRecords >= page.quantumRecordsMax || quantumBytes >= page.quantumBytesMax
       // Yield to other work on the event loop. The remainder of the chunk is read again from the cache.
       mustYield = offset.rawValue & 31 == 0 && StallMonitor.now - start > Self.yieldAfter
       return true
     }
+    return Progress(end: offset, isOpaque: isOpaque, mustYield: mustYield)
+  }
+
+  func consume(_ chunk: FrameChunk, _ slot: Int) {
+    let first = history.scan.offsets[slot]
+    let progress = isVerbatim ? sliceLines(chunk, slot) : encode(chunk, slot)
+    let (offset, mustYield) = (progress.end, progress.mustYield)
     if !hasSQL {
       scannedBytes +=
         mustYield
@@ -217,7 +255,7 @@ final class PageReader: HistoryConsumer {
       tails.pageCache.keepUnread(chunk, of: shards[slot], from: offset)
     }
     // Return the records before the non-JSON value. The request for the next page gets the error.
-    if isOpaque { return page.isEmpty ? fail(RawEncoder.opaque) : complete() }
+    if progress.isOpaque { return page.isEmpty ? fail(RawEncoder.opaque) : complete() }
     history.scan.stopFinishedShards(until: plan.query.filter.until)
     if isQuantumUsed || offset >= history.scan.stops[slot] {
       quantumRecords = 0
@@ -341,7 +379,7 @@ final class PageReader: HistoryConsumer {
       cursor: cursor, isUpToDate: isUpToDate, isClosed: isClosed,
       entityTag: isBelowTail ? entityTag(warnings) : nil,
       reportHeaders: reportHeaders)
-    if isUnfiltered { tails.pageCache.keepBody(result.body) }
+    if isUnfiltered, !isVerbatim { tails.pageCache.keepBody(result.body[0]) }
     completion(request, .success(result))
   }
 

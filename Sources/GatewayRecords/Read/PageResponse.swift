@@ -38,8 +38,8 @@ enum PageResponse {
     }
     headers.append(contentsOf: page.reportHeaders)
     request.loop.metrics.countRead(records: page.recordCount)
-    request.loop.metrics.countServed(records: page.recordCount, bytes: page.body.readableBytes)
-    request.respond(200, Headers(headers), page.body)
+    request.loop.metrics.countServed(records: page.recordCount, bytes: page.byteCount)
+    request.respond(200, Headers(headers), parts: page.body)
   }
 
   /// A page that a ticket restricts to one user's records is never stored.

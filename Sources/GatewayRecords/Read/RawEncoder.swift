@@ -1,35 +1,9 @@
-// Writes record values without metadata, copying whole frames where possible.
+// Writes record values without metadata.
 import GatewayCore
 import NIOCore
 import Wire
 
 enum RawEncoder {
-  /// Returns the buffer capacity needed to write `chunk`.
-  static func bytesHint(_ chunk: FrameChunk, _ framing: RawFraming) -> Int {
-    framing == .newline ? chunk.byteCount : chunk.byteCount + chunk.byteCount / 8
-  }
-
-  /// Writes the values from `start` up to `end`. With newline framing, each complete frame takes one copy, because
-  /// frames store values in that layout. The range must then contain only JSON values.
-  static func write(
-    _ chunk: FrameChunk, from start: Offset, to end: Offset, _ framing: RawFraming,
-    into buffer: inout ByteBuffer
-  ) {
-    chunk.forEachFrame { header, frame in
-      guard header.endOffset > start, header.baseOffset < end else { return }
-      if framing == .newline, header.baseOffset >= start, header.endOffset <= end {
-        buffer.writeBytes(
-          UnsafeRawBufferPointer(rebasing: frame[header.valuesStart..<header.metaStart]))
-        return
-      }
-      _ = header.forEachRecord(in: frame, from: start) { record in
-        guard record.offset < end else { return false }
-        write(record.value, framing, into: &buffer)
-        return true
-      }
-    }
-  }
-
   @inline(__always)
   static func write(
     _ value: UnsafeRawBufferPointer, _ framing: RawFraming, into buffer: inout ByteBuffer

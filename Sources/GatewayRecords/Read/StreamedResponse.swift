@@ -105,14 +105,12 @@ final class StreamedResponse: HistoryConsumer, ResponseProducer {
       close()
       return exchange.abort()
     }
-    if let encoded {
-      request.loop.metrics.countServed(
-        records: records - earlierRecords, bytes: encoded.bytes.readableBytes)
-      write(encoded)
-    }
+    request.loop.metrics.countServed(
+      records: records - earlierRecords, bytes: encoded.reduce(0) { $0 + $1.bytes.readableBytes })
+    for part in encoded { write(part) }
     guard hasSQL, !isFinished else { return }
     // Finish here, because a throttled response would otherwise wait although nothing is left to scan.
-    if history.scan.isAtStops { finish() } else { keepAlive(hasWritten: encoded != nil) }
+    if history.scan.isAtStops { finish() } else { keepAlive(hasWritten: !encoded.isEmpty) }
   }
 
   private func write(_ chunk: BodyChunk) {
@@ -170,40 +168,39 @@ final class StreamedResponse: HistoryConsumer, ResponseProducer {
 
   private func encode(
     _ chunk: FrameChunk, _ slot: Int, from start: Offset, to end: Offset
-  ) -> BodyChunk? {
+  ) -> [BodyChunk] {
     let filter = plan.query.filter
-    if history.selection?.isEmpty == true { return nil }
-    switch plan.query.format {
-    case .raw(let framing) where filter.allowsFrameCopy:
+    if history.selection?.isEmpty == true { return [] }
+    if plan.query.format == .raw(.newline), filter.allowsFrameCopy {
       records += end.distance(from: start)
-      return BodyChunk.unlessEmpty(bytesHint: RawEncoder.bytesHint(chunk, framing)) { buffer in
-        RawEncoder.write(chunk, from: start, to: end, framing, into: &buffer)
-      }
-    default:
-      var encoder = RecordEncoder(shard: shards[slot].index)
-      var selection = SelectionCursor(history.selection)
-      let bytesHint = filter.allowsFrameCopy ? chunk.byteCount + chunk.byteCount / 4 : 4096
-      return BodyChunk.unlessEmpty(bytesHint: bytesHint) { buffer in
-        chunk.forEachRecord(from: start) { record in
-          guard record.offset < end else { return false }
-          switch filter.verdict(for: record, &selection) {
-          case .noMatch: break
-          case .failure:
-            let skipped = selection.skippedRecord(shard: shards[slot].index)
-            if isRaw { report.add(skipped) } else { FilterReport.writeLine(skipped, into: &buffer) }
-          case .match:
-            records += 1
-            if case .raw(let framing) = plan.query.format {
-              RawEncoder.write(record, selection.projection, framing, into: &buffer)
-            } else {
-              encoder.write(record, selection.projection, into: &buffer)
-              buffer.writeInteger(UInt8(ascii: "\n"))
-            }
+      var lines = LineSlices()
+      lines.append(chunk, start..<end)
+      return lines.parts.map(BodyChunk.init(unframed:))
+    }
+    var encoder = RecordEncoder(shard: shards[slot].index)
+    var selection = SelectionCursor(history.selection)
+    let bytesHint = filter.allowsFrameCopy ? chunk.byteCount + chunk.byteCount / 4 : 4096
+    let encoded = BodyChunk.unlessEmpty(bytesHint: bytesHint) { buffer in
+      chunk.forEachRecord(from: start) { record in
+        guard record.offset < end else { return false }
+        switch filter.verdict(for: record, &selection) {
+        case .noMatch: break
+        case .failure:
+          let skipped = selection.skippedRecord(shard: shards[slot].index)
+          if isRaw { report.add(skipped) } else { FilterReport.writeLine(skipped, into: &buffer) }
+        case .match:
+          records += 1
+          if case .raw(let framing) = plan.query.format {
+            RawEncoder.write(record, selection.projection, framing, into: &buffer)
+          } else {
+            encoder.write(record, selection.projection, into: &buffer)
+            buffer.writeInteger(UInt8(ascii: "\n"))
           }
-          return true
         }
+        return true
       }
     }
+    return encoded.map { [$0] } ?? []
   }
 
   /// Skips trimmed records if nothing was sent yet and the client asked for no specific offset. Otherwise fails.

@@ -9,6 +9,8 @@ public struct BodyChunk: Sendable {
   /// The payload without framing, as a slice of `chunked`.
   public let bytes: ByteBuffer
 
+  var isFramed: Bool { chunked.readableBytes > bytes.readableBytes }
+
   /// The size line always has eight hexadecimal digits and CRLF, so it can be reserved before the payload is written.
   private static let headBytes = 10
 
@@ -39,7 +41,7 @@ public struct BodyChunk: Sendable {
     return buffer
   }
 
-  /// Wraps `bytes` without copying or framing them. Such a chunk may only be written to an HTTP/2 exchange.
+  /// Wraps `bytes` without copying or framing them. HTTP/1.1 then sends the framing separately.
   package init(unframed bytes: ByteBuffer) {
     precondition(bytes.readableBytes > 0, "an empty chunk would end the body")
     chunked = bytes

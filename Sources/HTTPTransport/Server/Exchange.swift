@@ -22,6 +22,12 @@ extension Exchange {
   public var openBody: OpenBody? { nil }
   public var hasHungUp: Bool { false }
 
+  public func respond(_ status: Int, _ headers: Headers, parts: [ByteBuffer]) {
+    var body = ByteBufferAllocator().buffer(capacity: parts.reduce(0) { $0 + $1.readableBytes })
+    for part in parts { body.writeImmutableBuffer(part) }
+    respond(status, headers, body)
+  }
+
   package func removeCallbacks() {
     onClose = nil
     onInputEnd = nil
@@ -63,6 +69,8 @@ public protocol Exchange: AnyObject {
   ///   use too much memory. In the second case the client receives an error.
   @discardableResult
   func respond(_ status: Int, _ headers: Headers, _ body: ByteBuffer?) -> Bool
+  /// Like `respond`, for a body in several buffers, none of which is empty. The transport does not join them.
+  func respond(_ status: Int, _ headers: Headers, parts: [ByteBuffer])
 
   /// Starts a streamed response. HTTP/1.1 uses chunked encoding, and HTTP/1.0 ends the body by closing the connection.
   func start(_ status: Int, _ headers: Headers)

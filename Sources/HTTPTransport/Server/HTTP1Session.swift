@@ -647,7 +647,11 @@ extension HTTP1Session {
       let lastByte = chunk.bytes.getInteger(at: chunk.bytes.writerIndex - 1, as: UInt8.self)
       exchange.isAtLineStart = lastByte == UInt8(ascii: "\n")
     }
-    send(exchange.isChunked ? chunk.chunked : chunk.bytes, of: exchange)
+    guard exchange.isChunked else { return send(chunk.bytes, of: exchange) }
+    if chunk.isFramed { return send(chunk.chunked, of: exchange) }
+    output(of: exchange) { $0.writeString(String(chunk.bytes.readableBytes, radix: 16) + "\r\n") }
+    send(chunk.bytes, of: exchange)
+    output(of: exchange) { $0.writeStaticString("\r\n") }
   }
 
   func finish(_ exchange: HTTP1Exchange) {

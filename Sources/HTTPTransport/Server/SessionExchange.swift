@@ -54,6 +54,19 @@ extension SessionExchange {
     return session.respond(self, status, headers, body)
   }
 
+  func respond(_ status: Int, _ headers: Headers, parts: [ByteBuffer]) {
+    guard let session else { return }
+    let bytes = parts.reduce(0) { $0 + $1.readableBytes }
+    if bytes > Connection.smallBytes, let problem = session.loop.refusal(ofHolding: bytes),
+      session.loop.hooks.isBulk(request)
+    {
+      return reject(problem, on: session.loop)
+    }
+    start(status, Headers(headers.fields + [("content-length", String(bytes))]))
+    for part in parts { write(BodyChunk(unframed: part)) }
+    finish()
+  }
+
   func start(_ status: Int, _ headers: Headers) {
     guard let session else { return }
     precondition(phase == .handling, "an exchange got two responses")

@@ -103,7 +103,7 @@ public struct FrameHeader: Sendable {
 
   /// Decodes a header that is already validated.
   @usableFromInline
-  init(validated bytes: UnsafeRawBufferPointer) {
+  package init(validated bytes: UnsafeRawBufferPointer) {
     frameBytes = Int(bytes.little(UInt32.self, at: FrameLayout.atLength))
     shard = ShardID(bytes.little(UInt64.self, at: FrameLayout.atShard))
     baseOffset = Offset(bytes.little(UInt64.self, at: FrameLayout.atBaseOffset))

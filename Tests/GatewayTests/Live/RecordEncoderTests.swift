@@ -111,25 +111,28 @@ import Wire
     return FrameChunk([frame(values[0..<3], 10), frame(values[3...], 13)])
   }
 
-  private func raw(_ start: Int, _ end: Int, _ framing: RawFraming) -> ByteBuffer {
-    var buffer = ByteBuffer()
-    RawEncoder.write(
-      chunk, from: Offset(UInt64(10 + start)), to: Offset(UInt64(10 + end)), framing, into: &buffer)
-    return buffer
+  private func raw(_ start: Int, _ end: Int) -> ByteBuffer {
+    var lines = LineSlices()
+    lines.append(chunk, Offset(UInt64(10 + start))..<Offset(UInt64(10 + end)))
+    return ByteBuffer(bytes: lines.parts.flatMap { Array($0.readableBytesView) })
   }
 
   @Test func `newline framing writes each value of a range followed by a line feed`() {
     for start in 0...5 {
       for end in start...5 {
         let expected = values[start..<end].map { $0 + "\n" }.joined()
-        #expect(String(buffer: raw(start, end, .newline)) == expected)
+        #expect(String(buffer: raw(start, end)) == expected)
       }
     }
   }
 
   @Test func `length framing puts four bytes big-endian before each value`() {
     for start in 0...5 {
-      var buffer = raw(start, 5, .length)
+      var buffer = ByteBuffer()
+      chunk.forEachRecord(from: Offset(UInt64(10 + start))) { record in
+        RawEncoder.write(record.value, .length, into: &buffer)
+        return true
+      }
       for value in values[start...] {
         let count = buffer.readInteger(as: UInt32.self)
         #expect(count == UInt32(value.utf8.count))

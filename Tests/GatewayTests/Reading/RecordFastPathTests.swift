@@ -68,14 +68,14 @@ private func text(_ write: (inout ByteBuffer) -> Void) -> String {
       let samples = frames.flatMap(\.samples)
       let first = random.below(samples.count)
       let end = first + random.below(samples.count - first + 1)
-      for framing in chunk.hasOpaque ? [RawFraming.length] : [.length, .newline] {
+      if !chunk.hasOpaque {
         var expected = ByteBuffer()
         for sample in samples[first..<end] {
-          sample.value.withUnsafeBytes { RawEncoder.write($0, framing, into: &expected) }
+          sample.value.withUnsafeBytes { RawEncoder.write($0, .newline, into: &expected) }
         }
-        var found = ByteBuffer()
-        RawEncoder.write(
-          chunk, from: chunk.start + first, to: chunk.start + end, framing, into: &found)
+        var lines = LineSlices()
+        lines.append(chunk, (chunk.start + first)..<(chunk.start + end))
+        let found = ByteBuffer(bytes: lines.parts.flatMap { Array($0.readableBytesView) })
         #expect(found == expected)
       }
     }
