@@ -65,13 +65,14 @@ enum Routes {
       [.isBulk, .isCompressible, .servesWhileStopping, .exports], on: .stream, needs: .readStreams),
     Route(
       "POST", "/v1/streams/{stream}/records", "appendToStream", AppendHandlers.appendToStream,
-      .acceptsOpenBody, on: .stream, needs: .appendToStreams),
+      .acceptsOpenBody, on: .stream, needs: .appendToStreams, direct: DirectAppend.handler),
     Route(
       "PUT", "/v1/streams/{stream}/records", "uploadToStream", AppendHandlers.appendToStream,
       .acceptsOpenBody, on: .stream, needs: .appendToStreams),
     Route(
       "POST", "/v1/streams/{stream}/shards/{shard}/records", "appendToShard",
-      AppendHandlers.appendToShard, .acceptsOpenBody, on: .stream, needs: .appendToStreams),
+      AppendHandlers.appendToShard, .acceptsOpenBody, on: .stream, needs: .appendToStreams,
+      direct: DirectAppend.handler),
     Route(
       "PUT", "/v1/streams/{stream}/shards/{shard}/records", "uploadToShard",
       AppendHandlers.appendToShard, .acceptsOpenBody, on: .stream, needs: .appendToStreams),

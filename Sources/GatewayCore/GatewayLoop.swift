@@ -73,6 +73,12 @@ public final class GatewayLoop {
   func handle(_ exchange: any Exchange) {
     let head = exchange.request
     let headInfo = gateway.headInfo(of: head)
+    if let append = headInfo.directAppend, exchange.caller?.node == nil,
+      let access = access.admitDirectly(append, hasAllowedHost: headInfo.hasAllowedHost),
+      append.handler(DirectRequest(exchange: exchange, head: append, access: access), self)
+    {
+      return
+    }
     if headInfo.isForPeers, let peerServer, peerServer.handleIfPeerRequest(exchange) { return }
     let request = Request(exchange, head, headInfo, on: self)
     do throws(Problem) {

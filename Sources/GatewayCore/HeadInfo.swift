@@ -22,6 +22,7 @@ package final class HeadInfo: Sendable {
   let maxWait: ClientDeadline?
   /// Whether the request is a POST of JSON without any query or header that affects an append.
   package let isSimpleJSONAppend: Bool
+  let directAppend: DirectAppendHead?
   /// Whether the route's responses may be compressed.
   let isCompressible: Bool
   /// Nil unless the route is compressible and the client asks for a supported coding.
@@ -48,6 +49,11 @@ package final class HeadInfo: Sendable {
     maxWait = ClientDeadline(headers, isForwarded: false)
     isSimpleJSONAppend =
       method == "POST" && head.query == nil && AppendField.isOnlyJSON(headers)
+    if let name, hasValidFields, maxWait == nil {
+      directAppend = DirectAppendHead(head, to: name, match, router, browserRules)
+    } else {
+      directAppend = nil
+    }
     isCompressible = route?.traits.contains(.isCompressible) == true
     compressionOffer = isCompressible ? CompressionOffer(headers) : nil
   }

@@ -50,6 +50,16 @@ package final class LoopMetrics: Sendable {
     counts.withLock { $0.appendLatency.record(duration) }
   }
 
+  /// Counts both the responses and the latency of `count` successful appends.
+  package func countAppends(_ count: Int, route: Int, elapsed duration: Duration) {
+    guard count > 0 else { return }
+    let cell = route * Self.statuses.count + Int(Self.columns[200])
+    counts.withLock {
+      $0.responses[cell] += count
+      $0.appendLatency.record(duration, count: count)
+    }
+  }
+
   package func countRead(records: Int) { counts.withLock { $0.recordsRead += records } }
 
   package func countServed(records: Int, bytes: Int) {

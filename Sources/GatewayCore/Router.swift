@@ -5,6 +5,8 @@ import Wire
 /// One API operation. `openapi.yaml` must list it with the same method, template and operation ID.
 package final class Route: Sendable {
   package typealias Handler = @Sendable (Request) throws(Problem) -> Void
+  /// Returns false, without storing or sending anything, to leave the request to the route's `handler`.
+  package typealias DirectHandler = @Sendable (DirectRequest, GatewayLoop) -> Bool
   package typealias Predicate = @Sendable (Request) throws(Problem) -> Bool
   let method: String
   /// A path such as `/v1/streams/{stream}:trim`. Each segment is a literal or one parameter, and the last may end in a
@@ -13,6 +15,8 @@ package final class Route: Sendable {
   package let operation: String
   package let traits: Traits
   let handler: Handler
+  /// The fast path of a route that appends.
+  let directHandler: DirectHandler?
   /// Tells a forwarding node whether the response may be long-running. If nil, it never is.
   let staysOpen: Predicate?
   /// The client needs at least one of these permissions on `resource`. If nil, the route is public. If empty, it is
@@ -90,7 +94,7 @@ package final class Route: Sendable {
   package init(
     _ method: String, _ template: String, _ operation: String, _ handler: @escaping Handler,
     _ traits: Traits = [], staysOpen: Predicate? = nil, on resource: Resource = .server,
-    needs: Rights? = []
+    needs: Rights? = [], direct directHandler: DirectHandler? = nil
   ) {
     for named in Resource.named {
       let parameter = "{\(named.rawValue)}"
@@ -104,6 +108,7 @@ package final class Route: Sendable {
     self.template = template
     self.operation = operation
     self.handler = handler
+    self.directHandler = directHandler
     self.staysOpen = staysOpen
     self.needs = needs
     self.resource = resource

@@ -11,12 +11,14 @@ public struct LatencyHistogram: Sendable {
 
   public init() {}
 
-  public mutating func record(_ duration: Duration) {
+  public mutating func record(_ duration: Duration) { record(duration, count: 1) }
+
+  package mutating func record(_ duration: Duration, count: Int) {
     let (seconds, attoseconds) = duration.components
     let microseconds = Int(seconds) * 1_000_000 + Int(attoseconds / 1_000_000_000_000)
     let bucket = Self.bounds.firstIndex { microseconds <= $0 } ?? Self.bounds.count
-    buckets[bucket] += 1
-    sumMicroseconds += microseconds
+    buckets[bucket] += count
+    sumMicroseconds += microseconds * count
   }
 
   public mutating func add(_ other: LatencyHistogram) {

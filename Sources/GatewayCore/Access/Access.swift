@@ -216,19 +216,37 @@ final class AccessControl {
     guard case .authorization(let authorization) = credential else {
       return try gateway.access(for: credential, head)
     }
-    var text = authorization
-    let slot = Int(
-      truncatingIfNeeded: text.withUTF8 { KeyHash.xxh64(UnsafeRawBufferPointer($0), seed: seed) }
-        & 1023)
-    if let known = known[slot], TokenSecret.areEqual(known.authorization, authorization),
-      known.access.holds(at: gateway.clock.now)
-    {
-      return known.access
-    }
+    if let access = cachedAccess(for: authorization) { return access }
     let access = try gateway.access(for: credential, head)
     // A link also depends on its subscription, which `holds` does not check.
-    if !access.isLink { known[slot] = CacheEntry(authorization: authorization, access: access) }
+    if !access.isLink {
+      known[slot(of: authorization)] = CacheEntry(authorization: authorization, access: access)
+    }
     return access
+  }
+
+  /// Returns the access of a client that may append without limits. Only `admit` verifies a token that is not cached,
+  /// and rejects requests.
+  func admitDirectly(_ head: DirectAppendHead, hasAllowedHost: Bool) -> Access? {
+    guard gateway.requiresAuthentication else { return hasAllowedHost ? .anybody : nil }
+    guard let access = head.authorization.flatMap(cachedAccess), access.basis?.token.quota == nil,
+      access.scopes.allow(.appendToStreams, on: head.streamName)
+    else { return nil }
+    return access
+  }
+
+  private func cachedAccess(for authorization: String) -> Access? {
+    guard let known = known[slot(of: authorization)],
+      TokenSecret.areEqual(known.authorization, authorization),
+      known.access.holds(at: gateway.clock.now)
+    else { return nil }
+    return known.access
+  }
+
+  private func slot(of authorization: String) -> Int {
+    var text = authorization
+    let hash = text.withUTF8 { KeyHash.xxh64(UnsafeRawBufferPointer($0), seed: seed) }
+    return Int(truncatingIfNeeded: hash) & (known.count - 1)
   }
 
   /// Redeems a single-use ticket at the node that issued it. Calls `proceed` on success, and otherwise fails the

@@ -50,9 +50,8 @@ package enum AppendHandlers {
 
   private static func append(_ request: Request, to stream: Stream, shard: Shard?) throws(Problem) {
     let appender = try Appender(request, to: stream, shard: shard)
-    if request.headInfo.isSimpleJSONAppend, case let body = request.exchange.body,
-      body.readableBytes <= min(TransportLimits.longBodyBytes, request.limits.bodyBytesMax),
-      appender.tryAppend(json: body, then: { respond($0, $1) })
+    if request.headInfo.isSimpleJSONAppend,
+      appender.tryAppend(json: request.exchange.body, then: { respond($0, $1) })
     {
       return
     }
@@ -243,5 +242,5 @@ package enum AppendHandlers {
 }
 
 extension Appended {
-  fileprivate var recordCount: Int { offsets.upperBound.distance(from: offsets.lowerBound) }
+  var recordCount: Int { offsets.upperBound.distance(from: offsets.lowerBound) }
 }

@@ -21,6 +21,8 @@ package struct AppendHeaders {
   /// The W3C Trace Context header.
   private var traceParent: String?
 
+  init() {}
+
   /// - Throws: `bad_header` if a header is repeated.
   package init(_ headers: Headers) throws(Problem) {
     for (name, value) in headers.fields {
@@ -90,13 +92,15 @@ package struct AppendHeaders {
   }
 
   /// Whether `text` is a hexadecimal version, trace ID, span ID and flags (W3C Trace Context §3.2).
-  private static func isTraceParent(_ text: String) -> Bool {
-    let parts = text.utf8.split(separator: UInt8(ascii: "-"), omittingEmptySubsequences: false)
-    return parts.map(\.count) == [2, 32, 16, 2]
-      && text.utf8.allSatisfy { byte in
-        (UInt8(ascii: "0")...UInt8(ascii: "9")).contains(byte)
-          || (UInt8(ascii: "a")...UInt8(ascii: "f")).contains(byte) || byte == UInt8(ascii: "-")
-      }
+  static func isTraceParent(_ text: String) -> Bool {
+    var text = text
+    return text.withUTF8 { bytes in
+      bytes.count == 55
+        && bytes.enumerated().allSatisfy { index, byte in
+          if index == 2 || index == 35 || index == 52 { return byte == UInt8(ascii: "-") }
+          return byte &- UInt8(ascii: "0") < 10 || byte &- UInt8(ascii: "a") < 6
+        }
+    }
   }
 
   // MARK: Deduplication

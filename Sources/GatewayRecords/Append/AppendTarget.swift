@@ -95,17 +95,9 @@ package struct AppendTarget: Sendable {
       producerToOrder: producerToOrder)
   }
 
-  /// Returns the shard for records without their own key. A deduplicated request uses a hash of its identity instead
-  /// of the rotation, so that a retry reaches the shard that can recognize it.
+  /// Returns the shard for records without their own key.
   private func defaultShard(key: String?, _ extras: FrameExtras) -> Shard {
-    if let shard { return shard }
-    if stream.shards.count == 1 { return stream.shards[0] }
-    if let key { return stream.shard(forKeyHash: KeyHash.xxh64(key)) }
-    if let producer = extras.producer {
-      return stream.shard(forKeyHash: KeyHash.xxh64(producer.id, seed: producer.sequence))
-    }
-    if let key = extras.idempotencyKey { return stream.home(ofKey: key) }
-    return stream.shard(forRotation: rotation)
+    shard ?? stream.shard(forKey: key, extras, rotation: rotation)
   }
 
   /// Validates one JSON value and builds its frame.
@@ -146,6 +138,18 @@ package struct AppendTarget: Sendable {
 }
 
 extension Stream {
+  /// Without a key, a deduplicated request uses a hash of its identity instead of the rotation, so that a retry reaches
+  /// the shard that can recognize it.
+  func shard(forKey key: String?, _ extras: FrameExtras, rotation: Int) -> Shard {
+    if shards.count == 1 { return shards[0] }
+    if let key { return shard(forKeyHash: KeyHash.xxh64(key)) }
+    if let producer = extras.producer {
+      return shard(forKeyHash: KeyHash.xxh64(producer.id, seed: producer.sequence))
+    }
+    if let key = extras.idempotencyKey { return home(ofKey: key) }
+    return shard(forRotation: rotation)
+  }
+
   func shard(forRotation rotation: Int) -> Shard {
     shards[Int(UInt(bitPattern: rotation) % UInt(shards.count))]
   }

@@ -43,19 +43,21 @@ package struct Appender {
       deadline: request.deadline)
   }
 
-  /// The fast path for one JSON value without a key, headers or deduplication.
-  /// - Returns: False, without any effect, if quotas apply or the value is invalid. Use `append` in that case.
+  /// Adds one JSON value without a key, headers or deduplication to the group of its shard.
+  /// - Returns: False, without any effect, if quotas apply or the value is invalid or large. Use `append` then.
   func tryAppend(json body: ByteBuffer, then completion: @escaping Completion) -> Bool {
     let loop = request.loop
-    guard request.quotas.isEmpty, stream.acceptsJSON,
-      let draft = try? AppendTarget.singleValueDraft(body, .none, loop.limits, pool: loop.frames)
+    // The group's deadline starts now, which would be too late for a request that has waited for something else.
+    let hasWaited =
+      request.timeout != nil
+      && loop.gateway.clock.monotonic - request.arrivalTime > .milliseconds(1)
+    guard request.quotas.isEmpty, stream.acceptsJSON, !hasWaited,
+      let record = SingleRecord(json: body, key: nil, traceParent: nil, loop.limits)
     else { return false }
     loop.shardRotation &+= 1
-    let shard = shard ?? stream.shard(forRotation: loop.shardRotation)
-    let confined = request.confined
-    loop.engine.append(
-      draft, to: shard, if: AppendCondition(deadline: request.deadline), on: loop.executor
-    ) { complete(confined.value, $0, of: shard, quotaProblem: nil, completion) }
+    loop.appendGroups.add(
+      record, to: shard ?? stream.shard(forRotation: loop.shardRotation), timeout: request.timeout,
+      for: .general(request, completion))
     return true
   }
 
@@ -63,6 +65,8 @@ package struct Appender {
   /// - Throws: `quota_full`, in which case `completion` is not called.
   func append(_ batch: AppendBatch, then completion: @escaping Completion) throws(Problem) {
     var batch = batch
+    let groups = request.loop.appendGroups
+    for (shard, _) in batch.drafts { groups.send(shard) }
     let pending = PendingAppend(
       request: request, stream: stream,
       completion: batch.closesStream ? closingOtherShards(then: completion) : completion)
@@ -99,6 +103,7 @@ package struct Appender {
     then: @escaping @Sendable (Request, Problem?) -> Void
   ) {
     let confined = request.confined
+    for shard in stream.shards { request.loop.appendGroups.send(shard) }
     request.engine.close(stream.shards, until: request.deadline, on: request.executor) { results in
       let errors = results.compactMap { if case .failure(let error) = $0 { error } else { nil } }
       guard let error = errors.first else { return then(confined.value, nil) }
@@ -251,7 +256,7 @@ extension AppendError {
 }
 
 extension KeyOutcome {
-  fileprivate init(of results: some Sequence<Result<Appended, AppendError>>) {
+  init(of results: some Sequence<Result<Appended, AppendError>>) {
     var outcome = KeyOutcome.nothing
     for result in results {
       switch result {

@@ -12,7 +12,7 @@ package enum DurableAppend {
     let appender = try Appender(request, to: stream, shard: stream.shards[0])
     let bytes = request.exchange.body
     if request.headInfo.isSimpleJSONAppend,
-      bytes.readableBytes <= min(TransportLimits.longBodyBytes, request.limits.bodyBytesMax),
+      bytes.readableBytes <= TransportLimits.longBodyBytes,
       !DurableBody.isArray(bytes),
       appender.tryAppend(json: bytes, then: { respond($0, $1, stream, producer: nil) })
     {
