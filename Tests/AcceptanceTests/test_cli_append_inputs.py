@@ -63,6 +63,8 @@ TEA = column("tea", "cup")
     ("a.tsv", "sep=\t\nid\tx\r\r\n0\ttea\r\r\n1\tcup\r\r\n", [], TEA),
     ("a.csv", "0;1,5\n1;2,5\n", ["--header", "id,x", "--decimal-comma"], column(1.5, 2.5)),
     ("a.csv", "x\n1,5\n2,5\n", ["--decimal-comma"], [{"x": 1.5}, {"x": 2.5}]),
+    ("a.csv", "a,b\nname,x\ncity,y\n", [], [{"a": "name", "b": "x"}, {"a": "city", "b": "y"}]),
+    ("a.csv", "A b, C\nD, E\nF, G\n", [], [{"A b": "D", "C": "E"}, {"A b": "F", "C": "G"}]),
     ("a.csv", "PAR1,BZh\n1,2\n", [], [{"PAR1": 1, "BZh": 2}]),
     ("a.csv", "#,x\n1,a\n", [], [{"#": 1, "x": "a"}]),
     ("a.csv", "color,x\n#fff,a\n", [], [{"color": "#fff", "x": "a"}]),
@@ -106,6 +108,12 @@ def test_ordinary_files_produce_no_warning(cli, server, stream, name, content, f
     ("a.csv", "ada,a@example.org\nbo,b@example.org\n", [], "--header", None),
     ("a.csv", "ada,Rome\nbo,Rome\n", [], "--header", None),
     ("a.csv", "item,weight\nname,kg\ntea,1\ncup,2\n", [], "two-row header", None),
+    ("a.csv", "Customers,Europe\nName,City\nAda,Rome\nBo,Oslo\n", [], "like a title", None),
+    ("a.csv", "Customers\nname\nAda\nBo\n", [], "--skip 1", None),
+    ("a.csv", "Unsere Kunden, Nord\nKunde,Ort\nAda,Rom\n", [], "like a title", None),
+    ("a.csv", "Kunden;Stand 2026\nKunde;Ort\nAda;Rom\n", [], "like a title", None),
+    ("a.csv", "Unsere Kunden;Nord\n\nKunde;Ort\nAda;Rom\n", [], "--skip 2", None),
+    ("a.csv", "Unsere Kunden;Nord\nkunde;ort\nAda;Rom\n", [], "like a title", None),
     ("a.csv", "Sales,\nid,x\na,b\n", [], "has no name in the header", None),
     ("a.csv", "Sales\nid;x\n0;tea\n", [], "the delimiter may be ';'", None),
     ("a.csv", "id\tx,y\n0\ta,b\n", [], "the delimiter may be ','", [{"id": 0, "x,y": "a,b"}]),
@@ -246,6 +254,30 @@ def test_a_change_anywhere_in_the_appended_text_prevents_resuming(cli, server, s
     (cli.home / changed).write_text(original)
     cli.run("append", stream, "1.csv", "2.csv")
     assert values(server, stream) == column(*cells) + column(*cells, "b")
+
+
+def interrupt_in_second_file(cli, stream):
+    for name, text in {"a": "1\n", "b": "2\nx\n", "c": "4\n", "d": "5\n"}.items():
+        (cli.home / f"{name}.jsonl").write_text(text)
+    cli.run("append", stream, "a.jsonl", "b.jsonl", "c.jsonl", code=65)
+    (cli.home / "b.jsonl").write_text("2\n3\n")
+
+
+@pytest.mark.parametrize(("names", "added"), [("ab", [3]), ("abcd", [3, 4, 5]), ("abd", [3, 5]), ("cd", [4, 5])])
+def test_a_rerun_can_change_the_files_that_were_not_started(cli, server, stream, names, added):
+    interrupt_in_second_file(cli, stream)
+    cli.run("append", stream, *(f"{name}.jsonl" for name in names))
+    assert values(server, stream) == [1, 2, *added]
+
+
+def test_a_rerun_that_would_duplicate_records_needs_restart(cli, server, stream):
+    interrupt_in_second_file(cli, stream)
+    for names in ("b", "ba", "ac", "dab"):
+        assert "list these files first" in cli.run("append", stream, *(f"{n}.jsonl" for n in names), code=1).error
+    assert values(server, stream) == [1, 2]
+    cli.run("append", stream, "b.jsonl", "--restart")
+    cli.run("append", stream, "a.jsonl")
+    assert values(server, stream) == [1, 2, 2, 3, 1]
 
 
 def test_a_resumed_table_keeps_its_column_types(cli, server, stream):

@@ -173,6 +173,7 @@ struct AppendCommand: ClientCommand {
     let resumeFile =
       isResumable
       ? try ResumeFile(server: client.server, stream: stream, files: paths, warnings) : nil
+    if let found { try resumeFile?.resolveOverlaps(incarnation: found, restart: restart) }
     let knownSizes = sizes.compactMap(\.self)
     var resumed: ResumeFile.State?
     if let resumeFile, let state = try stateToResume(resumeFile, found) {

@@ -28,8 +28,8 @@ package final class ResumeFile {
   /// The types of further columns do not fit in the page, so a resumed run samples them again.
   private static let columnTypesMax = 2500
 
-  private let path: String
-  private let descriptor: CInt
+  private let load: LoadIdentity
+  private var descriptor: CInt
   /// The state that an interrupted run left.
   package private(set) var interrupted: State?
   /// When that state was saved, in seconds since the Unix epoch.
@@ -40,18 +40,8 @@ package final class ResumeFile {
   package init?(server: ServerEndpoint, stream: String, files: [String], _ warnings: Warnings)
     throws(CommandError)
   {
-    let names = files.map { file in
-      guard let resolved = realpath(file, nil) else { return file }
-      defer { free(resolved) }
-      return String(cString: resolved)
-    }
-    var identity = ([server.url, stream] + names).joined(separator: "\n")
-    let digest = identity.withUTF8 { Digest.sha256(UnsafeRawBufferPointer($0)) }
-    let name = digest.prefix(16).map { ($0 < 16 ? "0" : "") + String($0, radix: 16) }.joined()
-    let directory =
-      EnvironmentVariables["XDG_STATE_HOME"]
-      ?? "\(EnvironmentVariables["HOME"] ?? ".")/.local/state"
-    path = "\(directory)/millrace/append/\(name).json"
+    load = LoadIdentity(server: server, stream: stream, files: files)
+    let path = load.resumePath
     Profiles.makeDirectories(above: path)
     descriptor = open(path, O_RDWR | O_CREAT | O_CLOEXEC, 0o600)
     guard descriptor >= 0 else {
@@ -65,13 +55,75 @@ package final class ResumeFile {
         "another process is already appending the same files to \(stream)",
         hint: "Wait for that process to finish, or stop it and run this command again.")
     }
+    do throws(FileFault) {
+      try load.register()
+    } catch {
+      warnings.report(
+        "cannot save the list of files: \(error.displayText); if this run is interrupted, "
+          + "resume it with exactly the same files")
+    }
+    readState()
+  }
+
+  /// Opens the file of another load without locking it.
+  private init(other load: LoadIdentity) {
+    self.load = load
+    descriptor = open(load.resumePath, O_RDWR | O_CLOEXEC)
+    readState()
+  }
+
+  deinit { if descriptor >= 0 { close(descriptor) } }
+
+  /// Handles the unfinished loads that have appended records from any of this load's files. If this load begins with
+  /// all the files that such a load has read, it takes over that progress.
+  /// - Parameter restart: Whether to discard their progress instead.
+  /// - Throws: If this load would append the same records again.
+  package func resolveOverlaps(incarnation: String, restart: Bool) throws(CommandError) {
+    let files = Set(load.files)
+    for other in load.others.lazy.map(ResumeFile.init(other:)) {
+      guard let shared = other.startedFiles(incarnation).first(where: files.contains) else {
+        continue
+      }
+      guard flock(other.descriptor, LOCK_EX | LOCK_NB) == 0 else {
+        if restart { continue }
+        throw CommandError(
+          "another process is already appending \(shared) to this stream",
+          hint: "Wait for that process to finish, or stop it and run this command again.")
+      }
+      if restart {
+        other.remove()
+        continue
+      }
+      other.readState()
+      let started = other.startedFiles(incarnation)
+      guard startedFiles(incarnation).isEmpty, load.files.starts(with: started),
+        rename(other.load.resumePath, load.resumePath) == 0
+      else {
+        throw CommandError(
+          "an interrupted run with another list of files has appended records from \(shared)",
+          hint: "To resume it, list these files first: \(started.joined(separator: " "))\n"
+            + ResumeCheck.restartHint)
+      }
+      other.load.unregister()
+      swap(&descriptor, &other.descriptor)
+      readState()
+    }
+  }
+
+  /// The files from which records may have been appended to this incarnation of the stream.
+  private func startedFiles(_ incarnation: String) -> ArraySlice<String> {
+    guard let state = interrupted, state.incarnation == incarnation || state.incarnation.isEmpty,
+      case let end = state.batchEnds.last ?? state.start, end.records > 0
+    else { return [] }
+    return load.files.prefix(end.input + (end.offset > 0 ? 1 : 0))
+  }
+
+  private func readState() {
     interrupted = read(at: 0, count: Self.pageBytes).flatMap(State.init)
     var status = stat()
     fstat(descriptor, &status)
     savedAt = status.st_mtim.tv_sec
   }
-
-  deinit { if descriptor >= 0 { close(descriptor) } }
 
   func save(_ state: State) {
     let types = state.start.columnTypes.prefix(Self.columnTypesMax).map(\.rawValue)
@@ -100,7 +152,10 @@ package final class ResumeFile {
     interrupted = nil
   }
 
-  func remove() { unlink(path) }
+  func remove() {
+    unlink(load.resumePath)
+    load.unregister()
+  }
 
   private static func offset(ofLine index: Int) -> Int { pageBytes + index * lineBytes }
 

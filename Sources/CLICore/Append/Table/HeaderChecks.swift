@@ -66,7 +66,23 @@ struct HeaderChecks {
         "this line looks like a header, but is appended as a record; if it is the only header, "
           + "use --skip \(rowLine - 1) without --header, and if it is part of a two-row header, "
           + "use --skip \(text.line + row.nextLine - 1) --header A,B,…")
+    } else if options.header == nil, options.skippedLines == 0 {
+      checkTitle(line: line)
     }
+  }
+
+  private func checkTitle(line: Int) {
+    guard let second = body.first, Self.columnShapes(body).values.allSatisfy({ $0 == .code })
+    else { return }
+    let end = layout.rows[0].end
+    let lines = [layout.start.offset..<end, end..<second.end].map {
+      String(decoding: text.window[$0], as: UTF8.self)
+    }
+    guard TitleCheck.startsWithTitle(layout.rows, lines: lines) else { return }
+    text.warn(
+      once: "header", line: line,
+      "this line looks like a title, but is used as the header; to skip it, use --skip "
+        + "\(text.line + second.line - 1)")
   }
 
   /// Rejects documents that were saved under a table's file name. `offset` is the start of the first row.
