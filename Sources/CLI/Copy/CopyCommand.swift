@@ -11,7 +11,8 @@ struct StreamsCopy: ClientCommand {
         millrace streams copy orders orders --to-profile staging
 
       Keys, headers and values are copied exactly. The copies get new offsets and timestamps. If \
-      the destination does not exist, it is created with the source's retention and labels.
+      the destination does not exist, it is created with the source's retention, labels, content \
+      type and expiry.
 
       With the same number of shards, each record keeps its shard. Otherwise its key selects the \
       shard, and records with the same key stay in order.
@@ -74,6 +75,11 @@ struct StreamsCopy: ClientCommand {
     do throws(CommandError) {
       try copier.run(upTo: sourceShards.map(\.tail))
     } catch {
+      guard error.problem?.code != "content_type_mismatch" else {
+        throw CommandError(
+          "the stream \"\(destination)\" rejected the records because of its fixed content type",
+          hint: "Create a stream without --content-type, and copy to that one.")
+      }
       Messages.notice(
         "\(Readable.count(copier.copied, "record")) copied; run the same command again to resume")
       throw error
@@ -97,15 +103,19 @@ struct StreamsCopy: ClientCommand {
     } catch {
       guard error.problem?.code == "stream_not_found" else { throw error }
       var settings = JSONObject()
-      for field in ["shards", "retention", "labels"] { settings[field] = original[field] }
-      let omitted = ["content_type", "idle_ttl", "expires_at", "close_after"].filter {
-        original[$0] != nil
-      }
-      if !omitted.isEmpty {
-        Messages.warning("the copy does not get the source's \(omitted.joined(separator: ", "))")
+      let lifecycle = ["content_type", "idle_ttl", "expires_at", "close_after"]
+      for field in ["shards", "retention", "labels"] + lifecycle {
+        settings[field] = original[field]
       }
       if let shards { settings["shards"] = .integer(Int64(shards)) }
-      return try writer.json(ClientRequest("PUT", path, json: .object(settings)))
+      let copy = try writer.json(ClientRequest("PUT", path, json: .object(settings)))
+      for (field, flag) in [("idle_ttl", "--idle-ttl"), ("expires_at", "--expires-at")]
+      where copy[field]?.asString != nil {
+        Messages.notice(
+          "the copy expires like its source; to keep it, run `millrace streams change "
+            + "\(destination) \(flag) none`")
+      }
+      return copy
     }
     if let shards, let count = existing["shards"]?.asInteger, count != shards {
       throw CommandError(

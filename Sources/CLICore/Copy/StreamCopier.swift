@@ -5,6 +5,8 @@ import Wire
 /// One of the two streams of a copy.
 package struct CopyEndpoint {
   let name: String
+  /// The stream's fixed content type.
+  let contentType: String?
   private let client: Client
   private let incarnation: String
   private let retryPolicy: RetryPolicy
@@ -12,6 +14,7 @@ package struct CopyEndpoint {
   package init(_ client: Client, _ stream: JSONValue, _ retryPolicy: RetryPolicy) {
     (self.client, self.retryPolicy) = (client, retryPolicy)
     name = stream["name"]?.displayText ?? ""
+    contentType = stream["content_type"]?.asString
     incarnation = stream["incarnation"]?.displayText ?? ""
   }
 
@@ -46,7 +49,9 @@ package struct CopyEndpoint {
   }
 
   /// Appends only if the shard's tail is `tail`, which makes the request safe to retry.
-  func append(_ records: ArraySlice<CopiedRecord>, shard: Int, tail: Int) throws(CommandError) {
+  func append(_ records: ArraySlice<CopiedRecord>, of type: String?, shard: Int, tail: Int)
+    throws(CommandError)
+  {
     var body = ByteBuffer(string: "{\"records\":[")
     for index in records.indices {
       if index > records.startIndex { body.writeString(",") }
@@ -54,8 +59,9 @@ package struct CopyEndpoint {
     }
     body.writeString("]}")
     var request = ClientRequest("POST", path(shard), isIdempotent: true)
+    let parameter = type.map { "; stream_type=\"\($0)\"" } ?? ""
     request.headers = [
-      ("content-type", "application/vnd.millrace.records+json; surrogates=keep"),
+      ("content-type", "application/vnd.millrace.records+json; surrogates=keep" + parameter),
       ("if-match", "\"\(tail)\""),
     ]
     request.body = body
@@ -170,7 +176,8 @@ package final class StreamCopier {
         return bytes == 0 || bytes + record.json.count <= Self.batchBytesMax
       }
       do throws(CommandError) {
-        try destination.append(batch, shard: shard, tail: state.tails[shard])
+        try destination.append(
+          batch, of: source.contentType, shard: shard, tail: state.tails[shard])
         state.tails[shard] += batch.count
         copied += batch.count
         rest = rest.dropFirst(batch.count)
