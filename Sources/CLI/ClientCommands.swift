@@ -15,12 +15,15 @@ public enum ClientCommands {
   public static var resources: [any ParsableCommand.Type] {
     [
       StreamsCommand.self, SubscriptionsCommand.self, InboxesCommand.self, QueriesCommand.self,
-      ViewsCommand.self, ConnectorsCommand.self, ProfilesCommand.self,
+      ViewsCommand.self, ConnectorsCommand.self, TicketsCommand.self, ProfilesCommand.self,
     ]
   }
 
   public static var operation: [any ParsableCommand.Type] {
-    [StatusCommand.self, ProblemsCommand.self, BackupCommand.self, BenchCommand.self]
+    [
+      StatusCommand.self, WhoamiCommand.self, ProblemsCommand.self, BackupCommand.self,
+      BenchCommand.self,
+    ]
   }
 
   /// The token commands that always use HTTP. The first one, `list`, is the default.

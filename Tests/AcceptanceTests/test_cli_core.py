@@ -154,7 +154,7 @@ def test_what_may_be_tried_again_is(mock, tmp_path):
     server = mock(
         (503, {"Retry-After": "1"}, problem("stopping", retryable=True)),
         (503, {}, problem("owner_moved", retryable=True, applied="maybe")), (200, {}, STREAM))
-    done = Cli(tmp_path, MILLRACE_URL=server.url).run("streams", "show", "s", "--json")
+    done = Cli(tmp_path, MILLRACE_URL=server.url).run("tokens", "show", "s")
     assert "It is stopping; retrying in 1 s" in done.error and len(server.heard) == 3
 
 

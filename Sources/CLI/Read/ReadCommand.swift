@@ -78,7 +78,7 @@ struct ReadCommand: ClientCommand {
 /// The flags that tell `read` and `tail` where to start.
 struct StartOptions: ParsableArguments {
   @Option(
-    parsing: .unconditional,
+    name: [.long, .customLong("start")], parsing: .unconditional,
     help: ArgumentHelp(
       """
       Start position: `earliest`, `latest`, a time, a negative count such as -100 (the last 100 \

@@ -14,8 +14,11 @@ protocol ResourceKind {
   /// Returns a warning about what the deletion will break without an error, if there is anything.
   static func deletionWarning(for name: String, _ response: ResponseOptions) throws(CommandError)
     -> String?
-  /// Returns the fields that `show` adds to the server's response, except with `--json`.
+  /// Returns the fields that `show` adds to the server's response.
   static func details(of name: String, _ client: Client) throws(CommandError) -> JSONObject
+  /// Adds the figures that the summary and the JSON of `show` have in common with `list`.
+  static func addingStatistics(to resource: JSONValue, _ client: Client) throws(CommandError)
+    -> JSONValue
 }
 
 extension ResourceKind {
@@ -24,6 +27,9 @@ extension ResourceKind {
     -> String?
   { nil }
   static func details(of name: String, _ client: Client) throws(CommandError) -> JSONObject { [:] }
+  static func addingStatistics(to resource: JSONValue, _ client: Client) throws(CommandError)
+    -> JSONValue
+  { resource }
   static var withArticle: String { ("aeiou".contains(singular.first!) ? "an " : "a ") + singular }
 }
 
@@ -50,9 +56,17 @@ enum StreamKind: ResourceKind {
     for (field, access) in [("written_by", "write"), ("read_by", "read")] {
       let names = users.filter { $0["access"]?.asArray?.contains(.string(access)) == true }
         .map { "\($0["type"]?.displayText ?? "") \($0["name"]?.displayText ?? "")" }
-      if !names.isEmpty { details[field] = .string(names.joined(separator: ", ")) }
+      if !names.isEmpty { details[field] = .array(names.map(JSONValue.string)) }
     }
     return details
+  }
+
+  static func addingStatistics(to resource: JSONValue, _ client: Client) throws(CommandError)
+    -> JSONValue
+  {
+    var statistics = Statistics(client)
+    defer { if let warning = statistics.warning { Messages.warning(warning) } }
+    return try statistics.addSizes(to: [resource])[0]
   }
 
   /// Returns nothing if the stream is missing, or if the server is too old to list its users.
@@ -70,6 +84,10 @@ enum SubscriptionKind: ResourceKind {
   static let collection = "subscriptions"
   static let singular = "subscription"
   static let deletionEffect = "and its position. The stream's records are kept"
+
+  static func addingStatistics(to resource: JSONValue, _ client: Client) throws(CommandError)
+    -> JSONValue
+  { resource.merging(adding: SubscriptionCondition(resource).fields) }
 }
 
 enum ConnectorKind: ResourceKind {
@@ -94,15 +112,21 @@ struct ShowCommand<K: ResourceKind>: ClientCommand {
   }
 
   @Argument(help: "Name of the \(K.singular).") var name: String
+  @Flag(help: "Print every field instead of a summary. This is the default outside a terminal.")
+  var all = false
   @OptionGroup var response: ResponseOptions
 
   func execute() throws(CommandError) {
     let client = try response.client()
-    var result = try client.send(ClientRequest("GET", ClientRequest.path(K.collection, name)))
-    if !response.json, case let details = try K.details(of: name, client), !details.isEmpty {
-      result.body = Array(try client.parsed(result).merging(adding: details).text().utf8)
-    }
-    try response.show(result, client, none: "There are no results.")
+    let result = try client.send(ClientRequest("GET", ClientRequest.path(K.collection, name)))
+    let original = try client.parsed(result)
+    var resource = original.merging(adding: try K.details(of: name, client))
+    let isSummary = Terminal.output.isTerminal && !all && !response.json
+    if isSummary || response.json { resource = try K.addingStatistics(to: resource, client) }
+    if isSummary { return ResourceSummary.write(resource, title: "\(K.singular) \(name)") }
+    // The server's own text keeps every digit of the numbers in a connector's configuration.
+    if response.json, resource == original { return Terminal.output.write(json: result.body) }
+    response.write(resource)
   }
 }
 

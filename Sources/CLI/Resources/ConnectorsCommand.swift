@@ -225,6 +225,7 @@ struct ConnectorsState: ClientCommand {
     discussion: ExitCodes.help)
 
   @Argument(help: "Connector name.") var name: String
+  @OptionGroup var format: JSONOnlyOptions
   @OptionGroup(title: "Server") var serverOptions: ServerOptions
 
   func execute() throws(CommandError) {
@@ -360,6 +361,7 @@ struct ConnectorsDiscover: ClientCommand {
     help: ArgumentHelp(
       "Connector configuration. Use @PATH to read it from a file.", valueName: "JSON"))
   var config: String
+  @OptionGroup var format: JSONOnlyOptions
   @OptionGroup(title: "Server") var serverOptions: ServerOptions
 
   func execute() throws(CommandError) {

@@ -117,7 +117,9 @@ struct InboxesCreate: ClientCommand {
       """)
   var scheme: String
   @Option(
-    help: ArgumentHelp("JSON pointer to the record key, such as /user/id.", valueName: "POINTER"))
+    name: [.long, .customLong("key")],
+    help: ArgumentHelp(
+      "Field with the record key, such as /user/id or .user.id.", valueName: "FIELD"))
   var keyPointer: String?
   @Option(
     help: ArgumentHelp(
@@ -132,7 +134,11 @@ struct InboxesCreate: ClientCommand {
     var given = try secret.fields()
     given["stream"] = .string(stream)
     given["scheme"] = .string(scheme)
-    if let keyPointer { given["key_pointer"] = .string(keyPointer) }
+    if let keyPointer {
+      let isPointer = keyPointer.isEmpty || keyPointer.contains("/")
+      given["key_pointer"] = .string(
+        isPointer ? keyPointer : AppendCommand.pointer(keyPointer).description)
+    }
     if let split { given["split"] = .string(split) }
     // A retry would succeed without showing a generated secret or verification token.
     let body = try fields.body(given)
@@ -159,7 +165,8 @@ struct InboxesChange: ClientCommand {
 
 struct InboxesRotate: ClientCommand {
   static let configuration = CommandConfiguration(
-    commandName: "rotate", abstract: "Give an inbox a new secret.", discussion: ExitCodes.help)
+    commandName: "rotate", abstract: "Give an inbox a new secret.", discussion: ExitCodes.help,
+    aliases: ["rotate-secret"])
 
   @Argument(help: "Inbox name.") var name: String
   @Option(

@@ -22,8 +22,20 @@ struct ProfilesList: ClientCommand {
   static let configuration = CommandConfiguration(
     commandName: "list", abstract: "List the profiles. Tokens are not shown.", aliases: ["ls"])
 
+  @Flag(help: "Print the list as JSON.") var json = false
+
   func execute() throws(CommandError) {
     let profiles = try Profiles.read()
+    if json {
+      let items = profiles.members.map { name, profile -> JSONValue in
+        [
+          "name": .string(name), "url": profile["url"] ?? .null,
+          "has_token": .bool(profile["token"]?.asString != nil),
+        ]
+      }
+      let page: JSONValue = ["items": .array(items), "next_page_token": nil]
+      return Terminal.output.write(json: Array(page.text().utf8))
+    }
     var table = Table(["NAME", "URL", "TOKEN"])
     for (name, profile) in profiles.members {
       table.add([name, profile["url"]?.asString ?? "", profile["token"] == nil ? "no" : "yes"])
@@ -41,7 +53,7 @@ struct ProfilesSet: ClientCommand {
 
         millrace profiles set default --url http://localhost:8420
         millrace profiles set prod --url https://example.com --token @prod.token
-      """, aliases: ["update"])
+      """, aliases: ["create", "change", "update"])
 
   @Argument(help: "Profile name.") var name: String
   @Option(help: ArgumentHelp("Server URL.", valueName: "URL")) var url: String?

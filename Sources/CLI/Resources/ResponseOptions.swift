@@ -11,6 +11,11 @@ struct ResponseOptions: ParsableArguments {
   func client() throws(CommandError) -> Client { Client(try serverOptions.server()) }
 }
 
+/// Lets scripts pass `--json` to a command that has no other format.
+struct JSONOnlyOptions: ParsableArguments {
+  @Flag(help: "Print JSON, which is also the default.") var json = false
+}
+
 /// Sets API fields that have no flag of their own.
 struct SettingOptions: ParsableArguments {
   @Option(
@@ -84,7 +89,7 @@ struct Column {
 }
 
 extension ResponseOptions {
-  /// Prints all pages of a list as a table or, with `--json`, as a single page. `details` is called only for the table.
+  /// Prints all pages of a list as a table or, with `--json`, as a single page.
   func list(
     _ path: String, query: [(name: String, value: String?)] = [], _ columns: [Column],
     none: String,
@@ -92,17 +97,20 @@ extension ResponseOptions {
   ) throws(CommandError) {
     let given = query.compactMap { name, value in value.map { (name: name, value: $0) } }
     let client = try client()
-    let items = try client.list(path, query: given)
-    if json {
-      let page: JSONValue = ["items": .array(items), "next_page_token": nil]
-      return Terminal.output.write(json: Array(page.text().utf8))
-    }
+    var statistics = Statistics(client)
+    let items = try details(&statistics, try client.list(path, query: given))
+    defer { if let warning = statistics.warning { Messages.warning(warning) } }
+    if json { return write(["items": .array(items), "next_page_token": nil]) }
     guard !items.isEmpty else { return Terminal.error.write("\(none)\n") }
     var table = Table(columns.map(\.title))
-    var statistics = Statistics(client)
-    for item in try details(&statistics, items) { table.add(columns.map { $0.cell(item) }) }
+    for item in items { table.add(columns.map { $0.cell(item) }) }
     table.write()
-    if let warning = statistics.warning { Messages.warning(warning) }
+  }
+
+  /// Prints a document as JSON, or with one line for each field.
+  func write(_ document: JSONValue) {
+    if json { return Terminal.output.write(json: Array(document.text().utf8)) }
+    Terminal.output.write(fields: Self.fields(document))
   }
 
   /// Sends a request and prints each field of the response.

@@ -8,6 +8,10 @@ struct SubscriptionCondition {
   let problem: String?
   let summary: String
 
+  var fields: JSONObject {
+    ["lag": lag.map { .string(String($0)) } ?? .null, "health": .string(summary)]
+  }
+
   init(_ subscription: JSONValue) {
     lag = subscription.at("status.backlog.records")?.asCount
     let state = subscription["state"]?.asString
@@ -62,10 +66,8 @@ struct Statistics {
       subscription, details in
       guard details["state"] != nil else { return nil }
       let health = SubscriptionCondition(details)
-      return subscription.merging(adding: [
-        "lag": health.lag.map { .string(String($0)) } ?? .null, "health": .string(health.summary),
-        "problem": .bool(health.problem != nil),
-      ])
+      return subscription.merging(adding: health.fields)
+        .merging(adding: ["problem": .bool(health.problem != nil)])
     }
   }
 

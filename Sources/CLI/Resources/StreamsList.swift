@@ -55,7 +55,7 @@ struct StreamsList: ClientCommand {
   func execute() throws(CommandError) {
     guard isPlain else { return try listFound() }
     do throws(CommandError) {
-      if !response.json { return try listFound() }
+      return try listFound()
     } catch {
       guard error.problem?.code == "unknown_field" else { throw error }
     }
@@ -108,7 +108,7 @@ struct StreamsList: ClientCommand {
   {
     let client = try response.client()
     var query: [(name: String, value: String)] = [
-      ("stats", String(stats || !response.json)), ("sort", (sort ?? .name).parameter),
+      ("stats", "true"), ("sort", (sort ?? .name).parameter),
       ("order", isSortedByStats != reverse ? "desc" : "asc"), ("prefix", prefix ?? ""),
       ("search", search ?? ""), ("page_size", String(min(limit ?? 1000, 1000))),
     ]

@@ -186,6 +186,7 @@ struct SubscriptionsCreate: ClientCommand {
   @Argument(help: "Subscription name.") var name: String
   @Option(help: ArgumentHelp("Stream to subscribe to.", valueName: "NAME")) var stream: String
   @Option(
+    name: [.long, .customLong("from")],
     help: ArgumentHelp(
       """
       Start position: `earliest`, `latest` (or `tail`), or a timestamp such as \

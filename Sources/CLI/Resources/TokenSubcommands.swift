@@ -85,7 +85,7 @@ struct TokensChange: ClientCommand {
 struct TokensRotate: ClientCommand {
   static let configuration = CommandConfiguration(
     commandName: "rotate", abstract: "Rotate a token's secret and print the new secret.",
-    discussion: ExitCodes.help)
+    discussion: ExitCodes.help, aliases: ["rotate-secret"])
 
   @Argument(help: "Token name.") var name: String
   @Option(
@@ -119,6 +119,14 @@ extension ClientCommands {
   public static func createToken(
     _ name: String, scopes: [String], expireAfter: String?, at serverOptions: ServerOptions
   ) throws {
+    try createToken(name, scopes: scopes, expireAfter: expireAfter, json: false, at: serverOptions)
+  }
+
+  /// - Parameter json: Whether to print the whole token instead of only its secret.
+  package static func createToken(
+    _ name: String, scopes: [String], expireAfter: String?, json: Bool,
+    at serverOptions: ServerOptions
+  ) throws {
     try CommandError.reportingErrors { () throws(CommandError) in
       var fields: JSONObject = ["scopes": .array(scopes.map { .string($0) })]
       if let expireAfter { fields["expires_at"] = try TokenExpiry.json(after: expireAfter) }
@@ -127,9 +135,10 @@ extension ClientCommands {
         "PUT", ClientRequest.path("tokens", name), json: .object(fields), isIdempotent: false)
       request.headers.append(("if-none-match", "*"))
       let client = Client(try serverOptions.server())
-      let secret = try client.json(request)["secret"]?.displayText ?? ""
+      let token = try client.json(request)
       Terminal.error.write("Token \(name) was created and is now valid on \(client.server.url).\n")
-      Terminal.output.write(secret + "\n")
+      if json { return Terminal.output.write(json: Array(token.text().utf8)) }
+      Terminal.output.write((token["secret"]?.displayText ?? "") + "\n")
     }
   }
 }

@@ -182,6 +182,7 @@ struct ViewsGet: ClientCommand {
   @Argument(help: "Name of the view.") var name: String
   @Argument(help: "The value of the GROUP BY term, or a JSON array if there are several.")
   var key: String
+  @OptionGroup var format: JSONOnlyOptions
   @OptionGroup var reading: RowReading
 
   func execute() throws(CommandError) {

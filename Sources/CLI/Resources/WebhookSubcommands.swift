@@ -81,9 +81,9 @@ struct SubscriptionsResend: ClientCommand {
 
 struct SubscriptionsRotateSecret: ClientCommand {
   static let configuration = CommandConfiguration(
-    commandName: "rotate-secret",
+    commandName: "rotate",
     abstract: "Rotate a webhook's signing secret and print the new secret.",
-    discussion: ExitCodes.help)
+    discussion: ExitCodes.help, aliases: ["rotate-secret"])
 
   @Argument(help: "Subscription name.") var name: String
   @Option(
@@ -149,7 +149,9 @@ struct SubscriptionsLink: ClientCommand {
     discussion: "Put the server's public address before the printed url.\n\n\(ExitCodes.help)")
 
   @Argument(help: "Subscription name.") var name: String
-  @Option(help: ArgumentHelp("Lifetime of the link, up to 24h.", valueName: "DURATION"))
+  @Option(
+    name: [.customLong("expire-after"), .long],
+    help: ArgumentHelp("Lifetime of the link, up to 24h.", valueName: "DURATION"))
   var ttl = "15m"
   @OptionGroup var response: ResponseOptions
 

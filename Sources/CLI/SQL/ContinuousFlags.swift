@@ -5,6 +5,7 @@ import Wire
 /// The flags that queries and views share.
 struct InputFlags: ParsableArguments {
   @Option(
+    name: [.long, .customLong("from")],
     help: ArgumentHelp(
       "Start position: `earliest`, `latest` (or `tail`), or a time. (default: earliest)",
       valueName: "POSITION"))

@@ -1,0 +1,85 @@
+// `millrace tickets`: creates URLs that read one stream, view or statement without a token.
+import ArgumentParser
+import Wire
+
+struct TicketsCommand: ParsableCommand {
+  static let configuration = CommandConfiguration(
+    commandName: "tickets", abstract: "Create short-lived URLs that read without a token.",
+    subcommands: [TicketsCreate.self])
+}
+
+struct TicketsCreate: ClientCommand {
+  static let configuration = CommandConfiguration(
+    commandName: "create", abstract: "Create a ticket and print its URL.",
+    discussion: """
+        millrace tickets create --stream orders --where "user = 'ada'"
+        millrace tickets create --view spend --session --expire-after 1h
+        millrace tickets create --sql 'SELECT count(*) FROM orders'
+
+      Add parameters such as &live=sse to the URL. The server does not store tickets. To revoke \
+      them, delete the token that created them.
+
+      \(ExitCodes.help)
+      """)
+
+  @Option(help: ArgumentHelp("Read the records of this stream.", valueName: "NAME"))
+  var stream: String?
+  @Option(help: ArgumentHelp("Read all streams with this prefix.", valueName: "TEXT"))
+  var prefix: String?
+  @Option(help: ArgumentHelp("Read the rows of this view.", valueName: "NAME")) var view: String?
+  @Option(help: ArgumentHelp("Run this statement.", valueName: "SQL")) var sql: String?
+  @Option(help: ArgumentHelp("Read this API path, such as /v1/stream/chat/42.", valueName: "PATH"))
+  var path: String?
+  @Option(
+    name: .customLong("where"), parsing: .unconditionalSingleValue,
+    help: ArgumentHelp("Show only records that match this SQL condition.", valueName: "CONDITION"))
+  var conditions: [String] = []
+  @Option(
+    name: [.long, .customLong("ttl")],
+    help: ArgumentHelp(
+      "Time within which to use the ticket. The default is 60s, or 10m with --session.",
+      valueName: "DURATION"))
+  var expireAfter: String?
+  @Flag(help: "Allow any number of requests until the ticket expires.") var reusable = false
+  @Flag(help: "Like --reusable, with a lifetime of up to 24h instead of 10m.") var session = false
+  @OptionGroup var extra: SettingOptions
+  @OptionGroup var response: ResponseOptions
+
+  private var paths: [String] {
+    let paths: [String?] = [
+      stream.map { ClientRequest.path("streams", $0, "records") },
+      prefix.map { "/v1/records?prefix=" + ClientRequest.escaped($0) },
+      view.map { ClientRequest.path("views", $0, "rows") },
+      path ?? sql.map { _ in "/v1/sql" },
+    ]
+    return paths.compactMap(\.self)
+  }
+
+  func validate() throws {
+    try FilterFlags.rejectRepeated(conditions, [])
+    guard paths.count == 1 else {
+      throw ValidationError("Specify exactly one of --stream, --prefix, --view, --sql and --path.")
+    }
+  }
+
+  func execute() throws(CommandError) {
+    var fields: JSONObject = ["path": .string(paths[0])]
+    if let sql { fields["sql"] = .string(sql) }
+    if let condition = conditions.first { fields["where"] = .string(condition) }
+    if let expireAfter { fields["ttl"] = DurationArgument.json(expireAfter) }
+    if reusable { fields["reusable"] = true }
+    if session { fields["session"] = true }
+    let client = try response.client()
+    let request = ClientRequest(
+      "POST", ClientRequest.path("tickets"), json: try extra.merged(fields), isIdempotent: true)
+    let ticket: JSONValue
+    do throws(CommandError) {
+      ticket = try client.json(request)
+    } catch {
+      throw error.pointing(into: ["where": conditions.first, "sql": sql])
+    }
+    let url = client.server.url + (ticket["url"]?.displayText ?? "")
+    if response.json { return response.write(ticket.merging(adding: ["full_url": .string(url)])) }
+    Terminal.output.write(Terminal.output.escaped(url) + "\n")
+  }
+}
