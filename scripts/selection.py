@@ -31,6 +31,8 @@ TOUCHED = {
     "clients/": ["clients/python/tests/test_*.py", f"{ACCEPTANCE}/test_erlang_client.py"],
     "openapi.yaml": [f"{ACCEPTANCE}/test_{name}.py" for name in ("openapi", "contract", "generated_clients")],
     "README.md": [f"{ACCEPTANCE}/test_pages.py"],
+    "examples/": [f"{ACCEPTANCE}/test_{name}.py" for name in ("pages", "tutorial")],
+    "docs/tutorial.md": [f"{ACCEPTANCE}/test_tutorial.py"],
     "docs/monitoring.md": [f"{ACCEPTANCE}/test_{name}.py" for name in ("pages", "alerts")],
     "docs/reverse-proxy.md": [f"{ACCEPTANCE}/test_pages.py", f"{ACCEPTANCE}/transport/test_proxies.py"],
     f"{ACCEPTANCE}/stores/": [f"{ACCEPTANCE}/**/test_stored*.py"],

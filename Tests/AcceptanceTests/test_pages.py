@@ -139,11 +139,14 @@ def end(groups):
 
 # What new users read, in any order and more than once.
 FOR_USERS = [ROOT / "README.md", *sorted((ROOT / "docs/guides").glob("*.md"))]
+TUTORIAL = ROOT / "docs/tutorial.md"
 
 
 def pages():
     """What has something to run: the page's blocks, and how many times they are run."""
     for path in [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]:
+        if path == TUTORIAL:
+            continue  # test_tutorial.py runs it
         if marked := [block for block in blocks(path.read_text(encoding="utf-8")) if block.is_run]:
             # Connectors that others wrote take minutes to install.
             foreign = any("$ROOT/.connectors/" in block.code for block in marked)
@@ -153,8 +156,8 @@ def pages():
                 marks=[pytest.mark.long] if foreign else [pytest.mark.tools(*tools)] if tools else [])
 
 
-def run_page(found, times, binary, environment):
-    """Runs the blocks of a page so many times; gives what is wrong, with the block."""
+def run_page(found, times, binary, environment, check=lambda *_: None):
+    """Runs the blocks `times` times, and yields each failure with its block. Calls `check` before it cleans up."""
     server = None if found[0].is_server else Server(binary, free_port())
     groups, ports = [], {port: str(free_port()) for port in SERVICE_PORTS_IN_PAGES}
     ports |= {row: free_row() for row in MEMBERS_IN_PAGES}
@@ -182,18 +185,23 @@ def run_page(found, times, binary, environment):
                 fault = run_block(block, ports, directory, environment, groups, again)
                 if fault:
                     yield block, fault
+            check(server, ports, directory, environment)
         finally:
             end(groups)
             if server:
                 server.stop()
 
 
-@pytest.mark.parametrize("found, times", pages())
-def test_what_a_page_shows_works_as_it_stands(found, times, tmp_path):
+def reader_environment(tmp_path):
     (tmp_path / "millrace").symlink_to(BINARY.resolve())
     # Python keeps what it prints into a pipe for later, unless told.
-    environment = {
+    return {
         **os.environ, "PATH": f"{tmp_path}{os.pathsep}{os.environ['PATH']}", "ROOT": str(ROOT), "PYTHONUNBUFFERED": "1"}
+
+
+@pytest.mark.parametrize("found, times", pages())
+def test_what_a_page_shows_works_as_it_stands(found, times, tmp_path):
+    environment = reader_environment(tmp_path)
     faults = [f"line {block.line}: {fault}" for block, fault in run_page(found, times, str(BINARY), environment)]
     assert not faults, "\n".join(faults)
 

@@ -1,0 +1,28 @@
+"""Imitates a payment provider, which reports an order in a signed webhook."""
+
+import argparse
+import base64
+import hmac
+import json
+import pathlib
+import time
+import urllib.request
+
+from api import URL
+
+parser = argparse.ArgumentParser(description=__doc__)
+parser.add_argument("id", type=int)
+parser.add_argument("customer")
+parser.add_argument("item")
+parser.add_argument("cents", type=int)
+order = vars(parser.parse_args())
+
+inbox = json.loads(pathlib.Path("inbox.json").read_bytes())
+key = base64.b64decode(inbox["secret"].removeprefix("whsec_"))
+delivery_id, now, body = f"order-{order['id']}", str(int(time.time())), json.dumps(order)
+signature = base64.b64encode(hmac.digest(key, f"{delivery_id}.{now}.{body}".encode(), "sha256")).decode()
+request = urllib.request.Request(URL + inbox["path"], body.encode(), {
+    "Content-Type": "application/json", "webhook-id": delivery_id, "webhook-timestamp": now,
+    "webhook-signature": f"v1,{signature}"})
+with urllib.request.urlopen(request, timeout=60) as response:
+    print(response.read().decode().strip())
