@@ -23,7 +23,7 @@ def site(tmp_path):
 
 def test_the_chat_page_of_the_guide_survives_a_reload_and_a_crash(fresh, page, site, tmp_path):
     server = fresh("--cors-origins", site).start()
-    guide = (ROOT / "docs/guides/durable-streams.md").read_text(encoding="utf-8")
+    guide = (ROOT / "docs/guides/short-streams.md").read_text(encoding="utf-8")
     html = re.search(r"```html\n(.*?)```", guide, re.S).group(1)
     (tmp_path / "chat.html").write_text(html.replace("http://localhost:8420", server.url), encoding="utf-8")
 

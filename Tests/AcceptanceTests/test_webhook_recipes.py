@@ -1,12 +1,15 @@
-"""The guide's recipes for chat services, against mocks that enforce the services' documented formats."""
+"""The guides' webhook recipes. Mocks of the chat services enforce their documented formats."""
 
 import html
 import pathlib
 import random
 import re
 
+import flask
+import millrace
 import pytest
 
+from receiver import SECRET
 from server import drawn_seed
 
 GUIDE = pathlib.Path(__file__).parents[2] / "docs/guides/webhooks.md"
@@ -74,3 +77,14 @@ def test_a_select_that_fails_for_the_test_event_is_reported(hook):
     assert one.server.request("PATCH", one.path, {"select": "json(subscription) AS a"}).status == 200
     assert "test event" in one.post(":test", status=400)["detail"]
     assert not one.receiver.posts
+
+
+def test_the_flask_receiver_of_the_python_guide_verifies_deliveries(hook):
+    recipe = re.search(r"```python\n(@app.*?)```", GUIDE.with_name("python.md").read_text(), re.S)[1]
+    app = flask.Flask(__name__)
+    exec(recipe, {"app": app, "flask": flask, "millrace": millrace, "secret": SECRET})
+    one = hook()
+    one.append_keyed([("eve", {"to": "eve"})])
+    post = one.receiver.wait_accepted(1)[0]
+    for body, status in [(post.body, 204), (post.body.upper(), 401)]:
+        assert app.test_client().post("/", headers=dict(post.headers), data=body).status_code == status
