@@ -5062,6 +5062,8 @@ components:
     StreamContentType:
       description: |
         The media type that every append must have. Case and parameters are ignored. It cannot be changed later.
+        For a type other than JSON, a list of records declares it as in
+        `application/vnd.millrace.records+json; stream_type="text/plain"`.
       type: [string, "null"]
       pattern: "^[A-Za-z0-9.+_-]{1,127}/[A-Za-z0-9.+_-]{1,127}(;.*)?$"
     StreamExpiresAt:

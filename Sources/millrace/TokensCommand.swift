@@ -65,6 +65,7 @@ struct TokensCreate: AsyncParsableCommand {
     help: ArgumentHelp(
       "Time from now until the token expires, such as 30d. By default, the token never expires.",
       valueName: "DURATION")) var expireAfter: String?
+  @Flag(help: "Print the token and its secret as JSON.") var json = false
   @OptionGroup(title: "NATS connection") var storeAccess: SettingFlags<NATSConnectionSettings>
   @OptionGroup(title: "Server (to create the token over HTTP)") var serverOptions: ServerOptions
 
@@ -106,7 +107,7 @@ struct TokensCreate: AsyncParsableCommand {
         Messages.warning("--\(setting) is ignored, because the token is created over HTTP")
       }
       return try ClientCommands.createToken(
-        name, scopes: scope, expireAfter: expireAfter, at: serverOptions)
+        name, scopes: scope, expireAfter: expireAfter, json: json, at: serverOptions)
     }
     serverOptions.warnUnused(because: "the token is created directly in the server's storage")
     var lifetime: Duration?
@@ -118,10 +119,9 @@ struct TokensCreate: AsyncParsableCommand {
     }
     let secret = TokenSecret.generate()
     let now = SystemTime().now
+    let expiresAt = lifetime.map { now + $0 }
     let seed = TokenSeed(
-      name, Scopes(scopes),
-      expiresAt: lifetime.map { Timestamp(milliseconds: now.milliseconds + $0.milliseconds) },
-      hash: secret.hash, createdAt: now)
+      name, Scopes(scopes), expiresAt: expiresAt, hash: secret.hash, createdAt: now)
     let configuration = try settings()
     do throws(StartFailure) {
       switch configuration.storeLocation {
@@ -132,7 +132,12 @@ struct TokensCreate: AsyncParsableCommand {
       Console.error("millrace: \(error)\n")
       throw ExitCode(EXIT_FAILURE)
     }
-    Console.output(secret.text + "\n")
+    let token: JSONValue = [
+      "id": .string(name), "scopes": .array(scope.map(JSONValue.string)),
+      "expires_at": expiresAt.map { .string(RFC3339.text($0)) } ?? .null,
+      "created_at": .string(RFC3339.text(now)), "secret": .string(secret.text),
+    ]
+    Console.output((json ? token.text() : secret.text) + "\n")
   }
 
   private func settings() throws(ExitCode) -> Configuration {

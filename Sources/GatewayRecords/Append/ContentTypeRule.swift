@@ -18,6 +18,13 @@ extension Stream {
     guard let fixed = spec.lifecycle.contentType else { return }
     if acceptsJSON, isJSON() { return }
     if let declared, MediaType(declared).essence == fixed { return }
+    // A list of records declares its type in a parameter, which lets a copy keep keys and headers.
+    if !acceptsJSON, let declared,
+      MediaType(declared).essence == "application/vnd.millrace.records+json",
+      MediaType.parameter("stream_type", in: declared) == fixed
+    {
+      return
+    }
     throw Problem(
       .contentTypeMismatch,
       "The stream \"\(name)\" accepts only \(fixed), but the request has "
