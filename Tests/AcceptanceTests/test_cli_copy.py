@@ -121,13 +121,15 @@ def test_random_kills_and_lost_responses_leave_each_record_once(server, fresh, t
 @pytest.mark.parametrize(("content_type", "expiry"), [
     ("application/json", {"expires_at": "2099-01-01T00:00:00.000Z"}), ("text/plain", {"idle_ttl": "1h"}),
     ("application/x-ndjson", {"idle_ttl": "2h", "close_after": "1h"})])
-def test_a_copy_gets_the_content_type_and_the_expiry(fresh, tmp_path, content_type, expiry):
+def test_a_copy_gets_the_content_type_and_the_expiry_on_request(fresh, tmp_path, content_type, expiry):
     server = fresh().start()
     cli = Cli(tmp_path, server)
     settings = {"content_type": content_type, **expiry}
     server.create("a", settings)
     assert server.append("a", "{}", {"Content-Type": content_type}, raw=True).status == 200
-    assert "the copy expires" in cli.run("streams", "copy", "a", "b").error
+    assert "--with-lifecycle" in cli.run("streams", "copy", "a", "archive").error
+    assert not any(map(server.get("/v1/streams/archive").json.get, settings))
+    cli.run("streams", "copy", "a", "b", "--with-lifecycle")
     assert settings.items() <= server.get("/v1/streams/b").json.items()
     assert [{**record, "timestamp": 0} for record in server.read_all("b")] == [
         {**record, "timestamp": 0} for record in server.read_all("a")]

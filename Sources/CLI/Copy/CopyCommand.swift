@@ -11,8 +11,7 @@ struct StreamsCopy: ClientCommand {
         millrace streams copy orders orders --to-profile staging
 
       Keys, headers and values are copied exactly. The copies get new offsets and timestamps. If \
-      the destination does not exist, it is created with the source's retention, labels, content \
-      type and expiry.
+      the destination does not exist, it is created with the source's retention and labels.
 
       With the same number of shards, each record keeps its shard. Otherwise its key selects the \
       shard, and records with the same key stay in order.
@@ -31,6 +30,8 @@ struct StreamsCopy: ClientCommand {
   var shards: Int?
   @Flag(help: "Allow the destination to contain records that this copy did not write.")
   var append = false
+  @Flag(help: "Give a new destination the source's content type, expiry and close_after.")
+  var withLifecycle = false
   @Flag(help: "Discard the saved progress and copy from the earliest record.") var restart = false
   @Option(
     help: ArgumentHelp(
@@ -103,19 +104,20 @@ struct StreamsCopy: ClientCommand {
     } catch {
       guard error.problem?.code == "stream_not_found" else { throw error }
       var settings = JSONObject()
-      let lifecycle = ["content_type", "idle_ttl", "expires_at", "close_after"]
-      for field in ["shards", "retention", "labels"] + lifecycle {
+      let lifecycle = ["content_type", "idle_ttl", "expires_at", "close_after"].filter {
+        original[$0] != nil
+      }
+      // Copies are also made to keep the records of an expiring stream, so expiry is never the default.
+      for field in ["shards", "retention", "labels"] + (withLifecycle ? lifecycle : []) {
         settings[field] = original[field]
       }
-      if let shards { settings["shards"] = .integer(Int64(shards)) }
-      let copy = try writer.json(ClientRequest("PUT", path, json: .object(settings)))
-      for (field, flag) in [("idle_ttl", "--idle-ttl"), ("expires_at", "--expires-at")]
-      where copy[field]?.asString != nil {
-        Messages.notice(
-          "the copy expires like its source; to keep it, run `millrace streams change "
-            + "\(destination) \(flag) none`")
+      if !withLifecycle, !lifecycle.isEmpty {
+        Messages.warning(
+          "without --with-lifecycle, the copy does not get the source's "
+            + lifecycle.joined(separator: ", "))
       }
-      return copy
+      if let shards { settings["shards"] = .integer(Int64(shards)) }
+      return try writer.json(ClientRequest("PUT", path, json: .object(settings)))
     }
     if let shards, let count = existing["shards"]?.asInteger, count != shards {
       throw CommandError(
