@@ -27,6 +27,8 @@ CONFIGURATION = ROOT / "deploy/nats/nats-server.conf"
 NAME = "demo"
 PORT = 8420
 """Of the first node, when people use them; those after it have the next ones."""
+ROUTES_PER_PEER = 4
+"""NATS opens three connections to each other server, and one more for the system account."""
 
 
 class Fault(Exception):
@@ -272,6 +274,20 @@ class Cluster:
         for server in self.servers:
             server.start()
         self.wait_ready(self.servers, 60, told)
+        self.wait_for_routes()
+
+    def wait_for_routes(self) -> None:
+        """Waits until each NATS server has all of its connections to each other server.
+
+        A server is healthy once it reaches the metadata leader. NATS does not relay messages, so a response from the
+        third server is silently dropped until the two followers have connected.
+        """
+        deadline = time.monotonic() + 60
+        for server in self.servers:
+            while server.monitor("/routez")["num_routes"] < ROUTES_PER_PEER * (len(self.servers) - 1):
+                if time.monotonic() > deadline:
+                    raise NotReady(f"{server.name} did not connect to all other servers:\n{server.last_words()}")
+                time.sleep(0.05)
 
     def wait_ready(self, daemons, seconds, told=lambda text: None):
         """Until each of them says that it is ready."""
