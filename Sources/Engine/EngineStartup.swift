@@ -13,6 +13,19 @@ extension Engine {
     lanes: [any Executor], settings: EngineSettings, cluster: ClusterConfiguration? = nil,
     on executor: any Executor, reply: @escaping @Sendable (Result<Engine, CatalogError>) -> Void
   ) {
+    contents.enablingPoolsIfNew(meta, log, isCluster: cluster != nil, on: executor) { result in
+      guard case .success(let contents) = result else { return reply(.failure(result.failure!)) }
+      start(
+        contents, meta: meta, log: log, time: time, lanes: lanes, settings: settings,
+        cluster: cluster, on: executor, reply: reply)
+    }
+  }
+
+  private static func start(
+    _ contents: CatalogContents, meta: any MetaStore, log: any LogStore, time: any TimeSource,
+    lanes: [any Executor], settings: EngineSettings, cluster: ClusterConfiguration?,
+    on executor: any Executor, reply: @escaping @Sendable (Result<Engine, CatalogError>) -> Void
+  ) {
     let clock = ClockMonitor(time, meta: meta, isCluster: cluster != nil, notice: settings.notice)
     CatalogContents.claimEpoch(meta, on: executor) { result in
       guard case .success(let epoch) = result else { return reply(.failure(result.failure!)) }
@@ -22,6 +35,7 @@ extension Engine {
           contents, meta: meta, log: log, time: time, lanes: lanes, settings: settings,
           epoch: epoch, cluster: cluster, clock: clock)
         engine.services.sharedSequences.attach(engine)
+        engine.startPools()
         clock.start(every: settings.retentionInterval, on: lanes[0])
         for lane in lanes { RetentionSweeper(engine, on: lane).schedule() }
         if let cluster = engine.services.cluster {

@@ -23,39 +23,53 @@ package struct RetentionSweeper: Sendable {
     guard let engine, !engine.hasStopped else { return }
     lane.note("looking for streams with expired records")
     let slice = engine.streams(prefix: "", after: name, limit: engine.settings.retentionSlice)
-    for stream in slice { trimExpired(stream, engine) }
+    let opened = slice.reduce(0) { $0 + trimExpired($1, engine) }
     guard slice.count == engine.settings.retentionSlice, let last = slice.last else {
       return sweepConnectorLogs(after: nil)
     }
-    lane.execute { sweepStreams(after: last.name) }
+    guard opened > 0 else { return lane.execute { sweepStreams(after: last.name) } }
+    // Many idle shards can expire at once, and their takeovers compete with requests.
+    lane.schedule(after: .milliseconds(10) * opened) { sweepStreams(after: last.name) }
   }
 
   private func sweepConnectorLogs(after name: String?) {
     guard let engine, !engine.hasStopped else { return }
     let slice = engine.connectors(prefix: "", after: name, limit: engine.settings.retentionSlice)
-    for connector in slice { trimExpired(connector.log, engine) }
+    for connector in slice { _ = trimExpired(connector.log, engine) }
     guard slice.count == engine.settings.retentionSlice, let last = slice.last else {
       return schedule()
     }
     lane.execute { sweepConnectorLogs(after: last.name) }
   }
 
-  private func trimExpired(_ stream: Stream, _ engine: Engine) {
-    guard stream.spec.retention != Retention(age: nil, bytes: nil) else { return }
+  /// Returns the number of closed shards of a cluster that are being opened for a trim.
+  private func trimExpired(_ stream: Stream, _ engine: Engine) -> Int {
+    guard stream.spec.retention != Retention(age: nil, bytes: nil) else { return 0 }
+    var opened = 0
     for shard in stream.shards
     where shard.executor === lane && !shard.isRemoved && engine.home(of: shard) == .here {
       let policy = stream.spec.retention.share(of: stream.shards.count)
-      let now = engine.clock.retentionTime(forAge: policy.age)
-      guard let before = engine.services.log.expired(shard.id, policy: policy, now: now),
-        before > shard.earliest
-      else { continue }
-      engine.owner(of: shard).trim(before: before, on: lane) { [lane] result in
-        guard case .success(let earliest) = result else { return }
-        engine.router?.announceTrim(of: shard, earliest: earliest, on: lane) {}
+      guard expired(shard, policy, engine) != nil else { continue }
+      let owner = engine.owner(of: shard)
+      if engine.isClustered, !owner.isOpen { opened += 1 }
+      owner.whenOpen { [lane] result in
+        // What the store knew of a closed shard may have been outdated.
+        guard result.failure == nil, let before = expired(shard, policy, engine) else { return }
+        owner.trim(before: before, on: lane) { result in
+          guard case .success(let earliest) = result else { return }
+          engine.router?.announceTrim(of: shard, earliest: earliest, on: lane) {}
+        }
       }
     }
+    return opened
   }
 
+  private func expired(_ shard: Shard, _ policy: Retention, _ engine: Engine) -> Offset? {
+    let now = engine.clock.retentionTime(forAge: policy.age)
+    return engine.services.log.expired(shard.id, policy: policy, now: now).flatMap {
+      $0 > shard.earliest ? $0 : nil
+    }
+  }
 }
 
 extension Retention {

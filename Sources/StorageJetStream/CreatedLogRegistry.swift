@@ -1,67 +1,116 @@
-// Records which shard logs were created, so that a lost log is reported instead of being recreated empty.
+// Records where each shard's log was created, so that all nodes agree and a lost log is not recreated empty.
 //
-// An entry is written before the log's first record is acknowledged, and removed with the log. IDs are never reused.
+// An entry is written before the log's first record is acknowledged, never changes, and is removed with the log.
+import NIOCore
 import StorageCore
 import Wire
 
-package struct CreatedLogRegistry {
+enum LogLocation: Sendable, Equatable {
+  case dedicated
+  case pooled(PoolID)
+}
+
+/// Replies on `executor`. A lookup can miss a recent entry, so only a successful `add` proves that there was none.
+struct CreatedLogRegistry {
   static let log = ReplicatedLogName("made")
   private static let settings = ReplicatedLogSettings(subjects: ["made.>"], keepsLastOnly: true)
   let logs: any ReplicatedLogs
   let executor: any Executor
 
-  package init(logs: any ReplicatedLogs, executor: any Executor) {
-    self.logs = logs
-    self.executor = executor
-  }
-
   private static func subject(_ shard: ShardID) -> String { "made.\(shard)" }
+  private static func subject(_ pool: PoolID) -> String { "made.pool.\(pool.number)" }
 
-  func contains(
-    _ shard: ShardID, reply: @escaping @Sendable (Result<Bool, ReplicatedLogError>) -> Void
-  ) {
-    logs.last(Self.log, subject: Self.subject(shard), on: executor) { result in
-      switch result {
-      case .success(let entry): reply(.success(entry != nil))
-      case .failure(.noLog): reply(.success(false))
-      case .failure(let error): reply(.failure(error))
-      }
-    }
+  func location(of shard: ShardID, reply: @escaping LogCallback<LogLocation?>) {
+    entry(
+      Self.subject(shard),
+      reply: onValue(else: reply) { entry in
+        guard let payload = entry?.payload else { return reply(.success(nil)) }
+        guard payload.readableBytes > 0 else { return reply(.success(.dedicated)) }
+        guard let number = UInt64(String(buffer: payload)) else {
+          return reply(.failure(.refused("the entry of shard \(shard) in the log made is corrupt")))
+        }
+        reply(.success(.pooled(PoolID(number))))
+      })
   }
 
-  /// Idempotent.
-  package func add(
-    _ shard: ShardID, reply: @escaping @Sendable (Result<Void, ReplicatedLogError>) -> Void
+  /// Replies with false if the shard already has an entry.
+  /// - Parameter run: a unique random number.
+  func add(
+    _ shard: ShardID, at location: LogLocation, run: UInt64, reply: @escaping LogCallback<Bool>
   ) {
-    append(shard) { [self] result in
-      guard case .failure(.noLog) = result else { return reply(result) }
-      logs.create(Self.log, Self.settings, on: executor) { result in
-        guard case .success = result else { return reply(result) }
-        append(shard, reply)
-      }
-    }
+    let value = if case .pooled(let pool) = location { "\(pool.number)" } else { "" }
+    add(Self.subject(shard), value, run: run, reply: reply)
   }
 
-  private func append(
-    _ shard: ShardID, _ reply: @escaping @Sendable (Result<Void, ReplicatedLogError>) -> Void
+  func remove(_ shard: ShardID, reply: @escaping LogCallback<Void>) {
+    logs.purgeAll(Self.log, subject: Self.subject(shard), on: executor, reply: reply)
+  }
+
+  // MARK: Pools
+
+  /// A pool is registered only while all pooled shards are, so its entry proves that the registry was not lost.
+  func contains(_ pool: PoolID, reply: @escaping LogCallback<Bool>) {
+    entry(Self.subject(pool)) { reply($0.map { $0 != nil }) }
+  }
+
+  func add(_ pool: PoolID, run: UInt64, reply: @escaping LogCallback<Void>) {
+    add(Self.subject(pool), "", run: run) { reply($0.map { _ in }) }
+  }
+
+  func pools(reply: @escaping LogCallback<[PoolID]>) {
+    logs.usage(
+      of: Self.log, listing: "made.pool.*", on: executor,
+      reply: executor.bind { result in
+        reply(result.error == .noLog ? .success([]) : result.map { $0.numbers.map { PoolID($0) } })
+      })
+  }
+
+  // MARK: Entries
+
+  private func entry(_ subject: String, reply: @escaping LogCallback<LoggedMessage?>) {
+    logs.last(
+      Self.log, subject: subject, on: executor,
+      reply: executor.bind {
+        reply($0.error == .noLog ? .success(nil) : $0)
+      })
+  }
+
+  private func add(
+    _ subject: String, _ value: String, run: UInt64, mayCreate: Bool = true,
+    reply: @escaping LogCallback<Bool>
   ) {
-    // All nodes use the same message ID, so there is only one entry.
-    let subject = Self.subject(shard)
     logs.append(
-      [], to: subject, of: Self.log, if: .lastOfSubject(0), messageID: subject, isRemoval: false,
-      on: executor
-    ) { result in
-      switch result {
-      case .success, .failure(.sequenceMoved): reply(.success(()))
-      case .failure(let error): reply(.failure(error))
-      }
-    }
+      value.isEmpty ? [] : [ByteBuffer(string: value)], to: subject, of: Self.log,
+      if: .lastOfSubject(0),
+      messageID: "\(subject).\(value).\(String(run, radix: 16))", isRemoval: false, on: executor,
+      reply: executor.bind { result in
+        guard result.error == .noLog, mayCreate else {
+          return reply(result.error == .sequenceMoved ? .success(false) : result.map { _ in true })
+        }
+        logs.create(
+          Self.log, Self.settings, on: executor,
+          reply: executor.bind(else: reply) {
+            add(subject, value, run: run, mayCreate: false, reply: reply)
+          })
+      })
   }
+}
 
-  /// A failure leaves an unused entry, which is harmless.
-  func remove(_ shard: ShardID) {
-    logs.purge(Self.log, subject: Self.subject(shard), below: UInt64(Int64.max), on: executor) {
-      _ in
-    }
+extension ReplicatedLogs {
+  /// Deletes the messages that `subject` has now. The purge has an exact limit, because a NATS server can repeat it
+  /// after a restart, when a migration may have reused the subject.
+  func purgeAll(
+    _ log: ReplicatedLogName, subject: String, on executor: any Executor,
+    reply: @escaping LogCallback<Void>
+  ) {
+    let finish: LogCallback<Void> = { reply($0.error == .noLog ? .success(()) : $0) }
+    last(
+      log, subject: subject, on: executor,
+      reply: executor.bind(else: finish) { [self] newest in
+        guard let newest else { return finish(.success(())) }
+        purge(
+          log, subject: subject, below: newest.sequence + 1, on: executor,
+          reply: executor.bind(finish))
+      })
   }
 }

@@ -60,15 +60,13 @@ struct FrameCache {
 
   /// Never evicts the newest run, however large it is, because a reader is waiting for it.
   private mutating func evict() {
-    while byteCount > bytesMax {
-      var oldest: (shard: ShardID, index: Int, use: UInt64)?
-      for (shard, runs) in runs {
-        for (index, run) in runs.enumerated() where run.lastUse < oldest?.use ?? uses {
-          oldest = (shard, index, run.lastUse)
-        }
-      }
-      guard let oldest else { return }
-      byteCount -= runs[oldest.shard]!.remove(at: oldest.index).bytes
+    guard byteCount > bytesMax else { return }
+    let candidates = runs.flatMap { shard, runs in runs.map { (shard: shard, use: $0.lastUse) } }
+    // Evicting a share of many small runs at once amortizes the cost of sorting them.
+    for (count, oldest) in candidates.sorted(by: { $0.use < $1.use }).enumerated() {
+      guard oldest.use < uses, byteCount > bytesMax || count < candidates.count / 16 else { return }
+      let index = runs[oldest.shard]!.firstIndex { $0.lastUse == oldest.use }!
+      byteCount -= runs[oldest.shard]!.remove(at: index).bytes
       if runs[oldest.shard]!.isEmpty { runs[oldest.shard] = nil }
     }
   }

@@ -4,7 +4,7 @@ import StorageCore
 import Synchronization
 import Wire
 
-public final class JetStreamLogs: ReplicatedLogs {
+public final class JetStreamLogs: ReplicatedLogs, MeasurableLogs {
   /// The servers need 4 to 7 seconds to replace a failed leader. Callers retry after this timeout.
   static let maxWait = Duration.seconds(5)
   /// The log that health probes are appended to. It keeps only the latest probe.
@@ -71,7 +71,9 @@ public final class JetStreamLogs: ReplicatedLogs {
   ) {
     let reply = batched(to: executor, reply)
     let bytes = payload.reduce(0) { $0 + $1.readableBytes }
-    guard bytes + JetStreamHeader.bytesMax <= messageBytesMax else {
+    // The space for headers also covers the header of a pooled message.
+    let excluded = log.text.hasPrefix(PoolID.prefix) ? PooledMessage.headerBytes : 0
+    guard bytes - excluded + JetStreamHeader.bytesMax <= messageBytesMax else {
       return reply(
         .failure(
           .refused(
@@ -145,8 +147,8 @@ public final class JetStreamLogs: ReplicatedLogs {
     reply: @escaping Reply<Void>
   ) {
     let reply = batched(to: executor, reply)
-    // JetStream would interpret 0 as a request to purge everything.
-    guard sequence > 0 else { return reply(.success(())) }
+    // JetStream would interpret 0 and 1 as a request to purge everything.
+    guard sequence > 1 else { return reply(.success(())) }
     var body: JSONObject = ["seq": .integer(Int64(sequence))]
     if let subject { body["filter"] = .string(names.subject(subject)) }
     call("STREAM.PURGE.\(names.stream(log))", .object(body)) {
@@ -170,6 +172,35 @@ public final class JetStreamLogs: ReplicatedLogs {
     prefix: String, on executor: any Executor, reply: @escaping Reply<[ReplicatedLogName]>
   ) {
     collectNames(prefix: prefix, found: [], offset: 0, batched(to: executor, reply))
+  }
+
+  package func measure(
+    _ log: ReplicatedLogName, listing pattern: String?, on executor: any Executor,
+    reply: @escaping Reply<LogUsage>
+  ) {
+    let reply = batched(to: executor, reply)
+    var body = JSONObject()
+    if let pattern { body["subjects_filter"] = .string(names.subject(pattern)) }
+    // The timeout is short, because a pool without a leader must not delay the survey of the others.
+    reading.call("STREAM.INFO.\(names.stream(log))", .object(body), maxWait: .seconds(2)) {
+      result in
+      guard case .success(let info) = result else { return reply(.failure(result.error!.logError)) }
+      // Without a leader, a replica responds that may lack messages.
+      guard let state = info["state"], info["cluster"] == nil || info["cluster"]?["leader"] != nil
+      else {
+        return reply(.failure(.undecided("the log \(log.text) currently has no leader")))
+      }
+      let subjects = (state["subjects"]?.asObject ?? JSONObject()).map { name, _ in name }
+      guard info["total"]?.asInteger ?? 0 <= subjects.count else {
+        return reply(.failure(.refused("the log \(log.text) has too many subjects to list")))
+      }
+      reply(
+        .success(
+          LogUsage(
+            bytes: Int(state["bytes"]?.asInteger ?? 0),
+            subjectCount: Int(state["num_subjects"]?.asInteger ?? 0),
+            subjects: subjects)))
+    }
   }
 
   public func watch(

@@ -4,10 +4,12 @@ import Synchronization
 import Wire
 
 /// A shard's state is known only after it is opened here, so `recovered` is empty and only the owner can read.
-public final class JetStreamStore: LogStore {
+public final class JetStreamStore: LogStore, PoolingStore {
   private let logs: any ReplicatedLogs
   private let options: JetStreamOptions
   private let loops: [Confined<StoreLoop>]
+  private let pooled: PooledShards
+  package var pools: any LogPools { pooled }
   private let counters = JetStreamCounters()
 
   /// - Parameter loops: at least one. Shard `s` belongs to `loops[s % loops.count]`.
@@ -22,12 +24,24 @@ public final class JetStreamStore: LogStore {
     self.logs = logs
     self.options = options
     var random = random
-    self.loops = zip(loops, readers).map { [counters] loop, reader in
+    let directory = PoolDirectory(options.pools)
+    let contexts = loops.map { LogContext(logs, options, directory, time: time, on: $0) }
+    self.loops = zip(contexts, readers).map { [counters] context, reader in
       let storeLoop = StoreLoop(
-        logs: logs, options: options, executor: loop, reader: reader, loopCount: loops.count,
-        time: time, random: Random(seed: random.next()), counters: counters)
-      return Confined(storeLoop, to: loop)
+        context, reader: reader, loopCount: loops.count, random: Random(seed: random.next()),
+        counters: counters)
+      return Confined(storeLoop, to: context.executor)
     }
+    pooled = PooledShards(
+      directory: directory,
+      surveyor: Confined(PoolSurveyor(contexts[0], random: random), to: loops[0]),
+      loops: self.loops, context: contexts[0])
+  }
+
+  /// - Parameter run: a unique random number.
+  package func importer(of shard: ShardID, run: UInt64) -> ShardImport {
+    ShardImport(
+      locator: Confined(ShardLocator(shard, pooled.context, run: run), to: pools.executor))
   }
 
   private func loop(of shard: ShardID) -> Confined<StoreLoop> {
@@ -73,7 +87,9 @@ public final class JetStreamStore: LogStore {
   /// Records expire in whole index ranges of about 256 KiB, or a quarter of the size limit or an eighth of the age
   /// limit if that is less. In a log of many GiB, a range is about 1/4000 of the log.
   public func expired(_ shard: ShardID, policy: Retention, now: Timestamp) -> Offset? {
-    loop(of: shard).value.shards[shard]?.expired(policy, now: now)
+    let loop = loop(of: shard).value
+    if let open = loop.shards[shard], open.writer != nil { return open.expired(policy, now: now) }
+    return loop.released[shard]?.expired(policy, now: now)
   }
 
   public func read(
@@ -111,6 +127,7 @@ public final class JetStreamStore: LogStore {
   public func remove(_ shard: ShardID) { loop(of: shard).value.remove(shard) }
 
   public func close(reply: @escaping @Sendable () -> Void) {
+    pools.stop()
     let all = JoinAll<Void>(loops.count) { _ in reply() }
     for (index, loop) in loops.enumerated() {
       loop.executor.execute { loop.value.close { all.finish(index) } }
@@ -118,14 +135,7 @@ public final class JetStreamStore: LogStore {
   }
 
   public func hasLog(_ shard: ShardID, reply: @escaping @Sendable (Bool?) -> Void) {
-    let names = ShardLogNames(shard)
-    logs.last(names.log, subject: names.snapshots, on: executor(of: shard)) { result in
-      switch result {
-      case .success: reply(true)
-      case .failure(.noLog): reply(false)
-      case .failure: reply(nil)
-      }
-    }
+    loop(of: shard).value.locator(of: shard).exists { reply(try? $0.get()) }
   }
 
   public func setNodeCount(_ count: Int) { logs.capacity?.setNodeCount(count) }
@@ -165,6 +175,7 @@ extension LogError {
 
 /// The shards of one event loop, and the state that they share.
 final class StoreLoop {
+  private let context: LogContext
   let logs: any ReplicatedLogs
   let options: JetStreamOptions
   let executor: any Executor
@@ -173,6 +184,8 @@ final class StoreLoop {
   let counters: JetStreamCounters
   var random: Random
   private(set) var shards: [ShardID: ReplicatedShard] = [:]
+  /// The last state of each pooled shard that was released, so that retention need not open it to find nothing.
+  var released: [ShardID: ShardLogState] = [:]
   private(set) var isClosing = false
   /// The frames that this node wrote most recently.
   var recent: FrameCache
@@ -180,15 +193,14 @@ final class StoreLoop {
   var history: FrameCache
 
   init(
-    logs: any ReplicatedLogs, options: JetStreamOptions, executor: any Executor,
-    reader: any Executor, loopCount: Int, time: any TimeSource, random: Random,
+    _ context: LogContext, reader: any Executor, loopCount: Int, random: Random,
     counters: JetStreamCounters
   ) {
-    self.logs = logs
-    self.options = options
-    self.executor = executor
+    self.context = context
+    (logs, options, executor, time) = (
+      context.logs, context.options, context.executor, context.time
+    )
     self.reader = reader
-    self.time = time
     self.random = random
     self.counters = counters
     recent = FrameCache(bytesMax: options.recentBytesMax / loopCount)
@@ -196,7 +208,13 @@ final class StoreLoop {
   }
 
   var confined: Confined<StoreLoop> { Confined(self, to: executor) }
-  var createdLogs: CreatedLogRegistry { CreatedLogRegistry(logs: logs, executor: executor) }
+
+  /// Grows with the number of open shards, so that a loop checks at most about 64 of them per `lookEvery`.
+  var pooledCheckInterval: Duration { options.lookEvery * (1 + shards.count / 64) }
+
+  func locator(of shard: ShardID) -> ShardLocator {
+    ShardLocator(shard, context, run: random.next())
+  }
 
   func shard(_ id: ShardID) -> ReplicatedShard {
     if let known = shards[id] { return known }
@@ -210,33 +228,26 @@ final class StoreLoop {
     guard let shard = shards[id], shard.isInactive else { return }
     shard.reader.failReaders(.notOpen)
     drop(id)
+    if shard.locator.pooled != nil { released[id] = shard.writer?.state.withoutDeduplication }
   }
 
   private func drop(_ id: ShardID) {
     shards[id] = nil
+    released[id] = nil
     recent.drop(id)
     history.drop(id)
   }
 
   func remove(_ id: ShardID) {
     let shard = shards[id]
+    // Every node removes a deleted shard. The owner goes first, so that the others find nothing left to purge.
+    let isFirst = shard != nil || released[id] != nil || !context.pools.policy.isEnabled()
+    let delay = isFirst ? .zero : options.pools.surveyEvery * (50 + random.below(100)) / 1000
     drop(id)
     shard?.remove()
-    removeLog(of: id, backoff: JitteredBackoff(seed: random.next()), triesLeft: 30)
-  }
-
-  /// A log that remains after a long outage is found later, when the logs are compared with the catalog.
-  private func removeLog(of shard: ShardID, backoff: JitteredBackoff, triesLeft: Int) {
-    let loop = Confined(self, to: executor)
-    logs.remove(ShardLogNames(shard).log, on: executor) { result in
-      if case .success = result { return loop.value.createdLogs.remove(shard) }
-      guard case .failure(.undecided) = result, triesLeft > 0 else { return }
-      var backoff = backoff
-      let delay = backoff.next()
-      loop.executor.schedule(after: delay) { [backoff] in
-        loop.value.removeLog(of: shard, backoff: backoff, triesLeft: triesLeft - 1)
-      }
-    }
+    let (locator, purges) = (locator(of: id), context.purges.value)
+    purges.add(after: delay, locator.remove)
+    shard?.locator.pooled?.removeAgain = { purges.add(locator.remove) }
   }
 
   /// Releases all shards in the order of their IDs.
@@ -281,5 +292,6 @@ public struct JetStreamOptions: Sendable {
   public var lostAfter = Duration.seconds(20)
   /// The interval at which an idle owner checks whether it has been fenced.
   public var lookEvery = Duration.seconds(2)
+  package var pools = PoolOptions()
   public init() {}
 }

@@ -18,6 +18,9 @@ final class ReplicatedShard {
 
   let id: ShardID
   let names: ShardLogNames
+  private(set) var locator: ShardLocator
+  /// The monotonic time of the last read or write.
+  var lastUse = Duration.zero
   /// Requests in flight keep the loop alive.
   unowned let loop: StoreLoop
   /// The highest epoch for which the shard was opened on this node.
@@ -46,6 +49,7 @@ final class ReplicatedShard {
     self.id = id
     self.loop = loop
     names = ShardLogNames(id)
+    locator = loop.locator(of: id)
   }
 
   var confined: Confined<ReplicatedShard> { Confined(self, to: loop.executor) }
@@ -53,6 +57,8 @@ final class ReplicatedShard {
   var isInactive: Bool {
     takeover == nil && !isReleasing && whenSettled.isEmpty && (writer == nil || writer!.end != nil)
   }
+  /// Available once the first takeover has appended its epoch frame.
+  var messages: any ShardMessages { locator.messages! }
   var queuedBytes: Int { writer?.queuedBytes ?? 0 }
 
   func open(
@@ -77,6 +83,7 @@ final class ReplicatedShard {
         open(epoch: epoch, client: client, reply: reply)
       }
     }
+    if writer == nil { locator = loop.locator(of: id) } else { locator.discardAddresses() }
     let core = ShardTakeover(
       id, epoch: epoch, names: names, known: writer?.state, run: loop.random.next(),
       lostAfter: loop.options.lostAfter, now: loop.time.now, monotonic: loop.time.monotonic)
@@ -86,6 +93,7 @@ final class ReplicatedShard {
   }
 
   private func advanceTakeover(_ reply: LogReply) {
+    if let name = locator.messages?.name { takeover!.core.logName = name }
     switch takeover!.core.receive(reply, now: loop.time.monotonic) {
     case .request(let request): issue(request)
     case .failed(let error):
@@ -93,7 +101,7 @@ final class ReplicatedShard {
       opened(.failure(error))
     case .done(let state):
       // The log was created by a version without the registry, or by a node that crashed before registering it.
-      if !takeover!.core.isRegistered { loop.createdLogs.add(id) { _ in } }
+      if !takeover!.core.isRegistered, !locator.isRegistered { locator.register { _ in } }
       writer = ShardWriter(
         state, epoch: takeover!.core.epoch, names: names, limits: loop.options.writerLimits,
         run: loop.random.next())
@@ -186,6 +194,7 @@ final class ReplicatedShard {
     let isStorageLow = loop.logs.capacity?.isLow ?? false
     change { writer, now in
       writer.isStorageLow = isStorageLow
+      writer.lastPooledSequence = locator.pooled.map { $0.movedAfter ?? .max }
       return writer.flush(now: now)
     }
   }
@@ -234,11 +243,7 @@ final class ReplicatedShard {
       client?.log(id, trimmed: summary.earliest, bytes: summary.bytes)
     case .undecided(let error): client?.log(id, undecided: error)
     case .purge(let frames, let snapshots):
-      // Failures are ignored, because the next purge covers the same messages.
-      loop.logs.purge(names.log, subject: names.frames, below: frames, on: loop.executor) { _ in }
-      loop.logs.purge(names.log, subject: names.snapshots, below: snapshots, on: loop.executor) {
-        _ in
-      }
+      messages.purge(frames: frames, snapshots: snapshots)
     case .settled:
       isReleasing = false
       client = nil
@@ -256,9 +261,13 @@ final class ReplicatedShard {
   /// An idle owner has no append that could fail, so after a pause it could miss a takeover. If nothing was written
   /// since the message `last`, it therefore polls the log for messages from other owners.
   private func scheduleFenceCheck(_ last: UInt64) {
-    let (shard, owner, epoch) = (confined, loop.confined, epoch)
-    loop.executor.schedule(after: loop.options.lookEvery) {
-      withExtendedLifetime(owner) { shard.value.checkIfFenced(after: last, epoch) }
+    let (owner, epoch) = (loop.confined, epoch)
+    let check = Confined(
+      { [weak self] in self?.checkIfFenced(after: last, epoch) }, to: loop.executor)
+    loop.executor.schedule(
+      after: locator.isInPool ? loop.pooledCheckInterval : loop.options.lookEvery
+    ) {
+      withExtendedLifetime(owner) { check.value() }
     }
   }
 
@@ -270,9 +279,7 @@ final class ReplicatedShard {
     // Purges records that were trimmed before storage became low.
     if loop.logs.capacity?.isLow == true { queueFlush() }
     let (shard, owner) = (confined, loop.confined)
-    loop.logs.read(
-      names.log, subject: nil, from: now + 1, bytesMax: loop.options.fetchBytes, on: loop.executor
-    ) { result in
+    messages.read(from: now + 1, snapshotsOnly: false, on: loop.executor) { result in
       guard case .success(let messages) = result, !messages.isEmpty else { return }
       withExtendedLifetime(owner) {
         let shard = shard.value
@@ -285,26 +292,21 @@ final class ReplicatedShard {
   private func issue(_ request: LogRequest) {
     lastRequest += 1
     requestStart = loop.time.monotonic
+    lastUse = requestStart
     let (number, shard, owner, executor) = (lastRequest, confined, loop.confined, loop.executor)
     let deliver: @Sendable (LogReply) -> Void = { reply in
       withExtendedLifetime(owner) { shard.value.receive(reply, to: number) }
     }
     switch request {
-    case .wasCreated: loop.createdLogs.contains(id) { deliver(.wasCreated($0)) }
-    case .register: loop.createdLogs.add(id) { deliver(.registered($0)) }
-    case .create:
-      let settings = ReplicatedLogSettings(subjects: [names.frames, names.snapshots])
-      loop.logs.create(names.log, settings, on: executor) { deliver(.created($0)) }
+    case .wasCreated: locator.wasCreated { deliver(.wasCreated($0)) }
+    case .register: locator.register { deliver(.registered($0)) }
+    case .create: locator.create { deliver(.created($0)) }
     case .append(let append): admit(append) { deliver(.appended($0)) }
-    case .lastSnapshot:
-      loop.logs.last(names.log, subject: names.snapshots, on: executor) {
-        deliver(.lastSnapshot($0))
-      }
+    case .lastSnapshot: messages.lastSnapshot { deliver(.lastSnapshot($0)) }
     case .read(let first, let snapshotsOnly):
-      loop.logs.read(
-        names.log, subject: snapshotsOnly ? names.snapshots : nil, from: first,
-        bytesMax: loop.options.fetchBytes, on: executor
-      ) { deliver(.messages($0)) }
+      messages.read(from: first, snapshotsOnly: snapshotsOnly, on: executor) {
+        deliver(.messages($0))
+      }
     case .wait(let delay): executor.schedule(after: delay) { deliver(.waited) }
     }
   }
@@ -346,10 +348,7 @@ final class ReplicatedShard {
 
   private func send(_ append: LogAppend, reply: @escaping AppendReply) {
     sentMessageID = append.id
-    loop.logs.append(
-      append.payload, to: append.isSnapshot ? names.snapshots : names.frames, of: names.log,
-      if: append.expectation, messageID: append.id, isRemoval: false, on: loop.executor,
-      reply: reply)
+    locator.append(append, reply: reply)
   }
 
   private func receive(_ reply: LogReply, to number: UInt64) {

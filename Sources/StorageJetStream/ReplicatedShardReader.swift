@@ -27,6 +27,8 @@ final class ReplicatedShardReader {
   private unowned let shard: ReplicatedShard
   private var waiters: [Waiter] = []
   private var fetches: [Fetch] = []
+  /// The first record after messages that were purged for a trim that then failed, and the message with that record.
+  private var afterPurge: (offset: Offset, next: UInt64)?
   private var fetchCount: UInt64 = 0
 
   init(_ shard: ReplicatedShard) { self.shard = shard }
@@ -49,6 +51,7 @@ final class ReplicatedShardReader {
   }
 
   private func read(_ waiter: Waiter) {
+    shard.lastUse = max(shard.lastUse, waiter.since)
     let (from, reply) = (waiter.from, waiter.reply)
     if let outcome = outcomeWithoutRecords(from) {
       return waiter.executor.execute { reply(outcome) }
@@ -101,6 +104,7 @@ final class ReplicatedShardReader {
     let range = state.index.range(containing: offset)
     let end = state.index.end(ofRangeContaining: offset) ?? state.tail
     var start = (offset: range.offset, next: range.sequence)
+    if let afterPurge, (start.offset...offset).contains(afterPurge.offset) { start = afterPurge }
     // Start at the end of a cached range if that is closer.
     if let known = loop.history.end(before: offset, of: shard.id), known.offset > start.offset {
       start = known
@@ -114,18 +118,17 @@ final class ReplicatedShardReader {
     sendFetch(fetchCount, from: start.next)
   }
 
-  private func sendFetch(_ number: UInt64, from sequence: UInt64) {
+  private func sendFetch(_ number: UInt64, from sequence: UInt64, isAfterGap: Bool = false) {
     guard let state = shard.writer?.state,
       let fetch = fetches.first(where: { $0.number == number })
     else { return }
     loop.counters.readsFromLog.add(1)
     let validator = FetchValidator(
       shard: shard.id, names: shard.names, start: fetch.offsets.lowerBound, first: sequence,
-      last: state.sequence, tail: state.tail, fencedSequences: state.fencedSequences)
-    let (log, shard, owner) = (shard.names.log, shard.confined, loop.confined)
-    loop.logs.read(
-      log, subject: nil, from: sequence, bytesMax: loop.options.fetchBytes, on: loop.reader
-    ) { result in
+      last: state.sequence, tail: state.tail, fencedSequences: state.fencedSequences,
+      isAfterGap: isAfterGap)
+    let (messages, shard, owner) = (shard.messages, shard.confined, loop.confined)
+    messages.read(from: sequence, snapshotsOnly: false, on: loop.reader) { result in
       let found = validator.check(result)
       owner.executor.execute {
         withExtendedLifetime(owner) { shard.value.reader.fetched(number, found) }
@@ -141,8 +144,8 @@ final class ReplicatedShardReader {
       shard.reportRepair(at: repeatsLengthAt)
       loop.history.insert(run, of: shard.id)
       for waiter in takeWaiters() { read(waiter) }
-    case .noRecords(let next): sendFetch(number, from: next)
-    case .gone(let below):
+    case .noRecords(let next, let isAfterGap): sendFetch(number, from: next, isAfterGap: isAfterGap)
+    case .gone(let below, let next):
       let now = loop.time.monotonic
       let since = fetches[index].missingSince ?? now
       guard now - since >= Self.gapTimeout else {
@@ -150,6 +153,7 @@ final class ReplicatedShardReader {
         return retryFetch(index)
       }
       fetches.remove(at: index)
+      afterPurge = (below, next)
       for waiter in takeWaiters() {
         guard waiter.from < below else {
           read(waiter)
@@ -251,9 +255,9 @@ struct FetchValidator: Sendable {
     /// `repeatsLengthAt` is the first record that version 0.1.0 stored with a duplicated length, if any.
     case run(FrameCache.Run, repeatsLengthAt: Offset?)
     /// The messages contained no records, so the fetch continues at `next`.
-    case noRecords(next: UInt64)
-    /// The messages below this offset were purged, although no trim covers them.
-    case gone(below: Offset)
+    case noRecords(next: UInt64, isAfterGap: Bool)
+    /// The messages below this offset were purged, although no trim covers them. Records continue at `next`.
+    case gone(below: Offset, next: UInt64)
     /// The fetch must be retried. Carries an error if the response was corrupt.
     case missing(LogError?)
   }
@@ -269,11 +273,14 @@ struct FetchValidator: Sendable {
   /// The offset after the records of `last`.
   var tail: Offset
   var fencedSequences: [UInt64]
+  /// Whether an earlier response of this fetch lacked its first message.
+  var isAfterGap: Bool
 
   /// Runs on the loop's reader executor.
   func check(_ result: Result<[LoggedMessage], ReplicatedLogError>) -> Outcome {
     guard case .success(let messages) = result else { return .missing(nil) }
     var chunks: [FrameChunk] = []
+    let isAfterGap = isAfterGap || messages.first?.sequence ?? first > first
     var end = start
     var next = first
     var repeatsLengthAt: Offset?
@@ -286,8 +293,8 @@ struct FetchValidator: Sendable {
         do throws(FrameDamage) {
           let chunk = try records(of: message)
           if let chunk {
-            if chunks.isEmpty, chunk.start > start, messages[0].sequence > first {
-              return .gone(below: chunk.start)
+            if chunks.isEmpty, chunk.start > start, isAfterGap {
+              return .gone(below: chunk.start, next: message.sequence)
             }
             guard chunk.start == end else { throw .field("base offset") }
             end = chunk.end
@@ -311,8 +318,8 @@ struct FetchValidator: Sendable {
     if !chunks.isEmpty {
       return .run(FrameCache.Run(chunks, next: next), repeatsLengthAt: repeatsLengthAt)
     }
-    if next > last { return .gone(below: tail) }
-    return next > first ? .noRecords(next: next) : .missing(nil)
+    if next > last { return .gone(below: tail, next: next) }
+    return next > first ? .noRecords(next: next, isAfterGap: isAfterGap) : .missing(nil)
   }
 
   private func records(of message: LoggedMessage) throws(FrameDamage) -> FrameChunk? {

@@ -224,5 +224,12 @@ package struct ShardLogState: Sendable {
     return cut
   }
 
+  /// The part of the state that `expired` needs.
+  var withoutDeduplication: ShardLogState {
+    var state = self
+    state.stamps = DeduplicationTable()
+    return state
+  }
+
   mutating func forgetIdleProducers() { stamps.forgetIdle(now: lastTimestamp) }
 }

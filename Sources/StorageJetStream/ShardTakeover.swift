@@ -32,6 +32,8 @@ struct ShardTakeover {
 
   let epoch: Epoch
   private let names: ShardLogNames
+  /// The log that errors name, which is known only once the shard has been located.
+  var logName: String
   private let lostAfter: Duration
   private var state: ShardLogState
   private var stage = Stage.claiming
@@ -62,6 +64,7 @@ struct ShardTakeover {
   ) {
     self.epoch = epoch
     self.names = names
+    logName = names.log.text
     self.lostAfter = lostAfter
     state = known ?? ShardLogState(shard)
     isRegistered = state.sequence > 0
@@ -147,7 +150,7 @@ struct ShardTakeover {
   private mutating func retryMissingLog(_ now: Duration) -> Step {
     let since = missingSince ?? now
     missingSince = since
-    let reason = "the shard's log \(names.log.text) is missing from the NATS servers"
+    let reason = "the shard's log \(logName) is missing from the NATS servers"
     guard now - since < Self.missingAfter else { return .failed(.lost(reason)) }
     return retry(.append(claim), reason, now)
   }
@@ -209,7 +212,7 @@ struct ShardTakeover {
     restarts += 1
     guard restarts <= Self.restartsMax else {
       return .failed(
-        .damaged(file: names.log.text, position: Int(clamping: state.sequence + 1), reason))
+        .damaged(file: logName, position: Int(clamping: state.sequence + 1), reason))
     }
     state = ShardLogState(state.shard)
     stage = .seekingSnapshot

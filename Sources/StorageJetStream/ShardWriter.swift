@@ -89,6 +89,8 @@ struct ShardWriter {
   private var purgedBelow: UInt64 = 0
   /// While storage is low, trims do not share a message with records, and trimmed records are purged without delay.
   var isStorageLow = false
+  /// The messages up to this one are stored in a pool, or nil if none are.
+  var lastPooledSequence: UInt64?
 
   private(set) var retries = 0
   private(set) var foreignMessages = 0
@@ -223,12 +225,16 @@ struct ShardWriter {
     // Even without new records, only the final snapshot spares the next owner the wait for this one's lease.
     if isReleasing { return queue.isEmpty && !hasTriedFinalSnapshot }
     // Trimmed records can be purged only after a snapshot covers them.
-    if isStorageLow, state.keptFrom > max(snapshot.position, snapshotRejectedKeptFrom) {
+    // A pooled shard may never trim or write enough bytes to reach the limits below.
+    let isPooled = lastPooledSequence.map { snapshot.first <= $0 } ?? false
+    if isStorageLow || isPooled, state.keptFrom > max(snapshot.position, snapshotRejectedKeptFrom) {
       return true
     }
     if snapshotRejectedAt >= 0, state.position - snapshotRejectedAt < limits.stateAfterTrimBytes {
       return false
     }
+    // Proofs of ownership add messages, but no bytes.
+    if isPooled, state.sequence - snapshot.last >= max(1000, snapshot.bytes / 32) { return true }
     // Large snapshots are written less often.
     return written >= max(limits.stateEveryBytes, 8 * snapshot.bytes)
       || state.keptFrom - snapshot.position >= limits.stateAfterTrimBytes

@@ -15,6 +15,7 @@ public struct MigrationOptions: Sendable {
   public var queuedBytesMax = 3 << 20
   /// Verification compares one sample per this many bytes, in addition to each shard's first and last record.
   public var sampleEveryBytes = 64 << 20
+  package var pools = PoolOptions()
   public init() {}
 }
 
@@ -66,14 +67,17 @@ public final class Migration: Sendable {
     case .begun(let begun): mark = begun
     }
     let epoch = try await claimEpoch()
-    let store = makeStore()
+    let usesPools = try await enablePools()
+    let store = makeStore(usesPools: usesPools)
+    defer { store.pools.stop() }
     try await each { shard async throws(MigrationFailure) in
       try await self.copy(shard, epoch, to: store)
       self.progress.finished(shard.id)
     }
     progress.enter(.checking)
     // A new store has no cached state, so verification sees only what the servers hold.
-    let checker = makeStore()
+    let checker = makeStore(usesPools: usesPools)
+    defer { checker.pools.stop() }
     try await each { shard async throws(MigrationFailure) in
       try await self.check(shard, epoch, in: checker)
       self.progress.finished(shard.id)
@@ -86,16 +90,21 @@ public final class Migration: Sendable {
     return .moved
   }
 
-  private func makeStore() -> JetStreamStore {
+  private func makeStore(usesPools: Bool) -> JetStreamStore {
     var sizes = JetStreamOptions()
     sizes.frameBytesMax = frameBytesMax
     sizes.messageBytes = options.messageBytes
     sizes.recentBytesMax = 1 << 20
     sizes.historyBytesMax = 8 << 20
     sizes.fetchBytes = 1 << 20
-    return JetStreamStore(
+    sizes.pools = options.pools
+    let store = JetStreamStore(
       logs, options: sizes, loops: [executor], readers: [executor], time: time,
       random: Random(seed: nextRun()))
+    let partitioned = plan.partitioned
+    store.pools.start(
+      PoolPolicy(isEnabled: { usesPools }, isEligible: { usesPools && !partitioned.contains($0) }))
+    return store
   }
 
   func nextRun() -> UInt64 { random.withLock { $0.next() } }
@@ -115,19 +124,30 @@ public final class Migration: Sendable {
     let failure = await withTaskGroup(of: MigrationFailure?.self) { group in
       var waiting = plan.shards[...]
       var failure: MigrationFailure?
-      for shard in waiting.prefix(options.shardsAtOnce) { group.addTask { await attempt(shard) } }
-      waiting = waiting.dropFirst(options.shardsAtOnce)
-      while let ended = await group.next() {
+      var running = 0
+      while true {
+        while failure == nil, let next = waiting.first, running < concurrency(at: next) {
+          waiting.removeFirst()
+          running += 1
+          group.addTask { await attempt(next) }
+        }
+        guard let ended = await group.next() else { break }
+        running -= 1
         if failure == nil, ended != nil {
           failure = ended
           group.cancelAll()
         }
-        guard failure == nil, let next = waiting.popFirst() else { continue }
-        group.addTask { await attempt(next) }
       }
       return failure
     }
     if let failure { throw failure }
+  }
+
+  /// Small shards come last. In pools they cost only round trips, so more of them run at once if there are many.
+  private func concurrency(at shard: MigrationPlan.Shard) -> Int {
+    let isCheap =
+      options.pools.isEnabledInNewCluster && plan.streams > 1000 && shard.bytes < 64 << 10
+    return options.shardsAtOnce * (isCheap ? 8 : 1)
   }
 
   // MARK: Copying a shard
@@ -153,7 +173,7 @@ public final class Migration: Sendable {
         reached = written
         switch error {
         case .failure(let failure): throw failure
-        case .stale where attemptsWithoutProgress < 5: try await remove(shard.id)
+        case .stale where attemptsWithoutProgress < 5: try await remove(shard.id, from: store)
         case .log(.lost) where attemptsWithoutProgress < 5: await executor.pause(.seconds(1))
         case .log(let error): throw failure(error, shard.id)
         case .stale:
@@ -174,7 +194,9 @@ public final class Migration: Sendable {
     let found: ShardRecovery
     do throws(LogError) {
       if state.tail > .zero {
-        let seed = ShardSeed(logs: logs, executor: executor, partBytesMax: frameBytesMax)
+        let seed = ShardSeed(
+          log: store.importer(of: shard.id, run: nextRun()), executor: executor,
+          partBytesMax: frameBytesMax)
         try await seed.write(state, run: nextRun())
       }
       found = try await target.open()
@@ -245,10 +267,10 @@ public final class Migration: Sendable {
     return try result.get()
   }
 
-  private func remove(_ shard: ShardID) async throws(MigrationFailure) {
-    let log = ShardLogNames(shard).log
+  private func remove(_ shard: ShardID, from store: JetStreamStore) async throws(MigrationFailure) {
+    let log = store.importer(of: shard, run: nextRun())
     let result = await withCheckedContinuation { continuation in
-      logs.remove(log, on: executor) { continuation.resume(returning: $0) }
+      log.remove { continuation.resume(returning: $0) }
     }
     if case .failure(let error) = result { throw failure(.lost("\(error)"), shard) }
   }

@@ -59,7 +59,9 @@ extension Migration {
     for bucket in CatalogContents.buckets {
       guard try list(bucket).isEmpty else { throw Self.isInUse }
     }
-    guard try await shardLogs().isEmpty else { throw Self.isInUse }
+    guard try await shardLogs().isEmpty, try await shardLogs(prefix: PoolID.prefix).isEmpty else {
+      throw Self.isInUse
+    }
   }
 
   /// Claims an epoch above all those of the source and the target, which fences earlier runs.
@@ -78,6 +80,14 @@ extension Migration {
         return Epoch(next)
       }
     }
+  }
+
+  /// Returns whether the target uses pools, which an earlier run may have decided.
+  func enablePools() async throws(MigrationFailure) -> Bool {
+    guard options.pools.isEnabledInNewCluster else {
+      return try await get(Feature.bucket, Feature.pools.key) != nil
+    }
+    return try await put(Feature.bucket, Feature.pools.key, Feature.markerValue, if: .always)
   }
 
   private static func number(_ record: MetaRecord) -> UInt64? {
@@ -130,7 +140,8 @@ extension Migration {
     // From the counters bucket, this copies only the feature markers.
     for bucket in CatalogContents.buckets {
       let isCopied: (MetaRecord) -> Bool = {
-        bucket != ShardIDBlock.bucket || Feature.name(ofKey: $0.key) != nil
+        bucket != ShardIDBlock.bucket
+          || Feature.name(ofKey: $0.key) != nil && $0.key != Feature.pools.key
       }
       let wanted = (documents[bucket] ?? []).filter(isCopied)
       let stored = Dictionary(
@@ -173,7 +184,8 @@ extension Migration {
     _ = try await put(MigrationMark.bucket, MigrationMark.key, finished.encoded, if: .always)
   }
 
-  /// Removes the logs of shards that an earlier run copied and that have since been deleted from the source.
+  /// Removes the logs of shards that an earlier run copied and that have since been deleted from the source. The
+  /// cluster purges such shards from its pools by itself.
   func removeStrays() async throws(MigrationFailure) {
     let wanted = Set(plan.shards.map { ShardLogNames($0.id).log })
     for log in try await shardLogs() where !wanted.contains(log) {
@@ -184,9 +196,11 @@ extension Migration {
     }
   }
 
-  private func shardLogs() async throws(MigrationFailure) -> [ReplicatedLogName] {
+  private func shardLogs(prefix: String = ShardLogNames.prefix) async throws(MigrationFailure)
+    -> [ReplicatedLogName]
+  {
     let result = await withCheckedContinuation { continuation in
-      logs.names(prefix: ShardLogNames.prefix, on: executor) { continuation.resume(returning: $0) }
+      logs.names(prefix: prefix, on: executor) { continuation.resume(returning: $0) }
     }
     do { return try result.get() } catch { throw catalogFailure("\(error)") }
   }

@@ -36,6 +36,23 @@ public struct MigrationPlan: Sendable {
 
   public var records: Int { shards.reduce(0) { $0 + $1.tail.distance(from: $1.earliest) } }
   public var bytes: Int { shards.reduce(0) { $0 + $1.bytes } }
+
+  /// The shards that belong to multi-shard streams, and therefore never to a pool.
+  var partitioned: Set<ShardID> {
+    let streams = Set(names.values.filter { $0.index == 1 }.compactMap(\.stream))
+    return Set(names.filter { $0.value.stream.map(streams.contains) ?? false }.keys)
+  }
+
+  /// About how many logs the shards take in the target.
+  package func logCount(with options: PoolOptions) -> Int {
+    guard options.isEnabledInNewCluster else { return shards.count }
+    let partitioned = partitioned
+    let pooled = shards.filter { !partitioned.contains($0.id) }
+    let bytes = pooled.reduce(0) { $0 + min($1.bytes, options.moveBytes) }
+    let pools = max(pooled.count / options.shardsPerPool, bytes / options.bytesPerPool) * 4 / 3
+    return shards.count - pooled.count { $0.bytes < options.moveBytes }
+      + min(pools + PoolOptions.sparePools, options.poolsMax)
+  }
 }
 
 /// The progress of a migration. Thread-safe.

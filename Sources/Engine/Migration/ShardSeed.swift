@@ -3,7 +3,7 @@ import Wire
 
 /// Only a migration may use this, while it is the log's only writer.
 struct ShardSeed: Sendable {
-  let logs: any ReplicatedLogs
+  let log: ShardImport
   let executor: any Executor
   /// The maximum size of one message of the snapshot.
   let partBytesMax: Int
@@ -11,11 +11,6 @@ struct ShardSeed: Sendable {
   /// Creates the shard's log with `state` as its first snapshot. Does not change a log that already has messages.
   /// - Parameter run: A random number that is unique to this run.
   func write(_ state: ShardLogState, run: UInt64) async throws(LogError) {
-    let names = ShardLogNames(state.shard)
-    let settings = ReplicatedLogSettings(subjects: [names.frames, names.snapshots])
-    try await persist { logs.create(names.log, settings, on: executor, reply: $0) }
-    let made = CreatedLogRegistry(logs: logs, executor: executor)
-    try await persist { made.add(state.shard, reply: $0) }
     var ids = MessageIDGenerator(run: run)
     var (first, last) = (UInt64(0), UInt64(0))
     let parts = state.parts(bytesMax: partBytesMax - SnapshotPart.headerBytes)
@@ -24,11 +19,7 @@ struct ShardSeed: Sendable {
         shard: state.shard, epoch: state.epoch, previous: 0, first: first, number: number,
         count: parts.count, isFinal: true, bytes: bytes)
       let (id, expected) = (ids.next(), last)
-      let sequence = try await persist { reply in
-        logs.append(
-          [part.message], to: names.snapshots, of: names.log, if: .last(expected), messageID: id,
-          isRemoval: false, on: executor, reply: reply)
-      }
+      let sequence = try await persist { log.append(part, after: expected, id: id, reply: $0) }
       guard let sequence else { return }
       last = sequence
       if first == 0 { first = sequence }
@@ -36,7 +27,6 @@ struct ShardSeed: Sendable {
   }
 
   /// Retries `request` for up to 20 attempts. Returns nil if the log already has other messages.
-  @discardableResult
   private func persist<Value: Sendable>(
     _ request: (@escaping @Sendable (Result<Value, ReplicatedLogError>) -> Void) -> Void
   ) async throws(LogError) -> Value? {

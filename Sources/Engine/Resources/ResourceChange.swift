@@ -193,17 +193,14 @@ final class ResourceChange: Sendable {
   }
 
   /// Allocates `count` shard IDs, and replies with the document that `build` makes from them and the current time.
-  /// - Parameter skipsMax: How many IDs may be discarded to get a shard on the request's own executor.
   func allocateShards<Document>(
-    _ count: Int, skipsMax: Int = 0, reply: @escaping Reply<Document>,
+    _ count: Int, reply: @escaping Reply<Document>,
     build: @escaping @Sendable ([ShardID], Timestamp) -> Document
   ) {
+    if kind != .stream || count == 1 && !ResourceName.isSystemStream(name) {
+      do { try engine.checkRoomInPools(for: count) } catch { return reply(.failure(error)) }
+    }
     catalog.shardIDs.allocate(count, on: executor) { [self] ids in
-      if skipsMax > 0, case .success(let ids) = ids,
-        engine.services.log.executor(of: ids[0]) !== executor
-      {
-        return allocateShards(count, skipsMax: skipsMax - 1, reply: reply, build: build)
-      }
       reply(ids.map { build($0, catalog.time.now) })
     }
   }

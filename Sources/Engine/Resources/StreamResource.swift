@@ -129,10 +129,7 @@ extension ResourceChange {
     let source = spec.lifecycle.fork.flatMap {
       catalog.stream(named: $0.source, incarnation: $0.sourceIncarnation)
     }
-    let isLocal = engine.attachments.value(LaneAffinity.init).prefers(
-      executor, for: spec, in: engine)
-    allocateShards(spec.shardCount, skipsMax: isLocal ? engine.lanes.count - 1 : 0, reply: reply) {
-      [name] ids, now in
+    allocateShards(spec.shardCount, reply: reply) { [name] ids, now in
       var document = StoredStream(name: name, spec: spec, createdAt: now, shards: ids)
       if let source { document.restores = source.restores }
       return document
@@ -154,14 +151,19 @@ extension ResourceChange {
         "The stream would exceed this node's limit of \(limits.shardsMax) shards. Use fewer "
           + "shards or raise --shards-max.")
     }
-    let isShort = !spec.lifecycle.isEmpty && limits.shortStreamShardsMax < limits.shardsMax
+    var dedicatedCount = shardCount
+    if engine.usesPools, let shards = engine.services.cluster?.shards {
+      dedicatedCount = spec.shardCount == 1 ? 0 : shards.counts.partitioned + spec.shardCount
+    }
+    let isShort = !spec.lifecycle.isEmpty && dedicatedCount > limits.shortStreamShardsMax
+    guard isShort || shardCount > limits.shardsMax else { return }
     let (limit, flag) =
       isShort
       ? (limits.shortStreamShardsMax, "short-stream-shards-max") : (limits.shardsMax, "shards-max")
-    guard shardCount > limit else { return }
     throw .limit(
-      "The stream would exceed the cluster's limit of \(limit) shards, each of which is a "
-        + "NATS stream. Delete streams, let them expire sooner, or raise --\(flag) on every node.")
+      "The stream would exceed the cluster's limit of \(limit) shards"
+        + (isShort || !engine.usesPools ? ", each of which is a NATS stream" : "")
+        + ". Delete streams, let them expire sooner, or raise --\(flag) on every node.")
   }
 
   /// Only a request to delete a view deletes a view's stream.

@@ -122,7 +122,8 @@ package final class Catalog: Sendable {
       },
       changed: { before, now in
         ledger.replace(before, with: now)
-        index?.replace((before?.journal).map { [$0] }, with: (now?.journal).map { [$0] }, of: nil)
+        let (old, new) = (before.map { [$0.journal] }, now.map { [$0.journal] })
+        index?.replace(old, with: new, of: nil, subscription: now?.name)
         subscriptionChanged(before, now)
       }, prepare: knowStreams)
     connectors = Directory(
@@ -173,7 +174,7 @@ package final class Catalog: Sendable {
     }
     for subscription in subscriptions.entries(prefix: "", after: nil, limit: .max) {
       ledger.replace(nil, with: subscription)
-      index?.replace(nil, with: [subscription.journal], of: nil)
+      index?.replace(nil, with: [subscription.journal], of: nil, subscription: subscription.name)
     }
     for connector in connectors.entries(prefix: "", after: nil, limit: .max) {
       ledger.replace(nil, with: connector)

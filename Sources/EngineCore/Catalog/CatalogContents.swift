@@ -46,6 +46,8 @@ public struct CatalogContents: Sendable {
   var tokens: [(document: StoredToken, revision: Revision)] = []
   var inboxes: [(document: StoredInbox, revision: Revision)] = []
   var shardIDs = ShardIDBlock()
+  /// Whether a server has ever started on the store.
+  package private(set) var hasEpoch = false
   /// The features that the store is marked with, and the revisions of their markers.
   package var features: [Feature: Revision] = [:]
 
@@ -87,7 +89,7 @@ public struct CatalogContents: Sendable {
       case ShardIDBlock.key:
         contents.shardIDs = ShardIDBlock(
           next: value, end: value, revision: record.revision)
-      case epochKey: break  // `claimEpoch` reads it again.
+      case epochKey: contents.hasEpoch = true  // `claimEpoch` reads it again.
       default: throw .document(key: record.key, reason: "unknown counter")
       }
     }

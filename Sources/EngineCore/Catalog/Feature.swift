@@ -27,21 +27,23 @@ package enum Feature: String, CaseIterable, Sendable {
   case webhookEndpoints = "webhooks-2"
   /// Streams that close when their writer is silent, and subscriptions that are deleted with their stream.
   case automaticCleanup = "lifecycle-2"
+  /// Shards that share a NATS stream, whose records an earlier release would not find.
+  case pools
 
   /// Whether logs use the feature too. Frames outlive the entries of their streams, so the marker is then kept while
   /// the server runs, and is deleted only by a single server that finds no use at startup.
-  var isInLogs: Bool { self == .lifecycle }
+  var isInLogs: Bool { self == .lifecycle || self == .pools }
 
   /// The names of the features that this release supports.
   package static let names = Set(allCases.map(\.rawValue))
 
   /// Markers are counters, because every earlier release refuses a store with an unknown counter. Its error message
   /// quotes the key, so the key states the remedy.
-  static let bucket = ShardIDBlock.bucket
+  package static let bucket = ShardIDBlock.bucket
   private static let keyPrefix = "requires-newer-millrace-for-"
-  static let markerValue = Array("1".utf8)
+  package static let markerValue = Array("1".utf8)
 
-  var key: String { Self.keyPrefix + rawValue }
+  package var key: String { Self.keyPrefix + rawValue }
 
   /// Returns the name of the feature that a key of `bucket` marks, or nil if the key is not a marker.
   package static func name(ofKey key: String) -> String? {

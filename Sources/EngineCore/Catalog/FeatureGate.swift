@@ -68,6 +68,10 @@ package final class FeatureGate: Sendable {
     state.withLock { $0.markers.filter(\.value.isPresent).keys.sorted() }
   }
 
+  package func isEnabled(_ feature: Feature) -> Bool {
+    state.withLock { $0.markers[feature.rawValue]?.isPresent ?? false }
+  }
+
   func isPinned(_ feature: Feature) -> Bool { state.withLock { $0.pinned.contains(feature) } }
 
   /// The reason that this node must not serve, if a newer node enabled a feature while this one was unreachable.

@@ -202,22 +202,45 @@ package final class ShardIndex: Sendable {
     package var shard: Shard
     /// The name of the shard's stream, or nil for a journal or a connector log.
     package var stream: String?
+    /// The name of the subscription whose journal the shard is.
+    package var subscription: String?
   }
   private let entries = Mutex<[ShardID: Entry]>([:])
+  /// Changes only while `entries` is locked.
+  private let partitionedCount = Atomic<Int>(0)
+
+  /// The number of shards of multi-shard streams, and the number of all other shards.
+  package var counts: (partitioned: Int, single: Int) {
+    entries.withLock { entries in
+      let partitioned = partitionedCount.load(ordering: .relaxed)
+      return (partitioned, entries.count - partitioned)
+    }
+  }
+
+  /// Returns the entries that match, in no particular order. `isIncluded` must not take a lock.
+  package func filter(_ isIncluded: (Shard) -> Bool) -> [Entry] {
+    entries.withLock { $0.values.filter { isIncluded($0.shard) } }
+  }
 
   package subscript(_ id: ShardID) -> Entry? { entries.withLock { $0[id] } }
 
-  /// Sorted by ID.
-  package var all: [Shard] { unordered.map(\.shard).sorted { $0.id < $1.id } }
-  package var unordered: [Entry] { entries.withLock { Array($0.values) } }
-
   /// Adds the shards of a created resource, or removes those of a deleted one. An update never changes the shards.
   /// `stream` is the resource's name if it is a stream.
-  func replace(_ before: [Shard]?, with now: [Shard]?, of stream: String?) {
+  func replace(
+    _ before: [Shard]?, with now: [Shard]?, of stream: String?, subscription: String? = nil
+  ) {
     entries.withLock { entries in
+      let count = entries.count
+      defer {
+        if (now ?? before)?.first?.shardCount != 1 {
+          partitionedCount.add(entries.count - count, ordering: .relaxed)
+        }
+      }
       switch (before, now) {
       case (nil, let now?):
-        for shard in now { entries[shard.id] = Entry(shard: shard, stream: stream) }
+        for shard in now {
+          entries[shard.id] = Entry(shard: shard, stream: stream, subscription: subscription)
+        }
       case (let before?, nil):
         for shard in before { entries[shard.id] = nil }
       default: break

@@ -179,6 +179,8 @@ package protocol SubscriptionService: StoppableOwner {
   func delete()
   /// Disconnects all consumers and discards the state in memory, because another node now owns the subscription.
   func moveAway()
+  /// Whether the owner has no state in memory, and reads the journal again before its next use.
+  var isUnloaded: Bool { get }
 }
 
 // MARK: - Tuning

@@ -34,7 +34,7 @@ final class Balancer {
   }
 
   private func measure() {
-    let own = cluster.shards.unordered.filter { cluster.home(of: $0.shard) == .here }
+    let own = cluster.shards.filter { $0.work > 0 }.filter { cluster.home(of: $0.shard) == .here }
     let load = meter.measure(
       own.map { ($0.shard.id, $0.shard.work, $0.stream != nil) }, now: time.monotonic)
     cluster.stats.load.withLock { $0 = load }

@@ -2,8 +2,8 @@
 import EngineCore
 import Wire
 
-/// A cluster's store knows a shard's records only while the shard is open, so the retention sweep finds nothing to
-/// trim in a closed one. There is one opener per lane, confined to that lane.
+/// A cluster's store knows a shard's records only after the shard was opened on this node, so the retention sweep finds
+/// nothing to trim before that. There is one opener per lane, confined to that lane.
 ///
 /// Shards without a log stay closed, because opening one would create a NATS stream for it.
 package final class IdleShardOpener {
@@ -11,7 +11,12 @@ package final class IdleShardOpener {
   private static let concurrentMax = 8
   /// Another node can create a log without a change of placement here, while the nodes' views differ.
   private static let recheckInterval = Duration.seconds(600)
+  /// For the same reason, a shard that was closed while idle may have records that this node does not know.
+  private static let reopenInterval = Duration.seconds(86_400)
+  /// A round ends at either limit, and the next one continues after its last stream.
+  private static let roundMax = (streams: 10_000, shards: 256)
 
+  private var lastStream: String?
   private weak var engine: Engine?
   private let lane: any Executor
   /// Shards that had no log when they were checked, which was under `checked.placement` and after `checked.since`.
@@ -37,16 +42,30 @@ package final class IdleShardOpener {
       withoutLog = []
       checked = (cluster.placement, now)
     }
-    let streams =
-      engine.streams(prefix: "", after: nil, limit: .max)
-      + engine.connectors(prefix: "", after: nil, limit: .max).map(\.log)
-    let shards = streams.filter { $0.spec.retention != Retention(age: nil, bytes: nil) }
-      .flatMap(\.shards).filter { $0.executor === lane && needsOpening($0) }
+    var shards = engine.connectors(prefix: "", after: nil, limit: .max).flatMap(\.log.shards)
+      .filter(needsOpening)
+    let shardsMax = shards.count + Self.roundMax.shards
+    let streams = engine.streams(prefix: "", after: lastStream, limit: Self.roundMax.streams)
+    lastStream = streams.count == Self.roundMax.streams ? streams.last?.name : nil
+    for stream in streams where stream.spec.retention != Retention(age: nil, bytes: nil) {
+      shards += stream.shards.filter(needsOpening)
+      if shards.count >= shardsMax {
+        lastStream = stream.name
+        break
+      }
+    }
     open(shards[...])
   }
 
   private func needsOpening(_ shard: Shard) -> Bool {
-    guard let engine, !engine.hasStopped, !shard.isRemoved else { return false }
+    guard shard.executor === lane, let engine, !engine.hasStopped, !shard.isRemoved else {
+      return false
+    }
+    if let since = shard.local.value.owner?.idleSince,
+      engine.services.time.monotonic - since < Self.reopenInterval
+    {
+      return false
+    }
     if shard.local.value.owner?.isOpen == true {
       withoutLog.remove(shard.id)
       return false

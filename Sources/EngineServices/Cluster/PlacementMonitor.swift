@@ -111,10 +111,10 @@ package struct PlacementMonitor: Sendable {
     on lane: any Executor, _ done: @escaping @Sendable () -> Void
   ) {
     lane.execute { [self] in
-      let isOpen = cluster.shards.all.contains {
+      let isOpen = cluster.shards.filter {
         $0.executor === lane && $0.local.value.owner?.isOpen == true
-          && cluster.home(of: $0) != .here
       }
+      .contains { cluster.home(of: $0.shard) != .here }
       guard isOpen else { return done() }
       lane.schedule(after: .milliseconds(10)) { [self] in
         awaitRelease(on: lane, done)
@@ -130,19 +130,29 @@ package struct PlacementMonitor: Sendable {
         subscription.local.owner?.moveAway()
       }
     }
-    for shard in cluster.shards.all {
-      services.mailboxes.queue(to: shard.executor) {
-        let local = shard.local.value
-        if evenIfHere || cluster.home(of: shard) != .here {
-          local.owner?.release()
-          local.keys = nil
-          local.sequences?.close()
-          local.sequences = nil
-        }
-        local.tail?.placementChanged()
-      }
+    for lane in engine.lanes {
+      services.mailboxes.queue(to: lane) { releaseShards(on: lane, evenIfHere: evenIfHere) }
     }
   }
+
+  private func releaseShards(on lane: any Executor, evenIfHere: Bool) {
+    let used = cluster.shards.filter { shard in
+      guard shard.executor === lane else { return false }
+      let local = shard.local.value
+      return local.owner != nil || local.tail != nil || local.keys != nil || local.sequences != nil
+    }
+    for shard in used.map(\.shard).sorted(by: { $0.id < $1.id }) {
+      let local = shard.local.value
+      if evenIfHere || cluster.home(of: shard) != .here {
+        local.owner?.release()
+        local.keys = nil
+        local.sequences?.close()
+        local.sequences = nil
+      }
+      local.tail?.placementChanged()
+    }
+  }
+
   func whenReleased(_ then: @escaping @Sendable () -> Void) {
     let all = JoinAll<Void>(engine.lanes.count) { _ in then() }
     for (index, lane) in engine.lanes.enumerated() {

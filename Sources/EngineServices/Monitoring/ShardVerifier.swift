@@ -3,8 +3,8 @@ import EngineCore
 import Synchronization
 import Wire
 
-/// A shard is verified if it is open, or if it has no log and is therefore empty. A shard without a log is never
-/// opened, because that would create a NATS stream for it.
+/// A shard is verified if it is open or was closed while idle, or if it has no log and is therefore empty. A
+/// shard without a log is never opened, because that would create a NATS stream for it.
 struct ShardVerifier: Sendable {
   private static let concurrentMax = 16
 
@@ -55,6 +55,7 @@ struct ShardVerifier: Sendable {
       engine.owner(of: shard).whenOpen { reply($0.failure == nil) }
     }
     if shard.local.value.owner?.isOpen == true { return open() }
+    if shard.local.value.owner?.idleSince != nil { return reply(true) }
     engine.services.log.hasLog(shard.id) { hasLog in
       let isOpen = shard.local.value.owner?.isOpen == true
       if isOpen || (hasLog == true && mayOpen) { open() } else { reply(hasLog == false) }

@@ -252,6 +252,8 @@ package final class SubscriptionOwner: SubscriptionService {
     releaseCache()
   }
 
+  package var isUnloaded: Bool { if case .idle = phase { true } else { false } }
+
   /// Leaves the current phase, and fails all requests that depend on it with `error`.
   private func deactivate(_ error: SubscriptionError, entering next: Phase) {
     self.active?.fetcher.skipper.leave()

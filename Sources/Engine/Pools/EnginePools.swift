@@ -1,0 +1,75 @@
+// Enables pooled logs through the feature gate, starts their background work and enforces their limit.
+import Wire
+
+extension Engine {
+  /// Nil on a single server.
+  var pools: (any LogPools)? { isClustered ? (services.log as? any PoolingStore)?.pools : nil }
+
+  /// Nil on a single server.
+  package var poolStatus: PoolStatus? {
+    guard var status = pools?.status else { return nil }
+    // The limit also counts the shards that have no messages yet.
+    if status.isEnabled { status.shards = services.cluster?.shards.counts.single ?? 0 }
+    status.isFull = (try? checkRoomInPools(for: 1)) == nil
+    return status
+  }
+
+  var usesPools: Bool { catalog.features.isEnabled(.pools) }
+
+  /// Places new small shards in pools from now on. Earlier releases can then never open the store again.
+  package func enablePools(
+    on executor: any Executor, reply: @escaping @Sendable (Result<Void, CatalogError>) -> Void
+  ) {
+    guard pools != nil else {
+      return reply(.failure(.invalid(field: "pools", reason: "only a cluster has pools.")))
+    }
+    catalog.features.enable([.pools], on: executor, reply: reply) { $0(.success(())) }
+  }
+
+  func startPools() {
+    guard let pools, let shards = services.cluster?.shards else { return }
+    pools.start(
+      PoolPolicy(
+        isEnabled: { [weak gate = catalog.features] in gate?.isEnabled(.pools) ?? false },
+        // A shard that gets initial content is not in the catalog yet.
+        isEligible: { [weak shards] in shards?[$0]?.shard.shardCount ?? 1 == 1 }))
+    for lane in lanes { IdleShardCloser(engine: self, pools: pools, lane: lane).schedule() }
+    pools.executor.execute { PoolReconciler(self, pools).schedule() }
+  }
+
+  /// - Throws: `.limit` if the pools cannot take `count` more shards.
+  func checkRoomInPools(for count: Int) throws(CatalogError) {
+    guard usesPools, let pools, let shards = services.cluster?.shards else { return }
+    let options = pools.options
+    let limit = options.poolsMax * options.shardsPerPool
+    if shards.counts.single + count > limit {
+      throw .limit(
+        "The cluster has reached its limit of \(limit) pooled logs. Each single-shard stream, "
+          + "subscription and query needs one, and each connector needs two. Delete some of "
+          + "them, or raise --pools-max on every node.")
+    }
+    if pools.isOutOfSpace {
+      throw .limit(
+        "Each of the cluster's \(options.poolsMax) pools has reached \(options.bytesPerPool) "
+          + "bytes. Delete or trim streams, or raise --pools-max on every node.")
+    }
+  }
+}
+
+extension CatalogContents {
+  /// Writes the marker of pools if no node has ever started on the store, and replies with the resulting contents.
+  func enablingPoolsIfNew(
+    _ meta: any MetaStore, _ log: any LogStore, isCluster: Bool, on executor: any Executor,
+    reply: @escaping Catalog.Reply<CatalogContents>
+  ) {
+    guard isCluster, !hasEpoch,
+      (log as? any PoolingStore)?.pools.options.isEnabledInNewCluster == true
+    else { return reply(.success(self)) }
+    meta.put(Feature.bucket, Feature.pools.key, Feature.markerValue, if: .always, on: executor) {
+      result in
+      var contents = self
+      contents.features[.pools] = try? result.get()
+      reply(result.map { _ in contents }.mapError { .failed("\($0)", applied: .maybe) })
+    }
+  }
+}

@@ -1,0 +1,54 @@
+// The measurement of a log's size and subjects, which only pools need.
+import StorageCore
+import Wire
+
+package struct LogUsage: Sendable {
+  var bytes: Int
+  var subjectCount: Int
+  /// The last tokens of the requested subjects, if they are numbers. Sorted.
+  var numbers: [UInt64]
+
+  package init(bytes: Int, subjectCount: Int, subjects: [String]) {
+    self.bytes = bytes
+    self.subjectCount = subjectCount
+    numbers = subjects.compactMap { $0.split(separator: ".").last.flatMap { UInt64($0) } }.sorted()
+  }
+}
+
+package protocol MeasurableLogs: ReplicatedLogs {
+  /// - Parameter pattern: selects the subjects to list, and ends with `*`.
+  func measure(
+    _ log: ReplicatedLogName, listing pattern: String?, on executor: any Executor,
+    reply: @escaping Reply<LogUsage>)
+}
+
+extension ReplicatedLogs {
+  func usage(
+    of log: ReplicatedLogName, listing pattern: String? = nil, on executor: any Executor,
+    reply: @escaping Reply<LogUsage>
+  ) {
+    guard let logs = self as? any MeasurableLogs else {
+      return executor.execute { reply(.failure(.refused("these logs do not support pools"))) }
+    }
+    logs.measure(log, listing: pattern, on: executor, reply: reply)
+  }
+
+  /// Replies with the highest shard ID in the pools among `logs`, or with nil if they are empty. A pool that does not
+  /// respond causes a failure only if no other pool has a shard.
+  package func highestPooledShard(
+    among logs: [ReplicatedLogName], on executor: any Executor, reply: @escaping Reply<ShardID?>
+  ) {
+    let pools = logs.compactMap { PoolID($0) }
+    guard !pools.isEmpty else { return executor.execute { reply(.success(nil)) } }
+    let all = JoinAll<Result<LogUsage, ReplicatedLogError>>(pools.count) { results in
+      let highest = results.compactMap { try? $0.get().numbers.last }.max()
+      if highest == nil, let error = results.compactMap(\.error).first {
+        return reply(.failure(error))
+      }
+      reply(.success(highest.map { ShardID($0) }))
+    }
+    for (index, pool) in pools.enumerated() {
+      usage(of: pool.log, listing: pool.allSubjects, on: executor) { all.finish(index, $0) }
+    }
+  }
+}

@@ -1,0 +1,65 @@
+// Implements `LogPools` for `JetStreamStore`.
+import StorageCore
+import Wire
+
+struct PooledShards: LogPools {
+  let directory: PoolDirectory
+  let surveyor: Confined<PoolSurveyor>
+  let loops: [Confined<StoreLoop>]
+  let context: LogContext
+
+  var options: PoolOptions { context.options.pools }
+  var status: PoolStatus { directory.status }
+  var isOutOfSpace: Bool { directory.isOutOfSpace }
+  var all: [PoolID] { directory.all }
+  var executor: any Executor { context.executor }
+
+  func start(_ policy: PoolPolicy) {
+    directory.start(policy) { surveyor.executor.execute { surveyor.value.request() } }
+    executor.execute { surveyor.value.start() }
+  }
+
+  /// Ends the surveys, and breaks the reference cycle between the directory and the surveyor.
+  func stop() {
+    directory.start(directory.policy) { [weak directory] in
+      directory?.resumeWaiting(.refused("the store is closed"))
+    }
+    executor.execute { surveyor.value.isStopped = true }
+  }
+
+  func idleShards(on lane: any Executor) -> [ShardID] {
+    loops.filter { $0.executor === lane }.flatMap(\.value.shards.keys).filter(isIdle).sorted()
+  }
+
+  func isIdle(_ id: ShardID) -> Bool {
+    guard let shard = loops[Int(id.rawValue % UInt64(loops.count))].value.shards[id] else {
+      return false
+    }
+    return shard.locator.isInPool && !shard.isInactive
+      && context.time.monotonic - shard.lastUse >= options.idleAfter
+  }
+
+  func countIdleClose() { directory.update { $0.idleCloses += 1 } }
+
+  func shards(in pool: PoolID, reply: @escaping @Sendable ([ShardID]?) -> Void) {
+    context.logs.usage(of: pool.log, listing: pool.allSubjects, on: executor) {
+      reply(try? $0.get().numbers.map { ShardID($0) })
+    }
+  }
+
+  /// Deletes the messages of a shard that the catalog lacks. Its entry in the registry stays, so that the shard is
+  /// reported as lost instead of empty if a suspended node still adds it to the catalog.
+  func removeOrphan(_ shard: ShardID, from pool: PoolID) {
+    context.purges.value.add { reply in
+      context.logs.remove(
+        ShardLogNames(shard).log, on: executor,
+        reply: executor.bind(else: reply) {
+          context.logs.purgeAll(pool.log, subject: pool.subject(of: shard), on: executor) {
+            result in
+            if result.error == nil { directory.update { $0.orphansRemoved += 1 } }
+            reply(result)
+          }
+        })
+    }
+  }
+}
