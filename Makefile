@@ -65,10 +65,10 @@ test-often: deps-python ## Find flaky tests by repeating them under CPU load (TI
 test-long: deps-python ## Run the long suite, which adds fault injection, soak and compatibility tests (over an hour)
 	@scripts/tests.py --long
 
-sim: deps ## Run the deterministic simulator (SEED=42, SEEDS=1, CLUSTER=1, TURNS=, BUG=, VERBOSE=1)
+sim: deps ## Run the deterministic simulator (SEED=42, SEEDS=1, CLUSTER=1, POOLS=1, TURNS=, BUG=, VERBOSE=1)
 	$(RELEASE) --product millrace-sim
 	.build/release/millrace-sim --seed $(SEED) --seeds $(SEEDS) $(if $(TURNS),--turns $(TURNS)) \
-	  $(if $(BUG),--bug $(BUG)) $(if $(DAMAGE),--damage $(DAMAGE)) $(if $(VERBOSE),--verbose) $(if $(CLUSTER),--cluster)
+	  $(if $(BUG),--bug $(BUG)) $(if $(DAMAGE),--damage $(DAMAGE)) $(if $(VERBOSE),--verbose) $(if $(CLUSTER),--cluster) $(if $(POOLS),--pools)
 
 simulators: deps
 	$(RELEASE) --product millrace-sim
@@ -108,7 +108,8 @@ upgrade-test: deps-test build ## Upgrade a loaded cluster from an older commit a
 	[ -e $(OLDER) ] || git worktree add --detach $(OLDER) $(BEFORE)
 	$(MAKE) -C $(OLDER) build
 	MILLRACE_LONG=1 MILLRACE_BEFORE=$(OLDER)/$(MILLRACE) .venv/bin/python -m pytest -q -rP --durations=0 \
-	  Tests/AcceptanceTests/cluster/test_upgrade.py Tests/AcceptanceTests/sql/test_feature_gate.py
+	  Tests/AcceptanceTests/cluster/test_upgrade.py Tests/AcceptanceTests/sql/test_feature_gate.py \
+	  Tests/AcceptanceTests/cluster/test_pool_upgrade.py
 
 compat-test: deps-test $(if $(BINARY),,build) ## Compare behaviour and the Swift API with the last release (TEST=test_read, BINARY=, BASELINE=2cacb39)
 	.venv/bin/python scripts/compat/compare.py $(if $(BASELINE),--baseline $(BASELINE)) \

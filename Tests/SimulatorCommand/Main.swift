@@ -11,6 +11,7 @@ struct Main {
   private var steps: Int?
   private var trials = 0
   private var isCluster = false
+  private var isPools = false
   private var bug: String?
   private var isVerbose = false
 
@@ -37,6 +38,7 @@ struct Main {
       case "--turns": steps = value(argument) { Int($0) }
       case "--damage": trials = value(argument) { Int($0) }
       case "--cluster": isCluster = true
+      case "--pools": isPools = true
       case "--bug": bug = value(argument) { $0 }
       case "--verbose": isVerbose = true
       default: Self.fail("unknown argument \(argument)")
@@ -48,7 +50,7 @@ struct Main {
   private func run() -> Bool {
     var progress = SeedProgress(count: count, totals: Counts())
     for seed in seed..<(seed + count) {
-      let outcome = isCluster ? playCluster(seed) : play(seed)
+      let outcome = isPools ? playPools(seed) : isCluster ? playCluster(seed) : play(seed)
       if count == 1 || outcome.violation != nil { print(outcome.report) }
       if outcome.violation != nil { return false }
       progress.add { $0 += outcome.counts }
@@ -69,6 +71,11 @@ struct Main {
       .run(steps: steps ?? ClusterSimulation.stepsDefault)
   }
 
+  private func playPools(_ seed: UInt64) -> Outcome {
+    PoolSimulation(seed: seed, trace: Trace(echoes: isVerbose), bug: planted()).run(
+      steps: steps ?? PoolSimulation.stepsDefault)
+  }
+
   private func planted<Bug: RawRepresentable<String>>() -> Bug? {
     guard let bug else { return nil }
     guard let known = Bug(rawValue: bug) else { Self.fail("no bug \(bug)") }
@@ -78,9 +85,10 @@ struct Main {
   private static func fail(_ message: String) -> Never {
     print("millrace-sim: \(message)")
     print("usage: millrace-sim [--seed N] [--seeds COUNT] [--turns N] [--verbose]")
-    print("                    [--damage TRIALS] [--bug NAME] [--cluster]")
+    print("                    [--damage TRIALS] [--bug NAME] [--cluster | --pools]")
     print("bugs: \(PlantedBug.allCases.map(\.rawValue).joined(separator: ", "))")
     print("of a cluster: \(ClusterBug.allCases.map(\.rawValue).joined(separator: ", "))")
+    print("of pools: \(PoolBug.allCases.map(\.rawValue).joined(separator: ", "))")
     exit(2)
   }
 }

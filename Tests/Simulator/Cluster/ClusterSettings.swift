@@ -61,6 +61,18 @@ struct ClusterSettings {
       faultInterval: random.oneIn(8) ? nil : .milliseconds(20 << random.below(4)))
   }
 
+  /// Uses a generator of its own, so that the other settings of a seed do not depend on pools.
+  mutating func drawPools(seed: UInt64) {
+    var random = Random(seed: seed ^ 0x706f_6f6c)
+    // A `ClusterBug` is planted in dedicated logs, or in a wrapper that hides the pools from the Engine.
+    store.pools.isEnabledInNewCluster = bug == nil && !random.oneIn(5)
+    store.pools.shardsPerPool = 2 << random.below(3)
+    store.pools.moveBytes = 2000 << random.below(7)
+    store.pools.idleAfter = .milliseconds(40 << random.below(4))
+    store.pools.surveyEvery = .milliseconds(200)
+    store.pools.orphanAfter = .milliseconds(200)
+  }
+
   /// Draws the value sizes of one batch, in bytes.
   func drawSizes(_ random: inout Random) -> [Int] {
     (0...random.below(4)).map { _ in

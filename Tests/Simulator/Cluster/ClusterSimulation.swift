@@ -31,6 +31,7 @@ public final class ClusterSimulation {
     world = World(seed: seed, trace: trace)
     var settings = ClusterSettings.draw(&random)
     settings.bug = bug
+    settings.drawPools(seed: seed)
     if bug == .floorOneTooFar { settings.subscriptions = max(1, settings.subscriptions) }
     if bug.map({ $0 == .stepCommittedEarly }) ?? (seed % 4 == 2) {
       (settings.hasQueries, settings.appenders, settings.followers) = (true, 1, 1)

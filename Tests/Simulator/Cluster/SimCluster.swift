@@ -147,7 +147,9 @@ final class EpochChecker {
 
   /// - Parameter writer: The name of the node's process, which differs after each restart.
   func sees(_ payload: [ByteBuffer], to subject: String, by writer: String) {
-    guard subject.hasSuffix(".log"), let bytes = payload.first,
+    let isPooled = subject.hasPrefix("pool.")
+    guard isPooled || subject.hasSuffix(".log"),
+      let bytes = payload.dropFirst(isPooled ? 1 : 0).first,
       let frame = try? Frame(checking: bytes)
     else { return }
     let known = writers[frame.epoch] ?? writer

@@ -36,6 +36,7 @@ package final class SimLogServers {
 
   var logs: [String: Log] = [:]
   var random: Random
+  var poolBug: PoolBug?
 
   package init(seed: UInt64) { random = Random(seed: seed) }
 
@@ -60,6 +61,7 @@ package final class SimLogServers {
       case .last(let sequence): log.last == sequence
       case .lastOfSubject(let sequence):
         (log.last(of: message.subject)?.sequence ?? 0) == sequence
+          || wronglyAccepts(message, after: sequence, in: log)
       }
     guard holds else { return .failure(.sequenceMoved) }
     if let known = log.known[id] { return .success(known) }
@@ -72,11 +74,13 @@ package final class SimLogServers {
     for watcher in log.watchers {
       watcher.executor.execute { [message] in watcher.receive(message) }
     }
+    if poolBug == .conflictIsFinal, random.oneIn(10) { return .failure(.full("conflict")) }
     return .success(log.last)
   }
 
   func purge(_ name: String, subject: String?, below sequence: UInt64) -> Bool {
     guard logs[name] != nil else { return false }
+    let sequence = poolBug == .newestPurged && name.hasPrefix(PoolID.prefix) ? .max : sequence
     logs[name]!.messages.removeAll {
       $0.sequence < sequence && (subject == nil || $0.subject == subject)
     }

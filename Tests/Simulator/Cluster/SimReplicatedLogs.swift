@@ -38,7 +38,7 @@ package struct SimLogFaults: Sendable {
   }()
 }
 
-package final class SimReplicatedLogs: ReplicatedLogs {
+package final class SimReplicatedLogs: MeasurableLogs {
   private final class Link {
     let held: Confined<SimLogServers>
     var servers: SimLogServers { held.value }
@@ -200,6 +200,21 @@ package final class SimReplicatedLogs: ReplicatedLogs {
     request(on: executor, reply: reply) { servers, _ in
       .success(
         servers.logs.keys.filter { $0.hasPrefix(prefix) }.sorted().map { ReplicatedLogName($0) })
+    }
+  }
+
+  package func measure(
+    _ log: ReplicatedLogName, listing pattern: String?, on executor: any Executor,
+    reply: @escaping Reply<LogUsage>
+  ) {
+    request(on: executor, reply: reply) { servers, _ in
+      guard let messages = servers.logs[log.text]?.messages else { return .failure(.noLog) }
+      let subjects = Set(messages.map(\.subject))
+      return .success(
+        LogUsage(
+          bytes: messages.reduce(0) { $0 + $1.payload.readableBytes }, subjectCount: subjects.count,
+          subjects: pattern.map { pattern in subjects.filter { $0.hasPrefix(pattern.dropLast()) } }
+            ?? []))
     }
   }
 

@@ -13,7 +13,7 @@ package enum LogBug: Sendable, CaseIterable {
   case pipeline
 }
 
-package final class WatchedLogs: ReplicatedLogs {
+package final class WatchedLogs: MeasurableLogs {
   /// Receives the subject and payload of every append, including retries.
   package typealias Watcher = @Sendable (String, [ByteBuffer]) -> Void
   private final class Attempts { var count = 0 }
@@ -77,6 +77,10 @@ package final class WatchedLogs: ReplicatedLogs {
   package func names(
     prefix: String, on executor: any Executor, reply: @escaping Reply<[ReplicatedLogName]>
   ) { logs.names(prefix: prefix, on: executor, reply: reply) }
+  package func measure(
+    _ log: ReplicatedLogName, listing pattern: String?, on executor: any Executor,
+    reply: @escaping Reply<LogUsage>
+  ) { logs.measure(log, listing: pattern, on: executor, reply: reply) }
   package func watch(
     _ log: ReplicatedLogName, on executor: any Executor,
     receive: @escaping @Sendable (LoggedMessage) -> Void

@@ -1,0 +1,159 @@
+// An owner in `PoolSimulation`, and the model of its shard against which every response is checked.
+import Engine
+import Wire
+
+/// Each record's value is a number that is unique in its shard.
+final class PooledShardModel {
+  let id: ShardID
+  let world: World
+  var lastNumber = 0
+  private(set) var acknowledged: [Offset: Int] = [:]
+  private var offsets: [Int: Offset] = [:]
+  /// The records whose owners were told that they had no effect.
+  var rejected: Set<Int> = []
+  /// The highest offset that a trim may have reached.
+  var maybeTrimmed = Offset.zero
+  private(set) var tail = Offset.zero
+
+  init(_ id: ShardID, _ world: World) {
+    self.id = id
+    self.world = world
+  }
+
+  func check(_ holds: Bool, _ detail: @autoclosure () -> String) {
+    if !holds { world.violate("a pooled shard is one log", "shard \(id): \(detail())") }
+  }
+
+  /// Records that `number` was acknowledged or read at `offset`.
+  func seen(_ number: Int, at offset: Offset) {
+    check(
+      acknowledged.updateValue(number, forKey: offset) ?? number == number,
+      "two records at \(offset)")
+    check(offsets.updateValue(offset, forKey: number) ?? offset == offset, "\(number) is repeated")
+    check(!rejected.contains(number), "\(number) was rejected, but is stored")
+    tail = max(tail, offset + 1)
+  }
+}
+
+/// Keeps writing until its store reports that it is fenced.
+final class PooledShardOwner: LogClient {
+  let shard: PooledShardModel
+  let store: JetStreamStore
+  private let epoch: Epoch
+  var isOpen = false
+  private var isRetired = false
+  private(set) var hasReadAll = false
+  private var durable = Offset.zero
+  private var pending: [Int] = []
+
+  init(_ shard: PooledShardModel, _ store: JetStreamStore, epoch: Epoch) {
+    self.shard = shard
+    self.store = store
+    self.epoch = epoch
+  }
+
+  private var lane: any Executor { store.executor(of: shard.id) }
+
+  /// Runs `action` on the shard's executor, if the shard is still open then.
+  func perform(_ action: @escaping @Sendable (PooledShardOwner) -> Void) {
+    lane.execute { [held = Held(self)] in if held.value.isOpen { action(held.value) } }
+  }
+
+  /// Starts nothing more.
+  func retire() { (isOpen, isRetired) = (false, true) }
+
+  func open() {
+    lane.execute { [held = Held(self), id = shard.id, tail = shard.tail, store, epoch] in
+      store.open(id, epoch: epoch, client: held.value) {
+        held.value.opened($0.map(\.summary), atLeast: tail)
+      }
+    }
+  }
+
+  private func opened(_ result: Result<ShardSummary, LogError>, atLeast tail: Offset) {
+    shard.world.note("shard \(shard.id), epoch \(epoch): \(result)")
+    guard case .success(let summary) = result else { return }
+    shard.check(summary.tail >= tail, "epoch \(epoch) found \(summary.tail) of \(tail) records")
+    (isOpen, durable) = (!isRetired, summary.tail)
+  }
+
+  func append() {
+    shard.lastNumber += 1
+    let number = shard.lastNumber
+    var extras = FrameExtras(digest: BodyDigest(high: 0, low: UInt64(number)))
+    extras.producer = ProducerStamp(id: "p\(number % 3)", epoch: 0, sequence: UInt64(number))
+    var builder = FrameBuilder(extras: extras, valuesBytesHint: 16)
+    Array("\(number)".utf8).withUnsafeBytes { builder.appendPlain($0) }
+    store.append(
+      builder.finish().seal(
+        shard: shard.id, baseOffset: durable + pending.count, epoch: epoch,
+        timestamp: Timestamp(milliseconds: 0)))
+    pending.append(number)
+  }
+
+  private func offset(_ draw: Int) -> Offset { Offset(UInt64(draw) % (durable.rawValue + 1)) }
+
+  func trim(_ draw: Int) {
+    // Only a trim to the tail frees messages, because a small shard is a single range of the index.
+    let before = draw < 150 ? durable : offset(draw % 4)
+    shard.maybeTrimmed = max(shard.maybeTrimmed, before)
+    store.trim(shard.id, before: before, epoch: epoch)
+  }
+
+  func release() {
+    retire()
+    store.release(shard.id) {}
+  }
+
+  func read(_ draw: Int) {
+    store.read(shard.id, from: offset(draw), bytesMax: 500, on: lane) { [held = Held(self)] in
+      _ = held.value.check($0)
+    }
+  }
+
+  func readAll(from offset: Offset) {
+    guard offset < durable else { return hasReadAll = true }
+    store.read(shard.id, from: offset, bytesMax: 500, on: lane) { [held = Held(self)] outcome in
+      if let next = held.value.check(outcome) { held.value.readAll(from: next) }
+    }
+  }
+
+  /// Returns the offset at which a reader continues.
+  private func check(_ outcome: ReadOutcome) -> Offset? {
+    switch outcome {
+    case .frames(let chunk):
+      chunk.forEachRecord(from: chunk.start) { record in
+        shard.seen(Int(String(decoding: record.value, as: UTF8.self))!, at: record.offset)
+        return true
+      }
+      return chunk.end
+    case .trimmed(let earliest):
+      shard.check(earliest <= shard.maybeTrimmed, "the records below \(earliest) are lost")
+      return earliest
+    case .atTail, .failed(.fenced), .failed(.lost): return nil
+    case .failed, .beyondTail:
+      shard.check(false, "a read returned \(outcome)")
+      return nil
+    }
+  }
+
+  func log(_ id: ShardID, committed frames: [Frame]) {
+    for frame in frames {
+      shard.check(frame.baseOffset == durable, "\(frame.baseOffset) was committed out of order")
+      shard.seen(pending.removeFirst(), at: frame.baseOffset)
+      durable = frame.endOffset
+    }
+  }
+
+  func log(_ id: ShardID, undecided error: LogError) {
+    shard.world.note("shard \(id), epoch \(epoch): \(error)")
+    switch error {
+    case .full, .fenced, .gone: shard.rejected.formUnion(pending)
+    case .lost, .device, .damaged: break
+    }
+    pending = []
+    if error != .full { retire() }
+  }
+
+  func log(_ id: ShardID, trimmed earliest: Offset, bytes: Int) {}
+}
