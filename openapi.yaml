@@ -3327,6 +3327,30 @@ paths:
         "400": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
 
+  /v1/cluster:enable-pools:
+    post:
+      operationId: enablePools
+      security: [{ token: [cluster:admin] }]
+      tags: [cluster]
+      summary: Enable pools
+      description: |
+        Lets an upgraded cluster store new single-shard streams and journals in shared NATS streams, called pools. A
+        new cluster does this from the start. Existing records stay where they are, and repeating the request has no
+        further effect.
+
+        **This cannot be undone.** Versions without pools can no longer start on the cluster. The operation returns 409
+        `feature_unsupported` while a node runs such a version, and on a standalone server.
+      responses:
+        "200":
+          description: The cluster status.
+          content:
+            application/json:
+              schema: { $ref: "#/components/schemas/Cluster" }
+        "400": { $ref: "#/components/responses/Problem" }
+        "409": { $ref: "#/components/responses/Problem" }
+        "503": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+
   /v1/cluster/nodes:
     get:
       operationId: listNodes
@@ -5855,7 +5879,8 @@ components:
             - `connector`: `connector_failed`, `connector_retrying`, `connector_lagging`, `filter_matches_nothing`, `copy_differs`,
               `records_missed` and `records_dropped`. The last three stay listed until `:reset` or `:dismiss`.
             - `node`: `disk_full`, `disk_filling`, `data_corrupt`, `checkpoints_failing`, `storage_warning`,
-              `clock_step`, `jwt_keys_stale`, `node_not_ready`, `node_down` and `node_unreachable`.
+              `clock_step`, `jwt_keys_stale`, `node_not_ready`, `node_down`, `node_unreachable`, `pool_missing`,
+              `pools_full` and `pools_degraded`.
             - `nats_server`: `nats_server_down`.
           type: string
           pattern: "^[a-z_]+$"
@@ -6857,12 +6882,28 @@ components:
             queries: { description: Queries and views. Absent if zero., type: integer, minimum: 0 }
         reason: { description: The reason why the resources in `without_owner` have no owner., type: [string, "null"] }
         unready: { description: "The reason why this node cannot accept appends, or null if it is ready.", type: [string, "null"] }
-        warnings: { description: "Conditions that an operator should fix even though this node is still serving requests, as in `/readyz`.", type: array, items: { type: string } }
+        warnings: { description: "Conditions that an operator should fix even though this node is still serving requests: those in `/readyz`, and problems of the pools.", type: array, items: { type: string } }
         remarks: { description: Informational notices that require no action., type: array, items: { type: string } }
         features:
           description: The gated features that the store uses, such as `filters`. Versions without them cannot open the store.
           type: array
           items: { type: string }
+        pools:
+          description: |
+            The NATS streams that small shards share. Null for a standalone server. The numbers are measured in the
+            background, and can be a few minutes old in a large cluster.
+          anyOf:
+            - type: object
+              required: [enabled, count, shards, shards_max, bytes, dedicated_logs, missing]
+              properties:
+                enabled: { description: False in an upgraded cluster until an operator enables pools., type: boolean }
+                count: { description: The number of pools., type: integer, minimum: 0 }
+                shards: { description: The number of shards and journals in pools., type: integer, minimum: 0 }
+                shards_max: { description: "The limit on `shards`, at which creating a resource fails.", type: integer, minimum: 0 }
+                bytes: { description: The size of one replica of all pools., $ref: "#/components/schemas/UInt64" }
+                dedicated_logs: { description: The number of shards that have a NATS stream of their own., type: integer, minimum: 0 }
+                missing: { description: The NATS stream names of pools that were lost., type: array, items: { type: string } }
+            - { type: "null" }
         log_servers:
           description: The NATS servers that store the records. Null for a standalone server.
           anyOf:

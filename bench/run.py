@@ -6,7 +6,7 @@
     bench/run.sh pull|consume-sse|webhooks|webhook-scaling|ingest|subscriptions|inflight
     bench/run.sh short-streams|protocol-append|cluster-short-streams
     bench/run.sh connectors|database-connectors|membership|sql|nexmark|views
-    bench/run.sh cluster|cluster-reads|cluster-faults|cluster-shards
+    bench/run.sh cluster|cluster-reads|cluster-faults|cluster-shards|cluster-pools
     BEFORE=/old/millrace bench/run.sh attempt-history|baseline
     BEFORE=/old/millrace bench/run.sh change [ROW…]   Fails if a row is more than 10 % behind BEFORE
     bench/run.sh headline                             Runs the benchmarks that the docs quote
@@ -27,6 +27,9 @@ Environment variables:
     CLUSTER_STREAMS  Number of streams up to which cluster-short-streams goes (default: 4000)
     CLUSTER_SHARDS   Numbers of shards in the cluster benchmark (default: 1,8,64)
     CLUSTER_BATCHES  Its batch sizes in KiB (default: 64,1024)
+    POOL_PARTS       Parts of the cluster-pools benchmark to run (default: creation,capacity,churn,busy)
+    POOL_STREAMS     Number of streams in its capacity part, with a tenth as many subscriptions (default: 100000)
+    POOL_CHURN_SECONDS  Duration of its churn part (default: 1800)
     FANOUT_READERS   Numbers of readers in the fanout benchmark (default: 200,2000)
     DATABASE_ROWS    Number of rows in the database-connectors benchmark (default: 1000000)
     SQL_PARTS      Parts of the sql benchmark to run (default: scan,latency,fanout,memory)
@@ -57,6 +60,7 @@ from harness import (
     machine,
     nexmark,
     outages,
+    pools,
     realistic,
     settings,
     short_streams,
@@ -68,7 +72,7 @@ from harness import (
 
 ALL = (workloads.ALL | realistic.ALL | compression.ALL | inboxes.ALL | connectors.ALL | cluster.ALL | outages.ALL
        | databases.ALL | sql.ALL | nexmark.ALL | views.ALL | short_streams.ALL | webhook_scaling.ALL
-       | instructions.ALL | baseline.ALL | {"membership": membership.measure})
+       | instructions.ALL | baseline.ALL | pools.ALL | {"membership": membership.measure})
 
 
 def main() -> int:

@@ -206,6 +206,8 @@ class Node(Daemon):
     def __init__(self, name, folder, place, cluster, port=None):
         super().__init__(name, folder, place)
         self.cluster, self.binary = cluster, cluster.binary
+        self.settings = []
+        """Flags of this node only."""
         self.port, self.gossip_port = port or place.free_port(), place.free_port()
 
     @property
@@ -221,7 +223,7 @@ class Node(Daemon):
         return [
             str(self.binary), "serve", "--data", str(self.data), "--listen", f"{self.place.host}:{self.port}",
             "--node", self.name, "--gossip", self.gossip, *joins, "--cluster-key", str(self.cluster.key),
-            *self.cluster.settings]
+            *self.cluster.settings, *self.settings]
 
     def environment(self):
         # Not among the arguments, which everybody on this machine can read.

@@ -44,6 +44,13 @@ public struct ClusterClient {
     }
   }
 
+  package func enablePools() throws {
+    _ = try reporting { () throws(CommandError) in
+      try client.json(
+        ClientRequest("POST", ClientRequest.path("cluster:enable-pools"), isIdempotent: true))
+    }
+  }
+
   public func wait(_ duration: Duration) throws {
     try reporting { () throws(CommandError) in try client.wait(duration) }
   }

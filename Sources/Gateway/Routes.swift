@@ -346,6 +346,9 @@ enum Routes {
       "GET", "/v1/cluster", "getCluster", ClusterHandlers.get, .servesWhileStopping,
       needs: .cluster),
     Route(
+      "POST", "/v1/cluster:enable-pools", "enablePools", async: ClusterHandlers.enablePools,
+      needs: .cluster),
+    Route(
       "GET", "/v1/cluster/nodes", "listNodes", async: ClusterHandlers.nodes, .servesWhileStopping,
       needs: .cluster),
     Route(

@@ -19,6 +19,9 @@ RULES = [
 # What a server by itself has not: nodes over NATS, and a provider of keys.
 ELSEWHERE = {
     "millrace_cluster_log_absent_servers": "Sources/StorageJetStream/JetStreamStore.swift",
+    "millrace_cluster_pools_missing": "Sources/Gateway/Cluster/PoolReport.swift",
+    "millrace_cluster_pool_shards": "Sources/Gateway/Cluster/PoolReport.swift",
+    "millrace_cluster_pool_shards_max": "Sources/Gateway/Cluster/PoolReport.swift",
     "millrace_jwt_keys_age_seconds": "Sources/GatewayCore/Access/KeyFetcher.swift"}
 
 

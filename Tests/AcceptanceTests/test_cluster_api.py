@@ -56,6 +56,15 @@ def test_nobody_could_take_over_from_it(server):
     assert server.request("POST", "/v1/cluster/nodes/nobody:drain").json["code"] == "node_not_found"
 
 
+def test_a_single_server_has_no_pools(server):
+    done = millrace("cluster", "enable-pools", "--url", f"http://127.0.0.1:{server.port}")
+    assert done.returncode == 1 and "Only a cluster has pools" in done.stderr
+    cluster = server.get("/v1/cluster").json
+    assert cluster["pools"] is None and "pools" not in cluster["features"]
+    rejected = millrace("serve", "--pools-max", "7", "--print-config")
+    assert rejected.returncode == 78 and "applies only to a cluster" in rejected.stderr
+
+
 def test_status_is_for_people_and_for_scripts(server):
     url = f"http://127.0.0.1:{server.port}"
     shown = millrace("cluster", "status", "--url", url)

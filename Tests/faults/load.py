@@ -1,5 +1,6 @@
 """One stream under load while something goes wrong with the cluster, and the judgement afterwards."""
 
+import base64
 import contextlib
 import http.client
 import json
@@ -9,17 +10,22 @@ import tempfile
 import threading
 import time
 
+import pytest
+
 from checker import silences, violations
 from clients import Keeper, Looker, Requests, Tailer, Worker, Writer, read_log
 from cluster import Fault
 from history import History
 from server import LONG, TimedOut
+from speaker import Speaker
 
 SEED = int(os.environ.get("SEED", "42"))
 PATIENCE = 60
 """Seconds after which something that has to happen hangs."""
 BACK_WITHIN = 15 if LONG else PATIENCE
 """Seconds from healing until every shard takes writes again."""
+dedicated_and_pooled = pytest.mark.parametrize(
+    "shards", [pytest.param(4, id="dedicated"), pytest.param(1, id="pooled", marks=pytest.mark.long)])
 
 
 class Load:
@@ -58,7 +64,6 @@ class Load:
                 client.patience = min(client.patience, 10)
 
     def __enter__(self):
-        before = self.shard_logs()
         self.put(f"/v1/streams/{self.stream}", {"shards": self.shards})
         self.put(f"/v1/subscriptions/{self.stream}", {
             "stream": self.stream, "start": "earliest", "ack_deadline": "5s" if LONG else "2s", "backoff": [],
@@ -66,8 +71,7 @@ class Load:
         for client in self.clients:
             client.start()
         self.wait(lambda: self.is_written(self.began), PATIENCE, "every shard is written to")
-        # In the shards' order, for these are numbered one after another; the subscription's journal comes behind them.
-        self.logs = sorted(self.shard_logs() - before, key=lambda log: int(log.rpartition("_")[2]))[:self.shards]
+        self.log = self.found(self.find_log, "the first shard has a log")
         return self
 
     def __exit__(self, kind, *_):
@@ -76,9 +80,18 @@ class Load:
         for client in self.clients:
             client.over.set()
 
-    def shard_logs(self):
-        """As all servers together tell it."""
-        return {log for server in self.cluster.servers for log in self.cluster.logs([server]) if "_shard_" in log}
+    def find_log(self):
+        """Returns the name of the NATS stream in which the first shard was created, or None after an error."""
+        status, body = self.cluster.nodes[0].call("GET", f"/v1/streams/{self.stream}")
+        if status != 200:
+            return None
+        shard = json.loads(body)["incarnation"]
+        if self.shards > 1:
+            return f"millrace_demo_shard_{shard}"
+        with Speaker(self.cluster.servers[0]) as speaker:
+            query = json.dumps({"last_by_subj": f"millrace.demo.made.{shard}"}).encode()
+            entry = speaker.request("$JS.API.STREAM.MSG.GET.millrace_demo_made", query).get("message")
+        return entry and f"millrace_demo_pool_{int(base64.b64decode(entry['data']))}"
 
     def owner(self):
         """The node that owns the first shard."""
@@ -86,7 +99,7 @@ class Load:
 
     def leader(self):
         """The server of NATS that leads the first shard's log."""
-        return self.found(lambda: self.cluster.leader(self.logs[0]), f"somebody leads {self.logs[0]}")
+        return self.found(lambda: self.cluster.leader(self.log), f"somebody leads {self.log}")
 
     def found(self, ask, what):
         answers = []

@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from load import LONG, PATIENCE, SEED, Load
+from load import LONG, PATIENCE, SEED, Load, dedicated_and_pooled
 
 CUT = 15
 """Seconds that a link stays cut, if nothing is awaited."""
@@ -28,9 +28,10 @@ def hold(load, wires, name, *cuts):
         wires.heal()
 
 
-def test_a_node_that_no_other_node_reaches(cluster, cut, wires):
+@dedicated_and_pooled
+def test_a_node_that_no_other_node_reaches(cluster, cut, wires, shards):
     """It still reaches NATS, and clients still reach it."""
-    with Load(cluster, "node-alone", SEED) as load:
+    with Load(cluster, f"node-alone-{shards}", SEED, shards=shards) as load:
         owner = load.owner()
         others = [node for node in cluster.nodes if node is not owner]
         names = {node.name for node in others}
@@ -73,9 +74,10 @@ def test_all_nodes_cut_from_each_other(cluster, cut, wires):
 
 
 @pytest.mark.long
-def test_a_leader_of_a_log_that_no_other_server_reaches(cluster, cut, wires):
+@dedicated_and_pooled
+def test_a_leader_of_a_log_that_no_other_server_reaches(cluster, cut, wires, shards):
     """With a node that reaches only that one: whatever it appends there must not count."""
-    with Load(cluster, "leader-alone", SEED) as load:
+    with Load(cluster, f"leader-alone-{shards}", SEED, shards=shards) as load:
         leader, owner = load.leader().name, load.owner().name
         others = set(SERVERS) - {leader}
         hold(load, wires, "a log's leader and the shard's owner cut off from the other servers",

@@ -11,7 +11,7 @@ import time
 import pytest
 
 from history import Append, record_in, value
-from load import LONG, SEED, Load
+from load import LONG, SEED, Load, dedicated_and_pooled
 
 PAUSE = 10
 """Seconds that a process stands still: long enough for all others to give it up."""
@@ -35,8 +35,9 @@ def test_kill_9_of_an_owner(cluster):
 
 
 @pytest.mark.long
-def test_an_owner_that_stands_still_with_appends_waiting(cluster):
-    with Load(cluster, "paused-owner", SEED) as load:
+@dedicated_and_pooled
+def test_an_owner_that_stands_still_with_appends_waiting(cluster, shards):
+    with Load(cluster, f"paused-owner-{shards}", SEED, shards=shards) as load:
         owner = load.owner()
         with load.trouble(f"an owner that stands still for {PAUSE} s, with 500 appends waiting"):
             owner.pause()
@@ -56,8 +57,9 @@ def test_kill_9_of_the_leader_of_a_log(cluster):
 
 
 @pytest.mark.long
-def test_a_leader_of_a_log_that_stands_still(cluster):
-    with Load(cluster, "paused-leader", SEED) as load:
+@dedicated_and_pooled
+def test_a_leader_of_a_log_that_stands_still(cluster, shards):
+    with Load(cluster, f"paused-leader-{shards}", SEED, shards=shards) as load:
         leader = load.leader()
         with load.trouble(f"a log's leader in NATS that stands still for {PAUSE} s"):
             leader.pause()
@@ -97,8 +99,9 @@ def test_kill_9_of_all_three(cluster, kind):
 
 
 @pytest.mark.long
-def test_kill_9_of_everything(cluster):
-    with Load(cluster, "killed-everything", SEED) as load:
+@dedicated_and_pooled
+def test_kill_9_of_everything(cluster, shards):
+    with Load(cluster, f"killed-everything-{shards}", SEED, shards=shards) as load:
         with load.trouble("kill -9 of all six", back_within=45):
             for one in [*cluster.nodes, *cluster.servers]:
                 one.kill()
@@ -106,8 +109,9 @@ def test_kill_9_of_everything(cluster):
 
 
 @pytest.mark.long
-def test_a_rolling_restart_fails_no_request(cluster):
-    with Load(cluster, "rolling", SEED) as load, load.balanced():
+@dedicated_and_pooled
+def test_a_rolling_restart_fails_no_request(cluster, shards):
+    with Load(cluster, f"rolling-{shards}", SEED, shards=shards) as load, load.balanced():
         for node in cluster.nodes:
             with load.trouble(f"a planned restart of {node.name}"):
                 assert node.stop(60) == 0, node.last_words()

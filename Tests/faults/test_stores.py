@@ -84,11 +84,11 @@ def test_a_lost_disk_then_a_full_one(cluster):
 def test_what_others_write_into_a_shard(cluster):
     """Only somebody with Millrace's own password can; it is no record, and harms nothing for long."""
     with Load(cluster, "foreign", SEED) as load:
-        subject = load.logs[0].replace("_", ".") + ".log"
+        subject = load.log.replace("_", ".") + ".log"
         with load.trouble("a foreign message in a shard's log"), Speaker(cluster.servers[0]) as speaker:
             for payload in (b"hello", b"", bytes(range(256)) * 16):
                 answer = speaker.request(subject, payload)
-                assert "error" not in answer and answer["stream"] == load.logs[0], answer
+                assert "error" not in answer and answer["stream"] == load.log, answer
                 time.sleep(0.5)
 
 
@@ -115,7 +115,7 @@ def test_a_lost_catalog_is_not_taken_for_a_new_cluster(folder):
 
 def test_a_lost_log_is_not_taken_for_a_new_one(folder):
     """Made anew by a node that never knew it, it would be served as an empty stream."""
-    made = Cluster(folder / "cluster")
+    made = Cluster(folder / "cluster", settings=["--pools", "manual"])
     try:
         made.start()
         assert made["n1"].call("PUT", "/v1/streams/orders", {})[0] == 201

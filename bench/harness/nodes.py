@@ -17,10 +17,11 @@ from cluster import Cluster, Daemon  # noqa: E402
 class Nodes(Cluster):
     """A cluster in a folder of its own; `with Nodes() as nodes:` starts and stops it. Streams are s00000, s00001, …"""
 
-    def __init__(self, binary: str = settings.MILLRACE):
+    def __init__(self, *flags: str, binary: str = settings.MILLRACE):
         if os.path.exists(settings.NATS):
             os.environ.setdefault("NATS_SERVER", settings.NATS)
         super().__init__(tempfile.mkdtemp(prefix="millrace-bench-", dir=settings.DATA), binary)
+        self.settings += flags
 
     def __enter__(self):
         try:

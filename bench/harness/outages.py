@@ -1,4 +1,5 @@
 """How long a cluster's shards take no writes when a process goes, and what a thousand shards cost."""
+import base64
 import concurrent.futures
 import contextlib
 import http.client
@@ -138,17 +139,16 @@ def outage(writers: list[Writer], fault: Callable[[], None]) -> list[float]:
 
 def make_places(nodes: Nodes) -> tuple[dict[str, str], list[str]]:
     """Streams of one shard as {path: name of its log}, and as many of JetStream's own."""
-    logs, known = {}, set(nodes.logs())
+    logs = {}
+    maker = NatsWriter("make", nodes, nodes.servers, patience=30)
     for stream in range(SHARDS):
         path = f"/v1/streams/s{stream:05}"
-        nodes.ask("PUT", path, {"shards": 1})
+        shard = nodes.ask("PUT", path, {"shards": 1})["incarnation"]
         nodes.ask("POST", f"{path}/records", {"first": True})
-        while not (new := {log for log in nodes.logs() if "_shard_" in log} - known):
-            time.sleep(0.05)
-        (logs[path],) = new
-        known |= new
+        query = json.dumps({"last_by_subj": f"millrace.demo.made.{shard}"}).encode()
+        pool = maker.ask("$JS.API.STREAM.MSG.GET.millrace_demo_made", query)["message"].get("data")
+        logs[path] = f"millrace_demo_pool_{int(base64.b64decode(pool))}" if pool else f"millrace_demo_shard_{shard}"
     subjects = [f"w{number}" for number in range(SHARDS)]
-    maker = NatsWriter("make", nodes, nodes.servers, patience=30)
     for subject in subjects:
         maker.make(subject)
     return logs, subjects
@@ -199,7 +199,8 @@ def server_fault(nodes: Nodes, logs: dict[str, str], subjects: list[str]) -> dic
 def faults() -> Report:
     report = Report("Write downtime during failover")
     gaps: dict[str, list[float]] = {}
-    with Nodes() as nodes:
+    # Small pools spread the shards over all NATS leaders, and no shard leaves its pool during the run.
+    with Nodes("--pool-shards", "1", "--pool-move-bytes", "1GiB") as nodes:
         logs, subjects = make_places(nodes)
         for run in range(settings.RUNS):
             for name in NODE_FAULTS:

@@ -39,6 +39,22 @@ groups:
             Appends will fail if another NATS server is lost. Identify the server with `millrace cluster status` and
             restart it.
           runbook: docs/monitoring.md#millracenatsserveraway
+      - alert: MillracePoolMissing
+        expr: max(millrace_cluster_pools_missing) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: NATS has lost a stream that holds the records of many shards.
+          description: Requests for those shards fail. `millrace cluster status` names the NATS stream to restore.
+          runbook: docs/monitoring.md#millracepoolmissing
+      - alert: MillracePoolsFilling
+        expr: max(millrace_cluster_pool_shards / millrace_cluster_pool_shards_max) >= 0.9
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: The cluster is close to its limit on streams and subscriptions.
+          description: Delete streams or subscriptions, or raise `pools-max` on every node.
+          runbook: docs/monitoring.md#millracepoolsfilling
       - alert: MillraceTokenKeysOld
         expr: max(millrace_jwt_keys_age_seconds) > 2 * 86400
         labels: { severity: warning }

@@ -17,6 +17,7 @@ import { badge, facts, notice, section, withCode } from "../ui/basics.js";
  * @property {string[]} [warnings]
  * @property {string[]} [remarks]
  * @property {{total: number | null, copies: number, absent: string[]} | null} [log_servers]
+ * @property {{enabled: boolean, count: number, shards: number, shards_max: number} | null} [pools]
  */
 /**
  * @typedef {Work & {id: string, status: "alive" | "suspect" | "dead" | "leaving" | "left", draining: boolean,
@@ -143,7 +144,7 @@ export function healthNotices(cluster, nodes) {
 }
 
 /** @param {Cluster} cluster */
-export function natsSection({ log_servers: servers }) {
+export function natsSection({ log_servers: servers, pools }) {
   if (!servers) return null;
   const { total, copies, absent } = servers;
   const quorum = Math.floor(copies / 2) + 1;
@@ -164,6 +165,12 @@ export function natsSection({ log_servers: servers }) {
         ],
         absent.length > 0 && ["Unavailable", `${absent.join(", ")}. Restart ${absent.length === 1 ? "it" : "them"}.`],
         ["Replication", `${plural(copies, "copy", "copies")} of each record. An append requires ${quorum}.`],
+        pools && [
+          "Pools",
+          pools.enabled
+            ? `${plural(pools.shards, "shard")} in ${plural(pools.count, "pool")}. The limit is ${plural(pools.shards_max, "shard")}.`
+            : withCode("Not enabled, which limits the number of streams. See `millrace cluster enable-pools --help`."),
+        ],
         // The number of tolerable failures is known only if every server stores every record.
         total === copies && [
           "Next failure",

@@ -60,6 +60,10 @@ package final class ShardOwner: LogClient, StoppableOwner {
   private var closer: Waiter?
   /// The appends that arrived after a close that is not durable yet. Each is repeated unless it gets an error.
   private var behindClose: [(AppendError?) -> Void] = []
+  /// When the log was released for being idle, unless it has been reopened or assigned to another node since.
+  package private(set) var idleSince: Duration?
+  /// Producer claims exist only while the log is open, so it stays open until this time.
+  private var claimsKeptUntil = Duration.zero
 
   init(_ shard: Shard, _ services: OwnerServices) {
     self.shard = shard
@@ -276,6 +280,7 @@ package final class ShardOwner: LogClient, StoppableOwner {
   }
 
   private func openLog() {
+    idleSince = nil
     epoch = services.cluster?.epochs.current ?? services.epoch
     let owner = Confined(self, to: shard.executor)
     let requestedAt = services.time.monotonic
@@ -523,10 +528,22 @@ package final class ShardOwner: LogClient, StoppableOwner {
 
   /// Finishes the in-flight work and releases the log, because the shard has moved to another node.
   package func release() {
+    idleSince = nil
     guard rejection == nil, isOpen else { return }
     rejection = .fenced
     endOutOfOrderWaits()
     awaitRelease()
+  }
+
+  /// Releases the log unless something depends on it. Returns whether it did.
+  package func releaseIfIdle() -> Bool {
+    let now = services.time.monotonic
+    guard isServing, isSettled, followers.isEmpty, early.isEmpty, now >= claimsKeptUntil else {
+      return false
+    }
+    release()
+    idleSince = now
+    return true
   }
 
   private func awaitRelease() {
@@ -751,6 +768,7 @@ extension ShardOwner {
         let error = opened.failure ?? .stopping
         return mailboxes.post(to: executor) { reply(.failure(error)) }
       }
+      claimsKeptUntil = services.time.monotonic + .seconds(3600)
       let claimed: Result<ProducerPlace?, AppendError>
       do throws(AppendError) {
         claimed = .success(try core.claim(producer, epoch: epoch, now: services.time.now))

@@ -36,6 +36,9 @@ struct HealthProblem: Sendable {
     case nodeDown = "node_down"
     case nodeUnreachable = "node_unreachable"
     case natsServerDown = "nats_server_down"
+    case poolMissing = "pool_missing"
+    case poolsFull = "pools_full"
+    case poolsDegraded = "pools_degraded"
   }
 
   enum Severity: String, Sendable { case critical, warning }

@@ -22,6 +22,7 @@ struct ServerHealth {
     checkStore()
     checkNode()
     checkCluster()
+    checkPools()
   }
 
   private var engine: Engine { gateway.engine }
@@ -122,6 +123,14 @@ struct ServerHealth {
         .jwtKeysStale, .warning,
         "The JWT signing keys were last fetched \(HealthProblem.text(.seconds(age))) ago.",
         next: "Find the cause in the log of the server, and do not restart it until that is fixed.")
+    }
+  }
+
+  private mutating func checkPools() {
+    for finding in PoolReport(gateway)?.findings ?? [] {
+      add(
+        finding.kind, finding.severity, HealthProblem.sentence(finding.condition),
+        next: finding.nextStep + ".", isShared: true)
     }
   }
 

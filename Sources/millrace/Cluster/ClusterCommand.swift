@@ -1,4 +1,4 @@
-// `millrace cluster`: shows the status of a cluster, and drains and resumes nodes.
+// `millrace cluster`: shows the status of a cluster, drains and resumes nodes, and enables pools.
 import ArgumentParser
 import CLI
 import Engine
@@ -7,7 +7,7 @@ import Wire
 struct ClusterCommand: ParsableCommand {
   static let configuration = CommandConfiguration(
     commandName: "cluster",
-    abstract: "Show the status of a cluster, and drain or resume nodes.",
+    abstract: "Show the status of a cluster, drain or resume nodes, or enable pools.",
     discussion: """
       You can send these commands to any node of the cluster:
 
@@ -20,7 +20,9 @@ struct ClusterCommand: ParsableCommand {
       Exit codes: 0 the cluster is healthy or the operation succeeded; 1 the cluster has a problem \
       or the operation failed; 2 the node could not be queried; 64 invalid arguments.
       """,
-    subcommands: [ClusterStatus.self, ClusterDrain.self, ClusterResume.self])
+    subcommands: [
+      ClusterStatus.self, ClusterDrain.self, ClusterResume.self, ClusterEnablePools.self,
+    ])
 }
 
 struct ClusterStatus: ParsableCommand {
@@ -89,6 +91,24 @@ struct ClusterResume: ParsableCommand {
   func run() throws {
     _ = try send("resume", to: node, options)
     Console.output("\(node) is back in service\n")
+  }
+}
+
+struct ClusterEnablePools: ParsableCommand {
+  static let configuration = CommandConfiguration(
+    commandName: "enable-pools",
+    abstract: "Let an upgraded cluster store small shards in shared NATS streams.",
+    discussion: """
+      Pools raise a cluster's capacity from a few thousand streams to 100,000. Existing records \
+      stay where they are. Upgrade every node first. This cannot be undone: versions without \
+      pools can no longer start on this cluster.
+      """)
+
+  @OptionGroup var options: ClusterClientOptions
+
+  func run() throws {
+    try ClusterClient(options, isOperation: true).enablePools()
+    Console.output("Pools are enabled. Versions without pools can no longer join this cluster.\n")
   }
 }
 

@@ -189,6 +189,18 @@ struct ClusterDiagnosis {
     return parts.dropLast().joined(separator: ", ") + " and " + last
   }
 
+  /// A line that starts with a newline, or nothing for a single server or an earlier release.
+  private var poolSummary: String {
+    guard let pools = cluster["pools"], let isEnabled = pools["enabled"]?.asBool else { return "" }
+    guard isEnabled else {
+      return "\nPools are not enabled, so the cluster holds only a few thousand streams. See "
+        + "`millrace cluster enable-pools --help`."
+    }
+    func count(_ name: String) -> Int64 { pools[name]?.asInteger ?? 0 }
+    return "\nPools: \(count("count")), with \(count("shards")) of at most \(count("shards_max")) "
+      + "shards. Dedicated logs: \(count("dedicated_logs"))."
+  }
+
   var text: String {
     let node = cluster["node"]?.asString ?? "?"
     let name = cluster["id"]?.asString.map { "Cluster \($0)" } ?? "Single server"
@@ -215,7 +227,7 @@ struct ClusterDiagnosis {
     let features = (cluster["features"]?.asArray ?? []).compactMap(\.asString)
     let inUse = features.isEmpty ? "" : " Features in use: \(features.joined(separator: ", "))."
     return """
-      \(name), with streams stored \(store), as reported by \(node).\(inUse)
+      \(name), with streams stored \(store), as reported by \(node).\(inUse)\(poolSummary)
 
       \(table.text)
       \(findings.isEmpty ? "No problems found.\n" : findings)\

@@ -39,12 +39,15 @@ extension OpenedStore {
     let (metaSeed, logSeed) = (random.next(), random.next())
     // List the logs before reading the catalog, so that the catalog includes any listed shard that another node just
     // created.
-    let known = await Self.names(of: logs, on: catalogThread)
+    let known = await Self.retrying { logs.names(prefix: "", on: catalogThread, reply: $0) }
     if case .success(let found) = known, found.allSatisfy({ $0 == JetStreamLogs.healthLog }) {
       let remark = await withCheckedContinuation { continuation in
         logs.lookForNeighbours(on: catalogThread) { continuation.resume(returning: $0) }
       }
       if let remark { logger.notice("\(remark)") }
+    }
+    let highestPooled = await Self.retrying {
+      logs.highestPooledShard(among: (try? known.get()) ?? [], on: catalogThread, reply: $0)
     }
     let opened = await withCheckedContinuation { continuation in
       JetStreamMeta.open(logs, on: catalogThread, random: Random(seed: metaSeed)) {
@@ -57,19 +60,7 @@ extension OpenedStore {
       meta = try opened.get()
       try await Self.checkMigrationIsComplete(meta, location)
       catalog = try CatalogContents.load(meta)
-      switch known {
-      case .success(let logs):
-        if let log = catalog.stranger(among: logs) {
-          throw StartFailure(lostCatalogOf: log, location, shardsBelow: catalog.shardsBelow)
-        }
-      case .failure(let error):
-        // Version 0.1.0 did not need this permission, so existing NATS users may lack it.
-        logger.warning(
-          """
-          could not check whether NATS has logs that are missing from the catalog; the node's NATS \
-          user needs permission to publish to $JS.API.STREAM.NAMES
-          """, metadata: ["error": "\(error)"])
-      }
+      try Self.checkCatalog(catalog, covers: known, highestPooled, location, logger)
     } catch let failure as StartFailure {
       logs.close()
       throw failure
@@ -88,6 +79,7 @@ extension OpenedStore {
     }
     var options = JetStreamOptions()
     options.frameBytesMax = logs.frameBytesMax
+    options.pools = configuration.pools.options
     self.init(
       log: JetStreamStore(
         logs, options: options, loops: lanes, readers: readers, time: clock,
@@ -98,6 +90,39 @@ extension OpenedStore {
 }
 
 extension OpenedStore {
+  /// Fails if NATS has records of a shard whose ID the catalog has not assigned yet.
+  private static func checkCatalog(
+    _ catalog: CatalogContents, covers known: Result<[ReplicatedLogName], ReplicatedLogError>,
+    _ highestPooled: Result<ShardID?, ReplicatedLogError>, _ location: NATSLocation,
+    _ logger: Logger
+  ) throws {
+    switch known {
+    case .success(let logs):
+      if let log = catalog.stranger(among: logs) {
+        throw StartFailure(lostCatalogOf: log.text, location, shardsBelow: catalog.shardsBelow)
+      }
+    case .failure(let error):
+      // Version 0.1.0 did not need this permission, so existing NATS users may lack it.
+      logger.warning(
+        """
+        could not check whether NATS has logs that are missing from the catalog; the node's NATS \
+        user needs permission to publish to $JS.API.STREAM.NAMES
+        """, metadata: ["error": "\(error)"])
+    }
+    switch highestPooled {
+    case .success(let shard?) where shard >= catalog.shardsBelow:
+      throw StartFailure(
+        lostCatalogOf: "pooled shard \(shard)", location, shardsBelow: catalog.shardsBelow)
+    case .success: break
+    case .failure(let error):
+      // An election must not prevent a restart, but a catalog that no node has used may replace a lost one.
+      guard catalog.hasEpoch else { throw error }
+      logger.warning(
+        "could not check whether the pools have shards that are missing from the catalog",
+        metadata: ["error": "\(error)"])
+    }
+  }
+
   /// Warns if NATS cannot store every request that the settings allow, and whenever its storage becomes low.
   private static func logLimits(
     of logs: JetStreamLogs, _ configuration: Configuration, _ logger: Logger
@@ -121,14 +146,14 @@ extension OpenedStore {
     }
   }
 
-  private static func names(
-    of logs: JetStreamLogs, on executor: any Executor
-  ) async -> Result<[ReplicatedLogName], ReplicatedLogError> {
+  private static func retrying<Value: Sendable>(
+    _ request: (@escaping @Sendable (Result<Value, ReplicatedLogError>) -> Void) -> Void
+  ) async -> Result<Value, ReplicatedLogError> {
     var triesLeft = 3
     while true {
       triesLeft -= 1
       let found = await withCheckedContinuation { continuation in
-        logs.names(prefix: "", on: executor) { continuation.resume(returning: $0) }
+        request { continuation.resume(returning: $0) }
       }
       // NATS servers that have just started may still be electing a leader.
       if case .failure(.undecided) = found, triesLeft > 0 { continue }
@@ -172,16 +197,17 @@ extension OpenedStore {
 extension StartFailure {
   /// If the node treated this catalog as new, new streams would reuse old shard IDs and expose their records.
   fileprivate init(
-    lostCatalogOf log: ReplicatedLogName, _ location: NATSLocation, shardsBelow: ShardID
+    lostCatalogOf log: String, _ location: NATSLocation, shardsBelow: ShardID
   ) {
     reason = """
       --store: the catalog at \(location.description) is missing or outdated: NATS has records in \
-      \(log.text), but the catalog has no entry for that log
+      \(log), but the catalog has no entry for that log
       """
     hint = """
       Stop all nodes and replace the NATS stream millrace_\(location.name)_meta with its latest \
       backup. Or, to continue without those records, delete the NATS stream \
-      millrace_\(location.name)_made and every stream millrace_\(location.name)_shard_N where N is \
+      millrace_\(location.name)_made and every stream millrace_\(location.name)_shard_N, and purge \
+      every subject millrace.\(location.name).pool.*.N from the pools, where N is \
       \(shardsBelow) or greater.
       """
   }

@@ -38,6 +38,7 @@ struct Migrate: AsyncParsableCommand {
   var dryRun = false
   @Flag(name: .shortAndLong, help: "Do not print progress on standard error.") var quiet = false
   @OptionGroup(title: "NATS connection") var access: SettingFlags<NATSConnectionSettings>
+  @OptionGroup(title: "Pools") var pools: SettingFlags<MigrationPoolSettings>
 
   func run() async throws {
     let (directory, configuration, location) = try settings()
@@ -58,10 +59,11 @@ struct Migrate: AsyncParsableCommand {
   }
 
   private func settings() throws(ExitCode) -> (String, Configuration, NATSLocation) {
-    let names = ([Setting.named("store")] + NATSConnectionSettings.settings).map(\.environmentName)
+    let accepted = NATSConnectionSettings.settings + MigrationPoolSettings.settings
+    let names = ([Setting.named("store")] + accepted).map(\.environmentName)
     let environment = Environment.all.filter { names.contains($0.key) }
     do throws(SettingErrors) {
-      var flags = SettingLayer.flags(access.given)
+      var flags = SettingLayer.flags(access.given + pools.given)
       if let to { flags.texts["store"] = (to, "--to") }
       let configuration = try Configuration(layers: [flags, .environment(environment)])
       guard case .nats(let location) = configuration.storeLocation else {
@@ -92,6 +94,11 @@ struct Migrate: AsyncParsableCommand {
       throw [SettingError(source: "--from", reason: error.reason, hint: error.hint)]
     }
   }
+}
+
+/// The flags that decide which NATS stream each shard is copied to.
+enum MigrationPoolSettings: SettingGroup {
+  static let settings = ["pools", "pools-max", "pool-shards", "pool-move-bytes"].map(Setting.named)
 }
 
 /// The flags that configure the connection to NATS.

@@ -9,6 +9,7 @@ struct MigrationJob {
   private let source: Confined<MigrationSource>
   private let logs: JetStreamLogs
   private let replicas: Int
+  private let pools: PoolOptions
   /// The thread that reads the source, followed by the thread that writes the target.
   private let threads: [ThreadExecutor]
 
@@ -19,6 +20,7 @@ struct MigrationJob {
     self.directory = directory
     self.location = location
     replicas = configuration.cluster.storeReplicas
+    pools = configuration.pools.options
     let reading = ThreadExecutor(name: "source")
     threads = [reading, ThreadExecutor(name: "target")]
     let opened = await withCheckedContinuation { continuation in
@@ -86,7 +88,7 @@ struct MigrationJob {
 
   private func checkCapacity() throws(MigrationFailure) {
     let complaint = logs.room().complaint(
-      bytes: plan.bytes, logs: plan.shards.count, replicas: replicas)
+      bytes: plan.bytes, logs: plan.logCount(with: pools), replicas: replicas)
     guard let complaint else { return }
     throw MigrationFailure(
       "the data does not fit in the target: \(complaint)",
@@ -130,9 +132,11 @@ struct MigrationJob {
     } catch {
       throw MigrationFailure("--to: \(error)", "Check that the NATS servers are healthy.")
     }
+    var options = MigrationOptions()
+    options.pools = pools
     return Migration(
       plan, from: source, to: logs, meta, on: executor, frameBytesMax: frameBytesMax,
-      options: MigrationOptions(), time: SystemTime(), random: Random(seed: logSeed))
+      options: options, time: SystemTime(), random: Random(seed: logSeed))
   }
 
   func run(isQuiet: Bool) async throws(MigrationFailure) {

@@ -203,17 +203,12 @@ extension Configuration {
 
   /// Rejects cluster settings on a single server, because nodes cannot form a cluster without a shared store.
   private func singleServerErrors(source: (String) -> String) -> [SettingError] {
-    let alone = ClusterSettings()
-    let given: [(String, Bool)] = [
-      ("store-credentials", cluster.storeCredentials != nil), ("store-ca", cluster.storeCA != nil),
-      ("store-replicas", cluster.storeReplicas != alone.storeReplicas),
-      ("allow-unsynced", cluster.allowUnsynced), ("gossip", cluster.gossip != nil),
-      ("advertise", cluster.advertise != nil), ("join", !cluster.join.isEmpty),
-      ("cluster-key", cluster.clusterKey != nil), ("zone", cluster.zone != nil),
-    ]
-    return given.filter(\.1).map { setting, _ in
+    let given = Setting.cluster.filter {
+      !["store", "node"].contains($0.name) && $0.show(self) != $0.show(.defaults)
+    }
+    return given.map { setting in
       SettingError(
-        source: source(setting),
+        source: source(setting.name),
         reason: "this setting applies only to a cluster, but the store is a local directory",
         hint: "Set the same --store nats://HOST:PORT,…/NAME on all nodes, or remove this setting."
       )

@@ -108,7 +108,10 @@ struct Configuration: Sendable, Equatable {
   @Declared(
     .count(
       "short-stream-shards-max",
-      "Number of shards above which a cluster rejects new streams with an expiry or content type.",
+      """
+      Number of shards outside pools above which a cluster rejects new streams with an expiry or \
+      content type.
+      """,
       \.shortStreamShardsMax, in: 1...4_000_000))
   var shortStreamShardsMax: Int = 3000
   @Declared(
@@ -274,6 +277,7 @@ struct Configuration: Sendable, Equatable {
   var storeLocation: StoreLocation = .file(nil)
 
   var cluster: ClusterSettings = .init()
+  var pools: PoolSettings = .init()
 }
 
 enum LogFormat: String, Sendable, CaseIterable { case human, json }

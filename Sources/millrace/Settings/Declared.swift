@@ -31,7 +31,7 @@ extension Setting {
   static let signedTokens = declared(in: Configuration.defaults.signed)
   static let cluster =
     declared(in: Configuration.defaults).filter { $0.name == "store" }
-    + declared(in: Configuration.defaults.cluster)
+    + declared(in: Configuration.defaults.cluster) + declared(in: Configuration.defaults.pools)
 
   /// The settings that describe one JWT issuer.
   static let jwtIssuerSettings = signedTokens.filter { $0.name != jwtIssuers.name }

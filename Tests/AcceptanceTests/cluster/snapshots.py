@@ -51,6 +51,12 @@ class Line:
             assert time.monotonic() < deadline, subject
             time.sleep(0.05)
 
+    def notify(self, subject: str) -> None:
+        """Sends an empty request, and waits only until the server has read it."""
+        self.peer.sendall(f"PUB {subject} {self.inbox}.ignored 0\r\n\r\nPING\r\n".encode())
+        while self.received.readline() not in (b"PONG\r\n", b""):
+            pass
+
     def call(self, request: str, fields: dict[str, Any]) -> dict[str, Any]:
         deadline = time.monotonic() + 60
         while True:
@@ -70,15 +76,15 @@ class Line:
         self.peer.close()
 
 
-def backup(cluster: Any, folder: pathlib.Path) -> list[str]:
+def backup(cluster: Any, folder: pathlib.Path, only: list[str] | None = None) -> list[str]:
     """Each stream into a folder of its own, as `nats` lays them; gives their names."""
     with Line(cluster.servers[0]) as line:
         listed = line.call("NAMES", {})
     assert listed["total"] == len(listed["streams"]), "a page of names is all that this reads"
-    for name in listed["streams"]:
+    for name in only or listed["streams"]:
         (folder / name).mkdir()
         # Its leader sends it: that somebody listens there is known at once, and needs not be told to another server.
-        leader = cluster.leader(name)
+        leader = cluster.leader(name) if len(cluster.servers) > 1 else cluster.servers[0]
         with Line(leader) as line, Line(leader) as pieces, open(folder / name / "stream.tar.s2", "wb") as file:
             begun = line.call(f"SNAPSHOT.{name}", {"deliver_subject": pieces.inbox, "chunk_size": CHUNK})
             while True:
@@ -89,7 +95,7 @@ def backup(cluster: Any, folder: pathlib.Path) -> list[str]:
                 file.write(piece)
                 pieces.peer.sendall(b"PUB %s 0\r\n\r\n" % reply)
         (folder / name / "backup.json").write_text(json.dumps({key: begun[key] for key in ("config", "state")}))
-    return list(listed["streams"])
+    return list(only or listed["streams"])
 
 
 def restore(server: Any, folder: pathlib.Path) -> None:

@@ -49,8 +49,10 @@ def test_nodes_that_ran_with_a_wrong_clock(make, monkeypatch, tmp_path):  # noqa
 
 
 def test_a_subscription_that_is_newer_than_its_stream_skips_nothing(make, tmp_path):  # noqa: F811
-    cluster = make().start()
-    server = Node(cluster["n1"])
+    cluster = make()
+    # The stream and the journal must be in different NATS streams.
+    cluster.settings += ["--pools", "manual"]
+    server = Node(cluster.start()["n1"])
     server.create("s")
     subscribe(server, "w", "s", ordering="none")
     older, newer = tmp_path / "older", tmp_path / "newer"

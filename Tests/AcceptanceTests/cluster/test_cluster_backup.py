@@ -14,9 +14,10 @@ from typing import Any
 
 import pytest
 
+from asking import until
 from consumers import ack, pull, subscribe
 from server import BINARY, ROOT
-from snapshots import backup, restore
+from snapshots import Line, backup, restore
 from test_migrate import Node, everything
 
 PAGE = (ROOT / "docs/cluster.md").read_text(encoding="utf-8")
@@ -106,7 +107,7 @@ def test_copies_of_the_directories(make: Any, tmp_path: pathlib.Path) -> None:
 def test_snapshots_while_producers_go_on(make: Any, tmp_path: pathlib.Path) -> None:
     """`nats` is not to be had from the registries that tests use: in its place come its requests, and its files."""
     [block] = [block.split("```")[0] for block in PAGE.split("```sh\n") if "account backup" in block.split("```")[0]]
-    before_it, after_it = re.split(r"^nats .*\n", block, flags=re.MULTILINE)
+    before_it, after_it = re.split(r"(?:^nats .*\n)+", block, flags=re.MULTILINE)
     cluster = make().start()
     server, stopping, folder = Node(cluster["n1"]), threading.Event(), tmp_path / "millrace-backup"
     before = fill(server)
@@ -134,6 +135,9 @@ def test_snapshots_while_producers_go_on(make: Any, tmp_path: pathlib.Path) -> N
     anew = make()
     anew.start_servers()
     restore(anew["s2"], folder)
+    until(lambda: anew.leader("millrace_demo_made"), "the registry has a leader")
+    with Line(anew["s2"]) as line:
+        assert line.call("PURGE.millrace_demo_made", {"filter": "millrace.demo.made.pool.*"})["purged"] > 0
     shutil.copy(cluster.key, anew.key)
     for node in anew.nodes:
         node.start()

@@ -165,7 +165,7 @@ def moved(machine, folder):
         data = digests(machine.directory / "data")
         would = run(machine, cluster, "--dry-run")
         assert would.returncode == 0 and "has enough capacity" in would.stdout, would
-        assert not any("shard" in name or "meta" in name for name in cluster.logs())
+        assert not any("shard" in name or "pool" in name or "meta" in name for name in cluster.logs())
         kill_at(machine, cluster, 0.25)
         made = [BINARY, "member", "keys", "generate", "--key-file", cluster.key]
         subprocess.run(made, check=True, capture_output=True)

@@ -76,10 +76,13 @@ def test_every_node_reports_the_whole_cluster(filled):
 
 
 def test_statistics_do_not_create_logs_for_empty_shards(filled):
-    before = set(filled.logs())
+    def dedicated_logs():
+        return {name for name in filled.logs() if "_shard_" in name}
+
+    before = dedicated_logs()
     call(filled["n1"], "PUT", "/v1/streams/untouched", {"shards": 6})
     until(lambda: get(filled["n2"], "/v1/streams/untouched?stats=true")["stats"]["complete"], "the stream is known")
-    assert set(filled.logs()) == before
+    assert dedicated_logs() == before
 
 
 def test_problems_of_all_nodes_are_listed_once(filled):

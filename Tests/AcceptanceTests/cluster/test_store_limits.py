@@ -53,11 +53,11 @@ class Store:
             *arguments]))
         return self.nodes[-1].start()
 
-    def logs(self):
-        """Returns the stored bytes of each shard's NATS stream."""
+    def logs(self, kind="shard"):
+        """Returns the stored bytes of each dedicated log, or of each pool."""
         accounts = self.nats.monitor("/jsz?accounts=true&streams=true")["account_details"]
         streams = [stream for account in accounts for stream in account.get("stream_detail", [])]
-        return {one["name"]: one["state"]["bytes"] for one in streams if "_shard_" in one["name"]}
+        return {one["name"]: one["state"]["bytes"] for one in streams if f"_{kind}_" in one["name"]}
 
 
 @pytest.fixture
@@ -104,7 +104,7 @@ def test_a_full_store_can_be_emptied(store, limits, setting):
 
 
 def test_the_limit_on_nats_streams_is_named(store):
-    node = store.start(account="{max_streams: 5}").node()
+    node = store.start(account="{max_streams: 5}").node("--pools", "manual")
     node.create("wide", {"shards": 4})
     responses = [node.append("wide", 1, shard=shard) for shard in range(4)]
     assert "max_streams" in responses[-1].json["detail"]
@@ -168,8 +168,9 @@ def test_migrate_splits_batches_that_exceed_max_payload(store):
     assert store.node().read_all("large") == records
 
 
-def test_retention_applies_to_shards_that_no_request_opens(store):
-    node = store.start().node()
+@pytest.mark.parametrize("pools", ["auto", "manual"])
+def test_retention_applies_to_shards_that_no_request_opens(store, pools):
+    node = store.start().node("--pools", pools, "--pool-move-bytes", "16MiB")
     node.create("unused", {"shards": 2})
     node.create("old", {"shards": 1, "retention": {"age": "1s"}})
     for _ in range(5):
@@ -177,7 +178,7 @@ def test_retention_applies_to_shards_that_no_request_opens(store):
     node.kill()
     before = store.logs()
     node.start()
-    until(lambda: sum(store.logs().values()) < MIB, "the records expire")
+    until(lambda: sum((store.logs() | store.logs("pool")).values()) < MIB, "the records expire")
     assert store.logs().keys() == before.keys()
 
 
@@ -217,18 +218,18 @@ def test_three_nodes_that_write_at_once_leave_the_reserve(limited):
         assert cluster["n3"].call("DELETE", "/v1/streams/wide", timeout=60)[0] == 204
 
 
-def test_the_limit_on_shards_names_its_cause_and_its_setting(store):
+def test_the_limit_on_shards_names_its_setting(store):
     node = store.start().node("--shards-max", "2")
     node.create("first", {"shards": 2})
     for response in (node.request("PUT", "/v1/streams/second"), node.append("second", 1, query="?create=true")):
         assert response.json["code"] == "catalog_full"
-        assert "NATS stream" in response.json["detail"] and "--shards-max" in response.json["detail"]
+        assert "limit of 2 shards" in response.json["detail"] and "--shards-max" in response.json["detail"]
     assert node.request("DELETE", "/v1/streams/first").status == 204
     node.create("second")
 
 
-def test_short_streams_have_a_lower_limit_than_other_streams(store):
-    node = store.start().node("--short-stream-shards-max", "1")
+def test_without_pools_short_streams_have_a_lower_limit_than_other_streams(store):
+    node = store.start().node("--short-stream-shards-max", "1", "--pools", "manual")
     node.create("first", {"idle_ttl": "1h"})
     for code, response in (("catalog_full", node.request("PUT", "/v1/streams/second", {"idle_ttl": "1h"})),
                            ("quota_full", node.request("PUT", "/v1/stream/second"))):

@@ -86,7 +86,7 @@ def test_nodes_start_beside_a_server_of_nats_whose_jetstream_is_off(copies: int,
             turn_off()
         cluster.start()
         assert cluster["n1"].call("PUT", "/v1/streams/orders", timeout=60)[0] == 201
-        # NATS makes a shard's log, with the first record, only while as many servers are there as are to keep it.
+        # The first record waits for a pool, which NATS creates only while a server is available for each replica.
         assert cluster["n1"].call("POST", "/v1/streams/orders/records", {"n": 0}, timeout=60)[0] == 200
         if copies == 3:
             assert [node.stop() for node in cluster.nodes] == [0] * 3

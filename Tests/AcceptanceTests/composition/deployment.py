@@ -124,7 +124,9 @@ class ThreeNodes(Deployment):
 
     def __init__(self, directory):
         super().__init__()
-        self.cluster = Cluster(scratch(), BINARY, settings=common_flags(directory))
+        # Shards and journals leave their pools, and are closed and reopened, during a run.
+        pools = ["--pool-move-bytes", "32KiB", "--pool-idle-timeout", "2s"]
+        self.cluster = Cluster(scratch(), BINARY, settings=[*common_flags(directory), *pools])
         self.nodes = list(self.cluster.nodes)
         """The nodes that the test has not killed."""
         self.port = self.nodes[0].port

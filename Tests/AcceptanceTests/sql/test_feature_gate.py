@@ -135,10 +135,10 @@ def test_a_migration_keeps_the_marker_and_the_filter(filtered, cluster, tmp_path
     Cli(tmp_path).run("member", "keys", "generate", "--key-file", cluster.key)
     if BEFORE:
         cluster["n1"].binary = BEFORE
-        assert cluster["n1"].start().process.wait(PATIENCE) == 1 and MARKER in cluster["n1"].last_words()
+        assert cluster["n1"].start().process.wait(PATIENCE) == 1 and PREFIX in cluster["n1"].last_words()
         cluster["n1"].binary = BINARY
     cluster.wait_ready([node.start() for node in cluster.nodes], 60)
-    assert call(cluster["n2"], "GET", "/v1/cluster")[1]["features"] == ["filters"]
+    assert call(cluster["n2"], "GET", "/v1/cluster")[1]["features"] == ["filters", "pools"]
     _, pulled = call(cluster["n2"], "POST", "/v1/subscriptions/s:pull", {"wait": "20s"})
     assert [one["record"]["value"] for one in pulled["messages"]] == [{"n": 2}]
 
@@ -179,6 +179,7 @@ def test_filtered_entries_are_inactive_on_an_earlier_release_that_misses_the_mar
 def test_an_old_node_prevents_filters_until_it_is_gone_and_never_delivers_them(cluster):
     new, old = cluster["n1"], cluster["n3"]
     old.binary = BEFORE
+    new.settings = cluster["n2"].settings = ["--pools", "manual"]
     cluster.start()
 
     def view():

@@ -458,7 +458,7 @@ def test_a_filtered_webhook_works_through_any_node_and_survives_a_failover():
         until(lambda: server.request("PUT", "/v1/streams/in", {"shards": 4}).status < 300)
         subscribe(server, "s", "in", where="n % 5 = 0", select="n AS m",
                   delivery={"type": "webhook", "url": receiver.url})
-        until(lambda: features() == [["filters"]] * 3)
+        until(lambda: features() == [["filters", "pools"]] * 3)
         for n in range(20):
             assert server.append("in", {"n": n}).status == 200
         until(lambda: status(server, "s")["backlog"]["records"] == "0")
@@ -469,4 +469,4 @@ def test_a_filtered_webhook_works_through_any_node_and_survives_a_failover():
         until(lambda: server.append_lines("in", [{"n": n} for n in range(20, 31)]).status == 200)
         receiver.wait(lambda _: delivered() == set(range(0, 31, 5)))
         assert server.request("DELETE", "/v1/subscriptions/s").status == 204
-        until(lambda: features() == [[]] * 2)
+        until(lambda: features() == [["pools"]] * 2)

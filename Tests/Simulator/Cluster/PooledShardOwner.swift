@@ -9,7 +9,7 @@ final class PooledShardModel {
   var lastNumber = 0
   private(set) var acknowledged: [Offset: Int] = [:]
   private var offsets: [Int: Offset] = [:]
-  /// The records whose owners were told that they had no effect.
+  /// The records whose appends were reported to have had no effect.
   var rejected: Set<Int> = []
   /// The highest offset that a trim may have reached.
   var maybeTrimmed = Offset.zero

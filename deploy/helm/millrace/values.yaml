@@ -60,7 +60,8 @@ nats:
     # expands the volumes if their storage class supports expansion.
     size: 50Gi
     storageClass: ""
-  # Requests and limits that are not set here are taken from the top-level `resources`.
+  # Requests and limits that are not set here are taken from the top-level `resources`. GOMEMLIMIT is set to 80% of the
+  # memory limit. Keep a limit, because reads from pools otherwise let the heap grow.
   resources:
     requests: {cpu: 500m, memory: 1Gi}
     limits: {memory: 2Gi}

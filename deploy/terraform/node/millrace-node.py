@@ -402,6 +402,8 @@ def services(node: dict[str, Any]) -> list[str]:
             "NATS_CLUSTER_LISTEN": f"{address}:6222", "NATS_ROUTES": f"[{routes}]", "NATS_MONITOR": "127.0.0.1:8222",
             "NATS_STORE": "/var/lib/nats", "NATS_STORE_BYTES": str(shutil.disk_usage(DISK).total * 9 // 10),
             "NATS_PASSWORD": password, "NATS_CLUSTER_PASSWORD": between, "NATS_SYSTEM_PASSWORD": system,
+            # Reads from pools fill the heap with cached blocks. The node needs the other half of the memory.
+            "GOMEMLIMIT": str(os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") // 2),
         })
         program = shutil.which("nats-server", path="/usr/local/bin:/usr/bin:/usr/sbin")
         if not program:

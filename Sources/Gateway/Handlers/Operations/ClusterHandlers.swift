@@ -1,4 +1,4 @@
-// Handles the cluster routes: status, nodes, draining and events.
+// Handles the cluster routes: status, nodes, pools, draining and events.
 import NIOCore
 import Wire
 
@@ -8,6 +8,8 @@ enum ClusterHandlers {
     _ = try request.query([])
     let report = request.loop.gateway.cluster.report
     let ownership = request.loop.gateway.monitor.shardOwnership(request.engine, here: report.node)
+    let pools = PoolReport(request.loop.gateway)
+    let warnings = request.engine.warnings + (pools?.warnings ?? [])
     request.respond([
       "id": report.name.map(JSONValue.string) ?? .null,
       "store": .string(report.store.rawValue),
@@ -19,7 +21,7 @@ enum ClusterHandlers {
       "without_owner": .object(document(of: ownership.nowhere)),
       "reason": ownership.reason.map(JSONValue.string) ?? .null,
       "unready": request.engine.unready.map(JSONValue.string) ?? .null,
-      "warnings": .array(request.engine.warnings.map(JSONValue.string)),
+      "warnings": .array(warnings.map(JSONValue.string)),
       "remarks": .array(request.engine.remarks.map(JSONValue.string)),
       "features": .array(request.engine.features.map(JSONValue.string)),
       "log_servers": request.engine.logServers.map { servers in
@@ -29,7 +31,26 @@ enum ClusterHandlers {
           "absent": .array(servers.absent.map(JSONValue.string)),
         ]
       } ?? .null,
+      "pools": pools?.document ?? .null,
     ])
+  }
+
+  /// `POST /v1/cluster:enable-pools`.
+  nonisolated(nonsending) static func enablePools(_ request: Request) async throws(Problem) {
+    _ = try request.query([])
+    guard request.engine.poolStatus != nil else {
+      throw Problem(
+        .featureUnsupported,
+        "Only a cluster has pools, and this is a single server. Send the request to a cluster node."
+      )
+    }
+    let result: Result<Void, CatalogError> = await request.wait {
+      request.engine.enablePools(on: request.executor, reply: $0)
+    }
+    if case .failure(let error) = result {
+      throw Problem(error, noun: "cluster", notFound: .nodeNotFound)
+    }
+    try get(request)
   }
 
   /// `GET /v1/cluster/nodes`.

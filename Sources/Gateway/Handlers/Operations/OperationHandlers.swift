@@ -39,13 +39,14 @@ enum OperationHandlers {
   /// Renders all metrics. Do not call this on an event loop, because it visits every subscription.
   static func writeMetrics(_ gateway: Gateway, _ transport: [MetricSample]) -> ByteBuffer {
     var buffer = ByteBufferAllocator().buffer(capacity: 16 << 10)
+    let cluster = clusterSamples(gateway) + (PoolReport(gateway)?.samples ?? [])
     gateway.metrics.write(
       transport + gateway.engine.metrics + gateway.audit.samples
         + (gateway.attachedWebhooks?.metrics ?? []) + gateway.compressionPool.samples
         + gateway.records.inboxCounts.withLock { $0 }.samples
         + (gateway.attachedConnectors?.metrics ?? [])
         + (gateway.signedTokens?.metrics ?? [])
-        + clusterSamples(gateway) + gateway.otherMetrics(), into: &buffer)
+        + cluster + gateway.otherMetrics(), into: &buffer)
     return buffer
   }
 
