@@ -2,7 +2,7 @@
 """Runs benchmarks by name and prints Markdown tables. The raw results are saved in bench/results/NAME.json.
 
     bench/run.sh append|http2|batch|latency|streams|fanout|idle|catchup|restart|all
-    bench/run.sh realistic-append|keyed-batch|pages|compression|append-instructions
+    bench/run.sh realistic-append|sustained-keys|keyed-batch|pages|compression|append-instructions
     bench/run.sh pull|consume-sse|webhooks|webhook-scaling|ingest|subscriptions|inflight
     bench/run.sh short-streams|protocol-append|cluster-short-streams
     bench/run.sh connectors|database-connectors|membership|sql|nexmark|views
@@ -65,6 +65,7 @@ from harness import (
     settings,
     short_streams,
     sql,
+    sustained_keys,
     views,
     webhook_scaling,
     workloads,
@@ -72,7 +73,7 @@ from harness import (
 
 ALL = (workloads.ALL | realistic.ALL | compression.ALL | inboxes.ALL | connectors.ALL | cluster.ALL | outages.ALL
        | databases.ALL | sql.ALL | nexmark.ALL | views.ALL | short_streams.ALL | webhook_scaling.ALL
-       | instructions.ALL | baseline.ALL | pools.ALL | {"membership": membership.measure})
+       | instructions.ALL | baseline.ALL | pools.ALL | sustained_keys.ALL | {"membership": membership.measure})
 
 
 def main() -> int:

@@ -14,6 +14,8 @@ public struct EngineSettings: Sendable {
   public var notice: @Sendable (String) -> Void = { _ in }
   /// Runs a long computation without blocking an executor. The default runs it synchronously.
   public var background: @Sendable (@escaping @Sendable () -> Void) -> Void = { $0() }
+  /// Replaces `background` for rebuilding tables of idempotency keys, which can take seconds.
+  package var keyLoading: (@Sendable (@escaping @Sendable () -> Void) -> Void)?
   /// Mixed into ack IDs. Set it to a random number in each process: a restored store repeats its epochs, so that ack
   /// IDs from after the backup would otherwise be issued again.
   public var ackNonce: UInt32 = 0
@@ -65,7 +67,8 @@ public final class Engine: Sendable {
     let services = OwnerServices(
       log: log, time: time, epoch: epoch, limits: settings.shardLimits,
       mailboxes: Mailboxes(lanes), meters: Meters(), cluster: cluster, notice: settings.notice,
-      clock: clock, ackNonce: settings.ackNonce)
+      clock: clock, ackNonce: settings.ackNonce,
+      keys: KeyResources(settings, isCluster: cluster != nil))
     self.services = services
     let subscriptionChanges = SubscriptionChanges(services)
     self.subscriptionChanges = subscriptionChanges
@@ -85,6 +88,9 @@ public final class Engine: Sendable {
       },
       connectorChanged: { connectorChanges.announce($0, $1) },
       queryChanged: { queryChanges.announce($0, $1) })
+    if let store = log as? any KeyBlockStore {
+      services.keys.gateBlocks(of: store, with: catalog.features, on: lanes[0])
+    }
   }
 
   /// Returns the shard's owner, and creates it if needed. Call it on the shard's executor.

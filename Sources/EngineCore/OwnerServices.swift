@@ -17,6 +17,11 @@ package struct OwnerServices: Sendable {
   var clock: ClockMonitor?
   package var ackNonce: UInt32 = 0
   package let sharedSequences = SharedSequences()
+  var keys = KeyResources()
+
+  func makeCore(of shard: Shard, _ epoch: Epoch, _ recovery: ShardRecovery) -> ShardCore {
+    ShardCore(shard: shard.id, epoch: epoch, recovery: recovery, limits: limits, resources: keys)
+  }
 
   /// Returns an error if `draft` is inconsistent. Readers trust a frame's metadata, so an encoding bug must not reach
   /// the log.
@@ -51,7 +56,8 @@ package struct OwnerServices: Sendable {
     local.owner?.end(.gone)
     local.tail?.finish(gone: true)
     // This breaks the reference cycles with the shard.
-    (local.owner, local.tail, local.keys, local.sequences) = (nil, nil, nil, nil)
+    (local.owner, local.tail, local.sequences) = (nil, nil, nil)
+    shard.keyClaims.reset()
     log.remove(shard.id)
   }
 }

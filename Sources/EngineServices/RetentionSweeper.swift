@@ -24,6 +24,7 @@ package struct RetentionSweeper: Sendable {
     lane.note("looking for streams with expired records")
     let slice = engine.streams(prefix: "", after: name, limit: engine.settings.retentionSlice)
     let opened = slice.reduce(0) { $0 + trimExpired($1, engine) }
+    engine.idempotency.sweep(slice, on: lane)
     guard slice.count == engine.settings.retentionSlice, let last = slice.last else {
       return sweepConnectorLogs(after: nil)
     }

@@ -9,6 +9,7 @@ package enum DeliveryKey {
   private static let marker = UInt8(ascii: "\n")
 
   package static func matches(_ key: String) -> Bool { key.utf8.first == marker }
+  package static func matches(_ key: UnsafeRawBufferPointer) -> Bool { key.first == marker }
 
   /// Returns the deduplication metadata for the delivery that `identity` names. The key has 15 bytes, which a `String`
   /// stores without an allocation, and the digest holds another 128 bits of the hash.

@@ -181,7 +181,14 @@ public struct ShardRecovery: Sendable {
   /// The timestamp of the last frame.
   public var lastTimestamp: Timestamp
   /// Deduplication metadata of recent frames, in offset order.
-  public var stamps: [StampedRange]
+  public var stamps: [StampedRange] {
+    get { keys.merged(with: listedStamps) }
+    set { (listedStamps, keys) = (newValue, ShardKeys()) }
+  }
+  /// The idempotency keys of `stamps` that the store provides in compact form.
+  package var keys = ShardKeys()
+  /// The rest of `stamps`. Any keys in it follow those in `keys`.
+  package var listedStamps: [StampedRange]
   /// Another node owned the shard and may not have noticed yet that it is fenced.
   public var hasFormerOwner: Bool
   package var writeState = WriteState()
@@ -191,7 +198,7 @@ public struct ShardRecovery: Sendable {
   ) {
     self.summary = summary
     self.lastTimestamp = lastTimestamp
-    self.stamps = stamps
+    listedStamps = stamps
     self.hasFormerOwner = hasFormerOwner
   }
 }

@@ -62,13 +62,15 @@ enum CheckpointerFailure: Error {
   case record(MetaError, CheckpointOutcome)
 }
 
-/// Keeps no state between calls. Calls must not overlap.
+/// Calls must not overlap.
 package final class Checkpointer: Sendable {
   /// The number of segments that are written together. Each needs an open file and up to 512 KiB.
   private static let writersMax = 32
   package let store: any CheckpointStore
   private let disk: any Disk
   private let options: StoreOptions
+  /// Set from any thread once the feature marker of key blocks is durable.
+  let allowsKeyBlocks = Atomic(false)
 
   init(store: any CheckpointStore, disk: any Disk, options: StoreOptions) {
     self.store = store
@@ -85,6 +87,7 @@ package final class Checkpointer: Sendable {
       throw .files(error)
     }
     outcome.change.logSequence = plan.logSequence
+    outcome.change.allowsKeyBlocks = allowsKeyBlocks.load(ordering: .acquiring)
     outcome.change.keysSince = plan.now.earlier(by: options.keysKept)
     outcome.change.producersSince = plan.now.earlier(by: options.producersKept)
     outcome.change.removedShards = plan.removedShards
@@ -106,7 +109,36 @@ package final class Checkpointer: Sendable {
       throw .record(error, outcome)
     }
     options.emergencyReserve?.refill()
-    return outcome
+    // The event loop would otherwise have to free every key.
+    var recorded = outcome
+    recorded.change.stamps = []
+    return recorded
+  }
+
+  /// Sets the deduplication metadata of `recovery` from the store, followed by `logged` from the write-ahead log.
+  func loadStamps(
+    of shard: ShardID, followedBy logged: [StampedRange], into recovery: inout ShardRecovery
+  ) throws(MetaError) {
+    // A checkpoint may since have stored entries that were also read from the log.
+    let end = logged.first?.offsets.lowerBound ?? Offset(.max)
+    let stored: [StampedRange]
+    if let store = store as? SQLiteCheckpoint {
+      recovery.keys = try store.keys(of: shard, before: end)
+      stored = try store.producerStamps(of: shard)
+    } else {
+      stored = try store.stamps(of: shard)
+    }
+    for stamp in stored.filter({ $0.offsets.lowerBound < end }) + logged {
+      recovery.keys.append(keyOf: stamp)
+      if let part = stamp.producerPart { recovery.listedStamps.append(part) }
+    }
+  }
+
+  /// Converts the store's key blocks to rows if the options forbid them. Returns whether blocks remain.
+  func prepareKeyBlocks() throws(MetaError) -> Bool {
+    guard let store = store as? SQLiteCheckpoint, try store.hasKeyBlocks() else { return false }
+    if !options.permitsKeyBlocks { try store.expandKeyBlocks() }
+    return options.permitsKeyBlocks
   }
 
   /// Frees the space of removed shards ahead of the checkpoint that records their removal.
@@ -211,9 +243,11 @@ package final class Checkpointer: Sendable {
       try SegmentWriter.copy(writers, from: plan.log, to: files, on: disk)
     }
     for (shard, writers) in zip(plan.shards, byShard) {
-      let stamps = try plan.log.stamps(shard.trimmed) + writers.flatMap(\.stamps)
-      outcome.change.stamps += stamps.map { (shard.row.shard, $0) }
-      outcome.stamped.append(!stamps.isEmpty)
+      let (id, before) = (shard.row.shard, outcome.change.stamps.count)
+      for stamps in [try plan.log.stamps(shard.trimmed)] + writers.map(\.stamps) {
+        outcome.change.stamps += stamps.lazy.map { (id, $0) }
+      }
+      outcome.stamped.append(outcome.change.stamps.count > before)
       outcome.written.append(writers.map(\.segment))
     }
   }

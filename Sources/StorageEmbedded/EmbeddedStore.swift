@@ -1,14 +1,19 @@
 // The log store of a single server: write-ahead logs (lanes) and segment files on a local disk.
 import StorageCore
+import Synchronization
 import Wire
 
 /// In the data directory, `millrace.store` is the manifest, `lanes/N/wal-K.log` are the write-ahead logs and
 /// `shards/ID÷1000/ID/BASE.seg` are the segments. Each lane's checkpoint store lists the segments of its shards.
-public final class EmbeddedStore: LogStore, RecoveredTimestamps, RecoveredWriteStates {
+public final class EmbeddedStore: LogStore, RecoveredTimestamps, RecoveredWriteStates, KeyBlockStore
+{
   public let report: RecoveryReport
   public let recovered: [ShardID: ShardSummary]
   package let recoveredTimestamps: [ShardID: Timestamp]
   package let hadWriteStates: Bool
+  package let hadKeyBlocks: Bool
+  package let permitsKeyBlocks: Bool
+  private let checkpointers: [Checkpointer]
   public let frameBytesMax: Int
   /// The corruption that readers and backups have found since the store was opened.
   public let corruption: CorruptionLog
@@ -34,6 +39,14 @@ public final class EmbeddedStore: LogStore, RecoveredTimestamps, RecoveredWriteS
     options.check()
     var recovery = StoreRecovery(options: options, disk: disk, time: time, liveShards: liveShards)
     let opened = try recovery.run(laneCount: lanes.count, checkpoints)
+    var hasKeyBlocks = false
+    for lane in opened {
+      do {
+        if try lane.checkpointer.prepareKeyBlocks() { hasKeyBlocks = true }
+      } catch {
+        throw .checkpoint(lane: lane.number, error)
+      }
+    }
     let reader = SegmentReader(disk: disk, options: options)
     let readers = (0..<options.readers).map { blocking("read-\($0)") }
     let corruption = CorruptionLog()
@@ -51,12 +64,17 @@ public final class EmbeddedStore: LogStore, RecoveredTimestamps, RecoveredWriteS
       store.append(Lane(context, recovered: lane))
     }
     return EmbeddedStore(
-      report: recovery.report, lanes: store, reader: reader, frameBytesMax: options.frameBytesMax)
+      report: recovery.report, lanes: store, reader: reader, frameBytesMax: options.frameBytesMax,
+      hasKeyBlocks: hasKeyBlocks)
   }
 
   private init(
-    report: RecoveryReport, lanes: [Lane], reader: SegmentReader, frameBytesMax: Int
+    report: RecoveryReport, lanes: [Lane], reader: SegmentReader, frameBytesMax: Int,
+    hasKeyBlocks: Bool
   ) {
+    hadKeyBlocks = hasKeyBlocks
+    permitsKeyBlocks = lanes[0].options.permitsKeyBlocks
+    checkpointers = lanes.map(\.context.checkpointer)
     self.report = report
     self.frameBytesMax = frameBytesMax
     self.reader = reader
@@ -76,6 +94,12 @@ public final class EmbeddedStore: LogStore, RecoveredTimestamps, RecoveredWriteS
     counters = lanes.map(\.counters)
     self.lanes = lanes.map(\.confined)
     for lane in self.lanes { lane.executor.execute { lane.value.start() } }
+  }
+
+  package func startKeyBlocks() {
+    for checkpointer in checkpointers {
+      checkpointer.allowsKeyBlocks.store(true, ordering: .releasing)
+    }
   }
 
   private func lane(of shard: ShardID) -> Confined<Lane> {

@@ -250,18 +250,18 @@ package final class LaneReader {
       return lane.executor.execute { [unstamped] in reply(.success(unstamped)) }
     }
     let id = shard.id
-    let firstInLog = stamped.first?.base
     let reader = lane.log.pin()
-    let store = lane.context.checkpointer.store
+    let checkpointer = lane.context.checkpointer
     lane.context.checkpointExecutor.execute { [lane = lane.confined, unstamped] in
       let result: Result<ShardRecovery, LogError>
       do throws(LogError) {
-        let stored: [StampedRange]
-        do { stored = try store.stamps(of: id) } catch { throw .device("\(error)") }
-        // A checkpoint may since have stored entries that are also read from the log.
-        let older = firstInLog.map { first in stored.filter { $0.offsets.lowerBound < first } }
+        let logged = try reader.stamps(stamped)
         var recovery = unstamped
-        recovery.stamps = (older ?? stored) + (try reader.stamps(stamped))
+        do {
+          try checkpointer.loadStamps(of: id, followedBy: logged, into: &recovery)
+        } catch {
+          throw .device("\(error)")
+        }
         result = .success(recovery)
       } catch {
         result = .failure(error)

@@ -7,6 +7,7 @@ public final class SQLiteCheckpoint: CheckpointStore {
   /// The number of batches per producer and shard that can be deduplicated.
   private static let producerStampsKept = 5
   private let database: SQLiteDatabase
+  private var keyTables: SQLiteKeyTables { SQLiteKeyTables(database: database) }
 
   /// Opens or creates the database. The first commit creates the tables, so a file without them reveals that the
   /// original was lost. With `readOnly`, the file must exist and `commit` fails.
@@ -29,11 +30,7 @@ public final class SQLiteCheckpoint: CheckpointStore {
       digest_high INTEGER, digest_low INTEGER, producer_epoch INTEGER, sequence INTEGER,
       PRIMARY KEY (shard, producer, start)) WITHOUT ROWID;
     CREATE INDEX IF NOT EXISTS producers_by_time ON producers (timestamp);
-    CREATE TABLE IF NOT EXISTS keys (
-      shard INTEGER, start INTEGER, end INTEGER, timestamp INTEGER,
-      digest_high INTEGER, digest_low INTEGER, key TEXT,
-      PRIMARY KEY (shard, start)) WITHOUT ROWID;
-    CREATE INDEX IF NOT EXISTS keys_by_time ON keys (timestamp);
+    \(SQLiteKeyTables.schema)
     """
 
   public func close() { database.close() }
@@ -99,7 +96,7 @@ public final class SQLiteCheckpoint: CheckpointStore {
   /// Skips from shard to shard through the primary keys, so the cost does not depend on a shard's number of rows.
   private func stampedShards() throws(MetaError) -> [ShardID] {
     var found: Set<ShardID> = []
-    for table in ["producers", "keys"] {
+    for table in ["producers", "keys"] + (try hasKeyBlocks() ? ["key_blocks"] : []) {
       let next = try database.prepare(
         "SELECT shard FROM \(table) WHERE shard > ? ORDER BY shard LIMIT 1")
       var shard = Int64.min
@@ -115,40 +112,40 @@ public final class SQLiteCheckpoint: CheckpointStore {
   }
 
   public func stamps(of shard: ShardID) throws(MetaError) -> [StampedRange] {
-    // A frame with both a producer sequence and an idempotency key has two rows, which are merged here.
+    try keys(of: shard, before: Offset(.max)).merged(with: try producerStamps(of: shard))
+  }
+
+  /// Returns the keys of the frames that start before `end`.
+  func keys(of shard: ShardID, before end: Offset) throws(MetaError) -> ShardKeys {
+    try keyTables.keys(of: shard, before: end)
+  }
+
+  func producerStamps(of shard: ShardID) throws(MetaError) -> [StampedRange] {
     let rows = try database.prepare(
       """
-      SELECT start, end, timestamp, digest_high, digest_low,
-        producer, producer_epoch, sequence, NULL
-      FROM producers WHERE shard = ?1
-      UNION ALL
-      SELECT start, end, timestamp, digest_high, digest_low, NULL, NULL, NULL, key
-      FROM keys WHERE shard = ?1
-      ORDER BY 1
+      SELECT start, end, timestamp, digest_high, digest_low, producer, producer_epoch, sequence
+      FROM producers WHERE shard = ? ORDER BY start
       """)
     try rows.bind(.unsigned(shard.rawValue))
     var stamps: [StampedRange] = []
     while try rows.step() {
-      let start = Offset(rows.unsigned(0))
-      if stamps.last?.offsets.lowerBound != start {
-        stamps.append(
-          StampedRange(
-            extras: FrameExtras(
-              digest: BodyDigest(high: rows.unsigned(3), low: rows.unsigned(4))),
-            offsets: start..<Offset(rows.unsigned(1)),
-            timestamp: Timestamp(milliseconds: rows.integer(2))))
-      }
-      let last = stamps.count - 1
-      if rows.isNull(8) {
-        stamps[last].extras.producer = ProducerStamp(
-          id: rows.text(5), epoch: rows.unsigned(6), sequence: rows.unsigned(7))
-      } else {
-        let key = rows.text(8)
-        stamps[last].extras.idempotencyKey = key
-        stamps[last].timestamp = stamps[last].timestamp.earlier(by: Self.timestampShift(of: key))
-      }
+      let extras = FrameExtras(
+        producer: ProducerStamp(
+          id: rows.text(5), epoch: rows.unsigned(6), sequence: rows.unsigned(7)),
+        digest: BodyDigest(high: rows.unsigned(3), low: rows.unsigned(4)))
+      stamps.append(
+        StampedRange(
+          extras: extras, offsets: Offset(rows.unsigned(0))..<Offset(rows.unsigned(1)),
+          timestamp: Timestamp(milliseconds: rows.integer(2))))
     }
     return stamps
+  }
+
+  func hasKeyBlocks() throws(MetaError) -> Bool { try keyTables.hasBlocks() }
+
+  /// Replaces all blocks of keys with rows, which earlier releases can read.
+  func expandKeyBlocks() throws(MetaError) {
+    try database.transaction { () throws(MetaError) in try keyTables.expandBlocks() }
   }
 
   public func commit(_ change: CheckpointChange) throws(MetaError) {
@@ -158,6 +155,7 @@ public final class SQLiteCheckpoint: CheckpointStore {
       try write(change.shards)
       try write(change.segments)
       try write(change.stamps)
+      try keyTables.write(Self.keys(in: change), asBlocks: change.allowsKeyBlocks)
       try deleteExpired(change)
       let lane = try database.prepare("INSERT OR REPLACE INTO lane VALUES (1, ?)")
       try lane.bind(.unsigned(change.logSequence))
@@ -167,7 +165,7 @@ public final class SQLiteCheckpoint: CheckpointStore {
 
   private func remove(_ change: CheckpointChange) throws(MetaError) {
     if !change.removedShards.isEmpty {
-      for table in ["shards", "write_states", "segments", "producers", "keys"] {
+      for table in ["shards", "write_states", "segments", "producers", "keys", "key_blocks"] {
         let delete = try database.prepare("DELETE FROM \(table) WHERE shard = ?")
         for shard in change.removedShards {
           try delete.bind(.unsigned(shard.rawValue))
@@ -212,7 +210,6 @@ public final class SQLiteCheckpoint: CheckpointStore {
   }
 
   private func write(_ stamps: [(shard: ShardID, stamp: StampedRange)]) throws(MetaError) {
-    try writeKeys(stamps)
     let putProducer = try database.prepare(
       "INSERT OR REPLACE INTO producers VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)")
     let prune = try database.prepare(
@@ -235,35 +232,15 @@ public final class SQLiteCheckpoint: CheckpointStore {
     }
   }
 
-  /// Inserts many rows with each statement, which saves a third of the time per row.
-  private func writeKeys(_ stamps: [(shard: ShardID, stamp: StampedRange)]) throws(MetaError) {
-    let (columns, rowsMax) = (7, 64)
-    func insert(rows: Int) throws(MetaError) -> SQLiteStatement {
-      let values = repeatElement("(?, ?, ?, ?, ?, ?, ?)", count: rows).joined(separator: ", ")
-      return try database.prepare("INSERT OR REPLACE INTO keys VALUES \(values)")
+  private static func keys(in change: CheckpointChange) -> [(shard: ShardID, keys: ShardKeys)] {
+    var runs = change.movedKeys
+    var current: ShardID?
+    for (shard, stamp) in change.stamps where stamp.extras.idempotencyKey != nil {
+      if shard != current { runs.append((shard, ShardKeys())) }
+      current = shard
+      runs[runs.count - 1].keys.append(keyOf: stamp)
     }
-    var full: SQLiteStatement?
-    var values: [SQLiteValue] = []
-    for (shard, stamp) in stamps {
-      guard let key = stamp.extras.idempotencyKey, let digest = stamp.extras.digest else {
-        continue
-      }
-      values += [
-        .unsigned(shard.rawValue), .unsigned(stamp.offsets.lowerBound.rawValue),
-        .unsigned(stamp.offsets.upperBound.rawValue),
-        .integer((stamp.timestamp + Self.timestampShift(of: key)).milliseconds),
-        .unsigned(digest.high), .unsigned(digest.low), .text(key),
-      ]
-      guard values.count == columns * rowsMax else { continue }
-      if full == nil { full = try insert(rows: rowsMax) }
-      try full?.bind(all: values)
-      try full?.run()
-      values.removeAll(keepingCapacity: true)
-    }
-    if values.isEmpty { return }
-    let rest = try insert(rows: values.count / columns)
-    try rest.bind(all: values)
-    try rest.run()
+    return runs
   }
 
   /// Omits entries that later ones in the same change would evict, so that a busy producer costs only five rows.
@@ -286,15 +263,8 @@ public final class SQLiteCheckpoint: CheckpointStore {
     return kept.reversed()
   }
 
-  /// Delivery keys are stored with a later timestamp, so that one range of the index holds all expired keys.
-  private static func timestampShift(of key: String) -> Duration {
-    DeliveryKey.matches(key) ? DeliveryKey.extraRetention : .zero
-  }
-
   private func deleteExpired(_ change: CheckpointChange) throws(MetaError) {
-    let keys = try database.prepare("DELETE FROM keys WHERE timestamp < ?")
-    try keys.bind(.integer(change.keysSince.milliseconds))
-    try keys.run()
+    try keyTables.delete(before: change.keysSince)
     let producers = try database.prepare("DELETE FROM producers WHERE timestamp < ?")
     try producers.bind(.integer(change.producersSince.milliseconds))
     try producers.run()

@@ -45,6 +45,8 @@ public struct StoreOptions: Sendable {
   public var erasureDelay: Duration?
   /// The minimum time for which idempotency keys are kept.
   public var keysKept = Duration.seconds(660)
+  /// If false, checkpoints store one row per idempotency key, and opening the store converts existing blocks.
+  package var permitsKeyBlocks = true
   /// The minimum time for which an idle producer's last sequence numbers are kept.
   public var producersKept = Duration.seconds(7 * 86_400)
   /// The lowest shard ID that the catalog has not allocated. Records at or above it prove that the catalog is outdated

@@ -485,7 +485,15 @@ package struct StoreRecovery {
             lanes[index].add(shard)
             change.shards.append(shard.row)
             change.segments += shard.segments + shard.trimmedSegments
-            if shard.hasStoredStamps {
+            guard shard.hasStoredStamps else { continue }
+            if let store = former.checkpointer.store as? SQLiteCheckpoint,
+              lanes[index].checkpointer.store is SQLiteCheckpoint
+            {
+              change.stamps += try store.producerStamps(of: shard.id).map { (shard.id, $0) }
+              change.movedKeys.append(
+                (shard.id, try store.keys(of: shard.id, before: Offset(.max))))
+              if try store.hasKeyBlocks() { change.allowsKeyBlocks = true }
+            } else {
               change.stamps += try former.checkpointer.store.stamps(of: shard.id).map {
                 (shard.id, $0)
               }

@@ -1,5 +1,4 @@
 // A replicated shard's deduplication metadata: each producer's latest batches, and recent idempotency keys.
-import DequeModule
 import StorageCore
 import Wire
 
@@ -15,10 +14,7 @@ package struct DeduplicationTable: Sendable {
 
   /// In offset order, with the idempotency key removed from each entry.
   private var producers: [String: [StampedRange]] = [:]
-  /// In offset order, with the producer removed from each entry.
-  private var keys: Deque<StampedRange> = []
-  /// Like `keys`, for delivery keys, which expire later.
-  private var deliveries: Deque<StampedRange> = []
+  private(set) var keys = ShardKeys()
 
   package init() {}
 
@@ -28,40 +24,20 @@ package struct DeduplicationTable: Sendable {
   }
 
   mutating func remember(_ stamp: StampedRange) {
-    if let producer = stamp.extras.producer {
-      var batch = stamp
-      batch.extras.idempotencyKey = nil
+    if let batch = stamp.producerPart, let producer = batch.extras.producer {
       producers[producer.id, default: []].append(batch)
       if producers[producer.id]!.count > Self.batchesKept {
         producers[producer.id]!.removeFirst()
       }
     }
-    while let oldest = deliveries.first,
-      oldest.timestamp < stamp.timestamp.earlier(by: Self.deliveriesKept)
-    {
-      deliveries.removeFirst()
-    }
-    guard let text = stamp.extras.idempotencyKey else { return }
-    var key = stamp
-    key.extras.producer = nil
-    if DeliveryKey.matches(text) {
-      Self.add(key, to: &deliveries, kept: Self.deliveriesKept)
-    } else {
-      Self.add(key, to: &keys, kept: Self.keysKept)
-    }
+    keys.append(keyOf: stamp)
+    keys.deliveries.expire(before: stamp.timestamp.earlier(by: Self.deliveriesKept))
+    guard stamp.extras.idempotencyKey != nil else { return }
+    keys.requests.expire(before: stamp.timestamp.earlier(by: Self.keysKept))
   }
 
-  private static func add(_ key: StampedRange, to keys: inout Deque<StampedRange>, kept: Duration) {
-    if keys.last?.timestamp.isFarAhead(of: key.timestamp) == true {
-      // The clock was set back. A key with a future timestamp would keep all later keys from expiring.
-      for index in keys.indices {
-        keys[index].timestamp = min(keys[index].timestamp, key.timestamp)
-      }
-    }
-    keys.append(key)
-    let horizon = key.timestamp.earlier(by: kept)
-    while keys[0].timestamp < horizon { keys.removeFirst() }
-  }
+  /// Adds a key from a snapshot.
+  mutating func restore(_ key: UnsafeRawBufferPointer, _ use: KeyUse) { keys.append(key, use) }
 
   /// Drops the producers that have been idle for longer than `producersKept`.
   mutating func forgetIdle(now: Timestamp) {
@@ -71,23 +47,10 @@ package struct DeduplicationTable: Sendable {
   }
 
   /// All entries in offset order. The producer and key of the same frame are merged into one entry.
-  var all: [StampedRange] {
-    var all = Array(producers.values.joined())
-    all += keys
-    all += deliveries
-    all.sort { $0.offsets.lowerBound < $1.offsets.lowerBound }
-    var merged: [StampedRange] = []
-    merged.reserveCapacity(all.count)
-    for stamp in all {
-      guard let last = merged.last, last.offsets == stamp.offsets else {
-        merged.append(stamp)
-        continue
-      }
-      merged[merged.count - 1].extras = FrameExtras(
-        producer: last.extras.producer ?? stamp.extras.producer,
-        idempotencyKey: last.extras.idempotencyKey ?? stamp.extras.idempotencyKey,
-        digest: last.extras.digest)
-    }
-    return merged
+  var all: [StampedRange] { keys.merged(with: producerStamps) }
+
+  /// In offset order.
+  var producerStamps: [StampedRange] {
+    producers.values.joined().sorted { $0.offsets.lowerBound < $1.offsets.lowerBound }
   }
 }

@@ -29,7 +29,7 @@ package struct ShardLogState: Sendable {
   /// The total size of all frames ever written.
   private(set) var position: Int
   private(set) var index: LogIndex
-  private(set) var stamps: DeduplicationTable
+  var stamps: DeduplicationTable
   package var writeState = WriteState()
   /// The sequence numbers of messages from fenced owners, which readers skip.
   private(set) var fencedSequences: [UInt64]
@@ -77,9 +77,10 @@ package struct ShardLogState: Sendable {
 
   var recovery: ShardRecovery {
     var recovery = ShardRecovery(
-      summary: summary, lastTimestamp: lastTimestamp, stamps: stamps.all,
+      summary: summary, lastTimestamp: lastTimestamp, stamps: stamps.producerStamps,
       hasFormerOwner: hasFormerOwner)
     recovery.writeState = writeState
+    recovery.keys = stamps.keys
     return recovery
   }
 

@@ -26,7 +26,7 @@ struct ShardTakeover {
     case registering
     case seekingSnapshot
     /// Reading the parts of a snapshot, up to the message `last`.
-    case gathering(first: UInt64, last: UInt64, next: UInt64, bytes: ByteBuffer, parts: Int)
+    case gathering(first: UInt64, last: UInt64, next: UInt64, decoder: SnapshotDecoder, parts: Int)
     case replaying
   }
 
@@ -247,7 +247,9 @@ struct ShardTakeover {
     }
     if part.isLast {
       if part.count == 1 {
-        return adopt(part.bytes, first: message.sequence, last: message.sequence, now)
+        var decoder = SnapshotDecoder(state.shard, sequence: message.sequence)
+        decoder.add(part.bytes)
+        return adopt(decoder, first: message.sequence, last: message.sequence, now)
       }
       return seekParts(from: part.first, last: message.sequence)
     }
@@ -257,14 +259,15 @@ struct ShardTakeover {
   }
 
   private mutating func seekParts(from first: UInt64, last: UInt64) -> Step {
-    stage = .gathering(first: first, last: last, next: first, bytes: ByteBuffer(), parts: 0)
+    let decoder = SnapshotDecoder(state.shard, sequence: last)
+    stage = .gathering(first: first, last: last, next: first, decoder: decoder, parts: 0)
     return .request(.read(from: first, snapshotsOnly: true))
   }
 
   private mutating func gather(
     _ result: Result<[LoggedMessage], ReplicatedLogError>, _ now: Duration
   ) -> Step {
-    guard case .gathering(let first, let last, var next, var bytes, var parts) = stage else {
+    guard case .gathering(let first, let last, var next, var decoder, var parts) = stage else {
       preconditionFailure("no parts are gathered")
     }
     let messages: [LoggedMessage]
@@ -280,29 +283,29 @@ struct ShardTakeover {
       guard let part = try? SnapshotPart(reading: message.payload), part.number == parts else {
         return restart("message \(message.sequence) is not part \(parts) of a state snapshot", now)
       }
-      bytes.writeImmutableBuffer(part.bytes)
+      decoder.add(part.bytes)
       parts += 1
       next = message.sequence + 1
-      if message.sequence == last { return adopt(bytes, first: first, last: last, now) }
+      if message.sequence == last { return adopt(decoder, first: first, last: last, now) }
     }
-    stage = .gathering(first: first, last: last, next: next, bytes: bytes, parts: parts)
+    stage = .gathering(first: first, last: last, next: next, decoder: decoder, parts: parts)
     guard messages.isEmpty else { return .request(.read(from: next, snapshotsOnly: true)) }
     return retry(
       .read(from: next, snapshotsOnly: true), "parts of a state snapshot cannot be read", now)
   }
 
   private mutating func adopt(
-    _ encoded: ByteBuffer, first: UInt64, last: UInt64, _ now: Duration
+    _ decoder: SnapshotDecoder, first: UInt64, last: UInt64, _ now: Duration
   ) -> Step {
     do throws(FormatFault) {
-      state = try ShardLogState(state.shard, state: encoded, sequence: last)
+      state = try decoder.finish()
     } catch {
       return restart(
         "the state snapshot that ends at message \(last) is invalid: \(error.what)", now)
     }
     state.hasFormerOwner = !wasReleased
     state.snapshot = ShardLogState.SnapshotLocation(
-      last: last, first: first, position: state.position, bytes: encoded.readableBytes)
+      last: last, first: first, position: state.position, bytes: decoder.byteCount)
     return proceed()
   }
 

@@ -54,7 +54,7 @@ struct ShardWriter {
   }
   /// A snapshot that is being written, one part per message.
   private struct PendingSnapshot {
-    var parts: [ByteBuffer]
+    var parts: SnapshotEncoder
     var next = 0
     var first: UInt64 = 0
     var position: Int
@@ -161,7 +161,7 @@ struct ShardWriter {
         shard: state.shard, epoch: epoch, previous: state.snapshot.last,
         first: pendingSnapshot.first,
         number: pendingSnapshot.next, count: pendingSnapshot.parts.count,
-        isFinal: isReleasing && queue.isEmpty, bytes: pendingSnapshot.parts[pendingSnapshot.next])
+        isFinal: isReleasing && queue.isEmpty, bytes: pendingSnapshot.parts.current)
       return [send(.snapshot, [part.message], now)]
     }
     guard !queue.isEmpty else { return isReleasing ? settle() : [] }
@@ -243,14 +243,17 @@ struct ShardWriter {
   private mutating func beginSnapshot() {
     if isReleasing { hasTriedFinalSnapshot = true }
     state.forgetIdleProducers()
-    let parts = state.parts(bytesMax: limits.frameBytesMax - SnapshotPart.headerBytes)
+    // Encoding or decoding a megabyte of keys takes a few milliseconds.
+    let partBytesMax = min(limits.frameBytesMax, 1 << 20) - SnapshotPart.headerBytes
+    let parts = SnapshotEncoder(state, partBytesMax: partBytesMax)
     pendingSnapshot = PendingSnapshot(
-      parts: parts, position: state.position, bytes: parts.reduce(0) { $0 + $1.readableBytes })
+      parts: parts, position: state.position, bytes: parts.byteCount)
   }
 
   private mutating func snapshotPartWritten(at sequence: UInt64) -> [Step] {
     state.skip(sequence)
     pendingSnapshot!.next += 1
+    pendingSnapshot!.parts.advance()
     if pendingSnapshot!.first == 0 { pendingSnapshot!.first = sequence }
     guard let written = pendingSnapshot, written.next == written.parts.count else { return [] }
     pendingSnapshot = nil

@@ -81,14 +81,15 @@ package struct SnapshotPart: Sendable {
 extension ShardLogState {
   /// Encodes the state as one or more parts of at most `bytesMax` bytes.
   package func parts(bytesMax: Int) -> [ByteBuffer] {
-    var encoded = bytes
-    let count = max(1, (encoded.readableBytes + bytesMax - 1) / bytesMax)
-    return (0..<count).map { _ in
-      encoded.readSlice(length: min(bytesMax, encoded.readableBytes))!
+    var encoder = SnapshotEncoder(self, partBytesMax: bytesMax)
+    return (0..<encoder.count).map { _ in
+      defer { encoder.advance() }
+      return encoder.current
     }
   }
 
-  private var bytes: ByteBuffer {
+  /// The fields that precede the deduplication entries.
+  var snapshotHead: ByteBuffer {
     var buffer = ByteBuffer()
     Varint.write(earliest.rawValue, into: &buffer)
     Varint.write(tail.rawValue, into: &buffer)
@@ -107,28 +108,14 @@ extension ShardLogState {
     }
     Varint.write(UInt64(fencedSequences.count), into: &buffer)
     for sequence in fencedSequences { Varint.write(sequence, into: &buffer) }
-    let stamps = stamps.all
-    Varint.write(UInt64(stamps.count), into: &buffer)
-    var offset = Offset.zero
-    for stamp in stamps {
-      buffer.write(stamp, after: offset)
-      offset = stamp.offsets.lowerBound
-    }
-    if !writeState.isEmpty { writeState.write(into: &buffer) }
     return buffer
   }
 
   /// Decodes the concatenated result of `parts`. `sequence` is the sequence number of the last part.
   package init(_ shard: ShardID, state: ByteBuffer, sequence: UInt64) throws(FormatFault) {
-    let read: Result<ShardLogState, FormatFault> = state.withUnsafeReadableBytes { raw in
-      var reader = SnapshotReader(bytes: raw)
-      do throws(FormatFault) {
-        return .success(try reader.decode(shard, sequence))
-      } catch {
-        return .failure(error)
-      }
-    }
-    self = try read.get()
+    var decoder = SnapshotDecoder(shard, sequence: sequence)
+    decoder.add(state)
+    self = try decoder.finish()
   }
 }
 
@@ -139,42 +126,20 @@ extension LogIndex.Entry {
 
 extension ByteBuffer {
   /// Uses zigzag encoding, so that small numbers of either sign are short.
-  fileprivate mutating func write(_ time: Timestamp) {
+  mutating func write(_ time: Timestamp) {
     let value = time.milliseconds
     Varint.write(UInt64(bitPattern: value << 1 ^ value >> 63), into: &self)
-  }
-
-  fileprivate mutating func writeText(_ text: String) {
-    writeInteger(UInt8(text.utf8.count))
-    writeString(text)
-  }
-
-  fileprivate mutating func write(_ stamp: StampedRange, after offset: Offset) {
-    let (producer, key) = (stamp.extras.producer, stamp.extras.idempotencyKey)
-    writeInteger(UInt8((producer == nil ? 0 : 1) | (key == nil ? 0 : 2)))
-    Varint.write(stamp.offsets.lowerBound.rawValue - offset.rawValue, into: &self)
-    let count = stamp.offsets.upperBound.distance(from: stamp.offsets.lowerBound)
-    Varint.write(UInt64(count), into: &self)
-    write(stamp.timestamp)
-    writeInteger(stamp.extras.digest?.high ?? 0, endianness: .little)
-    writeInteger(stamp.extras.digest?.low ?? 0, endianness: .little)
-    if let producer {
-      Varint.write(producer.epoch, into: &self)
-      Varint.write(producer.sequence, into: &self)
-      writeText(producer.id)
-    }
-    if let key { writeText(key) }
   }
 }
 
 /// Decodes strictly, and throws instead of trapping on any invalid input.
-private struct SnapshotReader: FormatReader {
+struct SnapshotReader: FormatReader {
   let bytes: UnsafeRawBufferPointer
   var position = 0
 
   init(bytes: UnsafeRawBufferPointer) { self.bytes = bytes }
 
-  mutating func decode(_ shard: ShardID, _ sequence: UInt64) throws(FormatFault) -> ShardLogState {
+  mutating func head(_ shard: ShardID, _ sequence: UInt64) throws(FormatFault) -> ShardLogState {
     let earliest = try offset()
     let tail = try offset()
     guard earliest <= tail else { throw fault("earliest offset beyond the tail") }
@@ -192,17 +157,12 @@ private struct SnapshotReader: FormatReader {
     else { throw fault("index starts after the earliest offset") }
     var fencedSequences: [UInt64] = []
     for _ in 0..<(try count()) { fencedSequences.append(try varint()) }
-    let stamps = try stamps()
-    let writeState = self.position < bytes.count ? try WriteState(from: &self) : WriteState()
-    guard self.position == bytes.count else { throw fault("unexpected trailing bytes") }
-    var state = ShardLogState(
+    return ShardLogState(
       shard, sequence: sequence, epoch: epoch, earliest: earliest, tail: tail,
       lastTimestamp: lastTimestamp, position: position,
       index: LogIndex(entries, stride: max(stride, LogIndex.strideMin)),
-      stamps: DeduplicationTable(stamps),
+      stamps: DeduplicationTable(),
       fencedSequences: fencedSequences)
-    state.writeState = writeState
-    return state
   }
 
   private mutating func entries() throws(FormatFault) -> [LogIndex.Entry] {
@@ -218,25 +178,33 @@ private struct SnapshotReader: FormatReader {
     return entries
   }
 
-  private mutating func stamps() throws(FormatFault) -> [StampedRange] {
-    var stamps: [StampedRange] = []
-    var last: UInt64 = 0
-    for _ in 0..<(try count()) {
-      let flags = try byte()
-      guard (1...3).contains(flags) else { throw fault("invalid deduplication metadata flags") }
-      last = try sum(last, try varint())
-      let end = try sum(last, try varint())
-      let timestamp = try time()
-      var extras = FrameExtras(digest: BodyDigest(high: try integer(), low: try integer()))
-      if flags & 1 != 0 {
-        let (epoch, sequence) = (try varint(), try varint())
-        extras.producer = ProducerStamp(id: try text(), epoch: epoch, sequence: sequence)
-      }
-      if flags & 2 != 0 { extras.idempotencyKey = try text() }
-      stamps.append(
-        StampedRange(extras: extras, offsets: Offset(last)..<Offset(end), timestamp: timestamp))
+  /// Reads one deduplication entry and returns its offset. A failure leaves `table` unchanged.
+  mutating func readEntry(after previous: UInt64, into table: inout DeduplicationTable)
+    throws(FormatFault) -> UInt64
+  {
+    let flags = try byte()
+    guard (1...3).contains(flags) else { throw fault("invalid deduplication metadata flags") }
+    let start = try sum(previous, try varint())
+    let offsets = Offset(start)..<Offset(try sum(start, try varint()))
+    let timestamp = try time()
+    let digest = BodyDigest(high: try integer(), low: try integer())
+    var producer: ProducerStamp?
+    if flags & 1 != 0 {
+      let (epoch, sequence) = (try varint(), try varint())
+      producer = ProducerStamp(id: try text(), epoch: epoch, sequence: sequence)
     }
-    return stamps
+    if flags & 2 != 0 {
+      let length = Int(try byte())
+      guard length <= bytes.count - position else { throw fault("truncated data") }
+      let key = UnsafeRawBufferPointer(rebasing: bytes[position..<(position + length)])
+      position += length
+      table.restore(key, KeyUse(digest: digest, offsets: offsets, timestamp: timestamp))
+    }
+    if let producer {
+      let extras = FrameExtras(producer: producer, digest: digest)
+      table.remember(StampedRange(extras: extras, offsets: offsets, timestamp: timestamp))
+    }
+    return start
   }
 
   private func sum(_ left: UInt64, _ right: UInt64) throws(FormatFault) -> UInt64 {

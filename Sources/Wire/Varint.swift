@@ -10,7 +10,7 @@ public enum Varint {
 
   /// Writes `value` at `position` and advances it. `target` must have `byteCount(value)` bytes available there.
   @inlinable
-  static func write(
+  package static func write(
     _ value: UInt64, to target: UnsafeMutableRawBufferPointer, at position: inout Int
   ) {
     var remaining = value

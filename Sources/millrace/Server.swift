@@ -325,6 +325,7 @@ extension Configuration {
     store.reserveBytes = store.walFileBytes * store.walFilesPerLane
     // docs/retention.md promises one minute, which leaves time for a checkpoint and for the writes.
     store.erasureDelay = .seconds(15)
+    store.permitsKeyBlocks = !legacyKeyFormat
     let descriptors = DescriptorBudget(self)
     store.openFilesMax = descriptors.segmentFiles
     store.checkpointFilesMax = descriptors.checkpointFiles
@@ -337,12 +338,18 @@ extension Configuration {
     var random = SystemRandomNumberGenerator()
     settings.ackNonce = random.next()
     settings.background = { job in NIOThreadPool.singleton.submit { _ in job() } }
+    settings.keyLoading = { job in keyLoadingThreads.submit { _ in job() } }
     settings.catalogLimits.streamsMax = streamsMax
     settings.catalogLimits.shardsMax = shardsMax
     settings.catalogLimits.shortStreamShardsMax = shortStreamShardsMax
     settings.catalogLimits.subscriptionsMax = subscriptionsMax
     settings.catalogLimits.queriesPerNodeMax = sql.queriesMax
-    settings.shardLimits.idempotencyKeysMax = idempotencyKeysMax
+    if let idempotencyKeysMax {
+      settings.shardLimits.idempotencyKeysMax = idempotencyKeysMax
+    } else {
+      // This allows 25,000 keys per second, unless they would take more than a third of the memory at 200 bytes each.
+      settings.shardLimits.sharedKeysMax = min(15_000_000, MemoryLimit.bytes / 3 / 200)
+    }
     settings.shardLimits.deliveryIDsMax = deliveryIDsMax
     settings.shardLimits.producersMax = producersMax
     return settings
@@ -410,3 +417,10 @@ extension Configuration {
     return transport
   }
 }
+
+/// Started on first use. The shared pool can have a single thread, for which other requests would then wait.
+private let keyLoadingThreads = {
+  let pool = NIOThreadPool(numberOfThreads: max(1, System.coreCount / 2))
+  pool.start()
+  return pool
+}()

@@ -84,7 +84,7 @@ def outcomes(server, stream, path, clients, shards):
             (span,) = document.pop("ranges")
             shard, offset = span["shard"], int(span["start"])
             assert int(span["end"]) == offset + 1
-            # A key that is claimed on another event loop lets later requests overtake.
+            # A claim that waits for its coordinator lets later requests overtake.
             if shards == 1 or "Idempotency-Key" not in headers:
                 assert offset > latest.get(shard, -1), "pipelined appends were reordered"
                 latest[shard] = offset

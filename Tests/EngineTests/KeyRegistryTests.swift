@@ -10,6 +10,10 @@ private let other = BodyDigest(high: 2, low: 2)
 
 private func at(_ seconds: Int64) -> Timestamp { Timestamp(milliseconds: seconds * 1000) }
 
+private func fingerprint(_ key: String) -> KeyFingerprint {
+  key.withKeyBytes { KeyFingerprint($0) }
+}
+
 private func registry(keysMax: Int = 10) -> Requests { Requests(keysMax: keysMax) }
 
 /// Wraps a registry so that each claim has a new claimant, and each settlement applies to the key's latest claim.
@@ -25,27 +29,25 @@ private struct Requests {
   ) throws(AppendError) {
     claimed += 1
     let claimant = KeyClaimant(number: claimed, mayBeLost: mayBeLost)
-    try registry.claim(key, digest, by: claimant, now: now)
+    try registry.claim(fingerprint(key), digest, by: claimant, now: now)
     claims[key] = (digest, claimant)
   }
 
   /// Retries the key's latest successful claim.
   mutating func repeatClaim(_ key: String, now: Timestamp) throws(AppendError) {
     let (digest, claimant) = claims[key]!
-    try registry.claim(key, digest, by: claimant, now: now)
+    try registry.claim(fingerprint(key), digest, by: claimant, now: now)
   }
 
   mutating func settle(_ key: String, _ outcome: KeyOutcome, now: Timestamp) {
     let (digest, claimant) = claims[key]!
-    registry.settle(key, digest, outcome, by: claimant, now: now)
+    registry.settle(fingerprint(key), digest, outcome, by: claimant, now: now)
   }
 
   mutating func remember(_ key: String, _ digest: BodyDigest, timestamp: Timestamp) {
-    registry.remember(key, digest, timestamp: timestamp)
+    registry.remember(fingerprint(key), digest, timestamp: timestamp)
   }
-  mutating func filled() { registry.filled() }
   var count: Int { registry.count }
-  var queueLength: Int { registry.queueLength }
 }
 
 struct KeyRegistryTests {
@@ -115,7 +117,7 @@ struct KeyRegistryTests {
       try registry.claim("k\(number)", one, now: at(1))
       registry.settle("k\(number)", .nothing, now: at(1))
     }
-    #expect(registry.count == 1 && registry.queueLength < 2000)
+    #expect(registry.count == 1)
     #expect(throws: AppendError.idempotencyMismatch) {
       try registry.claim("kept", other, now: at(599))
     }
@@ -137,10 +139,9 @@ struct KeyRegistryTests {
 
   @Test func `keys recovered from shards behave like keys claimed locally`() throws {
     var registry = registry()
-    registry.remember("k", one, timestamp: at(100))
-    registry.remember("k", one, timestamp: at(90))
     registry.remember("old", one, timestamp: at(10))
-    registry.filled()
+    registry.remember("k", one, timestamp: at(90))
+    registry.remember("k", one, timestamp: at(100))
     #expect(throws: AppendError.idempotencyMismatch) {
       try registry.claim("k", other, now: at(200))
     }

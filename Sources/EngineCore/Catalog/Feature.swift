@@ -19,6 +19,8 @@ package enum Feature: String, CaseIterable, Sendable {
   case lifecycle
   /// Queries and views whose settings have the member `storage`, such as those with tables, top lists or panes.
   case queryState = "queries-2"
+  /// Checkpoints with blocks of idempotency keys, which an earlier release would ignore.
+  case keyBlocks = "key-blocks"
   /// `mirror` on sources, and `dead_letter` and `keep_unmatched` on sinks.
   case connectorTables = "connectors-2"
   /// Inbox settings that go beyond an HMAC of the body, and inboxes that split arrays.

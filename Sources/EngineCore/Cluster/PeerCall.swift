@@ -10,7 +10,7 @@ package enum PeerCall: Sendable {
   case read(from: Offset, bytesMax: Int)
   case find(Timestamp)
   case claimProducer(String, epoch: UInt64)
-  case rememberedKeys
+  case rememberedKeys(KeyPage.Request?)
   case claimKey(String, BodyDigest, by: UInt64)
   case settleKey(String, BodyDigest, KeyOutcome, by: UInt64)
   case status
@@ -58,7 +58,9 @@ package enum PeerCall: Sendable {
       name(5)
       buffer.writePeer(producer)
       buffer.writePeer(number: epoch)
-    case .rememberedKeys: name(6)
+    case .rememberedKeys(let request):
+      name(6)
+      request?.write(into: &buffer)
     case .claimKey(let key, let digest, let claimant):
       name(7)
       buffer.writePeer(key)
@@ -118,7 +120,7 @@ package enum PeerCall: Sendable {
     case 3: return .read(from: try reader.offset(), bytesMax: try reader.count())
     case 4: return .find(try reader.timestamp())
     case 5: return .claimProducer(try reader.text(), epoch: try reader.number())
-    case 6: return .rememberedKeys
+    case 6: return .rememberedKeys(try KeyPage.Request.read(&reader))
     case 7:
       return .claimKey(try reader.text(), try reader.digest(), by: try reader.number())
     case 8:

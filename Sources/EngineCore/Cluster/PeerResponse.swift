@@ -104,20 +104,6 @@ extension ProducerPlace {
   }
 }
 
-extension IdempotencyTable.Entry {
-  package func write(into buffer: inout ByteBuffer) {
-    buffer.writePeer(key)
-    buffer.writePeer(digest)
-    buffer.writePeer(offsets)
-    buffer.writePeer(timestamp)
-  }
-  init(_ reader: inout PeerReader) throws(PeerDecodingError) {
-    self.init(
-      key: try reader.text(), digest: try reader.digest(), offsets: try reader.offsets(),
-      timestamp: try reader.timestamp())
-  }
-}
-
 /// A shard's offsets, size and epoch, as reported by its owner.
 package struct ShardStatus: Sendable {
   var summary: ShardSummary

@@ -107,16 +107,20 @@ package struct ShardRouter: Sendable {
     send(call, on: executor) { reply($0.mapError(LogError.init)) }
   }
 
-  /// Fetches the idempotency keys that the shard's owner knows.
+  /// Fetches a page of the idempotency keys that the shard's owner knows.
   func rememberedKeys(
-    of shard: Shard, on executor: any Executor,
-    reply: @escaping @Sendable (IdempotencyClaims.Remembered) -> Void
+    of shard: Shard, _ request: KeyPage.Request, on executor: any Executor,
+    reply: @escaping @Sendable (Result<KeyPage, AppendError>) -> Void
   ) {
-    let call = OwnerCall<[IdempotencyTable.Entry]>(
-      shard: shard, isIdempotent: true, here: { $0.rememberedKeys($1) }, there: { .rememberedKeys },
-      read: { reader throws(PeerDecodingError) in
-        try reader.list { reader throws(PeerDecodingError) in try IdempotencyTable.Entry(&reader) }
-      })
+    let call = OwnerCall<KeyPage>(
+      shard: shard, isIdempotent: true,
+      here: { owner, reply in
+        owner.rememberedKeys { keys in
+          reply(keys.map { KeyPage(of: $0, for: request, shardCount: shard.shardCount) })
+        }
+      },
+      there: { .rememberedKeys(request) },
+      read: { reader throws(PeerDecodingError) in try KeyPage(&reader) })
     send(call, on: executor, reply: reply)
   }
 

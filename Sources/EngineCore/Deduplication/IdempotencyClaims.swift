@@ -1,148 +1,115 @@
-// Loads the `KeyRegistry` of a coordinator shard on first use, and serves claims from it on that shard's executor.
+// Serves claims from the `KeyRegistry` of a coordinator shard, and queues them while the registry is loaded.
+import Synchronization
 import Wire
 
-package final class IdempotencyClaims {
-  private enum State {
-    case closed
-    /// The operations that wait until every shard has reported its keys.
-    case loading([Pending])
-    case open(KeyRegistry)
-  }
-  private struct Claim {
-    var key: String
+/// Thread-safe, so that a request claims and settles its key on its own event loop.
+package struct IdempotencyClaims: ~Copyable, Sendable {
+  struct Request: Sendable {
+    var key: KeyFingerprint
     var digest: BodyDigest
     var claimant: KeyClaimant
-    var reply: (AppendError?) -> Void
   }
-  private struct Settlement {
-    var key: String
-    var digest: BodyDigest
-    var outcome: KeyOutcome
-    var claimant: KeyClaimant
-  }
-  private enum Pending {
-    case claim(Claim)
-    case settlement(Settlement)
+  typealias Reply = @Sendable (AppendError?) -> Void
+
+  fileprivate enum Pending {
+    case claim(Request, Reply)
+    case settlement(Request, KeyOutcome)
   }
 
-  /// The keys that one shard reports to this coordinator.
-  package typealias Remembered = Result<[IdempotencyTable.Entry], AppendError>
+  /// One load of the registry and its result. A load that `reset` interrupts still replies to its claims.
+  final class Generation: Sendable {
+    fileprivate let state = Mutex(State())
+
+    /// Keeps the registry for `loaded`. If a closure carried it there, the first claims would copy its tables.
+    func prepare(_ registry: KeyRegistry) { state.withLock { $0.prepared = registry } }
+  }
+
+  fileprivate struct State {
+    /// Nil while it is being loaded.
+    var registry: KeyRegistry?
+    var queue: [Pending] = []
+    var prepared: KeyRegistry?
+    /// Why the load has failed.
+    var failure: AppendError?
+
+    mutating func decide(_ request: Request, now: Timestamp) -> Result<Void, AppendError> {
+      Result { () throws(AppendError) in
+        try registry!.claim(request.key, request.digest, by: request.claimant, now: now)
+      }
+    }
+
+    mutating func settle(_ request: Request, _ outcome: KeyOutcome, now: Timestamp) {
+      registry!.settle(request.key, request.digest, outcome, by: request.claimant, now: now)
+    }
+  }
 
   /// The most claims that may wait for the registry to load.
   private static let loadingQueueMax = 10_000
 
-  private let services: OwnerServices
-  private var state = State.closed
-  private var registry: KeyRegistry
-  /// The number of shards that have not responded yet.
-  private var missing = 0
-  /// True while the shards are being queried, because some may respond before the rest are queried.
-  private var isQuerying = false
-  private var failure: AppendError?
+  private let current = Mutex<Generation?>(nil)
+  private var generation: Generation? { current.withLock { $0 } }
 
-  init(_ services: OwnerServices) {
-    self.services = services
-    registry = Self.makeRegistry(services)
+  /// Returns nil, without any effect, if the registry is not loaded.
+  func claimIfLoaded(_ request: Request, _ time: any TimeSource) -> Result<Void, AppendError>? {
+    generation?.state.withLock { state in
+      state.registry == nil ? nil : state.decide(request, now: time.now)
+    }
   }
 
-  private static func makeRegistry(_ services: OwnerServices) -> KeyRegistry {
-    KeyRegistry(
-      keysMax: services.limits.idempotencyKeysMax, kept: services.limits.idempotencyKept)
+  /// Replies on any thread with nil or the reason for the rejection.
+  /// - Returns: A generation if the caller must prepare its registry and then call `loaded`.
+  func claim(_ request: Request, _ time: any TimeSource, reply: @escaping Reply) -> Generation? {
+    let (generation, isNew) = current.withLock { current -> (Generation, Bool) in
+      let (generation, isNew) = (current ?? Generation(), current == nil)
+      current = generation
+      return (generation, isNew)
+    }
+    let decision = generation.state.withLock { state -> Result<Void, AppendError>? in
+      if state.registry != nil { return state.decide(request, now: time.now) }
+      if let failure = state.failure { return .failure(failure) }
+      guard state.queue.count < Self.loadingQueueMax else { return .failure(.busy) }
+      state.queue.append(.claim(request, reply))
+      return nil
+    }
+    if let decision { reply(decision.failure) }
+    return isNew ? generation : nil
   }
 
-  /// Claims `key`, and replies with nil or the reason for the rejection.
-  /// - Parameter fill: Queries all shards and returns their number. Each response must be passed to `filled`.
-  func claim(
-    _ key: String, _ digest: BodyDigest, by claimant: KeyClaimant, fill: () -> Int,
-    reply: @escaping (AppendError?) -> Void
+  /// Decides the waiting claims. After a failure, the next claim loads the registry again.
+  func loaded(
+    _ generation: Generation, failure: AppendError?, _ time: any TimeSource
   ) {
-    let claim = Claim(key: key, digest: digest, claimant: claimant, reply: reply)
-    switch state {
-    case .open: decide(claim)
-    case .loading(var queue):
-      guard queue.count < Self.loadingQueueMax else { return reply(.busy) }
-      state = .closed
-      queue.append(.claim(claim))
-      state = .loading(queue)
-    case .closed:
-      state = .loading([.claim(claim)])
-      failure = nil
-      missing = 0
-      isQuerying = true
-      let asked = fill()
-      isQuerying = false
-      missing += asked
-      if missing == 0 { open() }
+    if failure != nil { current.withLock { if $0 === generation { $0 = nil } } }
+    let replies = generation.state.withLock { state -> [(Reply, AppendError?)] in
+      defer { state.queue = [] }
+      state.registry = state.prepared.take()
+      state.failure = failure
+      return state.queue.compactMap { pending in
+        switch pending {
+        case .claim(let request, let reply):
+          return (reply, failure ?? state.decide(request, now: time.now).failure)
+        case .settlement(let request, let outcome):
+          if failure == nil { state.settle(request, outcome, now: time.now) }
+          return nil
+        }
+      }
+    }
+    for (reply, rejection) in replies { reply(rejection) }
+  }
+
+  func settle(_ request: Request, _ outcome: KeyOutcome, _ time: any TimeSource) {
+    generation?.state.withLock { state in
+      if state.registry != nil { return state.settle(request, outcome, now: time.now) }
+      // The matching claim may be queued too, or its records may have arrived after their shard reported its keys.
+      state.queue.append(.settlement(request, outcome))
     }
   }
 
   /// The time at which a full registry has capacity again.
-  var nextCapacityAt: Timestamp? {
-    if case .open(let registry) = state { registry.nextCapacityAt } else { nil }
-  }
+  var nextCapacityAt: Timestamp? { generation?.state.withLock { $0.registry?.nextCapacityAt } }
 
-  private func decide(_ claim: Claim) {
-    guard case .open(var registry) = state else { return claim.reply(.busy) }
-    // Moving the registry out of `state` avoids a copy-on-write copy of its tables.
-    state = .closed
-    var refusal: AppendError?
-    do throws(AppendError) {
-      try registry.claim(claim.key, claim.digest, by: claim.claimant, now: services.time.now)
-    } catch {
-      refusal = error
-    }
-    state = .open(registry)
-    claim.reply(refusal)
-  }
+  func sweep(now: Timestamp) { generation?.state.withLock { $0.registry?.sweep(now: now) } }
 
-  /// Receives one shard's response to `fill`.
-  func filled(_ remembered: Remembered) {
-    switch remembered {
-    case .success(let entries):
-      for entry in entries {
-        registry.remember(entry.key, entry.digest, timestamp: entry.timestamp)
-      }
-    case .failure(let error): failure = error
-    }
-    missing -= 1
-    if missing == 0, !isQuerying { open() }
-  }
-
-  private func open() {
-    guard case .loading(let queue) = state else { return }
-    var filled = registry
-    registry = Self.makeRegistry(services)
-    if let failure {
-      // The next claim loads the registry again.
-      state = .closed
-      for case .claim(let claim) in queue { claim.reply(failure) }
-      return
-    }
-    filled.filled()
-    state = .open(filled)
-    for turn in queue {
-      switch turn {
-      case .claim(let claim): decide(claim)
-      case .settlement(let settlement): settle(settlement)
-      }
-    }
-  }
-
-  func settle(
-    _ key: String, _ digest: BodyDigest, _ outcome: KeyOutcome, by claimant: KeyClaimant
-  ) {
-    let settlement = Settlement(key: key, digest: digest, outcome: outcome, claimant: claimant)
-    guard case .loading(var queue) = state else { return settle(settlement) }
-    // The matching claim may be queued too, or its records may have arrived after their shard reported its keys.
-    state = .closed
-    queue.append(.settlement(settlement))
-    state = .loading(queue)
-  }
-
-  private func settle(_ it: Settlement) {
-    guard case .open(var registry) = state else { return }
-    state = .closed
-    registry.settle(it.key, it.digest, it.outcome, by: it.claimant, now: services.time.now)
-    state = .open(registry)
-  }
+  /// Discards the registry, because the shard was deleted or has moved to another node.
+  package func reset() { _ = current.withLock { $0.take() } }
 }

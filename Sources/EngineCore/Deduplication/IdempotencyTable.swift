@@ -1,29 +1,43 @@
 // The idempotency keys of one shard. A retry with the same key and body gets the original offsets for ten minutes.
-import DequeModule
+import Synchronization
 import Wire
 
 /// Invariant: the entries are in order of offset.
-package struct IdempotencyTable {
-  package struct Entry: Equatable {
-    var key: String
-    var digest: BodyDigest
-    var offsets: Range<Offset>
-    var timestamp: Timestamp
-  }
+final class IdempotencyTable {
+  /// A shard that receives this many keys within `burstTime` makes checkpoints use blocks.
+  private static let burstKeys = 2048
+  private static let burstTime = Duration.seconds(20)
 
-  /// The position of each key in `order`, counted from the first entry that was ever added.
-  private var indexes: [HashedKey: Int] = [:]
-  /// Entries in order of insertion, which is also their order of expiry.
-  private var order: Deque<Entry> = []
-  /// The number of entries that were removed from the front of `order`.
-  private var dropped = 0
+  private var table: KeyTable
   private let keysMax: Int
-  private let kept: Duration
+  private let mayBorrow: Bool
+  private let resources: KeyResources
+  /// The number of keys beyond `keysMax` that are deducted from the node's spare keys.
+  private var borrowed = 0
 
-  init(keysMax: Int, kept: Duration) {
-    self.keysMax = keysMax
-    self.kept = kept
+  /// Takes time in proportion to the size of `recovered`.
+  init(
+    _ recovered: KeyLog = KeyLog(), ofDeliveries: Bool, _ limits: ShardLimits,
+    _ resources: KeyResources
+  ) {
+    var log = recovered
+    if resources.shortensKeys, log.keyBytesMax > KeyResources.verbatimBytesMax {
+      log = KeyLog()
+      for number in recovered.numbers {
+        recovered.withEntry(number) { key, use in
+          resources.withTableKey(key) { log.append($0, use) }
+        }
+      }
+    }
+    table = KeyTable(
+      log, kept: limits.idempotencyKept + (ofDeliveries ? DeliveryKey.extraRetention : .zero))
+    keysMax = ofDeliveries ? limits.deliveryIDsMax : limits.idempotencyKeysMax
+    mayBorrow = !ofDeliveries
+    self.resources = resources
+    updateBorrowed()
   }
+
+  deinit { resources.spareKeys.add(borrowed, ordering: .relaxed) }
 
   enum Decision: Equatable {
     case new
@@ -32,64 +46,62 @@ package struct IdempotencyTable {
 
   /// Expires old keys, and then returns whether the request is new or a duplicate.
   /// - Throws: `.idempotencyInProgress` while the original request is not durable yet.
-  mutating func classify(
+  func classify(
     _ key: String, _ digest: BodyDigest, durable: Offset, now: Timestamp
   ) throws(AppendError) -> Decision {
-    expire(now: now)
-    if let known = indexes[HashedKey(key)].map({ order[$0 - dropped] }) {
+    let known = key.withKeyBytes { resources.withTableKey($0) { table.find($0, now: now) } }
+    if let known {
       guard known.digest == digest else { throw .idempotencyMismatch }
       guard known.offsets.upperBound <= durable else { throw .idempotencyInProgress }
       return .duplicate(known.offsets)
     }
-    guard indexes.count < keysMax else { throw .idempotencyFull }
+    if table.log.count < keysMax { return .new }
+    updateBorrowed()
+    guard mayBorrow, resources.spareKeys.load(ordering: .relaxed) > 0 else {
+      throw .idempotencyFull
+    }
     return .new
   }
 
-  mutating func remember(
+  func remember(
     _ key: String, _ digest: BodyDigest, at offsets: Range<Offset>, timestamp: Timestamp
   ) {
-    limitTimestamps(to: timestamp)
-    indexes[HashedKey(key)] = dropped + order.count
-    order.append(Entry(key: key, digest: digest, offsets: offsets, timestamp: timestamp))
+    let use = KeyUse(digest: digest, offsets: offsets, timestamp: timestamp)
+    key.withKeyBytes { resources.withTableKey($0) { table.append($0, use) } }
+    updateBorrowed()
+    let numbers = table.log.numbers
+    if numbers.upperBound % KeyBlock.capacity == 0, numbers.count >= Self.burstKeys,
+      table.log[numbers.upperBound - Self.burstKeys].timestamp + Self.burstTime > timestamp
+    {
+      resources.requestBlocks()
+    }
   }
 
   /// Removes the entries of batches at or after `offset` that never became durable.
-  mutating func forget(from offset: Offset) {
-    while let last = order.last, last.offsets.upperBound > offset {
-      order.removeLast()
-      indexes[HashedKey(last.key)] = nil
-    }
+  func forget(from offset: Offset) {
+    table.truncate(at: offset)
+    updateBorrowed()
   }
 
-  /// After the clock was set back, keys from the future start their lifetime again at `now`.
-  private mutating func limitTimestamps(to now: Timestamp) {
-    guard order.last?.timestamp.isFarAhead(of: now) == true else { return }
-    for index in order.indices { order[index].timestamp = min(order[index].timestamp, now) }
+  /// Frees the memory of expired keys, also if no request arrives.
+  func sweep(now: Timestamp) {
+    table.sweep(now: now)
+    updateBorrowed()
   }
 
-  private mutating func expire(now: Timestamp) {
-    limitTimestamps(to: now)
-    let horizon = now.milliseconds - kept.milliseconds
-    while let oldest = order.first, oldest.timestamp.milliseconds < horizon {
-      // The log can contain a key twice if it was reused after it expired.
-      if isCurrent(0) { indexes[HashedKey(oldest.key)] = nil }
-      order.removeFirst()
-      dropped += 1
-    }
+  private func updateBorrowed() {
+    let excess = mayBorrow ? max(0, table.log.count - keysMax) : 0
+    guard excess != borrowed else { return }
+    resources.spareKeys.add(borrowed - excess, ordering: .relaxed)
+    borrowed = excess
   }
 
-  /// Whether the entry at `index` is the latest one for its key.
-  private func isCurrent(_ index: Int) -> Bool {
-    indexes[HashedKey(order[index].key)] == dropped + index
-  }
-
-  var count: Int { indexes.count }
   /// The offset after the latest batch.
-  var end: Offset? { order.last?.offsets.upperBound }
+  var end: Offset? { table.log.last?.offsets.upperBound }
 
   /// The time at which the oldest key expires.
-  var nextCapacityAt: Timestamp? { order.first.map { $0.timestamp + kept } }
+  var nextCapacityAt: Timestamp? { table.nextCapacityAt }
 
-  /// The entries that have not expired, in order of insertion.
-  var remembered: [Entry] { order.indices.filter(isCurrent).map { order[$0] } }
+  /// The entries in order of insertion. Some may have expired.
+  var remembered: KeyLog { table.log }
 }

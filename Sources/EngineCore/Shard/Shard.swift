@@ -43,12 +43,12 @@ public final class Shard: Sendable {
   package let local: Confined<LocalState>
   package let activity = ShardActivity()
   package let use = StreamUse()
+  /// The claims for the idempotency keys that this shard coordinates.
+  package let keyClaims = IdempotencyClaims()
 
   /// The objects that serve the shard on this node. Each is created on first use.
   package final class LocalState {
     package var owner: ShardOwner?
-    /// The claims for the idempotency keys that this shard coordinates.
-    package var keys: IdempotencyClaims?
     /// The sequencer for the producers that this shard coordinates.
     package var sequences: ProducerSequencer?
     /// The live tail in a cluster, where the owner may be on another node.

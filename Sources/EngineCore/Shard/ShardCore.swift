@@ -10,6 +10,8 @@ public struct ShardLimits: Sendable {
   public var idempotencyKeysMax = 1_000_000
   public var idempotencyKept = Duration.seconds(600)
   package var deliveryIDsMax = 2_000_000
+  /// The number of idempotency keys that all shards of a node together may hold beyond `idempotencyKeysMax`.
+  package var sharedKeysMax = 0
   public init() {}
 }
 
@@ -31,13 +33,19 @@ final class ShardCore {
   private(set) var writeState: WriteState
   private(set) var durableWriteState: WriteState
   private let limits: ShardLimits
+  private let resources: KeyResources
   /// Created on first use, because most shards never need deduplication.
   private var producers: ProducerTable?
   private var idempotency: IdempotencyTable?
   /// The delivery keys of received webhooks. They have their own table, because they expire much later.
   private var deliveries: IdempotencyTable?
 
-  init(shard: ShardID, epoch: Epoch, recovery: ShardRecovery, limits: ShardLimits) {
+  /// Takes time in proportion to the deduplication metadata of `recovery`.
+  init(
+    shard: ShardID, epoch: Epoch, recovery: ShardRecovery, limits: ShardLimits,
+    resources: KeyResources = KeyResources()
+  ) {
+    self.resources = resources
     self.shard = shard
     self.epoch = epoch
     self.limits = limits
@@ -46,7 +54,14 @@ final class ShardCore {
     lastTimestamp = recovery.lastTimestamp
     writeState = recovery.writeState
     durableWriteState = recovery.writeState
-    for stamp in recovery.stamps {
+    let keys = recovery.keys
+    if keys.requests.count > 0 {
+      idempotency = IdempotencyTable(keys.requests, ofDeliveries: false, limits, resources)
+    }
+    if keys.deliveries.count > 0 {
+      deliveries = IdempotencyTable(keys.deliveries, ofDeliveries: true, limits, resources)
+    }
+    for stamp in recovery.listedStamps {
       remember(stamp.extras, at: stamp.offsets, timestamp: stamp.timestamp)
     }
   }
@@ -129,14 +144,12 @@ final class ShardCore {
     }
     if let key = extras.idempotencyKey, DeliveryKey.matches(key) {
       if deliveries == nil {
-        deliveries = IdempotencyTable(
-          keysMax: limits.deliveryIDsMax, kept: limits.idempotencyKept + DeliveryKey.extraRetention)
+        deliveries = IdempotencyTable(ofDeliveries: true, limits, resources)
       }
       deliveries!.remember(key, digest, at: offsets, timestamp: timestamp)
     } else if let key = extras.idempotencyKey {
       if idempotency == nil {
-        idempotency = IdempotencyTable(
-          keysMax: limits.idempotencyKeysMax, kept: limits.idempotencyKept)
+        idempotency = IdempotencyTable(ofDeliveries: false, limits, resources)
       }
       idempotency!.remember(key, digest, at: offsets, timestamp: timestamp)
     }
@@ -211,8 +224,13 @@ final class ShardCore {
     }
   }
 
-  /// The unexpired idempotency keys of this shard.
-  var rememberedKeys: [IdempotencyTable.Entry] { idempotency?.remembered ?? [] }
+  /// The idempotency keys of this shard. Some may have expired.
+  var rememberedKeys: KeyLog { idempotency?.remembered ?? KeyLog() }
+
+  func sweepKeys(now: Timestamp) {
+    idempotency?.sweep(now: now)
+    deliveries?.sweep(now: now)
+  }
 
   /// Marks all records before `offset` as durable.
   func commit(upTo offset: Offset) {

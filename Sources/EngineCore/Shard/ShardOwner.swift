@@ -48,6 +48,8 @@ package final class ShardOwner: LogClient, StoppableOwner {
   private var rejection: AppendError?
   /// The epoch with which the log is open.
   private(set) var epoch = Epoch(0)
+  /// The number of attempts to open the log, which identifies the current one.
+  private var openings = 0
   /// Whether failed frames could reappear after a crash. The next durable write rules that out.
   private var hasUncertainWrites = false
   /// The lease, which exists only in a cluster.
@@ -262,6 +264,7 @@ package final class ShardOwner: LogClient, StoppableOwner {
       state = .opening(queue)
     case .closed:
       state = .opening([then])
+      openings += 1
       openAfterRelease()
     }
   }
@@ -289,7 +292,10 @@ package final class ShardOwner: LogClient, StoppableOwner {
     }
   }
 
-  private func opened(_ result: Result<ShardRecovery, LogError>, requestedAt: Duration) {
+  /// - Parameter core: The core for `result`, if it was built in the background.
+  private func opened(
+    _ result: Result<ShardRecovery, LogError>, requestedAt: Duration, core: ShardCore? = nil
+  ) {
     guard case .opening(let queue) = state else { return }
     shard.executor.note("opening a shard")
     switch result {
@@ -314,6 +320,17 @@ package final class ShardOwner: LogClient, StoppableOwner {
             "the log ends at offset \(recovery.summary.tail), but it previously ended at "
               + "\(shard.tail)")),
         requestedAt: requestedAt)
+    case .success(let recovery)
+    where core == nil
+      && recovery.keys.count + recovery.listedStamps.count > KeyResources.inlineKeysMax:
+      let owner = Confined(self, to: shard.executor)
+      services.keys.background { [services, shard, epoch, openings] in
+        let core = Confined(services.makeCore(of: shard, epoch, recovery), to: shard.executor)
+        shard.executor.execute {
+          guard owner.value.openings == openings else { return }
+          owner.value.opened(result, requestedAt: requestedAt, core: core.value)
+        }
+      }
     case .success(let recovery):
       if let cluster = services.cluster {
         shard.advance(recovery.summary, epoch)
@@ -326,8 +343,7 @@ package final class ShardOwner: LogClient, StoppableOwner {
         recovery.summary.tail == shard.tail,
         "shard \(shard.id) was published at \(shard.tail), its log ends at \(recovery.summary.tail)"
       )
-      state = .open(
-        ShardCore(shard: shard.id, epoch: epoch, recovery: recovery, limits: services.limits))
+      state = .open(core ?? services.makeCore(of: shard, epoch, recovery))
       for then in queue { then(.success(())) }
     case .failure(.fenced(let other)) where isAssignedHere:
       reopenWithNewEpoch(other)
@@ -426,12 +442,13 @@ package final class ShardOwner: LogClient, StoppableOwner {
     }
     switch error {
     case .fenced, .lost:
-      state = .closed
+      let former = exchange(&state, with: .closed)
       // A caller that retried from its reply has sent a trim to a log that this owner has lost.
       failTrimmers(AppendError(error, applied: applied))
       // The followers would miss the records that another owner has written.
       followers.end(gone: false)
       resumeBehindClose(.fenced)
+      if case .opening(let queue) = former { for then in queue { then(.failure(.fenced)) } }
     case .gone: resumeBehindClose(.gone)
     case .full, .device, .damaged: resumeBehindClose(nil)
     }
@@ -815,13 +832,17 @@ extension ShardOwner {
   }
 
   /// Replies with the shard's idempotency keys, and opens the log if needed.
-  package func rememberedKeys(_ reply: @escaping (IdempotencyClaims.Remembered) -> Void) {
+  package func rememberedKeys(_ reply: @escaping (Result<KeyLog, AppendError>) -> Void) {
     whenOpenAndCurrent { [self] opened in
       guard case .success = opened, case .open(let core) = state else {
         return reply(.failure(opened.failure ?? .stopping))
       }
       reply(.success(core.rememberedKeys))
     }
+  }
+
+  func sweepKeys(now: Timestamp) {
+    if case .open(let core) = state { core.sweepKeys(now: now) }
   }
 
   /// Ends the wait of every out-of-order request.

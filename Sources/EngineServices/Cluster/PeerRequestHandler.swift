@@ -127,8 +127,11 @@ private struct PeerRequestHandler: Sendable {
       owner.claim(
         id, epoch: epoch, on: executor,
         reply: answer { $0.writePeer(optional: $1) { $1.write(into: &$0) } })
-    case .rememberedKeys:
-      owner.rememberedKeys(answer { $0.writePeer(list: $1) { $1.write(into: &$0) } })
+    case .rememberedKeys(let request):
+      owner.rememberedKeys(
+        answer {
+          KeyPage(of: $1, for: request, shardCount: entry.shard.shardCount).write(into: &$0)
+        })
     case .status: owner.status(answer { $1.writeSingle(into: &$0) })
     case .openStatus(let ids):
       guard let router = engine.router else { return reply(PeerResponse.elsewhere()) }

@@ -139,13 +139,15 @@ package struct PlacementMonitor: Sendable {
     let used = cluster.shards.filter { shard in
       guard shard.executor === lane else { return false }
       let local = shard.local.value
-      return local.owner != nil || local.tail != nil || local.keys != nil || local.sequences != nil
+      // Any shard of a multi-shard stream may coordinate idempotency keys.
+      return local.owner != nil || local.tail != nil || shard.shardCount > 1
+        || local.sequences != nil
     }
     for shard in used.map(\.shard).sorted(by: { $0.id < $1.id }) {
       let local = shard.local.value
       if evenIfHere || cluster.home(of: shard) != .here {
         local.owner?.release()
-        local.keys = nil
+        shard.keyClaims.reset()
         local.sequences?.close()
         local.sequences = nil
       }

@@ -68,6 +68,10 @@ private final class KeyedAppend {
   }
 
   func claim(_ key: String, _ digest: BodyDigest, in stream: Stream, thenSend draft: FrameDraft) {
+    if case .success(let granted) = loop.engine.claimImmediately(key, digest, in: stream) {
+      claim = granted
+      return send(draft)
+    }
     let confined = Confined(self, to: loop.executor)
     loop.engine.claim(key, digest, in: stream, until: nil, on: loop.executor) { result in
       let pending = confined.value

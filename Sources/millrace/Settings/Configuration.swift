@@ -122,9 +122,18 @@ struct Configuration: Sendable, Equatable {
   @Declared(
     .count(
       "idempotency-keys-max",
-      "Maximum number of idempotency keys stored per shard. Each key is kept for ten minutes.",
+      """
+      Maximum number of idempotency keys stored per shard. Each key is kept for ten minutes. \
+      Defaults to 1000000, plus up to 15000000 that all shards share.
+      """,
       \.idempotencyKeysMax, in: 1...100_000_000))
-  var idempotencyKeysMax: Int = 1_000_000
+  var idempotencyKeysMax: Int? = nil
+  @Declared(
+    .toggle(
+      "legacy-key-format",
+      "Store idempotency keys in the slower format of earlier versions, to allow a rollback.",
+      \.legacyKeyFormat))
+  var legacyKeyFormat: Bool = false
   @Declared(
     .count(
       "delivery-ids-max",

@@ -90,9 +90,7 @@ import Wire
       { $0.writePeer(list: $1) { $0.writePeer(optional: $1) { $1.write(into: &$0) } } })
     try expectSame(
       "00 01 076f726465722d30 cad4eba4fbf7bee8ff01 f99d98fcc3e8dc869101 0304 d4b3c5c6a934",
-      { reader throws(PeerDecodingError) in
-        try reader.list { reader throws(PeerDecodingError) in try IdempotencyTable.Entry(&reader) }
-      }, { $0.writePeer(list: $1) { $1.write(into: &$0) } })
+      { reader throws(PeerDecodingError) in try KeyPage(&reader) }, { $1.write(into: &$0) })
     let record = """
       4d52463155000000c4a84df98f2f98340300000000000000060000000000000001000000000000008f5bd198a201
       00000100 00000c000000000000010000000000000000000000007b226c697665223a20317d0a0b

@@ -29,18 +29,20 @@ final class BuggyLog: LogStore {
     base.open(shard, epoch: epoch, client: between) { [bug] result in
       guard case .success(var recovery) = result else { return reply(result) }
       if bug == .lastCopyForgotten {
-        let last = recovery.stamps.lastIndex { BuggyConfirmations.areIn($0.extras) }
-        if let last { recovery.stamps.remove(at: last) }
+        let last = recovery.listedStamps.lastIndex { BuggyConfirmations.areIn($0.extras) }
+        if let last { recovery.listedStamps.remove(at: last) }
       }
       if bug == .queryCopyForgotten {
-        let last = recovery.stamps.lastIndex { $0.extras.producer?.id.hasPrefix("_query.") == true }
-        if let last { recovery.stamps.remove(at: last) }
+        let last = recovery.listedStamps.lastIndex {
+          $0.extras.producer?.id.hasPrefix("_query.") == true
+        }
+        if let last { recovery.listedStamps.remove(at: last) }
       }
-      for index in recovery.stamps.indices {
+      for index in recovery.listedStamps.indices {
         let isDeadLetter =
-          recovery.stamps[index].extras.producer?.id.hasPrefix("_subscription.") ?? false
+          recovery.listedStamps[index].extras.producer?.id.hasPrefix("_subscription.") ?? false
         if bug == .producersForgotten || bug == .burialsUnnumbered && isDeadLetter {
-          recovery.stamps[index].extras.producer = nil
+          recovery.listedStamps[index].extras.producer = nil
         }
       }
       reply(.success(recovery))

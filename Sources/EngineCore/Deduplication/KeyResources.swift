@@ -1,0 +1,59 @@
+// The state that all tables of idempotency keys on a node share.
+import Synchronization
+import Wire
+
+/// Thread-safe.
+final class KeyResources: Sendable {
+  /// Building a table of this many keys takes well under a millisecond, so it needs no other thread.
+  static let inlineKeysMax = 512
+  /// The length above which a single server keeps a key's SHA-256 in memory instead of its text.
+  static let verbatimBytesMax = 64
+
+  /// False in a cluster, whose nodes send each other the text of their keys.
+  let shortensKeys: Bool
+  /// Runs a long computation off the event loops.
+  let background: @Sendable (@escaping @Sendable () -> Void) -> Void
+  /// The number of keys that shards may still hold beyond their own limits. Recovered keys can make it negative.
+  let spareKeys: Atomic<Int>
+  private let enableBlocks = WatcherBox<@Sendable () -> Void>()
+  private let hasRequestedBlocks = Atomic(false)
+
+  init(_ settings: EngineSettings = EngineSettings(), isCluster: Bool = false) {
+    shortensKeys = !isCluster
+    background = settings.keyLoading ?? settings.background
+    spareKeys = Atomic(settings.shardLimits.sharedKeysMax)
+  }
+
+  /// Calls `body` with the bytes that represent `key` in memory.
+  @inline(__always)
+  func withTableKey<Value>(
+    _ key: UnsafeRawBufferPointer, _ body: (UnsafeRawBufferPointer) -> Value
+  ) -> Value {
+    guard key.count > Self.verbatimBytesMax, shortensKeys else { return body(key) }
+    // No UTF-8 text contains this byte.
+    return ([0xff] + Digest.sha256(key)).withUnsafeBytes(body)
+  }
+
+  /// Connects the store's key blocks to their feature marker. Call it before the gate is started.
+  func gateBlocks(of store: any KeyBlockStore, with gate: FeatureGate, on executor: any Executor) {
+    if store.hadKeyBlocks { gate.count(from: [], to: [.keyBlocks]) }
+    guard store.permitsKeyBlocks else { return }
+    enableBlocks.watcher = { [weak self, weak gate] in
+      guard let self, let gate else { return }
+      let finish: Catalog.Reply<Void> = { result in
+        // Checkpoints keep writing rows, and the next request tries again.
+        if case .failure = result { self.hasRequestedBlocks.store(false, ordering: .relaxed) }
+      }
+      gate.enable([.keyBlocks], on: executor, reply: finish) { reply in
+        gate.count(from: [], to: [.keyBlocks])
+        store.startKeyBlocks()
+        reply(.success(()))
+      }
+    }
+  }
+
+  /// Reports that keys arrive fast enough for blocks to be worth a gated feature.
+  func requestBlocks() {
+    if !hasRequestedBlocks.exchange(true, ordering: .relaxed) { enableBlocks.watcher?() }
+  }
+}

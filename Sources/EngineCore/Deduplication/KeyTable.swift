@@ -1,0 +1,74 @@
+// Idempotency keys that can be looked up, and that expire after a fixed time.
+import Wire
+
+/// Invariant: `index` has every entry of `log`.
+struct KeyTable: Sendable {
+  private(set) var log: KeyLog
+  private var index = KeyIndex()
+  private let keptMilliseconds: Int64
+
+  /// Takes time in proportion to the size of `log`.
+  init(_ log: KeyLog = KeyLog(), kept: Duration) {
+    self.log = log
+    keptMilliseconds = kept.milliseconds
+    for number in log.numbers {
+      index.insert(hash(ofEntry: number), number: number, live: log.numbers)
+    }
+  }
+
+  /// Seeded per process, so that clients cannot choose keys that collide.
+  static func hash(_ key: UnsafeRawBufferPointer) -> Int {
+    var hasher = Hasher()
+    hasher.combine(bytes: key)
+    return hasher.finalize()
+  }
+
+  private func hash(ofEntry number: Int) -> Int {
+    log.withEntry(number) { key, _ in Self.hash(key) }
+  }
+
+  /// Keys with an earlier timestamp have expired.
+  func horizon(at now: Timestamp) -> Timestamp {
+    Timestamp(milliseconds: now.milliseconds - keptMilliseconds)
+  }
+
+  /// Expires old keys, and then returns the latest use of `key`.
+  mutating func find(_ key: UnsafeRawBufferPointer, now: Timestamp) -> KeyUse? {
+    log.limitTimestamps(to: now)
+    log.expire(before: horizon(at: now))
+    guard let use = latestUse(of: key), use.timestamp >= horizon(at: now) else { return nil }
+    return use
+  }
+
+  /// The result may have expired.
+  func latestUse(of key: UnsafeRawBufferPointer) -> KeyUse? {
+    let number = index.find(Self.hash(key), in: log.numbers) { number in
+      log.withEntry(number) { stored, _ in stored.elementsEqual(key) }
+    }
+    return number.map { log[$0] }
+  }
+
+  mutating func append(_ key: UnsafeRawBufferPointer, _ use: KeyUse) {
+    log.append(key, use)
+    index.insert(Self.hash(key), number: log.numbers.upperBound - 1, live: log.numbers)
+  }
+
+  /// Removes the entries that end after `offset`.
+  mutating func truncate(at offset: Offset) {
+    while let number = log.numbers.last, log[number].offsets.upperBound > offset {
+      index.remove(hash(ofEntry: number), number: number)
+      log.removeLast()
+    }
+  }
+
+  /// Frees the memory of expired keys. Each call does a limited amount of work.
+  mutating func sweep(now: Timestamp) {
+    log.expire(before: horizon(at: now))
+    index.shrink(to: log.numbers)
+  }
+
+  /// The time at which the oldest key expires.
+  var nextCapacityAt: Timestamp? {
+    log.oldest.map { Timestamp(milliseconds: $0.milliseconds + keptMilliseconds) }
+  }
+}

@@ -1,0 +1,158 @@
+// The idempotency keys in a checkpoint database: one row per key in `keys`, or per block in `key_blocks`.
+import StorageCore
+import Wire
+
+/// A shard can have keys in both tables. The caller provides the transaction for writes.
+struct SQLiteKeyTables {
+  /// Fewer keys than this are cheaper as rows, which have one index less.
+  private static let blockKeysMin = 4
+  let database: SQLiteDatabase
+
+  static let schema = """
+    CREATE TABLE IF NOT EXISTS key_blocks (
+      shard INTEGER, start INTEGER, timestamp INTEGER, base_time INTEGER, checksum INTEGER,
+      entries BLOB, UNIQUE (shard, start));
+    CREATE INDEX IF NOT EXISTS key_blocks_by_time ON key_blocks (timestamp);
+    CREATE TABLE IF NOT EXISTS keys (
+      shard INTEGER, start INTEGER, end INTEGER, timestamp INTEGER,
+      digest_high INTEGER, digest_low INTEGER, key TEXT,
+      PRIMARY KEY (shard, start)) WITHOUT ROWID;
+    CREATE INDEX IF NOT EXISTS keys_by_time ON keys (timestamp);
+    """
+
+  func hasBlocks() throws(MetaError) -> Bool {
+    // Earlier releases did not create this table.
+    let table = try database.prepare("SELECT 1 FROM sqlite_schema WHERE name = 'key_blocks'")
+    guard try table.step() else { return false }
+    return try database.prepare("SELECT 1 FROM key_blocks").step()
+  }
+
+  /// Returns the keys of the frames that start before `end`.
+  func keys(of shard: ShardID, before end: Offset) throws(MetaError) -> ShardKeys {
+    let blocks = """
+      UNION ALL
+      SELECT start, NULL, timestamp, base_time, checksum, entries FROM key_blocks WHERE shard = ?1
+      """
+    let rows = try database.prepare(
+      """
+      SELECT start, end, timestamp, digest_high, digest_low, key FROM keys WHERE shard = ?1
+      \(try hasBlocks() ? blocks : "") ORDER BY 1
+      """)
+    try rows.bind(.unsigned(shard.rawValue))
+    var keys = ShardKeys()
+    var next = (request: Offset.zero, delivery: Offset.zero)
+    while try rows.step() {
+      do {
+        try Self.decode(rows) { key, use in
+          let (start, isDelivery) = (use.offsets.lowerBound, DeliveryKey.matches(key))
+          // Two checkpoints may have stored the same frame.
+          guard start < end, start >= (isDelivery ? next.delivery : next.request) else { return }
+          if isDelivery { next.delivery = start + 1 } else { next.request = start + 1 }
+          keys.append(key, use)
+        }
+      } catch {
+        throw .failed(
+          "the idempotency keys of shard \(shard) at offset \(rows.unsigned(0)) are corrupt: "
+            + "\(error)")
+      }
+    }
+    return keys
+  }
+
+  private static func decode(
+    _ row: SQLiteStatement, _ visit: (UnsafeRawBufferPointer, KeyUse) -> Void
+  ) throws {
+    let (start, stored) = (Offset(row.unsigned(0)), Timestamp(milliseconds: row.integer(2)))
+    try row.bytes(5).withUnsafeBytes { bytes in
+      guard row.isNull(1) else {
+        guard bytes.count <= UInt8.max, start.rawValue <= row.unsigned(1) else {
+          throw FormatFault(position: 0, what: "invalid row")
+        }
+        let use = KeyUse(
+          digest: BodyDigest(high: row.unsigned(3), low: row.unsigned(4)),
+          offsets: start..<Offset(row.unsigned(1)),
+          timestamp: stored.earlier(by: timestampShift(of: bytes)))
+        return visit(bytes, use)
+      }
+      guard CRC32C.checksum(bytes) == row.integer(4) else {
+        throw FormatFault(position: 0, what: "wrong checksum")
+      }
+      var reader = KeyBlock.Reader(
+        bytes, start: start, baseTime: Timestamp(milliseconds: row.integer(3)),
+        newest: stored.earlier(by: timestampShift(ofBlock: bytes)))
+      while let (key, use) = try reader.next() { visit(key, use) }
+    }
+  }
+
+  func write(_ shards: [(shard: ShardID, keys: ShardKeys)], asBlocks: Bool) throws(MetaError) {
+    let putRow = try database.prepare("INSERT OR REPLACE INTO keys VALUES (?, ?, ?, ?, ?, ?, ?)")
+    let putBlock = try database.prepare(
+      "INSERT OR REPLACE INTO key_blocks VALUES (?, ?, ?, ?, ?, ?)")
+    for (shard, keys) in shards {
+      for log in [keys.requests, keys.deliveries] {
+        if asBlocks, log.count >= Self.blockKeysMin {
+          for block in log.blocks {
+            try putBlock.bind(all: Self.columns(shard, block))
+            try putBlock.run()
+          }
+        } else {
+          for number in log.numbers {
+            try putRow.bind(all: log.withEntry(number) { Self.columns(shard, $0, $1) })
+            try putRow.run()
+          }
+        }
+      }
+    }
+  }
+
+  private static func columns(_ shard: ShardID, _ block: KeyBlock) -> [SQLiteValue] {
+    let (shift, checksum) = block.bytes.withUnsafeBytes {
+      (timestampShift(ofBlock: $0), CRC32C.checksum($0))
+    }
+    return [
+      .unsigned(shard.rawValue), .unsigned(block.start.rawValue),
+      .integer((block.newest + shift).milliseconds), .integer(block.baseTime.milliseconds),
+      .integer(Int64(checksum)), .bytes(block.bytes),
+    ]
+  }
+
+  private static func columns(_ shard: ShardID, _ key: UnsafeRawBufferPointer, _ use: KeyUse)
+    -> [SQLiteValue]
+  {
+    [
+      .unsigned(shard.rawValue), .unsigned(use.offsets.lowerBound.rawValue),
+      .unsigned(use.offsets.upperBound.rawValue),
+      .integer((use.timestamp + timestampShift(of: key)).milliseconds),
+      .unsigned(use.digest.high), .unsigned(use.digest.low),
+      .text(String(decoding: key, as: UTF8.self)),
+    ]
+  }
+
+  /// Replaces all blocks with rows, which earlier releases can read.
+  func expandBlocks() throws(MetaError) {
+    let shards = try database.prepare("SELECT DISTINCT shard FROM key_blocks")
+    while try shards.step() {
+      let shard = ShardID(shards.unsigned(0))
+      try write([(shard, try keys(of: shard, before: Offset(.max)))], asBlocks: false)
+    }
+    try database.run("DELETE FROM key_blocks")
+  }
+
+  func delete(before time: Timestamp) throws(MetaError) {
+    for table in ["keys", "key_blocks"] {
+      let delete = try database.prepare("DELETE FROM \(table) WHERE timestamp < ?")
+      try delete.bind(.integer(time.milliseconds))
+      try delete.run()
+    }
+  }
+
+  /// Delivery keys are stored with a later timestamp, so that one range of the index holds all expired keys.
+  private static func timestampShift(of key: UnsafeRawBufferPointer) -> Duration {
+    DeliveryKey.matches(key) ? DeliveryKey.extraRetention : .zero
+  }
+
+  /// All keys of a block are of the same kind as the first.
+  private static func timestampShift(ofBlock bytes: UnsafeRawBufferPointer) -> Duration {
+    timestampShift(of: .init(rebasing: bytes.dropFirst().prefix(Int(bytes.first ?? 0))))
+  }
+}
