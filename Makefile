@@ -141,6 +141,7 @@ fuzz: deps ## Run each fuzz target for FUZZ_SECONDS=600
 	fuzz/run.sh $(FUZZ_SECONDS)
 
 pictures: deps-test build ## Regenerate the console screenshots in docs/pictures
+	@scripts/deps.sh pictures
 	.venv/bin/python scripts/pictures.py
 
 bench: deps ## Benchmark Millrace against comparable systems (see bench/README.md)

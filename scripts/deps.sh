@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
 # Makes sure that what a make target needs is on this Debian machine: packages, Swift, and a Python venv for tests.
-# Usage: scripts/deps.sh build|python|package|test|proxies|connectors|images|cluster
+# Usage: scripts/deps.sh build|python|package|test|proxies|connectors|images|cluster|pictures
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 build=(
   libnghttp2-dev libssl-dev libjansson-dev libcurl4-openssl-dev libsqlite3-dev libnats-dev zlib1g-dev
-  libzstd-dev pkg-config git make ca-certificates tzdata
+  libzstd-dev libjs-codemirror pkg-config git make ca-certificates tzdata
   # What Swift's own programs need to start and to link.
   g++ libncurses6 libxml2
 )
@@ -25,8 +25,9 @@ case "${1:-build}" in
   proxies) needed=(nginx haproxy caddy) ;;
   connectors) needed=(python3 python3-venv postgresql) ;;
   images) needed=(podman buildah runc catatonit) ;;  # 115 MB, for tests that run connectors' images
+  pictures) needed=(fonts-inter pngquant) ;;
   cluster) needed=(python3 python3-venv curl) ;;
-  *) echo "usage: scripts/deps.sh build|python|package|test|proxies|connectors|images|cluster" >&2; exit 64 ;;
+  *) echo "usage: scripts/deps.sh build|python|package|test|proxies|connectors|images|cluster|pictures" >&2; exit 64 ;;
 esac
 
 if ! command -v swift >/dev/null; then

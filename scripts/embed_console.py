@@ -7,6 +7,9 @@ ROOT = pathlib.Path(__file__).resolve().parent.parent
 CONSOLE = ROOT / "Sources/Console"
 TABLE = ROOT / "Sources/CDocuments/documents.c"
 SERVED_SUFFIXES = (".html", ".css", ".js", ".svg")
+CODEMIRROR = pathlib.Path("/usr/share/javascript/codemirror")
+"""Where Debian's libjs-codemirror installs the SQL editor's library (decision 022)."""
+CODEMIRROR_FILES = ("lib/codemirror.js", "lib/codemirror.css", "addon/hint/show-hint.js")
 
 HEAD = """\
 // Embeds the static files that the server serves. SwiftPM's own embedding generates a literal for each byte, which
@@ -14,6 +17,10 @@ HEAD = """\
 #include "documents.h"
 
 #pragma clang diagnostic ignored "-Wc23-extensions"
+#if !__has_include("/usr/share/javascript/codemirror/lib/codemirror.js")
+#error "CodeMirror is not installed. Run `scripts/deps.sh build`, or install the package libjs-codemirror."
+#endif
+
 static const unsigned char openapi[] = {
 #embed "../../openapi.yaml"
 };
@@ -30,15 +37,18 @@ const millrace_console_file *const millrace_console_files = files;
 """
 
 
-def served_files() -> list[str]:
-    """The paths of the files that the server serves, relative to Sources/Console."""
-    return sorted(str(path.relative_to(CONSOLE)) for path in CONSOLE.rglob("*") if path.suffix in SERVED_SUFFIXES)
+def served_files() -> dict[str, pathlib.Path]:
+    """The source of each file that the server serves, by its path below /console/assets."""
+    files = {str(path.relative_to(CONSOLE)): path for path in CONSOLE.rglob("*") if path.suffix in SERVED_SUFFIXES}
+    files |= {f"codemirror/{pathlib.Path(name).name}": CODEMIRROR / name for name in CODEMIRROR_FILES}
+    return dict(sorted(files.items()))
 
 
 def table() -> str:
-    entries = (
-        f'  {{"{name}", (const unsigned char[]){{\n#embed "../Console/{name}" suffix(,)\n  0}}}},\n'
-        for name in served_files())
+    entries = []
+    for name, path in served_files().items():
+        source = f"../Console/{name}" if CONSOLE in path.parents else path
+        entries.append(f'  {{"{name}", (const unsigned char[]){{\n#embed "{source}" suffix(,)\n  0}}}},\n')
     return HEAD + "".join(entries) + TAIL
 
 

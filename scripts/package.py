@@ -31,6 +31,7 @@ PACKAGES = ROOT / ".build/packages"
 DEPLOY = ROOT / "deploy/packages"
 CONNECTOR_TYPES = "etc/millrace/connectors"
 LAUNCHER = "usr/lib/millrace/with-connectors"
+CODEMIRROR = "libjs-codemirror"  # The binary embeds files of this package.
 COMPLETIONS = {
     "bash": "usr/share/bash-completion/completions/millrace",
     "zsh": "usr/share/zsh/vendor-completions/_millrace",
@@ -42,6 +43,10 @@ PROGRAMS = {
 """What is called here, and Debian's package that has it."""
 OF_GLIBC = re.compile(r"(ld-linux.*|lib(c|m|dl|rt|pthread|resolv|util|anl|nsl))\.so\.\d+")
 """Belongs to the system that runs the program, and has to fit its loader."""
+
+
+def licence(package: str) -> bytes:
+    return pathlib.Path("/usr/share/doc", package, "copyright").read_bytes()
 
 
 def output(*command: str | pathlib.Path, cwd: pathlib.Path = ROOT) -> str:
@@ -123,7 +128,8 @@ class Package:
         for shell, place in COMPLETIONS.items():
             tree.write(place, self.completions[shell])
         tree.compress("usr/share/man/man1/millrace.1", self.manual)
-        tree.write("usr/share/doc/millrace/copyright", (DEPLOY / "copyright").read_bytes())
+        expat = next(part for part in licence(CODEMIRROR).split(b"\n\n") if part.startswith(b"License: Expat\n"))
+        tree.write("usr/share/doc/millrace/copyright", (DEPLOY / "copyright").read_bytes() + b"\n" + expat + b"\n")
         maintainer = "{} <{}>".format(
             os.environ.get("DEBFULLNAME", "Millrace maintainers"),
             os.environ.get("DEBEMAIL", "maintainers@millrace.invalid"))
@@ -164,8 +170,8 @@ class Package:
             tree.write(f"lib/{file.name}", file.read_bytes())
         # Debian 12 knows some by the /lib that is a link now.
         owners = output("dpkg", "--search", *(f"*/{file.resolve().name}" for file in files))
-        for package in {line.partition(":")[0] for line in owners.splitlines()}:
-            tree.write(f"lib/licenses/{package}", pathlib.Path("/usr/share/doc", package, "copyright").read_bytes())
+        for package in {line.partition(":")[0] for line in owners.splitlines()} | {CODEMIRROR}:
+            tree.write(f"lib/licenses/{package}", licence(package))
         tree.write("LICENSE", (ROOT / "LICENSE").read_bytes())
         self.connectors(tree, "connectors")
         tree.write("millrace.1", self.manual)

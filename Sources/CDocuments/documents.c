@@ -3,6 +3,10 @@
 #include "documents.h"
 
 #pragma clang diagnostic ignored "-Wc23-extensions"
+#if !__has_include("/usr/share/javascript/codemirror/lib/codemirror.js")
+#error "CodeMirror is not installed. Run `scripts/deps.sh build`, or install the package libjs-codemirror."
+#endif
+
 static const unsigned char openapi[] = {
 #embed "../../openapi.yaml"
 };
@@ -18,6 +22,15 @@ static const millrace_console_file files[] = {
   0}},
   {"cluster/nodes.js", (const unsigned char[]){
 #embed "../Console/cluster/nodes.js" suffix(,)
+  0}},
+  {"codemirror/codemirror.css", (const unsigned char[]){
+#embed "/usr/share/javascript/codemirror/lib/codemirror.css" suffix(,)
+  0}},
+  {"codemirror/codemirror.js", (const unsigned char[]){
+#embed "/usr/share/javascript/codemirror/lib/codemirror.js" suffix(,)
+  0}},
+  {"codemirror/show-hint.js", (const unsigned char[]){
+#embed "/usr/share/javascript/codemirror/addon/hint/show-hint.js" suffix(,)
   0}},
   {"connectors/configuration.js", (const unsigned char[]){
 #embed "../Console/connectors/configuration.js" suffix(,)
@@ -76,6 +89,9 @@ static const millrace_console_file files[] = {
   {"core/main.js", (const unsigned char[]){
 #embed "../Console/core/main.js" suffix(,)
   0}},
+  {"core/problems.js", (const unsigned char[]){
+#embed "../Console/core/problems.js" suffix(,)
+  0}},
   {"core/router.js", (const unsigned char[]){
 #embed "../Console/core/router.js" suffix(,)
   0}},
@@ -87,6 +103,12 @@ static const millrace_console_file files[] = {
   0}},
   {"core/sign-in.js", (const unsigned char[]){
 #embed "../Console/core/sign-in.js" suffix(,)
+  0}},
+  {"core/storage.js", (const unsigned char[]){
+#embed "../Console/core/storage.js" suffix(,)
+  0}},
+  {"core/styles.js", (const unsigned char[]){
+#embed "../Console/core/styles.js" suffix(,)
   0}},
   {"core/theme.js", (const unsigned char[]){
 #embed "../Console/core/theme.js" suffix(,)
@@ -115,6 +137,9 @@ static const millrace_console_file files[] = {
   {"pages/overview.js", (const unsigned char[]){
 #embed "../Console/pages/overview.js" suffix(,)
   0}},
+  {"pages/pipeline.js", (const unsigned char[]){
+#embed "../Console/pages/pipeline.js" suffix(,)
+  0}},
   {"pages/queries.js", (const unsigned char[]){
 #embed "../Console/pages/queries.js" suffix(,)
   0}},
@@ -132,6 +157,27 @@ static const millrace_console_file files[] = {
   0}},
   {"pages/views.js", (const unsigned char[]){
 #embed "../Console/pages/views.js" suffix(,)
+  0}},
+  {"pipeline/drawing.js", (const unsigned char[]){
+#embed "../Console/pipeline/drawing.js" suffix(,)
+  0}},
+  {"pipeline/graph.js", (const unsigned char[]){
+#embed "../Console/pipeline/graph.js" suffix(,)
+  0}},
+  {"pipeline/layout.js", (const unsigned char[]){
+#embed "../Console/pipeline/layout.js" suffix(,)
+  0}},
+  {"pipeline/links.js", (const unsigned char[]){
+#embed "../Console/pipeline/links.js" suffix(,)
+  0}},
+  {"pipeline/load.js", (const unsigned char[]){
+#embed "../Console/pipeline/load.js" suffix(,)
+  0}},
+  {"pipeline/neighbours.js", (const unsigned char[]){
+#embed "../Console/pipeline/neighbours.js" suffix(,)
+  0}},
+  {"pipeline/pipeline.css", (const unsigned char[]){
+#embed "../Console/pipeline/pipeline.css" suffix(,)
   0}},
   {"queries/actions.js", (const unsigned char[]){
 #embed "../Console/queries/actions.js" suffix(,)
@@ -181,17 +227,38 @@ static const millrace_console_file files[] = {
   {"sql/chart.js", (const unsigned char[]){
 #embed "../Console/sql/chart.js" suffix(,)
   0}},
+  {"sql/completion.js", (const unsigned char[]){
+#embed "../Console/sql/completion.js" suffix(,)
+  0}},
+  {"sql/editor.css", (const unsigned char[]){
+#embed "../Console/sql/editor.css" suffix(,)
+  0}},
+  {"sql/editor.js", (const unsigned char[]){
+#embed "../Console/sql/editor.js" suffix(,)
+  0}},
   {"sql/examples.js", (const unsigned char[]){
 #embed "../Console/sql/examples.js" suffix(,)
   0}},
+  {"sql/history.js", (const unsigned char[]){
+#embed "../Console/sql/history.js" suffix(,)
+  0}},
+  {"sql/language.js", (const unsigned char[]){
+#embed "../Console/sql/language.js" suffix(,)
+  0}},
   {"sql/result.js", (const unsigned char[]){
 #embed "../Console/sql/result.js" suffix(,)
+  0}},
+  {"sql/schema.js", (const unsigned char[]){
+#embed "../Console/sql/schema.js" suffix(,)
   0}},
   {"sql/statement.js", (const unsigned char[]){
 #embed "../Console/sql/statement.js" suffix(,)
   0}},
   {"streams/append.js", (const unsigned char[]){
 #embed "../Console/streams/append.js" suffix(,)
+  0}},
+  {"streams/fields.js", (const unsigned char[]){
+#embed "../Console/streams/fields.js" suffix(,)
   0}},
   {"streams/filter-form.js", (const unsigned char[]){
 #embed "../Console/streams/filter-form.js" suffix(,)
@@ -226,6 +293,9 @@ static const millrace_console_file files[] = {
   {"streams/stream-table.js", (const unsigned char[]){
 #embed "../Console/streams/stream-table.js" suffix(,)
   0}},
+  {"streams/value-columns.js", (const unsigned char[]){
+#embed "../Console/streams/value-columns.js" suffix(,)
+  0}},
   {"style/base.css", (const unsigned char[]){
 #embed "../Console/style/base.css" suffix(,)
   0}},
@@ -246,6 +316,9 @@ static const millrace_console_file files[] = {
   0}},
   {"subscriptions/actions.js", (const unsigned char[]){
 #embed "../Console/subscriptions/actions.js" suffix(,)
+  0}},
+  {"subscriptions/charts.js", (const unsigned char[]){
+#embed "../Console/subscriptions/charts.js" suffix(,)
   0}},
   {"subscriptions/credentials.js", (const unsigned char[]){
 #embed "../Console/subscriptions/credentials.js" suffix(,)
@@ -307,6 +380,9 @@ static const millrace_console_file files[] = {
   {"ui/pairs.js", (const unsigned char[]){
 #embed "../Console/ui/pairs.js" suffix(,)
   0}},
+  {"ui/problem-list.js", (const unsigned char[]){
+#embed "../Console/ui/problem-list.js" suffix(,)
+  0}},
   {"ui/problems.js", (const unsigned char[]){
 #embed "../Console/ui/problems.js" suffix(,)
   0}},
@@ -327,6 +403,9 @@ static const millrace_console_file files[] = {
   0}},
   {"ui/table.js", (const unsigned char[]){
 #embed "../Console/ui/table.js" suffix(,)
+  0}},
+  {"ui/trend.js", (const unsigned char[]){
+#embed "../Console/ui/trend.js" suffix(,)
   0}},
   {"ui/view.js", (const unsigned char[]){
 #embed "../Console/ui/view.js" suffix(,)

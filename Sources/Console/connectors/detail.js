@@ -4,6 +4,7 @@ import { h } from "../core/dom.js";
 import { ago, bytes, count, plural } from "../core/format.js";
 import { href, navigate } from "../core/router.js";
 import { caller } from "../core/session.js";
+import { neighbours } from "../pipeline/neighbours.js";
 import { streamLink } from "../subscriptions/model.js";
 import { button, emptyState, facts, notice, section, stats, tabs, toast } from "../ui/basics.js";
 import { curlButton } from "../ui/copy.js";
@@ -15,6 +16,7 @@ import { creatorFact } from "../ui/related.js";
 import { resourcePage, retained } from "../ui/resource.js";
 import { filterFacts } from "../ui/sql.js";
 import { table } from "../ui/table.js";
+import { trendCharts } from "../ui/trend.js";
 import { view } from "../ui/view.js";
 import { settingsPanel } from "./editor.js";
 import { logPanel } from "./log.js";
@@ -79,7 +81,7 @@ function actions(connector, etag, refresh) {
         ? button("Resume", command(":resume", "Resumed the connector."), { icon: "play", kind: "primary" })
         : button("Pause", command(":pause", "Paused the connector. Its progress is kept."), { icon: "pause" }),
       button("Restart", command(":restart", "Started a new run from the last checkpoint."), { disabled: isPaused }),
-      button("Reset", () => reset(connector, refresh)),
+      button("Reset", () => reset(connector, refresh), { kind: "danger" }),
       button("Delete", () => remove(connector, etag), { kind: "danger" }),
     ],
   ];
@@ -235,7 +237,10 @@ export function connectorPage(route) {
     render(connector) {
       const offered = panels.filter(({ id }) => id !== "settings" || missingScopes(connector).length === 0);
       const { id, panel } = offered.find(one => one.id === route.query.get("tab")) ?? offered[0];
+      const lag = connector.kind === "destination" && connector.lag;
+      const trends = trendCharts(connector, lag, { Transferred: connector.records });
       return [
+        neighbours("connector", connector),
         warnings(connector),
         problems.notices(["connector_failed", "connector_retrying"]),
         stats([
@@ -255,7 +260,7 @@ export function connectorPage(route) {
           { label: "Retries", value: count(connector.restarts), detail: "after a failed run" },
         ]),
         tabs("Connector", offered, id),
-        panel ? retain(signal => panel(connector, signal)) : summary(connector),
+        panel ? retain(signal => panel(connector, signal)) : [summary(connector), trends],
       ];
     },
   });

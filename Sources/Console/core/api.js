@@ -10,6 +10,8 @@ import { parse, stringify } from "./json.js";
  * @property {Query} [query]
  * @property {unknown} [body] Sent as JSON. Use a `RawJSON` and a Content-Type header to send other text as it is.
  * @property {Record<string, string>} [headers]
+ * @property {boolean} [isBackground] Not retried under a rate limit, where it would compete with the user's requests.
+ *   A 401 does not end the session, because the user may be replacing the token at that moment.
  */
 
 const READ_TIMEOUT_MS = 30_000;
@@ -97,7 +99,7 @@ function unreachable({ method = "GET" }) {
  * @returns {Promise<Response>}
  * @throws {ApiError}
  */
-export async function open(request, signal, retries = RETRIES_MAX) {
+export async function open(request, signal, retries = request.isBackground ? 0 : RETRIES_MAX) {
   const headers = new Headers(headersOf(request));
   const hasOwnToken = headers.has("Authorization");
   if (bearerToken && !hasOwnToken) headers.set("Authorization", `Bearer ${bearerToken}`);
@@ -115,7 +117,8 @@ export async function open(request, signal, retries = RETRIES_MAX) {
     await sleep(waitMs, signal);
     return open(request, signal, retries - 1);
   }
-  if (response.status === 401 && !hasOwnToken) connection.dispatchEvent(new Event("unauthenticated"));
+  if (response.status === 401 && !hasOwnToken && !request.isBackground)
+    connection.dispatchEvent(new Event("unauthenticated"));
   if (problem?.code === "revision_mismatch") problem.detail = CONFLICT;
   if (typeof problem?.code === "string") throw new ApiError(problem);
   // Millrace always sends a problem document, so this response is from a proxy.

@@ -8,7 +8,7 @@
 /** @typedef {Record<string, string | number | boolean | null | undefined | ((event: any) => unknown)>} Attributes */
 
 /** Characters that are invisible or that reorder their neighbours. Joiners are absent, because emoji need them. */
-const INVISIBLE =
+export const INVISIBLE =
   // eslint-disable-next-line no-control-regex
   /(\r(?!\n)|[\0-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\xad\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u2069\ufeff\ufff9-\ufffb])/;
 

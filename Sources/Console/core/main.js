@@ -4,6 +4,7 @@ import { errorState, loadingState } from "../ui/view.js";
 import { ApiError } from "./api.js";
 import { connection, imported, sleep } from "./connection.js";
 import { h, replace } from "./dom.js";
+import { pollProblems } from "./problems.js";
 import { currentRoute, router, startRouter } from "./router.js";
 import { link, refreshCaller, session } from "./session.js";
 import { PAGES, canOpen, main, mountShell, updateNavigation } from "./shell.js";
@@ -13,6 +14,7 @@ const LOADING_DELAY_MS = 250;
 /** @type {"starting" | "signedOut" | "ready"} */
 let phase = "starting";
 let visit = new AbortController();
+let signedIn = new AbortController();
 let renderedPath = "";
 
 /** @param {import("./router.js").Route} route @returns {Promise<import("./dom.js").Child>} */
@@ -104,6 +106,9 @@ async function start() {
     try {
       await refreshCaller();
       phase = "ready";
+      signedIn.abort();
+      signedIn = new AbortController();
+      if (!link) pollProblems(signedIn.signal);
       render();
     } catch (error) {
       if (error instanceof ApiError && error.status === 401) return;
@@ -131,6 +136,7 @@ connection.addEventListener("restored", () => phase === "ready" && refreshCaller
 connection.addEventListener("unauthenticated", () => {
   if (phase === "signedOut") return;
   phase = "signedOut";
+  signedIn.abort();
   render();
 });
 // Load the first page while the caller is being identified. `render` reports a failure.

@@ -101,5 +101,9 @@ export async function signIn(token) {
  */
 export async function signOut() {
   if (!isSessionTemporary) await call({ method: "DELETE", path: "/console/session" });
-  location.reload();
+  try {
+    sessionStorage.clear();
+  } finally {
+    location.reload();
+  }
 }

@@ -3,25 +3,34 @@ import { button, toast } from "../ui/basics.js";
 import { icon } from "../ui/icon.js";
 import { connection } from "./connection.js";
 import { h, replace, update } from "./dom.js";
+import { compact, plural } from "./format.js";
+import { latestProblems, problemUpdates } from "./problems.js";
 import { href } from "./router.js";
 import { caller, can, isSessionTemporary, link, signOut } from "./session.js";
 import { applyTheme, toggleTheme } from "./theme.js";
 
 /**
  * The pages in the order of the navigation. Each has a module `pages/ID.js`.
- * @type {{id: import("../ui/icon.js").IconName, title: string, needs: string[], name?: string}[]}
- * The caller must have one of the scopes in `needs`, if there are any, for the resource `name`.
+ * @type {{id: import("../ui/icon.js").IconName, title: string, needs: string[], name?: string, types?: string[]}[]}
+ * The caller must have one of the scopes in `needs`, if there are any, for the resource `name`. The menu counts the
+ * problems of the resource types in `types`.
  */
 export const PAGES = [
   { id: "overview", title: "Overview", needs: [] },
-  { id: "streams", title: "Streams", needs: ["streams:read", "streams:append", "streams:manage"] },
+  { id: "pipeline", title: "Pipeline", needs: ["streams:read", "streams:append", "streams:manage"] },
+  { id: "streams", title: "Streams", needs: ["streams:read", "streams:append", "streams:manage"], types: ["stream"] },
   { id: "sql", title: "SQL", needs: ["sql:run"] },
-  { id: "queries", title: "Queries", needs: ["queries:manage"] },
-  { id: "views", title: "Views", needs: ["queries:manage", "streams:read"] },
-  { id: "subscriptions", title: "Subscriptions", needs: ["subscriptions:consume", "subscriptions:manage"] },
-  { id: "inboxes", title: "Inboxes", needs: ["streams:read", "streams:append", "streams:manage"] },
-  { id: "connectors", title: "Connectors", needs: ["connectors:admin"] },
-  { id: "cluster", title: "Cluster", needs: ["cluster:admin"] },
+  { id: "queries", title: "Queries", needs: ["queries:manage"], types: ["query"] },
+  { id: "views", title: "Views", needs: ["queries:manage", "streams:read"], types: ["view"] },
+  {
+    id: "subscriptions",
+    title: "Subscriptions",
+    needs: ["subscriptions:consume", "subscriptions:manage"],
+    types: ["subscription"],
+  },
+  { id: "inboxes", title: "Inboxes", needs: ["streams:read", "streams:append", "streams:manage"], types: ["inbox"] },
+  { id: "connectors", title: "Connectors", needs: ["connectors:admin"], types: ["connector"] },
+  { id: "cluster", title: "Cluster", needs: ["cluster:admin"], types: ["node", "nats_server"] },
   { id: "tokens", title: "Tokens", needs: ["admin"] },
   { id: "audit", title: "Audit log", needs: ["streams:read"], name: "_audit" },
 ];
@@ -39,10 +48,11 @@ export function canOpen(id) {
 export const main = h("main", { id: "main", tabindex: -1 });
 const menu = h("div", { class: "menu", id: "menu" });
 const banner = h("div", { class: "banner", role: "status" });
-const menuButton = button("Menu", () => setMenuOpen(menuButton.getAttribute("aria-expanded") !== "true"), {
-  icon: "menu",
-  kind: "quiet",
-});
+const menuCount = h("span", { class: "row" });
+/** @type {string | null} */
+let current = null;
+const toggleMenu = () => setMenuOpen(menuButton.getAttribute("aria-expanded") !== "true");
+const menuButton = button(["Menu", menuCount], toggleMenu, { icon: "menu", kind: "quiet" });
 
 /**
  * On a phone, the navigation is behind a button.
@@ -91,22 +101,49 @@ export function mountShell() {
     ),
   );
   connection.addEventListener("restored", () => replace(banner));
+  problemUpdates.addEventListener("change", drawMenu);
 }
 
-/** @param {string | null} current The open page, or null while no caller is signed in. */
-export function updateNavigation(current) {
-  if (link) current = null;
+/** @param {string | null} page The open page, or null while no caller is signed in. */
+export function updateNavigation(page) {
+  current = link ? null : page;
   setMenuOpen(false);
+  drawMenu();
+}
+
+/**
+ * Returns the number of a page's problems as a badge, and as a description for screen readers.
+ * @param {typeof PAGES[number]} page
+ */
+function problemCount({ id, types }) {
+  const items = latestProblems.items.filter(({ resource }) => id === "overview" || types?.includes(resource.type));
+  if (items.length === 0) return null;
+  const total = id === "overview" ? latestProblems.total : items.length;
+  const isPartial = id !== "overview" && latestProblems.total > latestProblems.items.length;
+  const tone = items.some(({ severity }) => severity === "critical") ? "bad" : "warn";
+  return {
+    badge: h("span", { class: `badge ${tone}`, "aria-hidden": true }, compact(total), isPartial && "+"),
+    text: (isPartial ? "At least " : "") + plural(total, "problem"),
+  };
+}
+
+/** @param {typeof PAGES[number]} page */
+function menuLink(page) {
+  const { id, title } = page;
+  const problems = problemCount(page);
+  const attributes = { key: id, href: href(id), title: problems?.text, "aria-current": id === current ? "page" : null };
+  return h("a", attributes, icon(id), title, problems?.badge);
+}
+
+function drawMenu() {
+  update(menuCount, current !== null && problemCount(PAGES[0])?.badge);
   const leave = () => signOut().catch(error => toast(`Could not sign out. ${error.message}`, "bad"));
   update(
     menu,
     h(
       "nav",
       { "aria-label": "Main" },
-      current !== null &&
-        PAGES.filter(({ id }) => canOpen(id)).map(({ id, title }) =>
-          h("a", { key: id, href: href(id), "aria-current": id === current ? "page" : null }, icon(id), title),
-        ),
+      current !== null && PAGES.filter(({ id }) => canOpen(id)).map(menuLink),
       h("a", { class: "apart", href: "/docs" }, icon("reference"), "API reference"),
     ),
     h(

@@ -1,14 +1,17 @@
 // The list of inboxes, which receive webhooks into streams, or one inbox with its rejected requests.
 import { call, path } from "../core/api.js";
+import { isObject, mergePatch } from "../core/documents.js";
 import { h } from "../core/dom.js";
 import { ago, count, fullTime } from "../core/format.js";
+import { parse, pretty } from "../core/json.js";
 import { href, navigate } from "../core/router.js";
-import { can } from "../core/session.js";
-import { button, emptyState, facts, missingNodesNotice, pageHeader, section, toast } from "../ui/basics.js";
+import { caller, can } from "../core/session.js";
+import { neighbours } from "../pipeline/neighbours.js";
+import { button, emptyState, facts, missingNodesNotice, pageHeader, section, stats, toast } from "../ui/basics.js";
 import { codeBlock, curlButton } from "../ui/copy.js";
 import { confirmDialog, formDialog } from "../ui/dialog.js";
 import { field, FieldError } from "../ui/form.js";
-import { conditional, nameField, nameFrom, showSections, streamField } from "../ui/inputs.js";
+import { conditional, integerFrom, nameField, nameFrom, showSections, streamField } from "../ui/inputs.js";
 import { watchProblems } from "../ui/problems.js";
 import { creatorFact } from "../ui/related.js";
 import { listView, pageRequest, resourcePage, retained } from "../ui/resource.js";
@@ -29,6 +32,7 @@ import { view } from "../ui/view.js";
  * @property {string | false} [split]
  * @property {string[]} [headers]
  * @property {boolean} [raw]
+ * @property {{body_bytes?: string, requests_per_second?: number}} [limits]
  * @property {string | null} created_by
  * @property {string} created_at
  * @property {{created_at: string, expires_at: string | null}[]} secrets
@@ -62,6 +66,9 @@ const SCHEMES = [
   ["url", "Secret URL, without a signature"],
 ];
 
+/** The settings that can be changed and have no field of their own. */
+const JSON_SETTINGS = ["hmac", "signature", "challenges", "responses", "omit", "tolerance", "event_type"];
+
 /** @param {string} name */
 const pathOf = name => path`/v1/inboxes/${name}`;
 /** @param {Inbox} inbox */
@@ -87,8 +94,22 @@ function showGeneratedSecret({ name, scheme, secret, path: target, verify_token:
   else showSecret(`Secret of ${name}`, secret, "Enter it in the webhook settings of the sender.");
 }
 
+/** @param {Partial<Inbox>} inbox @param {string[]} names */
+function pick(inbox, names) {
+  return Object.fromEntries(Object.entries(inbox).filter(([name]) => names.includes(name)));
+}
+
+/** @param {Inbox} inbox */
+function canChange({ stream, created_by: creator }) {
+  return can("streams:append", stream) && (creator === caller.name || can("streams:manage", stream));
+}
+
 /** @param {Partial<Inbox>} inbox */
 function editableFields(inbox) {
+  const more = pick(inbox, JSON_SETTINGS);
+  /** @param {"body_bytes" | "requests_per_second"} name @param {string} label @param {string} placeholder */
+  const limit = (name, label, placeholder) =>
+    field({ name, label, placeholder, pointer: `/limits/${name}`, value: inbox.limits?.[name] });
   return [
     field({ name: "public_url", label: "Public URL", value: inbox.public_url, hint: "For senders that sign the URL." }),
     field({ name: "headers", label: "Stored headers", value: inbox.headers?.join(", ") }),
@@ -98,35 +119,56 @@ function editableFields(inbox) {
       label: "Store the exact bytes and the signature instead of JSON",
       value: inbox.raw,
     }),
-    field({ name: "more", type: "textarea", label: "More settings", hint: "JSON fields such as signature or split." }),
+    h(
+      "div",
+      { class: "columns" },
+      limit("requests_per_second", "Requests per second", "No limit"),
+      limit("body_bytes", "Maximum body size", "Example: 256KiB"),
+    ),
+    field({
+      name: "more",
+      type: "textarea",
+      label: "More settings",
+      value: Object.keys(more).length > 0 ? pretty(more) : "",
+      hint: `A JSON object with fields such as ${inbox.name ? "event_type or responses" : "signature or split"}.`,
+    }),
   ];
 }
 
-/** @param {import("../ui/form.js").Values} values @param {null} [empty] The value of an empty field. */
-function editableSettings(values, empty) {
+/** @param {import("../ui/form.js").Values} values */
+function editableSettings(values) {
+  let more;
   try {
-    return {
-      public_url: values.public_url.trim() || empty,
-      headers: values.headers.match(/[^\s,]+/g) ?? empty,
-      raw: values.raw ? true : empty,
-      ...JSON.parse(values.more.trim() || "{}"),
-    };
+    more = parse(values.more.trim() || "{}");
   } catch {
-    throw new FieldError("more", "Enter a JSON object.");
+    more = null;
   }
+  if (!isObject(more)) throw new FieldError("more", "Enter a JSON object.");
+  const limits = {
+    requests_per_second: integerFrom(values, "requests_per_second") ?? undefined,
+    body_bytes: values.body_bytes.trim() || undefined,
+  };
+  return {
+    public_url: values.public_url.trim() || undefined,
+    headers: values.headers.match(/[^\s,]+/g) ?? undefined,
+    raw: values.raw ? true : undefined,
+    limits: Object.values(limits).some(limit => limit !== undefined) ? limits : undefined,
+    ...more,
+  };
 }
 
 /** @param {Inbox} inbox @param {string} etag @param {() => unknown} done */
 function editInbox(inbox, etag, done) {
+  const before = pick(inbox, ["public_url", "headers", "raw", "limits", ...JSON_SETTINGS]);
   formDialog({
     title: `Edit ${inbox.name}`,
     submitLabel: "Save",
-    body: editableFields(inbox),
+    body: [h("p", { class: "muted" }, "The stream, sender and record key cannot be changed."), editableFields(inbox)],
     request: values => ({
       method: "PATCH",
       path: pathOf(inbox.name),
       headers: { "If-Match": etag },
-      body: editableSettings(values, null),
+      body: mergePatch(before, editableSettings(values)),
     }),
     done,
   });
@@ -248,7 +290,11 @@ function inboxList(signal) {
       { title: "Created", secondary: true, cell: inbox => ago(inbox.created_at) },
     ],
     empty: () =>
-      emptyState("No inboxes yet", "An inbox verifies webhooks from a service and appends them to a stream."),
+      emptyState(
+        "No inboxes yet",
+        "An inbox verifies webhooks from a service and appends them to a stream.",
+        createButton(),
+      ),
   });
   return [pageHeader({ title: "Inboxes", actions: [curlButton(request), createButton()] }), list.node];
 }
@@ -260,15 +306,11 @@ function activity(name, signal) {
     load: attempt => call({ path: `${pathOf(name)}/rejections` }, attempt),
     render: ({ accepted, duplicates, rejected, items, missing_nodes: missing }) => [
       missingNodesNotice(missing),
-      h(
-        "div",
-        { class: "card" },
-        facts([
-          ["Stored", count(accepted)],
-          ["Duplicates", count(duplicates)],
-          ["Rejected", count(Object.values(rejected).reduce((sum, number) => sum + number, 0))],
-        ]),
-      ),
+      stats([
+        { label: "Stored", value: count(accepted) },
+        { label: "Duplicates", value: count(duplicates) },
+        { label: "Rejected", value: count(Object.values(rejected).reduce((sum, number) => sum + number, 0)) },
+      ]),
       items.length > 0 &&
         table({
           label: "Rejected requests",
@@ -297,6 +339,8 @@ function settings(inbox) {
       typeof inbox.split === "string" && ["Split array", inbox.split || "The body"],
       ["Stored as", inbox.raw ? "Exact bytes" : "JSON"],
       ["Stored headers", inbox.headers?.join(", ") || "None"],
+      ["Requests per second", inbox.limits?.requests_per_second ?? "No limit"],
+      ["Maximum body size", inbox.limits?.body_bytes ?? "The server's limit for a record"],
       ["Current secret", ["Set ", ago(inbox.secrets[0].created_at)]],
       inbox.secrets[1] && ["Previous secret", ["Expires ", ago(inbox.secrets[1].expires_at)]],
       ["Created", fullTime(inbox.created_at)],
@@ -319,6 +363,7 @@ export default function inboxes(route) {
     parent: { title: "Inboxes", href: href("inboxes") },
     /** @returns {import("../core/dom.js").Child} */
     render: (/** @type {Inbox} */ inbox) => [
+      neighbours("inbox", inbox),
       problems.notices(),
       section(
         { title: "URL" },
@@ -336,9 +381,9 @@ export default function inboxes(route) {
     header: (inbox, etag) => ({
       actions: [
         curlButton(request),
-        can("streams:append", inbox.stream) && button("Edit", () => editInbox(inbox, etag, refresh)),
-        can("streams:append", inbox.stream) && button("Rotate secret", () => rotateSecret(inbox, refresh)),
-        (can("streams:append", inbox.stream) || can("streams:manage", inbox.stream)) &&
+        canChange(inbox) && button("Edit", () => editInbox(inbox, etag, refresh)),
+        canChange(inbox) && button("Rotate secret", () => rotateSecret(inbox, refresh)),
+        (canChange(inbox) || can("streams:manage", inbox.stream)) &&
           button("Delete", () => deleteInbox(inbox, etag), { kind: "danger" }),
       ],
     }),

@@ -1,21 +1,21 @@
 // The overview: current problems first, then throughput, storage and the busiest streams.
 import { call } from "../core/api.js";
 import { h } from "../core/dom.js";
-import { ago, bytes, compact, count, plural } from "../core/format.js";
+import { bytes, compact, count, plural } from "../core/format.js";
+import { loadProblems } from "../core/problems.js";
 import { href } from "../core/router.js";
 import { can } from "../core/session.js";
 import { canOpen } from "../core/shell.js";
 import { noStreamsState, refreshIntervalMs, streamTable } from "../streams/stream-table.js";
-import { badge, button, missingNodesNotice, notice, pageHeader, section, segments, withCode } from "../ui/basics.js";
+import { button, missingNodesNotice, notice, pageHeader, section, segments } from "../ui/basics.js";
 import { chart } from "../ui/chart.js";
 import { curlButton } from "../ui/copy.js";
-import { actionButton } from "../ui/problems.js";
-import { RESOURCE_TYPES, typeTitle } from "../ui/related.js";
+import { problemList } from "../ui/problem-list.js";
 import { view } from "../ui/view.js";
 
 /** @typedef {import("../ui/problems.js").Problem} Problem */
 
-const PROBLEMS_SHOWN_AT_FIRST = 8;
+const PROBLEMS_SHOWN_AT_FIRST = 5;
 
 /** @param {import("../core/router.js").Route} route */
 export default function overviewPage({ query, signal }) {
@@ -25,45 +25,6 @@ export default function overviewPage({ query, signal }) {
     (can("metrics:read") || can("cluster:admin")) && charts(query.get("window") ?? "15m", signal),
     canOpen("streams") && streams(signal),
   ];
-}
-
-/**
- * Returns the link to where a problem is fixed, if the caller can go there.
- * @param {Problem} problem
- */
-function fixLink({ kind, resource: { type, name } }) {
-  if (kind.startsWith("disk_") && canOpen("streams")) {
-    return button("Review largest streams", href("streams", "", { sort: "bytes" }), { small: true });
-  }
-  const page = RESOURCE_TYPES[type]?.page;
-  if (!page || !canOpen(page)) return null;
-  if (page === "cluster") return button("Open cluster", href(page), { small: true });
-  const attempts = can("subscriptions:manage", name) ? "attempts" : null;
-  const tab = { webhook_failing: attempts, subscription_disabled: attempts, dead_letters: "dead_letters" }[kind];
-  return button(`Open ${type}`, href(page, name, { tab }), { small: true, label: `Open ${type} ${name}` });
-}
-
-/** @param {Problem} problem @param {() => unknown} refresh */
-function problemItem(problem, refresh) {
-  const { kind, severity, resource, since, message } = problem;
-  return h(
-    "li",
-    { key: `${kind} ${resource.type} ${resource.name}` },
-    severity === "critical" ? badge("Critical", "bad") : badge("Warning", "warn"),
-    h(
-      "div",
-      null,
-      h(
-        "div",
-        { class: "problem-title" },
-        h("h3", { class: "truncate", title: resource.name }, `${typeTitle(resource)} ${resource.name}`),
-        h("span", { class: "muted small" }, "began ", ago(since)),
-      ),
-      h("p", null, withCode(message)),
-      h("p", { class: "muted" }, withCode(problem.next_step)),
-    ),
-    h("div", { class: "actions" }, actionButton(problem, refresh), fixLink(problem)),
-  );
 }
 
 /** @param {AbortSignal} signal */
@@ -76,7 +37,7 @@ function problems(signal) {
   };
   const list = view({
     signal,
-    load: loading => call(request, loading),
+    load: loadProblems,
     /**
      * @param {{items: Problem[], total: number, missing_nodes: any[]}} found
      * @returns {import("../core/dom.js").Child}
@@ -86,12 +47,7 @@ function problems(signal) {
       return [
         missingNodesNotice(missing),
         total === 0 && missing.length === 0 && notice("good", `No problems found${scope}.`),
-        total > 0 &&
-          h(
-            "ul",
-            { class: "problems card" },
-            (showsAll ? items : items.slice(0, PROBLEMS_SHOWN_AT_FIRST)).map(item => problemItem(item, list.refresh)),
-          ),
+        total > 0 && problemList(showsAll ? items : items.slice(0, PROBLEMS_SHOWN_AT_FIRST), list.refresh),
         total > PROBLEMS_SHOWN_AT_FIRST &&
           h(
             "div",

@@ -1,12 +1,21 @@
 // The SQL page: an editor, the progress and result of its statement, and streams to start from.
+import { ApiError } from "../core/api.js";
+import { imported } from "../core/connection.js";
 import { h, replace, update } from "../core/dom.js";
 import { rememberQuery } from "../core/router.js";
+import { can } from "../core/session.js";
+import { store, stored } from "../core/storage.js";
+import { QUERY, VIEW } from "../queries/model.js";
+import { createEditor } from "../sql/editor.js";
 import { examplesFor, streamList } from "../sql/examples.js";
+import { addToHistory, showHistory } from "../sql/history.js";
+import { RECORD_COLUMNS, streamsIn } from "../sql/language.js";
 import { resultView, summaryOf } from "../sql/result.js";
+import { Schema } from "../sql/schema.js";
 import { Statement, statementRequest } from "../sql/statement.js";
 import { button, emptyState, notice, pageHeader } from "../ui/basics.js";
 import { curlButton } from "../ui/copy.js";
-import { FieldError, field, form, showError } from "../ui/form.js";
+import { form, showError } from "../ui/form.js";
 import { scanProgress } from "../ui/sql.js";
 
 /** Proxies commonly reject a request line of more than 8 KiB. */
@@ -16,18 +25,25 @@ const URL_LENGTH_MAX = 7000;
  * A statement in the URL never runs by itself, because a link could otherwise spend the reader's resources.
  * @param {import("../core/router.js").Route} route
  */
-export default function sqlPage({ query, signal }) {
+export default async function sqlPage({ query, signal }) {
   const stream = query.get("stream") ?? "";
   const filter = { where: query.get("where"), select: query.get("select") };
+  const initial = query.get("sql") ?? (stream ? examplesFor(stream, filter)[0][1] : (stored("sql-draft") ?? ""));
   const status = h("p", { class: "muted sql-status", role: "status" });
   const output = h(
     "div",
     { class: "stack sql-output" },
     emptyState(
       "No result yet",
-      query.get("sql") || stream
+      initial
         ? "Check the statement, and then select Run."
         : "Write a statement or choose an example, and then select Run.",
+      h(
+        "p",
+        { class: "hint" },
+        "Besides its JSON fields, each record has these columns:",
+        RECORD_COLUMNS.map(name => [" ", h("code", null, name)]),
+      ),
     ),
   );
   const tooLong = h("div", { class: "view" });
@@ -36,35 +52,26 @@ export default function sqlPage({ query, signal }) {
   let resultVisit = new AbortController();
   signal.addEventListener("abort", () => resultVisit.abort());
 
-  /** @param {KeyboardEvent} event */
-  function onkeydown(event) {
-    if (event.key !== "Enter" || !(event.ctrlKey || event.metaKey)) return;
-    event.preventDefault();
-    element.requestSubmit();
-  }
-
-  const editorField = field({
-    name: "sql",
-    label: "Statement",
-    type: "textarea",
-    value: query.get("sql") ?? (stream && examplesFor(stream, filter)[0][1]),
-    placeholder: "SELECT country, sum(total) FROM orders GROUP BY country",
-    hint: [
-      "Ctrl+Enter runs the statement. Besides its JSON fields, a record has the columns ",
-      ["_key", "_time", "_shard", "_offset"].map(name => [h("code", null, name), ", "]),
-      h("code", null, "_headers"),
-      " and ",
-      h("code", null, "_value"),
-      ".",
-    ],
-    attributes: { rows: 6, onkeydown, onchange: remember },
+  const schema = new Schema(signal);
+  /** @type {Awaited<ReturnType<typeof createEditor>>} */
+  const editor = await createEditor({
+    value: initial,
+    schema,
+    signal,
+    onRun: () => element.requestSubmit(),
+    onChange() {
+      store("sql-draft", editor.text());
+      // A reload must restore the draft instead of the older statement in the URL.
+      if (location.search) rememberQuery({ sql: null, stream: null, where: null, select: null });
+    },
+    onBlur: remember,
   });
-  const editor = /** @type {HTMLTextAreaElement} */ (editorField.querySelector("textarea"));
 
   function remember() {
     if (signal.aborted) return;
-    const fits = String(new URLSearchParams({ sql: editor.value })).length <= URL_LENGTH_MAX;
-    rememberQuery({ sql: fits ? editor.value : null, where: null, select: null });
+    store("sql-draft", editor.text());
+    const fits = String(new URLSearchParams({ sql: editor.text() })).length <= URL_LENGTH_MAX;
+    rememberQuery({ sql: fits ? editor.text() : null, where: null, select: null });
     replace(
       tooLong,
       !fits && notice("info", "This statement is too long for a URL, so the address bar does not include it."),
@@ -73,10 +80,7 @@ export default function sqlPage({ query, signal }) {
 
   /** @param {string} sql */
   function use(sql) {
-    editor.focus();
-    editor.select();
-    // Unlike an assignment, this can be undone.
-    if (!document.execCommand("insertText", false, sql)) editor.value = sql;
+    editor.insert(sql, true);
     remember();
   }
 
@@ -106,22 +110,37 @@ export default function sqlPage({ query, signal }) {
     replace(status, statement.state === "cancelled" ? "The statement was cancelled." : "The statement failed.");
     replace(output);
     if (statement.state === "cancelled") return editor.focus();
-    showError(element, statement.failure, { sql });
+    const problem = statement.failure instanceof ApiError ? statement.failure.problem : null;
+    if (problem?.position === undefined) showError(element, statement.failure);
+    else editor.markError(problem.detail, Number(problem.position), sql);
   }
 
+  /** @param {import("../queries/model.js").Kind} kind */
+  const saveButton = kind =>
+    button(`Save as ${kind.noun}`, async () =>
+      (await imported(import("../queries/form.js"))).createDialog(kind, signal, editor.text()),
+    );
+
   const element = form({
-    body: [editorField, tooLong],
+    body: [editor.node, tooLong],
     submitLabel: "Run",
-    actions: [status, curlButton(() => statementRequest(editor.value))],
-    submit({ sql }) {
-      if (!sql.trim()) throw new FieldError("sql", "Enter a SELECT statement.");
+    actions: [status, curlButton(() => statementRequest(editor.text()))],
+    submit() {
+      editor.clearError();
+      if (!editor.text().trim()) throw new Error("Enter a SELECT statement.");
+      addToHistory(editor.text());
       remember();
       // The form does not wait, so that running again replaces a statement that is still running.
-      run(editor.value);
+      run(editor.text());
     },
   });
+  const streams = streamList(stream || (streamsIn(initial)[0] ?? ""), { schema, use, insert: editor.insert }, signal);
   return [
-    pageHeader({ title: "SQL", description: "Query streams in the dialect of SQLite. Each stream is a table." }),
-    h("div", { class: "sql-page" }, element, streamList(stream, use, signal), output),
+    pageHeader({
+      title: "SQL",
+      description: "Query streams in the dialect of SQLite. Each stream is a table.",
+      actions: [button("History", () => showHistory(use)), can("queries:manage") && [QUERY, VIEW].map(saveButton)],
+    }),
+    h("div", { class: "sql-page" }, element, streams, output),
   ];
 }

@@ -5,6 +5,7 @@ import { h } from "../core/dom.js";
 import { count, plural } from "../core/format.js";
 import { href, navigate, rememberQuery, withQuery } from "../core/router.js";
 import { can } from "../core/session.js";
+import { canOpen } from "../core/shell.js";
 import { createButton, noStreamsState, refreshIntervalMs, streamTable } from "../streams/stream-table.js";
 import { button, emptyState, missingNodesNotice, pageHeader } from "../ui/basics.js";
 import { curlButton } from "../ui/copy.js";
@@ -53,6 +54,8 @@ export default async function streamsPage(route) {
     list.refresh();
   };
 
+  /** @type {Set<string>} */
+  const views = new Set();
   let streamCount = 0;
   const list = view({
     signal,
@@ -75,7 +78,7 @@ export default async function streamsPage(route) {
       }
       return [
         missingNodesNotice(missing),
-        streamTable(items, { sort: { by: sortBy, descending, change: changeSort }, onChange: list.refresh }),
+        streamTable(items, { sort: { by: sortBy, descending, change: changeSort }, onChange: list.refresh, views }),
         pager(
           nextToken,
           items.length < total ? `${count(items.length)} of ${plural(total, "stream")}` : plural(total, "stream"),
@@ -83,6 +86,15 @@ export default async function streamsPage(route) {
       ];
     },
   });
+  // A stream does not say whether it belongs to a view. The list also works without that information.
+  if (canOpen("views"))
+    call({ path: "/v1/views", query: { page_size: 1000 }, isBackground: true }, signal).then(
+      ({ items }) => {
+        for (const { name } of items) views.add(name);
+        list.redraw();
+      },
+      () => {},
+    );
   return [
     pageHeader({
       title: "Streams",

@@ -28,14 +28,6 @@ export function actions(kind, query, etag, refresh) {
       request: () => post("pause"),
       done: refresh,
     });
-  const skip = () =>
-    confirmDialog({
-      title: "Skip and resume?",
-      submitLabel: "Skip and resume",
-      consequences: ["The window, record or gap that caused the failure will be missing from the results."],
-      request: () => ({ ...post("resume"), query: { skip: true } }),
-      done: refresh,
-    });
   const reset = () =>
     confirmDialog({
       title: `Reset the ${kind.noun}?`,
@@ -74,20 +66,16 @@ export function actions(kind, query, etag, refresh) {
       request: () => rebuildRequest(name, etag, {}),
       done: refresh,
     });
-  // Without a key, `update` would turn Reset into Delete, or the reverse, when this button comes and goes.
-  const skipButton = button("Skip and resume", skip);
-  skipButton.dataset.key = "skip";
   return [
     desired === "paused" || state === "failed"
       ? button("Resume", () => call(post("resume")).then(refresh), { icon: "play", kind: "primary" })
       : button("Pause", pause, { icon: "pause" }),
-    state === "failed" && skipButton,
     button("Edit", () => editDialog(kind, query, etag, refresh)),
     kind === VIEW &&
       (replacement
         ? button("Discard replacement", cancelReplacement)
         : button("Replace statement", () => replaceDialog(query, etag, refresh))),
-    button("Reset", reset),
+    button("Reset", reset, { kind: "danger" }),
     button("Delete", remove, { kind: "danger" }),
   ];
 }

@@ -4,12 +4,14 @@ import { ago, bytes, count, fullTime } from "../core/format.js";
 import { stringify } from "../core/json.js";
 import { href } from "../core/router.js";
 import { can } from "../core/session.js";
+import { neighbours, watchUsers } from "../pipeline/neighbours.js";
 import { facts, notice, section, stats, withCode } from "../ui/basics.js";
 import { curlButton } from "../ui/copy.js";
 import { watchProblems } from "../ui/problems.js";
 import { creatorFact } from "../ui/related.js";
 import { resourcePage, retained } from "../ui/resource.js";
 import { warningsNotice } from "../ui/sql.js";
+import { trendCharts } from "../ui/trend.js";
 import { actions } from "./actions.js";
 import { VIEW, known, pathOf, stateBadge } from "./model.js";
 import { rowsPanel } from "./rows.js";
@@ -86,21 +88,19 @@ function definition(kind, query) {
       title,
       h("code", null, typeof query[field] === "string" ? query[field] : stringify(query[field])),
     ]);
-  return section(
-    { title: "Definition" },
-    facts([
-      ["Statement", h("pre", null, query.sql)],
-      query.replacement && ["Pending statement", h("pre", null, query.replacement.sql)],
-      ["Inputs", query.inputs.map((name, index) => [index > 0 && ", ", streamLink(name)])],
-      kind === VIEW ? ["Changes", streamLink(query.name)] : ["Output", streamLink(query.into)],
-      ["Dead letters", query.dead_letter ? streamLink(query.dead_letter.stream) : "Counted, but not kept"],
-      ...settings,
-      query.watermark && ["Watermark", fullTime(query.watermark)],
-      query.node && ["Node", query.node],
-      ["Created", ago(query.created_at)],
-      creatorFact(query),
-    ]),
-  );
+  const list = facts([
+    ["Statement", h("pre", null, query.sql)],
+    query.replacement && ["Pending statement", h("pre", null, query.replacement.sql)],
+    ["Inputs", query.inputs.map((name, index) => [index > 0 && ", ", streamLink(name)])],
+    kind === VIEW ? ["Changes", streamLink(query.name)] : ["Output", streamLink(query.into)],
+    ["Dead letters", query.dead_letter ? streamLink(query.dead_letter.stream) : "Counted, but not kept"],
+    ...settings,
+    query.watermark && ["Watermark", fullTime(query.watermark)],
+    query.node && ["Node", query.node],
+    ["Created", ago(query.created_at)],
+    creatorFact(query),
+  ]);
+  return section({ title: "Definition" }, h("div", { class: "card" }, list));
 }
 
 /** @param {Kind} kind @param {import("../core/router.js").Route} route */
@@ -128,9 +128,18 @@ export function detailPage(kind, route) {
       // A redraw repeats a state that may be older than the one that the rows have reported.
       if (query !== rendered && query.state !== "unknown") rows?.showState(query.state);
       rendered = query;
-      return [notices(kind, query, problems), headline(kind, query), panel, definition(kind, query)];
+      return [
+        neighbours(kind.noun, query, users),
+        notices(kind, query, problems),
+        headline(kind, query),
+        panel,
+        trendCharts(query, query.lag, { Processed: query.records_in, Written: query.records_out }),
+        definition(kind, query),
+      ];
     },
   });
   const problems = watchProblems({ type: kind.noun, name: route.name }, route.signal, page);
+  const hasUsers = kind === VIEW && can("streams:read", route.name);
+  const users = hasUsers ? watchUsers(route.name, route.signal, page.redraw) : undefined;
   return page.nodes;
 }

@@ -123,8 +123,8 @@ function settingsFrom(values) {
   };
 }
 
-/** @param {Kind} kind @param {AbortSignal} signal */
-export function createDialog(kind, signal) {
+/** @param {Kind} kind @param {AbortSignal} signal @param {string} sql The initial statement. */
+export function createDialog(kind, signal, sql = "") {
   const output = h("div", { class: "stack" });
   let running = new AbortController();
 
@@ -164,6 +164,7 @@ export function createDialog(kind, signal) {
         name: "sql",
         label: "Statement",
         type: "textarea",
+        value: sql,
         required: true,
         placeholder:
           kind === VIEW

@@ -1,6 +1,6 @@
 // Chooses a chart for a result whose first column has labels or times, and whose other columns have numbers.
 import { h, svg } from "../core/dom.js";
-import { compact, localTime } from "../core/format.js";
+import { compact, count, localTime } from "../core/format.js";
 import { chart } from "../ui/chart.js";
 import { cut } from "../ui/json-view.js";
 import { isNull, isNumeric, numberIn } from "./statement.js";
@@ -21,6 +21,16 @@ function placeOf(cell) {
   if (typeof cell !== "string") return numberIn(cell) ?? NaN;
   // SQLite writes times in UTC without saying so.
   return DATE.test(cell) ? Date.parse(cell.replace(" ", "T").replace(/T[\d:.]+$/, "$&Z")) : NaN;
+}
+
+/**
+ * Groups the digits of a number and rounds its fraction. The table has the exact value.
+ * @param {string} json
+ */
+function rounded(json) {
+  if (/^-?\d+$/.test(json)) return count(json);
+  const value = Number(json);
+  return Math.abs(value) < 1 ? String(Number(value.toPrecision(3))) : count(Number(value.toFixed(2)));
 }
 
 /** @param {string} title @param {Row[]} rows @param {number} column */
@@ -49,7 +59,7 @@ function barChart(title, rows, column) {
             rx: 2,
           }),
         ),
-        h("span", null, text(row[column])),
+        h("span", null, isNull(row[column]) ? "NULL" : rounded(String(row[column]))),
       ]),
     ),
   );

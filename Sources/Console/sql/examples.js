@@ -1,10 +1,13 @@
-// Statements to start from, and the list of streams that offers them.
+// Statements to start from, and the list of streams that offers them and shows their fields.
 import { call } from "../core/api.js";
-import { h } from "../core/dom.js";
+import { h, replace, stateful } from "../core/dom.js";
 import { can } from "../core/session.js";
 import { button } from "../ui/basics.js";
+import { cut } from "../ui/json-view.js";
 import { searchBox } from "../ui/table.js";
 import { view } from "../ui/view.js";
+import { identifier } from "./language.js";
+import { FIELDS_MAX, SAMPLE_RECORDS } from "./schema.js";
 
 const STREAMS_MAX = 50;
 
@@ -25,14 +28,40 @@ export function examplesFor(stream, { where, select } = {}) {
   ];
 }
 
+/** @param {string} stream @param {import("./schema.js").Schema} schema @param {(text: string) => void} insert */
+function fieldList(stream, schema, insert) {
+  const node = h("div", { class: "sql-fields", role: "group", "aria-label": "Fields" });
+  const hint = (/** @type {string} */ text) => h("p", { class: "hint" }, text);
+  /** @param {[string, string]} field */
+  const item = ([name, type]) =>
+    h(
+      "button",
+      { type: "button", class: "sql-choice", onclick: () => insert(identifier(name)) },
+      h("span", { class: "mono truncate" }, cut(name, 100)),
+      h("span", { class: "muted" }, type),
+    );
+  schema.fields(stream).then(
+    fields =>
+      replace(
+        node,
+        fields.map(item),
+        fields.length === 0 && hint(`No fields in the last ${SAMPLE_RECORDS} records.`),
+        fields.length === FIELDS_MAX && hint(`Showing the first ${FIELDS_MAX} fields.`),
+      ),
+    error => replace(node, hint(error.message)),
+  );
+  return stateful(stream, node);
+}
+
 /**
- * Lists the streams that the caller can read. The chosen one shows its examples.
+ * Lists the streams that the caller can read. The chosen one shows its examples and fields.
  * @param {string} chosen
- * @param {(sql: string) => void} use
+ * @param {{schema: import("./schema.js").Schema, use: (sql: string) => void, insert: (text: string) => void}} editor
  * @param {AbortSignal} signal
  */
-export function streamList(chosen, use, signal) {
-  const heading = h("h2", null, "Start from a stream");
+export function streamList(chosen, { schema, use, insert }, signal) {
+  const heading = h("h2", null, "Streams and fields");
+  const initial = chosen;
   if (!can("streams:read"))
     return h(
       "aside",
@@ -73,6 +102,7 @@ export function streamList(chosen, use, signal) {
           { class: "examples" },
           examplesFor(name).map(([title, sql]) => button(title, () => use(sql), { small: true, kind: "quiet" })),
         ),
+      isOpen && fieldList(name, schema, insert),
     );
 
   const list = view({
@@ -86,6 +116,7 @@ export function streamList(chosen, use, signal) {
     render({ items, next_page_token: more }) {
       const names = items.map(({ name }) => name).filter(name => can("streams:read", name));
       if (chosen && !search && !names.includes(chosen) && more) names.unshift(chosen);
+      names.sort((a, b) => Number(b === initial) - Number(a === initial) || Number(a[0] === "_") - Number(b[0] === "_"));
       const open = names.includes(chosen) ? chosen : names[0];
       return [
         names.length > 0 &&

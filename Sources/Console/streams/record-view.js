@@ -5,7 +5,7 @@ import { bytes, count, fullTime } from "../core/format.js";
 import { href } from "../core/router.js";
 import { badge, button, download, facts } from "../ui/basics.js";
 import { copyButton, curlButton } from "../ui/copy.js";
-import { cut, jsonView, textView } from "../ui/json-view.js";
+import { cut, jsonLine, jsonView, textView } from "../ui/json-view.js";
 
 /**
  * @typedef {object} StoredRecord A record has either `value`, or `value_base64` and `content_type`.
@@ -62,10 +62,10 @@ function asText(data) {
  * @param {StoredRecord} record
  */
 export function valuePreview({ value, value_text: text, value_base64: base64 = "", content_type: type = "" }) {
-  const whole = value?.text ?? text;
-  const start = whole === undefined ? hex(decode(base64.slice(0, 64))) : cut(whole, PREVIEW_LENGTH);
-  const isCut = whole === undefined ? base64.length > 64 : whole.length > PREVIEW_LENGTH;
-  return [!value && [badge(cut(type.split(";")[0], 40)), " "], h("span", { class: "mono" }, start, isCut && "…")];
+  if (value) return h("span", { class: "mono" }, jsonLine(value.text, PREVIEW_LENGTH));
+  const start = text === undefined ? hex(decode(base64.slice(0, 64))) : cut(text, PREVIEW_LENGTH);
+  const isCut = text === undefined ? base64.length > 64 : text.length > PREVIEW_LENGTH;
+  return [badge(cut(type.split(";")[0], 40)), " ", h("span", { class: "mono" }, start, isCut && "…")];
 }
 
 /**

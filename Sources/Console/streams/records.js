@@ -4,7 +4,7 @@ import { curl } from "../core/curl.js";
 import { h } from "../core/dom.js";
 import { count, localTime, plural } from "../core/format.js";
 import { href, withQuery } from "../core/router.js";
-import { can } from "../core/session.js";
+import { store, stored } from "../core/storage.js";
 import { badge, button, emptyState, notice } from "../ui/basics.js";
 import { codeBlock, curlButton } from "../ui/copy.js";
 import { showError } from "../ui/form.js";
@@ -14,8 +14,9 @@ import { scanProgress } from "../ui/sql.js";
 import { table } from "../ui/table.js";
 import { view } from "../ui/view.js";
 import { SHARDS_TOGETHER_MAX, filterForm } from "./filter-form.js";
-import { recordDetails, valuePreview } from "./record-view.js";
+import { recordDetails } from "./record-view.js";
 import { PAGE_SIZE, ROWS_MAX, RecordWindow, browseRequest, liveRequest, loadPage, recordID } from "./record-window.js";
+import { WHOLE_VALUE, fieldColumns } from "./value-columns.js";
 
 /** @typedef {import("./stream-table.js").Stream} Stream */
 /** @typedef {import("./record-window.js").Selection} Selection */
@@ -56,8 +57,8 @@ function positionOf(query) {
   return { position, isOldestFirst: isOldestFirst || query.get("order") === "oldest" };
 }
 
-/** @param {Selection} selection @param {RecordWindow} shown */
-function noRecordsState({ stream, shard, key, where, select }, shown) {
+/** @param {Selection} selection @param {RecordWindow} shown @param {boolean} isAppendable */
+function noRecordsState({ stream, shard, key, where, select }, shown, isAppendable) {
   const waiting = shown.isFollowing ? " New records appear here as they arrive." : "";
   if (shown.state === "scanning") return null;
   if (key || where || (select && shown.progress.scanned > 0n)) {
@@ -75,7 +76,7 @@ function noRecordsState({ stream, shard, key, where, select }, shown) {
   return emptyState(
     shard ? "This shard has no records" : "This stream has no records",
     waiting,
-    !shard && can("streams:append", stream) && codeBlock(curl(example), "Copy the command"),
+    !shard && isAppendable && codeBlock(curl(example), "Copy the command"),
   );
 }
 
@@ -102,8 +103,9 @@ function pageLinks({ stream, ...filters }, shown, isOldestFirst) {
  * @param {URLSearchParams} query
  * @param {AbortSignal} signal
  * @param {() => unknown} onEnd Called when the server ends the live read, as it does when the stream is deleted.
+ * @param {() => boolean} isAppendable
  */
-export function recordsTab(stream, query, signal, onEnd) {
+export function recordsTab(stream, query, signal, onEnd, isAppendable) {
   const isWide = stream.shards > SHARDS_TOGETHER_MAX;
   const selection = {
     stream: stream.name,
@@ -116,6 +118,8 @@ export function recordsTab(stream, query, signal, onEnd) {
   const { position, isOldestFirst } = positionOf(query);
   /** @type {Set<string>} */
   const expanded = new Set();
+  /** @type {Set<string>} */
+  const fieldNames = new Set();
   let redrawTimer = 0;
 
   /**
@@ -193,6 +197,15 @@ export function recordsTab(stream, query, signal, onEnd) {
     );
   }
 
+  /** @param {string} title @param {boolean} isWhole */
+  function formatButton(title, isWhole) {
+    const onclick = () => {
+      store("whole-values", isWhole);
+      list.redraw();
+    };
+    return h("button", { type: "button", "aria-pressed": Boolean(stored("whole-values")) === isWhole, onclick }, title);
+  }
+
   /** @param {RecordWindow} shown */
   function controls(shown) {
     const hasToggle = shown.state !== "history" && shown.state !== "scanning";
@@ -215,13 +228,15 @@ export function recordsTab(stream, query, signal, onEnd) {
         { class: "row" },
         h("span", { role: "status", class: "record-state" }, badge(...STATES[shown.state])),
         hasToggle &&
+          shown.state !== "closed" &&
           button(shown.isFollowing ? "Pause" : "Resume", toggle, {
             small: true,
             icon: shown.isFollowing ? "pause" : "play",
           }),
-        h("span", { class: "muted small" }, isOldestFirst ? "Oldest first" : "Newest first"),
+        h("span", { class: "muted small record-order" }, isOldestFirst ? "Oldest first" : "Newest first"),
       ),
       curlButton(request, { small: true }),
+      h("div", { class: "segments" }, formatButton("Columns", false), formatButton("JSON", true)),
       pageLinks(selection, shown, isOldestFirst),
     );
   }
@@ -245,7 +260,7 @@ export function recordsTab(stream, query, signal, onEnd) {
         },
         stream.shards > 1 && { title: "Shard", numeric: true, secondary: true, cell: record => record.shard },
         { title: "Offset", numeric: true, secondary: true, cell: record => record.offset },
-        {
+        shown.records.some(({ key }) => key !== undefined) && {
           title: "Key",
           secondary: true,
           cell: ({ key }) =>
@@ -255,7 +270,7 @@ export function recordsTab(stream, query, signal, onEnd) {
               key === undefined ? h("span", { class: "muted" }, "–") : cut(key, 100),
             ),
         },
-        { title: "Value", grow: true, cell: valuePreview },
+        ...(stored("whole-values") ? [WHOLE_VALUE] : fieldColumns(shown.records, fieldNames)),
       ],
       expand: {
         isOpen: record => expanded.has(recordID(record)),
@@ -299,11 +314,14 @@ export function recordsTab(stream, query, signal, onEnd) {
                 "bad",
                 `${shown.state === "history" ? "The search" : "Following"} has stopped. ${shown.failure.message}`,
               ),
-            shown.records.length ? recordTable(shown) : noRecordsState(selection, shown),
+            shown.records.length ? recordTable(shown) : noRecordsState(selection, shown, isAppendable()),
           ],
   });
+  // On a phone, the form would push the records off the first screen.
+  const isFiltered = Boolean(selection.where || selection.select || selection.key || query.get("shard"));
+  const open = isFiltered || !matchMedia("(max-width: 52rem)").matches;
   return [
-    h("div", { class: "record-filters" }, filters),
+    h("details", { class: "record-filters", open }, h("summary", null, "Filter and position"), filters),
     isWide &&
       notice(
         "info",

@@ -55,7 +55,8 @@ function changed(text, before) {
  * The fields that both dialogs have.
  * @param {Pick<Stream, "retention" | "labels" | "limits" | "idle_ttl" | "expires_at" | "close_after">} stream
  */
-function settingsFields({ retention, labels, limits, idle_ttl: idleTTL, expires_at: expiresAt, close_after: close }) {
+function settingsFields(stream, canExpire = true) {
+  const { retention, labels, limits, idle_ttl: idleTTL, expires_at: expiresAt, close_after: close } = stream;
   const labelsField = pairsField({ title: "Labels", noun: "label", pointer: "/labels", initial: labels });
   const placeholder = "No limit";
   const nodes = [
@@ -83,7 +84,7 @@ function settingsFields({ retention, labels, limits, idle_ttl: idleTTL, expires_
     labelsField.node,
     h(
       "details",
-      { open: Boolean(idleTTL ?? expiresAt ?? close) },
+      { open: Boolean(idleTTL ?? expiresAt ?? close), hidden: !canExpire },
       h("summary", null, "Expiry"),
       h("p", { class: "hint" }, "An expired stream is deleted with all of its records. Set at most one of these."),
       h(
@@ -256,9 +257,9 @@ export function explainConflict(error) {
 }
 
 /** @param {string} name @param {() => unknown} onChange */
-export async function editStream(name, onChange) {
+export async function editStream(name, onChange, isView = false) {
   const { stream, address, precondition } = await loadForChange(name);
-  const settings = settingsFields(stream);
+  const settings = settingsFields(stream, !isView && name !== "_audit");
   const saved = () => {
     toast(`Saved the settings of ${name}.`);
     onChange();

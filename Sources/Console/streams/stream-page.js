@@ -6,6 +6,7 @@ import { ago, bytes, compact, count, fullTime } from "../core/format.js";
 import { href, navigate } from "../core/router.js";
 import { can } from "../core/session.js";
 import { canOpen } from "../core/shell.js";
+import { neighbours, watchUsers } from "../pipeline/neighbours.js";
 import { badge, button, emptyState, facts, pageHeader, stats, tabs } from "../ui/basics.js";
 import { sparkline } from "../ui/chart.js";
 import { curlButton } from "../ui/copy.js";
@@ -38,6 +39,8 @@ export function streamPage({ name, query, signal }) {
    */
   let incarnation;
   let panelVisit = new AbortController();
+  let isAppendable = false;
+  const users = watchUsers(name, signal, () => summary.redraw());
 
   /** @param {Stream | null} stream */
   function showStream(stream) {
@@ -47,13 +50,14 @@ export function streamPage({ name, query, signal }) {
       (await imported(import("./lifecycle.js"))).findLastRecord(name, ({ shard, offset }) =>
         navigate(href("streams", name, { shard, from: offset, open: true })),
       );
-    const isAppendable = !name.startsWith("_") && !stream?.closed && can("streams:append", name);
+    const isView = users.items.some(user => user.type === "view" && user.name === name);
+    isAppendable = !isView && !name.startsWith("_") && !stream?.closed && can("streams:append", name);
     update(
       header,
       pageHeader({
         title: name,
         parent: { title: "Streams", href: href("streams") },
-        badges: stream?.closed && badge("Closed"),
+        badges: [stream?.closed && badge("Closed"), isView && badge("Changes of a view")],
         actions: stream && [
           can("streams:read", name) && button("Find key", findKey),
           canOpen("sql") &&
@@ -61,12 +65,8 @@ export function streamPage({ name, query, signal }) {
             button("Query", href("sql", "", { stream: name, where: query.get("where"), select: query.get("select") }), {
               icon: "sql",
             }),
-          manageButtons(
-            name,
-            () => navigate(),
-            () => navigate(href("streams")),
-          ),
-          isAppendable && button("Close stream", close),
+          manageButtons(name, { onChange: () => navigate(), onDelete: () => navigate(href("streams")), isView }),
+          isAppendable && button("Close stream", close, { kind: "danger" }),
           isAppendable && button("Append record", append, { kind: "primary", icon: "plus" }),
         ],
       }),
@@ -77,7 +77,8 @@ export function streamPage({ name, query, signal }) {
     panelVisit.abort();
     panelVisit = childController(signal);
     if (!stream) replace(panel);
-    else if (tab === "records") replace(panel, recordsTab(stream, query, panelVisit.signal, summary.refresh));
+    else if (tab === "records")
+      replace(panel, recordsTab(stream, query, panelVisit.signal, summary.refresh, () => isAppendable));
     else if (tab === "shards") replace(panel, shardsTab(name, query, panelVisit.signal));
     else if (tab === "resources") replace(panel, resourcesTab(name, panelVisit.signal));
   }
@@ -93,7 +94,7 @@ export function streamPage({ name, query, signal }) {
     /** @returns {import("../core/dom.js").Child} */
     render(stream) {
       showStream(stream);
-      return [summaryOf(stream), tabs("Stream", available, tab)];
+      return [neighbours("stream", stream, users), summaryOf(stream), tabs("Stream", available, tab)];
     },
   });
   showStream(null);

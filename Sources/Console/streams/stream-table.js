@@ -61,30 +61,31 @@ export function createButton() {
 /**
  * The buttons that edit, trim and delete a stream. Their dialogs are loaded on demand.
  * @param {string} name
- * @param {() => unknown} onChange
- * @param {() => unknown} onDelete
- * @param {boolean} [inRow]
+ * @param {{onChange: () => unknown, onDelete?: () => unknown, isView?: boolean, inRow?: boolean}} options The stream of
+ *   a view is deleted only with its view.
  */
-export function manageButtons(name, onChange, onDelete, inRow = false) {
+export function manageButtons(name, { onChange, onDelete = onChange, isView = false, inRow = false }) {
   /** @param {string} verb @param {import("../ui/icon.js").IconName} icon @param {() => Promise<unknown>} action */
   const make = (verb, icon, action) =>
     inRow
       ? button(null, action, { icon, kind: "quiet", small: true, label: `${verb} ${name}` })
-      : button(verb, action, { kind: verb === "Delete" ? "danger" : undefined });
+      : button(verb, action, { kind: verb === "Edit" ? undefined : "danger" });
   return (
     can("streams:manage", name) && [
-      make("Edit", "edit", async () => (await imported(import("./settings.js"))).editStream(name, onChange)),
+      make("Edit", "edit", async () => (await imported(import("./settings.js"))).editStream(name, onChange, isView)),
       make("Trim", "trim", async () => (await imported(import("./removal.js"))).trimStream(name, onChange)),
-      make("Delete", "delete", async () => (await imported(import("./removal.js"))).deleteStream(name, onDelete)),
+      !isView &&
+        make("Delete", "delete", async () => (await imported(import("./removal.js"))).deleteStream(name, onDelete)),
     ]
   );
 }
 
 /**
  * @param {Stream[]} streams
- * @param {{sort?: import("../ui/table.js").Sort, onChange?: () => unknown}} options With `onChange`, rows have buttons.
+ * @param {{sort?: import("../ui/table.js").Sort, onChange?: () => unknown, views?: Set<string>}} options With
+ *   `onChange`, rows have buttons.
  */
-export function streamTable(streams, { sort, onChange } = {}) {
+export function streamTable(streams, { sort, onChange, views } = {}) {
   return table({
     label: "Streams",
     rows: streams,
@@ -96,8 +97,9 @@ export function streamTable(streams, { sort, onChange } = {}) {
         sort: "name",
         grow: true,
         cell: ({ name, closed }) => [
+          closed && badge("Closed"),
+          views?.has(name) && badge("View"),
           h("a", { href: href("streams", name), title: name }, name),
-          closed && [" ", badge("Closed")],
         ],
       },
       { title: "Shards", numeric: true, secondary: true, cell: stream => count(stream.shards) },
@@ -128,7 +130,8 @@ export function streamTable(streams, { sort, onChange } = {}) {
           title: "Actions",
           hideTitle: true,
           secondary: true,
-          cell: ({ name }) => h("div", { class: "actions" }, manageButtons(name, onChange, onChange, true)),
+          cell: ({ name }) =>
+            h("div", { class: "actions manage" }, manageButtons(name, { onChange, isView: views?.has(name), inRow: true })),
         },
     ],
   });

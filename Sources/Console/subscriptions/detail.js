@@ -4,10 +4,14 @@ import { h } from "../core/dom.js";
 import { ago, count, duration, plural } from "../core/format.js";
 import { href } from "../core/router.js";
 import { caller } from "../core/session.js";
+import { neighbours } from "../pipeline/neighbours.js";
 import { button, notice, stats, tabs, toast } from "../ui/basics.js";
 import { curlButton } from "../ui/copy.js";
+import { watchProblems } from "../ui/problems.js";
 import { resourcePage, retained } from "../ui/resource.js";
+import { trendCharts } from "../ui/trend.js";
 import { deleteSubscription, pauseSubscription } from "./actions.js";
+import { webhookCharts } from "./charts.js";
 import { editSubscription } from "./form.js";
 import { consumersPanel, deadLettersPanel, inFlightPanel, retriesPanel } from "./messages.js";
 import { canManage, canRedeliver, healthBadge, isFailing, pathOf, streamLink, sum } from "./model.js";
@@ -17,8 +21,18 @@ import { attemptsPanel, showLink } from "./webhook.js";
 
 /** @typedef {import("./model.js").Subscription} Subscription */
 
-/** @param {Subscription} subscription */
-export function warnings(subscription) {
+/** The kinds of problems that `warnings` describes. */
+const DESCRIBED = [
+  "subscription_stream_deleted",
+  "subscription_disabled",
+  "subscription_blocked",
+  "webhook_failing",
+  "records_missed",
+  "filter_matches_nothing",
+];
+
+/** @param {Subscription} subscription @param {ReturnType<typeof watchProblems>} [problems] */
+export function warnings(subscription, problems) {
   const { name, state, disabled, status, webhook } = subscription;
   const isDown = webhook?.circuit !== "closed";
   return [
@@ -36,7 +50,8 @@ export function warnings(subscription) {
       ),
     state === "paused" &&
       notice("info", "Delivery is paused. Records wait in the stream until you resume or retention deletes them."),
-    status?.blocked_by && notice("bad", `Delivery is blocked: ${status.blocked_by.detail}`),
+    status?.blocked_by &&
+      notice("bad", `Delivery is blocked: ${status.blocked_by.detail}`, problems?.nextStep("subscription_blocked")),
     status?.warnings && notice("warn", `Check the filter. ${status.warnings.join(" ")}`),
     state === "active" &&
       webhook &&
@@ -55,7 +70,9 @@ export function warnings(subscription) {
             { href: href("subscriptions", name, { tab: "attempts", status: "failed" }) },
             "See the failed attempts",
           ),
+        problems?.nextStep("webhook_failing"),
       ),
+    problems?.notices(DESCRIBED),
     status &&
       status.counts.missed !== "0" &&
       notice("warn", `Retention or a trim deleted ${plural(status.counts.missed, "record")} before delivery.`),
@@ -152,17 +169,27 @@ export function subscriptionPage(route) {
       ],
       actions: actions(subscription, etag, refresh),
     }),
+    /** @returns {import("../core/dom.js").Child} */
     render(subscription) {
       const panels =
         subscription.state === "stream_replaced" ? panelsOf(subscription).slice(0, 1) : panelsOf(subscription);
       const { id, panel } = panels.find(one => one.id === route.query.get("tab")) ?? panels[0];
+      const { status, webhook } = subscription;
+      const trends = status && trendCharts(subscription, status.backlog.records, { Acknowledged: status.counts.acked });
+      const summary = () => [
+        trends,
+        status && webhook && canManage(subscription) && retain(signal => webhookCharts(subscription, signal)),
+        summaryPanel(subscription, refresh),
+      ];
       return [
-        warnings(subscription),
+        neighbours("subscription", subscription),
+        warnings(subscription, problems),
         headline(subscription),
         tabs("Subscription", panels, id),
-        panel ? retain(signal => panel(subscription, signal, refresh)) : summaryPanel(subscription, refresh),
+        panel ? retain(signal => panel(subscription, signal, refresh)) : summary(),
       ];
     },
   });
+  const problems = watchProblems({ type: "subscription", name: route.name }, route.signal, page);
   return page.nodes;
 }

@@ -4,6 +4,10 @@ import { localTime } from "../core/format.js";
 
 /** @typedef {{title: string, values: (number | null)[]}} Series A null value leaves a gap. */
 
+/** The times of a chart that starts longer ago than this include the date. */
+const DATE_AFTER_MS = 12 * 3_600_000;
+const WITH_DATE = new Intl.DateTimeFormat("en-GB", { day: "numeric", month: "short", hour: "2-digit", minute: "2-digit" });
+
 /**
  * Returns the outlines of a series in a box of 100 by 100.
  * @param {(number | null)[]} values
@@ -56,18 +60,21 @@ function axisTop(value, base, smallest) {
 /**
  * A line chart of one or two series. The legend shows the latest values, or those at the pointer or arrow keys.
  * @param {{title: string, times: number[], series: Series[], format: (value: number) => string, base?: number, note?:
- *   string, smallest?: number, label?: (index: number) => string}} options `times` are milliseconds since 1970, or
- *   other numbers that `label` describes, in ascending order. The axis does not zoom in on values below `smallest`.
+ *   string, smallest?: number, maximum?: number, label?: (index: number) => string}} options `times` are milliseconds
+ *   since 1970, or other numbers that `label` describes, in ascending order. The axis does not zoom in on values below
+ *   `smallest`, and ends at `maximum` if that is set.
  */
-export function chart({ title, times, series, format, base = 1000, note, smallest = 1, label }) {
+export function chart({ title, times, series, format, base = 1000, note, smallest = 1, maximum, label }) {
   const last = times.length - 1;
   const all = series.flatMap(({ values }) => values.map(value => value ?? 0));
   const [low, high] = [Math.min(0, ...all), Math.max(0, ...all)];
   const bottom = low < 0 ? -axisTop(-low, base, smallest) : 0;
-  const top = low < 0 && high === 0 ? 0 : axisTop(high, base, smallest);
+  const top = maximum ?? (low < 0 && high === 0 ? 0 : axisTop(high, base, smallest));
   const x = (/** @type {number} */ index) =>
     last > 0 ? (100 * (times[index] - times[0])) / (times[last] - times[0]) : 100;
-  const clock = label ?? ((/** @type {number} */ index) => localTime(times[index]).slice(11, 19));
+  const needsDate = Date.now() - times[0] > DATE_AFTER_MS;
+  const timeText = (/** @type {number} */ ms) => (needsDate ? WITH_DATE.format(ms) : localTime(ms).slice(11, 19));
+  const clock = label ?? ((/** @type {number} */ index) => timeText(times[index]));
   const reading = (/** @type {number | null | undefined} */ value) => (typeof value === "number" ? format(value) : "–");
   const legend = (/** @type {number} */ index) =>
     series.map(({ title: name, values }, number) =>
@@ -146,7 +153,11 @@ export function chart({ title, times, series, format, base = 1000, note, smalles
               svg("path", { class: "cursor", d: "" }),
             ),
           ),
-          h("div", { class: "x-axis", "aria-hidden": true }, h("span", null, clock(0)), h("span", null, clock(last))),
+          h(
+            "div",
+            { class: "x-axis", "aria-hidden": true },
+            [clock(0), !label && timeText((times[0] + times[last]) / 2), clock(last)].map(text => h("span", null, text)),
+          ),
         ],
   );
 }

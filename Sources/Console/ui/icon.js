@@ -3,6 +3,7 @@ import { svg } from "../core/dom.js";
 
 const PATHS = {
   overview: "M1.5 8h3l2-5 3 10 2-5h3",
+  pipeline: "M1.5 6h4v4h-4zm9-4h4v4h-4zm0 8h4v4h-4zm-5-2H8m2.5-4H8v8h2.5",
   streams: "M2 4h12M2 8h8M2 12h10",
   sql: "M2 3h12v10H2zm0 3.5h12M6.5 6.5V13",
   queries: "M2 3h12L9.5 8.5V13l-3-1.5v-3z",

@@ -1,7 +1,7 @@
 // Shows JSON and plain text exactly as they were written. Long content is shortened until the user asks for all of it.
 import { h, replace, stateful } from "../core/dom.js";
 import { count } from "../core/format.js";
-import { formatted, stringify } from "../core/json.js";
+import { formatted, stringify, tokenizer } from "../core/json.js";
 import { button } from "./basics.js";
 
 /** The number of characters that are shown at first. Each click on "Show more" multiplies it by eight. */
@@ -74,4 +74,23 @@ export function jsonView(value, label = "JSON") {
 /** @param {string} text */
 export function textView(text, label = "Text") {
   return expandable(text, label, length => ({ children: cut(text, length), isComplete: text.length <= length }));
+}
+
+/**
+ * The highlighted start of JSON text, with its original white space.
+ * @param {string} json
+ * @param {number} length
+ */
+export function jsonLine(json, length) {
+  const text = cut(json, length);
+  const { next, position } = tokenizer(text);
+  const children = [];
+  let end = 0;
+  for (let token = next(); token; token = next()) {
+    if ("{}[]:,".includes(token)) continue;
+    const kind = token[0] !== '"' ? "literal" : /^\s*:/.test(text.slice(position.end)) ? "key" : "string";
+    children.push(text.slice(end, position.start), h("bdi", { class: `json-${kind}` }, token));
+    end = position.end;
+  }
+  return [children, text.slice(end), json.length > length && "…"];
 }

@@ -2,6 +2,7 @@
 import { ApiError, call } from "../core/api.js";
 import { poll, sleep } from "../core/connection.js";
 import { h } from "../core/dom.js";
+import { loadProblems } from "../core/problems.js";
 import { href, navigate } from "../core/router.js";
 import { can } from "../core/session.js";
 import { button, notice, toast, withCode } from "./basics.js";
@@ -128,8 +129,7 @@ export function watchProblems(resource, signal, page, alternative) {
   let problems = [];
   async function load() {
     try {
-      /** @type {{items: Problem[]}} */
-      const { items } = await call({ path: "/v1/problems" }, signal);
+      const { items } = await loadProblems(signal);
       problems = items.filter(problem => referenceKey(problem.resource) === referenceKey(resource));
       page.redraw();
     } catch (error) {
@@ -147,7 +147,11 @@ export function watchProblems(resource, signal, page, alternative) {
       return navigate(href(RESOURCE_TYPES[resource.type]?.page ?? "overview"));
     };
     const buttons = [problem.action, alternative?.(problem)].map(action => actionButton({ ...problem, action }, done));
-    return [h("p", null, withCode(problem.next_step)), buttons.some(Boolean) && h("p", { class: "row" }, buttons)];
+    // Shell commands stay collapsed, because the page has buttons and tabs for them.
+    const advice = h("p", null, withCode(problem.next_step));
+    if (!problem.next_step.includes("`millrace "))
+      return [advice, buttons.some(Boolean) && h("p", { class: "row" }, buttons)];
+    return [h("div", { class: "remedy" }, buttons, h("details", null, h("summary", null, "Next step"), advice))];
   }
 
   return {

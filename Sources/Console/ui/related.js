@@ -1,13 +1,15 @@
 // Links to resources of any type, and to the tokens that created them.
 import { h } from "../core/dom.js";
 import { href } from "../core/router.js";
+import { can } from "../core/session.js";
 import { canOpen } from "../core/shell.js";
+import { icon } from "./icon.js";
 
 /** @typedef {{type: string, name: string}} Reference */
 
 /**
  * For each type of resource, its title and the page that manages it.
- * @type {Record<string, {title: string, page: string} | undefined>}
+ * @type {Record<string, {title: string, page: import("./icon.js").IconName} | undefined>}
  */
 export const RESOURCE_TYPES = {
   stream: { title: "Stream", page: "streams" },
@@ -27,9 +29,22 @@ export const typeTitle = ({ type }) => RESOURCE_TYPES[type]?.title ?? type;
 export const referenceKey = ({ type, name }) => `${type} ${name}`;
 
 /** @param {Reference} resource */
-function resourceLink({ type, name }) {
+export const typeIcon = ({ type }) => icon(RESOURCE_TYPES[type]?.page ?? "info");
+
+/**
+ * Returns the URL of a resource's page, or null if the caller cannot open it.
+ * @param {Reference} resource
+ */
+export function resourceHref({ type, name }) {
   const page = RESOURCE_TYPES[type]?.page;
-  return page && canOpen(page) ? h("a", { href: href(page, name), title: name }, name) : name;
+  if (type === "stream" && !["read", "append", "manage"].some(right => can(`streams:${right}`, name))) return null;
+  return page && canOpen(page) ? href(page, name) : null;
+}
+
+/** @param {Reference} resource */
+function resourceLink(resource) {
+  const url = resourceHref(resource);
+  return url ? h("a", { href: url, title: resource.name }, resource.name) : resource.name;
 }
 
 /** @type {import("./table.js").Column<Reference>[]} */

@@ -4,7 +4,7 @@ import { h } from "../core/dom.js";
 const CONTEXT_LENGTH = 60;
 
 /**
- * Returns the message with an excerpt that marks the position, and the position as an index into `text`.
+ * Returns the message with an excerpt that marks the position, and the index and length of the token there.
  * @param {string} detail The problem's `detail`, whose own plain-text excerpt is removed.
  * @param {number} position In Unicode scalars.
  * @param {string} text
@@ -19,6 +19,7 @@ export function locateError(detail, position, text) {
   const place = `${text.includes("\n") ? `Line ${lines.length}, column` : "Column"} ${before.length + 1}`;
   return {
     index,
+    length: token.length,
     message: `${place}: ${detail.replace(/ At position \d+ of (the statement|`\w+`): .*$/s, "")}`,
     excerpt: h(
       "span",

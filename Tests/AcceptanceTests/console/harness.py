@@ -75,14 +75,23 @@ class Console:
             control = self.front.get_by_label(label, exact=True)
             if isinstance(value, bool):
                 control.set_checked(value)
-            elif control.evaluate("control => control.tagName") == "SELECT":
+                continue
+            kind = control.evaluate("control => control.closest('.sql-editor') ? 'EDITOR' : control.tagName")
+            if kind == "SELECT":
                 control.select_option(value)
+            elif kind == "EDITOR":
+                self.page.locator(".CodeMirror").evaluate(
+                    "({CodeMirror: editor}, text) => { editor.setValue(text); editor.focus(); }", value)
             else:
                 control.fill(value)
 
     def see(self, text):
         """Waits until the text is visible."""
         expect(self.page.get_by_text(text).locator("visible=true").first).to_be_visible()
+
+    def expect_statement(self, sql):
+        """Waits until the SQL editor shows this text."""
+        expect(self.page.locator(".CodeMirror-code .CodeMirror-line")).to_have_text(sql.split("\n"))
 
     def rows(self, table):
         """The data rows of the table with this label."""

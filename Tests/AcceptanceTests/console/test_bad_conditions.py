@@ -54,7 +54,7 @@ def test_a_live_view_reconnects_when_heartbeats_stop(console, server, stream):
     with page.expect_request(lambda request: "live=sse" in request.url):
         page.clock.fast_forward(26_000)
     server.append(stream, {"n": 2})
-    expect(console.rows("Records")).to_contain_text(['{"n": 2}', '{"n": 1}'])
+    expect(console.rows("Records").locator("td:last-child")).to_have_text(["2", "1"])
 
 
 @pytest.mark.long

@@ -1,6 +1,7 @@
 """The console's files: embedding, types, caching, compression, size and the Content Security Policy."""
 
 import gzip
+import posixpath
 import re
 import sys
 
@@ -16,21 +17,35 @@ TYPES = {"html": "text/html", "css": "text/css", "js": "text/javascript", "svg":
 DOCUMENTS = {"index.html": "/console", "docs.html": "/docs"}
 
 
+def with_imports(names):
+    """Returns the files, and the modules and style sheets that they always load."""
+    found = set(names)
+    for name in names:
+        text = (embed_console.CONSOLE / name).read_text()
+        found |= {posixpath.normpath(f"{name}/../{target}") for target in re.findall(r'from "(\.[^"]+)"', text)}
+        found |= set(re.findall(r'loadStyle\("(?!codemirror/)([^"]+)"', text))
+    return found if found == names else with_imports(found)
+
+
 def test_every_file_is_in_the_table():
     assert embed_console.TABLE.read_text() == embed_console.table(), "Run scripts/embed_console.py."
 
 
-def test_every_file_is_served_and_all_together_are_under_200_kb_compressed(server):
-    total = 0
-    for name in embed_console.served_files():
+def test_every_file_is_served_and_each_page_is_within_its_budget(server):
+    """Decision 022 explains the budgets."""
+    sizes = {}
+    for name, source in embed_console.served_files().items():
         path = DOCUMENTS.get(name, f"/console/assets/{name}")
         plain, compressed = server.get(path), server.get(path, headers={"Accept-Encoding": "br, GZIP;q=0.5"})
-        assert plain.body == gzip.decompress(compressed.body) == (embed_console.CONSOLE / name).read_bytes(), name
+        assert plain.body == gzip.decompress(compressed.body) == source.read_bytes(), name
         assert compressed.headers["content-encoding"] == "gzip" and "content-encoding" not in plain.headers
         assert plain.headers["content-type"].split(";")[0] == TYPES[name.rpartition(".")[2]]
         assert plain.headers["x-content-type-options"] == "nosniff"
-        total += len(compressed.body)
-    assert total < 200_000
+        sizes[name] = len(compressed.body)
+    assert sum(size for name, size in sizes.items() if name.startswith("codemirror/")) < 125_000
+    frame = {"index.html", "core/main.js", *(name for name in sizes if name.startswith("style/"))}
+    for page in ["streams/stream-page.js", *(name for name in sizes if name.startswith("pages/"))]:
+        assert sum(sizes[name] for name in with_imports(frame | {page})) < 125_000, page
 
 
 def test_an_unchanged_file_is_not_sent_again(server):

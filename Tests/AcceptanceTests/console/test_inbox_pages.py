@@ -36,8 +36,16 @@ def test_create_an_inbox_with_a_verification_token_and_edit_it(console, fresh):
     expect(console.dialog).to_contain_text("Verification token of meta")
     console.click("Done")
     console.click("Edit")
-    console.fill({"Stored headers": "x-a, x-b"})
+    console.fill({"Stored headers": "x-a, x-b", "Requests per second": "7"})
+    console.fill({"More settings": '{"event_type": {"header": "x-a"}}'})
     console.click("Save")
     console.see("x-a, x-b")
     inbox = server.get("/v1/inboxes/meta").json
     assert (inbox["headers"], inbox["split"]) == (["x-a", "x-b"], "/entry")
+    console.click("Edit")
+    assert '"header": "x-a"' in console.dialog.get_by_label("More settings").input_value()
+    console.fill({"More settings": "", "Maximum body size": "4KiB"})
+    console.click("Save")
+    console.see("4KiB")
+    inbox = server.get("/v1/inboxes/meta").json
+    assert inbox["limits"] == {"requests_per_second": 7, "body_bytes": "4KiB"} and "event_type" not in inbox

@@ -1,5 +1,6 @@
-"""Seeded random tests of the console's JSON handling, shell quoting and DOM updates."""
+"""Seeded random tests of the console's JSON handling, shell quoting, DOM updates and graph layout."""
 
+import itertools
 import json
 import os
 import random
@@ -70,3 +71,27 @@ def test_updating_a_tree_gives_the_same_result_as_building_it(console, server):
       return trees.filter(tree => (update(root, build(tree)), !root.isEqualNode(h("div", null, build(tree)))));
     }""", [children(0) for _ in range(100)])
     assert differences == []
+
+
+def test_any_pipeline_is_drawn_within_the_limit_with_all_its_edges_and_no_overlap(console, server):
+    chance = random.Random(SEED)
+    pipelines = [
+        [{"name": f"q{number}", "inputs": [f"s{chance.randrange(size)}" for _ in range(chance.randint(1, 3))],
+          "into": f"s{chance.randrange(size)}"} for number in range(size)] for size in [*range(1, 25), 3000]]
+    drawings = json.loads(run(console, server, "../pipeline/graph", """async ({buildGraph, choose}, pipelines) => {
+      const {layOut} = await import("/console/assets/pipeline/layout.js");
+      const drawings = JSON.parse(pipelines).map(
+        items => choose([...buildGraph([{type: "query", items}], []).values()], "q0").groups.map(layOut));
+      return JSON.stringify(drawings, (_, value) => value?.name ?? value);
+    }""", json.dumps(pipelines)))
+    for queries, groups in zip(pipelines, drawings, strict=True):
+        shown = [box["vertex"] for group in groups for box in group["boxes"]]
+        assert "q0" in shown and len(set(shown)) == len(shown) <= 80
+        edges = {(stream, query["name"]) for query in queries for stream in query["inputs"]}
+        edges |= {(query["name"], query["into"]) for query in queries}
+        drawn = {(edge["from"], edge["to"]) for group in groups for edge in group["edges"]}
+        assert drawn == {edge for edge in edges if set(edge) <= set(shown)}
+        for group in groups:
+            places = sorted((box["x"], box["y"]) for box in group["boxes"])
+            assert all(0 <= x <= group["width"] - 160 and 0 <= y <= group["height"] - 72 for x, y in places)
+            assert all(b[0] - a[0] >= 160 or b[1] - a[1] >= 72 for a, b in itertools.pairwise(places))

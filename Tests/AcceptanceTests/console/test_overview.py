@@ -31,6 +31,11 @@ def test_a_problem_links_to_its_resource_and_offers_its_action(console, fresh):
     expect(problems.get_by_role("heading")).to_have_text(["Inbox shop", "Subscription billing"])
     expect(problems).to_contain_text([item["message"] for item in server.get("/v1/problems").json["items"]])
     expect(problems.last.get_by_role("link")).to_have_attribute("href", "/console/subscriptions/billing")
+    menu = page.get_by_role("navigation", name="Main")
+    expect(menu.locator("a:has(.badge)")).to_have_text(["Overview2", "Subscriptions1", "Inboxes1"])
+    expect(page.get_by_text("millrace streams create orders")).to_be_hidden()
+    problems.first.locator("summary").click()
+    console.see("millrace streams create orders")
     console.check_accessibility()
     console.screenshot("problems")
 
@@ -87,7 +92,7 @@ def test_charts_show_the_history_and_say_when_it_is_partial(console, server, str
     console.check_accessibility()
     plot = page.get_by_role("slider", name="Records per second over time")
     plot.press("ArrowLeft")
-    expect(plot).to_have_attribute("aria-valuetext", "13:02:00: Appended 2K, Read 5")
+    expect(plot).to_have_attribute("aria-valuetext", "1 Jan, 13:02: Appended 2K, Read 5")
     with page.expect_response("**/v1/history?window=1h") as response:
         console.click("1 hour")
     assert response.value.ok

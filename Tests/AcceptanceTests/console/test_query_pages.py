@@ -116,7 +116,7 @@ def test_a_windowed_query_is_created_and_resumed_after_a_failure(console, server
     console.click("Create")
     console.see("overflow")
     console.screenshot("query")
-    console.click("Skip and resume")
+    console.click("Skip and resume query page-sums")
     console.click("Skip and resume")
     assert query_api.wait_for_records(server, "page-sums", 1)[0]["value"] == {"n": 3}
     confirm(console, "Reset", "page-sums")

@@ -131,6 +131,23 @@ def test_a_row_expands_to_the_exact_value_and_has_a_link(console, server, stream
     expect(details).to_contain_text("12345678901234567890")
 
 
+def test_fields_are_columns_and_a_phone_shows_records_first(console, server, stream):
+    wide = {"id": 2} | {f"f{number}": number for number in range(12)}
+    values_sent = [{"id": 12345678901234567890, MARKUP[0]: {"a": [MARKUP[1]]}}, wide, [1]]
+    server.append_lines(stream, values_sent)
+    console.page.set_viewport_size(PHONE)
+    page = console.open(server, f"/console/streams/{stream}?from=earliest")
+    expect(page.locator("th")).to_have_text(["Details", "Time", "Offset", "id", MARKUP[0], *list(wide)[1:11], "Other"])
+    first = console.rows("Records").first
+    expect(first.locator("td")).to_contain_text(["12345678901234567890", json.dumps({"a": [MARKUP[1]]})])
+    expect(values(console)).to_have_text(["", "2 more fields", "[1]"])
+    expect(console.rows("Records").last).to_be_in_viewport()
+    console.check_fits()
+    console.click("JSON")
+    expect(values(console)).to_have_text([json.dumps(value) for value in values_sent])
+    expect(first.locator(".json-key")).to_have_text(['"id"', json.dumps(MARKUP[0]), '"a"'])
+
+
 def test_markup_and_invisible_characters_are_shown_as_text(console, server, stream):
     append_records(server, stream, [{"key": text, "headers": {"trace": text}, "value": text} for text in MARKUP])
     server.append(stream, "a\u202eb\x1b[31m".encode(), {"Content-Type": "text/plain"}, raw=True)

@@ -48,9 +48,9 @@ def test_sign_in_scopes_and_sign_out(console, fresh):
     console.check_accessibility()
     console.screenshot("sign-in")
     console.sign_in(reader)
-    expect(console.rows("Records")).to_contain_text(['{"n": 7}'])
+    expect(console.rows("Records").locator("td:last-child")).to_have_text(["7"])
     expect(page.get_by_role("navigation", name="Main").get_by_role("link")).to_have_text(
-        ["Overview", "Streams", "Views", "Inboxes", "API reference"])
+        ["Overview", "Pipeline", "Streams", "Views", "Inboxes", "API reference"])
     expect(page.locator(".page-header button")).to_have_text(["Find key"])
     command = console.copied()
     assert "$MILLRACE_TOKEN" in command and reader not in command
@@ -60,8 +60,15 @@ def test_sign_in_scopes_and_sign_out(console, fresh):
     expect(page.get_by_text("Throughput")).to_have_count(0)
     console.open(server, "/console/streams/payroll")
     console.see("streams:read")
+    console.click("Pipeline")
+    expect(page.locator(".vertex strong")).to_have_text(["orders"])
+    page.locator(".vertex").click()
+    console.click("JSON")
+    assert page.evaluate("sessionStorage.length") == 1
+    console.open(server, "/console/streams/payroll")
     console.click("Sign out")
     console.sign_in(root)
+    assert page.evaluate("sessionStorage.length") == 0
     expect(console.rows("Records")).to_have_count(1)
 
 
@@ -103,7 +110,7 @@ def test_the_console_recovers_after_a_restart_without_missing_records(console, f
     console.screenshot("outage")
     server.start()
     server.append_lines("orders", [{"n": 1}, {"n": 2}])
-    expect(console.rows("Records").locator("td:last-child")).to_have_text([f'{{"n": {n}}}' for n in (2, 1, 0)])
+    expect(console.rows("Records").locator("td:last-child")).to_have_text(["2", "1", "0"])
     expect(page.locator(".banner")).to_be_empty()
 
 

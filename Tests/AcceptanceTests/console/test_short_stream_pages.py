@@ -12,6 +12,7 @@ def test_create_with_expiry_find_a_key_and_close(console, server, name):
     assert (created["idle_ttl"], created["content_type"]) == ("1h", "application/json")
     server.append(name, {"id": "ada"}, query="?key_pointer=/id")
     console.click("Close stream")
+    console.see("All later appends will be rejected.")
     console.click("Close stream")
     console.see("End of stream")
     console.click("Find key")

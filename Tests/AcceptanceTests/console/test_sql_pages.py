@@ -40,6 +40,7 @@ def test_filter_a_stream_while_browsing_and_following(console, server, stream):
 
     console.fill({"Where (SQL)": "abs(total) > 100 OR totl = 1", "Select (SQL)": "id"})
     console.click("Apply")
+    console.click("JSON")
     expect(values(console)).to_have_text([f'{{"id":{BIG}}}'])
     console.see("The field totl does not occur")
     expect(page.locator(".record-state")).to_have_text("Live")
@@ -55,7 +56,7 @@ def test_filter_a_stream_while_browsing_and_following(console, server, stream):
     page.reload()
     expect(values(console)).to_have_text(matches)
     console.click("Query")
-    expect(page.get_by_label("Statement")).to_have_value(
+    console.expect_statement(
         f'SELECT id\nFROM "{stream}"\nWHERE abs(total) > 100 OR totl = 1\nORDER BY _time DESC\nLIMIT 100')
 
 
@@ -72,7 +73,7 @@ def test_a_long_scan_shows_its_progress_and_can_be_stopped_and_continued(console
     console.see("The search stopped after 1,000 records, with 1,501 left.")
     page.unroute_all(behavior="ignoreErrors")
     console.click("Older")
-    expect(values(console)).to_have_text(['{"total": 7}'])
+    expect(values(console)).to_have_text(["7"])
     console.see("Skipped 1,500 records")
 
 
@@ -86,7 +87,7 @@ def test_run_statements_and_read_their_results(console, server, stream):
     page = console.open(server, "/console/sql?" + urllib.parse.urlencode({"sql": sql, "stream": stream}))
     console.see("Latest records")
     console.screenshot("sql-empty")
-    expect(page.get_by_label("Statement")).to_have_value(sql)
+    console.expect_statement(sql)
     assert statements == []
     console.click("Run")
     expect(console.rows("Result").first.locator("td")).to_have_text(["DE", str(BIG)])
@@ -110,12 +111,59 @@ def test_run_statements_and_read_their_results(console, server, stream):
         expect(console.rows("Result").locator("td:last-child")).to_have_text(["3"])
 
     run(console, f'SELECT 1\nFROM "{stream}" WHERE lenght(country)')
-    expect(page.locator(".field-error mark")).to_have_text("lenght")
+    expect(page.locator(".sql-error")).to_have_text("lenght")
     console.see("Line 2, column")
     console.screenshot("sql-error")
     run(console, f'SELECT totl FROM "{stream}" WHERE totl')
     console.see("The field totl does not occur")
     console.see("No rows")
+
+
+def test_the_editor_completes_names_and_keeps_and_saves_statements(console, server, name):
+    stream = f"{name}.sales"
+    server.create(stream)
+    server.append(stream, {"unit price": 4, "order": 1, MARKUP: None})
+    page = console.open(server, "/console/sql")
+    suggestions = page.get_by_role("option")
+
+    def complete(typed, suggestion):
+        page.keyboard.insert_text(typed)
+        suggestions.filter(has=page.get_by_text(suggestion, exact=True)).click()
+
+    page.locator(".CodeMirror").click()
+    complete(f" FROM {stream[:-2]}", stream)
+    page.keyboard.press("Control+Home")
+    complete("sel", "SELECT")
+    complete(" su", "sum")
+    page.keyboard.insert_text("unit")
+    expect(suggestions).to_have_text(["unit pricenumber"])
+    console.check_accessibility()
+    page.keyboard.press("Enter")
+    page.keyboard.insert_text(") AS spent")
+    sql = f'SELECT sum("unit price") AS spent FROM "{stream}"'
+    console.expect_statement(sql)
+    expect(page.locator(".cm-keyword")).to_have_text(["SELECT", "AS", "FROM"])
+    page.keyboard.press("Control+Enter")
+    expect(console.rows("Result")).to_have_text(["4"])
+    page.keyboard.press("Tab")
+    expect(page.get_by_role("button", name="Copy as curl")).to_be_focused()
+
+    console.click("Inboxes")
+    console.click("SQL")
+    fields = console.front.get_by_role("group", name="Fields").get_by_role("button")
+    expect(fields).to_have_text(["unit pricenumber", "ordernumber", f"{MARKUP}null"])
+    console.expect_statement(sql)
+    console.fill({"Statement": ""})
+    fields.nth(1).click()
+    page.reload()
+    console.expect_statement('"order"')
+    console.click("History")
+    console.dialog.get_by_text(sql).click()
+    console.click("Save as view")
+    console.fill({"Name": name})
+    console.click("Create")
+    expect(console.rows("Rows")).to_have_text(["[]4"])
+    server.request("DELETE", f"/v1/views/{name}")
 
 
 def test_cancel_a_statement_and_download_a_long_result(console, server):

@@ -1,0 +1,71 @@
+// Charts of a webhook's success rate and latency, computed from its latest attempts.
+import { call } from "../core/api.js";
+import { h } from "../core/dom.js";
+import { compact, durationMs, plural } from "../core/format.js";
+import { chart } from "../ui/chart.js";
+import { view } from "../ui/view.js";
+import { pathOf } from "./model.js";
+
+/** @typedef {import("./webhook.js").Attempt} Attempt */
+
+const ATTEMPTS_MAX = 500;
+const INTERVALS = 30;
+const REFRESH_MS = 15_000;
+
+/** Rounds down, so that 100% means that no attempt failed. */
+const percent = (/** @type {number} */ value) => `${Math.floor(value * 10) / 10}%`;
+const latency = (/** @type {number} */ ms) => (ms < 1000 ? `${compact(ms)} ms` : `${compact(ms / 1000)} s`);
+
+/** @param {Attempt[]} attempts */
+function successRate(attempts) {
+  return (100 * attempts.filter(({ status }) => status === "succeeded").length) / attempts.length;
+}
+
+/** @param {Attempt[]} attempts @param {number} fraction */
+function latencyPercentile(attempts, fraction) {
+  const sorted = attempts.map(attempt => durationMs(attempt.latency)).sort((a, b) => a - b);
+  return sorted[Math.ceil(fraction * sorted.length) - 1];
+}
+
+/** @param {Attempt[]} attempts Must not be empty. */
+function charts(attempts) {
+  const started = attempts.map(attempt => Date.parse(attempt.started_at));
+  const stepMs = Math.ceil((Math.max(...started) - Math.min(...started) + 1) / INTERVALS);
+  const intervals = started.map(time => time - (time % stepMs));
+  const times = [...new Set(intervals)].sort((a, b) => a - b);
+  if (times.length < 2) return null;
+  const groups = times.map(time => attempts.filter((_, index) => intervals[index] === time));
+  const basis = `the last ${plural(attempts.length, "attempt")}`;
+  return h(
+    "div",
+    { class: "charts trends" },
+    chart({
+      title: "Success rate",
+      note: `${percent(successRate(attempts))} of ${basis}`,
+      times,
+      series: [{ title: "Successful", values: groups.map(successRate) }],
+      format: percent,
+      maximum: 100,
+    }),
+    chart({
+      title: "Latency",
+      note: `Median ${latency(latencyPercentile(attempts, 0.5))} in ${basis}`,
+      times,
+      series: [
+        { title: "Median", values: groups.map(group => latencyPercentile(group, 0.5)) },
+        { title: "95th percentile", values: groups.map(group => latencyPercentile(group, 0.95)) },
+      ],
+      format: latency,
+    }),
+  );
+}
+
+/** @param {{name: string}} subscription @param {AbortSignal} signal */
+export function webhookCharts(subscription, signal) {
+  return view({
+    signal,
+    everyMs: REFRESH_MS,
+    load: loading => call({ path: pathOf(subscription, "/attempts"), query: { page_size: ATTEMPTS_MAX } }, loading),
+    render: ({ items }) => items.length > 0 && charts(items),
+  }).node;
+}
