@@ -1,5 +1,6 @@
 // swift-tools-version: 6.2
-// Millrace: durable, partitioned event streams that need nothing but HTTP. docs/architecture.md describes the modules.
+// Millrace: durable, partitioned event streams that need nothing but HTTP. docs/dev/architecture.md describes the
+// modules.
 import PackageDescription
 
 let house: [SwiftSetting] = [

@@ -20,7 +20,7 @@ COLUMNS_MAX = 120  # of comments, scripts and C, which no formatter here looks a
 LONG_FILES = {}
 
 # The page whose module diagram decides which module may import which.
-ARCHITECTURE = "docs/architecture.md"
+ARCHITECTURE = "docs/dev/architecture.md"
 
 # The folders that may import a C library.
 C_MODULES = {

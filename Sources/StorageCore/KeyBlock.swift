@@ -1,4 +1,4 @@
-// The compact encoding of idempotency keys, in memory and in checkpoints (docs/formats.md).
+// The compact encoding of idempotency keys, in memory and in checkpoints (docs/dev/formats.md).
 import Wire
 
 /// The request that used an idempotency key.

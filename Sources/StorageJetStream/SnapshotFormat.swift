@@ -1,4 +1,4 @@
-// The encoding of the state snapshots that a shard's owner writes for its successor (docs/formats.md).
+// The encoding of the state snapshots that a shard's owner writes for its successor (docs/dev/formats.md).
 import NIOCore
 import StorageCore
 import Wire

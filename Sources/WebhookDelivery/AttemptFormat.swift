@@ -1,4 +1,4 @@
-// The stored form of webhook attempts. docs/formats.md describes every byte.
+// The stored form of webhook attempts. docs/dev/formats.md describes every byte.
 import NIOCore
 import Wire
 

@@ -12,7 +12,7 @@ import NIOCore
 ///     4 bytes   CRC32C of the preceding bytes, little-endian
 ///
 /// Differences keep the text short when shards fill evenly: 64 shards need fewer than 512 characters while adjacent
-/// offsets differ by less than 2^34. Each position has exactly one text form. See docs/formats.md.
+/// offsets differ by less than 2^34. Each position has exactly one text form. See docs/dev/formats.md.
 public struct Cursor: Hashable, Sendable {
   public enum Place: Hashable, Sendable {
     case shard(Int, Offset)

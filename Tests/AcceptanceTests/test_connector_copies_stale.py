@@ -236,7 +236,7 @@ def test_the_text_of_an_error_does_not_select_the_action(server):
 
 
 def downgrade_checkpoints(data):
-    """Blanks the members that version 0.2.0 did not write. docs/formats.md describes the frames."""
+    """Blanks the members that version 0.2.0 did not write. docs/dev/formats.md describes the frames."""
     members = re.compile(rb',"(confirmed_at|removes_unmatched|history|fingerprint)":[^,}]+')
     for path in data.glob("shards/*/*/*.seg"):
         frames, start = bytearray(members.sub(lambda found: b" " * len(found[0]), path.read_bytes())), 0

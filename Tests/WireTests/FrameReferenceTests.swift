@@ -177,7 +177,7 @@ import Testing
   }
 }
 
-/// A bytewise implementation of docs/formats.md.
+/// A bytewise implementation of docs/dev/formats.md.
 private enum Truth {
   /// Encodes a frame without extras or an annex, with offset 0, shard 1, epoch 1 and timestamp 0.
   static func frame(_ samples: [Sample]) -> [UInt8] {

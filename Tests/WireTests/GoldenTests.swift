@@ -1,6 +1,6 @@
 // Tests that frames of format version 1 stay readable and are still written identically.
 //
-// An independent encoder produced the files from docs/formats.md. Never change them; a new format version gets new
+// An independent encoder produced the files from docs/dev/formats.md. Never change them; a new format version gets new
 // files.
 import NIOCore
 import Samples

@@ -1,7 +1,7 @@
 // The features that change the meaning of stored data, and their markers in the catalog.
 import Wire
 
-/// A feature that an earlier release would misinterpret. See "Gate a feature" in docs/contributing.md.
+/// A feature that an earlier release would misinterpret. See "Gate a feature" in docs/dev/contributing.md.
 package enum Feature: String, CaseIterable, Sendable {
   /// `where` and `select` on subscriptions and sinks.
   case filters

@@ -1,4 +1,4 @@
-// Compresses an ascending list of numbers (docs/formats.md, "Multi-stream cursors").
+// Compresses an ascending list of numbers (docs/dev/formats.md, "Multi-stream cursors").
 
 /// Stores runs of equal differences as exponential Golomb codes. Evenly spaced numbers take a few bytes in total.
 enum GapCoding {

@@ -1,4 +1,4 @@
-// The position of a multi-stream read, and its encoding (docs/formats.md, "Multi-stream cursors").
+// The position of a multi-stream read, and its encoding (docs/dev/formats.md, "Multi-stream cursors").
 import GatewayCore
 import NIOCore
 import Wire

@@ -23,7 +23,7 @@ public enum VaultError: Error, Equatable, Sendable, CustomStringConvertible {
 ///
 /// The encrypted form is the base64 of: the version (1), a 4-byte key ID, a 16-byte salt, the encrypted JSON, and a
 /// 16-byte tag.
-/// - SeeAlso: docs/formats.md
+/// - SeeAlso: docs/dev/formats.md
 public struct ConfigurationVault: Sendable {
   private let key: [UInt8]
   private let id: [UInt8]

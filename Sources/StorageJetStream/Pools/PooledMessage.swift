@@ -1,4 +1,4 @@
-// The header that links each message in a pool to the other messages of its shard (docs/formats.md).
+// The header that links each message in a pool to the other messages of its shard (docs/dev/formats.md).
 import NIOCore
 import Wire
 

@@ -4,7 +4,7 @@ import Synchronization
 import Wire
 
 /// Confined to one executor, and shared by the subscriptions on it. See "Filter index" in
-/// docs/subscription-internals.md.
+/// docs/dev/subscription-internals.md.
 ///
 /// Invariant: no record between a member's position and its `skippableEnd` has one of its keys.
 final class FilterIndex {

@@ -1,6 +1,6 @@
 // Encodes a subscription's journal: one record for each change set, and several records for a snapshot.
 //
-// docs/formats.md describes every byte. Numbers are varints, and times are zigzag varints of milliseconds.
+// docs/dev/formats.md describes every byte. Numbers are varints, and times are zigzag varints of milliseconds.
 import NIOCore
 import Wire
 

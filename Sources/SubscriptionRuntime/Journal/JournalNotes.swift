@@ -1,6 +1,6 @@
 // The record headers with which a webhook stores its endpoint's state and its attempts in the subscription's journal.
 //
-// Earlier releases read only the values of journal records, so they ignore these headers. See docs/formats.md.
+// Earlier releases read only the values of journal records, so they ignore these headers. See docs/dev/formats.md.
 import Wire
 
 /// Attempts that the webhook runner has encoded.

@@ -4,7 +4,7 @@ import Wire
 
 /// Confined to the executor of the journal's shard, like all objects that it owns. The state is loaded only while the
 /// subscription is in use. If the journal fails, the owner discards that state and reloads it after a backoff. See
-/// docs/subscription-internals.md.
+/// docs/dev/subscription-internals.md.
 ///
 /// A reply to a caller on the same executor runs immediately and may call the owner again.
 package final class SubscriptionOwner: SubscriptionService {

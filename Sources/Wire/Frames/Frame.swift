@@ -6,7 +6,7 @@
 //
 // The values are contiguous, so that a batch of NDJSON is written with one copy and read with one copy. The metadata
 // follows them because the lengths are known last. The annex holds data that is committed atomically with the batch but
-// is hidden from readers. All integers are little-endian. See docs/formats.md.
+// is hidden from readers. All integers are little-endian. See docs/dev/formats.md.
 import NIOCore
 
 /// Byte positions within a frame. The golden files in `Tests/WireTests/Golden` prevent accidental changes.

@@ -1,7 +1,7 @@
 // The state that frames set for all later appends to their shard: whether it is closed, and its `Stream-Seq`.
 import NIOCore
 
-/// Outlives the frames that set it, so stores keep it beside the shard's offsets. See docs/formats.md.
+/// Outlives the frames that set it, so stores keep it beside the shard's offsets. See docs/dev/formats.md.
 package struct WriteState: Equatable, Sendable {
   /// The size limit of a `Stream-Seq`, whose length is stored in one byte.
   package static let sequenceBytesMax = 255

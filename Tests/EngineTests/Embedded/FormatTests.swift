@@ -1,4 +1,4 @@
-// Golden tests of the version 1 disk formats. An independent encoder produced the bytes from docs/formats.md.
+// Golden tests of the version 1 disk formats. An independent encoder produced the bytes from docs/dev/formats.md.
 import NIOCore
 import Testing
 import Wire

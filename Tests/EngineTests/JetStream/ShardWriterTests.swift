@@ -275,7 +275,7 @@ private struct WriterHarness {
   }
 
   @Test func `the snapshot format is unchanged`() throws {
-    // These bytes were produced independently from docs/formats.md.
+    // These bytes were produced independently from docs/dev/formats.md.
     let golden = """
       4d525331155c3372070000000000000005000000000000000c00000000000000\
       0000000000000000000000000100000003ac020580a0d5edee66f0a204808010\

@@ -192,7 +192,7 @@ struct JournalTests {
     #expect(throws: FormatFault.self) { try JournalReader.state(stateBytes + [0]) }
   }
 
-  // The expected bytes come from an independent encoder that was written from docs/formats.md.
+  // The expected bytes come from an independent encoder that was written from docs/dev/formats.md.
   @Test func `the encoding matches the documented format`() throws {
     let time = Timestamp(milliseconds: 1_767_225_600_000)
     var changes = DispatchChanges()

@@ -65,7 +65,7 @@ private func read(_ chunk: FrameChunk) -> UInt64 {
 }
 
 /// The header CRC at byte 8 covers byte 12 to the end of the extras. The payload CRC at byte 12 covers the remainder.
-/// See docs/formats.md.
+/// See docs/dev/formats.md.
 private func forgeChecksums(_ frame: inout [UInt8]) {
   guard frame.count >= 72 else { return }
   func number(_ offset: Int, _ count: Int) -> Int {

@@ -14,7 +14,7 @@ public enum MisdescribedFrame {
     }
     var bytes = ByteBuffer(bytes: frame.bytes.readableBytesView.prefix(metaStart))
     for length in lengths { Varint.write(UInt64(length), into: &bytes) }
-    // The field positions are specified under "Header" in docs/formats.md.
+    // The field positions are specified under "Header" in docs/dev/formats.md.
     bytes.setInteger(UInt32(bytes.readableBytes), at: 4, endianness: .little)
     func put(checksumOf range: Range<Int>, at position: Int) {
       let checksum = bytes.withUnsafeReadableBytes {

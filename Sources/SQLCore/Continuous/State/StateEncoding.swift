@@ -1,4 +1,4 @@
-// The building blocks of the keys and values in a state file. See docs/formats.md.
+// The building blocks of the keys and values in a state file. See docs/dev/formats.md.
 import NIOCore
 import Wire
 
