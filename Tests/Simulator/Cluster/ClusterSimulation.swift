@@ -1,5 +1,6 @@
 // Simulates a cluster from one seed: nodes crash, pause and are partitioned while clients check every response.
 import Engine
+import NIOCore
 import Wire
 
 public final class ClusterSimulation {
@@ -66,10 +67,12 @@ public final class ClusterSimulation {
     faultInjector.end()
     isWindingDown = true
     advance("all nodes recover") { self.faultInjector.isCalm }
+    let isOrphanPurged = plantOrphan()
     advance("everything completes") { self.clients.allSatisfy(\.isSettled) }
     // Requests that clients have abandoned may still be in flight.
     let quiet = world.nanoseconds + Duration.seconds(2).nanoseconds
     advance("time passes") { self.world.nanoseconds > quiet }
+    advance("the reconciler purges an orphan", until: isOrphanPurged)
     for node in cluster.nodes { audit(node) }
     for node in cluster.nodes { stop(node) }
     return makeOutcome()
@@ -185,6 +188,22 @@ public final class ClusterSimulation {
   }
 
   // MARK: Final checks
+
+  /// Writes to the first pool, if there is one, for a shard ID that is reserved but unused. Returns a function that
+  /// checks whether the message has been purged.
+  private func plantOrphan() -> () -> Bool {
+    let (pool, subject, servers) = ("pool_1", "pool.1.999", cluster.servers)
+    let planted = Held(Awaited<SimLogServers>())
+    servers.executor.execute {
+      let message = LoggedMessage(
+        sequence: 0, subject: subject, messageID: subject, payload: ByteBuffer())
+      if servers.value.logs["made"]?.last(of: "made.pool.1") != nil {
+        _ = servers.value.append(message, to: pool, if: .anything, deduplicatesFirst: true)
+      }
+      planted.value.response = servers.value
+    }
+    return { planted.value.response.map { $0.logs[pool]?.last(of: subject) == nil } ?? false }
+  }
 
   /// Reads every shard through `node`, and checks that it returns exactly the records in the model.
   private func audit(_ node: SimNode) {
