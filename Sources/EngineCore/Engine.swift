@@ -115,6 +115,12 @@ public final class Engine: Sendable {
   /// Returns the current stream with this name. It is cheap, and any thread may call it.
   public func stream(named name: String) -> Stream? { catalog.streams.entry(named: name) }
 
+  /// Whether another node has changed the stream, and this one could not load the change. The stream may have been
+  /// recreated, in which case an append to its old log would be acknowledged and then lost.
+  package func mayBeOutdated(stream name: String) -> Bool {
+    services.cluster != nil && catalog.streams.isDistrusted(name)
+  }
+
   /// Returns up to `limit` streams that start with `prefix` and sort after `after`, in order of name.
   public func streams(prefix: String, after: String?, limit: Int) -> [Stream] {
     catalog.streams.entries(prefix: prefix, after: after, limit: limit)

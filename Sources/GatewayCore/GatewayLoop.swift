@@ -142,8 +142,7 @@ public final class GatewayLoop {
       if route.resource.hasOwner, let peerServer, try peerServer.forwardIfRemote(request, route) {
         return
       }
-      guard route.traits.contains(.refreshesCatalog), engine.isClustered,
-        !request.hasRefreshedCatalog
+      guard engine.isClustered, !request.hasRefreshedCatalog, needsCurrentCatalog(request, route)
       else {
         request.mayRetryAfterRefresh = engine.isClustered && !request.hasRefreshedCatalog
         return try route.handler(request)
@@ -161,6 +160,13 @@ public final class GatewayLoop {
       // If the catalog refresh failed, the resource may exist, so report that failure instead of 404.
       throw request.catalogError.map { Problem($0, of: kind) } ?? error
     }
+  }
+
+  /// Whether the cached catalog is insufficient.
+  private func needsCurrentCatalog(_ request: Request, _ route: Route) -> Bool {
+    if route.traits.contains(.refreshesCatalog) { return true }
+    guard route.resource == .stream, let name = try? request.name() else { return false }
+    return engine.mayBeOutdated(stream: name)
   }
 
   /// Refreshes the catalog entry that `request` names, and then serves the request again.
@@ -201,7 +207,7 @@ public final class GatewayLoop {
         request.exchange.onClose = nil
         do throws(Problem) {
           // The cached entry may be older than what other nodes have already returned.
-          if let catalogError, route.traits.contains(.refreshesCatalog) {
+          if let catalogError, needsCurrentCatalog(request, route) {
             throw Problem(catalogError, of: .stream)
           }
           try serve(request, by: route)

@@ -62,6 +62,8 @@ package struct CatalogNotification {
     switch kind {
     case .inbox:
       catalog.inboxes.refreshOrDistrust(name, within: Self.reloadTimeout, on: executor, then: done)
+    case .stream:
+      catalog.streams.refreshOrDistrust(name, within: Self.reloadTimeout, on: executor, then: done)
     case .token:
       catalog.tokens.refreshOrDistrust(name, within: Self.revocationMax, on: executor, then: done)
     default: catalog.directory(of: kind).refresh(name, on: executor, then: then)

@@ -186,6 +186,10 @@ package struct InboxReceiver {
       guard let stream = request.engine.stream(named: spec.stream) else {
         throw Problem(missing: .stream, spec.stream)
       }
+      guard !request.engine.mayBeOutdated(stream: spec.stream) else {
+        let reason = "this node cannot load the stream's latest change from the cluster store"
+        throw Problem(inbox: .failed(reason, applied: .no))
+      }
       // An inbox must not be a way around the limits of the token that created it.
       if let token = spec.createdBy.flatMap({ request.engine.token(named: $0) }), token.quota != nil
       {
