@@ -1,4 +1,4 @@
-"""A proxy between the nodes and a NATS server that delays one chosen message, as a slow network could."""
+"""A proxy between the nodes and a NATS server that delays chosen messages, as a slow network could."""
 
 from __future__ import annotations
 
@@ -24,6 +24,8 @@ class NatsProxy:
         self.listener = socket.create_server(("127.0.0.1", 0))
         self.port: int = self.listener.getsockname()[1]
         self.delay: Delay | None = None
+        self.catalog_gate = threading.Lock()
+        """While a test holds this lock, the nodes receive no catalog changes."""
         threading.Thread(target=self.accept, daemon=True).start()
 
     def close(self) -> None:
@@ -53,9 +55,9 @@ class NatsProxy:
                     server.sendall(data)
                 previous = data
 
-    @staticmethod
-    def forward_responses(server: socket.socket, node: socket.socket) -> None:
+    def forward_responses(self, server: socket.socket, node: socket.socket) -> None:
         with contextlib.suppress(OSError):
             while data := server.recv(1 << 20):
-                node.sendall(data)
+                with self.catalog_gate if b"millrace.demo.meta." in data else contextlib.nullcontext():
+                    node.sendall(data)
             node.shutdown(socket.SHUT_WR)
