@@ -93,7 +93,8 @@ def backup(cluster: Any, folder: pathlib.Path, only: list[str] | None = None) ->
                 if not piece:
                     break
                 file.write(piece)
-                pieces.peer.sendall(b"PUB %s 0\r\n\r\n" % reply)
+                if reply:
+                    pieces.peer.sendall(b"PUB %s 0\r\n\r\n" % reply)
         (folder / name / "backup.json").write_text(json.dumps({key: begun[key] for key in ("config", "state")}))
     return list(only or listed["streams"])
 
