@@ -21,7 +21,7 @@ VALUES = [
 CONSTANTS = [
     "'a'", "'a'", "'A'", "'it''s'", "'é'", "'1'", "1", "1", "0", "true", "1.0", "'2026-03-05'", "'March 5, 2026'",
     "9007199254740993"]
-FIELDS = ["x", '"x"', "y", "x->>'b'", "json_extract(y, '$.b')", "_value->'x'->>'$.b'", "_key", "_headers->>'a-b'"]
+FIELDS = ["x", "`x`", "y", "x->>'b'", "json_extract(y, '$.b')", "_value->'x'->>'$.b'", "_key", "_headers->>'a-b'"]
 TERMS = [
     "{f} = {c}", "{c} == {f}", "{f} IN ({c}, {d})", "({f} = {c} OR {f} = {d})", "NOT {f} = {c}", "{f} NOT IN ({c})",
     "{f} >= {c}", "{f} = {c} COLLATE NOCASE", "n BETWEEN 0 AND {f} = {c}", "{f} = {c} IS NOT TRUE", "({f} = {c}) = (0)"]
