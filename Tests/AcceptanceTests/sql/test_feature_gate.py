@@ -22,7 +22,9 @@ from server import BINARY, PATIENCE
 BEFORE = os.environ.get("MILLRACE_BEFORE")
 PREFIX = "requires-newer-millrace-for-"
 MARKER = PREFIX + "filters"
-needs_earlier_release = pytest.mark.skipif(not BEFORE, reason="runs only in `make upgrade-test BEFORE=COMMIT`")
+LACKS_FILTERS = BEFORE and b"--where" not in subprocess.run([BEFORE, "read", "--help"], capture_output=True).stdout
+needs_earlier_release = pytest.mark.skipif(
+    not LACKS_FILTERS, reason="runs only in `make upgrade-test` with a commit that has no filters, such as 2cacb39")
 
 
 def query(server, statement, *parameters):
@@ -135,7 +137,8 @@ def test_a_migration_keeps_the_marker_and_the_filter(filtered, cluster, tmp_path
     Cli(tmp_path).run("member", "keys", "generate", "--key-file", cluster.key)
     if BEFORE:
         cluster["n1"].binary = BEFORE
-        assert cluster["n1"].start().process.wait(PATIENCE) == 1 and PREFIX in cluster["n1"].last_words()
+        assert cluster["n1"].start().process.wait(PATIENCE) == 1
+        assert (PREFIX if LACKS_FILTERS else 'the feature "pools"') in cluster["n1"].last_words()
         cluster["n1"].binary = BINARY
     cluster.wait_ready([node.start() for node in cluster.nodes], 60)
     assert call(cluster["n2"], "GET", "/v1/cluster")[1]["features"] == ["filters", "pools"]
