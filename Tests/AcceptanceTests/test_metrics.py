@@ -117,6 +117,8 @@ def test_a_subscription_has_figures_of_its_own(server, stream):
     assert until(lambda: of_subscription(server, stream).get("acked") == 4)
     figures = of_subscription(server, stream)
     assert figures.pop("backlog_seconds") >= 0
+    # This series exists only if another test has used a filter on the shared server.
+    assert figures.pop("filtered", 0) == 0
     assert figures == {"backlog_records": 5, "in_flight": 2, "acked": 4, "redeliveries": 0, "dead_letters": 0,
                        "dropped": 1, "missed": 0}
 

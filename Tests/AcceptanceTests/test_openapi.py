@@ -84,7 +84,7 @@ RIGHTS = {
 def test_openapi_scopes_are_those_of_the_code():
     source = (ROOT / "Sources/Gateway/Routes.swift").read_text(encoding="utf-8")
     routes = re.findall(r'Route\(\s*"[A-Z]+",\s*"[^"]+",\s*"(\w+)"(.*?)\),?\n', source, re.S)
-    needs = {operation: re.search(r"needs: (nil|\.\w+)$", rest) for operation, rest in routes}
+    needs = {operation: re.search(r"needs: (nil|\.\w+)(?:,\s+direct: \S+)?$", rest) for operation, rest in routes}
     assert [operation for operation, found in needs.items() if not found] == [], "these are closed to everybody"
     for (method, path), operation, _ in operations():
         needed = needs[operation["operationId"]].group(1)
