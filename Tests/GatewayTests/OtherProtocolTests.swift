@@ -63,7 +63,8 @@ struct OtherProtocolTests {
           guard case .success(let plan) = result else {
             return request.respond(500, Headers(), nil)
           }
-          PageReader(plan, for: request) { $0.respond(200, Headers(), try? $1.get().body) }.start()
+          PageReader(plan, for: request) { $0.respond(200, Headers(), try? $1.get().body.first) }
+            .start()
         }
       }
       #expect(page.json["records"]?.asArray?.map { $0["value"] } == ["k7"])
