@@ -53,6 +53,7 @@ extension Engine {
           guard let engine else { return then(.stopping) }
           engine.catalog.catchUp(on: executor, then: then)
         }
+        engine.startPurgingTombstones()
         reply(.success(engine))
       }
     }

@@ -4,7 +4,6 @@
 // memory once the watch has delivered that marker.
 import NIOCore
 import StorageCore
-import Synchronization
 import Wire
 
 public final class JetStreamMeta: MetaStore {
@@ -93,34 +92,17 @@ public final class JetStreamMeta: MetaStore {
     storeExecutor.execute { [client] in client.value.watch(bucket, changed) }
   }
 
+  /// Purges each tombstone one to two intervals after its deletion, while `isDue` is true on at least one node. Call
+  /// this on every node, once the watches are registered. Releases without pools cannot share a purged catalog.
+  package func purgeTombstones(
+    every interval: Duration, while isDue: @escaping @Sendable () -> Bool
+  ) {
+    storeExecutor.execute { [client] in client.value.compaction.start(every: interval, while: isDue)
+    }
+  }
+
   /// Does not close the logs, which belong to the caller.
   public func close(reply: @escaping @Sendable () -> Void) {
     storeExecutor.execute { [client] in client.value.close(reply) }
-  }
-}
-
-/// This node's in-memory copy of the catalog.
-final class MetaContents: Sendable {
-  struct Entry: Sendable {
-    /// The sequence number of the message that last changed the entry.
-    var sequence: UInt64
-    /// Nil if the entry was deleted.
-    var value: [UInt8]?
-  }
-  private let buckets = Mutex<[String: [String: Entry]]>([:])
-
-  func entries(of bucket: String) -> [String: Entry] { buckets.withLock { $0[bucket] ?? [:] } }
-
-  subscript(subject: MetaSubject) -> Entry? {
-    buckets.withLock { $0[subject.bucket]?[subject.key] }
-  }
-
-  /// Stores the entry unless a newer version is known.
-  func update(_ subject: MetaSubject, _ entry: Entry) {
-    buckets.withLock { buckets in
-      let known = buckets[subject.bucket]?[subject.key]?.sequence ?? 0
-      guard entry.sequence > known else { return }
-      buckets[subject.bucket, default: [:]][subject.key] = entry
-    }
   }
 }

@@ -46,12 +46,12 @@ extension Executor {
   }
 }
 
-/// Runs `step` for 32 items at a time, and stops after a batch with an error. Steps must reply asynchronously.
+/// Runs `step` for `size` items at a time, and stops after a batch with an error. Steps must reply asynchronously.
 func inBatches<Item>(
-  _ items: ArraySlice<Item>, reply: @escaping LogCallback<Void>,
+  _ items: ArraySlice<Item>, of size: Int = 32, reply: @escaping LogCallback<Void>,
   step: @escaping (Item, @escaping LogCallback<Void>) -> Void
 ) {
-  let batch = items.prefix(32)
+  let batch = items.prefix(size)
   guard !batch.isEmpty else { return reply(.success(())) }
   var left = batch.count
   var failure: ReplicatedLogError?
@@ -61,7 +61,7 @@ func inBatches<Item>(
       left -= 1
       guard left == 0 else { return }
       if let failure { return reply(.failure(failure)) }
-      inBatches(items.dropFirst(batch.count), reply: reply, step: step)
+      inBatches(items.dropFirst(batch.count), of: size, reply: reply, step: step)
     }
   }
 }

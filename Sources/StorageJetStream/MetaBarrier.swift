@@ -28,6 +28,7 @@ final class MetaBarrier {
   private(set) var lastReceived: UInt64 = 0
   /// The number of messages that followed it in the log at that time.
   private var behind: UInt64 = 0
+  private var suspensions = 0
 
   /// - Parameter name: a prefix for message IDs that is unique in the cluster.
   init(_ logs: any ReplicatedLogs, on executor: any Executor, name: String) {
@@ -49,7 +50,16 @@ final class MetaBarrier {
     completeDelivered()
   }
 
+  /// No caller catches up until `resume`, because the watch has missed changes. Calls may be nested.
+  func suspend() { suspensions += 1 }
+
+  func resume() {
+    suspensions -= 1
+    completeDelivered()
+  }
+
   private func completeDelivered() {
+    guard suspensions == 0 else { return }
     let reached = markers.filter { $0.value.sequence.map { $0 <= lastReceived } ?? false }.keys
       .sorted()
     for number in reached {

@@ -19,6 +19,7 @@ final class MetaClient {
     /// The ID of the message that may be in flight, if any.
     var messageID: String?
     var expected: UInt64 = 0
+    var expectsAbsence = false
     /// Whether that message may have been appended without an acknowledgement.
     var isOutcomeUnknown = false
   }
@@ -30,6 +31,7 @@ final class MetaClient {
   /// The prefix of this client's message IDs.
   private let name: String
   private let barrier: MetaBarrier
+  let compaction: MetaCompaction
   private var changes: [UInt64: Change] = [:]
   private var lastNumber: UInt64 = 0
   private var messages: UInt64 = 0
@@ -49,24 +51,29 @@ final class MetaClient {
     self.random = random
     name = String(self.random.next(), radix: 36)
     barrier = MetaBarrier(logs, on: executor, name: name)
+    compaction = MetaCompaction(logs, contents, on: executor)
   }
 
   private var confined: Confined<MetaClient> { Confined(self, to: executor) }
 
   func open(triesLeft: Int = 100, _ reply: @escaping @Sendable (Result<Void, MetaError>) -> Void) {
     let settings = ReplicatedLogSettings(subjects: ["meta.>"], keepsLastOnly: true)
-    logs.create(JetStreamMeta.log, settings, on: executor) { [confined, logs, executor] result in
+    let prepared: LogCallback<Void> = { [confined, logs, executor] result in
       switch result {
       case .success:
         logs.watch(JetStreamMeta.log, on: executor) { confined.value.receive($0) }
         confined.value.catchUp(reply)
-      case .failure(.undecided) where triesLeft > 1:
+      // A log that was just created is not yet known to all servers.
+      case .failure(.undecided) where triesLeft > 1, .failure(.noLog) where triesLeft > 1:
         executor.schedule(after: .milliseconds(200)) {
           confined.value.open(triesLeft: triesLeft - 1, reply)
         }
       case .failure(let error): reply(.failure(.failed("the cluster catalog failed: \(error)")))
       }
     }
+    logs.create(
+      JetStreamMeta.log, settings, on: executor,
+      reply: executor.bind(else: prepared) { [compaction] in compaction.load(reply: prepared) })
   }
 
   /// Retries for a minute in total, because servers that have all just started need longer to elect their leaders.
@@ -86,6 +93,7 @@ final class MetaClient {
   func close(_ reply: @escaping @Sendable () -> Void) {
     closing = reply
     watchers = [:]
+    compaction.stop()
     finishClosing()
   }
 
@@ -131,6 +139,13 @@ extension MetaClient {
   /// Applies a message from the watch.
   private func receive(_ message: LoggedMessage) {
     defer { barrier.received(message.sequence, behind: message.behind) }
+    guard message.subject == MetaCompaction.subject else { return apply(message) }
+    if compaction.receive(message) { return }
+    barrier.suspend()
+    compaction.findMissedChanges(apply: apply, then: barrier.resume)
+  }
+
+  private func apply(_ message: LoggedMessage) {
     guard let subject = MetaSubject(parsing: message.subject) else { return }
     let value = message.isRemoval ? nil : Array(message.payload.readableBytesView)
     contents.update(subject, Entry(sequence: message.sequence, value: value))
@@ -165,7 +180,7 @@ extension MetaClient {
 
   /// Checks a change against the local copy. The copy must be up to date before a change is rejected or skipped.
   private func decide(_ number: UInt64, isCaughtUp: Bool) {
-    guard var change = changes[number] else { return }
+    guard let change = changes[number] else { return }
     let entry = contents[change.subject]
     let revision = entry?.value == nil ? nil : Revision(entry!.sequence)
     let holds =
@@ -180,11 +195,25 @@ extension MetaClient {
       return end(
         number, holds ? .success(Revision(entry?.sequence ?? 0)) : .failure(.conflict(revision)))
     }
+    changes[number]?.expectsAbsence = revision == nil
+    attempt(number, after: entry?.sequence ?? 0)
+  }
+
+  private func attempt(_ number: UInt64, after expected: UInt64) {
     messages += 1
-    change.messageID = "\(name) \(messages)"
-    change.expected = entry?.sequence ?? 0
-    changes[number] = change
+    changes[number]?.messageID = "\(name) \(messages)"
+    changes[number]?.expected = expected
     send(number)
+  }
+
+  /// Repeats a rejected change of an absent key. The watch does not report that its tombstone has been purged.
+  private func retryIfStillAbsent(_ number: UInt64, _ subject: MetaSubject, rejected: UInt64) {
+    logs.last(JetStreamMeta.log, subject: subject.text, on: executor) { [confined] result in
+      guard case .success(let last) = result, last?.isRemoval != false,
+        last?.sequence ?? 0 != rejected
+      else { return confined.value.catchUp(number) }
+      confined.value.attempt(number, after: last?.sequence ?? 0)
+    }
   }
 
   private func catchUp(_ number: UInt64) {
@@ -210,6 +239,9 @@ extension MetaClient {
   ) {
     guard let change = changes[number], change.messageID == id else { return }
     switch result {
+    case .success(let sequence) where sequence < compaction.horizon:
+      // The watch has passed the message without delivering it, and a tombstone that replaced it may be gone.
+      end(number, .failure(.undecided("the entry was modified concurrently")))
     case .success(let sequence):
       contents.update(change.subject, Entry(sequence: sequence, value: change.value))
       end(number, .success(Revision(sequence)))
@@ -221,7 +253,8 @@ extension MetaClient {
     case .failure(.sequenceMoved) where change.isOutcomeUnknown: resolve(number)
     case .failure(.sequenceMoved):
       changes[number]?.messageID = nil
-      catchUp(number)
+      guard change.expectsAbsence else { return catchUp(number) }
+      retryIfStillAbsent(number, change.subject, rejected: change.expected)
     case .failure(let error):
       end(number, .failure(change.isOutcomeUnknown ? .undecided("\(error)") : .failed("\(error)")))
     }
@@ -253,48 +286,5 @@ extension MetaClient {
     change.deadline?.cancel()
     change.finish(result)
     finishClosing()
-  }
-}
-
-// The NATS subject of a catalog entry.
-
-struct MetaSubject: Hashable {
-  var bucket: String
-  var key: String
-
-  /// `meta.<bucket>.<key>`, with the special characters of both parts percent-encoded.
-  var text: String { "meta.\(Self.escape(bucket)).\(Self.escape(key))" }
-
-  init(_ bucket: String, _ key: String) {
-    precondition(!bucket.isEmpty && !key.isEmpty, "an entry has a bucket and a key")
-    self.bucket = bucket
-    self.key = key
-  }
-
-  /// Returns nil if the subject does not belong to an entry.
-  init?(parsing text: String) {
-    let tokens = text.split(separator: ".", omittingEmptySubsequences: false)
-    guard tokens.count == 3, tokens[0] == "meta", let bucket = Self.unescape(tokens[1]),
-      let key = Self.unescape(tokens[2]), !bucket.isEmpty, !key.isEmpty
-    else { return nil }
-    self.init(bucket, key)
-  }
-
-  private static func escape(_ text: String) -> String { text.percentEncoded(keeping: "_-~") }
-
-  private static func unescape(_ token: Substring) -> String? {
-    var bytes: [UInt8] = []
-    var remaining = token.utf8
-    while let byte = remaining.popFirst() {
-      guard byte == UInt8(ascii: "%") else {
-        bytes.append(byte)
-        continue
-      }
-      let digits = Substring(remaining.prefix(2))
-      guard digits.utf8.count == 2, let value = UInt8(digits, radix: 16) else { return nil }
-      bytes.append(value)
-      remaining = remaining.dropFirst(2)
-    }
-    return String(validating: bytes, as: UTF8.self)
   }
 }

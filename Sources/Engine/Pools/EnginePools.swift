@@ -37,6 +37,16 @@ extension Engine {
     pools.executor.execute { PoolReconciler(self, pools).schedule() }
   }
 
+  /// Call this after all watches of the catalog are registered.
+  func startPurgingTombstones() {
+    guard let pools else { return }
+    let interval = min(pools.options.idleAfter * 5, .seconds(300))
+    (meta as? JetStreamMeta)?.purgeTombstones(every: interval) { [weak self] in
+      guard let self, let cluster = services.cluster else { return false }
+      return usesPools && cluster.ownerNodes.first == cluster.node
+    }
+  }
+
   /// - Throws: `.limit` if the pools cannot take `count` more shards.
   func checkRoomInPools(for count: Int) throws(CatalogError) {
     guard usesPools, let pools, let shards = services.cluster?.shards else { return }

@@ -7,7 +7,7 @@ import pytest
 
 from asking import is_whole, until
 from nats_proxy import NatsProxy
-from pooled import SINGLE_SERVER, ModelStream, new_cluster, send
+from pooled import PREFIX, SINGLE_SERVER, SMALL_POOLS, ModelStream, nats, new_cluster, send
 from server import PATIENCE
 
 
@@ -31,3 +31,31 @@ def test_an_append_never_goes_to_the_predecessor_of_a_recreated_stream() -> None
             assert stale.call("GET", f"{new.path}/records", timeout=PATIENCE)[0] == 503
         new.append(stale)
         new.check(current)
+
+
+def test_a_node_learns_of_deletions_whose_tombstones_were_purged_while_it_was_disconnected() -> None:
+    with new_cluster(*SMALL_POOLS, nodes=3) as cluster:
+        cluster.start()
+        until(lambda: is_whole(cluster), "all nodes serve")
+        current, stale = cluster["n1"], cluster["n3"]
+        kept, deleted, reused = (ModelStream(current, name) for name in ("kept", "deleted", "reused"))
+        for stream in kept, deleted, reused:
+            stream.append(stale)
+
+        def stored() -> set[str]:
+            subjects = nats(cluster, f"INFO.{PREFIX}meta", subjects_filter=">")["state"]["subjects"]
+            return {subject.rpartition(".")[2] for subject in subjects} & {"kept", "deleted", "reused"}
+
+        # After the restart, NATS sends nothing that the paused node could read later.
+        stale.pause()
+        cluster["s1"].kill()
+        cluster["s1"].start()
+        for stream in deleted, reused:
+            send(current, "DELETE", stream.path)
+        until(lambda: stored() == {"kept"}, "the tombstones are purged")
+        reused = ModelStream(current, "reused")
+        stale.wake()
+        until(lambda: stale.call("GET", deleted.path, timeout=PATIENCE)[0] == 404, "the node learns of the deletion")
+        for stream in kept, reused, ModelStream(stale, "deleted"):
+            stream.append(stale)
+            stream.check(current)

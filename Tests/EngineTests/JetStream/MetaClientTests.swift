@@ -128,6 +128,47 @@ import Wire
       #expect(known[0].first { $0.key == key }?.revision.rawValue == last)
     }
   }
+
+  @Test(arguments: seeds(10))
+  func `tombstones are purged, and a node whose watch stalls misses no deletion`(seed: UInt64)
+    throws
+  {
+    let simulation = Simulation(seed: seed)
+    let (scheduler, log, executors) = (simulation.scheduler, simulation.log, simulation.executors)
+    scheduler.run()
+    scheduler.advance(by: .seconds(60))
+    let stores = simulation.stores.withLock { $0 }
+    let watched = Mutex<[String: [UInt8]]>([:])
+    stores[2]!.watch("b") { change in watched.withLock { $0[change.key] = change.value } }
+    for node in 0..<3 { stores[node]!.purgeTombstones(every: .seconds(2)) { true } }
+    let keys = (0..<10).map { "k\($0)" }
+    var model: [String: [UInt8]] = [:]
+    for round in 0..<UInt8(12) {
+      log.setStalled(true, on: executors[2])
+      for _ in 0...simulation.below(12) {
+        let (node, key) = (simulation.below(2), keys[simulation.below(keys.count)])
+        if model.removeValue(forKey: key) == nil {
+          model[key] = [round]
+          stores[node]!.put("b", key, [round], if: .absent, on: executors[node]) { _ in }
+        } else {
+          stores[node]!.delete("b", key, if: .always, on: executors[node]) { _ in }
+        }
+        scheduler.advance(by: .milliseconds(300 + simulation.below(1500)))
+      }
+      let atBarrier = Mutex<[String: [UInt8]]?>(nil)
+      stores[2]!.get("b", "-", on: executors[2]) { _ in
+        let seen = watched.withLock { $0 }
+        atBarrier.withLock { $0 = seen }
+      }
+      log.setStalled(false, on: executors[2])
+      scheduler.advance(by: .seconds(1))
+      let seen = atBarrier.withLock { $0 }
+      #expect(seen == model)
+    }
+    scheduler.advance(by: .seconds(10))
+    #expect(keys.filter { log.last("meta.b.\($0)") != nil } == model.keys.sorted())
+    for store in stores.values { #expect(try store.list("b").map(\.key) == model.keys.sorted()) }
+  }
 }
 
 extension LoggedMessage {

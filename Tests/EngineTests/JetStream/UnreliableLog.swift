@@ -7,6 +7,7 @@ import Wire
 final class UnreliableLog: ReplicatedLogs {
   private struct Watcher {
     var next: UInt64 = 1
+    var isStalled = false
     var executor: any Executor
     var receive: @Sendable (LoggedMessage) -> Void
   }
@@ -17,6 +18,11 @@ final class UnreliableLog: ReplicatedLogs {
     var watchers: [Watcher] = []
     /// The number of appends out of ten that fail.
     var faults = 0
+    var purged: Set<UInt64> = []
+
+    func last(_ subject: String) -> LoggedMessage? {
+      history.last { $0.subject == subject && !purged.contains($0.sequence) }
+    }
   }
   private let state: Mutex<State>
   /// The executor of the simulated server.
@@ -28,8 +34,15 @@ final class UnreliableLog: ReplicatedLogs {
   }
 
   var history: [LoggedMessage] { state.withLock { $0.history } }
-  func last(_ subject: String) -> LoggedMessage? { history.last { $0.subject == subject } }
+  func last(_ subject: String) -> LoggedMessage? { state.withLock { $0.last(subject) } }
   func setFaults(inTen faults: Int) { state.withLock { $0.faults = faults } }
+
+  /// Stops or resumes the deliveries to the watcher on `executor`.
+  func setStalled(_ isStalled: Bool, on executor: any Executor) {
+    let watcher = state.withLock { $0.watchers.firstIndex { $0.executor === executor }! }
+    state.withLock { $0.watchers[watcher].isStalled = isStalled }
+    deliver(watcher)
+  }
 
   private func randomDelay(_ milliseconds: Int) -> Duration {
     .milliseconds(state.withLock { $0.random.below(milliseconds) + 1 })
@@ -70,7 +83,7 @@ final class UnreliableLog: ReplicatedLogs {
       if let same = state.history.first(where: { $0.messageID == message.messageID }) {
         return .success(same.sequence)
       }
-      let last = state.history.last { $0.subject == message.subject }?.sequence ?? 0
+      let last = state.last(message.subject)?.sequence ?? 0
       if case .lastOfSubject(let expected) = expectation, expected != last {
         return .failure(.sequenceMoved)
       }
@@ -87,13 +100,14 @@ final class UnreliableLog: ReplicatedLogs {
   private func deliver(_ watcher: Int) {
     serverExecutor.schedule(after: randomDelay(20)) { [self] in
       state.withLock { state in
+        if state.watchers[watcher].isStalled { return }
         let new = state.history[Int(state.watchers[watcher].next - 1)...]
         state.watchers[watcher].next = UInt64(state.history.count) + 1
         let (executor, receive) = (
           state.watchers[watcher].executor, state.watchers[watcher].receive
         )
         for message in new where !new.contains(where: { $0.replaces(message) }) {
-          executor.execute { receive(message) }
+          if !state.purged.contains(message.sequence) { executor.execute { receive(message) } }
         }
       }
     }
@@ -117,22 +131,27 @@ final class UnreliableLog: ReplicatedLogs {
     executor.execute { reply(.success(())) }
   }
 
-  // The catalog does not use the remaining methods.
-  func read(
-    _ log: ReplicatedLogName, subject: String?, from sequence: UInt64, bytesMax: Int,
-    on executor: any Executor, reply: @escaping Reply<[LoggedMessage]>
-  ) {
-    preconditionFailure("not asked for")
-  }
   func last(
     _ log: ReplicatedLogName, subject: String, on executor: any Executor,
     reply: @escaping Reply<LoggedMessage?>
   ) {
-    preconditionFailure("not asked for")
+    let message = last(subject)
+    executor.schedule(after: randomDelay(20)) { reply(.success(message)) }
   }
+
   func purge(
     _ log: ReplicatedLogName, subject: String?, below sequence: UInt64, on executor: any Executor,
     reply: @escaping Reply<Void>
+  ) {
+    let removed = history.filter { $0.subject == subject && $0.sequence < sequence }.map(\.sequence)
+    state.withLock { $0.purged.formUnion(removed) }
+    executor.schedule(after: randomDelay(20)) { reply(.success(())) }
+  }
+
+  // The catalog does not use the remaining methods.
+  func read(
+    _ log: ReplicatedLogName, subject: String?, from sequence: UInt64, bytesMax: Int,
+    on executor: any Executor, reply: @escaping Reply<[LoggedMessage]>
   ) {
     preconditionFailure("not asked for")
   }
