@@ -30,6 +30,7 @@ Environment variables:
     POOL_PARTS       Parts of the cluster-pools benchmark to run (default: creation,capacity,churn,busy)
     POOL_STREAMS     Number of streams in its capacity part, with a tenth as many subscriptions (default: 100000)
     POOL_CHURN_SECONDS  Duration of its churn part (default: 1800)
+    POOL_CHURN_RATE     New streams per second in that part (default: 10)
     FANOUT_READERS   Numbers of readers in the fanout benchmark (default: 200,2000)
     DATABASE_ROWS    Number of rows in the database-connectors benchmark (default: 1000000)
     SQL_PARTS      Parts of the sql benchmark to run (default: scan,latency,fanout,memory)

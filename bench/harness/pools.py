@@ -19,10 +19,12 @@ from harness.short_streams import MB, disk_bytes
 
 STREAMS = int(os.environ.get("POOL_STREAMS", "100000"))
 CHURN_SECONDS = float(os.environ.get("POOL_CHURN_SECONDS", "1800"))
+# The space in use is proportional to the rate, so it can level off only at a constant one.
+CHURN_RATE = float(os.environ.get("POOL_CHURN_RATE", "10"))
 CLIENTS = 48
 RECORD = {"text": "x" * 100}
 NATS_MEMORY_LIMIT = "600MiB"
-IDLE_WAIT_SECONDS = 900
+IDLE_WAIT_SECONDS = 180
 
 Requests = list[tuple[str, str, dict[str, Any]]]
 
@@ -45,7 +47,7 @@ def short_stream(name: str) -> Requests:
 
 def run_clients(
         nodes: Nodes, requests: Callable[[str], Requests], prefix: str, clients: int = CLIENTS,
-        count: int = sys.maxsize, seconds: float = float("inf")) -> dict[str, float]:
+        count: int = sys.maxsize, seconds: float = float("inf"), rate: float = float("inf")) -> dict[str, float]:
     """Sends the requests for `count` names, or for `seconds`. Retries after status 503 are counted and take time."""
     numbers, retries, start = itertools.count(), itertools.count(), time.monotonic()
     latencies: list[float] = []
@@ -68,6 +70,7 @@ def run_clients(
                 for request in requests(f"{prefix}{index}"):
                     send(connection, *request)
                 latencies.append(time.monotonic() - began)
+                time.sleep(max(0, start + index / rate - time.monotonic()))
                 if index % 5000 == 4999:
                     print(f"{index + 1:,} after {began - start:.0f} s", file=sys.stderr, flush=True)
 
@@ -128,13 +131,15 @@ def open_shards(nodes: Nodes) -> float:
 
 
 def capacity(report: Report) -> None:
-    with Nodes("--streams-max", str(max(STREAMS, 100_000))) as nodes:
+    # The idle cost of NATS depends on the number of pools, so a smaller run has smaller pools.
+    pool_shards = min(400, max(1, STREAMS // 250))
+    with Nodes("--streams-max", str(max(STREAMS, 100_000)), "--pool-shards", str(pool_shards)) as nodes:
         add_table(report, "created", {
             "streams": run_clients(nodes, new_stream, "s", count=STREAMS),
             "subscriptions": run_clients(nodes, new_subscription, "s", count=STREAMS // 10)})
-        # A subscription with an unsettled record keeps its journal and its stream open.
+        # The leases of the pulls expire first, which writes to the journals.
         deadline = time.monotonic() + IDLE_WAIT_SECONDS
-        while open_shards(nodes) > STREAMS // 5 and time.monotonic() < deadline:
+        while open_shards(nodes) > STREAMS // 100 and time.monotonic() < deadline:
             time.sleep(5)
         before = {daemon: cpu_seconds(daemon) for daemon in nodes.all}
         time.sleep(seconds := 6 * settings.SECONDS)
@@ -161,11 +166,13 @@ def churn(report: Report) -> None:
     steps = []
     with Nodes() as nodes:
         for step in range(1, 13):
-            result = run_clients(nodes, short_stream, f"step{step}-", clients=12, seconds=CHURN_SECONDS / 12)
+            result = run_clients(
+                nodes, short_stream, f"step{step}-", clients=12, seconds=CHURN_SECONDS / 12, rate=CHURN_RATE)
             steps.append({
                 "seconds": step * CHURN_SECONDS / 12, "per_second": result["per_second"],
                 "memory": max(map(resident_bytes, nodes.servers)) / MB,
                 "disk": max(disk_bytes(server.data) for server in nodes.servers) / MB})
+            print(steps[-1], file=sys.stderr, flush=True)
     report.keep("churn", steps)
     report.table(
         ["seconds of create, append, close and expire", "streams/s", "NATS memory (MB)", "NATS disk (MB)"],
