@@ -120,6 +120,8 @@ export async function open(request, signal, retries = request.isBackground ? 0 :
   if (response.status === 401 && !hasOwnToken && !request.isBackground)
     connection.dispatchEvent(new Event("unauthenticated"));
   if (problem?.code === "revision_mismatch") problem.detail = CONFLICT;
+  if (problem?.code === "already_exists" && headers.has("If-None-Match"))
+    problem.detail = "This name is already in use. Choose another name.";
   if (typeof problem?.code === "string") throw new ApiError(problem);
   // Millrace always sends a problem document, so this response is from a proxy.
   if ([502, 503, 504].includes(response.status)) throw unreachable(request);

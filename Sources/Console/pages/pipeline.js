@@ -5,7 +5,7 @@ import { href, rememberQuery } from "../core/router.js";
 import { loadStyle } from "../core/styles.js";
 import { box, drawing } from "../pipeline/drawing.js";
 import { buildGraph, choose } from "../pipeline/graph.js";
-import { RESOURCES_MAX, loadPipeline } from "../pipeline/load.js";
+import { RESOURCES_MAX, loadPipeline, loadUnlistedStreams } from "../pipeline/load.js";
 import { noStreamsState, refreshIntervalMs } from "../streams/stream-table.js";
 import { button, emptyState, missingNodesNotice, notice, pageHeader, section } from "../ui/basics.js";
 import { problemList } from "../ui/problem-list.js";
@@ -29,6 +29,14 @@ function deriveRates(current, previous) {
   }
 }
 
+/** @param {Snapshot} snapshot @param {string} search @param {string | null} type */
+function matching({ graph }, search, type) {
+  const focus = type && graph.get(referenceKey({ type, name: search }));
+  return [...new Set(graph.values())].filter(vertex =>
+    type ? vertex === focus : vertex.name.toLowerCase().includes(search.toLowerCase()),
+  );
+}
+
 /** @param {Snapshot} snapshot */
 function notices({ lists, problems }) {
   const partial = lists.filter(({ type, isPartial }) => isPartial && type !== "stream");
@@ -47,16 +55,15 @@ function notices({ lists, problems }) {
 function render(snapshot, search, type, refresh) {
   const { graph, lists } = snapshot;
   if (graph.size === 0) return [notices(snapshot), noStreamsState()];
-  const focus = type && graph.get(referenceKey({ type, name: search }));
-  const matches = [...new Set(graph.values())].filter(vertex =>
-    type ? vertex === focus : vertex.name.toLowerCase().includes(search.toLowerCase()),
-  );
+  const matches = matching(snapshot, search, type);
   const showAll = search && button("Show everything", href("pipeline"), { small: true });
   if (matches.length === 0) return [notices(snapshot), emptyState("No resources match", "Try another name.", showAll)];
   const { groups, unconnected, total } = choose(matches, search);
   const shown = [...groups.flat(), ...unconnected];
   const marked = new Set(search ? matches : []);
   const problems = snapshot.problems.items.filter(problem => shown.some(vertex => vertex.problems.includes(problem)));
+  // A full disk or a failed node affects the whole pipeline, but has no box in it.
+  const serverProblems = snapshot.problems.items.filter(({ resource }) => !lists.some(list => list.type === resource.type));
   const bound = lists.some(({ isPartial }) => isPartial) ? "at least " : "";
   const known = search ? total : Math.max(total, lists[0].total);
   const summary =
@@ -65,6 +72,7 @@ function render(snapshot, search, type, refresh) {
       : plural(shown.length, "resource");
   return [
     notices(snapshot),
+    serverProblems.length > 0 && problemList(serverProblems, refresh),
     groups.length > 0 &&
       h(
         "div",
@@ -103,6 +111,7 @@ export default async function pipelinePage({ query, signal }) {
     async load(loading) {
       const loaded = await loadPipeline(search, loading);
       const snapshot = { ...loaded, graph: buildGraph(loaded.lists, loaded.problems.items) };
+      await loadUnlistedStreams(choose(matching(snapshot, search, type), search).groups.flat(), loading);
       if (latest) deriveRates(snapshot, latest);
       return (latest = snapshot);
     },

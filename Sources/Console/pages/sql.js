@@ -105,6 +105,8 @@ export default async function sqlPage({ query, signal }) {
     if (current !== statement || signal.aborted) return;
     if (statement.state === "complete" || statement.state === "truncated") {
       replace(status, summaryOf(statement));
+      const inputs = streamsIn(sql);
+      if (inputs.length === 1) streams.open(inputs[0]);
       return replace(output, resultView(statement, resultVisit.signal));
     }
     replace(status, statement.state === "cancelled" ? "The statement was cancelled." : "The statement failed.");
@@ -141,6 +143,6 @@ export default async function sqlPage({ query, signal }) {
       description: "Query streams in the dialect of SQLite. Each stream is a table.",
       actions: [button("History", () => showHistory(use)), can("queries:manage") && [QUERY, VIEW].map(saveButton)],
     }),
-    h("div", { class: "sql-page" }, element, streams, output),
+    h("div", { class: "sql-page" }, element, streams.node, output),
   ];
 }

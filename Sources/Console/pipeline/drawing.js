@@ -1,6 +1,7 @@
 // Draws resources as boxes with their rate, lag and state, and the edges between them.
 import { h, svg } from "../core/dom.js";
 import { compact, count } from "../core/format.js";
+import { isFull } from "../streams/stream-table.js";
 import { icon } from "../ui/icon.js";
 import { referenceKey, resourceHref, typeIcon, typeTitle } from "../ui/related.js";
 import { adjacent } from "./graph.js";
@@ -26,11 +27,12 @@ const STOPPED = {
 };
 
 /** @param {Vertex} vertex */
-function figures({ type, resource, rate }) {
-  if (!resource) return "Status unknown";
+function figures({ type, resource, rate, absence }) {
+  if (!resource) return absence ?? "Status unknown";
+  const stopped = resource.closed ? "Closed" : isFull(resource) ? "Full" : STOPPED[resource.state];
   const lag = resource.lag ?? resource.stats?.backlog?.records;
   const parts = [
-    resource.closed ? "Closed" : (STOPPED[resource.state] ?? (rate !== null && `${compact(rate)}/s`)),
+    stopped ?? (rate !== null && `${compact(rate)}/s`),
     lag && `Lag ${compact(lag)}`,
     type === "stream" && `${resource.stats.complete ? "" : "≥ "}${compact(resource.stats.records)} stored`,
     resource.scheme && `Sender: ${resource.scheme}`,
@@ -41,7 +43,7 @@ function figures({ type, resource, rate }) {
 /** @param {Vertex} vertex @param {Set<Vertex>} marked @param {Vertex[]} shown */
 export function box(vertex, marked, shown = []) {
   const { type, name, resource, problems, outputs } = vertex;
-  const tone = problems.length === 0 ? "" : problems[0].severity === "critical" ? "bad" : "warn";
+  const tone = problems[0]?.severity === "critical" ? "bad" : problems.length > 0 || isFull(resource ?? {}) ? "warn" : "";
   const omitted = adjacent(vertex).filter(other => !shown.includes(other)).length;
   const targets = shown.filter(other => outputs.has(other)).map(referenceKey);
   // Screen readers cannot see the edges, so the description names them.

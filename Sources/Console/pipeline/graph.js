@@ -7,6 +7,7 @@ import { linksOf } from "./links.js";
  * @property {string} type
  * @property {string} name
  * @property {Record<string, any>} [resource] Absent if only another resource or a problem names it.
+ * @property {string} [absence] The reason why `resource` is absent, if known.
  * @property {number | null} rate Records per second, if known.
  * @property {import("../ui/problems.js").Problem[]} problems
  * @property {Set<Vertex>} inputs

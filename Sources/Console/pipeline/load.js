@@ -1,11 +1,13 @@
-// Loads the resources of the pipeline graph, with a number of requests that does not depend on how many there are.
-import { call } from "../core/api.js";
+// Loads the resources of the pipeline graph, with a bounded number of requests.
+import { ApiError, call, path } from "../core/api.js";
 import { loadProblems } from "../core/problems.js";
+import { can } from "../core/session.js";
 import { canOpen } from "../core/shell.js";
 import { RESOURCE_TYPES } from "../ui/related.js";
 
 export const RESOURCES_MAX = 1000;
 const STREAMS_MAX = 200;
+const LOOKUPS_MAX = 20;
 
 /**
  * Lists the first resources of a type. If there are more, adds those that the user is looking for.
@@ -44,4 +46,29 @@ export async function loadPipeline(wanted, signal) {
     lists.push(await list(type, wanted, signal));
   }
   return { lists, timeMs: performance.now(), problems: await loadProblems(signal) };
+}
+
+/**
+ * Looks up the drawn streams that are not among the busiest, which includes deleted ones.
+ * @param {import("./graph.js").Vertex[]} drawn
+ * @param {AbortSignal} signal
+ */
+export async function loadUnlistedStreams(drawn, signal) {
+  const unlisted = drawn.filter(({ type, resource }) => type === "stream" && !resource);
+  for (const vertex of unlisted) {
+    if (!["read", "append", "manage"].some(right => can(`streams:${right}`, vertex.name))) vertex.absence = "No access";
+  }
+  for (const vertex of unlisted.filter(({ absence }) => !absence).slice(0, LOOKUPS_MAX)) {
+    try {
+      const request = { path: path`/v1/streams/${vertex.name}`, query: { stats: true }, isBackground: true };
+      const stream = await call(request, signal);
+      [vertex.resource, vertex.rate] = [stream, stream.stats.records_per_second];
+      // Each further lookup could wait for the same unreachable node.
+      if (!stream.stats.complete) return;
+    } catch (error) {
+      if (!(error instanceof ApiError)) throw error;
+      if (error.status !== 404) return;
+      vertex.absence = "Does not exist";
+    }
+  }
 }

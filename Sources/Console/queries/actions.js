@@ -1,6 +1,7 @@
 // The buttons that edit, pause, resume, reset and delete a query or view, with their confirmations.
 import { call } from "../core/api.js";
 import { href, navigate } from "../core/router.js";
+import { can } from "../core/session.js";
 import { button, toast } from "../ui/basics.js";
 import { confirmDialog } from "../ui/dialog.js";
 import { editDialog, rebuildRequest, replaceDialog } from "./form.js";
@@ -66,16 +67,20 @@ export function actions(kind, query, etag, refresh) {
       request: () => rebuildRequest(name, etag, {}),
       done: refresh,
     });
+  const outputs = [kind === VIEW ? name : into, query.dead_letter?.stream].filter(Boolean);
+  const mayRun =
+    query.inputs.every(input => can("streams:read", input)) && outputs.every(output => can("streams:append", output));
   return [
     desired === "paused" || state === "failed"
-      ? button("Resume", () => call(post("resume")).then(refresh), { icon: "play", kind: "primary" })
+      ? mayRun && button("Resume", () => call(post("resume")).then(refresh), { icon: "play", kind: "primary" })
       : button("Pause", pause, { icon: "pause" }),
-    button("Edit", () => editDialog(kind, query, etag, refresh)),
-    kind === VIEW &&
+    mayRun && button("Edit", () => editDialog(kind, query, etag, refresh)),
+    mayRun &&
+      kind === VIEW &&
       (replacement
         ? button("Discard replacement", cancelReplacement)
         : button("Replace statement", () => replaceDialog(query, etag, refresh))),
-    button("Reset", reset, { kind: "danger" }),
+    mayRun && button("Reset", reset, { kind: "danger" }),
     button("Delete", remove, { kind: "danger" }),
   ];
 }

@@ -54,16 +54,17 @@ function fieldList(stream, schema, insert) {
 }
 
 /**
- * Lists the streams that the caller can read. The chosen one shows its examples and fields.
+ * Lists the streams that the caller can read. The chosen one shows its examples and fields. `open` chooses a stream
+ * and moves it to the top.
  * @param {string} chosen
  * @param {{schema: import("./schema.js").Schema, use: (sql: string) => void, insert: (text: string) => void}} editor
  * @param {AbortSignal} signal
  */
 export function streamList(chosen, { schema, use, insert }, signal) {
   const heading = h("h2", null, "Streams and fields");
-  const initial = chosen;
-  if (!can("streams:read"))
-    return h(
+  let initial = chosen;
+  if (!can("streams:read")) {
+    const node = h(
       "aside",
       { class: "sql-streams" },
       heading,
@@ -75,6 +76,8 @@ export function streamList(chosen, { schema, use, insert }, signal) {
         ".",
       ),
     );
+    return { node, open() {} };
+  }
   let search = "";
 
   /** @param {string} name @param {boolean} isOpen */
@@ -136,11 +139,13 @@ export function streamList(chosen, { schema, use, insert }, signal) {
     search = text;
     return list.refresh();
   };
-  return h(
-    "aside",
-    { class: "sql-streams" },
-    heading,
-    h("div", null, searchBox("Search streams", "", find)),
-    list.node,
-  );
+  return {
+    node: h("aside", { class: "sql-streams" }, heading, h("div", null, searchBox("Search streams", "", find)), list.node),
+    /** @param {string} name */
+    open(name) {
+      if (name === chosen) return;
+      initial = chosen = name;
+      list.redraw();
+    },
+  };
 }

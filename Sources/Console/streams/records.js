@@ -57,6 +57,12 @@ function positionOf(query) {
   return { position, isOldestFirst: isOldestFirst || query.get("order") === "oldest" };
 }
 
+/**
+ * Whether the stream now ends before a cursor that the server has issued.
+ * @param {RecordWindow} shown
+ */
+const wasRestored = ({ failure }) => failure instanceof ApiError && failure.code === "beyond_tail";
+
 /** @param {Selection} selection @param {RecordWindow} shown @param {boolean} isAppendable */
 function noRecordsState({ stream, shard, key, where, select }, shown, isAppendable) {
   const waiting = shown.isFollowing ? " New records appear here as they arrive." : "";
@@ -231,6 +237,7 @@ export function recordsTab(stream, query, signal, onEnd, isAppendable) {
         h("span", { role: "status", class: "record-state" }, badge(...STATES[shown.state])),
         hasToggle &&
           shown.state !== "closed" &&
+          !wasRestored(shown) &&
           button(shown.isFollowing ? "Pause" : "Resume", toggle, {
             small: true,
             icon: shown.isFollowing ? "pause" : "play",
@@ -314,7 +321,9 @@ export function recordsTab(stream, query, signal, onEnd, isAppendable) {
             shown.failure instanceof Error &&
               notice(
                 "bad",
-                `${shown.state === "history" ? "The search" : "Following"} has stopped. ${shown.failure.message}`,
+                wasRestored(shown)
+                  ? "The stream was restored from a backup, so some of these records may no longer exist. Select Latest."
+                  : `${shown.state === "history" ? "The search" : "Following"} has stopped. ${shown.failure.message}`,
               ),
             shown.records.length ? recordTable(shown) : noRecordsState(selection, shown, isAppendable()),
           ],

@@ -7,7 +7,7 @@ import { href, navigate } from "../core/router.js";
 import { can } from "../core/session.js";
 import { canOpen } from "../core/shell.js";
 import { neighbours, watchUsers } from "../pipeline/neighbours.js";
-import { badge, button, emptyState, facts, pageHeader, stats, tabs } from "../ui/basics.js";
+import { badge, button, emptyState, facts, notice, pageHeader, stats, tabs } from "../ui/basics.js";
 import { sparkline } from "../ui/chart.js";
 import { curlButton } from "../ui/copy.js";
 import { watchProblems } from "../ui/problems.js";
@@ -17,7 +17,7 @@ import { pager, table } from "../ui/table.js";
 import { view } from "../ui/view.js";
 import { recordsTab } from "./records.js";
 import { storageTab } from "./storage.js";
-import { atLeast, manageButtons, retentionText } from "./stream-table.js";
+import { atLeast, isFull, manageButtons, retentionText } from "./stream-table.js";
 
 /** @typedef {import("./stream-table.js").Stream} Stream */
 
@@ -106,7 +106,14 @@ export function streamPage({ name, query, signal }) {
     /** @returns {import("../core/dom.js").Child} */
     render(stream) {
       showStream(stream);
-      return [problems.notices(), neighbours("stream", stream, users), summaryOf(stream), tabs("Stream", available, tab)];
+      return [
+        problems.notices(),
+        isFull(stream) &&
+          notice("warn", "The stream has reached its storage quota, and rejects appends. Trim it, or raise the quota."),
+        neighbours("stream", stream, users),
+        summaryOf(stream),
+        tabs("Stream", available, tab),
+      ];
     },
   });
   showStream(null);
@@ -115,9 +122,10 @@ export function streamPage({ name, query, signal }) {
 
 /** @param {Stream} stream */
 function summaryOf(stream) {
+  const quota = stream.limits?.stored_bytes;
   return stats([
     { label: "Records", value: atLeast(stream, count(stream.stats.records)) },
-    { label: "Size", value: atLeast(stream, bytes(stream.stats.bytes)) },
+    { label: "Size", value: atLeast(stream, bytes(stream.stats.bytes)), detail: quota && `quota ${bytes(quota)}` },
     {
       label: "Rate",
       value: h(

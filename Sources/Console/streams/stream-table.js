@@ -148,3 +148,11 @@ export function noStreamsState() {
       codeBlock(curl({ method: "PUT", path: "/v1/streams/orders" }), "Copy the command"),
   );
 }
+
+/**
+ * Whether the stream has reached its storage quota, and therefore rejects appends.
+ * @param {Record<string, any>} stream
+ */
+export function isFull({ limits, stats }) {
+  return Boolean(limits?.stored_bytes) && Number(stats.bytes) >= Number(limits.stored_bytes);
+}

@@ -63,11 +63,15 @@ const RIGHTS = {
  * Whether a request stays within the API, also after the browser has resolved any `..`, and the caller may send it.
  * @param {ActionRequest} request
  */
-function maySend({ path }) {
+function maySend({ method, path }) {
   if (!path.startsWith("/v1/")) return false;
   const [, collection, name] = /^\/v1\/(\w+)\/?([^/:]*)/.exec(new URL(path, location.origin).pathname) ?? [];
   if (!collection) return false;
   if (collection === "inboxes") return can("streams:append") || can("streams:manage");
+  // Running a statement also requires access to its streams. The path names only the output of a view.
+  const runsStatement = RIGHTS[collection] === "queries:manage" && method !== "DELETE";
+  if (runsStatement && !(can("streams:read") && can("streams:append", collection === "views" ? name : undefined)))
+    return false;
   return can(RIGHTS[collection] ?? "admin", name);
 }
 

@@ -25,6 +25,7 @@ def test_the_graph_shows_lag_and_problems_and_pages_link_to_their_neighbours(con
     expect(page.locator(".edge")).to_have_count(5)
     expect(page.locator(".vertex.bad strong")).to_have_text(["broken"])
     expect(page.locator(".vertex", has_text="billing")).to_contain_text("Lag 2")
+    expect(page.locator(".vertex", has_text="lost")).to_contain_text("Does not exist")
     console.check_accessibility()
     console.screenshot("pipeline")
     server.append("orders", {"n": 3})
@@ -60,6 +61,24 @@ def test_a_large_graph_says_what_it_omits_and_can_be_searched(console, fresh):
     for search, names in [("worker12", ["s100", "worker12"]), (omitted, [omitted])]:
         console.fill({"Search resources": search})
         expect(page.locator(".vertex strong")).to_have_text(names)
+    server.request("PUT", "/v1/inboxes/idle", {"stream": omitted, "scheme": "github"})
+    console.fill({"Search resources": "idle"})
+    expect(page.locator(".vertex")).to_contain_text(["idle", "0 stored"])
+
+
+def test_a_full_stream_and_a_full_disk_are_visible(console, server, stream):
+    """The test supplies the disk's problem, because only root can mount a small disk."""
+    server.append(stream, 1)
+    server.request("PATCH", f"/v1/streams/{stream}", {"limits": {"stored_bytes": "10"}})
+    problem = {
+        "kind": "disk_full", "severity": "critical", "resource": {"type": "node", "name": "n1"},
+        "since": "2020-01-01T00:00:00.000Z", "message": "The disk is full.", "next_step": "Free some space."}
+    problems = {"items": [problem], "total": 1, "missing_nodes": []}
+    console.page.route("**/v1/problems", lambda route: route.fulfill(json=problems))
+    page = console.open(server, f"/console/pipeline?type=stream&name={stream}")
+    console.see("The disk is full.")
+    page.locator(".vertex.warn", has_text="Full · 1 stored").click()
+    console.see("reached its storage quota")
 
 
 def test_a_webhook_has_charts_of_its_lag_success_and_latency(console, fresh):

@@ -3,6 +3,7 @@
 from playwright.sync_api import expect
 
 import query_api
+from tokens import Tokens
 
 
 def confirm(console, action, name):
@@ -174,3 +175,15 @@ def test_a_calendar_query_is_edited_and_a_view_downstream_warns_of_its_pause(con
     console.see("A query or view that feeds the view")
     for kind in ("views", "queries"):
         server.request("DELETE", f"/v1/{kind}/{name}")
+
+
+def test_a_token_without_access_to_the_streams_can_only_pause_and_delete_a_view(console, fresh, tmp_path):
+    server = fresh().start()
+    server.create("input")
+    server.request("PUT", "/v1/views/total", {"sql": "SELECT count(*) AS n FROM input"})
+    token = Tokens(server.port, tmp_path / "foreign").make("manager", ["queries:manage:*", "streams:read:total"])
+    assert server.request("POST", "/v1/views/total:reset", headers={"Authorization": f"Bearer {token}"}).status == 403
+    page = console.open(server, "/console/views/total", token)
+    expect(page.locator(".page-header button").filter(has_not_text="curl")).to_have_text(["Pause", "Delete"])
+    console.click("Show in pipeline")
+    expect(page.locator(".vertex", has_text="input")).to_contain_text("No access")

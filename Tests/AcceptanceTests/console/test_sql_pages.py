@@ -237,3 +237,20 @@ def test_create_and_change_the_filter_of_a_subscription(console, server, stream)
     sent = console.copied()
     assert '"select":null' in sent and r'"where":"1 -- only large ones\nAND n > 2"' in sent
     server.request("DELETE", path)
+
+
+def test_the_field_list_follows_the_statement_and_a_view_needs_an_unused_name(console, fresh):
+    server = fresh().start()
+    for stream in ("first", "second"):
+        server.create(stream)
+        server.append(stream, {f"{stream}_field": 1})
+    sql = "SELECT count(*) AS n FROM second"
+    server.request("PUT", "/v1/views/taken", {"sql": sql})
+    console.open(server, "/console/sql")
+    console.see("first_field")
+    run(console, sql)
+    console.see("second_field")
+    console.click("Save as view")
+    console.fill({"Name": "taken"})
+    console.click("Create")
+    console.see("This name is already in use.")

@@ -1,8 +1,9 @@
-"""Tiering and erasing a key in the console."""
+"""Tiering, erasing a key and restoring a backup in the console."""
 
 from playwright.sync_api import expect
 
 from consumers import subscribe, until
+from test_backup import take, unpacked
 from tokens import Tokens
 
 
@@ -64,3 +65,21 @@ def test_only_what_the_server_accepts_is_offered(console, fresh, tmp_path):
     console.click("Edit")
     console.see("Append limits")
     expect(console.dialog.get_by_text("Object storage")).to_have_count(0)
+
+
+def test_an_open_page_reports_a_restore_and_can_continue(console, fresh, tmp_path):
+    server = fresh().start()
+    server.create("s")
+    server.append("s", "kept")
+    take(server, tmp_path / "backup.tar")
+    server.append("s", "lost")
+    page = console.open(server, "/console/streams/s")
+    expect(page.locator(".record-state")).to_have_text("Live")
+    server.kill()
+    restored = unpacked(fresh, tmp_path / "backup.tar")
+    restored.port = server.port
+    restored.start().append("s", "new")
+    console.see("some of these records may no longer exist")
+    expect(page.get_by_role("button", name="Resume")).to_have_count(0)
+    console.click("Latest")
+    expect(console.rows("Records")).to_contain_text(["new", "kept"])
