@@ -6,6 +6,7 @@ import re
 import pytest
 
 from cli import Cli
+from consumers import until
 
 pytestmark = pytest.mark.single
 
@@ -43,6 +44,16 @@ def test_json_has_what_tables_and_summaries_show(server, cli, stream):
     assert summary[:4] == [f"subscription {stream}", "Health no consumers", "State active", "Lag 1,200"]
     assert "status.shards.0.tail 1200" in screen(cli, "subscriptions", "show", stream, "--all")
     assert re.search(r"^status.backlog.records +1200$", cli.run("subscriptions", "show", stream).output, re.M)
+
+
+def test_the_summary_of_an_inbox_warns_about_its_problems(fresh, tmp_path):
+    cli = Cli(tmp_path, fresh().start())
+    for name in ("broken", "healthy"):
+        cli.run("streams", "create", name)
+        cli.run("inboxes", "create", name, "--stream", name, "--scheme", "github")
+    cli.run("streams", "delete", "broken")
+    until(lambda: "rejects every event" in " ".join(screen(cli, "inboxes", "show", "broken")))
+    assert "warning" not in " ".join(screen(cli, "inboxes", "show", "healthy"))
 
 
 def test_every_resource_command_accepts_json(cli):

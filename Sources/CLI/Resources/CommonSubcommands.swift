@@ -123,10 +123,32 @@ struct ShowCommand<K: ResourceKind>: ClientCommand {
     var resource = original.merging(adding: try K.details(of: name, client))
     let isSummary = Terminal.output.isTerminal && !all && !response.json
     if isSummary || response.json { resource = try K.addingStatistics(to: resource, client) }
-    if isSummary { return ResourceSummary.write(resource, title: "\(K.singular) \(name)") }
+    if isSummary {
+      ResourceSummary.write(resource, title: "\(K.singular) \(name)")
+      // The other kinds report failures in their own fields.
+      if K.self == InboxKind.self || K.self == StreamKind.self { warnAboutProblems(client) }
+      return
+    }
     // The server's own text keeps every digit of the numbers in a connector's configuration.
     if response.json, resource == original { return Terminal.output.write(json: result.body) }
     response.write(resource)
+  }
+
+  private func warnAboutProblems(_ client: Client) {
+    do throws(CommandError) {
+      let document = try client.json(ClientRequest("GET", ClientRequest.path("problems")))
+      for problem in document["items"]?.asArray ?? []
+      where problem.at("resource.type") == .string(K.singular)
+        && problem.at("resource.name") == .string(name)
+      {
+        Messages.warning(
+          ["message", "next_step"].compactMap { problem[$0]?.asString }.joined(separator: " "))
+      }
+    } catch {
+      // An older server has no list of problems.
+      if error.problem?.status == 404 { return }
+      Messages.warning("cannot check for problems; run `millrace problems`")
+    }
   }
 }
 
