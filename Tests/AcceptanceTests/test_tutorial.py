@@ -46,6 +46,22 @@ def test_the_tutorial_builds_an_application_that_survives_a_crash(page, tmp_path
             urllib.request.urlopen(f"{url}/large-orders", b'{"id":10,"customer":"eve"}', PATIENCE)
         assert logged("app.log") == {8}
 
+        def shell(command):
+            return subprocess.run(
+                ["bash", "-c", "".join(exports) + command], cwd=directory, env=environment, text=True,
+                capture_output=True)
+
+        # Repeating step 3 loses the secret, and the error names the command that repairs it.
+        error = shell(next(step.code for step in steps if "inboxes create" in step.code)).stderr
+        assert '"appended":1' in shell(error.rpartition("run: ")[2] + "python3 checkout.py 11 eve cup 600").stdout
+        # Repeating step 6 saves a masked secret, which must not be decoded to an empty key.
+        pathlib.Path(directory, "webhook.json").write_text('{"delivery":{"secret":"****"}}')
+        with pytest.raises(ConnectionError):
+            urllib.request.urlopen(f"{url}/large-orders", b"", PATIENCE)
+        repair = re.findall(r"run: (millrace subscriptions .*)", pathlib.Path(directory, "app.log").read_text())[-1]
+        shell(f"{repair} && python3 checkout.py 12 bob samovar 18000").check_returncode()
+        until(lambda: 12 in logged("app.log"))
+
     with contextlib.closing(run_page(steps, 1, str(BINARY), reader_environment(tmp_path), check)) as faults:
         for block, fault in faults:
             pytest.fail(f"line {block.line}: {fault}")

@@ -1,5 +1,6 @@
-"""Sends authenticated requests to Millrace."""
+"""Sends authenticated requests to Millrace, and loads the saved webhook secrets."""
 
+import base64
 import json
 import os
 import pathlib
@@ -15,3 +16,12 @@ def post(token_file: str, path: str, body: object) -> dict[str, Any]:
     request = urllib.request.Request(URL + path, json.dumps(body).encode(), headers)
     with urllib.request.urlopen(request, timeout=60) as response:
         return dict(json.load(response))
+
+
+def signing_key(file: str, rotate_command: str) -> bytes:
+    """Reads the saved response of `create` or `rotate`. A repeated `create` omits or masks the secret."""
+    response = json.loads(pathlib.Path(file).read_bytes() or "{}")
+    secret = response.get("delivery", response).get("secret", "")
+    if not secret.startswith("whsec_"):
+        raise ValueError(f"{file} has no secret. To get a new one, run: millrace {rotate_command} --json > {file}")
+    return base64.b64decode(secret.removeprefix("whsec_"))

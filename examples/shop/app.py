@@ -8,7 +8,7 @@ import pathlib
 import sys
 import time
 
-from api import URL, post
+from api import URL, post, signing_key
 
 BODY_BYTES_MAX = 1 << 20
 CLOCK_SKEW_SECONDS_MAX = 300
@@ -38,10 +38,10 @@ class Handler(http.server.BaseHTTPRequestHandler):
 
     def is_signed(self, body: bytes) -> bool:
         """Verifies a Standard Webhooks signature. The header has two signatures while the secret is rotated."""
-        secret = json.loads(pathlib.Path("webhook.json").read_bytes())["delivery"]["secret"]
+        key = signing_key("webhook.json", "subscriptions rotate large-orders")
         sent_at = self.headers.get("webhook-timestamp", "")
         content = f"{self.headers['webhook-id']}.{sent_at}.".encode() + body
-        digest = hmac.digest(base64.b64decode(secret.removeprefix("whsec_")), content, "sha256")
+        digest = hmac.digest(key, content, "sha256")
         signatures = self.headers.get("webhook-signature", "").encode().split()
         return (any(hmac.compare_digest(b"v1," + base64.b64encode(digest), given) for given in signatures)
                 and abs(time.time() - int(sent_at)) < CLOCK_SKEW_SECONDS_MAX)
