@@ -392,10 +392,10 @@ paths:
               minProperties: 1
               maxProperties: 1
               properties:
-                key: { description: The record key. It is compared byte by byte., type: string }
-                keys: { description: Several record keys., type: array, minItems: 1, maxItems: 1000, items: { type: string } }
+                key: { description: The record key. It is compared byte by byte., type: string, minLength: 1 }
+                keys: { description: Several record keys., type: array, minItems: 1, maxItems: 1000, items: { type: string, minLength: 1 } }
                 key_base64:
-                  description: A key that is not valid UTF-8.
+                  description: A key that is empty or not valid UTF-8.
                   type: string
                   pattern: "^([A-Za-z0-9+/]{4})*([A-Za-z0-9+/][AQgw]==|[A-Za-z0-9+/]{2}[AEIMQUYcgkosw048]=)?$"
             example: { key: user-7 }

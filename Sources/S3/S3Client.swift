@@ -74,12 +74,19 @@ package final class S3Client: ObjectStore {
   package func list(
     _ prefix: String, on executor: any Executor, reply: @escaping Reply<[ListedObject]>
   ) {
-    list(prefix, after: [], reply: deliver("list", prefix, on: executor, reply))
+    let finish = deliver("list", prefix, on: executor, reply)
+    list(prefix, delimiter: nil, after: []) { finish($0.map { $0.flatMap(\.objects) }) }
+  }
+
+  /// Replies with the distinct first components of all names, without listing the objects.
+  package func listFolders(on executor: any Executor, reply: @escaping Reply<[String]>) {
+    let finish = deliver("list", "", on: executor, reply)
+    list("", delimiter: "/", after: []) { finish($0.map { $0.flatMap(\.folders) }) }
   }
 
   private func list(
-    _ prefix: String, after pages: [ListingPage],
-    reply: @escaping @Sendable (Result<[ListedObject], S3Failure>) -> Void
+    _ prefix: String, delimiter: String?, after pages: [ListingPage],
+    reply: @escaping @Sendable (Result<[ListingPage], S3Failure>) -> Void
   ) {
     guard pages.count < Self.pagesMax else {
       return reply(.failure(.invalid("the listing has more than \(Self.pagesMax) pages")))
@@ -87,6 +94,7 @@ package final class S3Client: ObjectStore {
     let (root, token) = (url.prefix, pages.last?.nextToken)
     var request = S3Request(action: .list, query: ["list-type": "2", "prefix": root + prefix])
     request.query["continuation-token"] = token
+    request.query["delimiter"] = delimiter
     reads.send(
       request,
       decode: { response -> Result<ListingPage, S3Failure> in
@@ -97,9 +105,9 @@ package final class S3Client: ObjectStore {
       },
       reply: { result in
         if case .success(let page) = result, page.nextToken != nil {
-          return self.list(prefix, after: pages + [page], reply: reply)
+          return self.list(prefix, delimiter: delimiter, after: pages + [page], reply: reply)
         }
-        reply(result.map { (pages + [$0]).flatMap(\.objects) })
+        reply(result.map { pages + [$0] })
       })
   }
 
@@ -138,6 +146,7 @@ package final class S3Client: ObjectStore {
 /// One response of ListObjectsV2.
 private struct ListingPage: Sendable {
   var objects: [ListedObject] = []
+  var folders: [String] = []
   /// Nil on the last page.
   var nextToken: String?
 
@@ -151,6 +160,11 @@ private struct ListingPage: Sendable {
       nextToken = token
     }
     let wanted = root + prefix
+    for entry in result.all("CommonPrefixes") {
+      guard let key = entry["Prefix"]?.text, key.utf8.starts(with: wanted.utf8) else { return nil }
+      folders.append(
+        String(decoding: key.utf8.dropFirst(root.utf8.count).dropLast(), as: UTF8.self))
+    }
     for entry in result.all("Contents") {
       guard let key = entry["Key"]?.text, key.hasPrefix(wanted),
         let name = String(key.utf8.dropFirst(root.utf8.count)),

@@ -26,6 +26,13 @@ struct S3Diagnosis {
   func failure(of failure: OutboundFailure) -> S3Failure {
     let style = address.isVirtual ? ", or try --tier-addressing path" : ""
     guard failure.reason != .stopped else { return S3Failure(.permanent, failure.text) }
+    // OpenSSL reports this when it reads an HTTP response as a TLS record.
+    if failure.reason == .tls, failure.text.contains("wrong version number") {
+      return S3Failure(
+        .transient,
+        "the endpoint \(address.endpoint) does not use TLS; correct the port in --tier-endpoint, "
+          + "or use http:// if the network is trusted")
+    }
     let settings = failure.reason == .tls ? "--tier-ca-file" : "the network"
     return S3Failure(
       .transient,

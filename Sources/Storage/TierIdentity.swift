@@ -18,6 +18,8 @@ package struct TierIdentity: Sendable, Equatable {
   package var marked: String
   /// The creation time of a single server's catalog file, which differs in a copy.
   package var catalogFile: String?
+  /// The latest claim, which the bucket may not have yet.
+  package var claim: StoreClaim?
 
   package init(id: String) {
     self.id = id
@@ -30,6 +32,9 @@ package struct TierIdentity: Sendable, Equatable {
     let digits = String(seconds << 32 | UInt64(random), radix: 16)
     return String(repeating: "0", count: 16 - digits.count) + digits
   }
+
+  /// The ID that all restores and copies of a store have in common.
+  package var origin: String { predecessors.first ?? id }
 
   /// Whether another store may still be using some of the objects that this one reads.
   package var isRehearsal: Bool { adopted != predecessors }
@@ -49,6 +54,7 @@ package struct TierIdentity: Sendable, Equatable {
       "id": .string(id), "predecessors": .array(predecessors.map(JSONValue.string)),
       "adopted": .array(adopted.map(JSONValue.string)), "marked": .string(marked),
       "catalog_file": catalogFile.map(JSONValue.string) ?? .null,
+      "claim": claim.map { JSONValue.string($0.text) } ?? .null,
     ]
     return Array(document.text().utf8)
   }
@@ -64,6 +70,7 @@ package struct TierIdentity: Sendable, Equatable {
     self.predecessors = predecessors.compactMap(\.asString)
     self.adopted = adopted.compactMap(\.asString)
     catalogFile = document["catalog_file"]?.asString
+    claim = document["claim"]?.asString.flatMap { StoreClaim($0) }
   }
 
   package static func decode(_ record: MetaRecord?) throws(MetaError) -> TierIdentity? {

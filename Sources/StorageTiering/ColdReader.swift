@@ -139,7 +139,14 @@ struct ColdReader {
         if case .damaged = error, let offset { objects.report(error, as: .corruption, at: offset) }
         if case .lost = error { objects.unreadable = offset ?? objects.unreadable }
       }
-      reply(result)
+      guard case .failure(.damaged(let name, let position, let reason)) = result else {
+        return reply(result)
+      }
+      // The bytes may have changed in transit, and an object can be restored, so a retry can succeed.
+      let text =
+        "the object \(name) or its download is corrupt at byte \(position) (\(reason)); if that "
+        + "persists, run `millrace verify`"
+      reply(.failure(.bucket(text)))
     }
     let retry: Reply<Value> = { result in
       guard case .failure(.damaged) = result else { return finish(result) }

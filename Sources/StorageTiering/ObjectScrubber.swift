@@ -79,7 +79,7 @@ final class ObjectScrubber {
           guard let output else { return reply(.success(())) }
           objects.put(output.object, output.body, reply: reply)
         }
-        replacement(for: span, mask) { [self] result in
+        replacement(for: span, in: context.options.storeID, mask) { [self] result in
           guard case .failure(.damaged) = result, context.options.owns(span.object),
             span.end <= objects.entry?.earliest ?? .zero
           else { return store(result) }
@@ -89,14 +89,15 @@ final class ObjectScrubber {
   }
 
   /// Replies with nil if the object has no matching record.
-  private func replacement(
-    for span: TierIndex.Span, _ mask: ErasureMask, _ reply: @escaping Reply<ObjectWriter.Output?>
+  func replacement(
+    for span: TierIndex.Span, in store: String, _ mask: ErasureMask,
+    _ reply: @escaping Reply<ObjectWriter.Output?>
   ) {
     let (context, executor, confined) = (context, objects.executor, objects.executor.confine(reply))
     let encode: @Sendable (Result<ByteBuffer, LogError>) -> Void = { downloaded in
       context.compressor.execute {
         let result = Result { () throws(LogError) in
-          try Self.apply(mask, to: span, downloaded.get(), context.options)
+          try Self.apply(mask, to: span, in: store, downloaded.get(), context.options)
         }
         executor.execute { confined(result) }
       }
@@ -109,12 +110,13 @@ final class ObjectScrubber {
   }
 
   private static func apply(
-    _ mask: ErasureMask, to span: TierIndex.Span, _ bytes: ByteBuffer, _ options: TierOptions
+    _ mask: ErasureMask, to span: TierIndex.Span, in store: String, _ bytes: ByteBuffer,
+    _ options: TierOptions
   ) throws(LogError) -> ObjectWriter.Output? {
     let object = span.object
     var draft = object
     // If a former owner rewrites the object too, the mask with more erasures gives the higher generation.
-    (draft.store, draft.generation) = (options.storeID, max(object.generation + 1, mask.generation))
+    (draft.store, draft.generation) = (store, max(object.generation + 1, mask.generation))
     let writer = ObjectWriter(draft, blockBytes: options.blockBytes)
     // The mask does not cover the records that a truncation gave up, so they are dropped.
     var hasMatch = span.end < object.end
@@ -146,7 +148,10 @@ final class ObjectScrubber {
     let listed: Reply<TierIndex> = unlessFailed(reply) { [self] index in
       let fenced: Reply<Bool> = unlessFailed(reply) { [self] isFenced in
         guard isFenced else { return reply(.failure(.lost("another node has uploaded meanwhile"))) }
-        delete(index.unused[...], mask, reply)
+        // Another store's object ends the deletions, so those come last.
+        var unused = index.unused
+        _ = unused.partition { !context.options.owns($0) }
+        delete(unused[...], mask, reply)
       }
       objects.fenceUploads(after: index, reply: fenced)
     }
@@ -162,7 +167,8 @@ final class ObjectScrubber {
       if mayMatch == .success(false) { return next(.success(())) }
       if context.options.owns(object) { return objects.delete([object], reply: next) }
       let reason =
-        "objects of the store from which this one was restored have the records; if that store is "
+        "objects under \(TierObject.prefix(store: object.store, shard: object.shard)) have the "
+        + "records, and belong to the store from which this one was restored; if that store is "
         + "no longer in use, restart with --tier-take-over"
       reply(mayMatch.flatMap { _ in .failure(.lost(reason)) })
     }

@@ -102,6 +102,25 @@ final class ShardObjects {
       })
   }
 
+  /// Replies with the shard's objects in the related stores that the entry does not list, the adopted ones first.
+  func listCopies(_ reply: @escaping Reply<[TierObject]>) {
+    func list(_ stores: ArraySlice<String>, found: [TierObject]) {
+      guard let store = stores.first else { return reply(.success(found)) }
+      context.objects.list(
+        TierObject.prefix(store: store, shard: shard), on: executor,
+        reply: after(reply) { (listed: [ListedObject]) in
+          list(stores.dropFirst(), found: found + listed.compactMap { TierObject(name: $0.name) })
+        })
+    }
+    context.options.listRelatedStores(
+      executor,
+      after(reply) { [self] (related: [String]) in
+        var stores = related.filter { entry?.stores[$0] == nil }
+        _ = stores.partition { !context.options.adoptedStores.contains($0) }
+        list(stores[...], found: [])
+      })
+  }
+
   func put(_ object: TierObject, _ body: ByteBuffer, reply: @escaping Reply<Void>) {
     context.objects.put(
       object.name, body, on: executor,
@@ -122,8 +141,9 @@ final class ShardObjects {
     } reply: { [self] result in
       let isCommitted = result.map { $0.head == object.id }
       if isCommitted == .success(true) { index?.append(object) } else { needsCheck = true }
-      guard entry == nil else { return reply(isCommitted) }
-      // The stream was deleted during the upload, so no listing would ever find the object.
+      let isRejected = entry?.deletedAt != nil && (try? result.get().head) == start.head
+      guard entry == nil || isRejected else { return reply(isCommitted) }
+      // The stream was deleted during the upload, so its last listing or erasure may have missed the object.
       delete([object]) { _ in reply(isCommitted) }
     }
   }

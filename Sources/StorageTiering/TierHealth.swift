@@ -12,6 +12,8 @@ package struct TierFailure: Sendable, Equatable {
     case objects
     /// A read found a corrupt object.
     case corruption
+    /// The objects of a deleted stream still have erased records.
+    case erasure
   }
 
   package var kind: Kind

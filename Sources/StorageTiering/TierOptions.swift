@@ -8,6 +8,12 @@ package struct TierOptions: Sendable {
   package var storeID: String
   /// The IDs of earlier stores whose objects this one may delete.
   package var adoptedStores: Set<String> = []
+  /// Replies with the IDs of the other stores in the bucket that descend from the same original as this one.
+  package var listRelatedStores:
+    @Sendable (any Executor, @escaping @Sendable (Result<[String], ObjectError>) -> Void) -> Void =
+      { executor, reply in
+        executor.execute { reply(.success([])) }
+      }
   /// Whether the operator has confirmed that no copy of this store uses the bucket.
   package var takesOver = false
   /// Whether other nodes use the same catalog and logs.

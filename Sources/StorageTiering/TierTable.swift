@@ -8,13 +8,16 @@ final class TierTable: Sendable {
   private typealias Row = (entry: TierEntry, revision: Revision)
   private static let attemptsMax = 8
 
+  let savedErasures: SavedErasures
   private let meta: any MetaStore
   private let rows = Mutex<[ShardID: Row]>([:])
   private let isClosed = Atomic<Bool>(false)
 
   init(_ meta: any MetaStore) throws(MetaError) {
     self.meta = meta
+    savedErasures = SavedErasures(meta)
     for record in try meta.list(TierEntry.bucket) {
+      savedErasures.keep(record.value, at: record.key)
       guard let number = UInt64(record.key) else { continue }
       guard let entry = TierEntry.decode(record.value) else {
         throw .failed("the catalog entry tiers/\(number) is corrupt")
@@ -22,6 +25,7 @@ final class TierTable: Sendable {
       keep(entry, of: ShardID(number), at: record.revision)
     }
     meta.watch(TierEntry.bucket) { [weak self] change in
+      self?.savedErasures.keep(change.value, at: change.key)
       let entry = change.value.flatMap(TierEntry.decode)
       guard let number = UInt64(change.key), entry != nil || change.value == nil else { return }
       self?.keep(entry, of: ShardID(number), at: change.revision)

@@ -14,6 +14,8 @@ package final class TieredStore: LogStore, LayeredStore, ScrubbingStore {
   package let inner: any LogStore
   private let context: TierContext
   private let shards = Mutex<[ShardID: Confined<TieredShard>]>([:])
+  /// The searches that have failed, and will be continued.
+  private let copyScrubbers = Mutex<[ShardID: Confined<CopyScrubber>]>([:])
 
   /// Blocks to read the catalog.
   package init(
@@ -35,7 +37,8 @@ package final class TieredStore: LogStore, LayeredStore, ScrubbingStore {
   package var entries: [ShardID: TierEntry] { context.table.all }
   /// Nil until the shard of a tiered stream has records. On another node than the owner, it may lag behind.
   package func entry(of shard: ShardID) -> TierEntry? { context.table[shard] }
-  package var failures: [TierFailure] { context.health.failures }
+  package var failures: [TierFailure] { context.health.failures + savedErasures.failures }
+  package var savedErasures: SavedErasures { context.table.savedErasures }
 
   private func known(_ id: ShardID) -> TieredShard? { shards.withLock { $0[id] }?.value }
 
@@ -106,9 +109,36 @@ package final class TieredStore: LogStore, LayeredStore, ScrubbingStore {
       guard entry(of: id) != nil else { return reply(local) }
       shard(id).scrubber.scrub(mask, isFinal: local == .done) { result in
         guard case .failure(let error) = result else { return reply(local) }
-        reply(.waiting("The records may still be in the bucket: \(error)."))
+        reply(Self.outcome(of: error))
       }
     }
+  }
+
+  /// Searches the objects of related stores, even if the shard is not tiered or open here. *(shard's executor)*
+  package func scrubCopies(
+    of id: ShardID, keys: ErasureMask, reply: @escaping @Sendable (ScrubOutcome) -> Void
+  ) {
+    let earlier = copyScrubbers.withLock { $0.removeValue(forKey: id) }?.value
+    let scrubber =
+      earlier.flatMap { $0.generation == keys.generation ? $0 : nil }
+      ?? CopyScrubber(ShardObjects(id, context, on: executor(of: id)), keys: keys)
+    scrubber.scrub { [self] result in
+      guard case .failure(let error) = result else { return reply(.done) }
+      let confined = Confined(scrubber, to: executor(of: id))
+      copyScrubbers.withLock { $0[id] = confined }
+      reply(Self.outcome(of: error))
+    }
+  }
+
+  private static func outcome(of error: LogError) -> ScrubOutcome {
+    .waiting("The records may still be in the bucket: \(error).")
+  }
+
+  /// `mask` applies to this store's objects, and `keys` to those of related stores.
+  package func scrubber(
+    ofDeleted id: ShardID, mask: ErasureMask?, keys: ErasureMask, on executor: any Executor
+  ) -> DeletedShardScrubber {
+    DeletedShardScrubber(ShardObjects(id, context, on: executor), mask: mask, keys: keys)
   }
 
   // MARK: Writing
@@ -145,6 +175,7 @@ package final class TieredStore: LogStore, LayeredStore, ScrubbingStore {
       defer { shards.shrinkIfSparse() }
       return shards.removeValue(forKey: id)
     }
+    copyScrubbers.withLock { $0[id] = nil }
     shard?.value.close()
     shard?.value.uploader = nil
     disown(id)

@@ -403,7 +403,7 @@ extension Configuration {
     var gateway = self.gateway
     gateway.filters = pools.filters
     gateway.statements = pools.statements
-    gateway.bucketFailure = { tier?.monitor.failure }
+    gateway.bucketFailure = { tier?.failure }
     return gateway
   }
 

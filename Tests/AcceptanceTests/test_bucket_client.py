@@ -232,6 +232,11 @@ def test_a_private_ca_must_be_configured(fresh: Fresh, tmp_path: Path) -> None:
         assert len(bucket.names("/marker")) == 1
 
 
+def test_https_for_a_plain_endpoint_suggests_http(fresh: Fresh, bucket: Bucket) -> None:
+    endpoint = f"https://127.0.0.1:{fresh().start().port}"
+    assert "use http://" in start_failure(fresh(*bucket.serve_flags(tier_endpoint=endpoint)))
+
+
 def test_random_transient_faults_and_paged_listings_are_invisible_to_readers(fresh: Fresh, bucket: Bucket) -> None:
     chance = random.Random(drawn_seed())
     attempts: collections.Counter[tuple[str, str, str]] = collections.Counter()

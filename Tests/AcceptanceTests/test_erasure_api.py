@@ -55,6 +55,7 @@ def test_a_dry_run_counts_and_each_form_of_the_key_erases(server, stream):
     (None, "missing_field"), ({"key": 7}, "wrong_type"), ({"key": None}, "wrong_type"), ({"keys": "a"}, "wrong_type"),
     ({"keys": ["a", 7]}, "wrong_type"), ({"keys": []}, "bad_value"), ({"keys": ["a"] * 1001}, "bad_value"),
     ({"key": "a", "keys": ["a"]}, "bad_value"), ({"key_base64": "?"}, "bad_value"),
+    ({"key": ""}, "bad_value"), ({"keys": ["a", ""]}, "bad_value"),
     ({"key": "a", "dry_run": True}, "unknown_field")])
 def test_invalid_input_erases_nothing(server, stream, body, code):
     fill(server, stream, "a")

@@ -98,7 +98,8 @@ def test_an_upload_that_was_stored_but_not_acknowledged_is_repeated_and_removed(
 
 def test_a_corrupt_response_is_neither_returned_nor_cached(server: Server, bucket: Bucket, cold: TieredStream) -> None:
     bucket.proxy.corrupt()
-    assert server.read("s", from_=0).status == 500
+    response = server.read("s", from_=0)
+    assert (response.status, response.json["retryable"]) == (503, True) and "corrupt" in response.json["detail"]
     bucket.proxy.heal()
     cold.check()
     until(lambda: not failures(server))
@@ -114,7 +115,7 @@ def test_a_damaged_object_fails_only_its_own_records_until_it_is_repaired(
         flipped = intact[:999] + bytes([intact[999] ^ 1]) + intact[1000:]
         bucket.put(name, {"flipped": flipped, "truncated": intact[:-9], "swapped": other}[damage])
     for parameters in ({}, {"key": "common"}):
-        assert server.read("s", from_=100, **parameters).status in (500, 503)
+        assert server.read("s", from_=100, **parameters).status == 503
     assert cold.read(200) == cold.values[200:]
     until(lambda: failures(server))
     bucket.put(name, intact)

@@ -37,6 +37,15 @@ struct ShardScrub: Sendable {
   }
 
   private func scrub(through id: UInt64, reply: @escaping @Sendable (ScrubOutcome) -> Void) {
+    scrubOwnStorage(through: id) { outcome in
+      guard outcome == .done, let tier = engine.tier else { return reply(outcome) }
+      tier.scrubCopies(of: shard.id, keys: erasures.maskOfAllOffsets(through: id), reply: reply)
+    }
+  }
+
+  private func scrubOwnStorage(
+    through id: UInt64, reply: @escaping @Sendable (ScrubOutcome) -> Void
+  ) {
     guard let mask = erasures.mask(ofShard: shard.index, through: id) else { return reply(.done) }
     guard let store = engine.services.log as? any ScrubbingStore else {
       return reply(.waiting("This store cannot remove single records. Delete the stream instead."))

@@ -90,6 +90,13 @@ package struct StreamErasures: Sendable, Equatable {
     return ErasureMask(generation: last.summary.id, entries: entries)
   }
 
+  /// Returns a mask of the same keys for another store's copy of the stream, whose offsets may differ.
+  package func maskOfAllOffsets(through id: UInt64) -> ErasureMask {
+    let keys = pending.prefix { $0.summary.id <= id }.flatMap(\.keys)
+    return ErasureMask(
+      generation: id, entries: keys.map { ErasureMask.Entry(key: $0, end: Offset(.max)) })
+  }
+
   /// Records a shard's progress, and completes the erasures that every shard has finished. Their hashes are dropped.
   package mutating func record(
     shard: Int, scrubbedThrough id: UInt64, waitingFor reason: String?, now: Timestamp

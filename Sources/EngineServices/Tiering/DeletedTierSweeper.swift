@@ -12,6 +12,7 @@ struct DeletedTierSweeper: Sendable {
   weak let engine: Engine?
   let tier: TieredStore
   let executor: any Executor
+  let erasures: Confined<DeletedErasureSweeper>
 
   func schedule(entryCount: Int = 0) {
     executor.schedule(after: tier.options.checkInterval * (2 + entryCount / 500)) { sweep() }
@@ -27,12 +28,15 @@ struct DeletedTierSweeper: Sendable {
       entry.deletedAt ?? cutoff <= cutoff && isDeleted(id, of: entry.stream, engine)
     }
     let isFirst = engine.services.cluster.map { $0.ownerNodes.first == $0.node } ?? true
-    guard isFirst, !due.isEmpty else { return schedule(entryCount: entries.count) }
+    let saved = tier.savedErasures.all
+    guard isFirst, !due.isEmpty || !saved.isEmpty else {
+      return schedule(entryCount: entries.count)
+    }
     // An entry is created after its stream, so a catalog that is read later has the stream unless it was deleted.
     engine.catalog.catchUp(on: executor) { error in
       guard error == nil, engine.catalog.features.refusal == nil else { return schedule() }
       let deleted = due.filter { isDeleted($0.key, of: $0.value.stream, engine) }
-      collect(deleted.keys.sorted()[...], failures: 0)
+      erasures.value.sweep(saved) { collect(deleted.keys.sorted()[...], failures: 0) }
     }
   }
 

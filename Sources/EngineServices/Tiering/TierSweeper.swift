@@ -10,7 +10,8 @@ extension Engine {
   package func startTiering() {
     guard let tier else { return }
     for lane in lanes { TierSweeper(engine: self, tier: tier, lane: lane).schedule() }
-    DeletedTierSweeper(engine: self, tier: tier, executor: lanes[0]).schedule()
+    let erasures = Confined(DeletedErasureSweeper(self, tier, on: lanes[0]), to: lanes[0])
+    DeletedTierSweeper(engine: self, tier: tier, executor: lanes[0], erasures: erasures).schedule()
   }
 }
 

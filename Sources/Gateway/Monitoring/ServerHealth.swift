@@ -111,7 +111,7 @@ struct ServerHealth {
         .bucketUnavailable, .critical,
         "The node cannot use the bucket. " + HealthProblem.sentence(failure.reason),
         next: "Fix the reported cause; the server retries automatically. Until then, nothing is "
-          + "uploaded, and records that are only in the bucket cannot be read.",
+          + "uploaded, and records that are only in the bucket may be unreadable.",
         since: failure.since)
     }
     if let failure = engine.snapshotStatus.failure {

@@ -43,6 +43,11 @@ enum StreamHealth {
         "Fix the reported cause; the server retries automatically. If objects are missing, restore "
           + "them, and check that no lifecycle rule of the bucket deletes them."
       )
+    case .erasure:
+      (
+        "The stream was deleted, but its erased records may still be in the bucket.",
+        "Fix the reported cause. The removal then continues automatically."
+      )
     case .corruption:
       (
         "An object in the bucket is corrupt, so some records cannot be read.",

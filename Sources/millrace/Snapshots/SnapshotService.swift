@@ -27,7 +27,7 @@ final class SnapshotService: Sendable {
 
   private let engine: Engine
   private let meta: any MetaStore
-  private let objects: any ObjectStore
+  private let objects: ClaimedBucket
   private let storeID: String
   private let key: SnapshotKey
   private let connectorKey: String
@@ -41,7 +41,7 @@ final class SnapshotService: Sendable {
 
   /// Starts the uploads. The connector key must exist.
   init(
-    _ configuration: Configuration, engine: Engine, meta: any MetaStore, objects: any ObjectStore,
+    _ configuration: Configuration, engine: Engine, meta: any MetaStore, objects: ClaimedBucket,
     storeID: String, key: SnapshotKey, interval: Duration, logger: Logger
   ) throws(StartFailure) {
     let path = configuration.connectorKey ?? "\(configuration.data)/connector.key"
@@ -169,6 +169,8 @@ final class SnapshotService: Sendable {
     let name = SnapshotName(store: storeID, number: number, keyID: key.id).description
     let body = ByteBuffer(bytes: key.seal(snapshot.encoded, as: name))
     try await objectCall { objects.put(name, body, on: thread, reply: $0) }
+    // Waiting for the claim after a start would delay the next snapshot, which can delete these instead.
+    guard case .success = objects.claim.permission(toDelete: true) else { return }
     for old in earlier.dropLast(Self.snapshotsKept - 1) {
       try await objectCall { objects.delete(old.description, on: thread, reply: $0) }
     }

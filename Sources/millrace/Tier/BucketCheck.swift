@@ -29,8 +29,10 @@ struct BucketCheck: Sendable {
     try await objects.delete(name)
   }
 
-  func writeMarker() async throws(ObjectError) {
-    let text = "This object marks the location of a Millrace store. Do not delete it.\n"
+  func writeMarker(origin: String) async throws(ObjectError) {
+    let text =
+      "This object marks the location of a Millrace store. Do not delete it.\n"
+      + "\(RelatedStores.originLabel)\(origin)\n"
     try await objects.put(MarkedBucket.marker(of: storeID), ByteBuffer(string: text))
   }
 

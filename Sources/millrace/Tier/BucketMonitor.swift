@@ -54,7 +54,7 @@ final class BucketMonitor: Sendable {
     do {
       try await check.run()
       guard identity.marked != identity.id else { return nil }
-      try await check.writeMarker()
+      try await check.writeMarker(origin: identity.origin)
       if !isStopped.load(ordering: .relaxed) {
         try await identification.update { $0?.marked = identity.id }
       }

@@ -16,7 +16,7 @@ final class MarkedBucket: ObjectStore {
     marker = Self.marker(of: storeID)
   }
 
-  /// Only the existence of this object matters.
+  /// Only the existence of this object matters here.
   static func marker(of storeID: String) -> String { "\(storeID)/marker" }
 
   func put(
@@ -38,6 +38,10 @@ final class MarkedBucket: ObjectStore {
 
   func list(_ prefix: String, on executor: any Executor, reply: @escaping Reply<[ListedObject]>) {
     whenConfirmed(on: executor, reply) { $0.list(prefix, on: executor, reply: reply) }
+  }
+
+  func listFolders(on executor: any Executor, reply: @escaping Reply<[String]>) {
+    whenConfirmed(on: executor, reply) { $0.listFolders(on: executor, reply: reply) }
   }
 
   private func whenConfirmed<Value: Sendable>(

@@ -20,9 +20,9 @@ struct OpenedTier: Sendable {
   }
 
   let log: TieredStore
-  let monitor: BucketMonitor
+  private let monitor: BucketMonitor
   private let access: Access
-  private let objects: MarkedBucket
+  private let objects: ClaimedBucket
   private let identity: TierIdentity
 
   /// Returns nil if no bucket is configured. Waits for the bucket only if the store has never used it.
@@ -41,12 +41,16 @@ struct OpenedTier: Sendable {
     }
     let identity: TierIdentity
     if let stored = try await identification.load() {
-      identity = stored
+      identity = try await identification.renewIfSuperseded(stored, in: access.client)
     } else {
       identity = try await identification.create(in: access.client)
     }
     logOwnership(identity, configuration.tier, logger)
-    let objects = MarkedBucket(access.client, markedBy: identity.marked)
+    let marked = MarkedBucket(access.client, markedBy: identity.marked)
+    let objects = ClaimedBucket(
+      marked, ClaimKeeper(marked, storeID: identity.id, identification, logger: logger))
+    var options = configuration.tier.options(for: identity, isCluster: isCluster)
+    options.listRelatedStores = RelatedStores(objects: marked, identity: identity).list
     let compressor = ThreadExecutor(name: "tier-compress")
     // Appends take precedence. On Linux the priority is per thread, and 0 selects the calling thread.
     compressor.execute { _ = setpriority(__priority_which_t(PRIO_PROCESS.rawValue), 0, 10) }
@@ -54,17 +58,19 @@ struct OpenedTier: Sendable {
     do {
       log = try TieredStore(
         inner: store.log, meta: store.meta, objects: objects, time: SystemTime(),
-        options: configuration.tier.options(for: identity, isCluster: isCluster),
-        compressor: compressor, decompressor: ThreadExecutor(name: "tier-decompress"))
+        options: options, compressor: compressor,
+        decompressor: ThreadExecutor(name: "tier-decompress"))
     } catch {
       throw StartFailure(tierCatalog: error)
     }
     store.backups?.pauseEviction(of: log)
-    let monitor = BucketMonitor(objects, identity, identification, logger: logger)
+    let monitor = BucketMonitor(marked, identity, identification, logger: logger)
     monitor.start()
     return OpenedTier(
       log: log, monitor: monitor, access: access, objects: objects, identity: identity)
   }
+
+  var failure: (reason: String, since: Timestamp)? { objects.claim.conflict ?? monitor.failure }
 
   func startSnapshots(
     of engine: Engine, _ meta: any MetaStore, _ configuration: Configuration, logger: Logger
@@ -78,6 +84,7 @@ struct OpenedTier: Sendable {
   /// Gives requests that read from the bucket two seconds to finish, so that they cannot delay a shutdown.
   func drain(on executor: any Executor) {
     monitor.stop()
+    objects.claim.stop()
     executor.schedule(after: .seconds(2)) { access.client.stopReads() }
   }
 

@@ -28,6 +28,23 @@ struct StoreIdentification: Sendable {
     return identity
   }
 
+  /// Gives a clone a new ID. A volume snapshot or a NATS backup has no local sign of a copy, but its claim is outdated.
+  func renewIfSuperseded(_ loaded: TierIdentity, in client: S3Client) async throws(StartFailure)
+    -> TierIdentity
+  {
+    let objects = MarkedBucket(client, markedBy: loaded.marked)
+    guard let found = await ClaimKeeper.readAtStart(of: loaded.id, in: objects, on: executor)
+    else { return loaded }
+    let renewed = try await update { identity in
+      if let stored = identity, stored.id == loaded.id, found.supersedes(stored.claim) {
+        identity = stored.succeeded(by: Self.newID())
+        identity?.catalogFile = stored.catalogFile
+      }
+      if configuration.tier.takeOver { identity?.adoptPredecessors() }
+    }
+    return renewed ?? loaded
+  }
+
   /// Checks the bucket, marks it, and then stores a new identity. If several nodes do so at once, each marks its bucket
   /// with another ID. Only the winner's marker counts, so nodes with different buckets cannot both succeed.
   func create(in client: S3Client) async throws(StartFailure) -> TierIdentity {
@@ -36,7 +53,7 @@ struct StoreIdentification: Sendable {
     let check = BucketCheck(client, storeID: proposal.id)
     do throws(ObjectError) {
       try await check.run()
-      try await check.writeMarker()
+      try await check.writeMarker(origin: proposal.origin)
     } catch {
       throw StartFailure(
         reason: "the bucket check failed: \(error)",

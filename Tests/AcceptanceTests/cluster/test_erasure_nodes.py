@@ -114,3 +114,18 @@ def test_a_node_that_misses_an_erasure_fails_the_call_or_yields_nothing() -> Non
             stale.wake()
             assert NodeClient(stale).read(stream.name).status in (503, 504)
         check_on(stream, cluster.nodes)
+
+
+def test_the_erasure_of_a_stream_that_another_node_deleted_reaches_the_bucket(bucket: Bucket) -> None:
+    with new_cluster(*bucket.serve_flags(erase_interval="1h", tier_delete_after="1h"), nodes=3) as cluster:
+        cluster.start()
+        until(lambda: is_whole(cluster), "all nodes serve")
+        stream = ErasedStream(NodeClient(cluster["n3"]), shards=2, tier={"local": "0s"})
+        for shard in range(2):
+            stream.append("ada", "bob", shard=shard)
+        until(lambda: all(shard["local_from"] == "2" for shard in stream.call("GET", "/tier")["shards"]), "eviction")
+        restart(cluster, cluster["n1"])
+        stream.erase("ada")
+        until(lambda: stream.server.request("DELETE", stream.path).status in (204, 404), "the stream is deleted")
+        until(lambda: not stream.traces(bucket.decompressed("/shards/").items()), "the records are removed")
+        assert len(bucket.names("/shards/")) == 2 and len(bucket.names("/claim")) == 1

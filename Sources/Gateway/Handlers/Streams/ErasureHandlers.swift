@@ -46,7 +46,7 @@ enum ErasureHandlers {
     guard given.count <= 1 else {
       throw JSONFields.badValue("/\(given[1])", "send only one of key, keys and key_base64.")
     }
-    if let key = try fields.text("key") { return [Array(key.utf8)] }
+    if let key = try fields.text("key") { return [try bytes(of: key, at: "/key")] }
     if let text = try fields.text("key_base64") {
       guard let key = Base64.decode(text) else {
         throw JSONFields.badValue("/key_base64", "the value must be standard base64 with padding.")
@@ -66,7 +66,14 @@ enum ErasureHandlers {
       throw JSONFields.badValue(
         "/keys", "the array has \(keys.count) keys. Send 1 to \(countMax) keys in each request.")
     }
-    return keys.map { Array($0.utf8) }
+    return try keys.map { key throws(Problem) in try bytes(of: key, at: "/keys") }
+  }
+
+  /// Rejects an empty key, which most likely comes from an unset variable.
+  private static func bytes(of key: String, at pointer: String) throws(Problem) -> [UInt8] {
+    guard key.isEmpty else { return Array(key.utf8) }
+    throw JSONFields.badValue(
+      pointer, "a key is empty. To erase the records with an empty key, send an empty key_base64.")
   }
 
   /// `GET /v1/streams/{stream}/erasures`.

@@ -1,0 +1,63 @@
+// Finds erased records in the objects of related stores that a shard's entry does not list.
+import StorageCore
+import Wire
+
+/// A rehearsal writes such objects, and so does a predecessor that tiers a stream after the backup that was restored.
+/// The objects of an adopted store are rewritten. Any other object with a match fails the call, and is never changed.
+///
+/// Confined to the executor of its objects.
+final class CopyScrubber {
+  let generation: UInt64
+  private let objects: ShardObjects
+  private let keys: ErasureMask
+  /// The names of the objects that a retry need not download again.
+  private var clean: Set<String> = []
+
+  /// - Parameter keys: Matches at every offset, because the offsets of two stores diverge.
+  init(_ objects: ShardObjects, keys: ErasureMask) {
+    self.objects = objects
+    self.keys = keys
+    generation = keys.generation
+  }
+
+  func scrub(reply: @escaping Reply<Void>) {
+    objects.listCopies(unlessFailed(reply) { self.scrub($0[...], reply) })
+  }
+
+  private func scrub(_ copies: ArraySlice<TierObject>, _ reply: @escaping Reply<Void>) {
+    let rest = copies.drop { clean.contains($0.name) }
+    guard let object = rest.first else { return reply(.success(())) }
+    let next: Reply<Void> = unlessFailed(reply) { [self] in
+      clean.insert(object.name)
+      scrub(rest.dropFirst(), reply)
+    }
+    objects.runJob({ self.rewrite(object, $0) }, reply: next)
+  }
+
+  private func rewrite(_ object: TierObject, _ reply: @escaping Reply<Void>) {
+    let replace: Reply<ObjectWriter.Output?> = unlessFailed(reply) { [objects] output in
+      guard let output else { return reply(.success(())) }
+      guard objects.context.options.owns(object) else {
+        return reply(.failure(.foreignRecords(in: object)))
+      }
+      objects.put(
+        output.object, output.body,
+        reply: unlessFailed(reply) { objects.delete([object], reply: reply) })
+    }
+    // The replacement stays with the other store's objects, because a later backup of that store may need it.
+    ObjectScrubber(objects).replacement(
+      for: TierIndex.Span(object: object, end: object.end), in: object.store, keys, replace)
+  }
+}
+
+extension LogError {
+  fileprivate static func foreignRecords(in object: TierObject) -> LogError {
+    .lost(
+      """
+      objects under \(TierObject.prefix(store: object.store, shard: object.shard)) have the \
+      records, and belong to another store. If that store is in use, erase the key there too. If \
+      it was a rehearsal, delete \(object.store)/ from the bucket. If this store has replaced it \
+      permanently, restart with --tier-take-over
+      """)
+  }
+}
