@@ -94,3 +94,10 @@ extension MetaStore {
   /// A store that is not shared has no changes to report.
   public func watch(_ bucket: String, changed: @escaping @Sendable (MetaChange) -> Void) {}
 }
+
+/// A shared store, which keeps a tombstone for each deleted key so that other nodes learn of the deletion.
+package protocol PurgingMetaStore {
+  /// Purges each tombstone one to two intervals after its deletion, while `isDue` is true on at least one node. Call
+  /// this on every node, once the watches are registered. Releases without pools cannot share a purged catalog.
+  func purgeTombstones(every interval: Duration, while isDue: @escaping @Sendable () -> Bool)
+}

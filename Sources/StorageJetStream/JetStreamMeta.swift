@@ -6,7 +6,7 @@ import NIOCore
 import StorageCore
 import Wire
 
-public final class JetStreamMeta: MetaStore {
+public final class JetStreamMeta: MetaStore, PurgingMetaStore {
   package static let log = ReplicatedLogName("meta")
   /// The subject of markers, which no entry can have.
   package static let markerSubject = "meta.mark"
@@ -92,8 +92,6 @@ public final class JetStreamMeta: MetaStore {
     storeExecutor.execute { [client] in client.value.watch(bucket, changed) }
   }
 
-  /// Purges each tombstone one to two intervals after its deletion, while `isDue` is true on at least one node. Call
-  /// this on every node, once the watches are registered. Releases without pools cannot share a purged catalog.
   package func purgeTombstones(
     every interval: Duration, while isDue: @escaping @Sendable () -> Bool
   ) {

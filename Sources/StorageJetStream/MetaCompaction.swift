@@ -1,4 +1,4 @@
-// Purges the catalog's tombstones in rounds, so that deleted names stop using space (docs/decisions/044-pooled-logs.md).
+// Purges the catalog's tombstones in rounds, so that deleted names stop using space (decision 044).
 import NIOCore
 import StorageCore
 import Wire

@@ -41,7 +41,7 @@ extension Engine {
   func startPurgingTombstones() {
     guard let pools else { return }
     let interval = min(pools.options.idleAfter * 5, .seconds(300))
-    (meta as? JetStreamMeta)?.purgeTombstones(every: interval) { [weak self] in
+    (meta as? any PurgingMetaStore)?.purgeTombstones(every: interval) { [weak self] in
       guard let self, let cluster = services.cluster else { return false }
       return usesPools && cluster.ownerNodes.first == cluster.node
     }
