@@ -153,6 +153,7 @@ import Wire
         } else {
           stores[node]!.delete("b", key, if: .always, on: executors[node]) { _ in }
         }
+        scheduler.run()
         scheduler.advance(by: .milliseconds(300 + simulation.below(1500)))
       }
       let atBarrier = Mutex<[String: [UInt8]]?>(nil)
@@ -161,6 +162,7 @@ import Wire
         atBarrier.withLock { $0 = seen }
       }
       log.setStalled(false, on: executors[2])
+      scheduler.run()
       scheduler.advance(by: .seconds(1))
       let seen = atBarrier.withLock { $0 }
       #expect(seen == model)
