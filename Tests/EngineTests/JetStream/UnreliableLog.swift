@@ -107,7 +107,10 @@ final class UnreliableLog: ReplicatedLogs {
           state.watchers[watcher].executor, state.watchers[watcher].receive
         )
         for message in new where !new.contains(where: { $0.replaces(message) }) {
-          if !state.purged.contains(message.sequence) { executor.execute { receive(message) } }
+          if state.purged.contains(message.sequence) { continue }
+          var message = message
+          message.behind = UInt64(state.history.count) - message.sequence
+          executor.execute { [message] in receive(message) }
         }
       }
     }
