@@ -122,14 +122,14 @@ class Proxy:
                 await above[0].drain()
                 return
             above[0].write(request)
-            # Whoever asks and goes away takes the question back: the server has to see that.
+            # A client cancels a pull by closing its side, but still needs a response that was already sent.
             gone = asyncio.ensure_future(reader.read(1))
             answered = asyncio.ensure_future(server.readuntil(b"\r\n\r\n"))
             try:
                 await asyncio.wait({gone, answered}, return_when=asyncio.FIRST_COMPLETED)
                 if not answered.done():
-                    return
-                start = answered.result()
+                    above[0].write_eof()
+                start = await answered
             finally:
                 answered.cancel()
                 gone.cancel()
