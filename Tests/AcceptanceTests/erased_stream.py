@@ -9,14 +9,14 @@ from collections.abc import Iterable, Iterator
 from typing import Any
 
 from consumers import until
-from server import Server
+from server import Server, files_under
 
 ENVELOPE = {"Content-Type": "application/vnd.millrace.records+json"}
 AT_ONCE = ("--erase-interval", "0s")
 
 
 def file_contents(directory: pathlib.Path) -> Iterator[tuple[str, bytes]]:
-    for path in directory.rglob("*"):
+    for path in files_under(directory):
         with contextlib.suppress(FileNotFoundError, IsADirectoryError):
             yield str(path.relative_to(directory)), path.read_bytes()
 

@@ -289,6 +289,11 @@ class EventReader:
 _held = {}
 
 
+def files_under(directory: pathlib.Path) -> list[pathlib.Path]:
+    """Unlike `rglob`, tolerates a directory that the server deletes during the search."""
+    return [pathlib.Path(folder, name) for folder, _, names in os.walk(directory) for name in names]
+
+
 def free_port():
     """A port that nobody listens on. It is held until it is released, or this process ends."""
     port, holder = held_port()

@@ -11,7 +11,7 @@ import pytest
 
 from connectors import ConnectorServer, wait
 from peer import wait_until
-from server import LONG
+from server import LONG, files_under
 
 CYCLES = 50 if LONG else 15
 
@@ -24,7 +24,7 @@ def server(tmp_path):
 
 def files(server):
     """Everything in the data directory."""
-    return {path for path in (server.directory / "data").rglob("*") if path.is_file()}
+    return {path for path in files_under(server.directory / "data") if path.is_file()}
 
 
 def found_in(data, hidden):

@@ -3,6 +3,7 @@
 import contextlib
 import time
 
+from server import files_under
 from test_damage import data
 
 SECRET = "erase-this-value"
@@ -10,7 +11,7 @@ SECRET = "erase-this-value"
 
 def files_with_secret(server):
     found = []
-    for path in data(server).rglob("*"):
+    for path in files_under(data(server)):
         with contextlib.suppress(FileNotFoundError, IsADirectoryError):
             if SECRET.encode() in path.read_bytes():
                 found.append(path)
