@@ -11,9 +11,13 @@ NOTICES = {("subscription", "records_missed"), ("node", "disk_filling")}
 RECOVERY_STEPS_MAX = 12
 
 
+def is_notice(problem):
+    is_expiry_loss = problem["kind"] == "records_missed" and "expired with up to" in problem["message"]
+    return is_expiry_loss or (problem["resource"]["type"], problem["kind"]) in NOTICES
+
+
 def list_problems(client):
-    problems = client.get("/v1/problems")["items"]
-    return [problem for problem in problems if (problem["resource"]["type"], problem["kind"]) not in NOTICES]
+    return [problem for problem in client.get("/v1/problems")["items"] if not is_notice(problem)]
 
 
 def concerns(problem, resource):

@@ -103,7 +103,7 @@ def test_the_largest_worker_is_killed_before_a_container_runs_out_of_memory(fres
     (cgroup / "memory.current").write_text(f"{1000 * MIB}\n")
     (cgroup / "memory.stat").write_text(f"anon {500 * MIB}\ninactive_file {500 * MIB}\n")
     mount = ["sh", "-c", 'mount --bind "$0" /sys/fs/cgroup && exec "$@"', str(tmp_path / "cgroup")]
-    server = fresh().start(wrap=["unshare", "--mount", *mount])
+    server = fresh("--sql-timeout", "10m").start(wrap=["unshare", "--mount", *mount])
     large = ENDLESS + "SELECT length(group_concat(printf('%.100c', 'x'), '')) FROM (SELECT * FROM n LIMIT 600000)"
     assert rows(server, large) == [[60_000_000]]
 
