@@ -51,6 +51,7 @@ def test_the_tutorial_builds_an_application_that_survives_a_crash(page, tmp_path
                 ["bash", "-c", "".join(exports) + command], cwd=directory, env=environment, text=True,
                 capture_output=True)
 
+        shell("""echo '{"item":"cup"}' | millrace append orders""").check_returncode()
         # Repeating step 3 loses the secret, and the error names the command that repairs it.
         error = shell(next(step.code for step in steps if "inboxes create" in step.code)).stderr
         assert '"appended":1' in shell(error.rpartition("run: ")[2] + "python3 checkout.py 11 eve cup 600").stdout
@@ -61,6 +62,8 @@ def test_the_tutorial_builds_an_application_that_survives_a_crash(page, tmp_path
         repair = re.findall(r"run: (millrace subscriptions .*)", pathlib.Path(directory, "app.log").read_text())[-1]
         shell(f"{repair} && python3 checkout.py 12 bob samovar 18000").check_returncode()
         until(lambda: 12 in logged("app.log"))
+        until(lambda: 12 in logged("worker.log"))
+        assert "rejected an invalid order" in pathlib.Path(directory, "worker.log").read_text()
 
     with contextlib.closing(run_page(steps, 1, str(BINARY), reader_environment(tmp_path), check)) as faults:
         for block, fault in faults:

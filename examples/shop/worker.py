@@ -11,8 +11,14 @@ SUBSCRIPTION = "/v1/subscriptions/packing"
 
 def pack_next_orders() -> None:
     for message in post("worker.token", f"{SUBSCRIPTION}:pull", {"wait": "20s", "max_messages": 10})["messages"]:
-        order = message["record"]["value"]
-        print(f"packed order {order['id']}: {order['item']} for {order['customer']}", flush=True)
+        order = message["record"].get("value")
+        try:
+            print(f"packed order {order['id']}: {order['item']} for {order['customer']}", flush=True)
+        except (KeyError, TypeError) as error:
+            # A redelivery would fail too, so `term` ends the delivery of this record.
+            print(f"rejected an invalid order: {error!r}", file=sys.stderr)
+            post("worker.token", f"{SUBSCRIPTION}:ack", {"term": [{"ack_id": message["ack_id"], "reason": "invalid"}]})
+            continue
         # Acknowledge after the work, so that a crash causes a redelivery instead of a loss.
         post("worker.token", f"{SUBSCRIPTION}:ack", {"ack": [message["ack_id"]]})
 
