@@ -96,6 +96,9 @@ def test_tokens_whoami_and_tickets(fresh, tmp_path):
     assert [server.get(session).json["items"][0]["value"] for _ in range(2)] == [{"n": 3}] * 2
     assert server.get(ticket("--sql", "SELECT max(n) FROM s")).json["rows"] == [[2]]
     assert server.get(document(cli, "tickets", "create", "--prefix", "s")["url"]).status == 200
+    for kind, name in (("view", "v"), ("stream", "s")):
+        assert cli.run("tickets", "create", f"--{kind}", name).error == ""
+        assert f"the {kind} typo does not exist" in cli.run("tickets", "create", f"--{kind}", "typo").error
     cli.run("tickets", "create", "--view", "v", "--token", reader["secret"], code=4)
     cli.run("tickets", "create", "--view", "v", "--stream", "s", code=64)
 

@@ -78,8 +78,22 @@ struct TicketsCreate: ClientCommand {
     } catch {
       throw error.pointing(into: ["where": conditions.first, "sql": sql])
     }
+    try warnIfMissing(client)
     let url = client.server.url + (ticket["url"]?.displayText ?? "")
     if response.json { return response.write(ticket.merging(adding: ["full_url": .string(url)])) }
     Terminal.output.write(Terminal.output.escaped(url) + "\n")
+  }
+
+  /// A ticket may precede its stream or view, so a misspelled name is not an error.
+  private func warnIfMissing(_ client: Client) throws(CommandError) {
+    guard let name = view ?? stream else { return }
+    let kind = view == nil ? "stream" : "view"
+    do throws(CommandError) {
+      _ = try client.send(
+        ClientRequest("GET", ClientRequest.path(kind + "s", name)), retryPolicy: RetryPolicy(.zero))
+    } catch {
+      if error.signal != nil { throw error }
+      if error.problem?.status == 404 { Messages.warning("the \(kind) \(name) does not exist yet") }
+    }
   }
 }
