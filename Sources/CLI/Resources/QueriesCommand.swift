@@ -105,15 +105,21 @@ struct ContinuousList<K: ContinuousKind>: ClientCommand {
   @OptionGroup var response: ResponseOptions
 
   func execute() throws(CommandError) {
-    let output = K.self == QueryKind.self ? Column("INTO", "into") : Column(">ROWS", "state_rows")
+    let rows = Column(">ROWS") { Self.size("state_rows", of: $0)?.displayText ?? "" }
+    let output = K.self == QueryKind.self ? Column("INTO", "into") : rows
     try response.list(
       ClientRequest.path(K.collection), query: [("prefix", prefix)],
       [
         Column("NAME", "name"), Column("STATE", "state"), Column("INPUTS", "inputs"), output,
         Column(">LAG", "lag"), Column(">REJECTED", "records_rejected"),
-        Column(">SIZE") { $0["state_bytes"]?.asCount.map(Readable.bytes) ?? "" },
+        Column(">SIZE") { Self.size("state_bytes", of: $0)?.asCount.map(Readable.bytes) ?? "" },
         Column("LAST ERROR", "last_error.message"),
       ], none: "There are no \(K.collection).")
+  }
+
+  /// Returns nil while the state is loading, because the server reports zero until then.
+  private static func size(_ field: String, of item: JSONValue) -> JSONValue? {
+    item["state"] == "starting" ? .none : item[field]
   }
 }
 

@@ -13,7 +13,7 @@ import { resourcePage, retained } from "../ui/resource.js";
 import { warningsNotice } from "../ui/sql.js";
 import { trendCharts } from "../ui/trend.js";
 import { actions } from "./actions.js";
-import { VIEW, known, pathOf, stateBadge } from "./model.js";
+import { VIEW, known, pathOf, stateBadge, stateSize } from "./model.js";
 import { rowsPanel } from "./rows.js";
 
 /** @typedef {import("./model.js").Kind} Kind */
@@ -73,8 +73,8 @@ function headline(kind, query) {
     },
     {
       label: kind === VIEW ? "Rows" : "Entries held",
-      value: known(query.state_rows, count),
-      detail: `${known(query.state_bytes, bytes)} on disk`,
+      value: known(stateSize(query).rows, count),
+      detail: `${known(stateSize(query).bytes, bytes)} on disk`,
     },
   ]);
 }

@@ -9,7 +9,7 @@ import { curlButton } from "../ui/copy.js";
 import { listView, pageRequest } from "../ui/resource.js";
 import { searchBox } from "../ui/table.js";
 import { createDialog } from "./form.js";
-import { VIEW, known, stateBadge } from "./model.js";
+import { VIEW, known, stateBadge, stateSize } from "./model.js";
 
 /** @param {string} text */
 const clipped = text => h("div", { class: "clipped", title: text }, text);
@@ -24,11 +24,11 @@ function columns(kind) {
     { title: "Status", cell: stateBadge },
     { title: "Inputs", secondary: true, cell: ({ inputs }) => clipped(inputs.join(", ")) },
     kind === VIEW
-      ? { title: "Rows", numeric: true, secondary: true, cell: view => known(view.state_rows, count) }
+      ? { title: "Rows", numeric: true, secondary: true, cell: view => known(stateSize(view).rows, count) }
       : { title: "Output", secondary: true, cell: ({ into }) => clipped(into) },
     { title: "Lag", numeric: true, cell: ({ lag }) => known(lag, count) },
     { title: "Rejected", numeric: true, secondary: true, cell: query => known(query.records_rejected, count) },
-    { title: "State size", numeric: true, secondary: true, cell: query => known(query.state_bytes, bytes) },
+    { title: "State size", numeric: true, secondary: true, cell: query => known(stateSize(query).bytes, bytes) },
   ];
 }
 

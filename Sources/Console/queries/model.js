@@ -52,3 +52,11 @@ export function pathOf(kind, name, suffix = "") {
 export function known(value, format) {
   return value === null || value === undefined ? "–" : format(value);
 }
+
+/**
+ * Returns no figures while the state is loading, because the server reports zero until then.
+ * @param {Record<string, any>} query
+ */
+export function stateSize({ state, state_rows: rows, state_bytes: bytes }) {
+  return state === "starting" ? {} : { rows, bytes };
+}
