@@ -6098,7 +6098,7 @@ components:
             - `node`: `disk_full`, `disk_filling`, `data_corrupt`, `checkpoints_failing`, `storage_warning`,
               `clock_step`, `jwt_keys_stale`, `node_not_ready`, `node_down`, `node_unreachable`, `pool_missing`,
               `pools_full`, `pools_degraded`, `bucket_unavailable` and `tier_snapshot_failing`.
-            - `stream`: `tier_failing` and `erasure_stuck`.
+            - `stream`: `stream_full` (its storage quota rejects appends), `tier_failing` and `erasure_stuck`.
             - `nats_server`: `nats_server_down`.
           type: string
           pattern: "^[a-z_]+$"

@@ -41,6 +41,7 @@ public final class Gateway: Sendable {
   /// The counters of all event loops, which `/metrics` sums.
   package let metrics: GatewayMetrics
   package let tickets = UnusedTickets()
+  package let quotaRejections = QuotaRejections()
   package let audit: AuditTrail
   package let compressionPool: CompressionPool
   private let server = Mutex<HTTPServer?>(nil)

@@ -181,3 +181,32 @@ def test_a_narrow_token_sees_only_its_own_resources(stepped, tmp_path):  # noqa:
     assert tokens.ask("GET", f"/v1/cluster/nodes/{node}/shards", secret=operator)[2]["items"] == []
     assert tokens.ask("GET", f"/v1/cluster/nodes/{node}/shards")[2]["items"] == [{"stream": "orders", "shards": [0]}]
     assert tokens.ask("GET", "/v1/cluster/nodes/absent/shards")[0] == 404
+
+
+@pytest.mark.parametrize("remedy", [
+    ("POST", ":trim", {"before": "tail"}), ("PATCH", "", {"limits": {"stored_bytes": "1MiB"}}),
+    ("PATCH", "", {"limits": {"stored_bytes": None}}), ("DELETE", "", None)], ids=["trim", "raise", "remove", "delete"])
+def test_a_stream_is_listed_while_its_quota_rejects_appends(fresh, remedy):
+    server = fresh().start()
+    path = "/v1/streams/small"
+    assert server.request("PUT", path, {"limits": {"stored_bytes": "4KiB"}}).status == 201
+    assert server.request("POST", f"{path}/records", {"a": "x" * 3000}).status == 200
+    assert server.request("POST", f"{path}/records", {"a": "x" * 5000}).status == 429
+    assert kinds(problems(server)) == set()
+    assert server.request("POST", f"{path}/records", {"a": "x" * 3000}).status == 429
+    assert "of the 4096 bytes" in wait_for_problems(server, {("stream_full", "small")})["stream_full"]["message"]
+    method, suffix, body = remedy
+    assert server.request(method, path + suffix, body).status < 300
+    wait_for_problems(server, set())
+
+
+def test_a_full_stream_is_hidden_from_other_tenants(fresh, tmp_path):
+    server = fresh().start()
+    server.create("small")
+    server.append("small", 1)
+    assert server.request("PATCH", "/v1/streams/small", {"limits": {"stored_bytes": "10"}}).status == 200
+    assert server.request("POST", "/v1/streams/small/records", {}).status == 429
+    tokens = Tokens(server.port, tmp_path / "foreign")
+    for name, expected in (("small", {("stream_full", "small")}), ("other", set())):
+        secret = tokens.make(name, [f"streams:append:{name}"])
+        assert kinds(server.request("GET", "/v1/problems", headers=bearer(secret)).json) == expected

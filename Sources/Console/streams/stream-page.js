@@ -107,7 +107,7 @@ export function streamPage({ name, query, signal }) {
     render(stream) {
       showStream(stream);
       return [
-        problems.notices(),
+        problems.notices(isFull(stream) ? ["stream_full"] : []),
         isFull(stream) &&
           notice("warn", "The stream has reached its storage quota, and rejects appends. Trim it, or raise the quota."),
         neighbours("stream", stream, users),

@@ -42,6 +42,7 @@ struct HealthProblem: Sendable {
     case bucketUnavailable = "bucket_unavailable"
     case tierFailing = "tier_failing"
     case tierSnapshotFailing = "tier_snapshot_failing"
+    case streamFull = "stream_full"
     case erasureStuck = "erasure_stuck"
   }
 

@@ -1,5 +1,6 @@
 // Finds the inboxes that cannot store events or that reject every request.
 import IO
+import Synchronization
 import Wire
 
 /// Any node can receive an inbox's requests, so the node that responds to the client combines what all have seen.
@@ -37,9 +38,14 @@ enum InboxHealth {
     let (engine, scopes, now) = (
       request.engine, request.access.scopes, request.loop.gateway.clock.now
     )
-    let unusable = try? await request.compute { () throws(Problem) in
-      engine.inboxes(prefix: "", after: nil).compactMap {
-        $0.isVisible(to: scopes) ? unusableStream(of: $0, engine, now) : nil
+    let monitor = request.loop.gateway.monitor
+    let unusable = try? await request.compute { () throws(Problem) -> [HealthProblem] in
+      // The start times are shared by all clients, so they must cover the inboxes that this one cannot see.
+      let all = engine.inboxes(prefix: "", after: nil).compactMap {
+        unusableStream(of: $0, engine, now)
+      }
+      return monitor.inboxOnsets.withLock { $0.update(all) }.filter {
+        engine.inbox(named: $0.resource.name)?.isVisible(to: scopes) == true
       }
     }
     var problems = unusable ?? []

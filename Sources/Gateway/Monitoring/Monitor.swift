@@ -7,6 +7,7 @@ import Wire
 final class Monitor: Sendable {
   let history = Mutex(NodeHistory())
   let problems = NodeProblems()
+  let inboxOnsets = Mutex(ProblemOnsets())
   private let homes = Mutex<(version: Int, ownership: Engine.Ownership, homes: ShardOwnership)?>(
     nil)
 
@@ -56,6 +57,7 @@ extension Gateway {
     }
     // Checking now gives a problem an accurate start time, even if no client asks until much later.
     _ = monitor.problems.ofServer(self)
+    quotaRejections.expire(at: clock.now)
   }
 }
 

@@ -11,9 +11,9 @@ enum MonitoringHandlers {
     var missing = unanswered
     var items = gateway.monitor.problems.ofServer(gateway)
       .filter { $0.isShared && $0.isVisible(to: scopes) }.map { $0.document(for: scopes) }
-    items += await InboxHealth.problems(from: answers.map(\.answer), request).map {
-      $0.document(for: scopes)
-    }
+    var combined = await InboxHealth.problems(from: answers.map(\.answer), request)
+    combined += await QuotaHealth.problems(from: answers.map(\.answer), request)
+    items += combined.map { $0.document(for: scopes) }
     var total = items.count
     for (node, answer) in answers {
       items += answer["items"]?.asArray ?? []

@@ -49,6 +49,7 @@ final class NodeProblems: Sendable {
         reply([
           "items": .array(visible.prefix(Self.listedMax).map { $0.document(for: scopes) }),
           "total": .int(visible.count), "partial": .bool(isPartial),
+          "full_streams": QuotaHealth.localRejections(visibleTo: scopes, gateway),
           "rejecting_inboxes": InboxHealth.localRejections(visibleTo: scopes, gateway),
         ])
       }

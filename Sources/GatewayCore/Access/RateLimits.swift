@@ -40,7 +40,12 @@ extension Request {
       }
     }
     quotaHold = try stream.quota?.check { () throws(Quota.Refusal) in
-      try engine.holdRoom(for: bytes, in: stream, on: executor)
+      do throws(Quota.Refusal) {
+        return try engine.holdRoom(for: bytes, in: stream, on: executor)
+      } catch {
+        loop.gateway.quotaRejections.add(bytes, in: stream, at: loop.gateway.clock.now)
+        throw error
+      }
     }
   }
 
@@ -138,7 +143,12 @@ extension Gateway {
     let now = clock.monotonic
     try quota.check(early: now) { () throws(Quota.Refusal) in
       try quota.admit(bytes: 1, readsMuch: false, isComing: true, at: now)
-      if !isDeduplicated { try engine.checkRoom(in: stream) }
+      do throws(Quota.Refusal) {
+        if !isDeduplicated { try engine.checkRoom(in: stream) }
+      } catch {
+        quotaRejections.add(1, in: stream, at: clock.now)
+        throw error
+      }
     }
   }
 }

@@ -1,4 +1,4 @@
-"""Every node reports an erasure that cannot complete, and the cluster commands print JSON."""
+"""Every node reports stuck erasures and full streams, and the cluster commands print JSON."""
 
 import json
 
@@ -22,6 +22,22 @@ def test_an_erasure_without_an_age_limit_is_listed_once(cluster):
         assert [item["state"] for item in get(node, "/v1/streams/s0/erasures")["items"]] == ["removing"]
     assert cluster["n2"].call("PATCH", "/v1/streams/s0", {"retention": {"age": "1d"}}, timeout=60)[0] == 200
     until(lambda: stuck(cluster["n3"]) == [], "the problem has ended")
+
+
+def test_a_full_stream_is_listed_once_until_it_is_trimmed(cluster):
+    def full(node):
+        items = get(node, "/v1/problems")["items"]
+        return [item["resource"]["name"] for item in items if item["kind"] == "stream_full"]
+
+    path = "/v1/streams/small"
+    assert cluster["n1"].call("PUT", path, {"shards": 3, "limits": {"stored_bytes": "4KiB"}}, timeout=60)[0] == 201
+    for node in cluster.nodes[:2]:
+        until(lambda node=node: node.call("POST", f"{path}/records", {"a": "x" * 900})[0] == 429, "the stream is full")
+    for node in cluster.nodes:
+        until(lambda node=node: full(node) == ["small"], "the stream is listed")
+    assert cluster["n3"].call("POST", f"{path}:trim", {"before": "tail"}, timeout=60)[0] == 200
+    for node in cluster.nodes:
+        until(lambda node=node: full(node) == [], "the problem has ended")
 
 
 def test_drain_and_resume_print_json(cluster):

@@ -121,7 +121,9 @@ def test_an_inbox_is_a_problem_while_it_rejects_everything_or_has_no_stream(serv
     cli = Cli(tmp_path, server)
     assert "inbox hook" in cli.run("streams", "show", "forms").output
     assert "the inbox hook will reject" in cli.run("streams", "delete", "forms").error
-    perform(server, find(server, ("inbox_stream_unusable", "hook"))["inbox_stream_unusable"])
+    first, *later = (find(server, ("inbox_stream_unusable", "hook"))["inbox_stream_unusable"] for _ in range(10))
+    assert {problem["since"] for problem in later} == {first["since"]}
+    perform(server, first)
     assert server.request("POST", path, {}).status == 200
     find(server)
 
