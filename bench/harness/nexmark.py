@@ -154,15 +154,23 @@ def measure_flink(report: Report, queries: dict[str, Query], data: pathlib.Path)
             report.keep(f"{name}, Flink", [run_flink(flink, sql, data, empty)])
 
 
+def comparable(runs: dict[str, list[dict[str, Any]]]) -> list[str]:
+    """Returns the queries that took a measurable time on both systems. A time near zero would dominate the mean."""
+    measured = {label for label, [run, *_] in runs.items() if run["cpu_seconds"] >= MEASURABLE_SECONDS}
+    return [name for name in QUERIES if {f"{name}, Millrace", f"{name}, Flink"} <= measured]
+
+
 def summarize(report: Report, queries: dict[str, Query]) -> None:
     table, pairs = [], []
     for name, query in queries.items():
         run = report.data[f"{name}, Millrace"][0]
         ours, comparison = EVENTS / run["cpu_seconds"], ["", ""]
-        if runs := report.data.get(f"{name}, Flink"):
-            theirs = EVENTS / runs[0]["cpu_seconds"]
+        if name in comparable(report.data):
+            theirs = EVENTS / report.data[f"{name}, Flink"][0]["cpu_seconds"]
             pairs.append((ours, theirs))
             comparison = [number(theirs), f"{ours / theirs:.2f}"]
+        elif query.flink is not None:
+            comparison = ["", "too short to compare"]
         table.append([f"{name} {query.title}", f"{run['rows']:,}", number(ours), *comparison])
     if pairs:
         ours, theirs = map(statistics.geometric_mean, zip(*pairs, strict=True))

@@ -6,6 +6,8 @@ import textwrap
 from collections.abc import Callable
 from typing import NamedTuple
 
+from harness.nexmark import comparable
+
 from publish.results import Benchmark, NotMeasured, Run
 
 RESPONSES = "answers_per_second"
@@ -139,9 +141,9 @@ def sql(run: Run) -> Row:
 
 def nexmark(run: Run) -> Row:
     results = run["nexmark"]
-    queries = [label.removesuffix(", Flink") for label in results.runs if label.endswith(", Flink")]
+    queries = comparable(results.runs)
     if not queries:
-        raise NotMeasured("nexmark has no query that Flink ran")
+        raise NotMeasured("nexmark has no query that was measured on both systems")
     ours, theirs = (
         rounded(statistics.geometric_mean(
             results.median(f"{query}, Millrace", "events") / results.median(f"{query}, {system}", "cpu_seconds")
