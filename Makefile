@@ -32,7 +32,7 @@ deps-test: ## Install the Debian packages and the Python environment needed to t
 	@scripts/deps.sh test
 
 build: deps ## Build the release binary, .build/release/millrace
-	@[ -x $(MILLRACE) ] || echo "Building Millrace and its dependencies. The first build takes about 9 minutes on two cores."
+	@[ -x $(MILLRACE) ] || echo "Building Millrace and its dependencies. The first build takes about 14 minutes on two cores."
 	$(RELEASE) --product millrace
 
 package: build ## Build a Debian package and a tar archive in .build/packages
