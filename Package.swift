@@ -34,8 +34,12 @@ let heap = Target.Dependency.product(name: "HeapModule", package: "swift-collect
 let logging = Target.Dependency.product(name: "Logging", package: "swift-log")
 let arguments = Target.Dependency.product(name: "ArgumentParser", package: "swift-argument-parser")
 
-func module(_ name: String, _ optimization: Optimization, _ uses: [Target.Dependency]) -> Target {
-  .target(name: name, dependencies: uses, swiftSettings: optimization.settings)
+/// A Swift library whose files are in `Sources/<folder>`.
+func module(
+  _ name: String, in folder: String, _ optimization: Optimization, _ uses: [Target.Dependency]
+) -> Target {
+  .target(
+    name: name, dependencies: uses, path: "Sources/\(folder)", swiftSettings: optimization.settings)
 }
 
 let package = Package(
@@ -49,61 +53,87 @@ let package = Package(
     .library(name: "Gateway", targets: ["Gateway"]),
   ],
   dependencies: [
-    .package(url: "https://github.com/apple/swift-nio", from: "2.101.0"),
-    .package(url: "https://github.com/apple/swift-collections", from: "1.6.0"),
-    .package(url: "https://github.com/apple/swift-log", from: "1.16.0"),
-    .package(url: "https://github.com/apple/swift-argument-parser", from: "1.8.0"),
+    .package(url: "https://github.com/apple/swift-nio", .upToNextMinor(from: "2.101.0")),
+    .package(url: "https://github.com/apple/swift-collections", .upToNextMinor(from: "1.6.0")),
+    .package(url: "https://github.com/apple/swift-log", .upToNextMinor(from: "1.16.0")),
+    .package(url: "https://github.com/apple/swift-argument-parser", .upToNextMinor(from: "1.8.0")),
   ],
   targets: [
     .systemLibrary(
-      name: "CNghttp2", pkgConfig: "libnghttp2", providers: [.apt(["libnghttp2-dev"])]),
-    .systemLibrary(name: "COpenSSL", pkgConfig: "openssl", providers: [.apt(["libssl-dev"])]),
-    .systemLibrary(name: "CJansson", pkgConfig: "jansson", providers: [.apt(["libjansson-dev"])]),
-    .systemLibrary(name: "CSQLite", providers: [.apt(["libsqlite3-dev"])]),
+      name: "CNghttp2", path: "Sources/System/CNghttp2", pkgConfig: "libnghttp2",
+      providers: [.apt(["libnghttp2-dev"])]),
     .systemLibrary(
-      name: "CCurl", pkgConfig: "libcurl", providers: [.apt(["libcurl4-openssl-dev"])]),
-    .target(name: "CCurlWorkaround", dependencies: ["CCurl", "CNghttp2"], publicHeadersPath: "."),
+      name: "COpenSSL", path: "Sources/System/COpenSSL", pkgConfig: "openssl",
+      providers: [.apt(["libssl-dev"])]),
+    .systemLibrary(
+      name: "CJansson", path: "Sources/System/CJansson", pkgConfig: "jansson",
+      providers: [.apt(["libjansson-dev"])]),
+    .systemLibrary(
+      name: "CSQLite", path: "Sources/System/CSQLite", providers: [.apt(["libsqlite3-dev"])]),
+    .systemLibrary(
+      name: "CCurl", path: "Sources/System/CCurl", pkgConfig: "libcurl",
+      providers: [.apt(["libcurl4-openssl-dev"])]),
+    .target(
+      name: "CCurlWorkaround", dependencies: ["CCurl", "CNghttp2"],
+      path: "Sources/System/CCurlWorkaround", publicHeadersPath: "."),
     // Compiled against the headers of libnats-dev. The library itself is loaded at run time, and only for a cluster.
-    .target(name: "CNats", publicHeadersPath: "."),
-    .systemLibrary(name: "CZlib", pkgConfig: "zlib", providers: [.apt(["zlib1g-dev"])]),
-    .systemLibrary(name: "CZstd", pkgConfig: "libzstd", providers: [.apt(["libzstd-dev"])]),
-    .systemLibrary(name: "CPlatform"),
-    .target(name: "CDocuments"),
-    module("Wire", .speedAcrossModules, ["CJansson", "COpenSSL", "CPlatform", "CZlib", nio]),
-    module("StorageCore", .speedAcrossModules, ["Wire", "CPlatform", nio]),
-    module("StorageEmbedded", .speed, ["StorageCore", "CPlatform", "CSQLite", nio, deque]),
-    module("StorageJetStream", .speed, ["StorageCore", "CNats", nio, deque]),
-    module("StorageTiering", .speed, ["StorageCore", "CZstd", nio, deque]),
+    .target(name: "CNats", path: "Sources/System/CNats", publicHeadersPath: "."),
+    .systemLibrary(
+      name: "CZlib", path: "Sources/System/CZlib", pkgConfig: "zlib",
+      providers: [.apt(["zlib1g-dev"])]),
+    .systemLibrary(
+      name: "CZstd", path: "Sources/System/CZstd", pkgConfig: "libzstd",
+      providers: [.apt(["libzstd-dev"])]),
+    .systemLibrary(name: "CPlatform", path: "Sources/System/CPlatform"),
+    .target(name: "CDocuments", path: "Sources/System/CDocuments"),
     module(
-      "Storage", .none,
+      "Wire", in: "Wire", .speedAcrossModules, ["CJansson", "COpenSSL", "CPlatform", "CZlib", nio]),
+    module("StorageCore", in: "Storage/Core", .speedAcrossModules, ["Wire", "CPlatform", nio]),
+    module(
+      "StorageEmbedded", in: "Storage/Embedded", .speed,
+      ["StorageCore", "CPlatform", "CSQLite", nio, deque]),
+    module(
+      "StorageJetStream", in: "Storage/JetStream", .speed, ["StorageCore", "CNats", nio, deque]),
+    module("StorageTiering", in: "Storage/Tiering", .speed, ["StorageCore", "CZstd", nio, deque]),
+    module(
+      "Storage", in: "Storage/Backup", .none,
       ["StorageEmbedded", "StorageJetStream", "StorageTiering", "CPlatform", nio]),
-    module("EngineCore", .speed, ["StorageCore", nio, deque, heap]),
-    module("SubscriptionRuntime", .speed, ["EngineCore", nio, deque, heap]),
-    module("EngineServices", .speed, ["EngineCore", "StorageTiering", nio]),
-    module("Engine", .none, ["SubscriptionRuntime", "EngineServices", "Storage", nio]),
-    module("RunJournals", .speed, ["EngineCore", nio, deque]),
-    module("QueryRuntime", .speed, ["RunJournals", nio]),
-    module("ConnectorRuntime", .speed, ["RunJournals", "CPlatform", nio, posix]),
-    module("IO", .none, ["ConnectorRuntime", "QueryRuntime", "Engine", "CPlatform", nio, logging]),
+    module("EngineCore", in: "Engine/Core", .speed, ["StorageCore", nio, deque, heap]),
     module(
-      "HTTPTransport", .speed,
+      "SubscriptionRuntime", in: "Engine/Subscriptions", .speed, ["EngineCore", nio, deque, heap]),
+    module("EngineServices", in: "Engine/Services", .speed, ["EngineCore", "StorageTiering", nio]),
+    module(
+      "Engine", in: "Engine/Control", .none,
+      ["SubscriptionRuntime", "EngineServices", "Storage", nio]),
+    module("RunJournals", in: "IO/Journals", .speed, ["EngineCore", nio, deque]),
+    module("QueryRuntime", in: "IO/Queries", .speed, ["RunJournals", nio]),
+    module(
+      "ConnectorRuntime", in: "IO/Connectors", .speed, ["RunJournals", "CPlatform", nio, posix]),
+    module(
+      "IO", in: "IO/Control", .none,
+      ["ConnectorRuntime", "QueryRuntime", "Engine", "CPlatform", nio, logging]),
+    module(
+      "HTTPTransport", in: "Gateway/Transport", .speed,
       ["StorageCore", "CCurl", "CNghttp2", "COpenSSL", "CPlatform", nio, posix, deque, logging]),
-    module("S3", .none, ["HTTPTransport", nio, deque]),
-    module("WebhookDelivery", .speed, ["HTTPTransport", "Engine", nio, deque, logging]),
+    module("S3", in: "Storage/S3", .none, ["HTTPTransport", nio, deque]),
     module(
-      "GatewayCore", .speed,
+      "WebhookDelivery", in: "Gateway/Webhooks", .speed,
+      ["HTTPTransport", "Engine", nio, deque, logging]),
+    module(
+      "GatewayCore", in: "Gateway/Core", .speed,
       ["EngineCore", "HTTPTransport", "CNghttp2", "CZlib", "CZstd", nio, posix, logging]),
     module(
-      "GatewayRecords", .speed,
+      "GatewayRecords", in: "Gateway/Records", .speed,
       ["GatewayCore", "EngineServices", "SubscriptionRuntime", "QueryRuntime", nio, deque]),
     module(
-      "Gateway", .none,
+      "Gateway", in: "Gateway/Control", .none,
       ["GatewayRecords", "WebhookDelivery", "IO", "CDocuments", nio, posix, deque, logging]),
-    module("SQLCore", .speed, ["Wire", "CSQLite", nio, deque]),
-    module("SQL", .none, ["SQLCore", "CPlatform", "CSQLite", nio, deque]),
-    module("CLICore", .speed, ["Wire", "CCurl", nio, arguments]),
-    module("CLI", .none, ["CLICore", "CPlatform", nio, arguments]),
-    module("Membership", .speed, ["Wire", "CPlatform", nio, posix, heap, logging]),
+    module("SQLCore", in: "SQL/Core", .speed, ["Wire", "CSQLite", nio, deque]),
+    module("SQL", in: "SQL/Workers", .none, ["SQLCore", "CPlatform", "CSQLite", nio, deque]),
+    module("CLICore", in: "CLI/Core", .speed, ["Wire", "CCurl", nio, arguments]),
+    module("CLI", in: "CLI/Commands", .none, ["CLICore", "CPlatform", nio, arguments]),
+    module(
+      "Membership", in: "Membership", .speed, ["Wire", "CPlatform", nio, posix, heap, logging]),
     .executableTarget(
       name: "millrace",
       dependencies: [

@@ -228,7 +228,7 @@ def test_a_change_finds_the_tests_that_lean_on_it():
     ("deploy/prometheus/millrace.rules.yaml", "test_alerts"), ("docs/monitoring.md", "test_alerts"),
     ("clients/erlang/rebar.config", "test_erlang_client"), ("Tests/faults/conftest.py", "test_stores"),
     ("Tests/contract_hooks.py", "test_contract"), ("Tests/requirements.txt", "test_scenarios"),
-    ("Package.resolved", "test_append"), ("Sources/EngineCore/Cluster/PeerCall.swift", "test_processes")])
+    ("Package.resolved", "test_append"), ("Sources/Engine/Core/Cluster/PeerCall.swift", "test_processes")])
 def test_a_file_that_nobody_imports_finds_its_tests(file, test):
     assert test in [path.stem for path in selection.python_tests(file)]
 

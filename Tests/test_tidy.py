@@ -24,13 +24,13 @@ class TidyTests(unittest.TestCase):
 
     def test_a_tidy_file_passes_every_rule(self):
         for rule in tidy.RULES:
-            self.assert_fine(rule, {"Sources/Engine/Thing.swift": GOOD})
+            self.assert_fine(rule, {"Sources/Engine/Control/Thing.swift": GOOD})
 
     def test_a_room_may_not_import_upwards(self):
         for line in ("import Engine", "@testable import Engine", "public import struct Engine.Shard"):
             self.assert_caught(
                 tidy.check_imports, {"Sources/Wire/A.swift": f"// A.\n{line}\n"}, "Wire imports Engine")
-        self.assert_fine(tidy.check_imports, {"Sources/Gateway/A.swift": "// A.\nimport Engine\n"})
+        self.assert_fine(tidy.check_imports, {"Sources/Gateway/Control/A.swift": "// A.\nimport Engine\n"})
         self.assert_fine(tidy.check_imports, {"Sources/Wire/A.swift": "// import Engine\n"})
 
     def test_the_diagram_allows_only_imports_along_its_arrows(self):
@@ -38,13 +38,13 @@ class TidyTests(unittest.TestCase):
         self.assertEqual(
             tidy.read_diagram(page),
             {"Top": {"Left", "Right", "Base"}, "Left": {"Base"}, "Right": set(), "Base": set()})
-        sideways = {"Sources/QueryRuntime/A.swift": "// A.\nimport ConnectorRuntime\n"}
+        sideways = {"Sources/IO/Queries/A.swift": "// A.\nimport ConnectorRuntime\n"}
         self.assert_caught(tidy.check_imports, sideways, "QueryRuntime imports ConnectorRuntime")
 
     def test_a_c_library_stays_in_its_folder(self):
         text = "// A.\nimport COpenSSL\n"
-        self.assert_caught(tidy.check_imports, {"Sources/Gateway/Handlers/A.swift": text}, "COpenSSL")
-        self.assert_fine(tidy.check_imports, {"Sources/HTTPTransport/Server/A.swift": text})
+        self.assert_caught(tidy.check_imports, {"Sources/Gateway/Control/A.swift": text}, "COpenSSL")
+        self.assert_fine(tidy.check_imports, {"Sources/Gateway/Transport/Server/A.swift": text})
 
     def test_an_unknown_room_is_caught(self):
         self.assert_caught(tidy.check_modules, {"Sources/Utils/A.swift": GOOD}, "no module")
@@ -52,11 +52,11 @@ class TidyTests(unittest.TestCase):
     def test_only_offline_tools_may_name_storage_implementations(self):
         rule, use = tidy.check_storage_interfaces, "// A.\nlet lane: Lane\n"
         for folder in ("Embedded", "JetStream"):
-            store = {f"Sources/Storage{folder}/Lane.swift": "// A.\npackage final class Lane {}\n"}
-            self.assert_caught(rule, {**store, "Sources/Engine/Catalog/A.swift": use}, "Lane belongs")
-            self.assert_fine(rule, {**store, "Sources/Engine/A.swift": "// Lane\n"})
+            store = {f"Sources/Storage/{folder}/Lane.swift": "// A.\npackage final class Lane {}\n"}
+            self.assert_caught(rule, {**store, "Sources/Engine/Control/Catalog/A.swift": use}, "Lane belongs")
+            self.assert_fine(rule, {**store, "Sources/Engine/Control/A.swift": "// Lane\n"})
             for tool in ("Inspection", "Migration"):
-                self.assert_fine(rule, {**store, f"Sources/Engine/{tool}/A.swift": use})
+                self.assert_fine(rule, {**store, f"Sources/Engine/Control/{tool}/A.swift": use})
 
     def test_the_first_line_names_the_job(self):
         self.assert_caught(tidy.check_first_line, {"Sources/Wire/A.swift": "import Wire\n"}, "one job")

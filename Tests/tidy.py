@@ -11,6 +11,9 @@ import subprocess
 import sys
 from dataclasses import dataclass, field
 
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[1] / "scripts"))
+from modules import module_of  # noqa: E402
+
 FILE_LINES_MAX = 1000
 FUNCTION_LINES_MAX = 80  # "up to about 70"
 LINE_COLUMNS_MAX = 100  # of Swift, as `swift format` breaks them
@@ -25,37 +28,38 @@ ARCHITECTURE = "docs/dev/architecture.md"
 # The folders that may import a C library.
 C_MODULES = {
     "CJansson": ["Sources/Wire/"],
-    "CZlib": ["Sources/Wire/", "Sources/GatewayCore/Compression/"],
-    "CZstd": ["Sources/GatewayCore/Compression/", "Sources/StorageTiering/"],
-    "COpenSSL": ["Sources/Wire/", "Sources/HTTPTransport/Server/"],
+    "CZlib": ["Sources/Wire/", "Sources/Gateway/Core/Compression/"],
+    "CZstd": ["Sources/Gateway/Core/Compression/", "Sources/Storage/Tiering/"],
+    "COpenSSL": ["Sources/Wire/", "Sources/Gateway/Transport/Server/"],
     # Checksums; the calls that glibc hides.
     "CPlatform": [
-        "Sources/Wire/", "Sources/StorageCore/", "Sources/StorageEmbedded/", "Sources/Storage/",
-        "Sources/HTTPTransport/Client/", "Sources/Membership/Driver/", "Sources/IO/ProcessGuard.swift",
-        "Sources/millrace/Member/", "Sources/ConnectorRuntime/Processes/", "Sources/CLI/Consume/", "Sources/SQL/"],
-    "CCurl": ["Sources/HTTPTransport/Client/", "Sources/CLICore/Core/"],
-    "CNghttp2": ["Sources/HTTPTransport/Server/", "Sources/GatewayCore/Peers/"],
-    "CSQLite": ["Sources/StorageEmbedded/", "Sources/SQLCore/", "Sources/SQL/"],
-    "CNats": ["Sources/StorageJetStream/"],
+        "Sources/Wire/", "Sources/Storage/Core/", "Sources/Storage/Embedded/", "Sources/Storage/Backup/",
+        "Sources/Gateway/Transport/Client/", "Sources/Membership/Driver/", "Sources/IO/Control/ProcessGuard.swift",
+        "Sources/millrace/Member/", "Sources/IO/Connectors/Processes/", "Sources/CLI/Commands/Consume/",
+        "Sources/SQL/Workers/"],
+    "CCurl": ["Sources/Gateway/Transport/Client/", "Sources/CLI/Core/Client/"],
+    "CNghttp2": ["Sources/Gateway/Transport/Server/", "Sources/Gateway/Core/Peers/"],
+    "CSQLite": ["Sources/Storage/Embedded/", "Sources/SQL/Core/", "Sources/SQL/Workers/"],
+    "CNats": ["Sources/Storage/JetStream/"],
 }
 
 # Files where the compiler's check of concurrency is off, and what holds in its place.
 UNCHECKED_SENDABLE = {
-    "Sources/StorageEmbedded/SQLiteDatabase.swift": "owns a C pointer; its store's one thread calls it",
-    "Sources/StorageCore/ThreadExecutor.swift": "owns a pthread mutex that guards all that changes",
-    "Sources/StorageJetStream/NatsConnection.swift": "owns a natsConnection, locked by libnats",
-    "Sources/StorageCore/Executor.swift": "Confined checks at run time",
-    "Sources/HTTPTransport/Client/OutboundTransfer.swift": "two C strings, immutable, never freed",
+    "Sources/Storage/Embedded/SQLiteDatabase.swift": "owns a C pointer; its store's one thread calls it",
+    "Sources/Storage/Core/ThreadExecutor.swift": "owns a pthread mutex that guards all that changes",
+    "Sources/Storage/JetStream/NatsConnection.swift": "owns a natsConnection, locked by libnats",
+    "Sources/Storage/Core/Executor.swift": "Confined checks at run time",
+    "Sources/Gateway/Transport/Client/OutboundTransfer.swift": "two C strings, immutable, never freed",
     "Sources/Wire/Crypto/AES256GCM.swift": "owns an OpenSSL context, which a Mutex guards",
     "Sources/Wire/Crypto/Digest.swift": "caches an immutable OpenSSL algorithm",
     "Sources/Wire/Crypto/KeyDerivation.swift": "caches an immutable OpenSSL algorithm",
     "Sources/Wire/Crypto/HMACKey.swift": "owns an immutable OpenSSL context",
-    "Sources/StorageTiering/ObjectWriter.swift": "owns a zstd context; one job at a time uses it",
+    "Sources/Storage/Tiering/ObjectWriter.swift": "owns a zstd context; one job at a time uses it",
     "Sources/Wire/Gzip.swift": "owns a z_stream; the one job that reads an upload calls it",
     "Sources/Wire/Crypto/Signatures.swift": "owns an EVP_PKEY, immutable once made",
-    "Sources/HTTPTransport/Server/TLSContext.swift": "owns an immutable SSL_CTX",
-    "Sources/HTTPTransport/Server/TLSSession.swift": "owns an immutable BIO_METHOD",
-    "Sources/HTTPTransport/Server/TrustStore.swift": "owns an immutable X509_STORE",
+    "Sources/Gateway/Transport/Server/TLSContext.swift": "owns an immutable SSL_CTX",
+    "Sources/Gateway/Transport/Server/TLSSession.swift": "owns an immutable BIO_METHOD",
+    "Sources/Gateway/Transport/Server/TrustStore.swift": "owns an immutable X509_STORE",
 }
 
 # Patterns that source code may not hold, why, and what to write instead.
@@ -160,7 +164,7 @@ MODULES = read_diagram((pathlib.Path(__file__).resolve().parent.parent / ARCHITE
 
 def check_imports(house):
     for name, text in house.sources().items():
-        own = name.split("/")[1]
+        own = module_of(name)
         if own not in MODULES:
             continue
         for number, module in imports(text):
@@ -177,11 +181,11 @@ def check_storage_interfaces(house):
     declaration = r"(?m)^(?:public|package) (?:final )?(?:struct|class|enum|actor|protocol|typealias) (\w+)"
     types = set()
     for name, text in house.sources().items():
-        if name.startswith(("Sources/StorageEmbedded/", "Sources/StorageJetStream/")):
+        if name.startswith(("Sources/Storage/Embedded/", "Sources/Storage/JetStream/")):
             types.update(re.findall(declaration, text))
-    offline_tools = ("Sources/Engine/Inspection/", "Sources/Engine/Migration/")
+    offline_tools = ("Sources/Engine/Control/Inspection/", "Sources/Engine/Control/Migration/")
     for name, text in house.sources().items():
-        if name.startswith("Sources/Engine/") and not name.startswith(offline_tools):
+        if name.startswith("Sources/Engine/Control/") and not name.startswith(offline_tools):
             for number, line in enumerate(code_only(text).split("\n"), 1):
                 for found in sorted(types.intersection(re.findall(r"\w+", line))):
                     yield f"{name}:{number}: {found} belongs to a storage implementation; use StorageCore"
@@ -189,9 +193,8 @@ def check_storage_interfaces(house):
 
 def check_modules(house):
     for name in house.sources():
-        own = name.split("/")[1]
-        if own not in MODULES and own not in C_MODULES:
-            yield f"{name}: Sources/{own} is no module that is known; add it to the diagram in {ARCHITECTURE}"
+        if module_of(name) not in MODULES:
+            yield f"{name}: the file belongs to no module; add one to Package.swift and to {ARCHITECTURE}"
 
 
 def check_first_line(house):

@@ -7,8 +7,8 @@ let package = Package(
   name: "millrace-fuzz",
   dependencies: [
     .package(name: "millrace", path: ".."),
-    .package(url: "https://github.com/apple/swift-nio", from: "2.101.0"),
-    .package(url: "https://github.com/apple/swift-log", from: "1.16.0"),
+    .package(url: "https://github.com/apple/swift-nio", .upToNextMinor(from: "2.101.0")),
+    .package(url: "https://github.com/apple/swift-log", .upToNextMinor(from: "1.16.0")),
   ],
   targets: [
     .systemLibrary(name: "CFuzzer"),

@@ -5,7 +5,7 @@ import pathlib
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 CONSOLE = ROOT / "Sources/Console"
-TABLE = ROOT / "Sources/CDocuments/documents.c"
+TABLE = ROOT / "Sources/System/CDocuments/documents.c"
 SERVED_SUFFIXES = (".html", ".css", ".js", ".svg")
 CODEMIRROR = pathlib.Path("/usr/share/javascript/codemirror")
 """Where Debian's libjs-codemirror installs the SQL editor's library (decision 022)."""
@@ -22,7 +22,7 @@ HEAD = """\
 #endif
 
 static const unsigned char openapi[] = {
-#embed "../../openapi.yaml"
+#embed "../../../openapi.yaml"
 };
 
 const millrace_document millrace_openapi = {openapi, sizeof openapi};
@@ -47,7 +47,7 @@ def served_files() -> dict[str, pathlib.Path]:
 def table() -> str:
     entries = []
     for name, path in served_files().items():
-        source = f"../Console/{name}" if CONSOLE in path.parents else path
+        source = f"../../Console/{name}" if CONSOLE in path.parents else path
         entries.append(f'  {{"{name}", (const unsigned char[]){{\n#embed "{source}" suffix(,)\n  0}}}},\n')
     return HEAD + "".join(entries) + TAIL
 

@@ -19,9 +19,9 @@ OTHERS = ("connectors/tests", "clients/python/tests")
 TOUCHED = {
     "Sources/Membership/": [f"{ACCEPTANCE}/test_member*.py", f"{ACCEPTANCE}/cluster/test_*.py"],
     "Sources/Console/": [f"{ACCEPTANCE}/console/test_*.py", f"{ACCEPTANCE}/test_browser.py"],
-    "Sources/ConnectorRuntime/": [f"{ACCEPTANCE}/test_connector*.py"],
+    "Sources/IO/Connectors/": [f"{ACCEPTANCE}/test_connector*.py"],
     **dict.fromkeys(
-        ["Sources/EngineCore/Cluster/", "Sources/EngineServices/Cluster/", "Sources/StorageJetStream/"],
+        ["Sources/Engine/Core/Cluster/", "Sources/Engine/Services/Cluster/", "Sources/Storage/JetStream/"],
         [f"{ACCEPTANCE}/**/test_*.py", "Tests/faults/test_*.py"]),
     "Package.": [f"{ACCEPTANCE}/**/test_*.py"],
     "Sources/": [f"{ACCEPTANCE}/**/test_*.py"],

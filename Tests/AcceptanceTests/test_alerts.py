@@ -18,15 +18,15 @@ RULES = [
     for group in yaml.safe_load(path.read_text(encoding="utf-8"))["groups"] for rule in group["rules"]]
 # What a server by itself has not: nodes over NATS, a bucket, and a provider of keys.
 ELSEWHERE = {
-    "millrace_tier_failing_shards": "Sources/StorageTiering/TierHealth.swift",
-    "millrace_tier_read_failures_total": "Sources/StorageTiering/TierHealth.swift",
-    "millrace_tier_stored_bytes": "Sources/StorageTiering/TierHealth.swift",
-    "millrace_tier_snapshot_age_seconds": "Sources/Gateway/Handlers/Operations/OperationHandlers.swift",
-    "millrace_cluster_log_absent_servers": "Sources/StorageJetStream/JetStreamStore.swift",
-    "millrace_cluster_pools_missing": "Sources/Gateway/Cluster/PoolReport.swift",
-    "millrace_cluster_pool_shards": "Sources/Gateway/Cluster/PoolReport.swift",
-    "millrace_cluster_pool_shards_max": "Sources/Gateway/Cluster/PoolReport.swift",
-    "millrace_jwt_keys_age_seconds": "Sources/GatewayCore/Access/KeyFetcher.swift"}
+    "millrace_tier_failing_shards": "Sources/Storage/Tiering/TierHealth.swift",
+    "millrace_tier_read_failures_total": "Sources/Storage/Tiering/TierHealth.swift",
+    "millrace_tier_stored_bytes": "Sources/Storage/Tiering/TierHealth.swift",
+    "millrace_tier_snapshot_age_seconds": "Sources/Gateway/Control/Operations/OperationHandlers.swift",
+    "millrace_cluster_log_absent_servers": "Sources/Storage/JetStream/JetStreamStore.swift",
+    "millrace_cluster_pools_missing": "Sources/Gateway/Control/Cluster/PoolReport.swift",
+    "millrace_cluster_pool_shards": "Sources/Gateway/Control/Cluster/PoolReport.swift",
+    "millrace_cluster_pool_shards_max": "Sources/Gateway/Control/Cluster/PoolReport.swift",
+    "millrace_jwt_keys_age_seconds": "Sources/Gateway/Core/Access/KeyFetcher.swift"}
 
 
 @pytest.mark.parametrize("rule", RULES)

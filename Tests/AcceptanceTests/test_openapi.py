@@ -56,7 +56,7 @@ def test_openapi_has_no_more_aliases_than_tools_in_java_take():
 
 
 def test_openapi_operations_are_the_routes():
-    source = (ROOT / "Sources/Gateway/Routes.swift").read_text(encoding="utf-8")
+    source = (ROOT / "Sources/Gateway/Control/Routes.swift").read_text(encoding="utf-8")
     routes = {
         (method, template): operation
         for method, template, operation in re.findall(
@@ -83,7 +83,7 @@ RIGHTS = {
 
 
 def test_openapi_scopes_are_those_of_the_code():
-    source = (ROOT / "Sources/Gateway/Routes.swift").read_text(encoding="utf-8")
+    source = (ROOT / "Sources/Gateway/Control/Routes.swift").read_text(encoding="utf-8")
     routes = re.findall(r'Route\(\s*"[A-Z]+",\s*"[^"]+",\s*"(\w+)"(.*?)\),?\n', source, re.S)
     needs = {operation: re.search(r"needs: (nil|\.\w+)(?:,\s+direct: \S+)?$", rest) for operation, rest in routes}
     assert [operation for operation, found in needs.items() if not found] == [], "these are closed to everybody"
@@ -94,7 +94,7 @@ def test_openapi_scopes_are_those_of_the_code():
 
 
 def test_openapi_parameters_of_reads_are_those_of_the_code():
-    source = (ROOT / "Sources/GatewayRecords/Read/ReadQuery.swift").read_text(encoding="utf-8")
+    source = (ROOT / "Sources/Gateway/Records/Read/ReadQuery.swift").read_text(encoding="utf-8")
     names = re.search(r"static let parameters = \[(.*?)\]", source, re.S).group(1)
     taken = set(re.findall(r'"(\w+)"', names))
     for _, operation, _ in operations():
@@ -104,7 +104,7 @@ def test_openapi_parameters_of_reads_are_those_of_the_code():
 
 
 def test_openapi_problems_are_the_table_of_the_code():
-    source = (ROOT / "Sources/GatewayCore/ErrorCode.swift").read_text(encoding="utf-8")
+    source = (ROOT / "Sources/Gateway/Core/ErrorCode.swift").read_text(encoding="utf-8")
     body = re.search(r"enum ErrorCode.*?\n}", source, re.S).group(0)
     names = {case: name or case for case, name in re.findall(r'case (\w+)(?: = "(\w+)")?', body)}
     rows = re.findall(r'case \.(\w+):\s*Row\(\s*(\d+),\s*"([^"]+)"(, retryable: true)?\s*\)', source)
