@@ -26,7 +26,7 @@ sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent))
 from demo import ROOT, Server  # noqa: E402
 
 sys.path.append(str(ROOT / "Tests/AcceptanceTests"))
-import strict_openapi  # noqa: E402
+from support import strict_openapi  # noqa: E402
 
 # What schemathesis checks, as far as it can know. Left out: `positive_data_acceptance` (a cursor or a place that is a
 # string is not therefore one of ours), and `missing_required_header` and `object_level_authorization` (no header is

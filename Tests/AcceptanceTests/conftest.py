@@ -8,14 +8,14 @@ import tempfile
 
 import pytest
 
-from chromium import Chromium
-from connectors import PostgreSQL
-from every_node import ON_CLUSTER, EveryNode, choose, others
-from offline import loopback_only
-from receiver import Hook
-from server import ROOT, Server
-from shims import compiled
-from stored import Stored
+from support.chromium import Chromium
+from support.connectors import PostgreSQL
+from support.every_node import ON_CLUSTER, EveryNode, choose, others
+from support.offline import loopback_only
+from support.receiver import Hook
+from support.server import ROOT, Server
+from support.shims import compiled
+from support.stored import Stored
 
 _numbers = itertools.count()
 collect_ignore = others() if ON_CLUSTER else []
@@ -109,7 +109,7 @@ def stream(server):
 @pytest.fixture
 def bucket():
     """An empty prefix in an S3 bucket, behind its own fault proxy."""
-    from buckets import Bucket  # Only these tests pay for loading the AWS SDK.
+    from support.buckets import Bucket  # Only these tests pay for loading the AWS SDK.
 
     with Bucket() as made:
         yield made

@@ -14,7 +14,7 @@ from typing import Any
 
 from conda import programs
 from pods import until
-from server import free_port, release
+from support.server import free_port, release
 
 PACKAGES = ("kubernetes-server=1.34", "kubernetes-client=1.34", "etcd")
 CONTROLLERS = (

@@ -19,7 +19,7 @@ from typing import Any
 
 from control_plane import STORAGE_CLASSES, ApiError, ControlPlane
 from pods import Pod
-from server import free_port, release
+from support.server import free_port, release
 
 RESTART_DELAY_SECONDS = 3
 NODES_MAX = 5

@@ -34,7 +34,7 @@ ROOT = pathlib.Path(__file__).resolve().parents[2]
 sys.path += [str(ROOT / "scripts"), str(ROOT / "Tests/AcceptanceTests")]
 
 from cluster import nats_server  # noqa: E402
-from server import BINARY, PATIENCE  # noqa: E402
+from support.server import BINARY, PATIENCE  # noqa: E402
 
 CHART = ROOT / "deploy/helm/millrace"
 CHECK_POLICIES = """

@@ -22,9 +22,9 @@ from pods import CHART, Kubernetes, Pod, broken_policies, helm, objects, rendere
 
 # isort: split
 # Importing `pods` has put the acceptance tests' helpers on the path.
-from bucket_service import REGION
-from buckets import Bucket, wait_until
-from server import LONG, PATIENCE, ROOT, free_port, release
+from support.bucket_service import REGION
+from support.buckets import Bucket, wait_until
+from support.server import LONG, PATIENCE, ROOT, free_port, release
 
 pytestmark = pytest.mark.long
 

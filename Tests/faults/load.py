@@ -16,7 +16,7 @@ from checker import silences, violations
 from clients import Keeper, Looker, Requests, Tailer, Worker, Writer, read_log
 from cluster import Fault
 from history import History
-from server import LONG, TimedOut
+from support.server import LONG, TimedOut
 from speaker import Speaker
 
 SEED = int(os.environ.get("SEED", "42"))

@@ -7,7 +7,7 @@ import pytest
 
 from cluster import Daemon, Place
 from load import SEED, Load
-from server import BINARY
+from support.server import BINARY
 
 
 class Alone(Daemon):

@@ -9,7 +9,7 @@ import pytest
 
 from cluster import CONFIGURATION, Cluster, Fault
 from load import SEED, Load
-from server import BINARY, Server
+from support.server import BINARY, Server
 from speaker import Speaker
 
 SMALL_DISK_BYTES = 256 << 20

@@ -8,7 +8,7 @@ cable: connections hang, nobody is told. Nothing is left behind, for all of it e
 import contextlib
 import os
 
-from networks import Namespace
+from support.networks import Namespace
 
 from cluster import Place
 

@@ -92,7 +92,7 @@ class ConnectorMillrace(Millrace):
 
 def sources() -> list[Source]:
     subprocess.run([ROOT / "scripts/connectors.sh", "airbyte-source-faker"], check=True, stdout=sys.stderr)
-    odd = [sys.executable, "-S", str(ROOT / "Tests/AcceptanceTests/odd_connector.py"), "source"]
+    odd = [sys.executable, "-S", str(ROOT / "Tests/AcceptanceTests/support/odd_connector.py"), "source"]
     paced = int(RATE * settings.SECONDS)
     every = 10_000
     return [

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # The HTTP/1.1 parser beside SwiftNIO's decoder: bench/http1/run.sh [times|verdicts]. Verdicts are over the cases of the
-# acceptance tests (Tests/AcceptanceTests/test_smuggling.py).
+# acceptance tests (Tests/AcceptanceTests/transport/test_smuggling.py).
 set -euo pipefail
 cd "$(dirname "$0")"
 swift build -c release >&2

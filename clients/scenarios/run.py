@@ -26,7 +26,7 @@ sys.path[:0] = [str(ROOT / "Tests/AcceptanceTests"), str(ROOT / "scripts")]
 
 from cluster import Cluster, scratch  # noqa: E402
 from proxy import Proxy, Trouble  # noqa: E402
-from server import BINARY, Server  # noqa: E402
+from support.server import BINARY, Server  # noqa: E402
 
 FILE = pathlib.Path(__file__).with_name("scenarios.json")
 PATIENCE = 180

@@ -6,7 +6,7 @@ import json
 import subprocess
 import time
 
-from server import BINARY, PATIENCE, TimedOut
+from support.server import BINARY, PATIENCE, TimedOut
 
 
 def until(condition, what, seconds=PATIENCE):

@@ -5,7 +5,7 @@ import shutil
 import pytest
 
 from asking import is_whole, until, view
-from server import BINARY
+from support.server import BINARY
 
 
 @pytest.fixture(scope="module")

@@ -3,9 +3,9 @@
 import random
 
 from asking import is_whole, until
-from connectors import ConnectorServer
-from every_node import EveryNode
-from postgres_workload import KINDS, write_types
+from support.connectors import ConnectorServer
+from support.every_node import EveryNode
+from support.postgres_workload import KINDS, write_types
 
 
 class ConnectorCluster(EveryNode, ConnectorServer):

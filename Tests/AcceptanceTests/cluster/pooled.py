@@ -10,8 +10,8 @@ from collections.abc import Iterator
 from typing import Any
 
 from asking import until
-from every_node import Cluster, scratch
-from server import BINARY, PATIENCE
+from support.every_node import Cluster, scratch
+from support.server import BINARY, PATIENCE
 from snapshots import Line
 
 SINGLE_SERVER = """

@@ -4,12 +4,12 @@ import contextlib
 import shutil
 
 from asking import view
-from bucket_restore import TIERED, Fresh, erase, lose, restore, run_restore, shards, span, values, wait_until_cold
-from buckets import Bucket
-from consumers import ack, subscribe, take, until
-from lifecycle import close
-from query_api import append, wait_for
-from server import BINARY
+from support.bucket_restore import TIERED, Fresh, erase, lose, restore, run_restore, shards, span, values, wait_until_cold
+from support.buckets import Bucket
+from support.consumers import ack, subscribe, take, until
+from support.lifecycle import close
+from support.query_api import append, wait_for
+from support.server import BINARY
 from test_damage import tool
 from test_migrate import Node, run
 

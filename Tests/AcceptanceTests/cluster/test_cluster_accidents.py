@@ -2,8 +2,8 @@
 
 import shutil
 
-from consumers import ack, pull, subscribe
-from shims import compiled
+from support.consumers import ack, pull, subscribe
+from support.shims import compiled
 from snapshots import backup, restore
 from test_clock_steps import YEAR, append_after_correction, check_time_reads, values, wait_until_empty, warnings
 from test_cluster_backup import make, stop  # noqa: F401

@@ -15,8 +15,8 @@ from typing import Any
 import pytest
 
 from asking import until
-from consumers import ack, pull, subscribe
-from server import BINARY, ROOT
+from support.consumers import ack, pull, subscribe
+from support.server import BINARY, ROOT
 from snapshots import Line, backup, restore
 from test_migrate import Node, everything
 

@@ -1,9 +1,9 @@
 """Mirrors, copies of views and their problems on a cluster whose nodes fail."""
 
 from connector_cluster import ConnectorCluster
-from copies import Copy, Database, trim, update, wait_for_no_problems, wait_for_problem
-from query_api import create, rows
-from server import drawn_seed
+from support.copies import Copy, Database, trim, update, wait_for_no_problems, wait_for_problem
+from support.query_api import create, rows
+from support.server import drawn_seed
 from test_connector_copies import MIRRORED, refresh_of
 
 

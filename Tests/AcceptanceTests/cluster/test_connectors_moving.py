@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from asking import get, is_whole, until, view
-from connectors import program
-from server import BINARY, LONG
+from support.connectors import program
+from support.server import BINARY, LONG
 
 MOVES = 40 if LONG else 4
 

@@ -13,7 +13,7 @@ from typing import Any
 import promql_parser as promql
 from prometheus_client.parser import text_string_to_metric_families
 
-from server import PATIENCE, ROOT, TimedOut
+from support.server import PATIENCE, ROOT, TimedOut
 
 DASHBOARD = json.loads((ROOT / "deploy/grafana/millrace.json").read_text(encoding="utf-8"))
 PANELS = [panel for panel in DASHBOARD["panels"] if panel["type"] != "row"]

@@ -4,8 +4,8 @@ import contextlib
 import shutil
 
 from asking import is_served, until
-from lifecycle import check_close_after, check_leases_and_losses, check_states, close, exists, write_states
-from server import BINARY, EventReader, Server
+from support.lifecycle import check_close_after, check_leases_and_losses, check_states, close, exists, write_states
+from support.server import BINARY, EventReader, Server
 from test_damage import tool
 from test_migrate import Node, run
 

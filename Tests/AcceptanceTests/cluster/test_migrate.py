@@ -11,8 +11,8 @@ import time
 
 import pytest
 
-from connectors import ConnectorServer
-from server import BINARY, LONG, Server, TimedOut
+from support.connectors import ConnectorServer
+from support.server import BINARY, LONG, Server, TimedOut
 
 BULK = 64 if LONG else 24
 """Requests of 1 MiB, so that there is something to kill."""

@@ -8,8 +8,8 @@ import subprocess
 import pytest
 
 from asking import get, is_served, is_whole, nodes, until, view
-from monitoring import conforming, kinds, total
-from server import BINARY
+from support.monitoring import conforming, kinds, total
+from support.server import BINARY
 
 RECORDS = {"s0": 4, "s1": 12, "s2": 8, "s3": 0}
 SUBSCRIPTIONS = [f"reader-{number}" for number in range(6)]

@@ -1,7 +1,7 @@
 """Multi-stream reads and last records in a cluster."""
 
-from multistream import check_random_history
-from server import drawn_seed
+from support.multistream import check_random_history
+from support.server import drawn_seed
 from test_last_record import append, last
 from test_migrate import Node
 

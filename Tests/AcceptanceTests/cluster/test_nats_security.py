@@ -12,7 +12,7 @@ import pytest
 
 from asking import until, view
 from nats_keys import Authority
-from server import BINARY, Server, free_port
+from support.server import BINARY, Server, free_port
 from test_tls import authority, leaf, needs_openssl
 
 pytestmark = needs_openssl

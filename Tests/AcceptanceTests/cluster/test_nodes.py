@@ -7,7 +7,7 @@ import time
 import pytest
 
 from asking import get, is_whole, millrace, nodes, until
-from server import BINARY, LONG, TimedOut
+from support.server import BINARY, LONG, TimedOut
 
 
 def test_what_one_node_was_told_every_other_shows_at_once(cluster):

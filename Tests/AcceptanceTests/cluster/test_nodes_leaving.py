@@ -4,7 +4,7 @@ import http.client
 import subprocess
 
 from asking import PATIENCE, is_served, is_whole, millrace, nodes, until, view
-from server import INVARIANT_CHECKS
+from support.server import INVARIANT_CHECKS
 
 
 def test_a_node_drains_whoever_is_asked(cluster):

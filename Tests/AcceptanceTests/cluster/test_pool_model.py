@@ -5,7 +5,7 @@ from typing import Any
 
 from asking import is_whole, until
 from pooled import PREFIX, SMALL_POOLS, ModelStream, log_bytes, new_cluster, restart, send
-from server import LONG, drawn_seed
+from support.server import LONG, drawn_seed
 from snapshots import Line
 
 STEPS_PER_FAULT = 30

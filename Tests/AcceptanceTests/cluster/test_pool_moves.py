@@ -9,7 +9,7 @@ import pytest
 from asking import is_whole, until, view
 from nats_proxy import Delay, NatsProxy
 from pooled import ModelStream, new_cluster, restart
-from server import PATIENCE
+from support.server import PATIENCE
 
 STEPS = {
     "pooled-append": '"{shard}-1"',

@@ -6,9 +6,9 @@ from typing import Any
 import pytest
 
 from asking import get, is_whole, millrace, until
-from monitoring import conforming
+from support.monitoring import conforming
 from pooled import ModelStream, log_bytes, new_cluster, pooled_shards, restart, send
-from server import BINARY, PATIENCE
+from support.server import BINARY, PATIENCE
 
 BEFORE = os.environ.get("MILLRACE_BEFORE")
 

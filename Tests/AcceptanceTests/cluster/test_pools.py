@@ -4,10 +4,10 @@ import pathlib
 import subprocess
 
 from asking import get, millrace, until
-from consumers import ack, subscribe, take
-from monitoring import conforming, problems, wait_for_kinds
+from support.consumers import ack, subscribe, take
+from support.monitoring import conforming, problems, wait_for_kinds
 from pooled import PREFIX, SMALL_POOLS, ModelStream, log_bytes, metric, nats, new_cluster, pooled_shards, restart, send
-from server import BINARY, Server
+from support.server import BINARY, Server
 from snapshots import backup, restore
 from test_migrate import Node, run
 

@@ -5,9 +5,9 @@ import contextlib
 import pytest
 
 from connector_cluster import ConnectorCluster
-from connectors import PostgreSQL
-from postgres_workload import Workload
-from server import drawn_seed
+from support.connectors import PostgreSQL
+from support.postgres_workload import Workload
+from support.server import drawn_seed
 
 ROWS = 1_000_000
 

@@ -9,12 +9,12 @@ import pytest
 
 from asking import get, is_whole, millrace, until
 from cluster import Cluster
-from query_api import append, create, rows
-from server import BINARY
+from support.query_api import append, create, rows
+from support.server import BINARY
 from test_indirect_quotas import remove_limit, total
 from test_tokens_nodes import guarded, tokens  # noqa: F401
 from test_views_any_node import AnyNode
-from tokens import bearer, call
+from support.tokens import bearer, call
 
 LIMIT_BYTES = 1 << 20
 DISK_BYTES = 1 << 30

@@ -2,9 +2,9 @@
 
 import pytest
 
-import round_trip
-from every_node import EveryNode
-from server import LONG
+from support import round_trip
+from support.every_node import EveryNode
+from support.server import LONG
 
 
 def test_records_come_back_as_they_were_sent_whichever_node_is_asked_or_killed(bucket):

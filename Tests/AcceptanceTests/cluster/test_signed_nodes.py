@@ -5,10 +5,10 @@ import shutil
 import pytest
 
 from asking import until
-from server import BINARY
-from signers import AUDIENCE, Signer
+from support.server import BINARY
+from support.signers import AUDIENCE, Signer
 from test_access import Page
-from tokens import bearer, call
+from support.tokens import bearer, call
 
 PATH = "/v1/streams/orders/records"
 

@@ -8,7 +8,7 @@ import pytest
 from asking import is_whole, until
 from nats_proxy import NatsProxy
 from pooled import PREFIX, SINGLE_SERVER, SMALL_POOLS, ModelStream, nats, new_cluster, send
-from server import PATIENCE
+from support.server import PATIENCE
 
 
 @pytest.mark.long

@@ -10,8 +10,8 @@ import subprocess
 import pytest
 
 from asking import is_whole, until
-from scripted_source import record, register, state
-from server import BINARY, Server, free_port
+from support.scripted_source import record, register, state
+from support.server import BINARY, Server, free_port
 
 MIB = 1 << 20
 NDJSON = {"Content-Type": "application/x-ndjson"}

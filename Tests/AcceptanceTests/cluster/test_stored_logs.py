@@ -7,8 +7,8 @@ import sys
 
 import pytest
 
-from server import BINARY, ROOT, free_port
-from stored import archives, sampled
+from support.server import BINARY, ROOT, free_port
+from support.stored import archives, sampled
 
 # One server of NATS by itself, as it was when the logs were written.
 CONFIGURATION = """

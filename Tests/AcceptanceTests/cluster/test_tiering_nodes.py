@@ -5,10 +5,10 @@ import random
 import threading
 
 from asking import is_whole, until
-from buckets import Bucket, Call, Forward, Reply
+from support.buckets import Bucket, Call, Forward, Reply
 from pooled import SMALL_POOLS, log_bytes, metric, new_cluster, restart, send
-from server import LONG, PATIENCE, drawn_seed
-from tiered import TieredStream
+from support.server import LONG, PATIENCE, drawn_seed
+from support.tiered import TieredStream
 
 
 def test_tiered_streams_agree_with_the_model_when_owners_pause_and_die(bucket: Bucket) -> None:

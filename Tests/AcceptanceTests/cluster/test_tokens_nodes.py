@@ -9,8 +9,8 @@ import time
 import pytest
 
 from asking import is_whole, until
-from server import BINARY, PATIENCE
-from tokens import LISTS, Tokens, bearer, call, closed
+from support.server import BINARY, PATIENCE
+from support.tokens import LISTS, Tokens, bearer, call, closed
 
 _turns = itertools.count()
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from asking import get, millrace, until
-from server import BINARY
+from support.server import BINARY
 
 
 def test_a_node_with_another_key_founds_no_second_cluster(cluster, tmp_path: pathlib.Path) -> None:

@@ -21,9 +21,9 @@ from typing import Any
 import pytest
 
 from asking import get, nodes, until, view
-from connectors import program
-from receiver import SECRET, Receiver
-from server import BINARY, LONG, ROOT, TimedOut
+from support.connectors import program
+from support.receiver import SECRET, Receiver
+from support.server import BINARY, LONG, ROOT, TimedOut
 
 sys.path += [str(ROOT / "scripts"), str(ROOT / "Tests/faults")]
 

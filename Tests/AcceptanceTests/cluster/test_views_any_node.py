@@ -7,8 +7,8 @@ import json
 import threading
 
 from asking import millrace, until
-from query_api import Replica, append, create, row_path, rows, wait_for, wait_for_records
-from server import Server
+from support.query_api import Replica, append, create, row_path, rows, wait_for, wait_for_records
+from support.server import Server
 
 
 class AnyNode(Server):

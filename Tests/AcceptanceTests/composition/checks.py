@@ -2,7 +2,7 @@
 
 import time
 
-from server import TimedOut
+from support.server import TimedOut
 
 from .client import POLL_SECONDS, WAIT_SECONDS, wait_until
 

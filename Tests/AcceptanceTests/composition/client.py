@@ -5,7 +5,7 @@ import json
 import os
 import time
 
-from server import PATIENCE, Answer, TimedOut
+from support.server import PATIENCE, Answer, TimedOut
 
 WAIT_SECONDS = float(os.environ.get("COMPOSITION_PATIENCE", PATIENCE))
 POLL_SECONDS = 0.15

@@ -3,7 +3,7 @@
 import json
 import re
 
-from receiver import SECRET, Receiver
+from support.receiver import SECRET, Receiver
 
 from .model import Entry, Filter, Reading, describe_missing
 from .resource import Resource

@@ -7,10 +7,10 @@ import shutil
 import subprocess
 import sys
 
-import scripted_source
+from support import scripted_source
 from cluster import Cluster, scratch
-from connectors import program
-from server import BINARY, PATIENCE, Server
+from support.connectors import program
+from support.server import BINARY, PATIENCE, Server
 
 from .client import Client, wait_until
 

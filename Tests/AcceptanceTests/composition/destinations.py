@@ -2,7 +2,7 @@
 
 import collections
 
-from copies import Database
+from support.copies import Database
 
 from .model import DELETE_MARKER, Filter, Reading
 from .resource import Resource

@@ -9,7 +9,7 @@ import operator
 from collections.abc import Callable
 from typing import NamedTuple
 
-from tiered import COLD
+from support.tiered import COLD
 
 from .client import wait_until
 from .consumers import Consumer, Webhook

@@ -5,7 +5,7 @@ import sys
 import time
 
 sys.path.append(str(pathlib.Path(__file__).resolve().parents[1]))
-import odd_connector  # noqa: E402
+from support import odd_connector  # noqa: E402
 
 CHECKPOINT_RECORDS = 5
 

@@ -1,6 +1,6 @@
 """The interface of a node in the graph, and streams."""
 
-from tiered import COLD
+from support.tiered import COLD
 
 from .model import Log
 

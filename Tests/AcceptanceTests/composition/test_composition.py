@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from server import LONG, drawn_seed
+from support.server import LONG, drawn_seed
 
 from .deployment import SingleServer, ThreeNodes
 from .runner import run

@@ -5,9 +5,9 @@ import shutil
 import pytest
 from playwright.sync_api import expect
 
-from connectors import ConnectorServer, wait
+from support.connectors import ConnectorServer, wait
 from console.form_source import MARKUP
-from server import BINARY
+from support.server import BINARY
 
 
 def bearer(secret):

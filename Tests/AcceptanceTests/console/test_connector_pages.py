@@ -9,11 +9,11 @@ import sys
 import pytest
 from playwright.sync_api import expect
 
-from connectors import ConnectorServer, wait
+from support.connectors import ConnectorServer, wait
 from console import form_source
 from console.form_source import MARKUP, PASSWORD
-from copies import Copy, Database, update, wait_for_no_problems
-from server import drawn_seed
+from support.copies import Copy, Database, update, wait_for_no_problems
+from support.server import drawn_seed
 
 
 @pytest.fixture(scope="module")

@@ -2,9 +2,9 @@
 
 from playwright.sync_api import expect
 
-from consumers import until
-from receiver import Hook
-from tokens import Tokens
+from support.consumers import until
+from support.receiver import Hook
+from support.tokens import Tokens
 
 
 def test_a_customer_repairs_its_endpoint_through_a_link(console, fresh, tmp_path):

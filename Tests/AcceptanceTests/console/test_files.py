@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from server import ROOT
+from support.server import ROOT
 
 sys.path.append(str(ROOT / "scripts"))
 

@@ -2,7 +2,7 @@
 
 from playwright.sync_api import expect
 
-import query_api
+from support import query_api
 from console.harness import PHONE
 
 

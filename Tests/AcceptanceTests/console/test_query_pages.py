@@ -2,8 +2,8 @@
 
 from playwright.sync_api import expect
 
-import query_api
-from tokens import Tokens
+from support import query_api
+from support.tokens import Tokens
 
 
 def confirm(console, action, name):

@@ -2,9 +2,9 @@
 
 from playwright.sync_api import expect
 
-from consumers import subscribe, until
+from support.consumers import subscribe, until
 from test_backup import take, unpacked
-from tokens import Tokens
+from support.tokens import Tokens
 
 
 def check(console, name):

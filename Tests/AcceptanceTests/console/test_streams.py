@@ -5,7 +5,7 @@ import time
 import pytest
 from playwright.sync_api import expect
 
-import query_api
+from support import query_api
 
 
 def test_search_sort_and_paging(console, fresh):

@@ -5,10 +5,10 @@ import subprocess
 import pytest
 from playwright.sync_api import expect
 
-from connectors import wait
+from support.connectors import wait
 from console.form_source import MARKUP
-from consumers import until
-from receiver import Receiver
+from support.consumers import until
+from support.receiver import Receiver
 
 
 def show(server, name):

@@ -5,7 +5,7 @@ import signal
 
 import pytest
 
-from cli import Cli
+from support.cli import Cli
 
 
 @pytest.fixture

@@ -9,8 +9,8 @@ import sqlite3
 
 import pytest
 
-from query_api import Replica, append, create, rows, wait_for, wait_for_records
-from server import LONG, drawn_seed
+from support.query_api import Replica, append, create, rows, wait_for, wait_for_records
+from support.server import LONG, drawn_seed
 
 ROUNDS = range(40 if LONG else 3)
 FIELDS = ["id", "ts", "a", "b", "x", "y", "raw", "watermark"]

@@ -3,9 +3,9 @@
 import os
 import signal
 
-from consumers import until
-from peer import wait_until
-from query_api import append, create, rows, wait_for, wait_for_records
+from support.consumers import until
+from support.peer import wait_until
+from support.query_api import append, create, rows, wait_for, wait_for_records
 from test_worker_limits import ENDLESS, HAYSTACK, STUCK, kills, workers
 
 TOTAL = "SELECT sum(n) AS total FROM numbers"

@@ -12,7 +12,7 @@ import sqlite3
 import duckdb
 import pytest
 
-from server import LONG, drawn_seed
+from support.server import LONG, drawn_seed
 
 ROUNDS = 25 if LONG else 1
 # None of these is a time, which the server orders differently from SQLite. test_times.py covers times.

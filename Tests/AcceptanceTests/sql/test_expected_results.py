@@ -9,8 +9,8 @@ import re
 import duckdb
 import pytest
 
-import query_api
-from server import drawn_seed
+from support import query_api
+from support.server import drawn_seed
 from test_differential import canonical_rows
 from test_times import rows, run
 from test_worker_limits import stat, workers

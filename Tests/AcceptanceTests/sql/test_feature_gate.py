@@ -12,12 +12,12 @@ import subprocess
 
 import pytest
 
-from cli import Cli
-from connectors import ConnectorServer
-from consumers import pull, subscribe, until
-from every_node import Cluster, scratch
-from receiver import Receiver
-from server import BINARY, PATIENCE
+from support.cli import Cli
+from support.connectors import ConnectorServer
+from support.consumers import pull, subscribe, until
+from support.every_node import Cluster, scratch
+from support.receiver import Receiver
+from support.server import BINARY, PATIENCE
 
 BEFORE = os.environ.get("MILLRACE_BEFORE")
 PREFIX = "requires-newer-millrace-for-"

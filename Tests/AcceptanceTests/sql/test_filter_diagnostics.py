@@ -7,11 +7,11 @@ import urllib.parse
 
 import pytest
 
-from cli import Cli
-from connectors import ConnectorServer
-from consumers import pull, status, subscribe, until
-from server import EventReader, Server
-from tokens import bearer
+from support.cli import Cli
+from support.connectors import ConnectorServer
+from support.consumers import pull, status, subscribe, until
+from support.server import EventReader, Server
+from support.tokens import bearer
 
 # abs() of this integer overflows, which is how these tests make one record raise an error.
 POISON = -(2**63)

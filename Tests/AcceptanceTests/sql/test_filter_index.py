@@ -7,10 +7,10 @@ import urllib.parse
 
 import pytest
 
-from consumers import pull, settle, status, subscribe, until
-from every_node import EveryNode
-from receiver import SECRET, Receiver
-from server import Server, drawn_seed
+from support.consumers import pull, settle, status, subscribe, until
+from support.every_node import EveryNode
+from support.receiver import SECRET, Receiver
+from support.server import Server, drawn_seed
 
 # With one event loop, all subscriptions share their indexes.
 FLAGS = ("--webhook-allow", "127.0.0.0/8", "--loops", "1")

@@ -14,10 +14,10 @@ import urllib.parse
 
 import pytest
 
-from cli import Cli
-from every_node import EveryNode
-from server import LONG, PATIENCE, EventReader, Server, drawn_seed
-from tokens import bearer
+from support.cli import Cli
+from support.every_node import EveryNode
+from support.server import LONG, PATIENCE, EventReader, Server, drawn_seed
+from support.tokens import bearer
 
 NDJSON = {"Accept": "application/x-ndjson"}
 RAW = {"Accept": "application/octet-stream;framing=newline"}

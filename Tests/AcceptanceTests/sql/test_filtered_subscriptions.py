@@ -12,12 +12,12 @@ import threading
 
 import pytest
 
-from cli import Cli
-from connectors import ConnectorServer
-from consumers import ack, pull, settle, status, subscribe, take, until, waiting
-from every_node import EveryNode
-from receiver import Hook, Receiver
-from server import LONG, EventReader, drawn_seed
+from support.cli import Cli
+from support.connectors import ConnectorServer
+from support.consumers import ack, pull, settle, status, subscribe, take, until, waiting
+from support.every_node import EveryNode
+from support.receiver import Hook, Receiver
+from support.server import LONG, EventReader, drawn_seed
 
 # abs() of this integer overflows, which is how these tests make one record raise an error.
 POISON = -(2**63)

@@ -7,11 +7,11 @@ import subprocess
 
 import pytest
 
-from cli import Cli
-from consumers import settle
-from monitoring import problems, wait_for_kinds
-from query_api import append, create, rows, wait_for, wait_for_records
-from server import EventReader
+from support.cli import Cli
+from support.consumers import settle
+from support.monitoring import problems, wait_for_kinds
+from support.query_api import append, create, rows, wait_for, wait_for_records
+from support.server import EventReader
 
 
 @pytest.fixture

@@ -5,9 +5,9 @@ import os
 
 import pytest
 
-from consumers import until
-from query_api import append, create, rows, wait_for, wait_for_records
-from server import Server
+from support.consumers import until
+from support.query_api import append, create, rows, wait_for, wait_for_records
+from support.server import Server
 
 TENANT = [f"{right}:acme.*" for right in ("streams:read", "streams:append", "streams:manage", "queries:manage")]
 

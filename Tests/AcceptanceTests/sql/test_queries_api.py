@@ -6,9 +6,9 @@ import time
 
 import pytest
 
-from cli import Cli
-from query_api import append, create, rows, wait_for, wait_for_records
-from server import PATIENCE, TimedOut
+from support.cli import Cli
+from support.query_api import append, create, rows, wait_for, wait_for_records
+from support.server import PATIENCE, TimedOut
 
 HOT = 'SELECT iso(:start) AS minute, page, count(*) AS n FROM "{}" GROUP BY page ORDER BY n DESC LIMIT 1'
 CLICKS = [{"ts": ts, "page": page} for ts, page in [(0, "a"), (1, "b"), (2, "b"), (60_000, "c")]]

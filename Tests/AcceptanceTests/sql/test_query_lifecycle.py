@@ -2,8 +2,8 @@
 
 import pytest
 
-from consumers import until
-from query_api import append, create, rows, wait_for, wait_for_records
+from support.consumers import until
+from support.query_api import append, create, rows, wait_for, wait_for_records
 
 START = 1_748_851_200_000
 MINUTES = {"window": {"size": "1m"}, "time": "ts"}

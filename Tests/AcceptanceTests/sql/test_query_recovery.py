@@ -14,12 +14,12 @@ import time
 
 import pytest
 
-from cli import Cli
-from consumers import until
-from every_node import Cluster, scratch
-from peer import wait_until
-from query_api import append, create, rows, wait_for, wait_for_records
-from server import BINARY, LONG, PATIENCE, Server, drawn_seed
+from support.cli import Cli
+from support.consumers import until
+from support.every_node import Cluster, scratch
+from support.peer import wait_until
+from support.query_api import append, create, rows, wait_for, wait_for_records
+from support.server import BINARY, LONG, PATIENCE, Server, drawn_seed
 
 TOTALS = "SELECT g, count(*) AS n, sum(id) AS total FROM numbers GROUP BY g"
 GROUPS = 7

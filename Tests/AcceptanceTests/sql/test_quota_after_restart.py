@@ -2,8 +2,8 @@
 
 import pytest
 
-from query_api import append, create, rows
-from tokens import bearer
+from support.query_api import append, create, rows
+from support.tokens import bearer
 
 
 @pytest.mark.parametrize("desired_state", ["running", "paused"])

@@ -8,9 +8,9 @@ import subprocess
 
 import pytest
 
-import query_api
-from consumers import until
-from query_api import append, create, wait_for
+from support import query_api
+from support.consumers import until
+from support.query_api import append, create, wait_for
 from test_full_disk import TMPFS, server_on, small_disk  # noqa: F401
 from test_worker_limits import ENDLESS, WIDE_ROWS, last_line, metric, rows, start_statement, start_streaming
 

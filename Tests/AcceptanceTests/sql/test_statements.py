@@ -10,8 +10,8 @@ import time
 
 import pytest
 
-from server import PATIENCE, TimedOut, drawn_seed
-from tokens import bearer
+from support.server import PATIENCE, TimedOut, drawn_seed
+from support.tokens import bearer
 
 ENDLESS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM n"
 COUNTING = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {}) SELECT {} FROM n"

@@ -9,8 +9,8 @@ import statistics
 
 import pytest
 
-from query_api import append, create, rows, wait_for, wait_for_records
-from server import LONG, drawn_seed
+from support.query_api import append, create, rows, wait_for, wait_for_records
+from support.server import LONG, drawn_seed
 from test_differential import canonical_rows
 
 TABLES = ("a", "b", "c")

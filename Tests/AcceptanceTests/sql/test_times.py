@@ -9,8 +9,8 @@ import zoneinfo
 import duckdb
 import pytest
 
-import query_api
-from server import drawn_seed
+from support import query_api
+from support.server import drawn_seed
 
 UTC = datetime.UTC
 ZONES = ["Europe/Berlin", "America/New_York", "Australia/Lord_Howe", "Asia/Kolkata", "America/Santiago",

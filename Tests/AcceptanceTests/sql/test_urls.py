@@ -12,10 +12,10 @@ import fsspec
 import pandas
 import pytest
 
-import query_api
-from cli import Cli
-from signers import AUDIENCE, Signer
-from tokens import bearer
+from support import query_api
+from support.cli import Cli
+from support.signers import AUDIENCE, Signer
+from support.tokens import bearer
 
 ENDLESS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM n"
 FAILS_MIDWAY = ("WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 20000) "

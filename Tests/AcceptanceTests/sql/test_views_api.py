@@ -5,9 +5,9 @@ import json
 
 import pytest
 
-from query_api import Replica, append, create, row_path, rows, wait_for
-from server import EventReader
-from tokens import bearer
+from support.query_api import Replica, append, create, row_path, rows, wait_for
+from support.server import EventReader
+from support.tokens import bearer
 
 SPEND = 'SELECT user, count(*) AS n, sum(total) AS spent FROM "{}" GROUP BY user'
 

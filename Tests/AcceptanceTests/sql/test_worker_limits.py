@@ -15,9 +15,9 @@ import tarfile
 
 import pytest
 
-from consumers import until
-from peer import wait_until
-from server import BINARY, PATIENCE, EventReader
+from support.consumers import until
+from support.peer import wait_until
+from support.server import BINARY, PATIENCE, EventReader
 
 ENDLESS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) "
 SPIN = ENDLESS + "SELECT count(*) FROM n"

@@ -10,7 +10,7 @@ import ssl
 import time
 from dataclasses import dataclass
 
-from server import PATIENCE
+from support.server import PATIENCE
 
 from .messages import HangError, IncompleteResponseError
 

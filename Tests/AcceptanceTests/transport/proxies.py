@@ -10,8 +10,8 @@ import subprocess
 import tempfile
 from collections.abc import Iterator
 
-from consumers import until
-from server import ROOT, free_port, release
+from support.consumers import until
+from support.server import ROOT, free_port, release
 
 from .channel import Endpoint
 

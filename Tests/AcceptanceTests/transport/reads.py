@@ -4,7 +4,7 @@ import struct
 from collections.abc import Callable
 from dataclasses import dataclass
 
-import readings
+from support import readings
 
 from .messages import NDJSON, Request, Response
 from .model import StreamModel, assert_same_values

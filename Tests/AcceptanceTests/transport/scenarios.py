@@ -10,8 +10,8 @@ import tempfile
 import time
 from collections.abc import Iterator
 
-import readings
-from server import BINARY, PATIENCE, Server, drawn_seed
+from support import readings
+from support.server import BINARY, PATIENCE, Server, drawn_seed
 
 from . import writes
 from .channel import CONGESTED, FAST, HANG_SECONDS, Endpoint, Pace

@@ -5,7 +5,7 @@ import random
 
 import pytest
 
-from durable import BINARY, NEXT, decode_events, parse_events
+from support.durable import BINARY, NEXT, decode_events, parse_events
 
 from .messages import Request
 from .scenarios import direct

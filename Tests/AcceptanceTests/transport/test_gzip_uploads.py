@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from consumers import until
+from support.consumers import until
 
 from . import writes
 from .channel import HANG_SECONDS

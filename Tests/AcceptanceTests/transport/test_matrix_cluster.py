@@ -5,9 +5,9 @@ import random
 
 import pytest
 
-from consumers import until
-from every_node import EveryNode
-from peer import Peer
+from support.consumers import until
+from support.every_node import EveryNode
+from support.peer import Peer
 
 from . import scenarios, writes
 from .channel import CONGESTED, Endpoint

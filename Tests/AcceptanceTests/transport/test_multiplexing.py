@@ -5,7 +5,7 @@ import random
 
 import pytest
 
-from consumers import until
+from support.consumers import until
 
 from . import writes
 from .channel import CONGESTED, FAST, HANG_SECONDS

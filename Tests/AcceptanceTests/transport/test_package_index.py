@@ -5,7 +5,7 @@ import json
 
 import pytest
 
-from server import Server
+from support.server import Server
 
 import demo  # isort: skip (importing `server` puts scripts/ on the path)
 

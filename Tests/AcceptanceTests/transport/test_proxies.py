@@ -10,7 +10,7 @@ import subprocess
 
 import pytest
 
-from server import Server
+from support.server import Server
 
 from . import scenarios, writes
 from .channel import HANG_SECONDS

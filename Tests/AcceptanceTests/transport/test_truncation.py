@@ -8,8 +8,8 @@ import signal
 
 import pytest
 
-from consumers import until
-from server import PATIENCE
+from support.consumers import until
+from support.server import PATIENCE
 
 from . import writes
 from .channel import CONGESTED, FAST

@@ -15,7 +15,7 @@ ROOT = pathlib.Path(__file__).resolve().parents[3]
 sys.path[:0] = [str(ROOT / "Tests/AcceptanceTests"), str(ROOT / "clients/scenarios"), str(ROOT / "scripts")]
 
 from conda import install  # noqa: E402
-from server import LONG, Server  # noqa: E402
+from support.server import LONG, Server  # noqa: E402
 
 _numbers = itertools.count()
 

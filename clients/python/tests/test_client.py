@@ -17,7 +17,7 @@ import typing
 
 import pytest
 from proxy import Proxy, Trouble
-from server import Server
+from support.server import Server
 
 import millrace
 from millrace.records import encode

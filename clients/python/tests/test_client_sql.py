@@ -11,7 +11,7 @@ import random
 import urllib.request
 
 import pytest
-from server import Server, drawn_seed
+from support.server import Server, drawn_seed
 
 import millrace
 

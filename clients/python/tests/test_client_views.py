@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 
 import pytest
-from server import drawn_seed
+from support.server import drawn_seed
 
 import millrace
 

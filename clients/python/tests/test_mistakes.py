@@ -12,7 +12,7 @@ import typing
 
 import pytest
 from proxy import Proxy, Trouble
-from server import Server, drawn_seed
+from support.server import Server, drawn_seed
 
 import millrace
 

@@ -8,7 +8,7 @@ import subprocess
 import typing
 
 import pytest
-from server import Server
+from support.server import Server
 
 import millrace
 

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 from run import play, scenarios
-from server import LONG, drawn_seed
+from support.server import LONG, drawn_seed
 
 PLAYER = str(pathlib.Path(__file__).with_name("player.py"))
 

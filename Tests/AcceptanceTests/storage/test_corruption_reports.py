@@ -1,0 +1,126 @@
+"""Corruption is reported by backups, restores and readers, and does not hide the intact records before it."""
+
+import json
+
+import pytest
+
+from support.consumers import ack, pull, status, subscribe, until
+from support.monitoring import kinds, problems
+from test_checkpoints import find
+from test_damage import data, flip, tool
+
+FRAME_MAGIC_BYTES = 4
+
+
+def start_with_records(fresh, pad=200):
+    """Shard 0 has 100 batches of 10 records in a segment, and shard 1 has one batch."""
+    server = fresh("--loops", "1", "--log-format", "json").start()
+    server.create("s", {"shards": 2})
+    for batch in range(100):
+        values = [{"n": batch * 10 + index, "pad": "x" * pad} for index in range(10)]
+        assert server.append_lines("s", values, shard=0).status == 200
+    assert server.append_lines("s", list(range(10)), shard=1).status == 200
+    assert server.stop() == 0
+    return server.start(), max(data(server).glob("shards/*/*/*.seg"), key=lambda path: path.stat().st_size)
+
+
+def corrupt(segment, kind):
+    """Makes record 500 unreadable, and no earlier record."""
+    content = segment.read_bytes()
+    value = content.index(b'{"n": 500')
+    if kind == "payload":
+        flip(segment, value + 30)
+    elif kind == "truncated":
+        segment.write_bytes(content[:value])
+    else:
+        flip(segment, content.rindex(content[:FRAME_MAGIC_BYTES], 0, value) + 20)
+        segment.with_suffix(".idx").unlink()
+
+
+def metric(server, name):
+    lines = server.get("/metrics").body.decode().splitlines()
+    return next(float(line.split()[1]) for line in lines if line.startswith(f"millrace_store_{name} "))
+
+
+def warnings(server):
+    answer = server.get("/readyz")
+    assert answer.status == 200, answer
+    return " ".join(answer.json.get("warnings", []))
+
+
+@pytest.mark.parametrize("kind", ["payload", "header without index", "truncated"])
+def test_a_subscription_delivers_intact_records_and_the_corruption_is_reported(fresh, kind):
+    server, segment = start_with_records(fresh)
+    corrupt(segment, kind)
+    subscribe(server, "w", "s")
+    received = set()
+
+    def receive():
+        messages = pull(server, "w", max_messages=1000, wait="100ms")["messages"]
+        if messages:
+            ack(server, "w", messages)
+        received.update((one["record"]["shard"], int(one["record"]["offset"])) for one in messages)
+        return len(received)
+
+    until(lambda: receive() >= 510 and status(server, "w")["blocked_by"], seconds=30)
+    assert received == {(0, offset) for offset in range(500)} | {(1, offset) for offset in range(10)}
+    assert server.append("s", "new", shard=1).status == 200
+    until(lambda: receive() == 511)
+
+    assert server.read("s", 0, from_="500").json["code"] == "damaged"
+    assert segment.name in warnings(server)
+    until(lambda: {kind for kind, _ in kinds(problems(server))} == {"data_corrupt", "subscription_blocked"})
+    assert metric(server, "corruption_detected_total") >= 2 and metric(server, "corrupt_locations") == 1
+    lines = [json.loads(line) for line in server.log.read_text().splitlines() if line.startswith("{")]
+    assert [line["level"] for line in lines if line.get("file") == str(segment)] == ["error"]
+
+    assert server.request("DELETE", "/v1/streams/s?force=true").status == 204
+    until(lambda: not warnings(server))
+
+
+@pytest.mark.parametrize("kind", ["payload", "truncated", "missing", "late"])
+def test_a_backup_of_a_corrupt_segment_fails_and_keeps_the_earlier_file(fresh, tmp_path, kind):
+    server, segment = start_with_records(fresh, pad=2000 if kind == "late" else 200)
+    archive = tmp_path / "backup.tar"
+    assert tool("backup", archive, "--url", server.url).returncode == 0
+    earlier = archive.read_bytes()
+    if kind == "missing":
+        segment.unlink()
+    elif kind == "late":  # The response has started by the time the server reaches this file.
+        segment = max(data(server).glob("shards/*/*/*.seg"))
+        flip(segment, 70)
+    else:
+        corrupt(segment, kind)
+    name = str(segment.relative_to(data(server)))
+
+    failed = tool("backup", archive, "--url", server.url)
+    assert failed.returncode == 1 and name in failed.stderr, failed
+    assert archive.read_bytes() == earlier and not list(tmp_path.glob("*.part"))
+    assert name in warnings(server)
+
+    assert tool("backup", archive, "--url", server.url, "--allow-corrupt").returncode == 0
+    restored = tool("restore", archive, "--data", tmp_path / "restored")
+    assert restored.returncode == 1 and name in restored.stderr, restored
+    assert (tmp_path / "restored/millrace.store").exists()
+
+
+def test_backups_succeed_again_after_the_corrupt_records_are_trimmed(fresh, tmp_path):
+    server, segment = start_with_records(fresh)
+    corrupt(segment, "payload")
+    answer = server.get("/v1/backup")
+    assert (answer.status, answer.json["code"]) == (500, "damaged")
+    assert server.request("POST", "/v1/streams/s/shards/0:trim", {"before": "510"}).status == 200
+    assert not warnings(server)
+    assert tool("backup", tmp_path / "backup.tar", "--url", server.url).returncode == 0
+    assert tool("restore", tmp_path / "backup.tar", "--data", tmp_path / "restored").returncode == 0
+
+
+def test_a_backup_of_a_corrupt_write_ahead_log_fails(fresh, tmp_path):
+    server = fresh("--loops", "1").start()
+    server.create("s")
+    for number in range(3):
+        assert server.append("s", f"value {number}").status == 200
+    log, position = find(data(server), b'"value 2"')
+    flip(log, position + 1)
+    failed = tool("backup", tmp_path / "backup.tar", "--url", server.url)
+    assert failed.returncode == 1 and log.name in failed.stderr, failed

@@ -1,0 +1,133 @@
+"""Large tables of idempotency keys match a model across restarts, expiry and both checkpoint formats."""
+
+import contextlib
+import pathlib
+import random
+import sqlite3
+import struct
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from support.consumers import until
+from support.server import drawn_seed
+from support.shims import compiled
+from test_damage import data
+
+
+def query(server, statement):
+    rows = []
+    for path in pathlib.Path(data(server)).glob("lanes/*/checkpoint.db"):
+        with contextlib.closing(sqlite3.connect(path)) as database, database:
+            rows += database.execute(statement).fetchall()
+    return rows
+
+
+def features(server):
+    return server.get("/v1/cluster").json.get("features", [])
+
+
+def deliver(server, hook, numbers):
+    """Sends one event for each number, and returns how many were duplicates."""
+    responses = [server.request("POST", hook, [{"id": number} for number in numbers[start:start + 500]])
+                 for start in range(0, len(numbers), 500)]
+    assert all(response.status == 200 for response in responses), responses
+    return sum(response.json["repeated"] for response in responses)
+
+
+def enable_blocks(server):
+    """Sends a burst of delivery IDs that includes 0 to 2499, and returns the inbox's path."""
+    server.create("burst")
+    settings = {"stream": "burst", "scheme": "url", "split": "", "delivery_id": {"pointer": "/id"}}
+    hook = server.request("PUT", "/v1/inboxes/burst", settings).json["path"]
+    for start in range(0, 50_000, 2500):
+        assert deliver(server, hook, range(start, start + 2500)) == 0
+        if "key-blocks" in features(server):
+            return hook
+    raise AssertionError("the bursts did not enable key-blocks")
+
+
+def restart(server, *arguments, kill=False):
+    (server.kill if kill else server.stop)()
+    server.arguments = list(arguments)
+    server.start()
+
+
+@pytest.mark.parametrize("shards", [1, 8])
+def test_keys_match_a_model(fresh, tmp_path, shards):
+    chance, clock = random.Random(drawn_seed()), tmp_path / "offset"
+    clock.write_bytes(struct.pack("q", 0))
+    server = fresh(environment={
+        "LD_PRELOAD": str(compiled("stepped_clock", tmp_path)), "STEPPED_CLOCK_FILE": str(clock)}).start()
+    server.create("s", {"shards": shards})
+    keys = [str(number).rjust(chance.choice([1, 36, 64, 65, 255]), "k") for number in range(1200)]
+    model, stored_values = {}, []
+
+    def append(key, value):
+        response = server.append("s", value, {"Idempotency-Key": key, "Record-Key": f"{key[-4:]}-{value}"})
+        if key not in model:
+            assert (response.status, response.json.get("duplicate")) == (200, False), response
+            model[key] = value, response.json["ranges"]
+            stored_values.append(value)
+        elif model[key][0] == value:
+            assert (response.json.get("duplicate"), response.json.get("ranges")) == (True, model[key][1]), response
+        else:
+            assert (response.status, response.json.get("code")) == (422, "idempotency_mismatch"), response
+
+    def send_requests():
+        with ThreadPoolExecutor(8) as pool:
+            list(pool.map(append, chance.sample(keys, 300), chance.choices(range(2), k=300)))
+
+    send_requests()
+    restart(server)
+    assert features(server) == []
+    hook = enable_blocks(server)
+    for loops, kill in (2, False), (2, True), (3, chance.random() < 0.5):
+        send_requests()
+        restart(server, "--loops", str(loops), kill=kill)
+    send_requests()
+    with open(clock, "r+b") as file:
+        file.write(struct.pack("q", 700))
+    model.clear()
+    send_requests()
+    restart(server)
+    send_requests()
+    assert deliver(server, hook, range(2500)) == 2500
+    assert sorted(record["value"] for record in server.read_all("s")) == sorted(stored_values)
+
+
+def test_the_legacy_format_converts_blocks_and_allows_a_rollback(fresh):
+    server = fresh().start()
+    hook = enable_blocks(server)
+    assert deliver(server, hook, range(-500, 0)) == 0
+    restart(server)
+    assert "key-blocks" in features(server) and query(server, "SELECT start FROM key_blocks")
+    restart(server, "--legacy-key-format")
+    until(lambda: "key-blocks" not in features(server))
+    assert deliver(server, hook, range(-3000, 2500)) == 3000
+    assert "key-blocks" not in features(server)
+    records = len(server.read_all("burst"))
+    server.stop()
+    assert query(server, "SELECT start FROM key_blocks") == []
+    assert len(query(server, "SELECT start FROM keys")) == records
+
+
+def test_a_corrupt_block_fails_appends_instead_of_admitting_duplicates(fresh):
+    server = fresh().start()
+    assert deliver(server, enable_blocks(server), range(-500, 0)) == 0
+    server.stop()
+    query(server, "UPDATE key_blocks SET entries = substr(entries, 2)")
+    response = server.start().append("burst", 1)
+    assert response.status >= 500 and "corrupt" in response.json["detail"], response
+
+
+def test_keys_of_an_earlier_release_are_recognized_beside_blocks(stored):
+    store = stored("2cacb39-whole")
+    server = store.server().start()
+    store.check_repeats(server)
+    enable_blocks(server)
+    for duplicate in False, True:
+        for number in range(20):
+            assert server.append("plain", 1, {"Idempotency-Key": f"new-{number}"}).json["duplicate"] is duplicate
+        restart(server)
+    store.check_repeats(server)

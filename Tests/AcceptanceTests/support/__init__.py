@@ -1,0 +1,1 @@
+"""Helpers, C shims and scripted connectors that the Python test suites share."""

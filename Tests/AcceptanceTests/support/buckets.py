@@ -1,0 +1,136 @@
+"""An empty prefix in an S3 bucket, with the server flags that use it through a fault proxy."""
+
+import base64
+import contextlib
+import secrets
+import ssl
+import tempfile
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Self, TypeVar
+from urllib.parse import quote
+from xml.etree import ElementTree
+
+import zstandard
+
+from support.bucket_proxy import Call, FaultProxy, Forward, s3_error
+from support.bucket_service import BUCKET, KEY_ID, REGION, SECRET, Reply, service
+from support.server import PATIENCE
+from timeouts import TimedOut
+
+__all__ = ["Bucket", "Call", "Forward", "Reply", "s3_error", "wait_until"]
+
+Value = TypeVar("Value")
+FAST_TIERING = {
+    "tier_object_size": "64KiB", "tier_upload_interval": "200ms", "tier_delete_after": "1s",
+    "tier_snapshot_interval": "1s", "erase_interval": "200ms"}
+
+
+def wait_until(condition: Callable[[], Value], description: str = "the condition holds") -> Value:
+    """Returns the first true result of `condition`."""
+    deadline = time.monotonic() + PATIENCE
+    while not (result := condition()):
+        if time.monotonic() > deadline:
+            raise TimedOut(f"Timed out waiting until {description}.")
+        time.sleep(0.05)
+    return result
+
+
+class Bucket:
+    """Object names are relative to the prefix. The methods bypass the proxy, so its faults do not affect them."""
+
+    def __init__(self, suffix: str = "", tls: ssl.SSLContext | None = None) -> None:
+        self.prefix = f"{secrets.token_hex(6)}{suffix}/"
+        self.url = f"s3://{BUCKET}/{self.prefix[:-1]}"
+        self.proxy = FaultProxy(service(), self.prefix, tls)
+        self.endpoint = f"{'https' if tls else 'http'}://127.0.0.1:{self.proxy.server_port}"
+        self._folder = tempfile.TemporaryDirectory(prefix="millrace-bucket-")
+        self.credentials_file = Path(self._folder.name, "credentials")
+        self.credentials_file.write_text(f"[default]\naws_access_key_id = {KEY_ID}\naws_secret_access_key = {SECRET}\n")
+        self.key_file = Path(self._folder.name, "tier.key")
+        self.key_file.write_bytes(base64.b64encode(secrets.token_bytes(32)) + b"\n")
+        self._access = {
+            "tier_endpoint": self.endpoint, "tier_region": REGION, "tier_credentials_file": self.credentials_file,
+            "tier_key_file": self.key_file}
+        self.access_flags = _flags(self._access)
+        self.flags = ["--tier-url", self.url, *self.access_flags]
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        self.proxy.close()
+        self._folder.cleanup()
+
+    def serve_flags(self, **overrides: object) -> list[str]:
+        """Returns the flags of a server that tiers and erases within seconds. The value None omits a flag."""
+        return _flags({"tier_url": self.url, **self._access, **FAST_TIERING, **overrides})
+
+    def sizes(self, part: str = "") -> dict[str, int]:
+        """Lists the objects whose names contain `part`. The bucket check's objects are listed only for "/checks/"."""
+        sizes, continuation = {}, ""
+        while True:
+            reply = service().call("GET", f"/{BUCKET}?{continuation}list-type=2&prefix={quote(self.prefix, safe='')}")
+            assert reply.status == 200, reply
+            page = ElementTree.fromstring(reply.body)
+            for entry in page.findall("{*}Contents"):
+                name = entry.findtext("{*}Key", "").removeprefix(self.prefix)
+                if part in name and ("/checks/" not in name or part == "/checks/"):
+                    sizes[name] = int(entry.findtext("{*}Size", ""))
+            if page.findtext("{*}IsTruncated") != "true":
+                return sizes
+            continuation = f"continuation-token={quote(page.findtext('{*}NextContinuationToken', ''), safe='')}&"
+
+    def names(self, part: str = "") -> list[str]:
+        return sorted(self.sizes(part))
+
+    def get(self, name: str) -> bytes:
+        """Raises KeyError if the object does not exist."""
+        return self._call("GET", name)
+
+    def put(self, name: str, data: bytes) -> None:
+        self._call("PUT", name, bytes(data))
+
+    def delete(self, name: str) -> None:
+        self._call("DELETE", name)
+
+    def objects(self, part: str = "") -> dict[str, bytes]:
+        """Omits objects that are deleted during the call."""
+        objects = {}
+        for name in self.names(part):
+            with contextlib.suppress(KeyError):
+                objects[name] = self.get(name)
+        return objects
+
+    def decompressed(self, part: str = "") -> dict[str, bytes]:
+        """Like `objects`, but expands zstd frames. All other bytes, such as a footer, are kept as they are."""
+        return {name: _expand(data) for name, data in self.objects(part).items()}
+
+    def _call(self, method: str, name: str, body: bytes = b"") -> bytes:
+        reply = service().call(method, f"/{BUCKET}/{quote(self.prefix + name)}", body)
+        if reply.status == 404:
+            raise KeyError(name)
+        assert reply.status < 300, reply
+        return reply.body
+
+
+def _flags(settings: dict[str, object]) -> list[str]:
+    flags = []
+    for name, value in settings.items():
+        if value is not None:
+            flags += ["--" + name.replace("_", "-")] + ([] if value is True else [str(value)])
+    return flags
+
+
+def _expand(data: bytes) -> bytes:
+    parts = []
+    while data.startswith(zstandard.FRAME_HEADER):
+        frame = zstandard.ZstdDecompressor().decompressobj()
+        parts.append(frame.decompress(data))
+        assert frame.eof, "the object ends inside a zstd frame"
+        data = frame.unused_data
+    return b"".join([*parts, data])
