@@ -115,6 +115,13 @@ class TidyTests(unittest.TestCase):
         text = "// A.\nfunc f() { usleep(100) }\n"
         self.assert_caught(tidy.check_tests_sleep, {"Tests/WireTests/A.swift": text}, "sleeps")
 
+    def test_an_import_of_a_test_file_is_caught(self):
+        for text in ("from test_b import x", "import os, test_b", "from sql.test_b import x",
+                     "from . import (\n    test_b)", "def f():\n    import test_b as b"):
+            self.assert_caught(tidy.check_test_imports, {"connectors/tests/test_a.py": text}, "test file test_b")
+        for text in ("from support.server import latest_offset", 'PROGRAM = """\nimport test_b\n"""'):
+            self.assert_fine(tidy.check_test_imports, {"Tests/test_a.py": text})
+
     def test_unfinished_work_is_caught(self):
         for word in ("TODO", "FIXME"):
             self.assert_caught(tidy.check_unfinished, {"docs/a.md": f"{word}: more\n"}, word)

@@ -4,6 +4,7 @@
 Each rule is a function from a House to offences. Tests/test_tidy.py plants one of each kind and checks that it is
 caught.
 """
+import ast
 import os
 import pathlib
 import re
@@ -273,6 +274,16 @@ def check_tests_sleep(house):
             yield f"{name}:{number}: a test that sleeps; wait for the event itself"
 
 
+def check_test_imports(house):
+    """Python test files are not libraries, so that each one can be moved, deleted or run on its own."""
+    for name, text in house.files.items():
+        if not name.endswith(".py") or not re.search(r"(?m)^\s*((from|import) .*\b)?test_", text):
+            continue
+        for node in ast.walk(ast.parse(text, name)):
+            if isinstance(node, ast.Import | ast.ImportFrom) and (found := re.search(r"\btest_\w+", ast.unparse(node))):
+                yield f"{name}:{node.lineno}: imports the test file {found[0]}; move shared code to a support module"
+
+
 def check_unfinished(house):
     for name, text in house.files.items():
         if name in ("Tests/tidy.py", "Tests/test_tidy.py"):
@@ -339,7 +350,7 @@ def check_orphans(house):
 
 RULES = [
     check_modules, check_imports, check_first_line, check_sizes, check_functions, check_banned,
-    check_tests_sleep, check_unfinished, check_links, check_orphans, check_storage_interfaces,
+    check_tests_sleep, check_test_imports, check_unfinished, check_links, check_orphans, check_storage_interfaces,
 ]
 
 

@@ -21,8 +21,9 @@ from playwright.sync_api import sync_playwright
 ROOT = pathlib.Path(__file__).resolve().parents[1]
 sys.path[:0] = [str(ROOT / "scripts"), str(ROOT / "Tests/AcceptanceTests")]
 
-from console.harness import Console, launch  # noqa: E402
+from console.harness import Console  # noqa: E402
 from demo import Server  # noqa: E402
+from support.browser import launch  # noqa: E402
 
 TRAFFIC_SECONDS = 60
 """The charts gain one point every five seconds."""

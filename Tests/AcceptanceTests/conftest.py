@@ -8,13 +8,16 @@ import tempfile
 
 import pytest
 
-from support.chromium import Chromium
+from support.browser import SharedBrowser, Tab
+from support.buckets import Bucket
+from support.clock_steps import stepped, stepped_clock_shim  # noqa: F401
 from support.connectors import PostgreSQL
 from support.every_node import ON_CLUSTER, EveryNode, choose, others
 from support.offline import loopback_only
 from support.receiver import Hook
 from support.server import ROOT, Server
 from support.shims import compiled
+from support.small_disks import small_disk  # noqa: F401
 from support.stored import Stored
 
 _numbers = itertools.count()
@@ -85,16 +88,24 @@ def mysql():
         database_server.remove()
 
 
-@pytest.fixture(scope="module")
-def chromium():
-    with contextlib.closing(Chromium()) as browser:
+@pytest.fixture(scope="session")
+def shared_browser():
+    """The only browser of this process. Tests use it through `chromium`."""
+    with contextlib.closing(SharedBrowser()) as browser:
+        yield browser
+
+
+@pytest.fixture
+def chromium(shared_browser):
+    """Playwright's `Browser`. Every test that needs a browser depends on this fixture."""
+    with shared_browser.use() as browser:
         yield browser
 
 
 @pytest.fixture
 def page(chromium):
     """A page of a real browser."""
-    with contextlib.closing(chromium.page()) as one:
+    with contextlib.closing(Tab(chromium)) as one:
         yield one
 
 
@@ -109,8 +120,6 @@ def stream(server):
 @pytest.fixture
 def bucket():
     """An empty prefix in an S3 bucket, behind its own fault proxy."""
-    from support.buckets import Bucket  # Only these tests pay for loading the AWS SDK.
-
     with Bucket() as made:
         yield made
 

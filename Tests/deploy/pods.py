@@ -21,7 +21,6 @@ import subprocess
 import sys
 import tempfile
 import threading
-import time
 import uuid
 from collections.abc import Callable, Iterable
 from typing import Any
@@ -34,6 +33,7 @@ ROOT = pathlib.Path(__file__).resolve().parents[2]
 sys.path += [str(ROOT / "scripts"), str(ROOT / "Tests/AcceptanceTests")]
 
 from cluster import nats_server  # noqa: E402
+from support.polling import poll  # noqa: E402
 from support.server import BINARY, PATIENCE  # noqa: E402
 
 CHART = ROOT / "deploy/helm/millrace"
@@ -324,7 +324,4 @@ class Pod:
 
 
 def until(holds: Callable[[], bool], said: Callable[[], str]) -> None:
-    deadline = time.monotonic() + PATIENCE
-    while not holds():
-        assert time.monotonic() < deadline, said()
-        time.sleep(0.05)
+    assert poll(holds, interval=0.05), said()

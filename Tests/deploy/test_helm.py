@@ -23,7 +23,8 @@ from pods import CHART, Kubernetes, Pod, broken_policies, helm, objects, rendere
 # isort: split
 # Importing `pods` has put the acceptance tests' helpers on the path.
 from support.bucket_service import REGION
-from support.buckets import Bucket, wait_until
+from support.buckets import Bucket
+from support.polling import until
 from support.server import LONG, PATIENCE, ROOT, free_port, release
 
 pytestmark = pytest.mark.long
@@ -337,7 +338,7 @@ def test_a_server_writes_to_its_bucket_with_the_mounted_secrets(cluster: Kuberne
         server = Pod(cluster, "shop-millrace-0", spec, [(":8420", f":{port}")])
         cluster.pods[server.name] = server
         server.start().wait_ready()
-        wait_until(lambda: bucket.names("snapshots/"), "the bucket has a snapshot")
+        until(lambda: bucket.names("snapshots/"), "the bucket has a snapshot", interval=0.05)
         assert server.delete() == 0, server.said()
     release(port)
 

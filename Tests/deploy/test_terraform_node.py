@@ -13,12 +13,12 @@ import shutil
 import stat
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from typing import Any
 
 import pytest
 
+from support import polling
 from terraform_cli import PACKAGE, ROOT, Workspace
 
 sys.path.append(str(ROOT / "Tests/packages"))
@@ -208,10 +208,9 @@ def test_three_machines_make_a_cluster_and_one_is_replaced(
 
 def until(machine: Debian, command: str, expected: str) -> None:
     """Repeats a request until the response contains `expected`, because the cluster takes time to form."""
-    end = time.monotonic() + PATIENCE
-    while expected not in (response := machine.curl(command)):
-        assert time.monotonic() < end, response
-        time.sleep(0.5)
+    polling.until(
+        lambda: machine.curl(command), expected, accept=lambda response: expected in response, seconds=PATIENCE,
+        interval=0.5, error=AssertionError)
 
 
 def nats_package(folder: pathlib.Path) -> pathlib.Path:

@@ -9,7 +9,7 @@ case "${1:-times}" in
   times) "$program" times ;;
   verdicts)
     PYTHONPATH=../../Tests/AcceptanceTests "${PYTHON:-../../.venv/bin/python}" -c '
-import test_smuggling
+from transport import test_smuggling
 for name, (sent, _, _) in test_smuggling.CASES.items():
     if len(sent) < 20_000:
         print(name, sent.hex(), sep="\t")' | "$program" verdicts ;;

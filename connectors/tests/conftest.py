@@ -1,7 +1,11 @@
 """The fixtures of all connectors' tests."""
+import sys
+
 import mysql_server
 import postgres
 import pytest
+
+sys.path.append(str(postgres.ROOT / "Tests/AcceptanceTests"))
 
 
 @pytest.fixture(scope="session")

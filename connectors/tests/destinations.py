@@ -5,6 +5,8 @@ import time
 
 import host
 
+from support.polling import until
+
 KINDS = ["postgres", "sqlite", "mysql"]
 
 
@@ -71,16 +73,15 @@ class Target:
 
     def wait_for(self, query, expected, seconds=60):
         """Asks until the answer is `expected`; returns how many seconds that took."""
-        began = time.monotonic()
-        while True:
+        def rows():
             try:
-                found = self.rows(query)
+                return self.rows(query)
             except Exception as error:  # the table is not there yet
-                found = error
-            if found == expected:
-                return time.monotonic() - began
-            assert time.monotonic() - began < seconds, found
-            time.sleep(0.01)
+                return error
+
+        began = time.monotonic()
+        until(rows, query, accept=lambda found: found == expected, seconds=seconds, interval=0.01, error=AssertionError)
+        return time.monotonic() - began
 
 
 def sqlite_target(path):

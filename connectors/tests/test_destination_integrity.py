@@ -3,6 +3,7 @@ import hashlib
 import sqlite3
 
 import pytest
+from destination_rows import DELETED, ROWS, numbered, only_sqlite
 from millrace_connectors import destination_sqlite, destination_store, protocol
 from millrace_connectors.destination import Stream
 
@@ -10,18 +11,11 @@ import destinations
 from destinations import complete, confirm, lines, record, stream
 
 DEDUP = [stream("append_dedup")]
-DELETED = {"_ab_cdc_deleted_at": "2026-01-01T00:00:00Z"}
-ROWS = "SELECT id, n FROM orders ORDER BY n"
-only_sqlite = pytest.mark.parametrize("target", ["sqlite"], indirect=True)
 
 
 @pytest.fixture(params=destinations.KINDS)
 def target(request):
     return destinations.open_target(request.param, request)
-
-
-def numbered(*numbers):
-    return [record({"id": n, "n": n}, id=f"1-{n}", emitted_at=n * 1000) for n in numbers]
 
 
 def null_record(key):

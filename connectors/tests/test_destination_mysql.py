@@ -4,7 +4,7 @@ from decimal import Decimal
 
 import host
 import pytest
-from test_destination_postgres import raw
+from destination_rows import raw
 
 import destinations
 from destinations import complete, confirm, record, stream

@@ -2,10 +2,12 @@
 import json
 from decimal import Decimal
 
-import destinations
 import host
 import postgres
 import pytest
+from destination_rows import raw
+
+import destinations
 from destinations import complete, lines, record, state, stream
 
 
@@ -14,12 +16,6 @@ def target(server, database):
     target = destinations.postgres_target(server, database)
     yield target
     target.connection.close()
-
-
-def raw(data, id="r"):
-    """A RECORD whose data is JSON text, for numbers that Python would change."""
-    return (f'{{"type":"RECORD","record":{{"stream":"orders","id":{json.dumps(id)},"emitted_at":1700000000123,'
-            f'"data":{data}}}}}\n').encode()
 
 
 def types(target):

@@ -3,8 +3,8 @@ import os
 import random
 
 import pytest
+from destination_rows import DELETED, ROWS, numbered, only_sqlite
 from millrace_connectors.destination_changes import PROBED_RECORDS_MAX
-from test_destination_integrity import DELETED, ROWS, numbered, only_sqlite
 
 import destinations
 from destinations import complete, confirm, record, stream

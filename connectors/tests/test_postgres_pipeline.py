@@ -4,8 +4,7 @@ import contextlib
 import host
 import postgres
 import pytest
-from test_source_postgres_changes import Replica, config_error
-from test_source_postgres_safety import ITEM, fix, warnings
+from postgres_replica import ITEM, Replica, config_error, fix, warnings
 
 import destinations
 from destinations import lines, record, stream

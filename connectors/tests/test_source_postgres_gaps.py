@@ -1,7 +1,7 @@
 """source-postgres saves gaps in its state, and names oversized rows."""
 import host
 import pytest
-from test_source_postgres_changes import SMALL, Replica, config_error
+from postgres_replica import SMALL, Replica, config_error
 
 
 @pytest.fixture

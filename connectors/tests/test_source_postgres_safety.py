@@ -8,9 +8,10 @@ import time
 import host
 import postgres
 import pytest
-from test_source_postgres_changes import LONG, Replica, config_error, table
+from postgres_replica import ITEM, LONG, Replica, config_error, fix, table, warnings
 
-ITEM = "CREATE TABLE item (id int PRIMARY KEY, n int)"
+from support.polling import until
+
 PARTITIONS = ("CREATE TABLE item (id int {key}, n int NOT NULL) PARTITION BY RANGE (id);"
               "CREATE TABLE item_1 PARTITION OF item FOR VALUES FROM (0) TO (10)")
 KEYED = PARTITIONS.format(key="PRIMARY KEY")
@@ -38,17 +39,9 @@ def replica(server, database, source):
     return Replica(server, database)
 
 
-def warnings(result):
-    return " ".join(log["message"] for log in result.all("LOG") if log["level"] == "WARN")
-
-
 def check(replica):
     [status] = host.run("source-postgres", "check", config=replica.config).all("CONNECTION_STATUS")
     return status
-
-
-def fix(message):
-    return message.split("run: ")[1]
 
 
 @pytest.mark.parametrize("version, schema, culprit", variants([
@@ -336,10 +329,8 @@ def test_a_large_value_is_looked_up_only_after_its_transaction_is_visible(own_se
         commit.start()
 
         def wait_for(condition):
-            deadline = time.monotonic() + 60
-            while not source.execute(f"SELECT count(*) FROM pg_stat_activity WHERE {condition}").fetchone()[0]:
-                assert time.monotonic() < deadline, condition
-                time.sleep(0.01)
+            query = f"SELECT count(*) FROM pg_stat_activity WHERE {condition}"
+            until(lambda: source.execute(query).fetchone()[0], query, seconds=60, interval=0.01, error=AssertionError)
 
         try:
             wait_for("wait_event = 'SyncRep'")

@@ -10,10 +10,10 @@ import time
 
 import pytest
 
+from support.api_description import operations
 from support.server import BINARY, EventReader, Server
-from test_openapi import operations
+from support.tickets import Page
 from support.tokens import LISTS, Tokens, bearer, call, closed
-
 
 
 @pytest.fixture(scope="module")
@@ -231,24 +231,6 @@ def make_ticket(tokens, secret=None, path="/v1/streams/orders/records", **fields
     status, _, document = tokens.ask("POST", "/v1/tickets", {"path": path, **fields}, secret)
     assert status == 201, document
     return document["url"] + "&live=sse&from=tail"
-
-
-class Page:
-    """What an EventSource does: no token, and the last id that it saw when it comes back."""
-
-    def __init__(self, port, url, last=None):
-        self.connection = http.client.HTTPConnection("127.0.0.1", port, timeout=60)
-        self.connection.request("GET", url, headers={"Last-Event-ID": last} if last else {})
-        self.answer = self.connection.getresponse()
-        self.status, self.id = self.answer.status, None
-        while self.status == 200 and self.id is None:
-            line = self.answer.readline().decode()
-            assert line, "it ended"
-            if line.startswith("id: "):
-                self.id = line[4:].strip()
-
-    def rest(self):
-        return self.answer.read().decode()
 
 
 def test_a_ticket_opens_one_stream_once_and_again_for_whoever_had_it(tokens):

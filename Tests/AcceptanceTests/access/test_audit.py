@@ -13,11 +13,11 @@ import threading
 import jsonschema
 import pytest
 
-from support.consumers import until
+from support.api_description import STRICT, operations
+from support.polling import until
 from support.server import BINARY, EventReader, Server
 from support.signers import Signer
-from test_full_disk import TMPFS, ballast, fill, small_disk, wait_for  # noqa: F401
-from test_openapi import STRICT, operations
+from support.small_disks import TMPFS, ballast, fill, wait_for
 from support.tokens import PLACES, Tokens, bearer, call
 
 TRAIL = "/v1/streams/_audit"
@@ -257,7 +257,7 @@ def test_there_is_none_without_a_token_and_the_first_one_is_its_first_entry(fres
         [str(BINARY), "tokens", "create", "--data", str(server.directory / "data"), "--scope", "admin",
          "--id", "beside"], capture_output=True, text=True, timeout=120)
     assert made.returncode == 0, made
-    until(lambda: len(trail.all()) == 2, 60)
+    until(lambda: len(trail.all()) == 2, seconds=60)
     entry = trail.all()[1]
     assert (entry["path"], entry["address"], entry["token"]) == ("/v1/tokens/beside", None, None)
     # The last token takes the trail's writing with it, and the trail may be read as all else.
@@ -312,7 +312,7 @@ def test_what_was_answered_is_there_after_a_kill(fresh):
 
         with concurrent.futures.ThreadPoolExecutor(4) as pool:
             playing = [pool.submit(play, caller) for caller in range(4)]
-            until(lambda sockets=sockets: len(sockets) > 40, 60)
+            until(lambda sockets=sockets: len(sockets) > 40, seconds=60)
             server.kill()
             for one in playing:
                 one.result(60)
@@ -334,7 +334,7 @@ def test_whoever_hangs_up_is_written_down_too(tokens, trail):
                 f"PUT /v1/streams/hung-{number} HTTP/1.1\r\nHost: localhost\r\nContent-Length: 0\r\n"
                 f"Request-Id: hung-{number}\r\nAuthorization: Bearer {tokens.root}\r\n\r\n".encode())
     for number in range(8):
-        until(lambda number=number: trail.of(f"hung-{number}"), 60)
+        until(lambda number=number: trail.of(f"hung-{number}"), seconds=60)
         [entry] = trail.of(f"hung-{number}")
         assert (entry["token"], entry["address"]) == ("root", "127.0.0.1")
 
@@ -373,8 +373,8 @@ class Owned(Server):
                                **options)
 
 
-@pytest.mark.parametrize("small_disk", [TMPFS], indirect=True)  # noqa: F811
-def test_a_full_disk_holds_up_no_administrative_call(small_disk):  # noqa: F811
+@pytest.mark.parametrize("small_disk", [TMPFS], indirect=True)
+def test_a_full_disk_holds_up_no_administrative_call(small_disk):
     server = Owned(small_disk / "server", ("--loops", "1"))
     server.directory.mkdir()
     server.log = small_disk.parent / "server.log"
@@ -392,7 +392,7 @@ def test_a_full_disk_holds_up_no_administrative_call(small_disk):  # noqa: F811
         assert deleted.status == 204, deleted
         wait_for(server, 200)
         trail = Trail(server.port, server.secret)
-        until(lambda: trail.of("delete"), 60)
+        until(lambda: trail.of("delete"), seconds=60)
         ids = [entry["request_id"] for entry in trail.all()]
         assert ids.count("trim") == ids.count("delete") == 1 and len(set(ids)) == len(ids)
         assert b'millrace_audit_missing_total{reason="unwritten"} 0' in server.get("/metrics").body

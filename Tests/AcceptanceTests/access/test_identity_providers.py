@@ -11,7 +11,7 @@ import uuid
 
 import pytest
 
-from support.connectors import wait
+from support.polling import until
 from support.server import BINARY, PATIENCE, Server
 from support.signers import AUDIENCE, Signer, pem, public_jwk
 from support.tokens import bearer, call
@@ -83,7 +83,7 @@ def provider(signers, tmp_path_factory):
             "jwt_issuer": issuer.url, "jwt_audience": AUDIENCE, "jwt_scope_claims": ["scope", "scp", "groups"],
             "jwt_scope_map": [f"{group}=admin" for group in GROUPS] + ["ops=admin,clerk=metrics:read"]}))
         with Server(arguments=["--config", str(config)]) as server:
-            wait(lambda: admin_status(server, signers["ES256"].sign("admin", iss=issuer.url)) == 200)
+            until(lambda: admin_status(server, signers["ES256"].sign("admin", iss=issuer.url)) == 200)
             yield server, issuer.url
 
 
@@ -173,12 +173,12 @@ def test_each_issuer_has_its_own_keys_audience_and_scope_map(fresh, signers, tmp
         staff_token = staff.sign(["Data Team"], iss=first.url, lasts=600)
         partner_token = partner.sign(["Sales, EMEA"], iss=second.url, aud="partners", lasts=600)
         backend_token = backend.sign("admin", iss="backend", lasts=600)
-        wait(lambda: {admin_status(server, token) for token in (staff_token, partner_token, backend_token)} == {200})
+        until(lambda: {admin_status(server, token) for token in (staff_token, partner_token, backend_token)} == {200})
 
         # A new key under the old kid replaces the old key, and only that issuer's keys are fetched again.
         rotated, fetches = Signer("ES256", kid="1"), first.key_fetches
         second.keys = [jwk(rotated)]
-        wait(lambda: admin_status(server, rotated.sign("admin", iss=second.url, aud="partners")) == 200)
+        until(lambda: admin_status(server, rotated.sign("admin", iss=second.url, aud="partners")) == 200)
         assert admin_status(server, partner_token) == 401 and first.key_fetches == fetches
 
         assert admin_status(server, rotated.sign("admin", iss=first.url)) == 401
@@ -192,11 +192,11 @@ def test_each_issuer_has_its_own_keys_audience_and_scope_map(fresh, signers, tmp
 
         assert call(server.port, "PUT", "/v1/streams/orders", {}, bearer(backend_token))[0] == 201
         auditor = bearer(staff.sign("streams:read:_audit", iss=first.url))
-        wait(lambda: "jwt:backend#ada" in str(call(server.port, "GET", "/v1/streams/_audit/records", None, auditor)))
+        until(lambda: "jwt:backend#ada" in str(call(server.port, "GET", "/v1/streams/_audit/records", None, auditor)))
 
         (tmp_path / "backend.pem").write_text(pem(signers["ES384"].key))
         server.process.send_signal(signal.SIGHUP)
-        wait(lambda: admin_status(server, backend_token) == 401)
+        until(lambda: admin_status(server, backend_token) == 401)
         assert admin_status(server, signers["ES384"].sign("admin", iss="backend")) == 200
         assert admin_status(server, staff_token) == 200
 
@@ -209,9 +209,9 @@ def test_an_invalid_discovery_document_is_logged_and_retried(fresh, signers, ove
         server = fresh("--jwt-issuer", issuer.url, "--jwt-audience", AUDIENCE).start()
         token = signer.sign("admin", iss=issuer.url, lasts=600)
         assert admin_status(server, token) == 401 and issuer.key_fetches == 0
-        wait(lambda: "discovery document" in server.log_text())
+        until(lambda: "discovery document" in server.log_text())
         issuer.overrides = {}
-        wait(lambda: admin_status(server, token) == 200)
+        until(lambda: admin_status(server, token) == 200)
 
 
 ENTRY = {"issuer": "http://127.0.0.1:1", "audience": "streams"}

@@ -11,8 +11,9 @@ import time
 
 import pytest
 
-from support.server import PATIENCE, Server, TimedOut
-from test_admission import exchange
+from support.expect_continue import exchange
+from support.polling import until
+from support.server import PATIENCE, Server
 from support.tokens import bearer, call
 
 _numbers = itertools.count()
@@ -54,16 +55,6 @@ def guarded():
     with Server(arguments=("--heartbeat", "1s")) as running:
         yield Guarded(running)
         assert running.alive, running.log_text()
-
-
-def eventually(attempt, patience=PATIENCE):
-    """What `attempt` gives once that is something; places are given back a moment after a client has gone."""
-    end = time.monotonic() + patience
-    while not (found := attempt()):
-        if time.monotonic() > end:
-            raise TimedOut("the condition was not met in time")
-        time.sleep(0.02)
-    return found
 
 
 def check_refusal(answer, code, limit, maximum):
@@ -280,11 +271,11 @@ def test_a_live_connection_gives_its_place_back_however_it_ends(guarded, seed):
         else:
             # What waits for a record is answered.
             assert guarded.ask("POST", f"/v1/streams/{stream}/records", "now")[0] == 200
-            eventually(lambda: all(live.has_ended for live in opened if live.waits))
-        eventually(is_counted)
+            until(lambda: all(live.has_ended for live in opened if live.waits))
+        until(is_counted)
     for live in opened:
         live.connection.close()
-    eventually(lambda: live_left(guarded, secret) == most)
+    until(lambda: live_left(guarded, secret) == most)
 
 
 def test_a_token_that_ends_what_it_had_open_gives_it_back(guarded):
@@ -295,7 +286,7 @@ def test_a_token_that_ends_what_it_had_open_gives_it_back(guarded):
     assert guarded.ask("PATCH", f"/v1/tokens/{name}", {"scopes": ["metrics:read"]})[0] == 200
     live.connection.close()
     assert guarded.ask("PATCH", f"/v1/tokens/{name}", {"scopes": ["streams:read:*"]})[0] == 200
-    eventually(lambda: live_left(guarded, secret) == 1)
+    until(lambda: live_left(guarded, secret) == 1)
 
 
 def test_a_page_hears_as_an_event_when_to_come_back(guarded):
@@ -309,7 +300,7 @@ def test_a_page_hears_as_an_event_when_to_come_back(guarded):
     live.connection.close()
     # It comes back with the same ticket.
     headers = {"Accept": "text/event-stream"}
-    eventually(lambda: b"event: end" in call(guarded.port, "GET", url + "&until=0", None, headers, apart=False)[2])
+    until(lambda: b"event: end" in call(guarded.port, "GET", url + "&until=0", None, headers, apart=False)[2])
 
 
 # What is kept
@@ -408,4 +399,4 @@ def test_what_a_token_s_streams_hold(guarded):
     assert append("b", guarded.root)[0] == 200, "it is the token's limit, not the stream's"
     for name in "ab":
         assert guarded.ask("POST", f"/v1/streams/{prefix}{name}:trim", {"before": "tail"})[0] == 200
-    eventually(lambda: append("b")[0] == 200)
+    until(lambda: append("b")[0] == 200)

@@ -8,8 +8,8 @@ import time
 
 import pytest
 
+from support.api_description import operations
 from support.connectors import ConnectorServer
-from test_openapi import operations
 from support.tokens import Tokens, call
 
 NAMED_SCOPES = [

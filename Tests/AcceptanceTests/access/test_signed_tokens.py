@@ -12,9 +12,10 @@ import time
 
 import pytest
 
-from support.server import BINARY, LONG, PATIENCE, EventReader, Server, TimedOut, drawn_seed
+from support.certificates import authority, leaf
+from support.polling import until
+from support.server import BINARY, LONG, PATIENCE, EventReader, Server, drawn_seed
 from support.signers import AUDIENCE, Provider, Signer, claims, encode, pem
-from test_tls import authority, leaf
 from support.tokens import bearer, call
 
 ALGORITHMS = ["EdDSA", "ES256", "RS256", "HS256"]
@@ -295,14 +296,6 @@ def test_tokens_as_providers_send_them(provided, name):
 # Keys that change
 
 
-def wait_for(condition, what):
-    deadline = time.monotonic() + PATIENCE
-    while not condition():
-        if time.monotonic() > deadline:
-            raise TimedOut(what)
-        time.sleep(0.02)
-
-
 def with_provider(fresh, provider):
     return fresh("--jwt-keys-url", provider.url, "--jwt-issuer", ISSUER, *FOR_US)
 
@@ -341,7 +334,7 @@ def test_a_provider_in_trouble_is_asked_again(fresh, status, body):
         assert ask(server, token, path="/v1/streams")[0] == 401
         assert "could not fetch the JWT signing keys" in server.log_text()
         provider.answer = None
-        wait_for(lambda: ask(server, token, path="/v1/streams")[0] == 200, "it is tried again")
+        until(lambda: ask(server, token, path="/v1/streams")[0] == 200, "it is tried again")
     # Without it those who are known go on.
     assert ask(server, Signer("ES256", signer.key, "two").sign("admin", iss=ISSUER), path="/v1/streams")[0] == 401
     assert ask(server, signer.sign("admin", iss=ISSUER), path="/v1/streams")[0] == 200
@@ -352,7 +345,7 @@ def test_who_needs_a_key_waits_for_a_slow_provider_and_nobody_else_does(fresh):
     with contextlib.closing(Provider(one)) as provider:
         server = with_provider(fresh, provider).start()
         token = one.sign("admin", iss=ISSUER)
-        wait_for(lambda: ask(server, token, path="/v1/streams")[0] == 200, "the keys are fetched")
+        until(lambda: ask(server, token, path="/v1/streams")[0] == 200, "the keys are fetched")
         provider.may_answer.clear()
         begun = time.monotonic()
         status, headers, _ = ask(server, two.sign("admin", iss=ISSUER), path="/v1/streams")
@@ -382,11 +375,11 @@ def test_a_key_that_is_taken_out_of_its_file_lets_nobody_in(fresh, tmp_path):
     readers = [EventReader(server, "/v1/streams/orders/records?from=tail", bearer(token)) for token in tokens]
     (tmp_path / "secret").write_text("short")
     server.process.send_signal(signal.SIGHUP)
-    wait_for(lambda: "--jwt-secret" in server.log_text(), "it says what is wrong")
+    until(lambda: "--jwt-secret" in server.log_text(), "it says what is wrong")
     assert [ask(server, token)[0] for token in tokens] == [200, 200]
     (tmp_path / "secret").write_text(two.key)
     server.process.send_signal(signal.SIGHUP)
-    wait_for(lambda: ask(server, tokens[0])[0] == 401, "the file is read again")
+    until(lambda: ask(server, tokens[0])[0] == 401, "the file is read again")
     assert last_event(readers[0]) == ("problem", "unauthenticated")
     assert ask(server, two.sign("streams:append:orders"), "POST", body={"n": 2})[0] == 200
     assert readers[1].take(1)[0]["value"] == {"n": 2}

@@ -1,6 +1,5 @@
 """The contract in openapi.yaml: valid, and one with the code: its routes, its problems, its embedded copy."""
 
-import pathlib
 import re
 
 import jsonschema
@@ -8,22 +7,8 @@ import pytest
 import yaml
 
 from support import strict_openapi
-
-ROOT = pathlib.Path(__file__).resolve().parents[3]
-TEXT = (ROOT / "openapi.yaml").read_text(encoding="utf-8")
-# Each process that collects tests reads it: libyaml does that in an eighth of the time.
-CONTRACT = yaml.load(TEXT, getattr(yaml, "CSafeLoader", yaml.SafeLoader))
-STRICT = strict_openapi.load()
-"""The description to validate responses with. Unlike `CONTRACT`, it rejects undocumented fields and values."""
-METHODS = {"get", "put", "post", "patch", "delete", "head", "options", "trace"}
-
-
-def operations():
-    """Every operation as (METHOD, path), with its document and that of its path."""
-    for path, item in CONTRACT["paths"].items():
-        for method, operation in item.items():
-            if method in METHODS:
-                yield (method.upper(), path), operation, item
+from support.api_description import CONTRACT, STRICT, TEXT, operations
+from support.server import ROOT
 
 
 def resolve(part):
@@ -120,9 +105,9 @@ def test_openapi_facts_are_those_of_the_code():
     """Every member that a problem is given somewhere is in the schema."""
     known = set(CONTRACT["components"]["schemas"]["Problem"]["properties"])
     given = set()
-    for path in (ROOT / "Sources").glob("Gateway*/**/*.swift"):
+    for path in (ROOT / "Sources/Gateway").rglob("*.swift"):
         given |= set(re.findall(r'\(\s*"([a-z_]+)",\s*\.(?:text|number|list|json|long)\(', path.read_text()))
-    assert given - known == set()
+    assert given and given - known == set()
 
 
 def test_openapi_references_and_path_parameters_are_whole():

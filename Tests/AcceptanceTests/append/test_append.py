@@ -7,7 +7,7 @@ import random
 
 import pytest
 
-from test_streams import problem
+from support.responses import problem
 
 
 def test_one_json_record_comes_back_byte_for_byte(server, stream):

@@ -7,7 +7,7 @@ import socket
 import pytest
 
 from support.receiver import nobody
-from test_streams import problem
+from support.responses import problem
 
 LINES = b'{"n":1}\n{"n":2}\n{"n":3}\n'
 

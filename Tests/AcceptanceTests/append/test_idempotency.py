@@ -5,7 +5,7 @@ import threading
 
 import pytest
 
-from test_streams import problem
+from support.responses import problem
 
 ENVELOPE = {"Content-Type": "application/vnd.millrace.records+json"}
 

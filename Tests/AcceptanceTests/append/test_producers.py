@@ -12,14 +12,11 @@ import typing
 
 import pytest
 
+from support.producers import stamp
 from support.server import LONG, Answer, Server, drawn_seed
 
 KEYS = ["a", "b", "c"]
 UNDER_WAY = 5
-
-
-def stamp(number: int, epoch: int = 1, id: str = "p") -> dict[str, str]:
-    return {"Producer-Id": id, "Producer-Epoch": str(epoch), "Producer-Seq": str(number)}
 
 
 def path(stream: str, shard: int | None) -> str:

@@ -13,9 +13,9 @@ import time
 
 import pytest
 
-from support.peer import wait_until
+from support.polling import poll
+from support.responses import problem
 from support.server import PATIENCE, Server
-from test_streams import problem
 from support.tokens import bearer, call
 
 NDJSON = {"Content-Type": "application/x-ndjson"}
@@ -69,7 +69,7 @@ def test_a_pipe_is_appended_while_it_is_open(server, stream, flag):
     for number, line in enumerate([b"started\n", b'{"level":"info"}\n', b"\n[2026] odd\r\nlast "], start=1):
         upload.stdin.write(line)
         upload.stdin.flush()
-        assert wait_until(lambda: count(server, stream) == number), upload.poll()
+        assert poll(lambda: count(server, stream) == number), upload.poll()
     text, errors = upload.communicate(b"one", timeout=PATIENCE)
     answer = json.loads(text)
     assert upload.returncode == 0 and answer["appended"] == 4 and answer["kept_as"] == "text/plain", (text, errors)
@@ -142,7 +142,7 @@ def test_lines_of_a_client_that_went_away_stay_but_not_half_a_line(server, strea
     upload = Upload(server, stream, {"Content-Type": "text/plain", "Record-Key": "web1"})
     upload.send(b"one\ntwo\nthr")
     upload.cut()
-    assert wait_until(lambda: count(server, stream) == 2)
+    assert poll(lambda: count(server, stream) == 2)
     server.append(stream, "after")
     assert values(server, stream) == ["one", "two", "after"]
     assert server.read_all(stream)[0]["key"] == "web1"
@@ -167,7 +167,7 @@ def test_a_server_that_stops_says_how_far_it_got(fresh):
     server.create("s")
     upload = Upload(server, "s")
     upload.send(b"1\n2\n3\n4")
-    assert wait_until(lambda: count(server, "s") == 3)
+    assert poll(lambda: count(server, "s") == 3)
     server.process.send_signal(signal.SIGTERM)
     status, document = upload.answer()
     assert (status, document["code"], document["lines"], document["appended"]) == (503, "stopping", 3, 3), document
@@ -185,7 +185,7 @@ def test_a_revoked_token_ends_it_and_limits_hold_it_back():
         upload = Upload(server, "s", {**NDJSON, **bearer(secret)})
         upload.send(b"1\n")
         tail = lambda: call(server.port, "GET", "/v1/streams/s/shards", None, root)[2]["items"][0]["tail"]  # noqa: E731
-        assert wait_until(lambda: tail() == "1")
+        assert poll(lambda: tail() == "1")
         other = Upload(server, "s", {**NDJSON, **bearer(secret)})
         other.send(b"1\n")
         assert other.answer()[1]["code"] == "quota_full"
@@ -315,7 +315,7 @@ def test_each_record_is_there_once_whatever_breaks(fresh):
         sending = [threads.submit(send_until_answered, server, *item, progress) for item in loads.items()]
         for _ in range(2):
             until = next(progress) + 150
-            wait_until(lambda: next(progress) >= until or all(one.done() for one in sending))  # noqa: B023
+            poll(lambda: next(progress) >= until or all(one.done() for one in sending))  # noqa: B023
             server.kill()
             server.start()
         assert any([one.result() for one in sending])

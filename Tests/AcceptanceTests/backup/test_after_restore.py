@@ -4,17 +4,10 @@ import shutil
 
 import pytest
 
+from support.backups import by_command, take, unpacked
 from support.consumers import pull, settle, subscribe
+from support.data_files import data
 from support.server import EventReader
-from test_backup import take, unpacked
-from test_damage import data, tool
-
-
-def by_command(fresh, archive):
-    server = fresh()
-    done = tool("restore", archive, "--data", data(server))
-    assert done.returncode == 0 and "revoked" in done.stdout, done
-    return server
 
 
 def append(server, *values):

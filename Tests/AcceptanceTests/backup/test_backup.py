@@ -1,7 +1,6 @@
 """A backup of a running server is the server at one moment, whatever goes on; and restored it is that server."""
 
 import concurrent.futures
-import contextlib
 import http.client
 import json
 import random
@@ -12,24 +11,13 @@ import threading
 
 import pytest
 
-from support.consumers import ack, pull, subscribe, until
-from support.peer import wait_until
+from support.backups import PATH, check_whole, take, unpacked
+from support.consumers import ack, pull, subscribe
+from support.data_files import data, tool
+from support.polling import poll, until
 from support.server import BINARY, LONG, PATIENCE, Server
-from test_damage import data, tool
 
-PATH = "/v1/backup"
 SEEDS = range(20 if LONG else 1)
-
-
-def take(server: Server, path) -> None:
-    """Takes a backup; what breaks off is none."""
-    connection = server.connection()
-    with contextlib.closing(connection), open(path, "wb") as file:
-        connection.request("GET", PATH)
-        answer = connection.getresponse()
-        assert answer.status == 200, answer.read()
-        assert answer.headers["Content-Type"] == "application/x-tar"
-        shutil.copyfileobj(answer, file, 1 << 20)
 
 
 def restored(fresh, archive, *arguments: str) -> Server:
@@ -39,20 +27,6 @@ def restored(fresh, archive, *arguments: str) -> Server:
     assert done.returncode == 0 and "Next, run " in done.stdout, done
     check_whole(server)
     return server
-
-
-def unpacked(fresh, archive, *arguments: str) -> Server:
-    """The same by tar."""
-    server = fresh(*arguments)
-    data(server).mkdir()
-    subprocess.run(["tar", "x", "-f", archive, "-C", data(server)], check=True)
-    check_whole(server)
-    return server
-
-
-def check_whole(server: Server) -> None:
-    verified = tool("verify", "--quiet", data(server))
-    assert verified.returncode == 0 and "No corruption found.\n" in verified.stdout, verified
 
 
 class Reader:
@@ -274,7 +248,7 @@ def test_what_is_deleted_meanwhile_is_in_it(full, fresh, tmp_path):
     until(lambda: len({path.name.split("-")[0] for path in kept.glob("*/*.seg")}) >= 4)
     reader.save(tmp_path / "backup.tar")
     reader.close()
-    assert wait_until(lambda: not kept.exists())
+    assert poll(lambda: not kept.exists())
     copy = restored(fresh, tmp_path / "backup.tar").start()
     assert {stream: contents(copy, stream) for stream in before} == before
     assert full.read("trimmed").json["records"][0]["value"] == "after"
@@ -287,7 +261,7 @@ def test_one_at_a_time_and_who_goes_away_frees_all(full, tmp_path):
     assert int(second.headers["retry-after"]) > 0
     assert full.request("HEAD", PATH).status == 200
     reader.close()
-    assert wait_until(lambda: not (data(full) / "backup").exists())
+    assert poll(lambda: not (data(full) / "backup").exists())
     until(lambda: full.get("/v1/streams").status == 200)
     take(full, tmp_path / "backup.tar")
 
@@ -358,7 +332,6 @@ def refuse(archive, place, words):
     done = subprocess.run(
         [BINARY, "restore", archive, "--data", place], capture_output=True, text=True, timeout=PATIENCE)
     assert done.returncode == 1 and words in done.stderr, done
-
 
 
 def test_what_is_cut_off_or_changed_is_not_restored(archive, tmp_path):

@@ -5,10 +5,13 @@ import json
 import pathlib
 import random
 
+from support.backups import take as take_backup
 from support.bucket_restore import (
     TIERED,
     Fresh,
+    cold_keys,
     erase,
+    flags,
     lose,
     reject_uploads,
     restore,
@@ -21,17 +24,13 @@ from support.bucket_restore import (
 )
 from support.buckets import Bucket
 from support.connectors import ConnectorServer
-from support.consumers import ack, pull, status, subscribe, take, until
+from support.consumers import ack, pull, status, subscribe, take
+from support.data_files import data, tool
 from support.lifecycle import close
 from support.monitoring import kinds, problems
+from support.polling import until
 from support.query_api import append, create, rows, wait_for, wait_for_records
 from support.server import Server, drawn_seed
-from test_backup import take as take_backup
-from test_damage import data, tool
-
-
-def flags(bucket: Bucket, **overrides: str) -> list[str]:
-    return bucket.serve_flags(**{"tier_snapshot_interval": "200ms", "tier_delete_after": "1h", **overrides})
 
 
 def upload(server: Server, stream: str, *batches: object) -> None:
@@ -306,14 +305,6 @@ def test_verify_and_inspect_cover_the_bucket(fresh: Fresh, bucket: Bucket) -> No
     assert (done.returncode, found) == (1, [("the bucket", "1"), (third, "2")])
     bucket.proxy.down()
     assert tool("verify", data(server), *bucket.flags).returncode == 2
-
-
-def cold_keys(fresh: Fresh, bucket: Bucket) -> Server:
-    server = fresh(*flags(bucket)).start()
-    server.create("s", TIERED)
-    append(server, "s", [{"k": "forgotten"}, {"k": "kept"}], key="k")
-    wait_until_cold(server, "s")
-    return server
 
 
 def test_a_backup_keeps_other_trimmed_records_after_an_erasure(

@@ -16,6 +16,7 @@ import time
 import pytest
 
 from support.cli import Cli
+from support.data_files import crc32c
 from support.server import LONG, PATIENCE, Server, TimedOut, drawn_seed
 
 pytestmark = pytest.mark.single
@@ -296,15 +297,6 @@ def test_a_rejected_resend_does_not_forget_the_batch_in_flight(cli, server, stre
     server.append(stream, 0, {"Producer-Id": "fenced", "Producer-Epoch": "2", "Producer-Seq": "0"})
     append_file(cli, stream, "a.jsonl", "1\n2\n", code=4)
     assert json.loads(path.read_text()[:4096])["ends"] == ends
-
-
-def crc32c(data):
-    crc = 0xFFFFFFFF
-    for byte in data:
-        crc ^= byte
-        for _ in range(8):
-            crc = crc >> 1 ^ 0x82F63B78 * (crc & 1)
-    return crc ^ 0xFFFFFFFF
 
 
 def test_a_version_1_resume_file_resends_its_batch_unchanged(cli, server, stream):

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from support.cli import Cli
-from support.peer import wait_until
+from support.polling import poll
 from support.server import PATIENCE, Answer, Server
 from support.tokens import bearer
 
@@ -79,7 +79,7 @@ def test_ctrl_c_deletes_the_stream_and_a_terminal_shows_progress(
     with contextlib.closing(Cli(tmp_path, server).terminal("bench", *arguments, "--record-size", 64)) as terminal:
         terminal.read(until="append: 0 %")
         [stream] = streams(server, f"{name}.")
-        assert wait_until(lambda: len(server.read(stream["name"]).json["records"]) >= 6)
+        assert poll(lambda: len(server.read(stream["name"]).json["records"]) >= 6)
         records = server.read(stream["name"]).json["records"]
         assert {record["key"] for record in records} == {"0000000", "0000001"}
         assert {len(json.dumps(record["value"], separators=(",", ":"))) for record in records} == {64}
@@ -102,7 +102,7 @@ def test_expiry_is_set_only_if_the_server_already_uses_it(fresh: Fresh, tmp_path
     def left_by_a_killed_run(prefix: str) -> dict[str, Any]:
         with Cli(tmp_path, server).start("bench", "--prefix", prefix, "--duration", "30m", "--rate", 1) as process:
             try:
-                assert wait_until(lambda: streams(server, prefix))
+                assert poll(lambda: streams(server, prefix))
             finally:
                 process.kill()
                 process.wait(PATIENCE)

@@ -6,26 +6,17 @@ import pathlib
 import random
 import signal
 import subprocess
-import time
-from collections.abc import Callable
 
 import pytest
 
 from support.cli import Cli
-from support.server import PATIENCE, Server, TimedOut, drawn_seed
+from support.polling import until
+from support.server import PATIENCE, Server, drawn_seed
 
 
 @pytest.fixture
 def cli(server: Server, tmp_path: pathlib.Path) -> Cli:
     return Cli(tmp_path, server)
-
-
-def until(condition: Callable[[], object], what: str = "it") -> None:
-    deadline = time.monotonic() + PATIENCE
-    while not condition():
-        if time.monotonic() > deadline:
-            raise TimedOut(f"waited for {what}")
-        time.sleep(0.01)
 
 
 def written(path: pathlib.Path) -> list[str]:

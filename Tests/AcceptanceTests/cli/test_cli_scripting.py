@@ -6,7 +6,7 @@ import re
 import pytest
 
 from support.cli import Cli
-from support.consumers import until
+from support.polling import until
 
 pytestmark = pytest.mark.single
 

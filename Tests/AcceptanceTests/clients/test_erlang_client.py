@@ -13,8 +13,9 @@ from support.server import BINARY, LONG, ROOT, drawn_seed
 
 sys.path.append(str(ROOT / "clients/scenarios"))
 
-from conda import install  # noqa: E402
 from run import play, scenarios  # noqa: E402
+
+from conda import install  # noqa: E402
 
 CLIENT = ROOT / "clients/erlang"
 # What depends on the client most. The others are played by `make test-long`.

@@ -1,23 +1,15 @@
 """What any node of a cluster says, as tests ask it."""
 
-import contextlib
+import functools
 import http.client
 import json
 import subprocess
-import time
 
-from support.server import BINARY, PATIENCE, TimedOut
+from support import polling
+from support.server import BINARY
 
-
-def until(condition, what, seconds=PATIENCE):
-    deadline = time.monotonic() + seconds
-    while True:
-        with contextlib.suppress(OSError, http.client.HTTPException):
-            if condition():
-                return
-        if time.monotonic() > deadline:
-            raise TimedOut(f"{what}: not within {seconds} s")
-        time.sleep(0.1)
+until = functools.partial(polling.until, interval=0.1, ignoring=(OSError, http.client.HTTPException))
+"""Ignores connection errors, because a node may be restarting."""
 
 
 def get(node, path):

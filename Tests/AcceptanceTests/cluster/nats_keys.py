@@ -13,7 +13,7 @@ import pathlib
 import time
 from typing import Any
 
-from test_tls import openssl
+from support.certificates import openssl
 
 SYNC_QUESTION = "$SYS.REQ.SERVER.PING.JSZ"
 PREFIXES = {"operator": 14 << 3, "account": 0, "user": 20 << 3}

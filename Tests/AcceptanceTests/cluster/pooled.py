@@ -10,9 +10,9 @@ from collections.abc import Iterator
 from typing import Any
 
 from asking import until
+from snapshots import Line
 from support.every_node import Cluster, scratch
 from support.server import BINARY, PATIENCE
-from snapshots import Line
 
 SINGLE_SERVER = """
 listen: $NATS_LISTEN

@@ -4,14 +4,27 @@ import contextlib
 import shutil
 
 from asking import view
-from support.bucket_restore import TIERED, Fresh, erase, lose, restore, run_restore, shards, span, values, wait_until_cold
+from migration import run
+from nodes import Node
+from support.bucket_restore import (
+    TIERED,
+    Fresh,
+    erase,
+    lose,
+    restore,
+    run_restore,
+    shards,
+    span,
+    values,
+    wait_until_cold,
+)
 from support.buckets import Bucket
-from support.consumers import ack, subscribe, take, until
+from support.consumers import ack, subscribe, take
+from support.data_files import tool
 from support.lifecycle import close
+from support.polling import until
 from support.query_api import append, wait_for
 from support.server import BINARY
-from test_damage import tool
-from test_migrate import Node, run
 
 
 def test_a_cluster_is_rebuilt_from_the_bucket_and_writes_snapshots(fresh: Fresh, bucket: Bucket) -> None:

@@ -2,13 +2,12 @@
 
 import shutil
 
-from support.consumers import ack, pull, subscribe
-from support.shims import compiled
+from nodes import Node, stop
 from snapshots import backup, restore
-from test_clock_steps import YEAR, append_after_correction, check_time_reads, values, wait_until_empty, warnings
-from test_cluster_backup import make, stop  # noqa: F401
-from test_migrate import Node
-from test_shared_sequences import check_shared_counter
+from support.clock_steps import YEAR, append_after_correction, check_time_reads, values, wait_until_empty, warnings
+from support.consumers import ack, pull, subscribe
+from support.producers import check_shared_counter
+from support.shims import compiled
 
 
 def start_nodes(cluster):
@@ -23,7 +22,7 @@ def test_one_counter_serves_several_streams(cluster):
         check_shared_counter(Node(cluster[f"n{shards}"]), f"shared-{shards}", shards, attempts=3)
 
 
-def test_nodes_that_ran_with_a_wrong_clock(make, monkeypatch, tmp_path):  # noqa: F811
+def test_nodes_that_ran_with_a_wrong_clock(make, monkeypatch, tmp_path):
     cluster = make().start()
     server = Node(cluster["n1"])
     server.create("kept", {"retention": {"age": "1h"}})
@@ -48,7 +47,7 @@ def test_nodes_that_ran_with_a_wrong_clock(make, monkeypatch, tmp_path):  # noqa
     wait_until_empty(server, "short")
 
 
-def test_a_subscription_that_is_newer_than_its_stream_skips_nothing(make, tmp_path):  # noqa: F811
+def test_a_subscription_that_is_newer_than_its_stream_skips_nothing(make, tmp_path):
     cluster = make()
     # The stream and the journal must be in different NATS streams.
     cluster.settings += ["--pools", "manual"]

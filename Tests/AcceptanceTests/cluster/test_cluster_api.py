@@ -8,8 +8,8 @@ import subprocess
 import jsonschema
 import pytest
 
+from support.api_description import STRICT
 from support.server import BINARY
-from test_openapi import STRICT
 
 
 def conforms(document, schema):

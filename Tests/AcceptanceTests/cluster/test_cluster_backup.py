@@ -9,39 +9,15 @@ import re
 import shutil
 import subprocess
 import threading
-from collections.abc import Iterator
 from typing import Any
 
-import pytest
-
 from asking import until
+from nodes import Node, everything, stop
+from snapshots import Line, backup, restore
 from support.consumers import ack, pull, subscribe
 from support.server import BINARY, ROOT
-from snapshots import Line, backup, restore
-from test_migrate import Node, everything
 
 PAGE = (ROOT / "docs/cluster.md").read_text(encoding="utf-8")
-
-
-@pytest.fixture
-def make() -> Iterator[Any]:
-    """Makes clusters, each in a folder of its own; not started yet."""
-    from cluster import Cluster, Fault, nats_server, scratch
-
-    try:
-        nats_server()
-    except Fault as fault:
-        pytest.fail(str(fault), pytrace=False)
-    made = []
-
-    def new() -> Any:
-        made.append(Cluster(scratch(), BINARY))
-        return made[-1]
-
-    yield new
-    for cluster in made:
-        cluster.kill()
-        shutil.rmtree(cluster.folder, ignore_errors=True)
 
 
 def run(commands: str, node: Any, folder: pathlib.Path) -> None:
@@ -55,12 +31,6 @@ def copy(step: str, server: Any, archive: pathlib.Path) -> None:
     assert "/var/lib/nats" in command and "nats-1.tar" in command
     command = command.replace("/var/lib/nats", str(server.data)).replace("nats-1.tar", str(archive))
     subprocess.run(command, shell=True, check=True)
-
-
-def stop(daemons: list[Any]) -> None:
-    for one in daemons:
-        one.ask_to_stop()
-    assert {one.wait_stopped() for one in daemons} == {0}, daemons
 
 
 def fill(server: Node) -> tuple[list[Any], list[Any]]:

@@ -1,10 +1,9 @@
 """Mirrors, copies of views and their problems on a cluster whose nodes fail."""
 
 from connector_cluster import ConnectorCluster
-from support.copies import Copy, Database, trim, update, wait_for_no_problems, wait_for_problem
+from support.copies import MIRRORED, Copy, Database, refresh_of, trim, update, wait_for_no_problems, wait_for_problem
 from support.query_api import create, rows
 from support.server import drawn_seed
-from test_connector_copies import MIRRORED, refresh_of
 
 
 def test_a_copy_of_a_mirrored_view_and_its_problem_survive_a_failover(tmp_path):

@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 
 from asking import is_whole, until
-from support.buckets import Bucket
-from support.erased_stream import AT_ONCE, ErasedStream
 from nats_proxy import NatsProxy
 from pooled import log_bytes, nats, new_cluster, restart
+from support.buckets import Bucket
+from support.erased_stream import AT_ONCE, ErasedStream
 from support.server import Server
 
 

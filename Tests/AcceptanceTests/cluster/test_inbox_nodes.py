@@ -3,7 +3,7 @@
 import json
 
 from asking import get, until
-from test_inboxes import github_headers
+from support.inboxes import github_headers
 
 
 def test_any_node_accepts_and_deduplicates(cluster):

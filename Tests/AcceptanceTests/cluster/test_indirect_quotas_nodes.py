@@ -2,11 +2,10 @@
 
 import pytest
 
-from test_indirect_quotas import LIMIT, check_dead_letters
-from test_tokens_nodes import guarded, tokens  # noqa: F401
+from support.quotas import LIMIT, check_dead_letters
 
 
 @pytest.mark.parametrize("limited", ["tokens", "streams"])
-def test_dead_letters_wait_at_the_limit(tokens, limited):  # noqa: F811
+def test_dead_letters_wait_at_the_limit(tokens, limited):
     # A node learns the sizes of other nodes' shards with a delay, so it can exceed the limit briefly.
     check_dead_letters(tokens, limited, 2 * LIMIT)

@@ -4,10 +4,11 @@ import contextlib
 import shutil
 
 from asking import is_served, until
+from migration import run
+from nodes import Node
+from support.data_files import tool
 from support.lifecycle import check_close_after, check_leases_and_losses, check_states, close, exists, write_states
 from support.server import BINARY, EventReader, Server
-from test_damage import tool
-from test_migrate import Node, run
 
 
 def test_a_reader_on_any_node_keeps_an_idle_stream_and_sees_the_close(cluster):

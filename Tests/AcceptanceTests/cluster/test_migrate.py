@@ -1,7 +1,6 @@
 """From one machine to a cluster: `millrace migrate`, killed twice on its way, and everything compared through HTTP."""
 
 import base64
-import os
 import pathlib
 import random
 import shutil
@@ -11,8 +10,10 @@ import time
 
 import pytest
 
+from migration import migrate, run
+from nodes import Node, everything, in_order
 from support.connectors import ConnectorServer
-from support.server import BINARY, LONG, Server, TimedOut
+from support.server import BINARY, LONG, TimedOut
 
 BULK = 64 if LONG else 24
 """Requests of 1 MiB, so that there is something to kill."""
@@ -22,13 +23,6 @@ ONCE = {"Producer-Id": "till", "Producer-Epoch": "1"}
 
 def producer(sequence):
     return {**ONCE, "Producer-Seq": str(sequence)}
-
-
-class Node(Server):
-    """A cluster's node in a server's place: the part that speaks."""
-
-    def __init__(self, node):
-        self.port, self.tls = node.port, None
 
 
 @pytest.fixture(scope="module")
@@ -94,14 +88,6 @@ def places(messages):
     return {(one["record"]["shard"], one["record"]["offset"]) for one in messages}
 
 
-def in_order(records):
-    return sorted(records, key=lambda one: (one["shard"], int(one["offset"])))
-
-
-def everything(server, stream):
-    return in_order(server.read_all(stream))
-
-
 def after(server, cursor):
     """Everything behind a cursor, in the order of the shards."""
     found = []
@@ -115,16 +101,6 @@ def after(server, cursor):
 
 def streams(server):
     return {one["name"]: one for one in server.get("/v1/streams?page_size=100").json["items"]}
-
-
-def migrate(server, cluster, *flags):
-    return [str(BINARY), "migrate", "--from", f"file:{server.directory / 'data'}", *flags], {
-        **os.environ, "MILLRACE_STORE": cluster.store}
-
-
-def run(server, cluster, *flags, timeout=600):
-    command, environment = migrate(server, cluster, *flags)
-    return subprocess.run(command, env=environment, capture_output=True, text=True, timeout=timeout)
 
 
 def kill_at(server, cluster, share):

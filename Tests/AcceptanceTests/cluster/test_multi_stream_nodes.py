@@ -1,9 +1,9 @@
 """Multi-stream reads and last records in a cluster."""
 
+from nodes import Node
+from support.keyed_records import append, last
 from support.multistream import check_random_history
 from support.server import drawn_seed
-from test_last_record import append, last
-from test_migrate import Node
 
 
 def test_a_reader_resumes_on_any_node(cluster):

@@ -12,8 +12,8 @@ import pytest
 
 from asking import until, view
 from nats_keys import Authority
+from support.certificates import authority, leaf, needs_openssl
 from support.server import BINARY, Server, free_port
-from test_tls import authority, leaf, needs_openssl
 
 pytestmark = needs_openssl
 

@@ -3,8 +3,8 @@
 import http.client
 import subprocess
 
-from asking import PATIENCE, is_served, is_whole, millrace, nodes, until, view
-from support.server import INVARIANT_CHECKS
+from asking import is_served, is_whole, millrace, nodes, until, view
+from support.server import INVARIANT_CHECKS, PATIENCE
 
 
 def test_a_node_drains_whoever_is_asked(cluster):

@@ -5,8 +5,8 @@ from typing import Any
 
 from asking import is_whole, until
 from pooled import PREFIX, SMALL_POOLS, ModelStream, log_bytes, new_cluster, restart, send
-from support.server import LONG, drawn_seed
 from snapshots import Line
+from support.server import LONG, drawn_seed
 
 STEPS_PER_FAULT = 30
 

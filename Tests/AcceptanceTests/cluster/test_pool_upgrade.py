@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 
 from asking import get, is_whole, millrace, until
-from support.monitoring import conforming
 from pooled import ModelStream, log_bytes, new_cluster, pooled_shards, restart, send
+from support.monitoring import conforming
 from support.server import BINARY, PATIENCE
 
 BEFORE = os.environ.get("MILLRACE_BEFORE")

@@ -4,12 +4,13 @@ import pathlib
 import subprocess
 
 from asking import get, millrace, until
+from migration import run
+from nodes import Node
+from pooled import PREFIX, SMALL_POOLS, ModelStream, log_bytes, metric, nats, new_cluster, pooled_shards, restart, send
+from snapshots import backup, restore
 from support.consumers import ack, subscribe, take
 from support.monitoring import conforming, problems, wait_for_kinds
-from pooled import PREFIX, SMALL_POOLS, ModelStream, log_bytes, metric, nats, new_cluster, pooled_shards, restart, send
 from support.server import BINARY, Server
-from snapshots import backup, restore
-from test_migrate import Node, run
 
 
 def test_small_shards_share_pools_and_are_closed_while_idle() -> None:

@@ -9,11 +9,10 @@ import pytest
 
 from asking import get, is_whole, millrace, until
 from cluster import Cluster
+from nodes import AnyNode
 from support.query_api import append, create, rows
+from support.quotas import remove_limit, total
 from support.server import BINARY
-from test_indirect_quotas import remove_limit, total
-from test_tokens_nodes import guarded, tokens  # noqa: F401
-from test_views_any_node import AnyNode
 from support.tokens import bearer, call
 
 LIMIT_BYTES = 1 << 20
@@ -21,7 +20,7 @@ DISK_BYTES = 1 << 30
 
 
 @pytest.mark.parametrize("tenant", ["live", "backlog"])
-def test_the_queries_of_one_token_share_its_storage_limit(guarded, tokens, tenant):  # noqa: F811
+def test_the_queries_of_one_token_share_its_storage_limit(guarded, tokens, tenant):
     source, names, count = f"public-{tenant}", [f"{tenant}.copy{number}" for number in range(6)], 100
     port, rng = guarded.nodes[0].port, random.Random(1)
     assert tokens.ask("PUT", f"/v1/streams/{source}")[0] == 201

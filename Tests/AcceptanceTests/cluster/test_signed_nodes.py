@@ -7,7 +7,7 @@ import pytest
 from asking import until
 from support.server import BINARY
 from support.signers import AUDIENCE, Signer
-from test_access import Page
+from support.tickets import Page
 from support.tokens import bearer, call
 
 PATH = "/v1/streams/orders/records"

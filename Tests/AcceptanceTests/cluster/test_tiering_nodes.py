@@ -5,8 +5,8 @@ import random
 import threading
 
 from asking import is_whole, until
-from support.buckets import Bucket, Call, Forward, Reply
 from pooled import SMALL_POOLS, log_bytes, metric, new_cluster, restart, send
+from support.buckets import Bucket, Call, Forward, Reply
 from support.server import LONG, PATIENCE, drawn_seed
 from support.tiered import TieredStream
 

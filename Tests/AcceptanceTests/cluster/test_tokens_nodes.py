@@ -2,48 +2,16 @@
 
 import http.client
 import itertools
-import shutil
 import subprocess
 import time
 
 import pytest
 
-from asking import is_whole, until
+from asking import until
 from support.server import BINARY, PATIENCE
-from support.tokens import LISTS, Tokens, bearer, call, closed
+from support.tokens import LISTS, bearer, call, closed
 
 _turns = itertools.count()
-
-
-@pytest.fixture(scope="module")
-def guarded():
-    """A cluster whose first token was written to its store."""
-    from cluster import Cluster, Fault, nats_server, scratch
-
-    try:
-        nats_server()
-    except Fault as fault:
-        pytest.fail(str(fault), pytrace=False)
-    folder = scratch()
-    made = Cluster(folder, BINARY)
-    try:
-        made.start()
-        until(lambda: is_whole(made), "everything is served")
-        created = subprocess.run(
-            [str(BINARY), "tokens", "create", "--scope", "admin", "--id", "first"], capture_output=True, text=True,
-            timeout=PATIENCE, env={"MILLRACE_STORE": made.store})
-        assert created.returncode == 0, created
-        made.root = created.stdout.strip()
-        until(lambda: all(node.call("GET", "/v1/streams")[0] == 401 for node in made.nodes), "all nodes ask for it")
-        yield made
-    finally:
-        made.kill()
-        shutil.rmtree(folder, ignore_errors=True)
-
-
-@pytest.fixture(scope="module")
-def tokens(guarded, tmp_path_factory):
-    return Tokens(guarded.nodes[0].port, tmp_path_factory.mktemp("foreign"), guarded.root)
 
 
 def other(cluster):

@@ -2,24 +2,12 @@
 
 import concurrent.futures
 import contextlib
-import itertools
 import json
 import threading
 
 from asking import millrace, until
+from nodes import AnyNode
 from support.query_api import Replica, append, create, row_path, rows, wait_for, wait_for_records
-from support.server import Server
-
-
-class AnyNode(Server):
-    """Sends each request to the next node."""
-
-    def __init__(self, cluster):
-        self.ports, self.tls = itertools.cycle([node.port for node in cluster.nodes]), None
-
-    @property
-    def port(self):
-        return next(self.ports)
 
 
 def test_views_and_queries_work_through_any_node(cluster):

@@ -1,26 +1,19 @@
 """HTTP requests with a token, and waiting for conditions."""
 
+import functools
 import http.client
 import json
 import os
-import time
 
-from support.server import PATIENCE, Answer, TimedOut
+from support import polling
+from support.server import PATIENCE, Answer
 
 WAIT_SECONDS = float(os.environ.get("COMPOSITION_PATIENCE", PATIENCE))
 POLL_SECONDS = 0.15
 CONNECTION_ERRORS = (OSError, http.client.HTTPException)
 
 
-def wait_until(condition, description):
-    """Returns the first true result of `condition`. `description` may be a function, which is called on a timeout."""
-    deadline = time.monotonic() + WAIT_SECONDS
-    while not (result := condition()):
-        if time.monotonic() > deadline:
-            text = description() if callable(description) else description
-            raise TimedOut(f"Waited {WAIT_SECONDS:.0f} s for {text}")
-        time.sleep(POLL_SECONDS)
-    return result
+wait_until = functools.partial(polling.until, seconds=WAIT_SECONDS, interval=POLL_SECONDS)
 
 
 class Client:

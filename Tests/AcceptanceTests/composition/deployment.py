@@ -7,8 +7,8 @@ import shutil
 import subprocess
 import sys
 
-from support import scripted_source
 from cluster import Cluster, scratch
+from support import scripted_source
 from support.connectors import program
 from support.server import BINARY, PATIENCE, Server
 

@@ -3,7 +3,7 @@
 import json
 import random
 
-from test_inboxes import github_headers
+from support.inboxes import github_headers
 
 from .client import Client
 from .model import DELETE_MARKER, describe_missing, duplicates

@@ -9,15 +9,27 @@ import signal
 import pytest
 
 from support.cli import Cli
-from support.connectors import ConnectorServer, wait
-from support.copies import Copy, Database, perform_action, problems_of, trim, update, wait_for_no_problems, wait_for_problem
+from support.connectors import ConnectorServer
+from support.copies import (
+    DELETED,
+    MIRRORED,
+    Copy,
+    Database,
+    crash,
+    delete,
+    perform_action,
+    problems_of,
+    put,
+    refresh_of,
+    trim,
+    update,
+    wait_for_no_problems,
+    wait_for_problem,
+)
+from support.polling import until
 from support.query_api import append, create, rows, wait_for_records
-from support.scripted_source import record
 from support.server import PATIENCE, drawn_seed
 from support.tokens import bearer
-
-DELETED = {"_ab_cdc_deleted_at": "2026-01-01T00:00:00Z"}
-MIRRORED = {"name": "rows", "stream": "items", "sync_mode": "full_refresh", "primary_key": [["id"]], "mirror": True}
 
 
 @pytest.fixture
@@ -34,23 +46,6 @@ def export(server, tmp_path):
         return Copy(server, Database.sqlite(tmp_path / f"{name}.db"), name, stream, **settings)
 
     return start
-
-
-def put(server, *pairs):
-    append(server, "items", [{"id": key, "n": n} for key, n in pairs], key="id")
-
-
-def delete(server, key):
-    assert server.append("items", None, {"Record-Key": str(key)}).status == 200
-
-
-def crash(server):
-    server.kill()
-    server.start()
-
-
-def refresh_of(*keys, code=0):
-    return {"lines": [record({"id": key, "n": 1}) for key in keys], "code": code}
 
 
 def deleted_keys(server):
@@ -150,7 +145,7 @@ def test_a_damaged_table_is_listed_keeps_receiving_records_and_is_repaired(serve
     copy.database.execute(damage)
     put(server, (2, 2))
     wait_for_problem(server, "copied", "copy_differs")
-    wait(lambda: (2, 2) in (copy.rows() or ()))
+    until(lambda: (2, 2) in (copy.rows() or ()))
     copy.repair("copy_differs")
     copy.expect((1, 1), (2, 2))
     wait_for_no_problems(server, "copied")
@@ -168,7 +163,7 @@ def test_a_changed_filter_key_or_target_is_listed_and_repaired(server, export):
         wait_for_no_problems(server, "copied")
     update(server, "copied", target="moved")
     copy.repair("copy_differs")
-    wait(lambda: copy.database.rows("moved", ["n"]) == {(2,): 1, (3,): 1})
+    until(lambda: copy.database.rows("moved", ["n"]) == {(2,): 1, (3,): 1})
 
 
 def test_rows_that_a_restored_server_has_lost_are_listed_and_removed(server, export, tmp_path):

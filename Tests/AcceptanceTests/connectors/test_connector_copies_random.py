@@ -13,8 +13,9 @@ import time
 
 import pytest
 
-from support.connectors import OURS, ConnectorServer, wait
+from support.connectors import OURS, ConnectorServer
 from support.copies import DATABASE_ERRORS, Copy, Database, describe, perform_action, problems_of, trim, update
+from support.polling import until
 from support.query_api import create, rows
 from support.server import LONG, PATIENCE, drawn_seed
 
@@ -163,7 +164,7 @@ class Pipeline:
             time.sleep(0.2)
             return not self.follow_actions(action_counts) and not any(differences())
 
-        wait(has_settled, 2 * PATIENCE, lambda: "\n".join(
+        until(has_settled, seconds=2 * PATIENCE, description=lambda: "\n".join(
             f"{name} {text}\n{describe(self.server, name)}" for name, text in [("source", ""), *differences()]))
 
 

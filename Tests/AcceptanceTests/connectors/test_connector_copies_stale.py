@@ -7,12 +7,26 @@ import struct
 import pytest
 
 from support.cli import Cli
-from support.connectors import ConnectorServer, wait
-from support.copies import Copy, Database, perform_action, problems_of, trim, update, wait_for_no_problems, wait_for_problem
+from support.connectors import ConnectorServer
+from support.copies import (
+    DELETED,
+    MIRRORED,
+    Copy,
+    Database,
+    crash,
+    delete,
+    perform_action,
+    problems_of,
+    put,
+    trim,
+    update,
+    wait_for_no_problems,
+    wait_for_problem,
+)
+from support.data_files import crc32c
+from support.polling import until
 from support.query_api import append, create, rows, wait_for_records
 from support.scripted_source import record
-from test_cli_append_inputs import crc32c
-from test_connector_copies import DELETED, MIRRORED, crash, delete, put
 
 
 @pytest.fixture
@@ -137,7 +151,7 @@ def test_a_reset_into_an_empty_table_resolves_changed_settings(server, export):
     update(server, "copied", target="moved")
     difference(server)
     server.act("copied", "reset")
-    wait(lambda: copy.database.rows("moved", ["n"]) == {(1,): 1})
+    until(lambda: copy.database.rows("moved", ["n"]) == {(1,): 1})
     wait_for_no_problems(server, "copied")
 
 
@@ -223,7 +237,7 @@ def test_a_renamed_database_source_offers_a_refresh_and_dates_each_kind_of_gap(s
     message = difference(server, "shop")["message"]
     assert "skipped" in message and truncated not in message
     source.execute("TRUNCATE items")
-    wait(lambda: all(text in difference(server, "shop")["message"] for text in (truncated, "skipped")))
+    until(lambda: all(text in difference(server, "shop")["message"] for text in (truncated, "skipped")))
     update(server, "shop", config={"on_gap": "fail"})
     assert wait_for_problem(server, "shop", "connector_failed")["action"]["name"] == "reset"
 

@@ -8,8 +8,9 @@ from collections import Counter
 
 import pytest
 
-from support.connectors import ConnectorServer, wait
+from support.connectors import ConnectorServer
 from support.item_api import PAGE, ItemAPI
+from support.polling import until
 from support.server import LONG
 
 KILLS = 6 if LONG else 2
@@ -56,7 +57,7 @@ def test_all_records_survive_kills_of_the_server(server, shards, tmp_path):
         schedule="once", streams=[{"name": "numbers", "stream": "s", "primary_key": [["id"]]}])
     for kill in range(KILLS):
         goal = share * kill + chance.randrange(share - 50)
-        wait(lambda goal=goal: stored(server, "s") > goal, 60)
+        until(lambda goal=goal: stored(server, "s") > goal, seconds=60)
         server.kill()
         gate.write_text(str(share * (kill + 2)))
         server.start()
@@ -72,7 +73,7 @@ def test_a_killed_connector_starts_again_by_itself(server, tmp_path):
     server.odd("c", "count", count=400, every=10, inclusive=True, gate=str(gate))
     for kill in range(3):
         gate.write_text(str(100 * (kill + 1)))
-        wait(lambda kill=kill: stored(server, "c") > 100 * kill + 50)
+        until(lambda kill=kill: stored(server, "c") > 100 * kill + 50)
         os.kill(server.wait_program("odd_connector.py"), signal.SIGKILL)
         document = server.wait_for("c", lambda document, kill=kill: document["restarts"] > kill)
         assert "signal 9" in document["last_error"]["message"], document

@@ -9,8 +9,8 @@ import tempfile
 
 import pytest
 
-from support.connectors import ConnectorServer, wait
-from support.peer import wait_until
+from support.connectors import ConnectorServer
+from support.polling import poll, until
 
 pytestmark = pytest.mark.long
 
@@ -90,8 +90,8 @@ def test_an_image_is_a_connector_as_a_command_is(runtime, tmp_path):
             return subprocess.check_output([runtime, "ps", "--quiet"], text=True).split()
 
         server.connect("stays", "source-image", {"id": "stay"}, streams=[{"name": "one", "stream": "stays"}])
-        wait(lambda: server.connector("stays")["state"] == "running" and running())
+        until(lambda: server.connector("stays")["state"] == "running" and running())
         server.act("stays", "pause")
         server.wait_for("stays", "paused")
-        assert wait_until(lambda: not running()), "the container is still running"
+        assert poll(lambda: not running()), "the container is still running"
         assert server.alive, server.log_text()

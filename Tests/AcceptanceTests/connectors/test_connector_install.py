@@ -10,7 +10,8 @@ import zipfile
 
 import pytest
 
-from support.connectors import ODD, ConnectorServer, wait
+from support.connectors import ODD, ConnectorServer
+from support.polling import until
 from support.server import BINARY, ROOT
 
 INSTALLER = [sys.executable, ROOT / "connectors/install.py"]
@@ -55,7 +56,7 @@ def test_a_running_server_runs_a_newly_installed_connector(tmp_path):
         types, config = server.directory / "types", tmp_path / "config.json"
         config.write_text(json.dumps({"connectors": str(types)}))
         install(package, "--name", "numbers", "--config", config, command=[BINARY, "connectors", "install"])
-        wait(lambda: server.get("/v1/connector_types/numbers").status == 200)
+        until(lambda: server.get("/v1/connector_types/numbers").status == 200)
         server.connect("load", "numbers", {"behaviour": "count", "count": 3}, schedule="once",
                        streams=[{"name": "numbers", "stream": "numbers"}])
         server.wait_for("load", "completed")
@@ -92,7 +93,7 @@ def test_a_failed_upgrade_changes_nothing(tmp_path, package, message):
 
 def test_an_interrupted_installation_is_removed(tmp_path):
     with subprocess.Popen([*INSTALLER, wheel(tmp_path, "time.sleep(600)"), "--connectors", tmp_path]) as process:
-        wait(lambda: environments(tmp_path))
+        until(lambda: environments(tmp_path))
         process.send_signal(signal.SIGTERM)
     assert process.returncode == 130 and not environments(tmp_path) and not list(tmp_path.glob("*.json"))
 
@@ -118,7 +119,7 @@ def test_invalid_arguments_are_rejected_before_any_change(tmp_path, arguments):
 def test_real_connectors_are_installed(tmp_path, connector, name):
     with ConnectorServer(tmp_path / "server", kinds=()) as server:
         install(connector, "--connectors", server.directory / "types", PIP_NO_INDEX="0")
-        wait(lambda: server.get(f"/v1/connector_types/{name}").status == 200)
+        until(lambda: server.get(f"/v1/connector_types/{name}").status == 200)
 
 
 def test_the_default_directory_yields_to_a_setting_and_to_a_cluster_without_a_key(tmp_path):

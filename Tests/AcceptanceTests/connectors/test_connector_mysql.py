@@ -10,7 +10,8 @@ import threading
 
 import pytest
 
-from support.connectors import ConnectorServer, wait
+from support.connectors import ConnectorServer
+from support.polling import until
 from support.server import PATIENCE, drawn_seed
 
 TABLES = ("keyed", "keyless")
@@ -111,14 +112,15 @@ def test_streams_equal_their_tables_after_random_changes_and_kills(mysql, databa
             writer.result()
         mysql.restart("immediate")
         mysql.execute(database, f"DELETE FROM keyed WHERE id = {6999 - cycle}")
-        wait(are_equal, 3 * PATIENCE, lambda: (millrace.connector("in"), millrace.log_lines("in")[-20:]))
+        until(are_equal, seconds=3 * PATIENCE,
+              description=lambda: (millrace.connector("in"), millrace.log_lines("in")[-20:]))
         millrace.wait_for("out", lambda connector: connector.get("lag") in (0, "0"), 3 * PATIENCE)
-        wait(lambda: rows_of("copied") == rows_of("keyed"), what=lambda: millrace.connector("out"))
+        until(lambda: rows_of("copied") == rows_of("keyed"), lambda: millrace.connector("out"))
 
 
 def test_an_oversized_row_and_a_truncation_are_listed_as_problems(mysql, database, millrace):
     def wait_for_problem(text):
-        wait(lambda: text in str(millrace.get("/v1/problems").json["items"]), what=lambda: millrace.connector("in"))
+        until(lambda: text in str(millrace.get("/v1/problems").json["items"]), lambda: millrace.connector("in"))
 
     mysql.execute(database, "INSERT INTO keyed VALUES (1, 1, REPEAT('x', 32 << 20)), (2, 2, '')")
     config = {**mysql.config(database), "follow": True}
@@ -126,9 +128,9 @@ def test_an_oversized_row_and_a_truncation_are_listed_as_problems(mysql, databas
     wait_for_problem('{"id":1}')
     response = millrace.request("PATCH", "/v1/connectors/in", {"config": {**config, "on_oversized_row": "skip"}})
     assert response.status == 200, response
-    wait(lambda: millrace.ids("keyed") == [2])
+    until(lambda: millrace.ids("keyed") == [2])
     mysql.execute(database, "TRUNCATE keyed", "INSERT INTO keyed VALUES (3, 3, '')")
     wait_for_problem("truncated")
     millrace.wait_for("in", "failed")
     millrace.act("in", "reset")
-    wait(lambda: millrace.ids("keyed") == [2, 3], what=lambda: millrace.connector("in"))
+    until(lambda: millrace.ids("keyed") == [2, 3], lambda: millrace.connector("in"))

@@ -8,9 +8,9 @@ import time
 
 import pytest
 
-from support.connectors import ConnectorServer, is_running, strictly, wait
+from support.connectors import ConnectorServer, is_running, strictly
 from support.odd_connector import LOST, SPECIAL, record
-from support.peer import wait_until
+from support.polling import poll, until
 from support.server import LONG
 
 MEGABYTES = 1 << 20
@@ -34,7 +34,7 @@ def source(server, request):
     name = request.node.name.removeprefix("test_").replace("[", ".").replace("]", "")
     yield name
     server.disconnect(name)
-    assert wait_until(lambda: not server.descendants()), "a process is left"
+    assert poll(lambda: not server.descendants()), "a process is left"
 
 
 def test_records_are_found_among_rubbish(server, source):
@@ -110,11 +110,11 @@ def test_a_source_that_says_nothing_and_ends_badly_is_started_again(server, sour
 def test_a_source_that_never_speaks_can_be_paused(server, source):
     server.odd(source, "silence")
     pid = server.wait_program("odd_connector.py")
-    wait(lambda: ignores_terminate(pid))
+    until(lambda: ignores_terminate(pid))
     asked = time.monotonic()
     server.act(source, "pause")
     server.wait_for(source, "paused")
-    assert wait_until(lambda: not is_running(pid))
+    assert poll(lambda: not is_running(pid))
     # It is killed ten seconds after it was asked to end.
     assert time.monotonic() - asked > 9
 

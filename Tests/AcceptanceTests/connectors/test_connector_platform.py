@@ -5,7 +5,8 @@ import json
 
 import pytest
 
-from support.connectors import ConnectorServer, wait
+from support.connectors import ConnectorServer
+from support.polling import until
 
 WHOLE = {"sync_mode": "full_refresh"}
 
@@ -100,7 +101,7 @@ def test_a_file_that_is_called_almost_like_a_type_is_named_in_the_log(tmp_path):
     for name in ("source-y.json.txt", "source-z.yaml", "run.py"):
         (server.directory / "types" / name).write_text("{}")
     with server:
-        wait(lambda: all(text in server.log_text() for text in ("source-y.json.txt", "source-z.yaml", "NAME.json")))
+        until(lambda: all(text in server.log_text() for text in ("source-y.json.txt", "source-z.yaml", "NAME.json")))
         assert "run.py" not in server.log_text()
 
 
@@ -127,7 +128,7 @@ def test_a_token_that_works_once_does_not_lock_its_connector_out(server, tmp_pat
     # Checked by two clients' questions, then by the connector's own two, then read: each time with another token.
     assert service.read_text() == "once-only-token+++++"
     server.act("renewed", "restart")
-    wait(lambda: service.read_text() == "once-only-token++++++++")
+    until(lambda: service.read_text() == "once-only-token++++++++")
     assert server.wait_for("renewed", "completed")["last_error"] is None
     assert server.connector("renewed")["config"]["token"] == "****"
     assert not any("once-only-token" in line for line in server.log_lines("renewed"))
@@ -144,13 +145,13 @@ def test_a_destination_that_goes_by_the_schema_gets_a_column_for_every_member(se
     server.connect(name, "destination-odd", {"behaviour": "prompt", "path": str(file), "strict": True}, stream=name,
                    mode=mode, **({"schedule": "once"} if mode == "overwrite" else {}))
     wanted = [{key: value for key, value in record.items() if value is not None} for record in records]
-    wait(lambda: lines(file) == wanted, what=lambda: f"{lines(file)}, {server.log_lines(name)}")
+    until(lambda: lines(file) == wanted, lambda: f"{lines(file)}, {server.log_lines(name)}")
     if mode == "append":
         # They come one by one while the program runs; what is new to it is nothing that it may drop.
         for record in ({"id": 4, "later": True}, {"id": 5, "later": {"a": 1}}, {"id": 6}):
             server.append(name, record)
             wanted.append(record)
-            wait(lambda: lines(file) == wanted, what=lambda: f"{lines(file)}, {server.log_lines(name)}")
+            until(lambda: lines(file) == wanted, lambda: f"{lines(file)}, {server.log_lines(name)}")
         # Only records that come again could be there twice, and none does.
         server.wait_for(name, lambda document: document["lag"] == "0")
         assert server.connector(name)["last_error"] is None

@@ -7,7 +7,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from support.connectors import OURS, REAL, ConnectorServer, PostgreSQL, installed, run_alone, said, strictly, wait
+from support.connectors import OURS, REAL, ConnectorServer, PostgreSQL, installed, run_alone, said, strictly
+from support.polling import until
 from support.server import LONG
 
 KINDS = [*REAL, *OURS] if LONG else list(OURS)
@@ -152,6 +153,6 @@ def test_pgvector_is_fed_in_batches_and_killed_twice(vectors, tmp_path):
             elif victim == "server":
                 server.kill()
                 server.start()
-        wait(lambda: count() == (total, total), 180, lambda: (
+        until(lambda: count() == (total, total), seconds=180, description=lambda: (
             f"{count()} of {total}: {server.connector('vectors')} {server.log_lines('vectors')[-20:]}"))
         server.wait_for("vectors", lambda document: document["lag"] == "0", 120)

@@ -9,8 +9,8 @@ import stat
 
 import pytest
 
-from support.connectors import ConnectorServer, wait
-from support.peer import wait_until
+from support.connectors import ConnectorServer
+from support.polling import poll, until
 from support.server import LONG, files_under
 
 CYCLES = 50 if LONG else 15
@@ -48,7 +48,7 @@ def test_no_secret_is_in_any_answer_log_or_file(server):
     answer = server.request("PATCH", "/v1/connectors/blab", {
         "config": {"token": later, "login": {"password": "****"}}}, {"Content-Type": "application/merge-patch+json"})
     assert answer.status == 200 and answer.json["config"]["token"] == "****", answer
-    wait(lambda: len([line for line in server.log_lines("blab") if "has expired" in line]) >= 1)
+    until(lambda: len([line for line in server.log_lines("blab") if "has expired" in line]) >= 1)
     answers = [answer] + [server.get(path) for path in (
         "/v1/connectors/blab", "/v1/connectors", "/v1/connectors/blab/state", "/v1/connectors/blab/logs",
         "/v1/streams/blab/records", "/v1/connector_types/source-odd", "/metrics")]
@@ -82,8 +82,8 @@ def test_the_program_gets_its_secrets_by_files_of_its_own(server):
     assert token.encode() not in environment and b"KEY_OF_THE_SERVER" not in environment
     # Even if the server cannot clean up.
     server.kill()
-    assert wait_until(lambda: not config.exists() and not config.parent.exists()), f"{config} is left"
-    assert wait_until(lambda: not os.path.exists(f"/proc/{pid}")), "the connector outlives the server"
+    assert poll(lambda: not config.exists() and not config.parent.exists()), f"{config} is left"
+    assert poll(lambda: not os.path.exists(f"/proc/{pid}")), "the connector outlives the server"
     server.start()
 
 
@@ -94,7 +94,7 @@ def test_connectors_come_and_go_and_leave_nothing(server):
         """One is made and deleted: at once, when its program runs, or when it is done."""
         server.odd("fleeting", "count", stream="s", count=10 if number % 2 else 100_000, pause=0.01, token="t" * 20)
         if moment == "running":
-            configs.add(config_of(wait(programs)[0]))
+            configs.add(config_of(until(programs)[0]))
         elif moment == "done" and number % 2:
             server.wait_for("fleeting", "completed")
         server.disconnect("fleeting")
@@ -118,16 +118,16 @@ def test_connectors_come_and_go_and_leave_nothing(server):
 
     configs = set()
     cycle(0, "running")
-    assert wait_until(lambda: not server.descendants())
+    assert poll(lambda: not server.descendants())
     descriptors = len(os.listdir(f"/proc/{server.process.pid}/fd"))
     before = files(server)
     for number in range(CYCLES):
         cycle(number, chance.choice(["at once", "running", "done"]))
-    assert wait_until(lambda: not server.descendants()), "a process is left"
+    assert poll(lambda: not server.descendants()), "a process is left"
     assert len(configs) > CYCLES // 10 and not [path for path in configs if path.exists() or path.parent.exists()]
-    assert wait_until(lambda: len(os.listdir(f"/proc/{server.process.pid}/fd")) <= descriptors + 4), (
+    assert poll(lambda: len(os.listdir(f"/proc/{server.process.pid}/fd")) <= descriptors + 4), (
         "descriptors are left")
     # The records are in files of their own from the next checkpoint on, up to ten seconds later, or when it stops.
     assert server.request("DELETE", "/v1/streams/s").status == 204
-    assert wait_until(lambda: not left()), f"files are left: {left()}"
+    assert poll(lambda: not left()), f"files are left: {left()}"
     assert server.stop() == 0 and not left()

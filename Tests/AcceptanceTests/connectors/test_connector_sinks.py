@@ -10,7 +10,8 @@ import time
 
 import pytest
 
-from support.connectors import OURS, ConnectorServer, wait
+from support.connectors import OURS, ConnectorServer
+from support.polling import until
 from support.server import LONG
 
 # A program that is silent for 20 s is taken for one that answers only at the end.
@@ -60,7 +61,7 @@ def test_a_record_is_soon_in_each_destination(server, postgres, tmp_path):
                     lambda: rows(far, "SELECT max(id)::int FROM prompt"),
                     lambda: rows(near, "SELECT max(id) FROM prompt"),
                     lambda: [(line["id"],) for line in lines(tmp_path / "lines")[-1:]]):
-                wait(lambda found=found, wanted=wanted: found() == wanted, what=f"{number} does not come")
+                until(lambda found=found, wanted=wanted: found() == wanted, f"{number} does not come")
             # The first one waits for the programs to start, too.
             if number:
                 seconds.append(time.monotonic() - appended)
@@ -82,7 +83,7 @@ def test_a_sink_that_is_paused_at_work_passes_over_nothing(server, tmp_path):
     file = tmp_path / "paused"
     server.connect("stopped", "destination-odd", {"behaviour": "prompt", "path": str(file)}, stream="paused")
     for share in range(1, 6):
-        wait(lambda share=share: count(file) > share * PAUSED // 12)
+        until(lambda share=share: count(file) > share * PAUSED // 12)
         server.act("stopped", "pause")
         server.wait_for("stopped", "paused")
         server.act("stopped", "resume")
@@ -100,7 +101,7 @@ def test_a_slow_sink_costs_no_memory_and_slows_nobody(server, tmp_path):
     before = server.resident_bytes
     server.connect("slow", "destination-odd", {
         "behaviour": "prompt", "path": str(tmp_path / "slow"), "pause": 0.001}, stream="much")
-    wait(lambda: count(tmp_path / "slow") > 100)
+    until(lambda: count(tmp_path / "slow") > 100)
     server.connect("quick", "destination-odd", {
         "behaviour": "prompt", "path": str(tmp_path / "quick")}, stream="other")
     seconds = []
@@ -108,7 +109,7 @@ def test_a_slow_sink_costs_no_memory_and_slows_nobody(server, tmp_path):
         asked = time.monotonic()
         assert server.append("other", {"id": number}).status == 200
         seconds.append(time.monotonic() - asked)
-    wait(lambda: count(tmp_path / "quick") == 300)
+    until(lambda: count(tmp_path / "quick") == 300)
     # Whoever waited for the slow one would have come after all that it has to take.
     assert int(server.connector("slow")["lag"]) > 0
     grown = server.resident_bytes - before
@@ -125,7 +126,8 @@ def test_a_destination_that_answers_only_at_the_end_is_fed_in_batches(server, tm
                    stream="batches")
     for number in range(3):
         server.append("batches", {"id": number})
-        wait(lambda number=number: {"id": number} in lines(tmp_path / "batch"), 60, "it never comes")
+        until(lambda number=number: {"id": number} in lines(tmp_path / "batch"), seconds=60,
+              description="it never comes")
         server.wait_for("batches", lambda document: document["lag"] == "0", 60)
     assert {line["id"] for line in lines(tmp_path / "batch")} == set(range(3))
     server.disconnect("batches")
@@ -143,17 +145,17 @@ def test_a_sink_goes_on_from_the_end_of_a_stream_that_lost_its_last_records(tmp_
             return (server.get("/v1/connectors/sink/state").json["checkpoint"] or {}).get("offsets")
 
         assert server.append_lines("cut", [{"id": number} for number in range(3)]).status == 200
-        wait(lambda: confirmed() == ["3"])
+        until(lambda: confirmed() == ["3"])
         assert server.append_lines("cut", [{"lost": number} for number in range(5)]).status == 200
-        wait(lambda: confirmed() == ["8"])
+        until(lambda: confirmed() == ["8"])
         server.kill()
         # With its value: the connector's journal has the name alone.
         damage(server.directory / "data", b'"lost": 4')
         server.start()
         assert server.ids("cut") == [0, 1, 2]
-        wait(lambda: confirmed() == ["3"], what=lambda: told(server, "sink"))
+        until(lambda: confirmed() == ["3"], lambda: told(server, "sink"))
         assert server.append_lines("cut", [{"id": number} for number in range(3, 6)]).status == 200
-        wait(lambda: {"id": 5} in lines(file), what=lambda: told(server, "sink"))
+        until(lambda: {"id": 5} in lines(file), lambda: told(server, "sink"))
         assert [line["id"] for line in lines(file) if "id" in line] == list(range(6))
         assert any("lost its most recent records" in line for line in server.log_lines("sink"))
 
@@ -186,7 +188,7 @@ def test_from_table_to_table_with_kills_on_the_way(postgres, tmp_path):
                            namespace="copied", primary_key=[["id"]])
             for turn in range(12 if LONG else 3):
                 change(rows_of, turn)
-                wait(lambda: rows(rows_of, "SELECT 1 FROM copied.item LIMIT 1"), what=lambda: told(server))
+                until(lambda: rows(rows_of, "SELECT 1 FROM copied.item LIMIT 1"), lambda: told(server))
                 victim = ("server", "source-postgres", "destination-postgres")[turn % 3]
                 time.sleep(chance.uniform(0, 0.5))
                 if victim == "server":
@@ -195,7 +197,7 @@ def test_from_table_to_table_with_kills_on_the_way(postgres, tmp_path):
                 else:
                     os.kill(server.wait_program(victim), signal.SIGKILL)
             change(rows_of, 99)
-            wait(lambda: difference(rows_of) == 0, what=lambda: f"{difference(rows_of)} rows differ: {told(server)}")
+            until(lambda: difference(rows_of) == 0, lambda: f"{difference(rows_of)} rows differ: {told(server)}")
             assert rows(rows_of, "SELECT count(*) FROM copied.item") == rows(rows_of, "SELECT count(*) FROM item")
         finally:
             server.close()

@@ -12,7 +12,8 @@ import signal
 
 import pytest
 
-from support.connectors import ConnectorServer, PostgreSQL, wait
+from support.connectors import ConnectorServer, PostgreSQL
+from support.polling import until
 from support.postgres_workload import write_types
 from support.query_api import create, rows
 from support.server import drawn_seed
@@ -115,7 +116,7 @@ class Shop:
             self.skip_backoff()
             return all(self.marker in self.server.ids(table) for table in VALUES)
 
-        wait(have_arrived, what=lambda: self.server.log_lines("shop")[-10:])
+        until(have_arrived, lambda: self.server.log_lines("shop")[-10:])
 
     def kill_children(self):
         """Kills the connector and the SQL workers."""

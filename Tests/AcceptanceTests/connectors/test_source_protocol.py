@@ -4,7 +4,8 @@ import json
 
 import pytest
 
-from support.connectors import ConnectorServer, wait
+from support.connectors import ConnectorServer
+from support.polling import until
 from support.scripted_source import record, register, state
 
 SHOP, CRM = {"name": "rows", "namespace": "shop"}, {"name": "rows", "namespace": "crm"}
@@ -53,7 +54,7 @@ def test_a_full_refresh_forgets_a_state_without_namespace(server, name):
     read = [{"name": "rows", "sync_mode": "full_refresh"}, {"name": "others"}]
     run(server, name, [record(1), state()], read, streams=[SHOP, {"name": "others"}])
     server.act(name, "restart")
-    wait(lambda: values(server, name) == [1, 1])
+    until(lambda: values(server, name) == [1, 1])
 
 
 @pytest.mark.parametrize("namespace", [None, "unknown"])
@@ -72,7 +73,7 @@ def test_ignored_and_repaired_records_are_counted(server, name):
     assert (status["state"], status["ignored_records"], status["repaired_records"]) == ("completed", "3", "1")
     assert values(server, name) == [None, 3]
     logs = f"/v1/connectors/{name}/logs?from=-1000"
-    wait(lambda: [one["value"]["level"] for one in server.get(logs).json["records"]].count("warn") == 4)
+    until(lambda: [one["value"]["level"] for one in server.get(logs).json["records"]].count("warn") == 4)
     metrics = server.get("/metrics").body
     assert b"\nmillrace_connector_ignored_records_total 3\n" in metrics
     assert b"\nmillrace_connector_repaired_records_total 1\n" in metrics
@@ -109,5 +110,5 @@ def test_a_partial_update_is_merged(server, name, during):
         config["lines"] += updates
     run(server, name, **config)
     server.act(name, "restart")
-    wait(lambda: len(values(server, name)) == 2)
+    until(lambda: len(values(server, name)) == 2)
     assert values(server, name)[1] == {**config, "login": {"token": "new", "user": "ada"}, "added": None}

@@ -1,12 +1,11 @@
-"""One browser for all tests of the console, and a new tab for each test."""
+"""A new browser tab for each test of the console."""
 
 import contextlib
 import pathlib
 
 import pytest
-from playwright.sync_api import sync_playwright
 
-from console.harness import Console, launch
+from console.harness import Console
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -17,16 +16,9 @@ def pytest_collection_modifyitems(items):
             item.add_marker(pytest.mark.xdist_group("console"))
 
 
-# Playwright runs an event loop, which must end before other tests in this process call asyncio.run.
-@pytest.fixture(scope="package")
-def browser():
-    with sync_playwright() as playwright, contextlib.closing(launch(playwright)) as running:
-        yield running
-
-
 @pytest.fixture
-def console(browser):
+def console(chromium):
     """A tab. The test fails if it logs an error, which includes exceptions and violations of the CSP."""
-    with contextlib.closing(Console(browser)) as tab:
+    with contextlib.closing(Console(chromium)) as tab:
         yield tab
         assert tab.errors == []

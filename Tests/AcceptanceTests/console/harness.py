@@ -1,25 +1,20 @@
-"""Drives the web console in Debian's Chromium through Playwright."""
+"""Drives the web console in Chromium through Playwright."""
 
 import os
 import pathlib
 import urllib.parse
 
-from axe_playwright_python.base import AXE_SCRIPT
-from playwright.sync_api import expect
-
-BINARY = "/usr/bin/chromium-headless-shell"
-"""Chromium without its user interface, which would cost more CPU than the console itself."""
 TIMEOUT_MS = 1000 * int(os.environ.get("CONSOLE_TIMEOUT_SECONDS", "30"))
 DESKTOP = {"width": 1280, "height": 800}
 PHONE = {"width": 390, "height": 844}
-expect.set_options(timeout=TIMEOUT_MS)
 
 
-def launch(playwright):
-    """Starts a browser that can reach only this machine. `console.test` is loopback, but not a secure context."""
-    rules = "MAP console.test 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE localhost"
-    return playwright.chromium.launch(
-        executable_path=BINARY, args=["--disable-gpu", "--no-proxy-server", f"--host-resolver-rules={rules}"])
+def expect(actual, message=None):
+    """Calls Playwright's `expect`. The late import lets pytest collect these tests where Playwright is missing."""
+    from playwright import sync_api
+
+    sync_api.expect.set_options(timeout=TIMEOUT_MS)
+    return sync_api.expect(actual, message)
 
 
 class Console:
@@ -106,6 +101,8 @@ class Console:
 
     def check_accessibility(self):
         """Fails if axe-core finds a serious or critical violation. Costs about half a second of CPU."""
+        from axe_playwright_python.base import AXE_SCRIPT
+
         if not self.page.evaluate("'axe' in window"):
             self.page.evaluate(AXE_SCRIPT)
         violations = self.page.evaluate(

@@ -3,10 +3,11 @@
 import shutil
 
 import pytest
-from playwright.sync_api import expect
 
-from support.connectors import ConnectorServer, wait
 from console.form_source import MARKUP
+from console.harness import expect
+from support.connectors import ConnectorServer
+from support.polling import until
 from support.server import BINARY
 
 
@@ -28,9 +29,9 @@ def cluster():
 
 
 def test_drain_a_node_and_see_failures_in_a_cluster(console, cluster):
-    wait(lambda: cluster["n1"].call("PUT", "/v1/streams/orders", {"shards": 12}, timeout=60)[0] in (200, 201))
+    until(lambda: cluster["n1"].call("PUT", "/v1/streams/orders", {"shards": 12}, timeout=60)[0] in (200, 201))
     view = {"sql": "SELECT count(*) AS n FROM orders"}
-    wait(lambda: cluster["n1"].call("PUT", "/v1/views/totals", view, timeout=60)[0] in (200, 201))
+    until(lambda: cluster["n1"].call("PUT", "/v1/views/totals", view, timeout=60)[0] in (200, 201))
     page = console.open(cluster["n1"], "/console/cluster")
     console.see("The cluster is healthy. 1 more node can fail")
     console.see("n3 joined the cluster.")

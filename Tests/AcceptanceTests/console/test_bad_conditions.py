@@ -3,7 +3,8 @@
 import signal
 
 import pytest
-from playwright.sync_api import expect
+
+from console.harness import expect
 
 
 def open_live(console, server, stream):

@@ -7,12 +7,13 @@ import sqlite3
 import sys
 
 import pytest
-from playwright.sync_api import expect
 
-from support.connectors import ConnectorServer, wait
 from console import form_source
 from console.form_source import MARKUP, PASSWORD
+from console.harness import expect
+from support.connectors import ConnectorServer
 from support.copies import Copy, Database, update, wait_for_no_problems
+from support.polling import until
 from support.server import drawn_seed
 
 
@@ -72,7 +73,7 @@ def test_create_and_edit_a_source_with_a_generated_form(console, server):
         "reports": [{"name": "daily", "token": "report-secret"}], "internal": "kept", "extra": [1]}
 
     def received(run):
-        return wait(lambda: server.read_all("shop.settings")[run:])[0]["value"]
+        return until(lambda: server.read_all("shop.settings")[run:])[0]["value"]
 
     assert received(0) == expected
 

@@ -1,8 +1,7 @@
 """The page that a customer's link opens."""
 
-from playwright.sync_api import expect
-
-from support.consumers import until
+from console.harness import expect
+from support.polling import until
 from support.receiver import Hook
 from support.tokens import Tokens
 

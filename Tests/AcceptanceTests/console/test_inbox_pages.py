@@ -1,6 +1,6 @@
 """The console's pages for inboxes."""
 
-from playwright.sync_api import expect
+from console.harness import expect
 
 
 def test_create_inspect_rotate_and_delete_an_inbox(console, fresh):

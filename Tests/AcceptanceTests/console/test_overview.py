@@ -3,9 +3,9 @@
 import subprocess
 
 import pytest
-from playwright.sync_api import expect
 
 from console.form_source import MARKUP
+from console.harness import expect
 
 
 def test_an_empty_server_offers_a_command_that_creates_a_stream(console, fresh):

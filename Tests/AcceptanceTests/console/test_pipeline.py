@@ -1,9 +1,7 @@
 """The pipeline graph, the neighbours of a resource, and the charts on its page."""
 
-from playwright.sync_api import expect
-
+from console.harness import PHONE, expect
 from support import query_api
-from console.harness import PHONE
 
 
 def test_the_graph_shows_lag_and_problems_and_pages_link_to_their_neighbours(console, fresh):

@@ -1,7 +1,6 @@
 """The console's pages for continuous queries and views."""
 
-from playwright.sync_api import expect
-
+from console.harness import expect
 from support import query_api
 from support.tokens import Tokens
 

@@ -8,9 +8,8 @@ import threading
 import zoneinfo
 
 import pytest
-from playwright.sync_api import expect
 
-from console.harness import PHONE
+from console.harness import PHONE, expect
 
 ENVELOPE = {"Content-Type": "application/vnd.millrace.records+json"}
 BERLIN = zoneinfo.ZoneInfo("Europe/Berlin")

@@ -6,9 +6,9 @@ import subprocess
 
 import pytest
 import yaml
-from playwright.sync_api import expect
 
 from console.form_source import MARKUP
+from console.harness import expect
 
 
 class JSONLoader(yaml.SafeLoader):

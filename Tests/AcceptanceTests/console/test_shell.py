@@ -8,9 +8,8 @@ import socketserver
 import threading
 
 import pytest
-from playwright.sync_api import expect
 
-from console.harness import PHONE
+from console.harness import PHONE, expect
 
 
 def create_token(server, name, scopes, root=None):

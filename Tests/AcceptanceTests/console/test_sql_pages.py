@@ -5,10 +5,9 @@ import subprocess
 import urllib.parse
 
 import pytest
-from playwright.sync_api import expect
 
 from console.form_source import MARKUP
-from console.harness import PHONE
+from console.harness import PHONE, expect
 
 BIG = 9007199254740993
 # abs() of this integer overflows, so a filter that uses abs(total) raises an error for it.

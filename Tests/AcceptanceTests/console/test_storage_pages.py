@@ -1,9 +1,9 @@
 """Tiering, erasing a key and restoring a backup in the console."""
 
-from playwright.sync_api import expect
-
-from support.consumers import subscribe, until
-from test_backup import take, unpacked
+from console.harness import expect
+from support.backups import take, unpacked
+from support.consumers import subscribe
+from support.polling import until
 from support.tokens import Tokens
 
 

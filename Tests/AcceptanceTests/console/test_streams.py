@@ -3,8 +3,8 @@
 import time
 
 import pytest
-from playwright.sync_api import expect
 
+from console.harness import expect
 from support import query_api
 
 

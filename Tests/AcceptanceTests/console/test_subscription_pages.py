@@ -3,11 +3,10 @@
 import subprocess
 
 import pytest
-from playwright.sync_api import expect
 
-from support.connectors import wait
 from console.form_source import MARKUP
-from support.consumers import until
+from console.harness import expect
+from support.polling import until
 from support.receiver import Receiver
 
 
@@ -114,7 +113,7 @@ def test_a_trimmed_dead_letter_is_shown_from_the_dead_letter_stream(console, ser
     server.request("PATCH", f"/v1/subscriptions/{jobs}", {"dead_letter": {"stream": name}})
     message = post(server, jobs, "pull", {"max_messages": 1})["messages"][0]
     post(server, jobs, "ack", {"term": [{"ack_id": message["ack_id"]}]})
-    wait(lambda: any(one["place"] for one in server.get(f"/v1/subscriptions/{jobs}/dead_letters").json["items"]))
+    until(lambda: any(one["place"] for one in server.get(f"/v1/subscriptions/{jobs}/dead_letters").json["items"]))
     assert server.request("POST", f"/v1/streams/{jobs}/shards/0:trim", {"before": "5"}).status == 200
     console.open(server, f"/console/subscriptions/{jobs}?tab=dead_letters")
     console.rows("Dead letters").get_by_role("button", name="Details").click()

@@ -4,10 +4,10 @@ from pathlib import Path
 
 import pytest
 
+from page_runner import TIERING, blocks, reader_environment, replaced, run_page
 from support.bucket_service import KEY_ID, REGION, SECRET
 from support.buckets import Bucket
 from support.server import BINARY
-from test_pages import TIERING, blocks, reader_environment, replaced, run_page
 
 pytestmark = pytest.mark.single
 

@@ -9,9 +9,9 @@ import urllib.request
 
 import pytest
 
-from support.consumers import until
+from page_runner import TUTORIAL, blocks, reader_environment, run_page
+from support.polling import until
 from support.server import BINARY, PATIENCE
-from test_pages import TUTORIAL, blocks, reader_environment, run_page
 
 pytestmark = pytest.mark.single
 

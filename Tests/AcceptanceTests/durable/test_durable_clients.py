@@ -13,10 +13,11 @@ import durable_streams
 import pytest
 
 from support.cli import Cli
-from support.consumers import subscribe, take, until
+from support.consumers import subscribe, take
 from support.durable import CLOSE, JSON, NEXT, TEXT, Durable, decode_events, producer
 from support.lifecycle import code, in_seconds
 from support.multistream import lines
+from support.polling import until
 from support.server import EventReader, drawn_seed
 from support.tokens import Tokens, bearer
 

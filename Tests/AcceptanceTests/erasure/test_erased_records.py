@@ -12,8 +12,9 @@ import pytest
 
 from support.cli import Cli
 from support.connectors import ConnectorServer
-from support.consumers import ack, pull, settle, status, subscribe, take, until, waiting
+from support.consumers import ack, pull, settle, status, subscribe, take, waiting
 from support.durable import Durable
+from support.polling import until
 from support.query_api import append, create, rows, wait_for
 from support.receiver import Hook
 from support.server import Answer, EventReader, Server, drawn_seed

@@ -6,8 +6,9 @@ import json
 import pytest
 
 from support.cli import Cli
-from support.consumers import subscribe, until
+from support.consumers import subscribe
 from support.monitoring import conforming
+from support.polling import until
 from support.tokens import Tokens, bearer
 
 ALWAYS = [("http_caches", None), ("backups", None)]

@@ -4,28 +4,28 @@ import pathlib
 
 import pytest
 
-from support.bucket_restore import TIERED, Fresh, erase, restore, values, wait_for_snapshot, wait_until_cold
+from support.backups import take as take_backup
+from support.bucket_restore import (
+    TIERED,
+    Fresh,
+    cold_keys,
+    erase,
+    flags,
+    restore,
+    values,
+    wait_for_snapshot,
+    wait_until_cold,
+)
 from support.buckets import Bucket, s3_error
-from support.consumers import until
-from support.query_api import append, wait_for
-from support.server import Server
-from test_backup import take as take_backup
-from test_bucket_client import problems
-from test_bucket_identity import store_ids
-from test_bucket_restore import cold_keys, flags
-from test_damage import data, tool
+from support.cold_store import problems, store_ids
+from support.data_files import data, tool
+from support.erased_stream import wait_blocked, wait_done
+from support.polling import until
+from support.query_api import append
 
 
 def stored(bucket: Bucket) -> bytes:
     return b"".join(bucket.decompressed("/shards/").values())
-
-
-def wait_done(server: Server, erasure: str) -> None:
-    wait_for(server, erasure, lambda status: status["state"] == "done")
-
-
-def wait_blocked(server: Server, erasure: str, reason: str) -> None:
-    wait_for(server, erasure, lambda status: reason in str(status["waiting_for"]))
 
 
 def test_an_erasure_waits_for_the_objects_of_a_rehearsal(fresh: Fresh, bucket: Bucket) -> None:

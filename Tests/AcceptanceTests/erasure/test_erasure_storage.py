@@ -14,11 +14,11 @@ from collections.abc import Callable
 import pytest
 
 from support.buckets import Bucket
-from support.consumers import until
 from support.durable import JSON, Durable
 from support.erased_stream import AT_ONCE, ErasedStream, file_contents
+from support.polling import until
 from support.server import BINARY, LONG, PATIENCE, Server, drawn_seed
-from test_full_disk import TMPFS, server_on, small_disk  # noqa: F401
+from support.small_disks import TMPFS, server_on
 
 Fresh = Callable[..., Server]
 BEFORE = os.environ.get("MILLRACE_BEFORE")
@@ -154,7 +154,7 @@ def test_the_removal_waits_for_a_backup_and_covers_sealed_segments(fresh: Fresh)
 
 @pytest.mark.long
 @pytest.mark.parametrize("small_disk", [TMPFS], indirect=True)
-def test_the_removal_waits_for_disk_space(small_disk: pathlib.Path) -> None:  # noqa: F811
+def test_the_removal_waits_for_disk_space(small_disk: pathlib.Path) -> None:
     server = server_on(small_disk)
     server.arguments += AT_ONCE
     with server:

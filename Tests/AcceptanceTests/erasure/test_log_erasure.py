@@ -3,8 +3,8 @@
 import contextlib
 import time
 
+from support.data_files import data
 from support.server import files_under
-from test_damage import data
 
 SECRET = "erase-this-value"
 

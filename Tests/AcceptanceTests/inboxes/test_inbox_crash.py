@@ -10,10 +10,10 @@ import time
 
 import pytest
 
-from support.consumers import until
+from support.inboxes import Inbox, standard_headers
+from support.polling import until
 from support.receiver import SECRET, Hook
 from support.server import PATIENCE, drawn_seed
-from test_inboxes import Inbox, standard_headers
 
 KEYS = 4
 ROUNDS = 40 if os.environ.get("MILLRACE_LONG") else 4

@@ -11,7 +11,7 @@ import pytest
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519
 
-from test_inboxes import FORM, Inbox, github_headers, reason
+from support.inboxes import FORM, Inbox, github_headers, reason
 
 SECRET = "issued-by-the-provider"
 PUBLIC = "https://hooks.example/in"

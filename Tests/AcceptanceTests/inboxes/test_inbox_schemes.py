@@ -13,8 +13,8 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, padding, rsa
 
 from support.cli import Cli
+from support.inboxes import FORM, Inbox, github_headers
 from support.server import drawn_seed
-from test_inboxes import FORM, Inbox, github_headers
 
 PUBLIC = "https://hooks.example/in"
 HEADER = {"from": {"header": "x-s"}}

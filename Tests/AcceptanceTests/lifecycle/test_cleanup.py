@@ -5,11 +5,20 @@ import sqlite3
 
 from support.cli import Cli
 from support.connectors import OURS, ConnectorServer
-from support.consumers import subscribe, until
+from support.consumers import subscribe
 from support.durable import Durable
-from support.lifecycle import change, check_close_after, check_leases_and_losses, code, exists, in_seconds, losses
+from support.lifecycle import (
+    change,
+    check_close_after,
+    check_leases_and_losses,
+    code,
+    exists,
+    in_seconds,
+    losses,
+    wait_for_sweep,
+)
+from support.polling import until
 from support.receiver import Receiver
-from test_expiry import wait_for_sweep
 
 
 def test_a_lease_postpones_expiry_and_losses_are_reported(fresh):

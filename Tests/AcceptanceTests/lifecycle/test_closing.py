@@ -8,12 +8,13 @@ import random
 import pytest
 
 from support import scripted_source
+from support.backups import take as take_backup
 from support.connectors import ConnectorServer
-from support.consumers import ack, pull, settle, status, subscribe, take, until
+from support.consumers import ack, pull, settle, status, subscribe, take
+from support.data_files import data, tool
 from support.lifecycle import CLOSE, check_states, close, code, producer, values, write_states
+from support.polling import until
 from support.server import EventReader, drawn_seed
-from test_backup import take as take_backup
-from test_damage import data, tool
 
 NDJSON = {"Accept": "application/x-ndjson"}
 

@@ -5,18 +5,13 @@ import time
 
 import pytest
 
-from support.consumers import subscribe, until
-from support.lifecycle import CLOSE, code, exists, in_seconds, values
+from support.clock_steps import YEAR
+from support.consumers import subscribe
+from support.lifecycle import CLOSE, code, exists, in_seconds, values, wait_for_sweep
 from support.peer import DATA, END_STREAM, HEADERS, HTTP2Peer, Peer, frame
+from support.polling import until
 from support.server import EventReader
-from test_clock_steps import YEAR, library, stepped  # noqa: F401
 from support.tokens import bearer
-
-
-def wait_for_sweep(server, name, ttl="200ms"):
-    """Returns once a new stream with this idle TTL has expired."""
-    server.create(f"{name}-timer", {"idle_ttl": ttl})
-    until(lambda: not exists(server, f"{name}-timer"))
 
 
 def test_a_stream_expires_at_its_time_and_its_name_is_free(server, name):
@@ -114,7 +109,7 @@ def test_expiry_settings_are_validated_compared_and_removable(server, name):
     assert "expires_at" not in server.request("PATCH", path, {"expires_at": None}).json
 
 
-def test_a_clock_step_expires_nothing(stepped):  # noqa: F811
+def test_a_clock_step_expires_nothing(stepped):
     server, set_offset = stepped
     server.create("timed", {"expires_at": in_seconds(3600)})
     server.create("idle", {"idle_ttl": "1h"})

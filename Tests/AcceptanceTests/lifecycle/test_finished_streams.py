@@ -3,12 +3,12 @@
 import concurrent.futures
 import random
 
+from support.backups import by_command
+from support.backups import take as take_backup
 from support.durable import CLOSE, JSON, Durable
 from support.lifecycle import code
 from support.multistream import View, close, delete, follow, take
 from support.server import drawn_seed
-from test_after_restore import by_command
-from test_backup import take as take_backup
 from support.tokens import Tokens, bearer
 
 

@@ -9,7 +9,6 @@ from support.members import PATIENCE, crowd_of, figures
 from support.networks import anywhere, isolated, losing
 from support.server import LONG
 
-
 N = 30 if LONG else 12
 
 

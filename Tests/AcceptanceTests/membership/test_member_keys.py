@@ -7,21 +7,12 @@ import time
 
 import pytest
 
-from support.consumers import until
-from support.members import PATIENCE, crowd_of
+from support.members import PATIENCE, crowd_of, keys
 from support.networks import anywhere
+from support.polling import until
 from support.server import BINARY, LONG, TimedOut
 
-
 LABEL = "orchard"
-
-
-def keys(*arguments, wanted=0):
-    """`millrace member keys …`; gives what it printed."""
-    done = subprocess.run(
-        [str(BINARY), "member", "keys", *map(str, arguments)], capture_output=True, text=True, timeout=20 * PATIENCE)
-    assert done.returncode == wanted if wanted == 0 else done.returncode != 0, (arguments, done)
-    return done.stdout + done.stderr
 
 
 def ids_in(file):

@@ -16,11 +16,9 @@ import time
 
 import pytest
 
-from support.members import PATIENCE, crowd_of
+from support.members import PATIENCE, crowd_of, keys
 from support.networks import anywhere, isolated
 from support.server import LONG
-from test_member_keys import keys
-
 
 DATAGRAMS = 1_000_000 if LONG else 60_000
 # Of accepted streams it keeps 512.

@@ -9,7 +9,6 @@ from support.members import PATIENCE, Crowd, crowd_of
 from support.networks import Halves, isolated
 from support.server import LONG
 
-
 EACH = 5
 
 

@@ -11,7 +11,6 @@ from support.server import LONG
 from support.shims import compiled
 
 
-
 @pytest.fixture
 def five():
     with crowd_of(anywhere(), 5) as crowd:

@@ -13,9 +13,8 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from support.members import LISTENER, PATIENCE, crowd_of
 from support.networks import anywhere, isolated
-from support.peer import wait_until
+from support.polling import poll
 from support.server import BINARY, TimedOut, free_port
-
 
 
 def test_it_joins_a_seed_that_is_not_there_yet():
@@ -138,7 +137,7 @@ def test_sigterm_in_the_middle_of_joining_ends_it():
             member = crowd.add()
             member.joins = [seed]
             member.start()
-            assert wait_until(lambda: answers(member))
+            assert poll(lambda: answers(member))
             crowd.hold(1)
             asked = member.signal(signal.SIGTERM)
             assert member.ended() == 0

@@ -6,10 +6,10 @@ import pytest
 
 from support.cli import Cli
 from support.connectors import ConnectorServer
-from support.consumers import ack, pull, settle, subscribe, take, until
+from support.consumers import ack, pull, settle, subscribe, take
 from support.monitoring import conforming, kinds, problems, wait_for_kinds
+from support.polling import until
 from support.receiver import Hook
-from test_clock_steps import library, stepped  # noqa: F401
 from support.tokens import Tokens, bearer
 
 
@@ -88,7 +88,7 @@ def test_failed_missed_and_orphaned_records_are_listed(fresh):
     until(lambda: ("dead_letters", "careful") not in kinds(problems(server)))
 
 
-def test_stuck_and_overloaded_subscriptions_are_told_from_healthy_ones(stepped):  # noqa: F811
+def test_stuck_and_overloaded_subscriptions_are_told_from_healthy_ones(stepped):
     server, set_offset = stepped
     server.create("s")
     for name in ("unused", "paused", "slow", "fast"):
@@ -147,7 +147,7 @@ def test_a_check_can_use_the_stored_secrets_of_a_connector(connectors, tmp_path)
     assert check(connector="edited", config={"login": {"password": "****"}}).json["code"] == "secret_missing"
 
 
-def test_a_narrow_token_sees_only_its_own_resources(stepped, tmp_path):  # noqa: F811
+def test_a_narrow_token_sees_only_its_own_resources(stepped, tmp_path):
     server, set_offset = stepped
     anonymous = conforming(server.get("/v1/whoami").json, "/v1/whoami")
     assert (anonymous["authentication"], anonymous["name"], anonymous["server"]["mode"]) == (False, None, "standalone")

@@ -6,8 +6,9 @@ import random
 import pytest
 
 from support.cli import Cli
-from support.consumers import ack, subscribe, take, until
+from support.consumers import ack, subscribe, take
 from support.monitoring import conforming, total
+from support.polling import until
 from support.server import EventReader
 from support.tokens import Tokens
 

@@ -12,7 +12,8 @@ import time
 
 import pytest
 
-from support.server import EventReader, TimedOut
+from support.polling import until
+from support.server import EventReader
 
 PROTOCOLS = {
     "http/1.1": ["--http1.1"], "http/2": ["--http2-prior-knowledge"],
@@ -89,7 +90,7 @@ def test_lines_and_long_polls_end_whole(fresh):
     poll = threading.Thread(
         target=lambda: answers.append(server.read("s", 0, from_="1", wait="30s")))
     poll.start()
-    wait_until(lambda: live_readers(server, "poll") == 1)
+    until(lambda: live_readers(server, "poll") == 1, seconds=60)
     assert server.stop() == 0
     _, errors = lines.communicate(timeout=60)
     # curl tells an answer that was broken off (18) from one that ended.
@@ -97,14 +98,6 @@ def test_lines_and_long_polls_end_whole(fresh):
     poll.join(60)
     assert answers[0].status == 200 and answers[0].json["records"] == []
     assert answers[0].json["cursor"]
-
-
-def wait_until(condition, wait=60):
-    deadline = time.monotonic() + wait
-    while not condition():
-        if time.monotonic() > deadline:
-            raise TimedOut("the condition was not met in time")
-        time.sleep(0.01)
 
 
 def live_readers(server, form):
@@ -146,7 +139,7 @@ def test_appends_in_flight_are_answered_and_kept(fresh):
     writers = [threading.Thread(target=write, args=(n,)) for n in range(16)]
     for writer in writers:
         writer.start()
-    wait_until(lambda: len(kept) > 500)
+    until(lambda: len(kept) > 500, seconds=60)
     stopping.set()
     assert server.stop() == 0
     for writer in writers:
@@ -170,9 +163,9 @@ def test_a_body_that_is_on_its_way_is_still_taken(fresh):
         peer.sendall(
             b"POST /v1/streams/s/records HTTP/1.1\r\nHost: localhost\r\n"
             b"Content-Type: application/json\r\nContent-Length: 9\r\n\r\n{\"n\"")
-        wait_until(lambda: b"millrace_held_body_bytes 4" in server.get("/metrics").body)
+        until(lambda: b"millrace_held_body_bytes 4" in server.get("/metrics").body, seconds=60)
         server.process.send_signal(signal.SIGTERM)
-        wait_until(lambda: refuses_connections(server))
+        until(lambda: refuses_connections(server), seconds=60)
         # The loop lets go of who asks nothing as soon as it knows that the server stops.
         while idle.recv(65536):
             pass
@@ -195,9 +188,9 @@ def test_an_upload_over_http2_is_still_taken(fresh):
         "-X", "POST", "-T", "-", stdin=subprocess.PIPE)
     upload.stdin.write(b'{"n"')
     upload.stdin.flush()
-    wait_until(lambda: b"millrace_held_body_bytes 4" in server.get("/metrics").body)
+    until(lambda: b"millrace_held_body_bytes 4" in server.get("/metrics").body, seconds=60)
     server.process.send_signal(signal.SIGTERM)
-    wait_until(lambda: refuses_connections(server))
+    until(lambda: refuses_connections(server), seconds=60)
     answer, errors = upload.communicate(b": 17}", timeout=60)
     assert json.loads(answer)["appended"] == 1, errors
     assert server.process.wait(60) == 0
@@ -212,9 +205,9 @@ def test_a_pull_that_comes_with_the_stop_does_not_hold_it_up(fresh):
         peer.sendall(
             b"POST /v1/subscriptions/s:pull HTTP/1.1\r\nHost: localhost\r\n"
             b"Content-Type: application/json\r\nContent-Length: %d\r\n\r\n{" % len(body))
-        wait_until(lambda: b"millrace_held_body_bytes 1" in server.get("/metrics").body)
+        until(lambda: b"millrace_held_body_bytes 1" in server.get("/metrics").body, seconds=60)
         server.process.send_signal(signal.SIGTERM)
-        wait_until(lambda: refuses_connections(server))
+        until(lambda: refuses_connections(server), seconds=60)
         started = time.monotonic()
         peer.sendall(body[1:])
         answer = b""
@@ -238,7 +231,7 @@ def test_the_stop_is_bounded_though_a_client_never_finishes(fresh):
     with socket.create_connection(("127.0.0.1", server.port), timeout=60) as peer:
         peer.sendall(
             b"POST /v1/streams/s/records HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\n\r\n{")
-        wait_until(lambda: b"millrace_held_body_bytes 1" in server.get("/metrics").body)
+        until(lambda: b"millrace_held_body_bytes 1" in server.get("/metrics").body, seconds=60)
         started = time.monotonic()
         assert server.stop() == 0
         assert time.monotonic() - started < 20, "not only after the 25 s of others"
@@ -251,9 +244,9 @@ def test_a_second_signal_ends_it_at_once(fresh):
     with socket.create_connection(("127.0.0.1", server.port), timeout=60) as peer:
         peer.sendall(
             b"POST /v1/streams/s/records HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\n\r\n{")
-        wait_until(lambda: b"millrace_held_body_bytes 1" in server.get("/metrics").body)
+        until(lambda: b"millrace_held_body_bytes 1" in server.get("/metrics").body, seconds=60)
         server.process.send_signal(signal.SIGTERM)
-        wait_until(lambda: refuses_connections(server))
+        until(lambda: refuses_connections(server), seconds=60)
         assert server.process.poll() is None
         server.process.send_signal(signal.SIGINT)
         assert server.process.wait(30) == 130

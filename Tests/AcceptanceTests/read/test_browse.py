@@ -6,8 +6,9 @@ import urllib.parse
 
 import pytest
 
-from support.consumers import ack, status, subscribe, take, until
+from support.consumers import ack, status, subscribe, take
 from support.monitoring import conforming
+from support.polling import until
 from support.server import EventReader
 from support.tokens import Tokens
 

@@ -7,6 +7,7 @@ import time
 
 import pytest
 
+from support.browser import CLOSED
 from support.server import free_port
 
 NAMES = ["open", "record", "batch", "message", "gap", "checkpoint", "problem", "end"]
@@ -20,7 +21,6 @@ LISTEN = """(url => {
   });
   source.onerror = () => errors.push(source.readyState);
 })(%s)"""
-CLOSED = 2
 
 
 @pytest.fixture
@@ -199,7 +199,7 @@ def test_after_the_end_it_is_told_never_to_come_back(page, server, stream):
     page.wait(f"source.readyState == {CLOSED}")
     assert values(page) == [2, 3, 4]
     assert page.evaluate("seen.at(-1).slice(0, 2)") == ["end", {"reason": "until"}]
-    assert [status for url, status in page.answers if "live=sse" in url] == [200, 204]
+    assert [status for url, status in page.responses if "live=sse" in url] == [200, 204]
 
 
 def test_a_deleted_stream_ends_and_the_browser_stays_away(page, server, name):
@@ -208,7 +208,7 @@ def test_a_deleted_stream_ends_and_the_browser_stays_away(page, server, name):
     wait_for(page, 1, "open")
     server.request("DELETE", f"/v1/streams/{name}")
     page.wait(f"source.readyState == {CLOSED}")
-    assert [status for url, status in page.answers if "live=sse" in url] == [200, 204]
+    assert [status for url, status in page.responses if "live=sse" in url] == [200, 204]
 
 
 def test_a_graceful_stop_is_a_problem_with_200_and_it_comes_back_by_itself(page, fresh):
@@ -226,7 +226,7 @@ def test_a_graceful_stop_is_a_problem_with_200_and_it_comes_back_by_itself(page,
     wait_for(page, 2)
     assert values(page) == [0, 1]
     assert time.monotonic() - started >= 4, "it waits as long as retry: said, 5 s"
-    assert {status for url, status in page.answers if "live=sse" in url} == {200}
+    assert {status for url, status in page.responses if "live=sse" in url} == {200}
 
 
 # Behind tokens

@@ -1,21 +1,10 @@
 """The last record of a key."""
 
-import json
 import random
-import urllib.parse
 
+from support.keyed_records import append, last
+from support.responses import problem
 from support.server import drawn_seed
-from test_streams import problem
-
-
-def last(server, stream, key, query=""):
-    return server.get(f"/v1/streams/{stream}/keys/{urllib.parse.quote(key, safe='')}{query}")
-
-
-def append(server, stream, records, shard=None):
-    body = json.dumps({"records": [{"key": key, "value": value} for key, value in records]})
-    headers = {"Content-Type": "application/vnd.millrace.records+json"}
-    assert server.append(stream, body, headers, shard, raw=True).status == 200
 
 
 def test_random_appends_match_the_model(server, name):

@@ -4,11 +4,11 @@ import contextlib
 
 import pytest
 
+from support.backups import by_command
+from support.backups import take as take_backup
 from support.multistream import check_random_history, close, delete, follow, lines, take
+from support.responses import problem
 from support.server import EventReader, drawn_seed
-from test_after_restore import by_command
-from test_backup import take as take_backup
-from test_streams import problem
 from support.tokens import Tokens, bearer
 
 

@@ -8,8 +8,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from support.responses import problem
 from support.server import EventReader
-from test_streams import problem
 
 
 @pytest.fixture

@@ -4,8 +4,8 @@ import threading
 
 import pytest
 
+from support.responses import problem
 from support.server import EventReader
-from test_streams import problem
 
 
 def reader(server, stream, query="", headers=None, shard=None, **options):

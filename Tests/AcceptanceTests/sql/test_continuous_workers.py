@@ -3,10 +3,9 @@
 import os
 import signal
 
-from support.consumers import until
-from support.peer import wait_until
+from sql_workers import ENDLESS, HAYSTACK, STUCK, kills, workers
+from support.polling import poll, until
 from support.query_api import append, create, rows, wait_for, wait_for_records
-from test_worker_limits import ENDLESS, HAYSTACK, STUCK, kills, workers
 
 TOTAL = "SELECT sum(n) AS total FROM numbers"
 
@@ -39,7 +38,7 @@ def test_views_share_a_bounded_number_of_workers_and_survive_their_death(fresh):
     for view in views:
         wait_for(server, f"/v1/views/{view}/rows", lambda page: page["items"][0]["value"] == {"total": 3})
         assert server.request("DELETE", f"/v1/views/{view}").status == 204
-    assert wait_until(lambda: not list((server.directory / "data/sql-state").iterdir()))
+    assert poll(lambda: not list((server.directory / "data/sql-state").iterdir()))
 
 
 def test_a_slow_query_is_moved_away_from_the_view_that_it_delays(fresh):

@@ -9,9 +9,9 @@ import json
 import random
 import sqlite3
 
-import duckdb
 import pytest
 
+from sql_results import INFINITIES, canonical_rows
 from support.server import LONG, drawn_seed
 
 ROUNDS = 25 if LONG else 1
@@ -20,8 +20,6 @@ TEXTS = ["", "a", "A", "ab", "5", "5.0", "-1", "é", "水🌊", 'q"\\/', "it's",
 INTEGERS = [0, 1, 2, 5, -1, 100, 2**53 + 1, 2**63 - 1, -(2**63)]
 BIG_INTEGERS = [2**63, 2**64 + 1, -(2**63) - 1, 10**30]
 REALS = [0.5, 1.0, 5.0, -2.25, 1e100, 0.1]
-# These are null in a statement's result, and an error in a filter's.
-INFINITIES = (float("inf"), float("-inf"))
 # The JSON name of each field, and its column in the reference, where names ignore case.
 FIELDS = {"a": "a", "b": "b", "n": "n", "userId": "user1", "userid": "user2", "é x": "accent", "oid": "oid_"}
 
@@ -159,19 +157,6 @@ def for_reference(sql):
     return sql.format(**{column: column for column in FIELDS.values()}, nested="nested", s="s", t="t")
 
 
-def canonical(value):
-    """Equal SQL values can differ in type, and which of them a group shows is unspecified."""
-    if isinstance(value, bytes):
-        value = json.loads(value)
-    if isinstance(value, bool) or (isinstance(value, float) and value.is_integer()):
-        value = int(value)
-    return json.dumps(None if value in INFINITIES else value)
-
-
-def canonical_rows(rows):
-    return sorted([canonical(value) for value in row] for row in rows)
-
-
 @pytest.fixture(params=range(ROUNDS))
 def rng(request):
     return random.Random(drawn_seed() + request.param)
@@ -254,6 +239,8 @@ def test_star_returns_every_member_in_every_format(server, stream, rng):
 
 def test_statements_agree_with_duckdb(server, name, rng, tmp_path):
     """The dialects agree if each field has one type, and NULLs are ordered explicitly."""
+    import duckdb
+
     database = duckdb.connect(config={
         "threads": 1, "autoinstall_known_extensions": False, "autoload_known_extensions": False})
     for table in ("s", "t"):

@@ -6,14 +6,12 @@ import os
 import random
 import re
 
-import duckdb
 import pytest
 
+from sql_results import canonical_rows, rows, run
+from sql_workers import stat, workers
 from support import query_api
 from support.server import drawn_seed
-from test_differential import canonical_rows
-from test_times import rows, run
-from test_worker_limits import stat, workers
 
 PEOPLE = [
     {"id": 1, "oid": 7, "name": {"given": "Mira", "family": "Stone"}, "paid": True, "total": 5, "ref": "1",
@@ -169,6 +167,8 @@ def load_pair(server, name, count, keys, rng):
 
 
 def test_joins_on_expressions_and_unqualified_names_agree_with_duckdb(server, name):
+    import duckdb
+
     database = duckdb.connect(config={"threads": 1, "autoload_known_extensions": False})
     for table, records in load_pair(server, name, 40, 30, random.Random(drawn_seed())).items():
         database.execute(
@@ -222,6 +222,8 @@ def test_a_name_is_bound_by_all_records_and_not_by_a_sample(server, name):
 
 
 def test_regular_expressions_extract_and_replace_like_duckdb(server):
+    import duckdb
+
     rng = random.Random(drawn_seed())
     parts = ["a", "b+", "(a|ab)", "(b*)", "a+?", "[ab]{1,2}", "(?:é|c)", r"\b", ".", "c?", "$"]
     calls = []

@@ -14,8 +14,9 @@ import pytest
 
 from support.cli import Cli
 from support.connectors import ConnectorServer
-from support.consumers import pull, subscribe, until
+from support.consumers import pull, subscribe
 from support.every_node import Cluster, scratch
+from support.polling import until
 from support.receiver import Receiver
 from support.server import BINARY, PATIENCE
 

@@ -9,7 +9,8 @@ import pytest
 
 from support.cli import Cli
 from support.connectors import ConnectorServer
-from support.consumers import pull, status, subscribe, until
+from support.consumers import pull, status, subscribe
+from support.polling import until
 from support.server import EventReader, Server
 from support.tokens import bearer
 

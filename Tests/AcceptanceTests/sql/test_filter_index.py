@@ -7,8 +7,9 @@ import urllib.parse
 
 import pytest
 
-from support.consumers import pull, settle, status, subscribe, until
+from support.consumers import pull, settle, status, subscribe
 from support.every_node import EveryNode
+from support.polling import until
 from support.receiver import SECRET, Receiver
 from support.server import Server, drawn_seed
 

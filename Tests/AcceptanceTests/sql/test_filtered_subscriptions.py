@@ -14,8 +14,9 @@ import pytest
 
 from support.cli import Cli
 from support.connectors import ConnectorServer
-from support.consumers import ack, pull, settle, status, subscribe, take, until, waiting
+from support.consumers import ack, pull, settle, status, subscribe, take, waiting
 from support.every_node import EveryNode
+from support.polling import until
 from support.receiver import Hook, Receiver
 from support.server import LONG, EventReader, drawn_seed
 

@@ -5,7 +5,7 @@ import os
 
 import pytest
 
-from support.consumers import until
+from support.polling import until
 from support.query_api import append, create, rows, wait_for, wait_for_records
 from support.server import Server
 

@@ -5,9 +5,9 @@ import time
 
 import pytest
 
+from sql_results import canonical_rows
 from support.query_api import append, create, rows, wait_for, wait_for_records
 from support.server import LONG, drawn_seed
-from test_differential import canonical_rows
 
 COUNT = "SELECT :start AS start, count(*) AS n FROM {}"
 

@@ -6,10 +6,10 @@ import time
 
 import pytest
 
+from sql_results import replay
 from support.cli import Cli
 from support.query_api import Replica, append, create, rows, wait_for, wait_for_records
 from support.server import drawn_seed
-from test_table_views import replay
 
 TOTALS = "SELECT n % {0} AS k, sum(n) AS total, {0} AS m FROM a GROUP BY 1"
 

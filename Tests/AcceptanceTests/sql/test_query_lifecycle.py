@@ -2,7 +2,7 @@
 
 import pytest
 
-from support.consumers import until
+from support.polling import until
 from support.query_api import append, create, rows, wait_for, wait_for_records
 
 START = 1_748_851_200_000

@@ -15,9 +15,8 @@ import time
 import pytest
 
 from support.cli import Cli
-from support.consumers import until
 from support.every_node import Cluster, scratch
-from support.peer import wait_until
+from support.polling import poll, until
 from support.query_api import append, create, rows, wait_for, wait_for_records
 from support.server import BINARY, LONG, PATIENCE, Server, drawn_seed
 
@@ -174,7 +173,7 @@ def test_a_view_outlives_its_input_and_follows_a_new_one_after_a_reset(started):
     assert list(rows(server, "totals")) == ["g2"]
     assert state_files(server)
     assert server.request("DELETE", "/v1/views/totals").status == 204
-    assert wait_until(lambda: not state_files(server))
+    assert poll(lambda: not state_files(server))
 
 
 def test_cycles_and_writes_to_a_view_are_rejected(started):

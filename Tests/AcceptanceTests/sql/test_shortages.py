@@ -8,17 +8,17 @@ import subprocess
 
 import pytest
 
+from sql_workers import ENDLESS, WIDE_ROWS, last_line, metric, rows, start_statement, start_streaming
 from support import query_api
-from support.consumers import until
+from support.polling import until
 from support.query_api import append, create, wait_for
-from test_full_disk import TMPFS, server_on, small_disk  # noqa: F401
-from test_worker_limits import ENDLESS, WIDE_ROWS, last_line, metric, rows, start_statement, start_streaming
+from support.small_disks import TMPFS, server_on
 
 MIB = 1 << 20
 
 
 @pytest.fixture
-def server(small_disk):  # noqa: F811
+def server(small_disk):
     with contextlib.closing(server_on(small_disk)) as server:
         yield server.start()
 

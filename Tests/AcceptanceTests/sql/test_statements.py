@@ -10,7 +10,8 @@ import time
 
 import pytest
 
-from support.server import PATIENCE, TimedOut, drawn_seed
+from support.polling import until
+from support.server import PATIENCE, drawn_seed
 from support.tokens import bearer
 
 ENDLESS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM n"
@@ -199,11 +200,7 @@ def test_a_statement_stops_when_its_client_disconnects(fresh, format_):
     server = fresh("--sql-statements-max", "1", "--sql-timeout", "1h").start()
 
     def wait_for(status):
-        deadline = time.monotonic() + PATIENCE
-        while run(server, "SELECT 1").status != status:
-            if time.monotonic() > deadline:
-                raise TimedOut("the condition was not met in time")
-            time.sleep(0.02)
+        until(lambda: run(server, "SELECT 1").status == status)
 
     connection = server.connection()
     connection.request("POST", f"/v1/sql?format={format_}", ENDLESS)

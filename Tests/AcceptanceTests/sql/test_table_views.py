@@ -9,9 +9,9 @@ import statistics
 
 import pytest
 
+from sql_results import canonical_rows, replay
 from support.query_api import append, create, rows, wait_for, wait_for_records
 from support.server import LONG, drawn_seed
-from test_differential import canonical_rows
 
 TABLES = ("a", "b", "c")
 MARKER = "_ab_cdc_deleted_at"
@@ -79,11 +79,6 @@ def change_at_random(rng, server, reference, table):
         reference.execute(f"INSERT INTO {table} VALUES (?, ?, ?, ?, ?)", [key, *row.values()])
         pairs.append((key, {**row, MARKER: None}))
     change(server, table, pairs)
-
-
-def replay(server, stream):
-    latest = {record["key"]: record["value"] for record in server.read_all(stream)}
-    return {key: value for key, value in latest.items() if value is not None}
 
 
 @pytest.mark.parametrize("number", range(30 if LONG else 2))

@@ -6,9 +6,9 @@ import random
 import sqlite3
 import zoneinfo
 
-import duckdb
 import pytest
 
+from sql_results import rows, run
 from support import query_api
 from support.server import drawn_seed
 
@@ -22,18 +22,6 @@ def rng():
     return random.Random(drawn_seed())
 
 
-def run(server, sql, params=None):
-    response = server.request("POST", "/v1/sql", {"sql": sql, **({"params": params} if params else {})})
-    assert response.status == 200, (sql, response)
-    return response.json
-
-
-def rows(server, sql, params=None):
-    result = run(server, sql, params)
-    assert result["warnings"] == [], sql
-    return result["rows"]
-
-
 def spelled(rng, moment):
     local = moment.astimezone(datetime.timezone(datetime.timedelta(minutes=rng.choice([0, 60, -300, 330]))))
     return rng.choice([
@@ -45,6 +33,8 @@ def spelled(rng, moment):
 
 
 def test_times_in_any_spelling_agree_with_duckdb(server, stream, rng):
+    import duckdb
+
     start = datetime.datetime(2026, 3, 5, tzinfo=UTC)
 
     def moment():

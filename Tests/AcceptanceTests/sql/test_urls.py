@@ -7,9 +7,7 @@ import json
 import urllib.parse
 import urllib.request
 
-import duckdb
 import fsspec
-import pandas
 import pytest
 
 from support import query_api
@@ -35,6 +33,8 @@ def table(response):
 
 def duck(sql):
     """DuckDB's own HTTP client is an extension that has to be downloaded, so this reads through fsspec."""
+    import duckdb
+
     with duckdb.connect(config={"autoinstall_known_extensions": False, "autoload_known_extensions": False}) as database:
         database.register_filesystem(WholeDownloads())
         return database.execute(sql).fetchall()
@@ -69,6 +69,8 @@ class WholeDownloads(fsspec.AbstractFileSystem):
         return io.BytesIO(self.body(url))
 
     def modified(self, url):
+        import pandas
+
         return pandas.Timestamp(0, tz="UTC")
 
 
@@ -84,6 +86,8 @@ def orders(server, name):
 
 
 def test_pandas_and_duckdb_load_a_whole_result(server, orders):
+    import pandas
+
     statement = {"sql": f'SELECT id, text FROM "{orders}" WHERE id >= :least', "params": '{"least":5}'}
     as_csv, as_lines = (server.url + path(**statement, format=format_) for format_ in ("csv", "ndjson"))
     for frame in (pandas.read_csv(as_csv), pandas.read_json(as_lines, lines=True)):
@@ -94,6 +98,8 @@ def test_pandas_and_duckdb_load_a_whole_result(server, orders):
 
 
 def test_pandas_and_duckdb_load_a_whole_stream(server, orders):
+    import pandas
+
     url = f"{server.url}/v1/streams/{orders}/records?format="
     frame = pandas.read_csv(url + "csv")
     assert list(frame.columns) == ["id", "user", "text", "note"] and sorted(frame["id"]) == list(range(COUNT))
@@ -121,6 +127,8 @@ def test_a_csv_read_honours_the_parameters_of_a_read(server, orders):
 
 
 def test_a_csv_read_that_needs_two_scans_has_every_record_once(server, stream):
+    import pandas
+
     for start in range(0, 400, 20):
         query_api.append(server, stream, [{"n": n, "text": "x" * 100_000} for n in range(start, start + 20)])
     frame = pandas.read_csv(f"{server.url}/v1/streams/{stream}/shards/0/records?format=csv&from=10&until=390")
@@ -128,6 +136,8 @@ def test_a_csv_read_that_needs_two_scans_has_every_record_once(server, stream):
 
 
 def test_the_rows_of_a_view_load_in_one_response(server, orders):
+    import pandas
+
     query_api.create(server, "views", f"{orders}.ids", f'SELECT id, count(*) AS n FROM "{orders}" GROUP BY id')
     url = f"{server.url}/v1/views/{orders}.ids/rows?fresh=true&format="
     for frame in (pandas.read_csv(url + "csv"), pandas.read_json(url + "ndjson", lines=True)):
@@ -146,6 +156,8 @@ def test_head_has_no_length_and_a_range_is_ignored(server, stream):
 
 
 def test_a_failure_in_the_middle_of_a_result_is_an_error_in_pandas(server):
+    import pandas
+
     with pytest.raises(http.client.IncompleteRead):
         pandas.read_csv(server.url + path(sql=FAILS_MIDWAY, format="csv"))
 
@@ -243,6 +255,8 @@ def test_a_ticket_runs_only_its_statement_and_only_once(secured):
 
 
 def test_a_reusable_ticket_works_until_its_token_loses_a_scope(secured):
+    import pandas
+
     server = secured.server
     url = secured.ticket(path=path(sql="SELECT sum(n) AS n FROM orders", format="csv"), reusable=True).json["url"]
     assert list(pandas.read_csv(server.url + url)["n"]) == [3]

@@ -3,28 +3,35 @@
 import concurrent.futures
 import contextlib
 import io
-import json
 import os
-import pathlib
 import re
 import shutil
 import signal
-import socket
 import subprocess
 import tarfile
 
 import pytest
 
-from support.consumers import until
-from support.peer import wait_until
+from sql_workers import (
+    ENDLESS,
+    HAYSTACK,
+    STUCK,
+    WIDE_ROWS,
+    kills,
+    last_line,
+    metric,
+    proc,
+    rows,
+    sql,
+    start_statement,
+    start_streaming,
+    stat,
+    workers,
+)
+from support.polling import poll, until
 from support.server import BINARY, PATIENCE, EventReader
 
-ENDLESS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) "
 SPIN = ENDLESS + "SELECT count(*) FROM n"
-WIDE_ROWS = ENDLESS + f"SELECT i, '{'x' * 4000}' AS text FROM n"
-# One call of instr() that takes seconds on this record. SQLite cannot interrupt it.
-HAYSTACK = {"hay": "a" * 680_000, "needle": "a" * 340_000 + "b"}
-STUCK = "instr(hay, needle) > 0"
 
 
 def sorted_rows(count):
@@ -34,40 +41,10 @@ def sorted_rows(count):
         f"s AS MATERIALIZED (SELECT i || '{'x' * 4000}' AS text FROM n ORDER BY 1) SELECT count(text) FROM s")
 
 
-def sql(server, text):
-    return server.request("POST", "/v1/sql", text)
-
-
-def rows(server, text):
-    response = sql(server, text)
-    assert response.status == 200, response
-    return response.json["rows"]
-
-
 def assert_problem(response, status, code, *texts):
     assert (response.status, response.json["code"]) == (status, code), response
     for text in texts:
         assert text in response.json["detail"], response
-
-
-def metric(server, name, **labels):
-    lines = [line for line in server.get("/metrics").body.decode().splitlines() if re.match(name + "[ {]", line)]
-    lines = [line for line in lines if all(f'{label}="{value}"' in line for label, value in labels.items())]
-    assert lines, name
-    return sum(float(line.split()[-1]) for line in lines)
-
-
-def kills(server, **labels):
-    return metric(server, "millrace_sql_worker_kills_total", **labels)
-
-
-def proc(pid, name):
-    return pathlib.Path(f"/proc/{pid}/{name}").read_text()
-
-
-def stat(pid):
-    """The fields of /proc/PID/stat from the third, the state."""
-    return proc(pid, "stat").rpartition(")")[2].split()
 
 
 def is_running(pid):
@@ -75,39 +52,6 @@ def is_running(pid):
         return stat(pid)[0] != "Z"
     except OSError:
         return False
-
-
-def workers(server, pool):
-    found = []
-    for pid in filter(str.isdigit, os.listdir("/proc")):
-        with contextlib.suppress(OSError):
-            if int(stat(pid)[1]) == server.process.pid and f"sql-worker\0{pool}\0" in proc(pid, "cmdline"):
-                found.append(int(pid))
-    return found
-
-
-def start_statement(server, text, path="/v1/sql"):
-    """Sends a statement and returns its connection without reading the response."""
-    connection = server.connection()
-    connection.connect()
-    connection.sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 16)
-    connection.request("POST", path, text)
-    return connection
-
-
-def start_streaming(server, text):
-    """Returns the response of a statement that has begun to produce rows. Its worker blocks until they are read."""
-    response = start_statement(server, text, "/v1/sql?format=ndjson").getresponse()
-    assert response.status == 200
-    return response
-
-
-def last_line(response):
-    line = b""
-    with contextlib.suppress(Exception):
-        while following := response.readline():
-            line = following
-    return json.loads(line)
 
 
 def matches(server, where, stream="numbers"):
@@ -312,10 +256,10 @@ def test_workers_start_on_demand_and_exit_when_idle(start):
     descriptors = len(os.listdir(f"/proc/{server.process.pid}/fd"))
     for _ in range(2):
         assert rows(server, "SELECT max(n) FROM numbers") == [[9]] and matches(server, "n = 2") == [2]
-        assert wait_until(lambda: metric(server, "millrace_sql_workers") == 0)
+        assert poll(lambda: metric(server, "millrace_sql_workers") == 0)
     assert workers(server, "statements") + workers(server, "filters") == [] and kills(server) == 0
     until(lambda: temporary_directories(server) == [])
-    assert wait_until(lambda: len(os.listdir(f"/proc/{server.process.pid}/fd")) <= descriptors)
+    assert poll(lambda: len(os.listdir(f"/proc/{server.process.pid}/fd")) <= descriptors)
 
 
 def test_workers_die_with_the_server_and_leave_no_files(start):
@@ -330,7 +274,7 @@ def test_workers_die_with_the_server_and_leave_no_files(start):
         with tarfile.open(fileobj=io.BytesIO(server.get("/v1/backup").body)) as backup:
             assert not [name for name in backup.getnames() if "sql-temp" in name]
         server.kill()
-    assert wait_until(lambda: not any(map(is_running, pids)))
+    assert poll(lambda: not any(map(is_running, pids)))
     verified = subprocess.run([BINARY, "verify", server.directory / "data"], capture_output=True, text=True)
     assert verified.returncode == 0 and "sql-temp" not in verified.stdout, verified
     server.start()

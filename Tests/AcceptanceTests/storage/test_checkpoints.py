@@ -1,17 +1,15 @@
 """Checkpoints: each record comes into its own segment; of those that fail, log, /readyz and /metrics tell."""
 
 import json
-import pathlib
 import random
-import time
-from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from support.server import LONG, Server, TimedOut
-from test_damage import flip
-from test_metrics import families, value
+from support.data_files import find, flip
+from support.metrics import families, value
+from support.polling import until
+from support.server import LONG, Server
 
 FAILING = "checkpoints are failing: "
 OVER = "checkpoints are succeeding again"
@@ -23,15 +21,6 @@ def lines(server: Server, text: str) -> list[dict[str, str]]:
     """The events of the server's log that begin so."""
     events = [json.loads(line) for line in server.log.read_text().splitlines() if line.startswith("{")]
     return [event for event in events if event["message"].startswith(text)]
-
-
-def wait_for(condition: Callable[[], object]) -> None:
-    """Long enough for any machine: the first checkpoint comes ten seconds after the first append."""
-    deadline = time.monotonic() + 120
-    while not condition():
-        if time.monotonic() > deadline:
-            raise TimedOut("the condition was not met in time")
-        time.sleep(0.1)
 
 
 def failing(server: Server) -> float:
@@ -82,18 +71,19 @@ def test_checkpoints_that_fail_are_heard_while_appends_go_on(fresh):
         assert ready.status == 200 and ready.json["status"] == "ok", ready
         return ready.json.get("warnings", [])
 
-    wait_for(warnings)
+    until(warnings, interval=0.1)
     [warning] = warnings()
     assert "checkpoints are failing" in warning and "shards/0" in warning, warning
     assert failing(server) == 1
     assert "checkpoints_failing" in [item["kind"] for item in server.get("/v1/problems").json["items"]]
-    wait_for(lambda: value(families(server), "millrace_store_failed_checkpoints", "_total", lane="0") >= FAILURES)
+    until(lambda: value(families(server), "millrace_store_failed_checkpoints", "_total", lane="0") >= FAILURES,
+          interval=0.1)
     [line] = lines(server, FAILING)
     assert line["level"] == "error" and line["log"] == f"{data}/lanes/0" and line["failures"] == "1"
     assert "shards/0" in line["reason"] and "Check the disk" in line["message"], line
 
     (data / "shards" / "0").unlink()
-    wait_for(lambda: not warnings())
+    until(lambda: not warnings(), interval=0.1)
     assert server.get("/readyz").json == {"status": "ok"} and failing(server) == 0
     assert len(lines(server, FAILING)) == 1
     [line] = lines(server, OVER)
@@ -110,7 +100,7 @@ def test_a_log_that_is_damaged_under_a_running_server_is_named(fresh):
         assert server.append("s", f"value {number}").status == 200
     log, place = find(server.directory / "data", b'"value 1"')
     flip(log, place + 1)
-    wait_for(lambda: lines(server, FAILING))
+    until(lambda: lines(server, FAILING), interval=0.1)
     [line] = lines(server, FAILING)
     named = f"lanes/0/{log.name} is corrupt at byte "
     assert line["reason"].startswith(named) and ", offset 1: " in line["reason"], line
@@ -118,13 +108,5 @@ def test_a_log_that_is_damaged_under_a_running_server_is_named(fresh):
     assert "Copy the data that you need before you restart" in line["message"]
     assert server.append("s", "value 3").status == 200
     flip(log, place + 1)
-    wait_for(lambda: lines(server, OVER))
+    until(lambda: lines(server, OVER), interval=0.1)
     assert [record["value"] for record in server.read_all("s")] == [f"value {number}" for number in range(4)]
-
-
-def find(data: pathlib.Path, text: bytes) -> tuple[pathlib.Path, int]:
-    """The write-ahead log file that holds the text, and where."""
-    for path in data.glob("lanes/*/wal-*.log"):
-        if (place := path.read_bytes().find(text)) >= 0:
-            return path, place
-    raise AssertionError(f"{text!r} is in no log")

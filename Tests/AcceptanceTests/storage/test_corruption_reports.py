@@ -4,10 +4,10 @@ import json
 
 import pytest
 
-from support.consumers import ack, pull, status, subscribe, until
+from support.consumers import ack, pull, status, subscribe
+from support.data_files import data, find, flip, tool
 from support.monitoring import kinds, problems
-from test_checkpoints import find
-from test_damage import data, flip, tool
+from support.polling import until
 
 FRAME_MAGIC_BYTES = 4
 

@@ -4,17 +4,12 @@ import hashlib
 import json
 import re
 import shutil
-import subprocess
 import threading
 
 import pytest
 
-from support.server import BINARY, LONG, EventReader, Server
-
-
-def tool(*arguments):
-    return subprocess.run(
-        [str(BINARY), *map(str, arguments)], capture_output=True, text=True, timeout=120)
+from support.data_files import data, flip, tool
+from support.server import LONG, EventReader, Server
 
 
 def fingerprint(directory, *patterns):
@@ -22,10 +17,6 @@ def fingerprint(directory, *patterns):
     return {
         str(path.relative_to(directory)): hashlib.sha256(path.read_bytes()).hexdigest()
         for pattern in patterns or ["**/*"] for path in directory.glob(pattern) if path.is_file()}
-
-
-def data(server):
-    return server.directory / "data"
 
 
 def fill(server, streams=3, batches=20):
@@ -36,14 +27,6 @@ def fill(server, streams=3, batches=20):
                 f"s{stream}", [{"b": batch, "i": index, "pad": "x" * 100} for index in range(5)],
                 shard=batch % 2)
             assert answer.status == 200, answer
-
-
-def flip(path, place):
-    with open(path, "r+b") as file:
-        file.seek(place)
-        byte = file.read(1)
-        file.seek(place)
-        file.write(bytes([byte[0] ^ 0x10]))
 
 
 def busy_log(server):

@@ -6,9 +6,9 @@ import shutil
 
 import pytest
 
-from support.consumers import until
+from support.polling import until
 from support.server import LONG
-from test_full_disk import EXT4, TMPFS, append, server_on, small_disk, whole  # noqa: F401
+from support.small_disks import EXT4, TMPFS, append, server_on, whole
 
 pytestmark = pytest.mark.parametrize("small_disk", [TMPFS, whole(EXT4)], indirect=True)
 
@@ -34,12 +34,12 @@ def reserve_bytes(server):
 
 
 @pytest.fixture
-def server(small_disk):  # noqa: F811
+def server(small_disk):
     with contextlib.closing(server_on(small_disk)) as server:
         yield server.start()
 
 
-def test_deleting_trimming_and_shortening_retention_free_space(server, small_disk):  # noqa: F811
+def test_deleting_trimming_and_shortening_retention_free_space(server, small_disk):
     for stream in ("deleted", "trimmed", "expired"):
         server.create(stream)
         assert append(server, 0, stream).status == 200
@@ -57,7 +57,7 @@ def test_deleting_trimming_and_shortening_retention_free_space(server, small_dis
     until(lambda: server.get("/readyz").status == 200 and reserve_bytes(server) == 16 << 20)
 
 
-def test_tokens_can_be_revoked_while_the_disk_is_filled_again_and_again(server, small_disk):  # noqa: F811
+def test_tokens_can_be_revoked_while_the_disk_is_filled_again_and_again(server, small_disk):
     def create(name, headers=None):
         answer = server.request("PUT", f"/v1/tokens/{name}", {"scopes": ["admin"]}, headers)
         assert answer.status == 201, answer
@@ -72,7 +72,7 @@ def test_tokens_can_be_revoked_while_the_disk_is_filled_again_and_again(server, 
 
 
 @pytest.mark.long
-def test_repeated_restarts_keep_records_that_cannot_be_checkpointed(server, small_disk):  # noqa: F811
+def test_repeated_restarts_keep_records_that_cannot_be_checkpointed(server, small_disk):
     server.create("s")
     for number in range(12):
         assert append(server, number).status == 200
@@ -94,7 +94,7 @@ def test_repeated_restarts_keep_records_that_cannot_be_checkpointed(server, smal
     assert [int(record["offset"]) for record in server.read_all("s")] == list(range(10, 120))
 
 
-def test_a_start_without_a_reserve_names_the_full_disk(server, small_disk):  # noqa: F811
+def test_a_start_without_a_reserve_names_the_full_disk(server, small_disk):
     assert server.stop() == 0
     shutil.rmtree(server.directory / "data/reserve")
     fill(small_disk)

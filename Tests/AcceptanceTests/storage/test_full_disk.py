@@ -3,88 +3,10 @@
 Each test runs on small file systems of its own, which only root may mount; where that is not permitted it is skipped.
 """
 
-import os
-import shutil
-import subprocess
-import time
 
 import pytest
 
-from support.server import Server
-
-# The server leaves 256 MiB free, and a trim makes room in whole segments of 64 MiB: of them there must be some.
-SIZE = 640 << 20
-# Few records make 2 MB: what is looked at is whole batches.
-LINES = 10
-PAD = b"p" * 200_000
-TMPFS, EXT4 = "tmpfs", "ext4"
-
-
-def whole(kind):
-    return pytest.param(kind, marks=pytest.mark.long)
-
-
-@pytest.fixture
-def small_disk(request, tmp_path):
-    place = tmp_path / "disk"
-    place.mkdir()
-    if request.param == TMPFS:
-        command = ["mount", "-t", "tmpfs", "-o", f"size={SIZE}", "tmpfs", str(place)]
-    else:
-        image = tmp_path / "image"
-        with open(image, "wb") as file:
-            file.truncate(SIZE)
-        made = shutil.which("mkfs.ext4", path=os.environ["PATH"] + ":/sbin:/usr/sbin")
-        if made is None:
-            pytest.fail("mkfs.ext4 is not installed. Run `make deps-test`.")
-        subprocess.run([made, "-q", "-m", "0", str(image)], check=True)
-        command = ["mount", "-o", "loop", str(image), str(place)]
-    mounted = subprocess.run(command, capture_output=True, text=True)
-    if mounted.returncode != 0:
-        pytest.skip(f"mounting {request.param} is not permitted here: {mounted.stderr.strip()}")
-    yield place
-    # The SQL workers of a killed server can keep their files open for a moment longer.
-    subprocess.run(["umount", "--lazy", str(place)], check=True)
-
-
-def server_on(disk):
-    server = Server(disk / "server", ("--loops", "1"))
-    server.directory.mkdir()
-    server.log = disk.parent / "server.log"  # its words need no room there
-    return server
-
-
-def line(number, index):
-    return b'{"n":%d,"i":%d,"pad":"%s"}' % (number, index, PAD)
-
-
-def append(server, number, stream="s"):
-    batch = b"\n".join(line(number, index) for index in range(LINES))
-    return server.append(stream, batch, {"Content-Type": "application/x-ndjson"}, raw=True)
-
-
-def fill(server, acknowledged):
-    """Appends until it is refused for want of space, and stays so; gives the last answer. Once the disk is full the
-    server gives back log files that it does not need, which may be room enough for a while."""
-    while len(acknowledged) < 4000:
-        answer = append(server, len(acknowledged))
-        if answer.status == 429:
-            time.sleep(0.1)
-        elif answer.status == 200:
-            acknowledged.append(int(answer.json["ranges"][0]["start"]))
-        elif answer.status == 507 and stays_full(server):
-            return answer
-    raise AssertionError("the disk never filled")
-
-
-def stays_full(server, seconds=3):
-    """Whether the server, which looks for space every second, goes on finding none."""
-    deadline = time.monotonic() + seconds
-    while time.monotonic() < deadline:
-        if server.get("/readyz").status == 200:
-            return False
-        time.sleep(0.1)
-    return True
+from support.small_disks import EXT4, LINES, TMPFS, append, ballast, fill, line, server_on, wait_for, whole
 
 
 def check(server, acknowledged, earliest=0):
@@ -98,28 +20,6 @@ def check(server, acknowledged, earliest=0):
         for value in answer.body.splitlines():
             assert value == line(*divmod(at, LINES)), (at, value[:100])
             at += 1
-
-
-def wait_for(server, status, seconds=60):
-    deadline = time.monotonic() + seconds
-    while (answer := server.get("/readyz")).status != status:
-        assert time.monotonic() < deadline, (
-            answer, server.log_text(), subprocess.run(["du", "-ah", server.directory], capture_output=True, text=True))
-        time.sleep(0.1)
-    return answer
-
-
-def ballast(place):
-    """Another program takes all the space there is."""
-    path = place / "ballast"
-    with open(path, "wb", buffering=0) as file:
-        for piece in (1 << 20, 4096):
-            try:
-                while True:
-                    file.write(b"\1" * piece)
-            except OSError:
-                pass
-    return path
 
 
 @pytest.mark.parametrize("small_disk", [TMPFS, whole(EXT4)], indirect=True)

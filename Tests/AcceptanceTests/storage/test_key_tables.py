@@ -9,10 +9,10 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from support.consumers import until
+from support.data_files import data
+from support.polling import until
 from support.server import drawn_seed
 from support.shims import compiled
-from test_damage import data
 
 
 def query(server, statement):

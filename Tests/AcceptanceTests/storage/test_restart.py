@@ -13,7 +13,8 @@ import time
 
 import pytest
 
-from support.peer import metric, wait_until
+from support.peer import metric
+from support.polling import poll
 
 GIGABYTES = float(os.environ.get("MILLRACE_RESTART_GB", "0.5"))
 STREAMS = 10
@@ -72,7 +73,7 @@ def test_a_start_reads_the_log_and_not_what_is_stored(fresh):
         for number in range(batches):
             assert push(server, connection, number)
     stored = batches * len(BATCH)
-    assert wait_until(lambda: metric(server, 'millrace_store_checkpoint_bytes_total{lane="0"}') >= stored)
+    assert poll(lambda: metric(server, 'millrace_store_checkpoint_bytes_total{lane="0"}') >= stored)
     server.kill()
     server.start()
     read = read_bytes(server)

@@ -5,38 +5,15 @@
 
 import json
 import pathlib
-import threading
 import time
 
+from support.parallel import in_parallel
 from support.server import LONG, TimedOut
 
 STREAMS = 10_000 if LONG else 700
-MEMORY_MAX = 400 if LONG else 100
 CONNECTIONS = 8
 
-
-def in_parallel(server, work, count=STREAMS, connections=CONNECTIONS):
-    """Runs `work(connection, number)` for every number up to `count`, over a few connections."""
-    failures = []
-
-    def run(first):
-        connection = server.connection()
-        try:
-            for number in range(first, count, connections):
-                work(connection, number)
-        except Exception as error:  # the test shows it
-            failures.append(error)
-        finally:
-            connection.close()
-
-    threads = [threading.Thread(target=run, args=(first,)) for first in range(connections)]
-    started = time.monotonic()
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join()
-    assert not failures, failures[0]
-    return time.monotonic() - started
+MEMORY_MAX = 400 if LONG else 100
 
 
 def open_files(server):
@@ -63,11 +40,11 @@ def test_very_many_streams(fresh):
         answer = server.request("GET", f"/v1/streams/s{number}/records", connection=connection)
         assert [record["value"]["n"] for record in answer.json["records"]] == [number] * rounds
 
-    figures["made in s"] = in_parallel(server, make)
+    figures["made in s"] = in_parallel(server, make, STREAMS, CONNECTIONS)
     rounds = 3
     most_files = most_memory = 0
     for _ in range(rounds):
-        figures["a record each in s"] = in_parallel(server, append)
+        figures["a record each in s"] = in_parallel(server, append, STREAMS, CONNECTIONS)
         most_files = max(most_files, open_files(server))
         most_memory = max(most_memory, server.resident_bytes >> 20)
     # A checkpoint lays a segment for each.
@@ -77,17 +54,17 @@ def test_very_many_streams(fresh):
             raise TimedOut("the condition was not met in time")
         most_files = max(most_files, open_files(server))
         time.sleep(0.02)
-    in_parallel(server, read)
+    in_parallel(server, read, STREAMS, CONNECTIONS)
     figures["most open files"] = max(most_files, open_files(server))
     figures["most memory in MiB"] = max(most_memory, server.resident_bytes >> 20)
-    in_parallel(server, append)
+    in_parallel(server, append, STREAMS, CONNECTIONS)
     server.kill()
     started = time.monotonic()
     server.start()
     figures["ready after kill -9 in s"] = time.monotonic() - started
     figures["memory after it"] = server.resident_bytes >> 20
     rounds += 1
-    in_parallel(server, read)
+    in_parallel(server, read, STREAMS, CONNECTIONS)
     print({name: round(value, 2) for name, value in figures.items()})
     assert figures["most open files"] < 500
     assert figures["most memory in MiB"] < MEMORY_MAX

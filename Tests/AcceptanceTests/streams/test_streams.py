@@ -4,15 +4,7 @@ import json
 
 import pytest
 
-
-def problem(answer, status, code):
-    assert answer.status == status, answer
-    assert answer.headers["content-type"] == "application/problem+json"
-    document = answer.json
-    assert document["status"] == status and document["code"] == code, document
-    assert {"type", "title", "detail", "retryable", "applied", "request_id"} <= document.keys()
-    assert answer.headers["request-id"] == document["request_id"]
-    return document
+from support.responses import problem
 
 
 def test_put_creates_then_finds_it_so(server, name):

@@ -8,12 +8,12 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from support.consumers import ack, pull, settle, status, subscribe, take, until
-from support.peer import wait_until
+from support.browser import CLOSED
+from support.consumers import ack, pull, settle, status, subscribe, take
+from support.polling import poll, until
 from support.receiver import nobody
+from support.responses import problem
 from support.server import EventReader
-from test_browser import CLOSED
-from test_streams import problem
 
 FAST = {"backoff": [], "ack_deadline": "30s"}
 
@@ -128,7 +128,7 @@ def test_a_message_that_kills_its_listener_takes_no_others_along(server, stream)
                 ack(server, stream, [event[1]])
                 done.append(event[1]["record"]["value"])
         reader.close()
-        assert wait_until(lambda: status(server, stream)["in_flight"] == 0)
+        assert poll(lambda: status(server, stream)["in_flight"] == 0)
     assert seen["counts"]["dropped"] == "1"
     rest = take(server, stream, 7 - len(done))
     assert sorted(done + values(rest)) == [0, 1, 2, 4, 5, 6, 7]
@@ -193,7 +193,7 @@ def test_a_slow_socket_is_given_no_more_and_stops_nobody(fresh):
     server.append(sub, "last")
     receive(slow, b'"last"')
     slow.close()
-    assert wait_until(lambda: status(server, sub)["in_flight"] == 0)
+    assert poll(lambda: status(server, sub)["in_flight"] == 0)
 
 
 def test_a_stop_is_a_problem_and_its_messages_are_there_after_it(fresh):
@@ -356,9 +356,8 @@ def test_a_page_works_messages_off(page, server, sub):
     assert status(server, sub)["backlog"]["records"] == "0"
 
 
-def test_a_page_that_closes_gives_back_what_it_has(chromium, server, sub):
+def test_a_page_that_closes_gives_back_what_it_has(page, server, sub):
     server.append_lines(sub, list(range(5)))
-    page = chromium.page()
     consume(page, server, sub, is_lazy=True)
     page.wait("seen.length == 5")
     page.close()

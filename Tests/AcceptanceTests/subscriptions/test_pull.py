@@ -8,9 +8,9 @@ from datetime import datetime, timedelta
 
 import pytest
 
-from support.consumers import ack, pull, settle, status, subscribe, take, until, waiting
-from support.peer import wait_until
-from test_streams import problem
+from support.consumers import ack, pull, settle, status, subscribe, take, waiting
+from support.polling import poll, until
+from support.responses import problem
 
 FAST = {"backoff": [], "ack_deadline": "30s"}
 
@@ -160,7 +160,7 @@ def test_a_client_that_goes_away_while_it_waits_takes_nothing_with_it(server, su
         if how == "resets":
             peer.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, b"\1\0\0\0\0\0\0\0")
         peer.close()
-    assert wait_until(lambda: not waiting(server, sub))
+    assert poll(lambda: not waiting(server, sub))
     append(server, sub, "precious")
     got = pull(server, sub, wait="20s")
     assert values(got) == ["precious"] and got["messages"][0]["delivery"] == 1

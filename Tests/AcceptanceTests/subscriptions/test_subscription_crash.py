@@ -11,8 +11,8 @@ import threading
 import time
 from collections import Counter, defaultdict
 
+from support.crash_load import KILLS, SHARDS, StreamProducer, check, identity, kill_under
 from support.server import Server, TimedOut
-from test_crash import KILLS, SHARDS, StreamProducer, check, identity, kill_under
 
 MAX_DELIVERIES = 100
 ORDERINGS = ["key", "none"]

@@ -6,9 +6,10 @@ import time
 
 import pytest
 
-from support.consumers import ack, fill, pull, status, subscribe, take, until
+from support.consumers import ack, fill, pull, status, subscribe, take
+from support.polling import until
+from support.responses import problem
 from support.server import EventReader, drawn_seed
-from test_streams import problem
 
 
 def age(message):

@@ -5,7 +5,7 @@ import base64
 import pytest
 
 from support.consumers import pull, status, subscribe
-from test_streams import problem
+from support.responses import problem
 
 
 @pytest.fixture

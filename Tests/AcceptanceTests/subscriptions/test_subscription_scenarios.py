@@ -6,9 +6,10 @@ import time
 
 import pytest
 
-from support.consumers import Audit, Consumer, Listener, fill, pull, settle, status, subscribe, take, until, waiting
+from support.consumers import Audit, Consumer, Listener, fill, pull, settle, status, subscribe, take, waiting
+from support.polling import until
+from support.responses import problem
 from support.server import LONG, PATIENCE, EventReader
-from test_streams import problem
 
 # Of restarts in the middle of everything.
 SEEDS = 10 if LONG else 1
@@ -35,7 +36,7 @@ def is_done(server, name, records):
 def drained(server, name, records, audit, seconds=PATIENCE):
     """Waits until all of them are settled, and looks at how."""
     try:
-        until(lambda: audit.check() or is_done(server, name, records), seconds)
+        until(lambda: audit.check() or is_done(server, name, records), seconds=seconds)
     except AssertionError:
         print(status(server, name), server.get(f"/v1/subscriptions/{name}/in_flight?page_size=20").json)
         raise

@@ -6,10 +6,10 @@ import subprocess
 
 import pytest
 
+from support.parallel import in_parallel
 from support.receiver import nobody
+from support.responses import problem
 from support.server import BINARY, LONG
-from test_many_streams import in_parallel
-from test_streams import problem
 
 SECRET = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"
 

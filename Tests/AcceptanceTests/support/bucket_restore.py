@@ -6,9 +6,10 @@ from collections.abc import Callable
 from typing import Any
 
 from support.buckets import Bucket
-from support.consumers import until
+from support.data_files import data, tool
+from support.polling import until
+from support.query_api import append
 from support.server import Server
-from test_damage import data, tool
 
 TIERED = {"tier": {"local": "0s"}}
 Fresh = Callable[..., Server]
@@ -66,3 +67,15 @@ def erase(server: Server, stream: str, key: str) -> str:
     response = server.request("POST", f"/v1/streams/{stream}:erase", {"key": key})
     assert response.status == 200, response
     return f"/v1/streams/{stream}/erasures/{response.json['erasure']['id']}"
+
+
+def flags(bucket: Bucket, **overrides: str) -> list[str]:
+    return bucket.serve_flags(**{"tier_snapshot_interval": "200ms", "tier_delete_after": "1h", **overrides})
+
+
+def cold_keys(fresh: Fresh, bucket: Bucket) -> Server:
+    server = fresh(*flags(bucket)).start()
+    server.create("s", TIERED)
+    append(server, "s", [{"k": "forgotten"}, {"k": "kept"}], key="k")
+    wait_until_cold(server, "s")
+    return server

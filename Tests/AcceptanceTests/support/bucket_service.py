@@ -14,10 +14,6 @@ import time
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from botocore.auth import S3SigV4Auth  # type: ignore[import-untyped]
-from botocore.awsrequest import AWSRequest  # type: ignore[import-untyped]
-from botocore.credentials import Credentials  # type: ignore[import-untyped]
-
 from support.server import PATIENCE, ROOT, free_port
 
 KIND = os.environ.get("MILLRACE_TEST_S3", "moto")
@@ -58,6 +54,10 @@ class Service:
 
     def call(self, method: str, target: str, body: bytes = b"") -> Reply:
         """Signs and sends a request."""
+        from botocore.auth import S3SigV4Auth
+        from botocore.awsrequest import AWSRequest
+        from botocore.credentials import Credentials
+
         request = AWSRequest(
             method, f"http://127.0.0.1:{self.port}{target}", {"content-type": "application/octet-stream"}, body)
         S3SigV4Auth(Credentials(KEY_ID, SECRET), "s3", REGION).add_auth(request)
@@ -66,6 +66,10 @@ class Service:
 
 def expected_signature(method: str, target: str, headers: dict[str, str], region: str = REGION) -> str:
     """Returns the signature that the AWS SDK computes for a request with exactly these signed headers."""
+    from botocore.auth import S3SigV4Auth
+    from botocore.awsrequest import AWSRequest
+    from botocore.credentials import Credentials
+
     request = AWSRequest(method, f"http://{headers['host']}{target}", headers)
     request.context["timestamp"] = headers["x-amz-date"]
     signer = S3SigV4Auth(Credentials(KEY_ID, SECRET), "s3", region)

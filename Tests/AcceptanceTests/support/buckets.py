@@ -5,10 +5,8 @@ import contextlib
 import secrets
 import ssl
 import tempfile
-import time
-from collections.abc import Callable
 from pathlib import Path
-from typing import Self, TypeVar
+from typing import Self
 from urllib.parse import quote
 from xml.etree import ElementTree
 
@@ -16,25 +14,12 @@ import zstandard
 
 from support.bucket_proxy import Call, FaultProxy, Forward, s3_error
 from support.bucket_service import BUCKET, KEY_ID, REGION, SECRET, Reply, service
-from support.server import PATIENCE
-from timeouts import TimedOut
 
-__all__ = ["Bucket", "Call", "Forward", "Reply", "s3_error", "wait_until"]
+__all__ = ["Bucket", "Call", "Forward", "Reply", "s3_error"]
 
-Value = TypeVar("Value")
 FAST_TIERING = {
     "tier_object_size": "64KiB", "tier_upload_interval": "200ms", "tier_delete_after": "1s",
     "tier_snapshot_interval": "1s", "erase_interval": "200ms"}
-
-
-def wait_until(condition: Callable[[], Value], description: str = "the condition holds") -> Value:
-    """Returns the first true result of `condition`."""
-    deadline = time.monotonic() + PATIENCE
-    while not (result := condition()):
-        if time.monotonic() > deadline:
-            raise TimedOut(f"Timed out waiting until {description}.")
-        time.sleep(0.05)
-    return result
 
 
 class Bucket:

@@ -8,11 +8,11 @@ import pathlib
 import subprocess
 import sys
 import tempfile
-import time
 
 import pytest
 
-from support.server import PATIENCE, ROOT, Server, TimedOut
+from support.polling import until
+from support.server import PATIENCE, ROOT, Server
 from support.vocabulary import write_vocabulary
 
 VENVS = [pathlib.Path(path) for path in (os.environ.get("CONNECTOR_VENVS"), ROOT / ".connectors") if path]
@@ -123,15 +123,8 @@ class ConnectorServer(Server):
 
     def wait_for(self, name, condition, seconds=PATIENCE):
         """Until the connector's document is so; a text stands for a state."""
-        if isinstance(condition, str):
-            wanted = condition
-            condition = lambda document: document["state"] == wanted  # noqa: E731
-        deadline = time.monotonic() + seconds
-        while not condition(document := self.connector(name)):
-            if time.monotonic() > deadline:
-                raise TimedOut((document, self.log_lines(name)[-20:]))
-            time.sleep(0.02)
-        return document
+        accept = (lambda document: document["state"] == condition) if isinstance(condition, str) else condition
+        return until(lambda: self.connector(name), lambda: self.log_lines(name)[-20:], accept=accept, seconds=seconds)
 
     def log_lines(self, name):
         """The messages of its log."""
@@ -177,17 +170,7 @@ class ConnectorServer(Server):
         return found
 
     def wait_program(self, word, seconds=PATIENCE):
-        return wait(lambda: self.programs(word), seconds, f"no {word} runs")[0]
-
-
-def wait(condition, seconds=PATIENCE, what="it did not happen"):
-    """The first true value that `condition` gives."""
-    deadline = time.monotonic() + seconds
-    while not (value := condition()):
-        if time.monotonic() > deadline:
-            raise TimedOut(what() if callable(what) else what)
-        time.sleep(0.02)
-    return value
+        return until(lambda: self.programs(word), seconds=seconds, description=f"no {word} runs")[0]
 
 
 def is_running(pid):

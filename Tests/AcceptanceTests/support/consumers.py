@@ -7,7 +7,7 @@ import random
 import threading
 import time
 
-from support.server import PATIENCE, EventReader, TimedOut
+from support.server import EventReader
 
 
 class Audit:
@@ -240,13 +240,3 @@ def waiting(server, name):
     answer = server.get(f"/v1/subscriptions/{name}/consumers")
     assert answer.status == 200, answer
     return sum(item["waiting"] for item in answer.json["items"])
-
-
-def until(condition, seconds=PATIENCE):
-    """Waits until `condition()` holds; gives what it gave."""
-    deadline = time.monotonic() + seconds
-    while not (found := condition()):
-        if time.monotonic() > deadline:
-            raise TimedOut(f"it did not come to hold in {seconds} s")
-        time.sleep(0.02)
-    return found

@@ -7,11 +7,15 @@ import sqlite3
 import psycopg
 import pymysql
 
-from support.connectors import wait
 from support.monitoring import conforming
+from support.polling import until
+from support.query_api import append
+from support.scripted_source import record
 from support.server import PATIENCE
 
 DATABASE_ERRORS = (sqlite3.Error, psycopg.Error, pymysql.Error)
+DELETED = {"_ab_cdc_deleted_at": "2026-01-01T00:00:00Z"}
+MIRRORED = {"name": "rows", "stream": "items", "sync_mode": "full_refresh", "primary_key": [["id"]], "mirror": True}
 
 
 class Database:
@@ -56,13 +60,13 @@ def describe(server, name):
 
 
 def wait_for_problem(server, name, kind, seconds=PATIENCE):
-    return wait(
-        lambda: [problem for problem in problems_of(server, name) if problem["kind"] == kind], seconds,
-        lambda: f"{kind} is not listed: {describe(server, name)}")[0]
+    return until(
+        lambda: [problem for problem in problems_of(server, name) if problem["kind"] == kind], seconds=seconds,
+        description=lambda: f"{kind} is not listed: {describe(server, name)}")[0]
 
 
 def wait_for_no_problems(server, name):
-    wait(lambda: not problems_of(server, name), what=lambda: describe(server, name))
+    until(lambda: not problems_of(server, name), lambda: describe(server, name))
 
 
 def perform_action(server, problem):
@@ -103,8 +107,8 @@ class Copy:
             connector = self.server.connector(self.name)
             return connector["state"] == "completed" or connector["lag"] == "0" and connector["checkpoint"]
 
-        wait(lambda: self.rows() == collections.Counter(rows) and is_confirmed(),
-             what=lambda: f"Expected {rows}, found {self.rows()}: {describe(self.server, self.name)}")
+        until(lambda: self.rows() == collections.Counter(rows) and is_confirmed(),
+              lambda: f"Expected {rows}, found {self.rows()}: {describe(self.server, self.name)}")
 
     def repair(self, kind):
         perform_action(self.server, wait_for_problem(self.server, self.name, kind))
@@ -115,3 +119,20 @@ class Copy:
         self.server.wait_for(self.name, "paused")
         yield
         self.server.act(self.name, "resume")
+
+
+def put(server, *pairs):
+    append(server, "items", [{"id": key, "n": n} for key, n in pairs], key="id")
+
+
+def delete(server, key):
+    assert server.append("items", None, {"Record-Key": str(key)}).status == 200
+
+
+def crash(server):
+    server.kill()
+    server.start()
+
+
+def refresh_of(*keys, code=0):
+    return {"lines": [record({"id": key, "n": 1}) for key in keys], "code": code}

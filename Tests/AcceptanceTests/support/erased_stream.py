@@ -8,7 +8,8 @@ import re
 from collections.abc import Iterable, Iterator
 from typing import Any
 
-from support.consumers import until
+from support.polling import until
+from support.query_api import wait_for
 from support.server import Server, files_under
 
 ENVELOPE = {"Content-Type": "application/vnd.millrace.records+json"}
@@ -106,3 +107,11 @@ class ErasedStream:
         return [
             name for name, data in (file_contents(self.server.directory) if contents is None else contents)
             if b"tag-" in data and self.erased & {tag.decode() for tag in re.findall(rb"tag-[\w-]+\.", data)}]
+
+
+def wait_done(server: Server, erasure: str) -> None:
+    wait_for(server, erasure, lambda status: status["state"] == "done")
+
+
+def wait_blocked(server: Server, erasure: str, reason: str) -> None:
+    wait_for(server, erasure, lambda status: reason in str(status["waiting_for"]))

@@ -3,7 +3,8 @@
 import datetime
 import time
 
-from support.consumers import ack, subscribe, take, until
+from support.consumers import ack, subscribe, take
+from support.polling import until
 
 CLOSE = {"Stream-Closed": "true"}
 
@@ -109,3 +110,9 @@ def check_close_after(server, name):
     until(lambda: server.read(name).json.get("closed"))
     assert max(record["timestamp"] for record in server.read_all(name)) <= in_seconds(-1)
     assert code(server.append(name, "late")) == (409, "stream_closed")
+
+
+def wait_for_sweep(server, name, ttl="200ms"):
+    """Returns once a new stream with this idle TTL has expired."""
+    server.create(f"{name}-timer", {"idle_ttl": ttl})
+    until(lambda: not exists(server, f"{name}-timer"))

@@ -425,3 +425,11 @@ def crowd_of(network, count=0, arguments=(), started=True):
         crowd.check()
     finally:
         crowd.close()
+
+
+def keys(*arguments, wanted=0):
+    """`millrace member keys …`; gives what it printed."""
+    done = subprocess.run(
+        [str(BINARY), "member", "keys", *map(str, arguments)], capture_output=True, text=True, timeout=20 * PATIENCE)
+    assert done.returncode == wanted if wanted == 0 else done.returncode != 0, (arguments, done)
+    return done.stdout + done.stderr

@@ -1,16 +1,15 @@
 """Helpers for the tests of statistics, problems and history."""
 
-import time
 
-import jsonschema
-
-from support.server import PATIENCE, TimedOut
+from support.api_description import STRICT
+from support.polling import until
 from support.strict_openapi import resolve
-from test_openapi import STRICT
 
 
 def conforming(document, path, method="get"):
     """Returns `document` after checking it against the operation's 200 response in openapi.yaml."""
+    import jsonschema
+
     response = STRICT["paths"][path][method]["responses"]["200"]
     if "$ref" in response:
         response = resolve(STRICT, response["$ref"])
@@ -32,11 +31,7 @@ def problems(server):
 
 def wait_for_kinds(fetch, expected):
     """Waits until the listing that `fetch` returns has exactly the `expected` problems, and returns them by kind."""
-    deadline = time.monotonic() + PATIENCE
-    while kinds(listing := fetch()) != expected:
-        if time.monotonic() > deadline:
-            raise TimedOut(listing)
-        time.sleep(0.1)
+    listing = until(fetch, expected, accept=lambda listing: kinds(listing) == expected, interval=0.1)
     return {item["kind"]: item for item in listing["items"]}
 
 

@@ -3,9 +3,6 @@
 import json
 import socket
 import struct
-import time
-
-from support.server import PATIENCE
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 DATA, HEADERS, PRIORITY, RST_STREAM, SETTINGS, PUSH, PING, GOAWAY, WINDOW_UPDATE, CONTINUATION = range(10)
@@ -180,16 +177,6 @@ class HTTP2Peer(Peer):
             if one[0] == kind and stream in (None, one[2]):
                 return one
         return None
-
-
-def wait_until(condition, seconds=PATIENCE):
-    """Whether `condition()` held within the time."""
-    end = time.monotonic() + seconds
-    while not condition():
-        if time.monotonic() > end:
-            return False
-        time.sleep(0.02)
-    return True
 
 
 def metric(server, name):

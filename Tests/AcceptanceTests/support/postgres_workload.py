@@ -14,7 +14,8 @@ from typing import NamedTuple
 
 import psycopg
 
-from support.connectors import program, wait
+from support.connectors import program
+from support.polling import until
 from support.server import ROOT
 
 KINDS = ("source-postgres", "destination-postgres")
@@ -107,8 +108,8 @@ class Workload:
             self.verify(expectation)
         if self.bulk_rows:
             expected = self.source.execute(DIGEST).fetchone()
-            wait(lambda: self.bulk_digest() == expected, 1800,
-                 lambda: (expected, self.bulk_digest(), self.status("bulk"), self.status("bulk-bulk")))
+            until(lambda: self.bulk_digest() == expected, seconds=1800,
+                  description=lambda: (expected, self.bulk_digest(), self.status("bulk"), self.status("bulk-bulk")))
 
     # The pipeline
 
@@ -188,12 +189,12 @@ class Workload:
                     f" WHERE {self.columns[table]['n']}::text = '-{self.counter}'").fetchone()[1]
 
         for table in TABLES:
-            wait(lambda table=table: has_marker(table), what=self.diagnosis)
+            until(lambda table=table: has_marker(table), self.diagnosis)
 
     def verify(self, expectation):
         if expectation:
-            wait(lambda: any(expectation.cause in line and f'"{expectation.table}"' in line
-                             for line in self.log()[self.log_start:]), what=lambda: (expectation, self.diagnosis()))
+            until(lambda: any(expectation.cause in line and f'"{expectation.table}"' in line
+                             for line in self.log()[self.log_start:]), lambda: (expectation, self.diagnosis()))
             if expectation.cause == "The key of":
                 return self.verify_missing_key(expectation.table)
         # The first marker may arrive as part of a copy. The second one follows all changes made during that copy.
@@ -351,7 +352,7 @@ class Workload:
     # Kills
 
     def kill(self, kind):
-        for pid in wait(lambda: self.server.programs(kind), what=self.diagnosis):
+        for pid in until(lambda: self.server.programs(kind), self.diagnosis):
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
 

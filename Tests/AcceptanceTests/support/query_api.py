@@ -6,6 +6,7 @@ import urllib.parse
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
+from support.polling import until
 from support.server import PATIENCE, EventReader, Server, TimedOut
 
 
@@ -25,12 +26,9 @@ def append(server: Server, stream: str, values: Iterable[object], shard: int | N
 
 def wait_for(server: Server, path: str, condition: Callable[[Any], object]) -> Any:
     """Returns the document at `path` once it satisfies `condition`."""
-    deadline = time.monotonic() + PATIENCE
-    while (response := server.get(path)).status != 200 or not condition(response.json):
-        if time.monotonic() > deadline:
-            raise TimedOut(response)
-        time.sleep(0.02)
-    return response.json
+    return until(
+        lambda: server.get(path), path, accept=lambda response: response.status == 200 and condition(response.json)
+    ).json
 
 
 def wait_for_records(server: Server, stream: str, count: int) -> list[Any]:

@@ -1,6 +1,5 @@
 """A real millrace process for black-box tests: started, killed, restarted, and spoken to over sockets."""
 
-import contextlib
 import http.client
 import json
 import os

@@ -6,7 +6,7 @@ import urllib.parse
 from collections.abc import Callable
 from typing import Any
 
-from support.consumers import until
+from support.polling import until
 from support.server import Server
 
 Send = Callable[..., Any]

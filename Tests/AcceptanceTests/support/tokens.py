@@ -6,8 +6,8 @@ import itertools
 import json
 import subprocess
 
+from support.api_description import operations
 from support.server import BINARY, PATIENCE
-from test_openapi import operations
 
 PLACES = {
     "stream": "orders", "shard": "0", "subscription": "billing", "connector": "none", "type": "none", "node": "none",

@@ -9,50 +9,19 @@ import re
 import ssl
 import struct
 import subprocess
-from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 from urllib.parse import quote
 
 import pytest
 
 from support.bucket_service import BUCKET, KEY_ID, KIND, SECRET, expected_signature, service
-from support.buckets import Bucket, Call, Forward, Reply, s3_error, wait_until
-from support.server import PATIENCE, Server, drawn_seed, free_port
+from support.buckets import Bucket, Call, Forward, Reply, s3_error
+from support.cold_store import VALUES, Fresh, make_cold, problems, start_failure, values
+from support.polling import until
+from support.server import PATIENCE, drawn_seed, free_port
 from support.shims import compiled
 
-Fresh = Callable[..., Server]
-VALUES = [{"n": n} for n in range(40)]
 NO_VARIABLES = {"AWS_ACCESS_KEY_ID": "", "AWS_SHARED_CREDENTIALS_FILE": ""}
-
-
-def start_failure(server: Server) -> str:
-    with pytest.raises(RuntimeError, match="it ended with (1|78):"):
-        server.start()
-    text: str = server.log.read_text()
-    assert SECRET not in text and KEY_ID not in text
-    return text
-
-
-def problems(server: Server) -> str:
-    return str(server.get("/v1/problems").body.decode())
-
-
-def make_cold(server: Server) -> None:
-    """Moves `VALUES` to the bucket, in at least four objects of the stream `events`."""
-    server.create("events", {"tier": {"local": "0s"}})
-
-    def is_evicted() -> bool:
-        shard = server.get("/v1/streams/events/tier").json["shards"][0]
-        return bool(shard["local_from"] == shard["tail"])
-
-    for start in range(0, len(VALUES), 10):
-        assert server.append_lines("events", VALUES[start:start + 10]).status == 200
-        wait_until(is_evicted, "the records are only in the bucket")
-
-
-def values(server: Server) -> list[Any]:
-    return [record["value"] for record in server.read_all("events")]
 
 
 def assert_signed(call: Call, region: str = "us-east-1") -> None:
@@ -77,7 +46,7 @@ def test_requests_are_signed_and_checksummed_over_reused_connections(fresh: Fres
         server = fresh(*bucket.serve_flags()).start()
         make_cold(server)
         assert values(server) == VALUES
-        wait_until(lambda: not bucket.names("/checks/"), "the check has deleted its object")
+        until(lambda: not bucket.names("/checks/"), "the check has deleted its object", interval=0.05)
         calls = list(bucket.proxy.requests)
         assert {call.method for call in calls} == {"GET", "PUT", "DELETE"}
         for call in calls:
@@ -128,11 +97,12 @@ def test_the_credentials_file_is_reloaded_in_either_format(fresh: Fresh, bucket:
         resign(call, forward) if call.headers.get("x-amz-security-token") == "new" else s3_error(400, "ExpiredToken"))
     server.start()
     bucket.credentials_file.write_text('{"SecretAccessKey": "' + SECRET)
-    wait_until(lambda: "could not be reloaded: the file is not valid JSON" in problems(server), "the file is reported")
+    until(lambda: "could not be reloaded: the file is not valid JSON" in problems(server), "the file is reported",
+          interval=0.05)
     assert SECRET not in problems(server) + server.log.read_text()
     bucket.credentials_file.write_text(
         json.dumps({"Version": 1, "AccessKeyId": KEY_ID, "SecretAccessKey": SECRET, "SessionToken": "new"}))
-    wait_until(lambda: "the bucket check has passed" in server.log.read_text(), "the new token is used")
+    until(lambda: "the bucket check has passed" in server.log.read_text(), "the new token is used", interval=0.05)
 
 
 def test_invalid_settings_are_rejected_before_anything_is_created(fresh: Fresh, bucket: Bucket) -> None:
@@ -279,8 +249,9 @@ def test_stalled_uploads_block_neither_reads_nor_shutdown(fresh: Fresh, bucket: 
     server.start().create("busy", {"shards": 16, "tier": {"local": "0s"}})
     for shard in range(16):
         assert server.append("busy", {}, shard=shard).status == 200
-    wait_until(
-        lambda: any(call.method == "PUT" and "/shards/" in call.name for call in bucket.proxy.requests), "uploads hang")
+    until(
+        lambda: any(call.method == "PUT" and "/shards/" in call.name for call in bucket.proxy.requests), "uploads hang",
+          interval=0.05)
     assert values(server) == VALUES
     # A server that waited for the uploads would reach its own timeout and exit with 1.
     assert server.stop() == 0
@@ -294,5 +265,5 @@ def test_a_cold_read_from_a_hanging_bucket_times_out(fresh: Fresh, bucket: Bucke
     response = server.start().read("events")
     assert response.status == 503 and b"timed out" in response.body, response
     bucket.proxy.heal()
-    wait_until(lambda: server.read("events").status == 200, "cold reads work again")
+    until(lambda: server.read("events").status == 200, "cold reads work again", interval=0.05)
     assert values(server) == VALUES

@@ -8,13 +8,13 @@ from typing import Any
 import pytest
 
 from support.bucket_restore import TIERED, Fresh, erase, wait_until_cold
-from support.buckets import Bucket, Call, Forward, Reply, s3_error, wait_until
+from support.buckets import Bucket, Call, Forward, Reply, s3_error
+from support.cold_store import VALUES, copy_of, identity, make_cold, values
+from support.erased_stream import wait_blocked, wait_done
 from support.monitoring import kinds, problems
+from support.polling import until
 from support.query_api import append
 from support.server import Server
-from test_bucket_client import VALUES, make_cold, values
-from test_bucket_identity import copy_of, identity
-from test_erasure_copies import wait_blocked, wait_done
 
 
 def clone_of(source: Server, target: Server, stored: Any) -> Server:
@@ -36,9 +36,9 @@ def test_an_outdated_clone_gets_a_new_id_at_its_start(fresh: Fresh, bucket: Buck
     first = identity(original)
     clone = clone_of(original, fresh(*bucket.serve_flags()), first)
     original.start()
-    wait_until(lambda: claim_number(bucket, first["id"]) > int(first["claim"].split("-")[0]))
+    until(lambda: claim_number(bucket, first["id"]) > int(first["claim"].split("-")[0]), interval=0.05)
     # A start that gets no response from the bucket within two seconds keeps the ID.
-    assert wait_until(lambda: identity(clone.start())["predecessors"]) == [first["id"]]
+    assert until(lambda: identity(clone.start())["predecessors"], interval=0.05) == [first["id"]]
     assert values(original) == VALUES and "another copy" not in original.log_text()
 
 
@@ -57,7 +57,7 @@ def test_a_fresh_clone_changes_nothing_and_yields_to_its_original(fresh: Fresh, 
     erasure = erase(clone, "s", "a")
     original.start()
     wait_blocked(clone, erasure, "another copy")
-    wait_until(lambda: ("tier_failing", "events") in kinds(problems(clone)))
+    until(lambda: ("tier_failing", "events") in kinds(problems(clone)), interval=0.05)
     assert "bucket_unavailable" in dict(kinds(problems(clone)))
     assert bucket.objects("/shards/") == objects
     wait_done(original, erase(original, "s", "a"))
@@ -67,7 +67,7 @@ def test_a_fresh_clone_changes_nothing_and_yields_to_its_original(fresh: Fresh, 
 @pytest.mark.parametrize("fault", ["rejected", "unacknowledged", "reordered"])
 def test_a_crash_during_a_renewal_keeps_the_id(fresh: Fresh, bucket: Bucket, fault: str) -> None:
     server = fresh(*bucket.serve_flags()).start()
-    [(name, early)] = wait_until(lambda: bucket.objects("/claim")).items()
+    [(name, early)] = until(lambda: bucket.objects("/claim"), interval=0.05).items()
     make_cold(server)
     failed: list[Call] = []
 
@@ -80,11 +80,11 @@ def test_a_crash_during_a_renewal_keeps_the_id(fresh: Fresh, bucket: Bucket, fau
         return s3_error(403, "AccessDenied")
 
     bucket.proxy.intercept = fail_renewal
-    wait_until(lambda: failed)
+    until(lambda: failed, interval=0.05)
     server.kill()
     if fault == "reordered":
         bucket.put(name, early)
     bucket.proxy.heal()
     assert server.start().request("DELETE", "/v1/streams/events").status == 204
-    wait_until(lambda: not bucket.names("/shards/"), "the objects are deleted")
+    until(lambda: not bucket.names("/shards/"), "the objects are deleted", interval=0.05)
     assert identity(server)["predecessors"] == [] and "another copy" not in server.log_text()

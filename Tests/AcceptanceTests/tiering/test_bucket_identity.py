@@ -1,33 +1,13 @@
 """A store uses only its own bucket, and a copy of the store gets an ID of its own."""
 
-import contextlib
 import json
-import shutil
-import sqlite3
 import threading
-from typing import Any
 
-from support.buckets import Bucket, Call, Forward, Reply, s3_error, wait_until
+from support.buckets import Bucket, Call, Forward, Reply, s3_error
+from support.cold_store import VALUES, Fresh, copy_of, identity, make_cold, problems, start_failure, store_ids, values
 from support.every_node import EveryNode
-from support.server import PATIENCE, Server
-from test_bucket_client import VALUES, Fresh, make_cold, problems, start_failure, values
-
-
-def store_ids(bucket: Bucket) -> set[str]:
-    return {name.removesuffix("/marker") for name in bucket.names("/marker")}
-
-
-def identity(server: Server) -> Any:
-    """Stops the server, and returns the identity in its catalog."""
-    assert server.stop() == 0
-    with contextlib.closing(sqlite3.connect(server.directory / "data/catalog.db")) as catalog:
-        [[value]] = catalog.execute("SELECT value FROM entries WHERE bucket = 'tiers' AND key = 'store'")
-    return json.loads(value)
-
-
-def copy_of(source: Server, target: Server) -> Server:
-    shutil.copytree(source.directory / "data", target.directory / "data")
-    return target
+from support.polling import until
+from support.server import PATIENCE
 
 
 def test_a_store_that_has_passed_the_check_starts_during_an_outage(fresh: Fresh, bucket: Bucket) -> None:
@@ -36,10 +16,11 @@ def test_a_store_that_has_passed_the_check_starts_during_an_outage(fresh: Fresh,
     bucket.proxy.down()
     server.start().create("events", {"tier": {"local": "0s"}})
     assert server.append("events", {}).status == 200
-    wait_until(lambda: "the bucket check failed" in server.log.read_text(), "the check fails")
-    wait_until(lambda: "--tier-endpoint" in problems(server), "the problem is listed")
+    until(lambda: "the bucket check failed" in server.log.read_text(), "the check fails", interval=0.05)
+    until(lambda: "--tier-endpoint" in problems(server), "the problem is listed", interval=0.05)
     bucket.proxy.heal()
-    wait_until(lambda: bucket.names("/shards/") and "--tier-endpoint" not in problems(server), "the server recovers")
+    until(lambda: bucket.names("/shards/") and "--tier-endpoint" not in problems(server), "the server recovers",
+          interval=0.05)
     assert len(store_ids(bucket)) == 1
 
 
@@ -53,12 +34,12 @@ def test_a_store_uses_another_prefix_only_after_its_objects_were_copied(fresh: F
         server.arguments = other.serve_flags(tier_key_file=bucket.key_file)
         assert server.start().append("events", "later").status == 200
         assert server.read("events").status == 503
-        wait_until(lambda: "is not this store's bucket" in problems(server), "the problem is listed")
+        until(lambda: "is not this store's bucket" in problems(server), "the problem is listed", interval=0.05)
         [marker] = bucket.names("/marker")
         assert {(call.method, call.name) for call in other.proxy.requests} == {("GET", marker)}
         for name in [*bucket.names("/shards/"), marker]:
             other.put(name, bucket.get(name))
-        wait_until(lambda: server.read("events").status == 200, "cold reads work")
+        until(lambda: server.read("events").status == 200, "cold reads work", interval=0.05)
         assert values(server) == [*VALUES, "later"]
 
 
@@ -76,7 +57,7 @@ def test_a_copy_gets_a_new_id_and_adopts_the_original_only_on_request(fresh: Fre
     bucket.proxy.heal()
     copy.arguments = [*flags, "--tier-take-over"]
     copy.start()
-    wait_until(lambda: store_ids(bucket) == {first, second["id"]}, "the copy has its own marker")
+    until(lambda: store_ids(bucket) == {first, second["id"]}, "the copy has its own marker", interval=0.05)
     copy.kill()
     copy.arguments = flags
     assert identity(copy.start())["adopted"] == [first]
@@ -102,7 +83,8 @@ def test_nodes_agree_on_one_id_and_all_need_the_bucket(bucket: Bucket) -> None:
     first.settings = second.settings = bucket.serve_flags()
     with nodes:
         [store_id] = store_ids(bucket)
-        wait_until(lambda: "n3" in str(json.loads(first.call("GET", "/v1/cluster")[1])["view"]), "n3 has joined")
+        until(lambda: "n3" in str(json.loads(first.call("GET", "/v1/cluster")[1])["view"]), "n3 has joined",
+              interval=0.05)
         status, problem = first.call("PUT", "/v1/streams/events", {"tier": {"local": "0s"}}, timeout=PATIENCE)
         assert status == 409 and b"n3" in problem and b"--tier-url" in problem, problem
 
@@ -110,16 +92,16 @@ def test_nodes_agree_on_one_id_and_all_need_the_bucket(bucket: Bucket) -> None:
         third.settings = first.settings
         third.start()
         nodes.cluster.wait_ready([third], PATIENCE)
-        wait_until(
+        until(
             lambda: nodes.request("PUT", "/v1/streams/events", {"tier": {"local": "0s"}}).status < 300,
-            "all nodes support tiering")
-        wait_until(lambda: nodes.append("events", {}).status == 200, "the shard has an owner")
-        names = wait_until(lambda: bucket.names("/shards/"), "the record is uploaded")
+            "all nodes support tiering", interval=0.05)
+        until(lambda: nodes.append("events", {}).status == 200, "the shard has an owner", interval=0.05)
+        names = until(lambda: bucket.names("/shards/"), "the record is uploaded", interval=0.05)
         assert {name.partition("/")[0] for name in names} == {store_id}
 
         for node in nodes.cluster.nodes:
             node.kill()
         (first.data / "restored").touch()
         first.start()
-        wait_until(lambda: len(store_ids(bucket)) == 2, "the restored cluster has a new ID")
+        until(lambda: len(store_ids(bucket)) == 2, "the restored cluster has a new ID", interval=0.05)
         assert not (first.data / "restored").exists()

@@ -9,7 +9,8 @@ import pytest
 
 from support.buckets import Bucket
 from support.connectors import ConnectorServer
-from support.consumers import pull, status, subscribe, take, until
+from support.consumers import pull, status, subscribe, take
+from support.polling import until
 from support.query_api import append, create, rows, wait_for
 from support.server import EventReader
 

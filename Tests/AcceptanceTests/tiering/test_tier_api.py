@@ -5,8 +5,8 @@ import json
 import pytest
 
 from support.cli import Cli
-from support.consumers import until
 from support.monitoring import conforming, kinds, problems, wait_for_kinds
+from support.polling import until
 
 
 def status(server, stream):

@@ -8,8 +8,9 @@ import pytest
 
 from support import query_api
 from support.buckets import Bucket
-from support.consumers import ack, pull, subscribe, until
+from support.consumers import ack, pull, subscribe
 from support.durable import JSON, Durable
+from support.polling import until
 from support.server import LONG, EventReader, Server, drawn_seed
 from support.tiered import TieredStream, sender
 

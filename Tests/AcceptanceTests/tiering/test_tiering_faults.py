@@ -8,7 +8,8 @@ import pytest
 
 from support import query_api
 from support.buckets import Bucket, Call, Forward, Reply
-from support.consumers import pull, subscribe, take, until
+from support.consumers import pull, subscribe, take
+from support.polling import until
 from support.server import Server
 from support.tiered import TieredStream, sender
 

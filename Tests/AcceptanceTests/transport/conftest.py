@@ -6,11 +6,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from support.every_node import ON_CLUSTER
 from support.server import Server
-
-# These tests start their own servers and clusters, so the run against a shared cluster would only repeat them.
-collect_ignore_glob = ["test_*.py"] if ON_CLUSTER else []
 
 
 @pytest.fixture(scope="session")

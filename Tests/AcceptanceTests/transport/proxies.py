@@ -10,7 +10,7 @@ import subprocess
 import tempfile
 from collections.abc import Iterator
 
-from support.consumers import until
+from support.polling import until
 from support.server import ROOT, free_port, release
 
 from .channel import Endpoint

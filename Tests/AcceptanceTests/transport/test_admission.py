@@ -1,40 +1,9 @@
 """What a request's head alone gets refused for is refused before its body is sent; Expect: 100-continue is kept."""
 
-import socket
 
 import pytest
 
-
-def exchange(server, head, body=b"", timeout=60):
-    """Sends a head, and the body only when 100 has come. Gives what was answered first, and last."""
-    with socket.create_connection(("127.0.0.1", server.port), timeout=timeout) as peer:
-        peer.sendall(head)
-        first = receive(peer)
-        if not first.startswith(b"HTTP/1.1 100"):
-            return first, b""
-        assert first.endswith(b"\r\n\r\n") and first.count(b"\r\n\r\n") == 1
-        peer.sendall(body)
-        return first, receive(peer)
-
-
-def receive(peer):
-    """One answer: a head, and a body as long as it says."""
-    data = b""
-    while b"\r\n\r\n" not in data:
-        piece = peer.recv(65536)
-        assert piece, data
-        data += piece
-    head, _, body = data.partition(b"\r\n\r\n")
-    length = 0
-    for line in head.split(b"\r\n")[1:]:
-        name, _, value = line.partition(b":")
-        if name.lower() == b"content-length":
-            length = int(value)
-    while len(body) < length:
-        piece = peer.recv(65536)
-        assert piece, data
-        body += piece
-    return head + b"\r\n\r\n" + body
+from support.expect_continue import exchange
 
 
 def post(path, *lines):

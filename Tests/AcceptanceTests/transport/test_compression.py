@@ -17,8 +17,8 @@ import h2.settings
 import pytest
 
 from support.cli import Cli
-from support.consumers import subscribe, until
-from support.peer import wait_until
+from support.consumers import subscribe
+from support.polling import poll, until
 from support.server import PATIENCE, Server, drawn_seed
 from support.shims import compiled
 
@@ -185,7 +185,7 @@ def test_a_disconnect_during_compression_releases_the_leases(
     # The only connection left is the one that requests the metrics.
     until(lambda: b"\nmillrace_connections 1\n" in server.get("/metrics").body)
     held.unlink()
-    assert wait_until(lambda: not server.get(f"{path}/in_flight").json["items"]), "the leases were not released"
+    assert poll(lambda: not server.get(f"{path}/in_flight").json["items"]), "the leases were not released"
 
 
 def test_stalled_readers_hold_a_limited_number_of_compressors(compressing: Server) -> None:
@@ -193,7 +193,7 @@ def test_stalled_readers_hold_a_limited_number_of_compressors(compressing: Serve
     client = h2.connection.H2Connection()
     client.initiate_connection()
     client.update_settings({h2.settings.SettingCodes.INITIAL_WINDOW_SIZE: 0})
-    assert wait_until(lambda: metric(compressing, "streams") == 0)
+    assert poll(lambda: metric(compressing, "streams") == 0)
     with socket.create_connection(("127.0.0.1", compressing.port), timeout=PATIENCE) as peer:
         while metric(compressing, "streams") < 128:
             stream_id = client.get_next_available_stream_id()
@@ -212,7 +212,7 @@ def test_stalled_readers_hold_a_limited_number_of_compressors(compressing: Serve
         fallback = compressing.get(path, headers={**GZIP, "Accept": VALUES})
         assert (fallback.headers.get("content-encoding"), fallback.body.count(b"\n")) == (None, 400)
         assert metric(compressing, "skipped_total") == skipped + 1
-    assert wait_until(lambda: metric(compressing, "streams") == 0)
+    assert poll(lambda: metric(compressing, "streams") == 0)
 
 
 def test_the_command_line_client_uses_compression(compressing: Server, tmp_path: pathlib.Path) -> None:

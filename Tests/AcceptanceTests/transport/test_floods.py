@@ -12,8 +12,25 @@ import h2.exceptions
 import pytest
 
 from support.peer import (
-    CONTINUATION, DATA, END_HEADERS, END_STREAM, HEADERS, PING, PREFACE, PRIORITY, RST_STREAM, SETTINGS, WINDOW_UPDATE,
-    HTTP2Peer, Peer, frame, literal, metric, request_fields, wait_until)
+    CONTINUATION,
+    DATA,
+    END_HEADERS,
+    END_STREAM,
+    HEADERS,
+    PING,
+    PREFACE,
+    PRIORITY,
+    RST_STREAM,
+    SETTINGS,
+    WINDOW_UPDATE,
+    HTTP2Peer,
+    Peer,
+    frame,
+    literal,
+    metric,
+    request_fields,
+)
+from support.polling import poll
 from support.server import Server
 
 MIB = 1 << 20
@@ -250,7 +267,7 @@ def test_many_streams_whose_windows_never_open(watched):
         assert most < before + 700 * MIB, f"{(most - before) / MIB:.0f} MiB"
         # Those that wait are given up, each by itself.
         assert peer.until(RST_STREAM), "no stream was given up"
-    assert wait_until(lambda: metric(watched, "millrace_held_answer_bytes") == 0)
+    assert poll(lambda: metric(watched, "millrace_held_answer_bytes") == 0)
 
 
 def test_windows_opened_a_byte_at_a_time(watched):
@@ -505,5 +522,5 @@ def test_a_stream_that_its_reader_resets_frees_what_it_held(watched):
         client.h2.reset_stream(stream, 8)
         client.flush()
     assert client.status(client.get("/livez")) == 200
-    assert wait_until(lambda: metric(watched, "millrace_held_answer_bytes") == 0)
+    assert poll(lambda: metric(watched, "millrace_held_answer_bytes") == 0)
     client.close()

@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from support.consumers import until
+from support.polling import until
 
 from . import writes
 from .channel import HANG_SECONDS
@@ -72,5 +72,5 @@ def test_the_server_becomes_idle_after_the_client_of_a_long_line_disconnects(ser
     with contextlib.closing(Http1Connection(HTTP1["keep-alive"], direct(server), random.Random(0))) as connection:
         connection.send([upload_with_long_line(model, 600_000, compressible=True).request])
         connection.channel.flush()
-        until(lambda: server.read(model.name).json["records"], HANG_SECONDS)
-    until(lambda: is_idle(server), HANG_SECONDS)
+        until(lambda: server.read(model.name).json["records"], seconds=HANG_SECONDS)
+    until(lambda: is_idle(server), seconds=HANG_SECONDS)

@@ -6,7 +6,7 @@ import subprocess
 
 import pytest
 
-from support.peer import DATA, HTTP2Peer, Peer, RST_STREAM
+from support.peer import DATA, RST_STREAM, HTTP2Peer, Peer
 
 HOST = b"Host: localhost\r\n"
 

@@ -5,9 +5,9 @@ import random
 
 import pytest
 
-from support.consumers import until
 from support.every_node import EveryNode
 from support.peer import Peer
+from support.polling import until
 
 from . import scenarios, writes
 from .channel import CONGESTED, Endpoint

@@ -5,7 +5,7 @@ import random
 
 import pytest
 
-from support.consumers import until
+from support.polling import until
 
 from . import writes
 from .channel import CONGESTED, FAST, HANG_SECONDS
@@ -89,7 +89,7 @@ def test_an_append_response_overtakes_a_page_on_a_congested_socket(target, large
         # The server may stop reading while its socket is full, so keep draining it for a while. Then wait until the
         # record is durable, which excludes the disk's latency from the measurement.
         connection.run_until(lambda: len(page.body) > 1_500_000)
-        until(lambda: target.read(model.name).json["records"], HANG_SECONDS)
+        until(lambda: target.read(model.name).json["records"], seconds=HANG_SECONDS)
         connection.finish([page, append])
         append.expect(200)
         read.check(page)

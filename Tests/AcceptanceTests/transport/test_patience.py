@@ -12,7 +12,8 @@ import time
 
 import pytest
 
-from support.peer import END_STREAM, HEADERS, HTTP2Peer, Peer, frame, metric, request_fields, wait_until
+from support.peer import END_STREAM, HEADERS, HTTP2Peer, Peer, frame, metric, request_fields
+from support.polling import poll
 from support.server import LONG, EventReader, Server
 
 SHORT = ["--head-timeout", "1s", "--body-timeout", "1s", "--idle-timeout", "3s"]
@@ -142,9 +143,9 @@ def test_a_reader_that_takes_nothing_is_let_go_and_holds_little_memory(fresh):
     with Peer(server.port, receive_buffer=4096) as peer:
         peer.send(f"GET {PAGE} HTTP/1.1\r\nHost: localhost\r\n".encode()
                   + b"Accept: application/x-ndjson\r\n\r\n")
-        assert wait_until(lambda: metric(server, "millrace_held_answer_bytes") > 0)
+        assert poll(lambda: metric(server, "millrace_held_answer_bytes") > 0)
         assert served(server) and server.resident_bytes < before + 64 * MIB
-        assert wait_until(lambda: metric(server, "millrace_held_answer_bytes") == 0)
+        assert poll(lambda: metric(server, "millrace_held_answer_bytes") == 0)
         peer.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, MIB)
         body = peer.to_end()
         # What the kernel had taken is read to its end, and that comes long before the answer's.
@@ -181,12 +182,12 @@ def test_answers_that_nobody_takes_stay_within_a_budget_and_the_budget_comes_bac
         refused = sum(peer.received.startswith(b"HTTP/1.1 429") for peer in peers)
         return held > 100 * MIB and refused > 10
 
-    wait_until(sample)
+    poll(sample)
     for peer in peers:
         peer.socket.close()
     assert held > 100 * MIB and refused > 10, (held, refused)
     assert most < 900 * MIB, f"{most / MIB:.0f} MiB"
-    assert wait_until(lambda: metric(deep, "millrace_held_answer_bytes") == 0)
+    assert poll(lambda: metric(deep, "millrace_held_answer_bytes") == 0)
     assert deep.get(PAGE).status == 200
 
 
@@ -245,7 +246,7 @@ def test_a_client_that_resets_while_it_waits_is_forgotten(hasty):
     for peer in peers:
         peer.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, b"\1\0\0\0\0\0\0\0")
         peer.socket.close()
-    assert wait_until(lambda: metric(hasty, "millrace_connections") <= before)
+    assert poll(lambda: metric(hasty, "millrace_connections") <= before)
 
 
 # Very many
@@ -286,9 +287,9 @@ def test_connections_over_the_limit_are_refused_and_the_rest_is_served(fresh):
         for one in held:
             one.close()
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
-    assert wait_until(lambda: get_or_none(server, "/livez") == 200), "it recovers"
+    assert poll(lambda: get_or_none(server, "/livez") == 200), "it recovers"
     assert metric(server, "millrace_connections_refused_total") >= (count - 500) * 0.9
-    assert wait_until(lambda: metric(server, "millrace_connections") <= 2)
+    assert poll(lambda: metric(server, "millrace_connections") <= 2)
 
 
 def get_or_none(server, path):
@@ -314,13 +315,13 @@ def test_many_slow_peers_cost_little_each(fresh, kind):
             peer.send(HEAD + b"Content-Length: 4000000\r\n\r\n" + b'"aaaa')
         elif kind == "streams":
             peer.request(1, "/v1/streams/slow/records", "POST", end=False)
-    assert wait_until(lambda: metric(server, "millrace_connections") >= count)
+    assert poll(lambda: metric(server, "millrace_connections") >= count)
     assert server.append("slow", {"others": "served"}).status == 200
     each = (server.resident_bytes - before) / count / 1024
     for peer in peers:
         peer.socket.close()
     assert each < 48, f"{each:.1f} KiB each"
-    assert wait_until(lambda: metric(server, "millrace_connections") <= 2)
+    assert poll(lambda: metric(server, "millrace_connections") <= 2)
 
 
 def test_thousands_of_short_connections_leave_nothing_behind(fresh):
@@ -340,7 +341,7 @@ def test_thousands_of_short_connections_leave_nothing_behind(fresh):
             thread.start()
         for thread in threads:
             thread.join()
-        assert wait_until(lambda: metric(server, "millrace_connections") <= 1)
+        assert poll(lambda: metric(server, "millrace_connections") <= 1)
 
     visits(4000 if LONG else 1000)
     files, memory = open_files(server), server.resident_bytes

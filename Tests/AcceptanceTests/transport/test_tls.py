@@ -9,36 +9,13 @@ import subprocess
 
 import pytest
 
-from support.peer import HEADERS, HTTP2Peer, Peer, wait_until
+from support.certificates import authority, leaf, needs_openssl, openssl
 from support.cli import Cli
+from support.peer import HEADERS, HTTP2Peer, Peer
+from support.polling import poll
 from support.server import BINARY, Server, free_port
 
-needs_openssl = pytest.mark.tools("openssl")
 pytestmark = needs_openssl
-
-
-def openssl(*arguments, **options):
-    return subprocess.run(["openssl", *map(str, arguments)], check=True, capture_output=True, **options).stdout
-
-
-def authority(directory, name):
-    """A new authority's key and certificate."""
-    key, certificate = directory / f"{name}.key", directory / f"{name}.pem"
-    openssl("req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-keyout", key,
-            "-out", certificate, "-days", 30, "-subj", f"/CN={name}")
-    return key, certificate
-
-
-def leaf(directory, name, signer, days=30, subject="localhost"):
-    """A key, and a certificate that `signer` signed; with negative `days` it has expired."""
-    key, request, certificate = (directory / f"{name}.{end}" for end in ("key", "csr", "pem"))
-    names = directory / f"{name}.ext"
-    names.write_text("subjectAltName=DNS:localhost,IP:127.0.0.1\n")
-    openssl("req", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-keyout", key, "-out", request,
-            "-subj", f"/CN={subject}")
-    openssl("x509", "-req", "-in", request, "-CA", signer[1], "-CAkey", signer[0], "-CAcreateserial",
-            "-out", certificate, "-days", days, "-extfile", names)
-    return key, certificate
 
 
 @pytest.fixture(scope="module")
@@ -217,7 +194,7 @@ def test_a_new_certificate_is_used_after_sighup_and_connections_go_on(secure, fi
     kept = Peer(secure.port, tls=context(files, ["http/1.1"]))
     replace(secure.pair, files["next"])
     secure.process.send_signal(signal.SIGHUP)
-    assert wait_until(lambda: serial(secure, files) != old)
+    assert poll(lambda: serial(secure, files) != old)
     kept.send(b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n")
     assert kept.answer().status == 200
     kept.socket.close()
@@ -232,7 +209,7 @@ def test_a_certificate_that_cannot_be_used_leaves_the_old_one_in_force(secure, f
         secure.pair[1].write_text((files["directory"] / "noise.pem").read_text())
     begun = len(secure.log_text())
     secure.process.send_signal(signal.SIGHUP)
-    assert wait_until(lambda: "the previous ones remain in use" in secure.log_text()[begun:])
+    assert poll(lambda: "the previous ones remain in use" in secure.log_text()[begun:])
     assert serial(secure, files) == old
 
 
@@ -240,7 +217,7 @@ def test_a_new_certificate_is_found_without_a_signal(secure, files):
     old = serial(secure, files)
     fresh = leaf(files["directory"], "fresh", files["ca"])
     replace(secure.pair, fresh)
-    assert wait_until(lambda: serial(secure, files) != old, 25)
+    assert poll(lambda: serial(secure, files) != old, seconds=25)
 
 
 # Clients' certificates

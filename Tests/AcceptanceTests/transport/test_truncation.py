@@ -8,7 +8,7 @@ import signal
 
 import pytest
 
-from support.consumers import until
+from support.polling import until
 from support.server import PATIENCE
 
 from . import writes

@@ -2,8 +2,8 @@
 
 import pytest
 
+from support.data_files import data, flip, tool
 from support.stored import archives, sampled
-from test_damage import data, flip, tool
 
 ARCHIVES = archives(of_clusters=False)
 

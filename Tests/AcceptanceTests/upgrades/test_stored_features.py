@@ -15,8 +15,8 @@ from typing import NamedTuple
 
 import pytest
 
-from support.consumers import until
 from support.offline import loopback_only
+from support.polling import until
 from support.server import BINARY, PATIENCE
 from support.stored import STORES
 from support.token_server import TokenServer

@@ -11,9 +11,9 @@ import h2.connection
 import h2.events
 import pytest
 
-from support.consumers import until
+from support.polling import until
 from support.receiver import Hook
-from test_webhook_credentials import CA, Identity, tls_receiver
+from tls_receivers import CA, Identity, tls_receiver
 
 
 @contextlib.contextmanager

@@ -6,13 +6,13 @@ import types
 
 import pytest
 
-from support.consumers import subscribe, until
+from support.consumers import subscribe
 from support.every_node import EveryNode
+from support.polling import until
 from support.receiver import SECRET, Receiver
 from support.server import Server
-from test_webhook_credentials import patch
-from test_webhooks_trouble import is_own
 from support.tokens import Tokens, closed
+from webhook_api import is_own, patch
 
 PATH = "/v1/subscriptions/ada"
 

@@ -2,8 +2,8 @@
 
 import pytest
 
+from support.inboxes import FORM, JSON, Inbox, github_headers
 from support.receiver import Hook
-from test_inboxes import FORM, JSON, Inbox, github_headers
 
 FORWARDED = ["X-GitHub-Event", "x-github-delivery", "x-hub-signature-256"]
 

@@ -9,13 +9,13 @@ from urllib.parse import quote
 import jsonschema
 import pytest
 
-from support.consumers import subscribe, take, until
+from support.backups import take as back_up
+from support.consumers import subscribe, take
+from support.data_files import data, tool
+from support.polling import until
 from support.receiver import Hook
 from support.server import BINARY, drawn_seed
-from test_backup import take as back_up
-from test_damage import data, tool
-from test_webhook_credentials import patch
-from test_webhook_state import EVENT, events
+from webhook_api import EVENT, events, patch
 
 LOOPBACK = ("--webhook-allow", "127.0.0.0/8")
 

@@ -6,16 +6,14 @@ import random
 import jsonschema
 import pytest
 
-from support.consumers import status, subscribe, take, until
+from support.consumers import status, subscribe, take
 from support.every_node import EveryNode
+from support.polling import until
 from support.receiver import Hook
+from support.responses import problem
 from support.server import drawn_seed
-from test_openapi import STRICT
-from test_streams import problem
 from support.tokens import Tokens
-
-EVENTS = "_webhook_events"
-EVENT = {"$ref": "#/components/schemas/WebhookEvent", "components": STRICT["components"]}
+from webhook_api import EVENT, EVENTS, events
 
 
 @pytest.fixture
@@ -57,11 +55,6 @@ def wait_for_a_probe(hook):
     until(lambda: hook.show()["webhook"]["circuit"] != "closed")
     until(lambda: hook.show()["webhook"]["in_flight"] == 0)
     hook.receiver.wait_posts(len(hook.receiver.posts) + 1)
-
-
-def events(server):
-    exists = server.get(f"/v1/streams/{EVENTS}").status == 200
-    return [record["value"] for record in server.read_all(EVENTS)] if exists else []
 
 
 @pytest.mark.parametrize("how", ["stop", "kill"])

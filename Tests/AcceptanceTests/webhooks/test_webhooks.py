@@ -10,9 +10,9 @@ from cloudevents.core.bindings import http as ce_http
 from cloudevents.core.formats.json import JSONFormat
 from standardwebhooks.webhooks import Webhook
 
-from support.consumers import until
+from support.polling import until
 from support.receiver import SECRET, Flaky, nobody, orders_by_key
-from test_streams import problem
+from support.responses import problem
 
 
 def event(post):

@@ -10,10 +10,11 @@ import time
 
 import pytest
 
-from support.consumers import until
+from support.polling import until
 from support.receiver import Flaky, Hook, Receiver, nobody, orders_by_key
+from support.responses import problem
 from support.server import LONG, free_port
-from test_streams import problem
+from webhook_api import is_own
 
 
 class Script:
@@ -259,15 +260,6 @@ def test_private_addresses_are_refused(server, fresh, own_loopback):
         items = until(lambda: hook.attempts()["items"])
         assert "is not a public address" in items[0]["error"], items
         hook.close()
-
-
-def is_own(name):
-    """Whether it leads to where `own_loopback` listens, and nowhere else."""
-    try:
-        found = {info[4][0] for info in socket.getaddrinfo(name, 80)}
-    except OSError:
-        return False
-    return found <= {"127.0.0.1", "::1"}
 
 
 def test_what_cannot_be_delivered_is_a_dead_letter_once(hook):

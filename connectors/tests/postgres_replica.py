@@ -1,0 +1,87 @@
+"""An in-memory replica that source-postgres fills, and helpers that read the source's diagnostics."""
+
+import json
+import os
+
+import host
+
+LONG = os.environ.get("MILLRACE_LONG") == "1"
+SMALL = "CREATE TABLE item (id int PRIMARY KEY, name text, price numeric)"
+ITEM = "CREATE TABLE item (id int PRIMARY KEY, n int)"
+
+
+class Replica:
+    """A destination that keeps the last record of each key, and the last state."""
+
+    def __init__(self, server, database, **config):
+        self.server = server
+        self.database = database
+        self.config = {**server.config(database), "replication": {"method": "cdc", "slot": database}, **config}
+        self.state = None
+        self.rows = {}
+        self.records = []
+        self.catalog = {}
+
+    def choose_all(self):
+        """Puts all tables that can be read incrementally into the catalog, as they are now."""
+        found = host.run("source-postgres", "discover", config=self.config).all("CATALOG")[0]["streams"]
+        self.catalog = {"streams": [
+            {"stream": stream, "sync_mode": "incremental", "destination_sync_mode": "append_dedup"}
+            for stream in found if "incremental" in stream["supported_sync_modes"]]}
+        self.keys = {(stream["stream"]["namespace"], stream["stream"]["name"]):
+                     [path[0] for path in stream["stream"]["source_defined_primary_key"]]
+                     for stream in self.catalog["streams"]}
+
+    def files(self):
+        if not self.catalog:
+            self.choose_all()
+        return {"config": self.config, "catalog": self.catalog, "state": self.state}
+
+    def sync(self):
+        """Runs the source to completion, and returns the result."""
+        result = host.run("source-postgres", "read", **self.files())
+        assert result.code == 0, result.errors
+        for message in result.messages:
+            self.take(message)
+        return result
+
+    def take(self, message):
+        if message["type"] == "STATE":
+            self.state = [message["state"]]
+        elif message["type"] == "RECORD":
+            record = message["record"]
+            self.records.append(record["data"])
+            table = record["namespace"], record["stream"]
+            row = dict(record["data"])
+            lsn, _, deleted_at = [row.pop(f"_ab_cdc_{name}") for name in ("lsn", "updated_at", "deleted_at")]
+            rows = self.rows.setdefault(table, {})
+            key = json.dumps([row[column] for column in self.keys[table]] or sorted(row.items()))
+            if lsn >= rows.get(key, (0,))[0]:
+                rows[key] = lsn, None if deleted_at else row
+
+    def table(self, name, schema="public"):
+        """Returns the current rows, sorted."""
+        return ordered(row for _, row in self.rows.get((schema, name), {}).values() if row is not None)
+
+
+def ordered(rows):
+    return sorted(rows, key=lambda row: json.dumps(row, sort_keys=True))
+
+
+def table(connection, name):
+    return ordered(row for row, in connection.execute(f"SELECT row_to_json(t.*) FROM {name} t"))
+
+
+def config_error(replica):
+    result = host.run("source-postgres", "read", **replica.files())
+    assert result.code == 1
+    assert result.errors[0]["failure_type"] == "config_error"
+    return result.errors[0]["message"]
+
+
+def warnings(result):
+    return " ".join(log["message"] for log in result.all("LOG") if log["level"] == "WARN")
+
+
+def fix(message):
+    return message.split("run: ")[1]
