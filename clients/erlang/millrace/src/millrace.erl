@@ -58,7 +58,7 @@
     scanned_records := non_neg_integer(), scanned_bytes := non_neg_integer()}.
 %% A complete result with its rows.
 
-%%% Starting and ending
+%%% Starting and stopping
 
 %% @doc Starts a client. The client connects on demand, and keeps running while servers are unreachable.
 -spec start_client(term(), millrace_client:options()) -> ok | {error, term()}.
@@ -112,7 +112,7 @@ stop(Name, Timeout) ->
 %% and consumers.
 -spec client_spec(term(), millrace_client:options()) -> supervisor:child_spec().
 client_spec(Name, Options) ->
-    %% Supervisors print what they start.
+    %% Supervisors log the arguments of their children.
     Hidden = case Options of
         #{token := Token} when not is_function(Token) -> hide_token(Token, Options);
         _ -> Options
@@ -313,7 +313,7 @@ call(Client, Method, Path, Document) ->
 stream(Name) -> <<"/v1/streams/", (uri_string:quote(Name))/binary>>.
 
 %% @private
-%% When a request of now has failed for good.
+%% Returns the deadline for all attempts of a request that starts now.
 -spec deadline(term()) -> integer().
 deadline(Client) ->
     For = case millrace_names:lookup(Client) of

@@ -1,9 +1,8 @@
 %% @private
-%% The way to a server: its addresses, connections that are kept, and requests that are sent again until one is
-%% answered.
+%% Manages the server addresses and the connection pool, and retries requests.
 %%
-%% The process lends connections and never waits for one; whoever has a request opens, sends and reads by itself. A
-%% connection ends with its borrower, so that the server takes back what it would have given.
+%% The process lends connections and never blocks on one. Each caller connects, sends and receives in its own process. A
+%% connection closes when its borrower exits, so that the server cancels the pending request.
 -module(millrace_client).
 -behaviour(gen_server).
 
@@ -34,10 +33,10 @@
 
 -type request_options() :: #{
     deadline => integer() | infinity,   % when to give up, by millrace_http:now_ms/0
-    wait => non_neg_integer(),          % how long the server may hold the answer back
+    wait => non_neg_integer(),          % the duration of a long poll
     timeout => pos_integer(),           % replaces the client's timeout; `deadline' then limits only retries
     kind => shared | own,               % whether it counts against `pool_size'
-    cancelled => fun(() -> boolean()),  % asked before each try
+    cancelled => fun(() -> boolean()),  % checked before each attempt
     token_failure => retry | fail,      % what to do if the token function fails
     on_connection => fun((millrace_http:connection()) -> term())}.
 
@@ -68,8 +67,8 @@ start_link(Name, Options) ->
 
 %%% Requests, in the caller's process
 
-%% @doc Sends the request until it is answered for good, or the deadline is there. So it must be one that may come
-%% twice. `had_doubt' in an answer says that an earlier try may have done it already.
+%% @doc Retries the request until a final response or the deadline, so the request must be idempotent. `had_doubt' in a
+%% response means that an earlier attempt may have taken effect.
 -spec request(term(), millrace_http:request(), request_options()) -> {ok, map()} | {error, failure()}.
 request(Client, Request, Options) ->
     try_it(Client, Request, Options, 0, no).
@@ -169,7 +168,7 @@ exchange({ok, Connection}, Request, Options, Settings, Limit) ->
 authorization(#{token := none}) -> [];
 authorization(#{token := Token}) -> [{<<"Authorization">>, [<<"Bearer ">>, Token]}].
 
-%% The server answers in time, and says whether it was done, where hanging up would leave that open.
+%% Asks the server to time out first, because its response says whether the request took effect.
 patience(#{wait := Wait}, _) when Wait > 0 -> [];
 patience(_, Limit) ->
     case (Limit - millrace_http:now_ms() - 500) div 1000 of
@@ -206,13 +205,13 @@ measure(Client, #{method := Method}, #{url := Url}, Began, Result) ->
         {error, {_, Reason}} -> Facts#{reason => Reason}
     end).
 
-%% What to do about it.
+%% Decides whether to return the result of an attempt or to retry.
 judge({ok, #{status := Status} = Answer, _}, _, _, _) when Status < 400 -> {ok, Answer};
 judge({ok, #{status := Status} = Answer, _}, _, Tries, _) ->
     Failure = problem(Answer),
     case Failure of
         #{retry_after := Seconds} when map_get(retryable, Failure); Status =:= 401 ->
-            %% Not all at once who were told the same.
+            %% Jitter keeps clients that received the same delay from retrying together.
             {retry, Failure, Seconds * 1000 + rand:uniform(100 + Seconds * 50)};
         #{retryable := true} -> {retry, Failure, backoff(Tries)};
         _ -> {fail, Failure, none}
@@ -223,7 +222,7 @@ judge({error, {Sent, Reason}}, WasUsed, Tries, #{servers := Servers}) ->
         sent -> 'maybe'
     end,
     Failure = failure(unreachable, reason(Reason), Applied),
-    %% Another server, or a fresh connection in place of one that had been idle, may do at once.
+    %% Another server, or a new connection that replaces an idle one, can be tried without a backoff.
     Delay = if
         Tries =:= 0, WasUsed; Tries + 1 < Servers -> 0;
         true -> backoff(Tries - Servers + 1)
@@ -258,7 +257,7 @@ problem(#{status := Status, headers := Headers, body := Body}) ->
             maps:merge(position(Document), Failure#{
                 retryable := maps:get(<<"retryable">>, Document, false) =:= true, document => Document});
         _ ->
-            %% Somebody else than Millrace: a proxy before it, say.
+            %% The response is not from Millrace, but for example from a proxy.
             Words = text("the response has status ~b but is not a Millrace error response", [Status]),
             Failure = failure(unexpected_answer, Words, applied(null, Status)),
             Failure#{retryable := lists:member(Status, [408, 425, 429, 500, 502, 503, 504])}
@@ -290,7 +289,7 @@ known(Code) ->
         error:_ -> Code
     end.
 
-%% @doc The codes of the server's problems. Those of later servers come as binaries.
+%% @doc Returns the known error codes. Codes that newer servers add are reported as binaries.
 -spec codes() -> [atom()].
 codes() -> [
     malformed_request, tls_required, bad_name, unknown_field, missing_field, wrong_type, bad_value, bad_parameter,
@@ -378,7 +377,7 @@ take_idle([{Connection, Index, Since} | Rest], Now) ->
             take_idle(Rest, Now)
     end.
 
-%% The next one in turn that is not down; if all are, the one that has been so for longest.
+%% Selects the next available server. If all are down, selects the one that has been down longest.
 choose(#state{addresses = Addresses, next = Next}, Now) ->
     Count = tuple_size(Addresses),
     Turn = [(Next + Step - 1) rem Count + 1 || Step <- lists:seq(0, Count - 1)],
@@ -416,7 +415,7 @@ health(down, Index, Now, #state{addresses = Addresses} = State) ->
     Down = Address#address{failures = Failures + 1, down_until = Until},
     State#state{idle = Idle, addresses = setelement(Index, Addresses, Down)}.
 
-%% Those who wait for a turn, in order; who has waited for too long is told so.
+%% Serves the waiting callers in order, and fails those whose deadline has passed.
 serve(#state{waiting = Waiting, shared = Shared, settings = #{pool_size := Size}} = State) ->
     case queue:peek(Waiting) of
         {value, {From, Deadline}} ->

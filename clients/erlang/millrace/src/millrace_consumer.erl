@@ -84,7 +84,7 @@
     is_off :: atomics:atomics_ref(), prefetch :: pos_integer(), taken :: integer(),
     span = 30000 :: pos_integer(), ordering = key :: key | shard | none,
     held = #{} :: #{binary() => #held{}},
-    %% What waits for its turn, by key; a key whose message is worked on is here, too, maybe with nothing.
+    %% The waiting messages, by key. A key with a message in progress has an entry, which may be empty.
     lines = #{} :: #{term() => queue:queue(message())},
     ready = queue:new() :: queue:queue(term()),
     %% A busy worker's messages, and its progress with each, which outlives the worker.
@@ -113,7 +113,7 @@
 -define(NAK_DELAY_MAX_MS, 604800000).
 -define(EXTENSION_MAX_MS, 43200000).
 
-%%% For callers
+%%% Public API
 
 %% @doc Settles a message immediately, and returns when the settlement is durable. The handler's return value is then
 %% ignored. Returns `stale' if the delivery had already ended because the lease expired or the server restarted. In that
@@ -244,7 +244,7 @@ failed(Why, #{shard := Shard, offset := Offset, delivery := Delivery}) ->
                  [Offset, Shard, Delivery, Why], ?LOG_METADATA),
     crash.
 
-%%% Taking messages
+%%% Receiving messages
 
 %% Reads the subscription's ordering before the first pull, and again after an error, because the subscription may have
 %% been recreated.
@@ -318,7 +318,7 @@ pulled({ok, #{body := Body, headers := Headers}}, Server, Values) ->
         _ -> {error, millrace_client:failure(unexpected_answer, <<"the response is not from Millrace">>, 'maybe')}
     end.
 
-%% How long messages are this consumer's at least, by the server's clock alone, which tells whole seconds there.
+%% Returns a lower bound for the lease duration. Uses only the server's clock, whose Date header has whole seconds.
 span([#{<<"deadline">> := Deadline} | _], #{<<"date">> := Date}) ->
     try calendar:rfc3339_to_system_time(binary_to_list(Deadline), [{unit, millisecond}]) - date(Date) of
         Ms -> max(0, Ms - 1000)
@@ -341,7 +341,7 @@ demand(#state{is_pulling = false, stoppers = none, held = Held, prefetch = Prefe
     Adapted#state{is_pulling = true};
 demand(State) -> State.
 
-%% Takes no more than it soon works on: there may be others with nothing to do.
+%% Adapts the prefetch to the processing rate, so that other consumers are not starved.
 adapt(#state{settings = #{prefetch := auto, parallel := Parallel}, prefetch = Prefetch} = State) ->
     case millrace_http:now_ms() - State#state.taken of
         Quick when Quick < 250 -> State#state{prefetch = min(Prefetch * 2, max(?PREFETCH_MAX, 2 * Parallel))};
@@ -365,7 +365,7 @@ take(#{id := {_, Id}, offset := Offset} = Message, Now, Lasts, State) ->
     Known = Held#{Id => #held{line = Line, offset = Offset, since = Now, due = Due, until = Now + max(Lasts, 100)}},
     case Lines of
         #{Line := Waiting} ->
-            %% The server has begun this key anew, after a restart say: what was had of it from there on is over.
+            %% If the server redelivers a key, as after a restart, its earlier deliveries from this offset on are stale.
             Before = queue:filter(fun(#{offset := Other}) -> Other < Offset end, Waiting),
             Over = [Other || #{id := {_, Other}, offset := At} <- queue:to_list(Waiting), At >= Offset],
             State#state{held = maps:without(Over, Known), lines = Lines#{Line := queue:in(Message, Before)}};
@@ -373,7 +373,7 @@ take(#{id := {_, Id}, offset := Offset} = Message, Now, Lasts, State) ->
             State#state{held = Known, lines = Lines#{Line => queue:from_list([Message])}, ready = queue:in(Line, Ready)}
     end.
 
-%% Gives work to those who have none: one message, or several of different keys where each takes no time.
+%% Assigns one message to each idle worker, or several with different keys if the handler is fast.
 assign(#state{idle = [Worker | Idle], at_once = Count} = State) ->
     case pick(Count, [], State) of
         {[], Next} -> Next;
@@ -402,7 +402,7 @@ pick(Count, Picked, #state{ready = Ready, lines = Lines, held = Held} = State) -
         {empty, _} -> {lists:reverse(Picked), State}
     end.
 
-%% The key's next one may begin.
+%% Allows the next message of the key to start.
 end_turn(Line, #state{lines = Lines, ready = Ready} = State) ->
     case Lines of
         #{Line := Waiting} ->
@@ -415,7 +415,7 @@ end_turn(Line, #state{lines = Lines, ready = Ready} = State) ->
 
 %%% Settling
 
-%% Notes what became of a message, if it is still here.
+%% Records the outcome of a message, if it is still held.
 conclude(Id, Verdict, Who, #state{held = Held} = State) ->
     case maps:take(Id, Held) of
         {#held{line = Line, state = Stage}, Left} ->
@@ -428,7 +428,7 @@ conclude(Id, Verdict, Who, #state{held = Held} = State) ->
                 waiting -> Cleared;
                 _ -> end_turn(Line, Cleared)
             end;
-        error when Who =/= none -> say(Id, Verdict, Who, State); % the server is the one to say that it is too late
+        error when Who =/= none -> say(Id, Verdict, Who, State); % the server reports it as stale
         error -> State
     end.
 
@@ -436,7 +436,7 @@ is_failure(ack) -> false;
 is_failure({term, _}) -> false;
 is_failure(_) -> true.
 
-%% With a message that failed the server takes back those of its key that come after it.
+%% The server redelivers a failed message together with the later messages of its key.
 forget(Line, #state{lines = Lines, held = Held} = State) ->
     case Lines of
         #{Line := Waiting} ->
@@ -445,7 +445,7 @@ forget(Line, #state{lines = Lines, held = Held} = State) ->
         _ -> State
     end.
 
-%% In the order in which the server answers: ack, nak, extend, term.
+%% The server returns results in this order: ack, nak, extend, term.
 say(Id, Verdict, Who, #state{unsent = {Count, Acks, Naks, Extensions, Terms}} = State) ->
     State#state{unsent = case Verdict of
         ack -> {Count + 1, [{Id, Who} | Acks], Naks, Extensions, Terms};
@@ -461,8 +461,8 @@ say(Id, Verdict, Who, #state{unsent = {Count, Acks, Naks, Extensions, Terms}} = 
         _ -> {Count + 1, Acks, [{#{ack_id => Id}, Who} | Naks], Extensions, Terms}
     end}.
 
-%% One request after the other, each with all that came meanwhile. While there is more to do, a moment is waited for
-%% more.
+%% Sends one request at a time, each with all settlements that have accumulated. Lingers briefly while more messages are
+%% in progress.
 send_settled(#state{settling = [], unsent = {Count, _, _, _, _}, busy = Busy, ready = Ready} = State) when Count > 0 ->
     case Count >= ?SETTLED_SOON orelse map_size(Busy) =:= 0 andalso queue:is_empty(Ready) of
         true -> send_now(State);
@@ -490,7 +490,7 @@ settle_all(Server, Client, Path) ->
             Request = #{
                 method => <<"POST">>, path => [Path, <<":ack">>], headers => [?JSON],
                 body => millrace_json:encode(Document)},
-            %% After that the messages have gone to others in any case.
+            %% After this deadline, the leases have expired anyway.
             Deadline = millrace_http:now_ms() + max(Span, 30000),
             Server ! {settled, guarded(fun() ->
                 case millrace_client:request(Client, Request, #{deadline => Deadline, kind => own}) of
@@ -513,7 +513,7 @@ settled(Results, Waiting, State) ->
     Told = lists:foldl(fun({Who, Result}, Next) -> told(Who, Result, Next) end, State, lists:zip(Waiting, Results)),
     case lists:member(stale, Results) of
         true ->
-            %% After a restart of the server nothing is ours that was. Asking for more time tells.
+            %% A server restart ends all leases. Extending them reveals which ones are stale.
             Now = millrace_http:now_ms(),
             Told#state{held = maps:map(fun(_, One) -> One#held{due = Now} end, Told#state.held)};
         false -> Told
@@ -527,7 +527,7 @@ told({extended, Id, Asked, By}, ok, #state{held = Held} = State) ->
     end;
 told({extended, Id, _, _}, stale, #state{held = Held} = State) ->
     case Held of
-        %% What is worked on goes on, but in vain: somebody else has it.
+        %% A running handler continues, although its lease has ended.
         #{Id := #held{state = waiting}} -> State#state{held = maps:remove(Id, Held)};
         _ -> State
     end;
@@ -536,10 +536,10 @@ told(From, Result, State) ->
     gen_server:reply(From, Result),
     State.
 
-%% Extends what has half of its time behind it, lets go what is others' by now, and ends handlers that hang.
+%% Extends leases after half of their duration, drops expired messages, and kills handlers that have timed out.
 tend(#state{held = Held, span = Span, settings = #{handler_timeout := Limit}} = State) ->
     Now = millrace_http:now_ms(),
-    %% The span is a second less than it may be: an extension is not to shorten anything.
+    %% The span can be a second too short, and an extension must not shorten a lease.
     By = min(Span + 1000, ?EXTENSION_MAX_MS),
     maps:foreach(fun(Worker, {Messages, _}) ->
         _ = [exit(Worker, kill)
@@ -597,7 +597,7 @@ handle_info({pulled, {ok, Messages, Span, Backlog}}, State) ->
             _ -> max(1000, Span)
         end},
     go_on(case State#state.stoppers of
-        %% What is ours for less than a second is extended at once.
+        %% A lease of less than a second is extended immediately.
         none when Span < 1000 -> assign(tend(taken(Messages, Span, Known)));
         none -> assign(taken(Messages, Span, Known));
         _ -> lists:foldl(fun(#{id := {_, Id}}, Next) -> say(Id, {nak, 0}, none, Next) end, Known, Messages)
@@ -608,7 +608,7 @@ handle_info({pulled, closed}, State) ->
 handle_info({pulled, {error, _}}, #state{stoppers = [_ | _]} = State) ->
     go_on(State#state{is_pulling = false, connection = none});
 handle_info({pulled, {error, Failure}}, State) ->
-    %% Somebody has to see to it; then this goes on by itself.
+    %% Retries periodically, so that the consumer resumes when the cause has been fixed.
     _ = erlang:send_after(min(?PROBLEM_MAX_MS, 1000 + rand:uniform(4000)), self(), again),
     {noreply, complain(Failure, State)};
 handle_info(again, State) -> go_on(State#state{is_pulling = false, connection = none});
@@ -619,7 +619,7 @@ handle_info(tick, State) ->
     _ = erlang:send_after(?TICK_MS, self(), tick),
     go_on(assign(tend(State)));
 handle_info(hung_up, #state{is_pulling = true, puller = Puller} = State) ->
-    %% No answer comes, so none can be lost.
+    %% No response has arrived, so no messages are lost.
     true = unlink(Puller),
     true = exit(Puller, kill),
     go_on(State#state{is_pulling = false});
@@ -688,7 +688,7 @@ complain(#{code := Code} = Failure, #state{facts = #{subscription := Subscriptio
     logger:warning("millrace: consumer of ~ts: ~ts", [Subscription, millrace:format_error(Failure)], ?LOG_METADATA),
     complain(Failure, State#state{problem = Code}).
 
-%% Goes on with whatever the last message made possible, and ends when it was told to and nothing is left.
+%% Starts any work that has become possible. A stopping consumer exits when no work remains.
 go_on(State) ->
     case send_settled(demand(State)) of
         #state{stoppers = [_ | _], is_pulling = false, busy = Busy, held = Held, settling = [], unsent = Unsent} = Done
@@ -705,7 +705,7 @@ answer(Result, #state{stoppers = Stoppers}) when is_list(Stoppers) ->
     end, Stoppers);
 answer(_, _) -> ok.
 
-%% Takes no more, and gives back what has not begun.
+%% Stops pulling, and releases the messages that have not been started.
 stopping(#state{stoppers = none, connection = Connection, held = Held} = State) ->
     ok = atomics:put(State#state.is_off, 1, 1),
     _ = [ok = millrace_http:hang_up(Connection) || Connection =/= none],

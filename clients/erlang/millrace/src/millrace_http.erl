@@ -1,7 +1,7 @@
 %% @private
-%% HTTP/1.1 over one connection: as much as it takes to talk to a server of Millrace, or to a proxy before one.
+%% A minimal HTTP/1.1 client for one connection to a Millrace server or its reverse proxy.
 %%
-%% Everything ends by its deadline, a time of `millrace_http:now_ms/0', and nothing that comes in is without a limit.
+%% Every operation has a deadline, in the time of `millrace_http:now_ms/0', and all input has size limits.
 -module(millrace_http).
 
 -export([address/1, connect/3, exchange/5, hang_up/1, close/1, is_open/1, give_away/2, now_ms/0]).
@@ -27,7 +27,7 @@
 -spec now_ms() -> integer().
 now_ms() -> erlang:monotonic_time(millisecond).
 
-%% @doc What a URL says of a server: `http://host:8420', `https://streams.example.org/behind/a/path'.
+%% @doc Parses a server URL, such as `http://host:8420' or `https://streams.example.org/behind/a/path'.
 -spec address(unicode:chardata()) -> {ok, address()} | error.
 address(Url) ->
     case uri_string:parse(unicode:characters_to_binary(Url)) of
@@ -49,7 +49,7 @@ address(Url) ->
 default_port(http) -> 80;
 default_port(https) -> 443.
 
-%% @doc Opens a connection; `Tls' is added to what verifies the server by the system's certificates.
+%% @doc Opens a connection. `Tls' extends the defaults, which verify the server against the system's CA certificates.
 -spec connect(address(), [term()], integer()) -> {ok, connection()} | {error, term()}.
 connect(#{host := Host, port := Port} = Address, Tls, Deadline) ->
     case inet:parse_address(Host) of
@@ -69,7 +69,7 @@ family(Literal) when tuple_size(Literal) =:= 4 -> inet;
 family(_) -> inet6.
 
 connect(Host, Family, Port, Address, Tls, Deadline) ->
-    %% A send that the other side does not take would otherwise wait for as long as TCP tries, minutes.
+    %% Without a timeout, a send to an unresponsive peer would block for minutes.
     Options = [
         Family, binary, {active, false}, {packet, raw}, {nodelay, true}, {keepalive, true}, {buffer, 65536},
         {send_timeout, left(Deadline)}, {send_timeout_close, true}],
@@ -86,7 +86,7 @@ secure(Socket, #{host := Host} = Address, Tls, Deadline) ->
             abort(Socket),
             {error, {tls, Reason}}
     catch
-        %% No certificates on this machine, or options that contradict each other.
+        %% The system has no CA certificates, or the options conflict.
         error:Reason ->
             abort(Socket),
             {error, {tls, Reason}}
@@ -106,9 +106,9 @@ tls_options(Host, Own) ->
         {customize_hostname_check, [{match_fun, public_key:pkix_verify_hostname_match_fun(https)}]}],
     Own ++ [{Key, Value} || {Key, Value} <- Default, not lists:keymember(Key, 1, Own)].
 
-%% @doc Sends a request and takes its answer. Whether the connection is of further use comes with it; after an error it
-%% is closed. `unsent' means that the server cannot have got the request whole. `TimeoutMs' limits the send, and the
-%% wait for each chunk of a folded body.
+%% @doc Sends a request, and returns the response and whether the connection is reusable. An error closes the
+%% connection. `unsent' means that the server cannot have received the complete request. `TimeoutMs' limits the send,
+%% and the wait for each chunk of a folded body.
 -spec exchange(connection(), request(), [{iodata(), iodata()}], integer(), pos_integer()) ->
     {ok, response(), keep | close} | {error, failure()}.
 exchange(Connection, #{method := Method, path := Path} = Request, More, Deadline, TimeoutMs) ->
@@ -126,7 +126,7 @@ exchange(Connection, #{method := Method, path := Path} = Request, More, Deadline
         ok -> answered(answer(Connection, Request, <<>>, Deadline, TimeoutMs), Connection);
         {error, Reason} ->
             ok = close(Connection),
-            %% What was sent in part may have been refused already, or sent whole and the link have broken since.
+            %% The server may have rejected a partial request, or received all of it before the connection broke.
             {error, {sent, Reason}}
     end.
 
@@ -208,7 +208,7 @@ field(Line) ->
 lower(C) when C >= $A, C =< $Z -> C + 32;
 lower(C) -> C.
 
-%% The body, and what came after it, which nobody asked for; `close' if only the connection's end ends it.
+%% Returns the body and any excess bytes, or `close' if the end of the connection delimits the body.
 body(_, Method, Status, _, Rest, _) when Method =:= <<"HEAD">>; Status =:= 204; Status =:= 304 -> {ok, <<>>, Rest};
 body(Connection, _, _, #{<<"transfer-encoding">> := <<"chunked">>}, Rest, Deadline) ->
     chunks(Connection, Rest, Deadline, [], 0);
@@ -282,20 +282,19 @@ more(Connection, Buffer, Deadline, Next) ->
         {error, Reason} -> {error, Reason}
     end.
 
-%% @doc Says that no more will be asked, so that an answer that waits is taken back. One that is on its way still comes.
-%% Any process may call it.
+%% @doc Half-closes the connection, which cancels a long poll. A response in flight still arrives. Any process can call
+%% this function.
 -spec hang_up(connection()) -> ok.
 hang_up(#connection{transport = Transport, socket = Socket}) ->
     _ = Transport:shutdown(Socket, write),
     ok.
 
-%% @doc Whether an idle connection may be used again: the server closes what was idle for long.
+%% @doc Returns whether an idle connection is reusable. The server closes connections after an idle timeout.
 -spec is_open(connection()) -> boolean().
 is_open(#connection{transport = gen_tcp, socket = Socket}) -> gen_tcp:recv(Socket, 0, 0) =:= {error, timeout};
 is_open(_) -> true.
 
-%% @doc Ends it at once. Closing in good order would wait for what the other side has not taken, for minutes if the link
-%% is gone.
+%% @doc Aborts the connection. A graceful close would wait for unsent data, which takes minutes if the network is down.
 -spec close(connection()) -> ok.
 close(#connection{transport = gen_tcp, socket = Socket}) -> abort(Socket);
 close(#connection{transport = ssl, socket = Socket}) ->
@@ -306,7 +305,7 @@ abort(Socket) ->
     _ = inet:setopts(Socket, [{linger, {true, 0}}]),
     gen_tcp:close(Socket).
 
-%% @doc Makes another process its owner; the connection ends with that. The owner alone may do so.
+%% @doc Transfers the connection to another process, whose exit closes it. Only the current owner can call this.
 -spec give_away(connection(), pid()) -> ok | {error, term()}.
 give_away(#connection{transport = Transport, socket = Socket}, Pid) -> Transport:controlling_process(Socket, Pid).
 

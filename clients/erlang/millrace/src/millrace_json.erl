@@ -15,8 +15,8 @@
 -define(DIGITS_MAX, 400).
 -define(is_space(C), (C =:= $\s orelse C =:= $\n orelse C =:= $\r orelse C =:= $\t)).
 -define(is_digit(C), (C >= $0 andalso C =< $9)).
-%% Seven letters of a text without quotes, backslashes, control characters and what is beyond ASCII, looked at together:
-%% the word has the highest bit of a byte where one of these is. Seven bytes are a number that needs no memory.
+%% Checks seven bytes at once for quotes, backslashes, control characters and non-ASCII bytes, each of which sets the
+%% high bit of its byte. Seven bytes fit in a small integer, which needs no allocation.
 -define(ONES, 16#01010101010101).
 -define(HIGH, 16#80808080808080).
 -define(is_plain(Word),
@@ -97,8 +97,8 @@ decode(Text, Level) ->
         throw:{bad_json, Place} -> {error, {bad_json, Place}}
     end.
 
-%% The stack: a list is an array as it grows, backwards; a binary is the name of the member whose value is read, over
-%% the members before it; `key' stands there while the name itself is read. At the bottom is `Level'.
+%% On the stack, a list is a partial array in reverse order. A binary is the name of the member being decoded, above the
+%% earlier members. `key' takes its place while the name is decoded. `Level' is at the bottom.
 value(<<C, Rest/binary>>, Text, At, Stack) when ?is_space(C) -> value(Rest, Text, At + 1, Stack);
 value(<<$", Rest/binary>>, Text, At, Stack) -> text(Rest, Text, At + 1, Stack, 0);
 value(<<${, Rest/binary>>, Text, At, Stack) -> first_key(Rest, Text, At + 1, Stack);
@@ -158,7 +158,7 @@ unescape(<<$\\, C, Rest/binary>>, At, Acc) ->
 unescape(<<C, Rest/binary>>, At, Acc) when C >= 32 -> unescape(Rest, At + 1, <<Acc/binary, C>>);
 unescape(_, At, _) -> throw({bad_json, At}).
 
-%% Half of a pair is no character.
+%% Replaces an unpaired surrogate.
 whole(C) when C >= 16#D800, C < 16#E000 -> 16#FFFD;
 whole(C) -> C.
 
@@ -190,7 +190,7 @@ next(<<$}, Rest/binary>>, Text, At, [Name, Members | Stack], Value) when is_bina
 next(<<>>, _, _, [_], Value) -> Value;
 next(_, _, At, _, _) -> throw({bad_json, At}).
 
-%% How long the number is, and whether it has neither fraction nor exponent.
+%% Returns the length of the number, and whether it has neither a fraction nor an exponent.
 number(<<$-, Rest/binary>>, At) -> whole_part(Rest, At, 1);
 number(Rest, At) -> whole_part(Rest, At, 0).
 
@@ -226,7 +226,7 @@ number_term(Digits, Stack) ->
         _ -> Digits
     end.
 
-%% Converting takes the square of the length: beyond any number that is meant as one it stays text.
+%% Conversion takes quadratic time, so an extremely long number stays text.
 to_number(Digits, _) when byte_size(Digits) > ?DIGITS_MAX -> binary:copy(Digits);
 to_number(Digits, true) -> binary_to_integer(Digits);
 to_number(Digits, false) ->
@@ -257,7 +257,7 @@ is_valid(Text, Depth) ->
 is_blank(<<C, Rest/binary>>) when ?is_space(C) -> is_blank(Rest);
 is_blank(Rest) -> Rest =:= <<>>.
 
-%% What is after the value, and where that begins. `Open' has what closes what was opened.
+%% Returns the input after the value, and its position. `Open' is the stack of expected closing brackets.
 skip(<<C, Rest/binary>>, At, Open) when ?is_space(C) -> skip(Rest, At + 1, Open);
 skip(<<$", Rest/binary>>, At, Open) -> skip_text(Rest, At + 1, Open);
 skip(<<C, _/binary>>, At, Open) when (C =:= ${ orelse C =:= $[), length(Open) >= ?DEPTH_MAX ->

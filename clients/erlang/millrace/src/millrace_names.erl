@@ -1,6 +1,6 @@
 %% @private
-%% Who is who: names are any terms, for a gateway that makes a producer for each of its rules would run out of atoms.
-%% With a name goes what its users have to know without asking the process.
+%% A process registry whose names are arbitrary terms, so that creating producers dynamically cannot exhaust the atom
+%% table. Each name has metadata that callers can read without calling the process.
 -module(millrace_names).
 
 -export([make_table/0, register_name/2, unregister_name/1, whereis_name/1, send/2, publish/2, lookup/1, call/3]).
@@ -19,7 +19,7 @@ register_name(Name, Pid) ->
             case ets:lookup(?MODULE, Name) of
                 [{Name, Pid, _}] -> yes;
                 [{Name, Other, _} = Entry] ->
-                    %% Whoever was killed has not taken its name back.
+                    %% A killed process leaves its name registered.
                     case is_process_alive(Other) of
                         true -> no;
                         false ->
@@ -54,7 +54,7 @@ send(Name, Message) ->
             Pid
     end.
 
-%% @doc Says what goes with the name; its process calls this.
+%% @doc Sets the metadata of a name. The registered process calls this function.
 -spec publish(term(), term()) -> ok.
 publish(Name, Facts) ->
     true = ets:insert(?MODULE, {Name, self(), Facts}),
@@ -73,7 +73,7 @@ lookup(Name) ->
 -spec producers(term()) -> [term()].
 producers(Client) -> [Name || {Name, _, #{buffer := _, client := Used}} <- ets:tab2list(?MODULE), Used =:= Client].
 
-%% @doc Asks the process of this name, which answers in time by itself.
+%% @doc Calls the registered process, which enforces the timeout itself.
 -spec call(term(), term(), timeout()) -> {ok, term()} | down.
 call(Name, Question, Timeout) ->
     case whereis_name(Name) of

@@ -61,8 +61,8 @@
 -record(state, {
     name :: term(), client :: term(), stream :: binary(), path :: binary(), settings :: map(),
     id :: binary(), epoch :: pos_integer(), sequence = 0 :: non_neg_integer(),
-    %% Whether a request has failed, so that its number may be missing: the next epoch begins when no other is under
-    %% way.
+    %% Whether a failed request may have left a gap in the sequence numbers. If so, a new epoch starts when no request
+    %% is in flight.
     is_torn = false :: boolean(),
     %% The largest record count, body size and record size that the server has accepted. Reset whenever the next
     %% request must be sent alone: in a new epoch, and when a rejected sequence number is reused.
@@ -78,7 +78,7 @@
     room = queue:new() :: queue:queue({gen_server:from(), pos_integer(), integer() | infinity}),
     flushes = [] :: [{gen_server:from(), pos_integer()}],
     failure = none :: none | millrace_client:failure(), failed = 0 :: non_neg_integer(),
-    %% Why nothing is taken: for good, or for a moment.
+    %% The reason for rejecting records permanently (`closed') or temporarily (`refused').
     closed = none :: none | millrace_client:failure(),
     refused = none :: none | {millrace_client:failure(), Until :: integer()}, closers = [] :: [gen_server:from()]}).
 
@@ -94,7 +94,7 @@
 -define(LAST_CALLBACKS_MS, 500).
 -define(LOG_INTERVAL_MS, 10000).
 
-%%% For callers
+%%% Public API
 
 %% @doc Appends a record, or a list of records in the same batch. Returns when they are durable or have failed.
 -spec append(term(), millrace:record() | [millrace:record()]) -> result().
@@ -108,7 +108,7 @@ append(Name, Records, Timeout) ->
         {ok, undefined} -> {error, down()};
         {ok, Pid} ->
             Deadline = deadline(Timeout),
-            %% Late answers to an alias that is gone go nowhere.
+            %% Late replies to a deactivated alias are dropped.
             Ref = monitor(process, Pid, [{alias, demonitor}]),
             case append_async(Name, Records, {Ref, Ref}, Timeout) of
                 ok ->
@@ -183,7 +183,7 @@ submit(Pid, Buffer, {_, Cost, _, _, _} = Unit) ->
 
 down() -> millrace_client:failure(closed, <<"no producer with this name is running">>, no).
 
-%% While there is room nobody is asked.
+%% While the buffer has space, no call to the producer is needed.
 reserve(Pid, Buffer, Limit, Cost, Timeout) ->
     case atomics:add_get(Buffer, ?USED, Cost) of
         Used when Used =< Limit ->
@@ -296,7 +296,7 @@ close(State) -> State.
 -spec handle_cast({append, unit()}, #state{}) -> {noreply, #state{}}.
 handle_cast({append, Unit}, #state{closed = none, refused = none, timer = Timer} = State) ->
     Added = add(Unit, State),
-    %% What joins a request that waits for its time changes nothing else.
+    %% Adding to a batch that is still lingering needs no further work.
     case Timer =/= none andalso Added#state.open =/= none andalso queue:is_empty(Added#state.sealed) of
         true -> {noreply, Added};
         false -> {noreply, pump(Added)}
@@ -339,13 +339,13 @@ seal(#state{open = none} = State) -> State;
 seal(#state{open = Batch, sealed = Sealed, number = Number} = State) ->
     State#state{open = none, sealed = queue:in(Batch, Sealed), number = Number + 1}.
 
-%% Sends what is full or has waited for long enough, as far as requests may be under way.
+%% Sends the batches that are full or due, as far as the limit of requests in flight allows.
 pump(#state{is_torn = true, flying = Flying} = State) when map_size(Flying) > 0 -> State;
 pump(#state{is_torn = true, epoch = Epoch} = State) ->
     pump(State#state{is_torn = false, proven = {0, 0, 0}, epoch = Epoch + 1, sequence = 0});
 pump(#state{flying = Flying} = State) when map_size(Flying) >= ?UNDER_WAY_MAX -> State;
 pump(#state{flying = Flying, sequence = Sequence, sealed = Sealed} = State) ->
-    %% The server remembers the last five numbers: the oldest one under way says how far the others may go.
+    %% The server remembers five sequence numbers, so the oldest request in flight limits the window.
     Oldest = maps:fold(fun(_, #batch{sequence = One}, Least) -> min(One, Least) end, Sequence, Flying),
     case Sequence - Oldest >= ?UNDER_WAY_MAX orelse lists:keymember(true, #batch.is_exclusive, maps:values(Flying)) of
         true -> State;
@@ -379,7 +379,7 @@ launch(#batch{since = Since} = Batch, #state{settings = #{give_up_after := Limit
     end,
     case Deadline =< millrace_http:now_ms() of
         true ->
-            %% What had no chance to be sent has no number either.
+            %% A batch that expires before it is sent uses no sequence number.
             Failure = millrace_client:failure(unreachable, "the record was not sent within ~b ms", [Limit], no),
             settled(Batch, {error, Failure}, State);
         false ->
@@ -419,7 +419,7 @@ fly(Client, Request, Compression, Units, Deadline, Facts) ->
         end}),
     exit({shutdown, {ended, Result}}).
 
-%% The quickest level: others take several times as long for a tenth fewer bytes.
+%% The fastest level. Higher levels take several times as long and save a tenth of the bytes.
 gzip(Plain) ->
     Stream = zlib:open(),
     ok = zlib:deflateInit(Stream, 1, deflated, 31, 8, default),
@@ -473,7 +473,7 @@ handle_info({'EXIT', Pid, Reason}, #state{flying = Flying} = State) ->
                 _ -> {error, millrace_client:failure(crashed, "the request process exited: ~0tP", [Reason, 9], 'maybe')}
             end,
             after_all(pump(settled(Batch, Result, State#state{flying = Left})));
-        error -> {noreply, State} % another one that is linked; a supervisor's end comes to terminate/2
+        error -> {noreply, State} % another linked process; the supervisor's exit goes to terminate/2
     end;
 handle_info({'DOWN', Monitor, process, _, _}, #state{notifying = Notifying} = State)
   when is_map_key(Monitor, Notifying) ->
@@ -506,7 +506,7 @@ in_time({From, _, Deadline}) ->
         false
     end.
 
-%% Gives room to those who wait for it, in order.
+%% Grants buffer space to the waiting callers, in order.
 grant(#state{room = Room, buffer = Buffer, limit = Limit} = State) ->
     case queue:peek(Room) of
         {value, {From, Cost, _}} ->
@@ -544,9 +544,9 @@ settled(Batch, {error, Failure}, State) ->
     Noted = report(Batch, {error, Failure}, State#state{is_torn = true}),
     Others = Failure#{applied := no},
     case Failure of
-        %% Somebody has taken over the name.
+        %% A newer producer with the same ID has fenced this one.
         #{code := stale_producer} -> refuse_all(Others, Noted#state{closed = Others});
-        %% So would all others be. Who asks on and on with a token that does not hold is answered ever more slowly.
+        %% All other batches would fail too, and the server throttles repeated requests with an invalid token.
         #{code := Code} when Code =:= unauthenticated; Code =:= forbidden; Code =:= stream_not_found ->
             refuse_all(Others, Noted#state{refused = {Others, millrace_http:now_ms() + ?REFUSED_MS}});
         _ -> Noted
@@ -574,7 +574,7 @@ measured(#state{buffer = Buffer, name = Name, stream = Stream} = State) ->
 note(Failure, Count, #state{failure = none} = State) -> State#state{failure = Failure, failed = Count};
 note(_, Count, #state{failed = Failed} = State) -> State#state{failed = Failed + Count}.
 
-%% Answers those who wait until all is stored; ends when it is told to and nothing is left.
+%% Replies to completed flushes. A stopping producer exits when no records remain.
 after_all(#state{flushes = [], closers = []} = State) -> {noreply, State};
 after_all(State) ->
     First = first_pending(State),

@@ -15,7 +15,7 @@
     %% The size of the next page, which is the option `first' until a page has had a record.
     limit :: pos_integer(),
     stream :: binary(), callbacks :: map(), warned = [] :: [binary()],
-    %% By shard, the offset after the last record that was had before the place's own page ended.
+    %% By shard, the offset after the last processed record of a partly processed page.
     had = #{} :: #{non_neg_integer() => non_neg_integer()},
     is_up_to_date = false :: boolean()}).
 
@@ -175,7 +175,7 @@ report_skipped(Documents, #reader{had = Had} = Reader) ->
 log(Format, Arguments, #reader{stream = Stream}) ->
     logger:warning("millrace: ~ts: " ++ Format, [Stream | Arguments], #{application => millrace}).
 
-%% Without those that an earlier reader had of this page. Once a shard is past them there are none left.
+%% Omits the records that an earlier reader returned, until each shard has passed them.
 fresh(Records, Had) when map_size(Had) =:= 0 -> {Records, Had};
 fresh(Records, Had) ->
     lists:foldr(fun(#{shard := Shard, offset := Offset} = Record, {Fresh, Left}) ->
@@ -216,7 +216,7 @@ parse(Cursor) ->
                     {binary_to_integer(Shard), binary_to_integer(After)}
                 end || Part <- binary:split(Parts, <<"_">>, [global])])}
             catch
-                error:_ -> {Cursor, #{}} % the server says what it thinks of it
+                error:_ -> {Cursor, #{}} % the server validates it
             end
     end.
 

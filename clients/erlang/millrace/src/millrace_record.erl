@@ -1,5 +1,5 @@
 %% @private
-%% Records as programs have them, and as they go over the wire.
+%% Converts records between Erlang terms and the wire format.
 -module(millrace_record).
 
 -export([encode/1, prepare/1, decode/1, level/2, duration/1]).
@@ -9,7 +9,7 @@
 -compile({nowarn_redefined_builtin_type, {record, 0}}).
 
 -type value() :: millrace_json:json() | {bytes, ContentType :: binary(), iodata()}.
-%% A term, the text of one, or bytes of any kind.
+%% A term, encoded JSON, or opaque bytes.
 
 -type record() :: #{value := value(), key => binary() | undefined, headers => #{binary() => binary()}}.
 
@@ -20,7 +20,7 @@
 -define(HEADERS_MAX, 64).
 -define(ENVELOPE_DEPTH, 3).
 
-%% @doc One record, or several that stay together: how many there are, and their text with commas between.
+%% @doc Encodes a record or a list of records. Returns their count and their comma-separated JSON.
 -spec encode(record() | [record(), ...]) -> {ok, pos_integer(), binary()} | {error, millrace_client:failure()}.
 encode(Records) ->
     case prepare(Records) of
@@ -101,7 +101,7 @@ decode(#{<<"shard">> := Shard, <<"offset">> := Offset, <<"timestamp">> := Time} 
           #{<<"value_base64">> := Bytes, <<"content_type">> := Type} -> {bytes, Type, base64:decode(Bytes)}
       end}.
 
-%% @doc Where values are that are to stay text: see `millrace_json:decode/2'.
+%% @doc Returns the nesting level at which values stay undecoded. See `millrace_json:decode/2'.
 -spec level(records | messages, terms | json) -> exact | pos_integer().
 level(_, terms) -> exact;
 level(records, json) -> 4;

@@ -1,6 +1,6 @@
 %% @private
-%% Keeps what `millrace:start_client/2' and its like have started. None of these processes ends because a server is
-%% away, so a restart is a fault here, and rare.
+%% Supervises the processes that `millrace:start_client/2' and the related functions start. An unreachable server never
+%% stops them, so a restart indicates a bug.
 -module(millrace_sup).
 -behaviour(application).
 -behaviour(supervisor).

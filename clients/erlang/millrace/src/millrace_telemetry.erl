@@ -24,7 +24,7 @@
 %% @private
 -spec execute([atom()], map(), map()) -> ok.
 execute(Event, Measurements, Metadata) ->
-    %% By a name that is not in the code, so that nobody misses the library who does not have it.
+    %% The call is dynamic, so that static checks pass without the optional library.
     Library = telemetry,
     case erlang:function_exported(Library, execute, 3) of
         true ->

@@ -184,7 +184,7 @@ class _Workers:
 def _waiting(
     method: Callable[Concatenate[AsyncClient, P], Coroutine[Any, Any, T]]
 ) -> Callable[Concatenate[Client, P], T]:
-    """The method of AsyncClient, waited for."""
+    """Returns a blocking version of a method of `AsyncClient`."""
 
     @functools.wraps(method)
     def wait(__self: Client, *arguments: P.args, **named: P.kwargs) -> T:
@@ -217,7 +217,7 @@ def _listing(
 def _making(
     make: Callable[[Client, Any], T]
 ) -> Callable[[Callable[Concatenate[AsyncClient, P], Any]], Callable[Concatenate[Client, P], T]]:
-    """A method that makes what `make` does around what AsyncClient's method gives."""
+    """Returns a method that wraps the result of an `AsyncClient` method with `make`."""
 
     def wrap(method: Callable[Concatenate[AsyncClient, P], Any]) -> Callable[Concatenate[Client, P], T]:
         @functools.wraps(method)
@@ -478,7 +478,7 @@ class Client:
         if own is not None and own.process == os.getpid():
             return own
         if own is not None:
-            self._lock = threading.Lock()  # whoever held it is not in this process
+            self._lock = threading.Lock()  # The thread that held it does not exist after a fork.
         with self._lock:
             if self._own is None or self._own.process != os.getpid():
                 self._own = _Thread(self._client)

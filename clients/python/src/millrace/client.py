@@ -593,7 +593,7 @@ class AsyncClient:
         try:
             await self._transport.call("DELETE", path)
         except NotFound as problem:
-            # An earlier try may have done it, and its answer was lost.
+            # An earlier attempt may have succeeded although its response was lost.
             if problem.applied != "maybe":
                 raise
 

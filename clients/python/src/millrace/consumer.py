@@ -33,13 +33,13 @@ if TYPE_CHECKING:
 logger = logging.getLogger("millrace")
 
 WAIT = 20
-"""Seconds that the server holds an answer back while there is nothing."""
+"""The duration of a long poll, in seconds."""
 SETTLED_AT_ONCE = 10_000
 TICK = 0.25
-"""Seconds between two looks at what has to be extended."""
+"""The interval between checks for leases to extend, in seconds."""
 PREFETCH_FIRST, PREFETCH_MAX = 8, 1000
 QUICK, SLOW = 0.25, 1.0
-"""When what was taken is done in fewer seconds, twice as much is taken the next time; in more, half as much."""
+"""The prefetch doubles if a batch takes fewer seconds than the lower limit, and halves above the upper limit."""
 NAK_DELAY_MAX = 7 * 86_400
 ORDERINGS = ("none", "key", "shard")
 """From the weakest to the strictest."""
@@ -71,7 +71,7 @@ class Settling:
 
 
 class _Settlement:
-    """A request to settle, as it fills."""
+    """A settlement request that is still collecting entries."""
 
     def __init__(self) -> None:
         self.parts: dict[str, list[Any]] = {"ack": [], "nak": [], "extend": [], "term": []}
@@ -85,7 +85,7 @@ class _Settlement:
         return Settling(self.future, len(self.order) - 1)
 
     def finish(self, results: list[Mapping[str, str]]) -> None:
-        """The server answers part after part; callers count as they came."""
+        """Maps the results, which the server groups by verb, back to the order of the calls."""
         starts, start = {}, 0
         for verb, several in self.parts.items():
             starts[verb] = start
@@ -180,14 +180,14 @@ class Consumer:
         self._loop = asyncio.get_running_loop()
         self._process = os.getpid()
         self._lock = threading.RLock()
-        """Over what is held and what is to be settled: any thread may settle."""
+        """Guards the held messages and the pending settlements, because any thread can settle."""
         self._held: dict[str, Message] = {}
         self._unsent: collections.deque[_Settlement] = collections.deque()
         self._ready: collections.deque[Message] = collections.deque()
         self._changed = asyncio.Event()
         self._has_room = asyncio.Event()
         self._span = 30.0
-        """Seconds that the server gives for a message; what extensions ask for."""
+        """The duration of a lease, in seconds. Extensions request the same duration."""
         self._is_stopping = False
         self._failure: BaseException | None = None
         self._pulling: asyncio.Task[None] | None = None
@@ -202,7 +202,7 @@ class Consumer:
     ) -> None:
         await self.close(shutdown.timeout_after(error) or 30)
 
-    # Taking messages
+    # Receiving messages
 
     def __aiter__(self) -> Consumer:
         return self
@@ -319,10 +319,10 @@ class Consumer:
             self._take(answer)
             taken = time.monotonic()
             if not self._ready and time.monotonic() - asked < 0.1:
-                await asyncio.sleep(0.1)  # the server is about to stop
+                await asyncio.sleep(0.1)  # The server is shutting down.
 
     def _adapt(self, seconds: float) -> None:
-        """Takes no more than it soon works on: there may be others with nothing to do."""
+        """Adapts the prefetch to the processing rate, so that other consumers are not starved."""
         if self._adapts and seconds < QUICK:
             self._prefetch = min(self._prefetch * 2, PREFETCH_MAX)
         elif self._adapts and seconds > SLOW:
@@ -337,7 +337,7 @@ class Consumer:
             return
         now = time.monotonic()
         if "deadline" in documents[0] and "Date" in answer.headers:
-            # By the server's clock alone, which tells whole seconds there.
+            # Uses only the server's clock. The Date header has a resolution of one second.
             end = datetime.datetime.fromisoformat(documents[0]["deadline"].replace("Z", "+00:00"))
             self._span = max(1.0, (end - email.utils.parsedate_to_datetime(answer.headers["Date"])).total_seconds())
         end_here = now + max(self._span - 1, 0.1)
@@ -347,10 +347,10 @@ class Consumer:
         self._ready.extend(messages)
         self._changed.set()
 
-    # Keeping and settling them
+    # Leases and settlements
 
     async def _keep(self) -> None:
-        """Extends what has half of its time behind it."""
+        """Extends each lease after half of its duration."""
         while True:
             await asyncio.sleep(TICK)
             now = time.monotonic()
@@ -399,7 +399,7 @@ class Consumer:
         self._drop(message)
 
     def _drop(self, message: Message) -> None:
-        """Under the lock: it is no longer held."""
+        """Removes a message from the held ones. The caller must hold the lock."""
         message._is_over = True
         self._held.pop(message.ack_id, None)
         if len(self._held) <= self._prefetch // 2 and not self._has_room.is_set():
@@ -426,7 +426,7 @@ class Consumer:
             self._settling = self._loop.create_task(self._settle_all())
 
     async def _settle_all(self) -> None:
-        """One request after the other; each has all that came meanwhile."""
+        """Sends one request at a time, each with all settlements that have accumulated."""
         while self._unsent:
             with self._lock:
                 settlement = self._unsent.popleft()
@@ -437,7 +437,7 @@ class Consumer:
                     headers={"Content-Type": "application/json"}, is_background=True)
                 results = json.loads(answer.body)["results"]
                 if answer.had_doubt:
-                    # What an earlier try did is `stale` now, and may have been all right.
+                    # A retry reports `stale` for messages that an earlier attempt may have settled.
                     logger.debug("%s: a response was lost, so an earlier result is unknown", self.subscription)
                 settlement.finish(results)
             except asyncio.CancelledError:
@@ -452,7 +452,7 @@ class Consumer:
                 logger.warning("%s: cannot settle %d messages: %s", self.subscription, len(settlement.order), failure)
                 settlement.future.set_exception(failure)
 
-    # Ending
+    # Stopping
 
     def stop(self) -> None:
         """Stops consuming. Iteration ends, and `run` returns when the running handlers have finished.
@@ -471,7 +471,7 @@ class Consumer:
         self._is_stopping = True
         self._changed.set()
         if self._pulling is not None and not self._pulling.done():
-            # An answer that is on its way is waited for: its messages would be nobody's until their deadline.
+            # Waits for a response in flight, whose messages would otherwise stay leased until their deadline.
             await asyncio.wait({self._pulling}, timeout=0.2)
             self._pulling.cancel()
             await asyncio.wait({self._pulling})

@@ -20,7 +20,7 @@ logger = logging.getLogger("millrace")
 
 WARNINGS_REMEMBERED = 1000
 WAIT = 20
-"""Seconds that the server holds an answer back while there is nothing."""
+"""The duration of a long poll, in seconds."""
 
 
 class SkippedRecord(NamedTuple):
@@ -64,9 +64,9 @@ class Reader:
         self._query.update((name, text) for name, text in filters.items() if text is not None)
         self._from: str | None = str(from_)
         self._place: str | None = None
-        """Where the page under way began."""
+        """The cursor at the start of the current page."""
         self._given: dict[int, int] = {}
-        """The offset after the last record that was given of it, by shard; also by the reader that was before."""
+        """By shard, the offset after the last record of this page that this reader or an earlier one returned."""
         if cursor is not None:
             self._from = None
             self._place, _, given = cursor.partition("+")
@@ -79,7 +79,7 @@ class Reader:
         self._page: list[dict[str, Any]] = []
         self._index = 0
         self._after: str | None = None
-        """The place after the whole page."""
+        """The cursor after the current page."""
         self._is_up_to_date = self._is_closed = False
         self.on_gap: Callable[[errors.Trimmed], None] | None = None
         """An optional callback that is called for each gap that `skip_gaps` skips."""
@@ -89,7 +89,7 @@ class Reader:
         """The position from which to resume, or None if nothing has been read yet."""
         is_over = self._after is not None and self._index == len(self._page)
         place = self._after if is_over else self._place
-        # In the middle of a page: where that began, and what was given of it.
+        # Within a page, the cursor combines the start of the page with the offsets already returned.
         given = "_".join(f"{shard}.{offset}" for shard, offset in sorted(self._given.items()))
         return f"{place}+{given}" if place is not None and given else place
 
@@ -134,7 +134,7 @@ class Reader:
         return None
 
     def _end_page(self) -> None:
-        """What an earlier reader was given beyond this page stays to be passed over."""
+        """Keeps skipping the records beyond this page that an earlier reader has returned."""
         last = {one["shard"]: int(one["offset"]) for one in self._page}
         self._given = {
             shard: offset for shard, offset in self._given.items()
@@ -144,7 +144,7 @@ class Reader:
         """Fetches the next page. If the call is cancelled, the reader's position does not change."""
         place = self._after if self._after is not None else self._place
         current_page = self._page
-        # The first answer holds a record at most: from then on there is a cursor to count from.
+        # The first response has at most one record, so that a cursor exists after every record.
         begin = {"cursor": place} if place is not None else {"from": self._from, "limit": 1}
         query = {**self._query, **begin}
         waits = self._follow and place is not None
@@ -153,7 +153,7 @@ class Reader:
         try:
             answer = await self._transport.call(
                 "GET", f"{self._path}?{urllib.parse.urlencode(query)}", wait=WAIT if waits else 0,
-                # Who follows a stream waits for its server, too.
+                # A reader that follows a stream keeps retrying during outages.
                 retry_for=math.inf if self._follow else None, is_background=self._follow)
         except errors.Trimmed as gap:
             if not self._skip_gaps or "cursor" not in gap.document:

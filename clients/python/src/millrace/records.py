@@ -29,7 +29,7 @@ _SUSPECT = re.compile(rb"NaN|Infinity|\\u[dD][89a-fA-F]")
 
 
 def _encoder() -> Callable[[Any], str]:
-    """As `json.dumps`, which makes an encoder for each value: that is a third of the time for a small one."""
+    """Like `json.dumps`, but reuses its encoder. Creating one takes a third of the time for a small value."""
     plain = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), allow_nan=False)
     make: Any = getattr(json.encoder, "c_make_encoder", None)
     text = getattr(json.encoder, "c_encode_basestring", None)
@@ -38,7 +38,7 @@ def _encoder() -> Callable[[Any], str]:
         if "".join(encode({"a": [1, "é"]}, 0)) == '{"a":[1,"é"]}':
             return lambda value: "".join(encode(value, 0))
     except TypeError:
-        pass  # another Python, where it takes something else
+        pass  # The signature differs in this version of Python.
     return plain.encode
 
 

@@ -1,4 +1,4 @@
-"""Requests that go on until they are answered: over several addresses, with pauses, and for as long as they may."""
+"""Sends requests, and retries them with backoff and failover until their deadline."""
 
 from __future__ import annotations
 
@@ -35,14 +35,14 @@ PAUSE_FIRST = 0.05
 PAUSE_MAX = 2.0
 CONNECT_TIMEOUT = 5.0
 IDLE_MAX = 30.0
-"""Seconds until an idle connection is closed; servers do it after 75."""
+"""Seconds until an idle connection is closed. The server's limit is 75."""
 LATE = 2.0
-"""Seconds that an answer may be later than the server was told: it knows best whether a request took effect."""
+"""Extra seconds to wait after the server's timeout, because its response says whether the request took effect."""
 ELSEWHERE = {502, 503, 504, 507}
-"""Of these answers another node may know better."""
+"""Statuses for which another node may succeed."""
 
 _inherited: list[aiohttp.ClientSession] = []
-"""Sessions of the process that this one was forked from. Closing them would speak on that one's connections."""
+"""Sessions inherited through a fork. Closing them would write to the parent's connections."""
 
 
 class Answer(NamedTuple):
@@ -50,7 +50,7 @@ class Answer(NamedTuple):
     headers: Mapping[str, str]
     body: bytes
     had_doubt: bool
-    """An earlier try may have taken effect."""
+    """Whether an earlier attempt may have taken effect."""
     response: aiohttp.ClientResponse | None = None
     """The open response of a streamed request, whose body the caller must read or close."""
 
@@ -166,10 +166,10 @@ class Transport:
         is_repeatable: bool = True, wait: float = 0, timeout: float | None = None,
         retry_for: float | None = None, is_background: bool = False, is_streamed: bool = False,
     ) -> Answer:
-        """An answer below 400. Everything else is raised, after as many tries as make sense within `retry_for`.
+        """Returns a response with a status below 400, or raises. Retryable failures are retried for `retry_for`.
 
-        `is_repeatable` says that a request may take effect twice without harm. `wait` is for how long the server may
-        hold the answer back. A request that `is_background` also retries a failing token function. A request
+        `is_repeatable` means that the request is idempotent. `wait` is the duration of a long poll, in seconds.
+        A request that `is_background` also retries a failing token function. A request
         that `is_streamed` returns as soon as a successful response starts, and is not retried after that.
         """
         began = time.monotonic()
@@ -222,7 +222,7 @@ class Transport:
                 refused = errors.problem(document(status, found, content), after)
                 had_doubt = had_doubt or refused.applied == "maybe"
                 if had_doubt and refused.applied == "no":
-                    refused.applied = "maybe"  # an earlier try may have been
+                    refused.applied = "maybe"  # An earlier attempt may have been applied.
                 if not (refused.retryable or status == 401 and after is not None):
                     raise refused
                 failure = refused
@@ -236,7 +236,7 @@ class Transport:
             if goes_elsewhere and len(self.urls) > 1:
                 if self._current == place:
                     self._current = (place + 1) % len(self.urls)
-                # The others are asked at once, and a pause comes after each round.
+                # Fails over immediately, and backs off after all servers have been tried.
                 if not after and self._current:
                     rest = 0
             await asyncio.sleep(rest)
@@ -283,7 +283,7 @@ class Transport:
             return response, await response.read()
 
     def _note_trouble(self, url: str, failure: errors.MillraceError) -> None:
-        """One warning for each outage, not one for each try."""
+        """Logs one warning per outage instead of one per attempt."""
         if self._trouble_since is None:
             self._trouble_since = time.monotonic()
             logger.warning("%s; retrying", failure)
@@ -321,7 +321,7 @@ def checked_token(token: object) -> str | None:
 
 
 def address(url: str) -> str:
-    """The address without a slash at its end."""
+    """Returns the URL without a trailing slash."""
     if not isinstance(url, str):
         raise TypeError(f"a server URL must be a str, not {type(url).__name__}")
     if "://" not in url:
@@ -339,7 +339,7 @@ def address(url: str) -> str:
 
 
 def reason(error: BaseException) -> str:
-    """What happened, in words."""
+    """Describes an error for a message."""
     if isinstance(error, (_CONNECT_TIMEOUT, aiohttp.ClientConnectorError)):
         return "cannot connect" + (f" ({error})" if str(error) else "")
     if isinstance(error, asyncio.TimeoutError):
@@ -350,12 +350,12 @@ def reason(error: BaseException) -> str:
 
 
 def seconds(text: str | None) -> float | None:
-    """Of `Retry-After`, where it is a number; a date is for people with good clocks."""
+    """Parses a numeric `Retry-After`. A date is ignored, because it would depend on the local clock."""
     return float(text) if text is not None and text.isdecimal() else None
 
 
 def document(status: int, headers: Mapping[str, str], body: bytes) -> dict[str, Any]:
-    """The problem, or one made up for an answer that is none: from a proxy between, say."""
+    """Returns the problem in a response, or creates one if the body has none, as in a proxy's error."""
     if headers.get("Content-Type", "").startswith("application/problem+json"):
         try:
             found = json.loads(body)
