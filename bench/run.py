@@ -7,7 +7,7 @@
     bench/run.sh short-streams|protocol-append|cluster-short-streams
     bench/run.sh connectors|database-connectors|membership|sql|nexmark|views|tiering
     bench/run.sh cluster|cluster-reads|cluster-faults|cluster-shards|cluster-pools
-    BEFORE=/old/millrace bench/run.sh attempt-history|baseline
+    BEFORE=/old/millrace bench/run.sh baseline
     BEFORE=/old/millrace bench/run.sh change [ROW…]   Fails if a row is more than 10 % behind BEFORE
     bench/run.sh headline                             Runs the benchmarks that the docs quote
     bench/run.sh publish                              Regenerates the docs' tables and chart from the saved results
@@ -20,7 +20,7 @@ Environment variables:
     BENCH_RESULTS  Directory for results (default: bench/results)
     MILLRACE       Binary to measure instead of the current build
     BENCH_COMMIT   Commit to record in the results. Results for MILLRACE cannot be published without it.
-    BEFORE         Binary to compare with in change, baseline, pages and attempt-history
+    BEFORE         Binary to compare with in change, baseline and pages
     BEFORE_COMMIT  Commit of that binary, to record in the results
     FILL_GB        Gigabytes to store for the restart and sql benchmarks (default: 10)
     SHORT_STREAMS  Number of streams in the short-streams benchmark (default: 1000000)

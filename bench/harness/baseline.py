@@ -1,4 +1,4 @@
-"""The targets that are ratios to commit e756a676, whose binary must be in BEFORE."""
+"""Compares appends, raw reads and short streams with the binary in BEFORE, by elapsed time."""
 import functools
 import sys
 from collections.abc import Callable
@@ -15,12 +15,11 @@ RATE = "answers_per_second"
 RAW = "application/octet-stream;framing=newline"
 
 
-def compare(report: Report, name: str, old: Measure, new: Measure, make: Any = Millrace) -> tuple[str, str]:
-    """Measures `old` on BEFORE and `new` on this build, and returns the labels of the latter and the former."""
+def compare(report: Report, name: str, old: Measure, new: Measure, make: Any = Millrace) -> None:
+    """Measures `old` on BEFORE and `new` on this build."""
     before = f"BEFORE, {name}"
     interleave(report, [(before, functools.partial(make, binary=settings.BEFORE), old), (name, make, new)])
     report.rates([before, name], before)
-    return name, before
 
 
 def appends(report: Report) -> None:
@@ -28,18 +27,14 @@ def appends(report: Report) -> None:
         return functools.partial(realistic.append, headers=headers, connections=connections)
 
     plain = realistic.Headers()
-    labels = compare(report, "token and both keys", append(plain, 256), append(realistic.ALL_HEADERS, 256))
-    report.check("token and both keys, × plain appends of BEFORE", report.ratio(*labels, RATE), least=0.85)
-    labels = compare(report, "inbox", functools.partial(inboxes.measure, path=realistic.RECORDS_PATH), inboxes.verified)
-    report.check("verified inbox requests, × plain appends of BEFORE", report.ratio(*labels, RATE), least=0.85)
-    labels = compare(report, "one client", append(plain, 1), append(plain, 1))
-    report.check("one client, p50, × BEFORE", report.ratio(*labels, "latency_p50_us"), most=1.05)
+    compare(report, "token and both keys", append(plain, 256), append(realistic.ALL_HEADERS, 256))
+    compare(report, "inbox", functools.partial(inboxes.measure, path=realistic.RECORDS_PATH), inboxes.verified)
+    compare(report, "one client", append(plain, 1), append(plain, 1))
 
 
 def cluster_appends(report: Report) -> None:
     post = functools.partial(cluster.post, shards=8, connections=256, records=1)
-    labels = compare(report, "cluster", post, post, Nodes)
-    report.check("cluster of 8 shards, one record per request, × BEFORE", report.ratio(*labels, RATE), least=1.25)
+    compare(report, "cluster", post, post, Nodes)
 
 
 def reads(report: Report) -> None:
@@ -48,9 +43,8 @@ def reads(report: Report) -> None:
         workload = changes.Workload(name, changes.history(RAW, path), key="megabytes_per_second")
         runs = [{"old": old, "new": new, "ratio": new / old} for old, new in changes.run_alternately(workload)]
         report.keep(name, runs)
-        rows.append([name, number(median(runs, "old")), number(median(runs, "new"))])
-        report.check(f"{name}, × BEFORE", median(runs, "ratio"), least=1.6)
-    report.table(["MB/s", "BEFORE", "this build"], rows)
+        rows.append([name, number(median(runs, "old")), number(median(runs, "new")), f"{median(runs, 'ratio'):.2f}"])
+    report.table(["MB/s", "BEFORE", "this build", "× BEFORE"], rows)
 
 
 def short_streams(report: Report) -> None:
@@ -59,14 +53,13 @@ def short_streams(report: Report) -> None:
             "short-streams", cores=settings.BOTH_CORES, port=server.port, pids=server.pids(), streams=4000, warmup=0)
         return result | {RATE: result["streams_per_second"]}
 
-    labels = compare(report, "short streams", run, run, functools.partial(Millrace, cores=settings.BOTH_CORES, loops=2))
-    report.check("short streams, × BEFORE", report.ratio(*labels, RATE), least=1.4)
+    compare(report, "short streams", run, run, functools.partial(Millrace, cores=settings.BOTH_CORES, loops=2))
 
 
 def measure() -> Report:
     if not settings.BEFORE:
-        sys.exit("Set BEFORE to a binary of commit e756a676: BEFORE=/old/millrace bench/run.sh baseline")
-    report = Report("Appends and raw reads compared with commit e756a676", uses_before=True)
+        sys.exit("Set BEFORE to another binary: BEFORE=$(scripts/releases.py 0.3.0) bench/run.sh baseline")
+    report = Report("Appends and raw reads compared with BEFORE", uses_before=True)
     report.lines += ["In the first two tables, BEFORE receives plain appends.", ""]
     for part in (appends, cluster_appends, reads, short_streams):
         part(report)

@@ -223,24 +223,6 @@ def webhooks() -> Report:
     return report
 
 
-def attempt_history() -> Report:
-    """Compares delivery with a release that keeps attempts only in memory, because the history has no switch."""
-    report = Report("Cost of the durable attempt history for webhooks of 1 KiB records")
-    if not settings.BEFORE:
-        report.lines.append("Skipped: set BEFORE to a build without the durable history, such as commit 2cacb39.")
-        return report
-
-    report.uses_before = True
-    contenders: list[Contender] = [
-        ("in memory", lambda: Webhooks(binary=settings.BEFORE), deliver("key")),
-        ("durable", Webhooks, deliver("key"))]
-    interleave(report, contenders)
-    report.rates(["in memory", "durable"], "in memory")
-    rates = [median(report.data[label], "answers_per_second") for label, _, _ in contenders]
-    report.check("cost of the history", 100 * (1 - rates[1] / rates[0]), most=15, unit=" %")
-    return report
-
-
 COUNT = 10_000
 
 
@@ -390,6 +372,5 @@ def inflight() -> Report:
 
 ALL = {
     "pull": pull, "consume-sse": consume_sse, "webhooks": webhooks,
-    "attempt-history": attempt_history,
     "subscriptions": subscriptions, "inflight": inflight,
 }

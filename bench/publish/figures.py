@@ -38,6 +38,8 @@ def section(benchmark: Benchmark) -> str:
     return "\n".join(lines).rstrip() + "\n"
 
 
-def page(run: Run) -> str:
+def page(run: Run, previous: str) -> str:
+    """Keeps the last section of the `previous` page, which has the figures of benchmarks that run rarely."""
+    _, heading, kept = previous.partition("\n## Separate runs\n")
     setup = textwrap.fill(run.describe(), 120, break_on_hyphens=False) + "\n"
-    return "\n".join([INTRODUCTION, setup, LEGEND, *map(section, run.benchmarks.values())])
+    return "\n".join([INTRODUCTION, setup, LEGEND, *map(section, run.benchmarks.values())]) + heading + kept
