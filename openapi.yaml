@@ -1224,6 +1224,7 @@ paths:
         `Content-Type` must match the stream's. In a stream of `application/json`, each element of an array becomes one
         record. A producer starts each epoch with `Producer-Seq: 0`. A gap returns 409 with `Producer-Expected-Seq` and
         `Producer-Received-Seq`, and an old epoch returns 403 with the current `Producer-Epoch`.
+        The `charset` may differ from the stream's if the body is plain ASCII and both charsets extend ASCII.
       parameters:
         - name: Stream-Closed
           in: header

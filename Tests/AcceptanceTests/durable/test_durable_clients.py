@@ -3,6 +3,7 @@
 import asyncio
 import concurrent.futures
 import contextlib
+import gzip
 import json
 import random
 import re
@@ -144,13 +145,53 @@ def test_the_charset_is_kept(server, name):
     latin = "text/plain; charset=iso-8859-1"
     stream, fork = Durable(server, name, 'text/plain;Charset="ISO-8859-1"'), Durable(server, f"{name}/fork")
     stream.create(b"caf\xe9")
-    for method in ("PUT", "POST"):
-        assert stream.request(method, b"x", {"Content-Type": "text/plain; charset=utf-8"}).status == 409
+    for method, body in (("PUT", b"x"), ("POST", "é".encode())):
+        assert stream.request(method, body, {"Content-Type": "text/plain; charset=utf-8"}).status == 409
     fork.create(None, {"Stream-Forked-From": stream.path, **CLOSE})
     assert [fork.request(method).headers["content-type"] for method in ("GET", "HEAD")] == [latin, latin]
     assert server.read_all(name)[0]["content_type"] == latin
     with fork.events() as events:
         assert decode_events(events, latin) == b"caf\xe9"
+
+
+def declaring(charset):
+    return {"Content-Type": f"text/plain; charset={charset}"}
+
+
+@pytest.mark.parametrize(("own", "other"), [("utf-8", "ISO-8859-1"), ("latin1", "utf-8"), ("windows-1252", "us-ascii")])
+def test_only_ascii_can_be_appended_in_another_ascii_compatible_charset(server, name, own, other):
+    stream, headers, long = Durable(server, name), declaring(other), b"x" * 300_000
+    compressed = {**headers, "Content-Encoding": "gzip"}
+    stream.create(b"a", declaring(own))
+    for body, sent in ((b"\xc3\xa9", headers), (long + b"\xe9", headers), (gzip.compress(b"\xe9"), compressed)):
+        assert code(stream.request("POST", body, sent)) == (409, "content_type_mismatch")
+    stream.append(b"b", headers)
+    stream.append(gzip.compress(b"c"), compressed)
+
+    fork, forking = Durable(server, f"{name}/fork"), {**headers, "Stream-Forked-From": stream.path}
+    assert code(fork.request("PUT", b"\xe9", forking)) == (409, "content_type_mismatch")
+    fork.create(b"!", forking)
+    assert fork.request("PUT", b"!", forking).status == 200
+    assert fork.read()[0] == b"abc!"
+
+    stream.append(long, headers)
+    stream.append(b"d", {**headers, "Producer-Id": "writer", "Producer-Epoch": "0", "Producer-Seq": "0"})
+    stream.append(b"e", {**headers, **CLOSE})
+    assert code(stream.request("POST", b"\xe9", headers)) == (409, "stream_closed")
+    assert stream.read()[0] == b"abc" + long + b"de"
+    for one in (stream, fork):
+        assert one.request("HEAD").headers["content-type"] == f"text/plain; charset={own}"
+
+
+@pytest.mark.parametrize(("own", "other"), [
+    ("utf-8", "utf-16le"), ("utf-16le", "utf-8"), ("utf-8", "utf-7"), ("utf-8", "iso-2022-jp"), ("utf-8", "ibm037")])
+def test_ascii_bytes_are_rejected_if_either_charset_is_not_ascii_compatible(server, name, own, other):
+    stream, fork = Durable(server, name), Durable(server, f"{name}/fork")
+    stream.create(None, declaring(own))
+    assert code(stream.request("POST", b"ab", declaring(other))) == (409, "content_type_mismatch")
+    forking = {**declaring(other), "Stream-Forked-From": stream.path}
+    assert code(fork.request("PUT", b"ab", forking)) == (409, "content_type_mismatch")
+    assert stream.read()[0] == b""
 
 
 def test_every_reader_copes_with_half_of_a_surrogate_pair(server, name, tmp_path):

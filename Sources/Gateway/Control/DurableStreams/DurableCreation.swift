@@ -91,13 +91,14 @@ struct DurableCreation {
       }
     }
     let source = try fork.findSource(for: request, contentType: contentType)
-    guard source.accepts(charset: charset) else {
-      throw Problem(contentType: headers.contentType ?? "", differingFrom: source)
-    }
+    let overlap = source.overlap(withCharset: charset)
+    let mismatch = Problem(contentType: headers.contentType ?? "", differingFrom: source)
+    guard overlap != .nothing else { throw mismatch }
     lifecycle.charset = source.spec.lifecycle.charset ?? charset
     lifecycle.contentType = source.spec.lifecycle.contentType
     lifecycle.expiry = expiry ?? source.spec.lifecycle.expiry
-    try parseBody(lifecycle) { [lifecycle] content in
+    try parseBody(lifecycle, unlessASCII: overlap == .ascii ? mismatch : nil) {
+      [lifecycle] content in
       ForkCopier.copy(fork, from: source, for: request) { copy throws(Problem) in
         var lifecycle = lifecycle
         lifecycle.fork = copy.fork
@@ -109,8 +110,10 @@ struct DurableCreation {
   }
 
   /// Passes the frame for the request's body and `Stream-Closed` to `proceed`, or none if it has neither.
+  /// - Parameter mismatch: The problem with which to reject a body that is not ASCII.
   private func parseBody(
-    _ lifecycle: StreamLifecycle, then proceed: @escaping ([FrameDraft]) throws(Problem) -> Void
+    _ lifecycle: StreamLifecycle, unlessASCII mismatch: Problem? = nil,
+    then proceed: @escaping ([FrameDraft]) throws(Problem) -> Void
   ) throws(Problem) {
     let placeholder = Stream.placeholder(name, lifecycle, on: request.executor)
     let body = DurableBody(
@@ -118,6 +121,7 @@ struct DurableCreation {
       target: try Appender(request, to: placeholder, shard: nil).target(advancesRotation: false))
     try request.withBody(longFrom: TransportLimits.longBodyBytes) {
       () throws(Problem) -> [FrameDraft] in
+      if let mismatch, try !body.isASCII() { throw mismatch }
       let closes = body.headers.closesDurableStream
       guard var batch = try body.batch(isDeduplicated: false) else {
         return closes ? [.close()] : []
@@ -195,9 +199,10 @@ struct DurableCreation {
     request.refresh(stream) { request throws(Problem) in
       let lifecycle = stream.spec.lifecycle
       var different: [String] = []
-      if let contentType,
-        contentType != stream.durableContentType || !stream.accepts(charset: charset)
-      {
+      // A fork keeps its source's charset, so a retry of the request that created it may declare another.
+      let overlap = stream.overlap(withCharset: charset)
+      let charsetMatches = overlap == .everything || overlap == .ascii && fork != nil
+      if let contentType, contentType != stream.durableContentType || !charsetMatches {
         different.append("content_type")
       }
       if expiry != nil || fork == nil, expiry != lifecycle.expiry { different.append("expiry") }

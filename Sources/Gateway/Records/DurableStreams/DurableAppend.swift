@@ -20,19 +20,32 @@ package enum DurableAppend {
     }
     let headers = try AppendHeaders(request.head.sharedHeaders)
     let producer = try producer(in: headers, request.limits)
-    if bytes.readableBytes > 0, let mismatch = try typeMismatch(headers, stream) {
-      // The protocol reports a closed stream first.
-      return request.refresh(stream) { _ throws(Problem) in
-        guard let tail = stream.shards[0].finalTail else { throw mismatch }
-        throw withHeaders(Problem(AppendError.rejected(.closed(tail: tail))), stream, producer)
-      }
+    let mismatch = bytes.readableBytes > 0 ? try typeMismatch(headers, stream) : nil
+    if let mismatch, !mismatch.allowsASCII {
+      return reject(request, with: mismatch.problem, stream, producer)
     }
     let body = DurableBody(
       bytes: bytes, headers: headers, target: appender.target(advancesRotation: false))
-    try request.withBody(longFrom: TransportLimits.longBodyBytes) { () throws(Problem) in
-      try batch(of: body, by: producer)
-    } then: { _, batch throws(Problem) in
-      try appender.append(batch) { respond($0, $1, stream, producer: producer) }
+    try request.withBody(longFrom: TransportLimits.longBodyBytes) {
+      () throws(Problem) -> Result<AppendBatch, Problem> in
+      if let mismatch, try !body.isASCII() { return .failure(mismatch.problem) }
+      return .success(try batch(of: body, by: producer))
+    } then: { request, parsed throws(Problem) in
+      switch parsed {
+      case .success(let batch):
+        try appender.append(batch) { respond($0, $1, stream, producer: producer) }
+      case .failure(let mismatch): reject(request, with: mismatch, stream, producer)
+      }
+    }
+  }
+
+  /// The protocol reports a closed stream in preference to a mismatch of the content type.
+  private static func reject(
+    _ request: Request, with mismatch: Problem, _ stream: Stream, _ producer: ProducerStamp?
+  ) {
+    request.refresh(stream) { _ throws(Problem) in
+      guard let tail = stream.shards[0].finalTail else { throw mismatch }
+      throw withHeaders(Problem(AppendError.rejected(.closed(tail: tail))), stream, producer)
     }
   }
 
@@ -48,10 +61,10 @@ package enum DurableAppend {
     return producer
   }
 
-  /// Returns the problem if the request's content type differs from the stream's.
+  /// Returns the problem if the request's content type differs from the stream's, and whether an ASCII body is exempt.
   /// - Throws: `bad_header` if the content type is missing or malformed.
   private static func typeMismatch(_ headers: AppendHeaders, _ stream: Stream) throws(Problem)
-    -> Problem?
+    -> (problem: Problem, allowsASCII: Bool)?
   {
     let expected = stream.durableContentType
     if headers.contentType == expected { return nil }
@@ -60,10 +73,11 @@ package enum DurableAppend {
         "content-type", "The header is missing or malformed. This stream accepts \(expected).")
     }
     guard type.essence == expected else {
-      return Problem(contentType: type.essence, differingFrom: stream)
+      return (Problem(contentType: type.essence, differingFrom: stream), false)
     }
-    return stream.accepts(charset: MediaType.parameter("charset", in: text))
-      ? nil : Problem(contentType: text, differingFrom: stream)
+    let overlap = stream.overlap(withCharset: MediaType.parameter("charset", in: text))
+    if overlap == .everything { return nil }
+    return (Problem(contentType: text, differingFrom: stream), overlap == .ascii)
   }
 
   private static func batch(of body: DurableBody, by producer: ProducerStamp?) throws(Problem)

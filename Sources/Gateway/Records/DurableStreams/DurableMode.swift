@@ -48,13 +48,6 @@ extension Stream {
   package var fullContentType: String {
     spec.lifecycle.charset.map { "\(durableContentType); charset=\($0)" } ?? durableContentType
   }
-
-  /// Whether text in `charset` can be mixed with the stream's. A charset that was not declared matches every other.
-  package func accepts(charset: String?) -> Bool {
-    guard let charset, let own = spec.lifecycle.charset else { return true }
-    return charset == own
-      || StreamLifecycle.isUTF8(charset: charset) && StreamLifecycle.isUTF8(charset: own)
-  }
 }
 
 /// The body of a request that creates or appends. It can be parsed on any thread.
@@ -99,6 +92,14 @@ package struct DurableBody: Sendable {
         ).read(bytes, into: &partitioner)
       }
     }
+  }
+
+  /// Whether the body contains only ASCII after decompression.
+  package func isASCII() throws(Problem) -> Bool {
+    guard bytes.readableBytes > 0 else { return true }
+    let body = try target.limits.inflated(
+      bytes, encoding: headers.contentEncoding, bytesMax: target.limits.bodyBytesMax)
+    return body.readableBytesView.allSatisfy { $0 < 0x80 }
   }
 
   static func isArray(_ body: ByteBuffer) -> Bool {
