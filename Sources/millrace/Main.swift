@@ -92,7 +92,7 @@ struct Millrace: ParsableCommand {
 }
 
 enum Version {
-  static let number = "0.3.0"
+  static let number = "0.4.0"
   static let text = "millrace \(number)"
 }
 
