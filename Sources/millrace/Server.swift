@@ -25,7 +25,7 @@ final class Server: Sendable {
   /// Both are nil if no bucket is configured.
   private let tier: OpenedTier?
   private let snapshots: SnapshotService?
-  private let tokens: TokenInbox
+  private let tokens: TokenImporter
   /// Nil if no JWT issuer is configured.
   private let signedTokens: SignedTokens?
   /// Nil for a single server.
@@ -91,7 +91,7 @@ final class Server: Sendable {
     if let backups = store.backups { gateway.attach(backups) }
     signedTokens = try configuration.signedTokens(clock: clock, logger: logger)
     if let signedTokens { gateway.attach(signedTokens) }
-    tokens = TokenInbox(of: configuration, engine, logger: logger) { gateway.noteToken($0) }
+    tokens = TokenImporter(of: configuration, engine, logger: logger) { gateway.noteToken($0) }
     try await tokens.open()
     webhooks = try Self.makeWebhooks(engine, configuration, clock: clock, logger: logger)
     gateway.attach(webhooks)

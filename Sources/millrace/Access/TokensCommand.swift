@@ -125,7 +125,7 @@ struct TokensCreate: AsyncParsableCommand {
     let configuration = try settings()
     do throws(StartFailure) {
       switch configuration.storeLocation {
-      case .file: try writeToInbox(seed, in: configuration.data)
+      case .file: try writeForImport(seed, in: configuration.data)
       case .nats(let location): try await write(seed, to: location, configuration)
       }
     } catch {
@@ -159,13 +159,13 @@ struct TokensCreate: AsyncParsableCommand {
 
   // MARK: Standalone server
 
-  /// Writes the token to the server's inbox directory. If the server is running, waits for it to load the token.
-  private func writeToInbox(_ seed: TokenSeed, in data: String) throws(StartFailure) {
-    let folder = "\(data)/\(TokenInbox.folder)"
+  /// Writes the token to the server's `new-tokens` folder. If the server is running, waits for it to load the token.
+  private func writeForImport(_ seed: TokenSeed, in data: String) throws(StartFailure) {
+    let folder = "\(data)/\(TokenImporter.folder)"
     let path = "\(folder)/\(seed.name)"
     for directory in [data, folder] { mkdir(directory, 0o700) }
     do throws(FileFault) {
-      try SmallFile.replace(path, with: seed.encoded, mode: 0o600, suffix: TokenInbox.unfinished)
+      try SmallFile.replace(path, with: seed.encoded, mode: 0o600, suffix: TokenImporter.unfinished)
     } catch {
       throw StartFailure(
         reason: "cannot write \(path): \(error)",
@@ -185,7 +185,7 @@ struct TokensCreate: AsyncParsableCommand {
           + "valid when the server next starts.\n")
     }
     for _ in 0..<150 where access(path, F_OK) == 0 { usleep(100_000) }
-    let rejectionPath = path + TokenInbox.rejectedSuffix
+    let rejectionPath = path + TokenImporter.rejectedSuffix
     if let reason = try? SmallFile.read(rejectionPath, bytesMax: 4096) {
       unlink(rejectionPath)
       throw StartFailure(

@@ -124,11 +124,11 @@ extension Connectors {
         let newest = renewals.newest(of: config, type: name)
         let secrets = specification.secrets(in: newest)
         let context = CommandContext(
-          scrubber: Scrubber(secrets: secrets),
+          redactor: SecretRedactor(secrets: secrets),
           renewed: { update in
             let renewed = renewals.newest(of: config, type: name).updated(with: update)
             renewals.keep(renewed, for: config, type: name)
-            return Scrubber(secrets: secrets + specification.secrets(in: renewed))
+            return SecretRedactor(secrets: secrets + specification.secrets(in: renewed))
           })
         body(type, newest, context, deliver)
       }

@@ -12,7 +12,7 @@ final class ConnectorLog {
   private static let messageBytesMax = 64 << 10
 
   /// Redacts the lines that are written from now on.
-  var scrubber: Scrubber
+  var redactor: SecretRedactor
 
   private let stream: Stream
   private let engine: Engine
@@ -23,11 +23,11 @@ final class ConnectorLog {
   private var isFlushQueued = false
   private var whenWritten: (() -> Void)?
 
-  init(_ stream: Stream, engine: Engine, on executor: any Executor, scrubber: Scrubber) {
+  init(_ stream: Stream, engine: Engine, on executor: any Executor, redactor: SecretRedactor) {
     self.stream = stream
     self.engine = engine
     self.executor = executor
-    self.scrubber = scrubber
+    self.redactor = redactor
   }
 
   func write(_ level: LogLevel, _ message: String) {
@@ -51,7 +51,7 @@ final class ConnectorLog {
   private func append(_ level: LogLevel, _ message: String) {
     var line = ByteBuffer()
     line.writeString("{\"level\":\"\(level.rawValue)\",\"message\":")
-    let shown = scrubber.scrub(message).cut(toBytes: Self.messageBytesMax)
+    let shown = redactor.redact(message).cut(toBytes: Self.messageBytesMax)
     JSONText.writeEscapedString(shown, into: &line)
     line.writeStaticString("}")
     line.withUnsafeReadableBytes { bytes in

@@ -18,24 +18,24 @@ public struct RunExecutor: Sendable {
 final class CommandContext {
   fileprivate var process: ConnectorProcess?
   /// Redacts the result, including secrets that the program renews during the command.
-  var scrubber: Scrubber
+  var redactor: SecretRedactor
   /// Receives the program's log output, which is not redacted yet.
   let log: (LogLevel, String) -> Void
   /// Receives a configuration update, which must be kept because a token in the old configuration may now be invalid.
-  /// Returns a scrubber that also covers the new secrets.
-  private let renewed: ((JSONValue) -> Scrubber)?
+  /// Returns a redactor that also covers the new secrets.
+  private let renewed: ((JSONValue) -> SecretRedactor)?
 
   init(
-    scrubber: Scrubber, log: @escaping (LogLevel, String) -> Void = { _, _ in },
-    renewed: ((JSONValue) -> Scrubber)? = nil
+    redactor: SecretRedactor, log: @escaping (LogLevel, String) -> Void = { _, _ in },
+    renewed: ((JSONValue) -> SecretRedactor)? = nil
   ) {
-    self.scrubber = scrubber
+    self.redactor = redactor
     self.log = log
     self.renewed = renewed
   }
 
   fileprivate func renew(_ config: JSONValue) {
-    if let renewed { scrubber = renewed(config) }
+    if let renewed { redactor = renewed(config) }
   }
 
   /// Stops the program. The command then fails.
@@ -102,7 +102,7 @@ final class ConnectorPrograms: Sendable {
     case .wait: break
     case .ask:
       ask(
-        type, .spec, for: "SPEC", within: Self.specTimeMax, as: CommandContext(scrubber: .none),
+        type, .spec, for: "SPEC", within: Self.specTimeMax, as: CommandContext(redactor: .none),
         at: runExecutor
       ) { [self] result in
         learn(
@@ -149,7 +149,7 @@ final class ConnectorPrograms: Sendable {
           let reason = status?["message"]?.asString ?? "The connector did not give a reason."
           return .failure(
             ConnectorFailure(
-              .configuration, pending.value.scrubber.scrub(reason), remedy: .init(in: status)))
+              .configuration, pending.value.redactor.redact(reason), remedy: .init(in: status)))
         })
     }
   }
@@ -184,7 +184,7 @@ final class ConnectorPrograms: Sendable {
         done: { end in
           reply(
             listener.deliver(end, time).mapError { failure in
-              let message = pending.value.scrubber.scrub(failure.message)
+              let message = pending.value.redactor.redact(failure.message)
               return ConnectorFailure(
                 failure.kind, message.cut(toBytes: 4 << 10), remedy: failure.remedy)
             })

@@ -56,7 +56,7 @@ final class ConnectorRunner {
     self.random = random
     let executor = connector.journal.executor
     runExecutor = RunExecutor(executor, services.eventLoop(executor))
-    log = ConnectorLog(connector.log, engine: services.engine, on: executor, scrubber: .none)
+    log = ConnectorLog(connector.log, engine: services.engine, on: executor, redactor: .none)
   }
 
   private var confined: Confined<ConnectorRunner> { Confined(self, to: runExecutor.executor) }
@@ -195,7 +195,7 @@ final class ConnectorRunner {
         }
         runner.specification = specification
         runner.secrets = specification.secrets(in: runner.config.document)
-        runner.log.scrubber = Scrubber(secrets: runner.secrets)
+        runner.log.redactor = SecretRedactor(secrets: runner.secrets)
         runner.check(type, checks)
       })
   }
@@ -224,10 +224,10 @@ final class ConnectorRunner {
 
   private func ask() -> CommandContext {
     let context = CommandContext(
-      scrubber: log.scrubber, log: { [unowned self] in log.write($0, $1) },
+      redactor: log.redactor, log: { [unowned self] in log.write($0, $1) },
       renewed: { [unowned self] in
         run(changedConfig: $0)
-        return log.scrubber
+        return log.redactor
       })
     self.context = context
     return context
@@ -485,7 +485,7 @@ extension ConnectorRunner: RunClient {
     services.totals.ignoredRecords.wrappingAdd(1, ordering: .relaxed)
   }
 
-  func run(filterRaised message: String) { filterError = log.scrubber.scrub(message) }
+  func run(filterRaised message: String) { filterError = log.redactor.redact(message) }
 
   func run(filterMatchesNothing warning: String?) { filterWarning = warning }
 
@@ -505,7 +505,7 @@ extension ConnectorRunner: RunClient {
     guard document != config.document else { return }
     if let specification {
       secrets += specification.secrets(in: document)
-      log.scrubber = Scrubber(secrets: secrets)
+      log.redactor = SecretRedactor(secrets: secrets)
     }
     let seal = services.vault.seal(document, for: connector.name)
     services.keep(seal, inPlaceOf: config.seals, for: connector, at: runExecutor)
@@ -528,7 +528,7 @@ extension ConnectorRunner: RunClient {
     if case .failed = end { offer = nil }
     let hidden: RunEnd
     if case .failed(let failure) = end {
-      let message = log.scrubber.scrub(failure.message).cut(toBytes: 4 << 10)
+      let message = log.redactor.redact(failure.message).cut(toBytes: 4 << 10)
       hidden = .failed(ConnectorFailure(failure.kind, message, remedy: failure.remedy))
       log.write(.error, message)
       services.totals.countFailure()

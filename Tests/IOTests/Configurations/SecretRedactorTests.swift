@@ -5,25 +5,25 @@ import Wire
 
 @testable import IO
 
-@Suite struct `A scrubber` {
-  private func scrub(_ text: String, _ secrets: String...) -> String {
-    Scrubber(secrets: secrets).scrub(text)
+@Suite struct `A redactor` {
+  private func redact(_ text: String, _ secrets: String...) -> String {
+    SecretRedactor(secrets: secrets).redact(text)
   }
 
   @Test func `redacts every secret, the longest first`() {
-    #expect(scrub("a pass1234 b pass", "pass", "pass1234") == "a **** b ****")
-    #expect(scrub("pass", "pass") == "****")
-    #expect(scrub("nothing here", "pass", "") == "nothing here")
-    #expect(scrub("", "pass") == "" && scrub("text") == "text")
+    #expect(redact("a pass1234 b pass", "pass", "pass1234") == "a **** b ****")
+    #expect(redact("pass", "pass") == "****")
+    #expect(redact("nothing here", "pass", "") == "nothing here")
+    #expect(redact("", "pass") == "" && redact("text") == "text")
   }
 
   @Test func `redacts overlapping secrets completely`() {
-    #expect(scrub("<abcdefgh>", "abcdef", "defgh") == "<****>")
+    #expect(redact("<abcdefgh>", "abcdef", "defgh") == "<****>")
   }
 
   @Test func `redacts short secrets only as whole words`() {
-    #expect(scrub("x1 1 (1) 11 1", "1") == "x1 **** (****) 11 ****")
-    #expect(scrub("abc abcd é_abc abc", "abc") == "**** abcd é_abc ****")
+    #expect(redact("x1 1 (1) 11 1", "1") == "x1 **** (****) 11 ****")
+    #expect(redact("abc abcd é_abc abc", "abc") == "**** abcd é_abc ****")
   }
 
   @Test(arguments: [
@@ -32,9 +32,9 @@ import Wire
     "?key=p%22w%5Cd%2F%C3%A9%0A!&",
   ])
   func `redacts JSON-escaped and URL-encoded secrets`(text: String) {
-    let scrubbed = scrub(text, "p\"w\\d/é\n!")
-    #expect(scrubbed.contains("****"))
-    #expect(!scrubbed.contains("w"))
+    let redacted = redact(text, "p\"w\\d/é\n!")
+    #expect(redacted.contains("****"))
+    #expect(!redacted.contains("w"))
   }
 
   @Test(arguments: ["", "u", "us", "use", "user"], ["", ":", ":1", ":12"])
@@ -44,16 +44,16 @@ import Wire
       let encoded = Array((before + secret + after).utf8).withUnsafeBytes {
         Base64.encode($0, alphabet)
       }
-      let scrubbed = scrub("Basic \(encoded)", secret)
-      #expect(scrubbed.contains("****"))
+      let redacted = redact("Basic \(encoded)", secret)
+      #expect(redacted.contains("****"))
       // Characters that also encode neighbouring bytes remain.
-      #expect(scrubbed.utf8.count <= "Basic ****".utf8.count + (before + after).utf8.count * 2 + 6)
+      #expect(redacted.utf8.count <= "Basic ****".utf8.count + (before + after).utf8.count * 2 + 6)
     }
   }
 
   @Test func `redacts each line of a multi-line key`() {
     let key = "-----BEGIN KEY-----\nMIIEvQIBADANBg\n-----END KEY-----\n"
-    #expect(scrub("key: MIIEvQIBADANBg", key) == "key: ****")
+    #expect(redact("key: MIIEvQIBADANBg", key) == "key: ****")
   }
 
   @Test(arguments: 0..<20 as Range<UInt64>)
@@ -63,12 +63,12 @@ import Wire
       String((0..<(4 + random.below(4))).map { _ in random.oneIn(2) ? "a" : "b" })
     }
     let secrets = (0..<3).map { _ in word() }
-    let scrubber = Scrubber(secrets: secrets)
+    let redactor = SecretRedactor(secrets: secrets)
     for _ in 0..<50 {
       let text = (0..<4).map { _ in word() + (random.oneIn(2) ? " " : "") }.joined()
-      let scrubbed = scrubber.scrub(text)
-      #expect(!secrets.contains { scrubbed.contains($0) })
-      if !secrets.contains(where: text.contains) { #expect(scrubbed == text) }
+      let redacted = redactor.redact(text)
+      #expect(!secrets.contains { redacted.contains($0) })
+      if !secrets.contains(where: text.contains) { #expect(redacted == text) }
     }
   }
 }

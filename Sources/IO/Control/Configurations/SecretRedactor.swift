@@ -2,7 +2,7 @@
 import Wire
 
 /// Recognizes each secret in plain text and in its JSON, URL and base64 encodings.
-public struct Scrubber: Sendable {
+public struct SecretRedactor: Sendable {
   private struct Pattern: Hashable {
     let bytes: [UInt8]
     /// Whether the pattern matches only whole words, because it is short enough to occur in unrelated text.
@@ -19,8 +19,8 @@ public struct Scrubber: Sendable {
   /// Shorter secrets are redacted only as whole words.
   static let anywhereBytesMin = 4
 
-  /// A scrubber that changes nothing.
-  public static let none = Scrubber(secrets: [])
+  /// A redactor that changes nothing.
+  public static let none = SecretRedactor(secrets: [])
 
   public init(secrets: [String]) {
     var found: Set<Pattern> = []
@@ -49,15 +49,15 @@ public struct Scrubber: Sendable {
   }
 
   /// Returns `text` with each secret replaced by `****`.
-  public func scrub(_ text: String) -> String {
+  public func redact(_ text: String) -> String {
     guard !patterns.isEmpty else { return text }
     var text = text
-    let result = text.withUTF8 { scrubbed($0) }
+    let result = text.withUTF8 { redacted($0) }
     return result ?? text
   }
 
   /// Returns nil if the text contains no secret.
-  private func scrubbed(_ text: UnsafeBufferPointer<UInt8>) -> String? {
+  private func redacted(_ text: UnsafeBufferPointer<UInt8>) -> String? {
     var output: [UInt8] = []
     // Everything before this index has been copied or redacted. Overlapping secrets are redacted completely.
     var done = 0

@@ -7,7 +7,7 @@ import Wire
 
 /// Polls the data directory's `new-tokens` folder twice a second on a dedicated thread. The files need no
 /// authentication, because any user who can write there already has full access to the data.
-final class TokenInbox: Sendable {
+final class TokenImporter: Sendable {
   static let folder = "new-tokens"
   /// The suffix of the file that explains why a token was rejected. Token names cannot contain a space.
   static let rejectedSuffix = " refused"
