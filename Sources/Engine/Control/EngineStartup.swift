@@ -13,12 +13,12 @@ extension Engine {
     lanes: [any Executor], settings: EngineSettings, cluster: ClusterConfiguration? = nil,
     on executor: any Executor, reply: @escaping @Sendable (Result<Engine, CatalogError>) -> Void
   ) {
-    contents.enablingPoolsIfNew(meta, log, isCluster: cluster != nil, on: executor) { result in
-      guard case .success(let contents) = result else { return reply(.failure(result.failure!)) }
+    let proceed: CatalogReply<CatalogContents> = onSuccess(else: reply) { contents in
       start(
         contents, meta: meta, log: log, time: time, lanes: lanes, settings: settings,
         cluster: cluster, on: executor, reply: reply)
     }
+    contents.enablingPoolsIfNew(meta, log, isCluster: cluster != nil, on: executor, reply: proceed)
   }
 
   private static func start(
@@ -27,8 +27,7 @@ extension Engine {
     on executor: any Executor, reply: @escaping @Sendable (Result<Engine, CatalogError>) -> Void
   ) {
     let clock = ClockMonitor(time, meta: meta, isCluster: cluster != nil, notice: settings.notice)
-    CatalogContents.claimEpoch(meta, on: executor) { result in
-      guard case .success(let epoch) = result else { return reply(.failure(result.failure!)) }
+    let claimed: CatalogReply<Epoch> = onSuccess(else: reply) { epoch in
       clock.load(on: executor) { error in
         if let error { return reply(.failure(.unreadable(error))) }
         let engine = Engine(
@@ -57,6 +56,7 @@ extension Engine {
         reply(.success(engine))
       }
     }
+    CatalogContents.claimEpoch(meta, on: executor, reply: claimed)
   }
 
   @available(*, deprecated, renamed: "open(_:meta:log:time:lanes:settings:cluster:on:reply:)")

@@ -99,10 +99,6 @@ extension AppendError {
 public typealias AppendReply = @Sendable (Result<Appended, AppendError>) -> Void
 public typealias ClaimReply = @Sendable (Result<ProducerPlace?, AppendError>) -> Void
 
-extension Result {
-  package var failure: Failure? { if case .failure(let error) = self { error } else { nil } }
-}
-
 extension AppendError {
   package init(_ error: LogError, applied: Applied) {
     switch error {

@@ -155,18 +155,15 @@ package final class RunOpener {
     let opening = confined
     engine.read(shard, from: offsets.lowerBound, bytesMax: 1, on: executor) {
       let this = opening.value
-      switch $0 {
-      case .frames(let chunk):
-        do throws(LogError) {
+      do throws(LogError) {
+        // If the frame was trimmed along with its records, the journal's slightly older position is used.
+        if let chunk = try $0.chunk() {
           let entries = try RunJournal.Entry.entries(
             in: chunk, from: offsets.lowerBound, generation: this.generation)
           if let entry = entries.first { this.recovery.add(target: entry) }
-        } catch {
-          return this.reply(.failure(.read(error)))
         }
-      // The frame was trimmed along with its records, so the journal's slightly older position is used.
-      case .trimmed, .atTail, .beyondTail: break
-      case .failed(let error): return this.reply(.failure(.read(error)))
+      } catch {
+        return this.reply(.failure(.read(error)))
       }
       this.readTarget(index + 1)
     }

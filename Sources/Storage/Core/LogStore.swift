@@ -235,6 +235,31 @@ public enum ReadOutcome: Sendable {
   case failed(LogError)
 }
 
+extension ReadOutcome {
+  /// The outcome of a read from `offset`, which is not before `tail`.
+  package init(at offset: Offset, tail: Offset) {
+    self = offset == tail ? .atTail : .beyondTail(tail)
+  }
+
+  /// The frames that were read, or nil if the offset is trimmed or not yet written.
+  package func chunk() throws(LogError) -> FrameChunk? {
+    switch self {
+    case .frames(let chunk): return chunk
+    case .trimmed, .atTail, .beyondTail: return nil
+    case .failed(let error): throw error
+    }
+  }
+
+  /// The offset at which a scan that skips trimmed records continues. Nil at the end of the shard or after a failure.
+  package var nextOffset: Offset? {
+    switch self {
+    case .frames(let chunk): chunk.end
+    case .trimmed(let earliest): earliest
+    case .atTail, .beyondTail, .failed: nil
+    }
+  }
+}
+
 public enum LogError: Error, Sendable, Equatable {
   /// Another epoch owns the shard.
   case fenced(by: Epoch)

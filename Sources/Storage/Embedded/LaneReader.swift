@@ -157,10 +157,9 @@ package final class LaneReader {
   private func locate(_ from: Offset, in id: ShardID) -> Location {
     if lane.isClosed { return .outcome(.failed(.gone)) }
     guard let shard = lane.shards[id] else {
-      return .outcome(from == .zero ? .atTail : .beyondTail(.zero))
+      return .outcome(ReadOutcome(at: from, tail: .zero))
     }
-    if from > shard.tail { return .outcome(.beyondTail(shard.tail)) }
-    if from == shard.tail { return .outcome(.atTail) }
+    if from >= shard.tail { return .outcome(ReadOutcome(at: from, tail: shard.tail)) }
     if from < shard.earliest { return .outcome(.trimmed(earliest: shard.earliest)) }
     if let first = shard.recent.first, from >= first.base {
       return .entries(Self.entries(shard.recent, from: from), end: shard.tail)

@@ -171,9 +171,7 @@ package struct StoreRecovery {
         unknown = unknown ?? unallocatedShardError(frame.header.shard)
         let tail = tails[frame.header.shard] ?? .zero
         guard frame.header.baseOffset == tail else {
-          return
-            "the frame at byte \(frame.address.position) has offset \(frame.header.baseOffset), "
-            + "but the tail of shard \(frame.header.shard) is \(tail)"
+          return WALRecovery.OffsetMismatch(frame: frame, tail: tail)
         }
         tails[frame.header.shard] = frame.header.endOffset
       }

@@ -103,17 +103,30 @@ package struct GroupHeader: Equatable {
     return group
   }
 
+  package enum Defect: Error, CustomStringConvertible {
+    case noHeader, truncated, invalidTrailer, checksumMismatch
+
+    package var description: String {
+      switch self {
+      case .noHeader: "no commit group starts at this position"
+      case .truncated: "the commit group is truncated"
+      case .invalidTrailer: "the commit group has no valid trailer"
+      case .checksumMismatch: "checksum mismatch in the commit group"
+      }
+    }
+  }
+
   /// Returns why this header's group is incomplete or corrupt, or nil if it is intact.
-  package func defect(in file: ByteBuffer, at position: Int, block: Int) -> String? {
+  package func defect(in file: ByteBuffer, at position: Int, block: Int) -> Defect? {
     let size = Self.groupBytes(payloadBytes: payloadBytes, block: block)
-    guard position + size <= file.writerIndex else { return "the commit group is truncated" }
+    guard position + size <= file.writerIndex else { return .truncated }
     let trailer = position + size - Self.trailerBytes
     guard file.getInteger(at: trailer, endianness: .little) == generation,
       file.getInteger(at: trailer + 8, endianness: .little) == sequence
-    else { return "the commit group has no valid trailer" }
+    else { return .invalidTrailer }
     let payload = file.viewBytes(at: position + Self.bytes, length: payloadBytes)
     guard payload?.withUnsafeBytes({ CRC32C.checksum($0) }) == payloadChecksum else {
-      return "checksum mismatch in the commit group"
+      return .checksumMismatch
     }
     return nil
   }

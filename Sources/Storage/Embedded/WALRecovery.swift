@@ -67,10 +67,21 @@ struct WALRecovery {
     var damage: CorruptLocation?
   }
 
+  /// A frame that does not start at the tail of its shard.
+  struct OffsetMismatch: CustomStringConvertible {
+    let frame: ReplayedFrame
+    let tail: Offset
+
+    var description: String {
+      "the frame at byte \(frame.address.position) has offset \(frame.header.baseOffset), "
+        + "but the tail of shard \(frame.header.shard) is \(tail)"
+    }
+  }
+
   /// Calls `replay` for each frame after the checkpoint, in order, except for the last group. Stops at corruption.
   /// - Parameter validate: returns why an intact group cannot follow the previous ones, or nil if it can.
   func run(
-    validate: ([ReplayedFrame]) -> String?, _ replay: (ReplayedFrame) -> Void
+    validate: ([ReplayedFrame]) -> OffsetMismatch?, _ replay: (ReplayedFrame) -> Void
   ) throws(StoreOpenError) -> Outcome {
     var outcome = Outcome(nextSequence: checkpointed + 1, sequenceCeiling: checkpointed + 1)
     try discoverFiles(&outcome)
@@ -215,7 +226,7 @@ struct WALRecovery {
 
   private func read(
     _ file: File, limit: UInt64, _ scan: inout Scan, _ outcome: inout Outcome,
-    _ validate: ([ReplayedFrame]) -> String?, _ replay: (ReplayedFrame) -> Void
+    _ validate: ([ReplayedFrame]) -> OffsetMismatch?, _ replay: (ReplayedFrame) -> Void
   ) throws(StoreOpenError) -> CorruptLocation? {
     let bytes: ByteBuffer
     do { bytes = try contents(file.slot) } catch { throw .disk(error) }
@@ -223,7 +234,7 @@ struct WALRecovery {
     var expected = file.first
     defer { scan.expected = max(scan.expected ?? 0, expected) }
     while expected < limit {
-      var defect = "no commit group starts at this position"
+      var defect = GroupHeader.Defect.noHeader
       if let header = GroupHeader(in: bytes, at: position, lane: lane, salt: salt),
         header.generation == file.generation, header.sequence == expected
       {
@@ -236,8 +247,9 @@ struct WALRecovery {
         }
         switch group(header, in: bytes, at: position, of: file) {
         case .intact(let group):
-          if let reason = validate(group.frames) {
-            return CorruptLocation(file: path(file), position: position, reason: reason)
+          if let mismatch = validate(group.frames) {
+            return CorruptLocation(
+              file: path(file), position: position, reason: mismatch.description)
           }
           if let before = scan.last { for frame in before.frames { replay(frame) } }
           scan.last = group
@@ -257,7 +269,7 @@ struct WALRecovery {
       if let later {
         outcome.observe(later.header)
         guard later.header.durable <= checkpointed else {
-          return CorruptLocation(file: path(file), position: position, reason: defect)
+          return CorruptLocation(file: path(file), position: position, reason: defect.description)
         }
         position = later.position
         expected = later.header.sequence
@@ -265,7 +277,7 @@ struct WALRecovery {
       }
       let continuesInLaterFile = limit < .max
       return continuesInLaterFile
-        ? CorruptLocation(file: path(file), position: position, reason: defect) : nil
+        ? CorruptLocation(file: path(file), position: position, reason: defect.description) : nil
     }
     return nil
   }
@@ -273,7 +285,7 @@ struct WALRecovery {
   private enum ReadGroup {
     case intact(LastGroup)
     /// The group does not match its checksum or trailer.
-    case torn(String)
+    case torn(GroupHeader.Defect)
     /// The group matches its checksum, but its frames are invalid.
     case unreadable(String)
   }
@@ -338,7 +350,7 @@ struct WALRecovery {
         let isFirst = path(file) == damage.file && position == damage.position
         if !isFirst, let defect = header.defect(in: bytes, at: position, block: block) {
           damage.further.append(
-            LogDamage.Place(file: path(file), position: position, reason: defect))
+            LogDamage.Place(file: path(file), position: position, reason: defect.description))
         }
         end = position + GroupHeader.groupBytes(payloadBytes: header.payloadBytes, block: block)
         let start = position + GroupHeader.bytes

@@ -23,7 +23,7 @@ struct CreatedLogRegistry {
   func location(of shard: ShardID, reply: @escaping LogCallback<LogLocation?>) {
     entry(
       Self.subject(shard),
-      reply: onValue(else: reply) { entry in
+      reply: onLocalSuccess(else: reply) { entry in
         guard let payload = entry?.payload else { return reply(.success(nil)) }
         guard payload.readableBytes > 0 else { return reply(.success(.dedicated)) }
         guard let number = UInt64(String(buffer: payload)) else {
@@ -60,8 +60,9 @@ struct CreatedLogRegistry {
   func pools(reply: @escaping LogCallback<[PoolID]>) {
     logs.usage(
       of: Self.log, listing: "made.pool.*", on: executor,
-      reply: executor.bind { result in
-        reply(result.error == .noLog ? .success([]) : result.map { $0.numbers.map { PoolID($0) } })
+      reply: executor.confine { result in
+        reply(
+          result.failure == .noLog ? .success([]) : result.map { $0.numbers.map { PoolID($0) } })
       })
   }
 
@@ -70,8 +71,8 @@ struct CreatedLogRegistry {
   private func entry(_ subject: String, reply: @escaping LogCallback<LoggedMessage?>) {
     logs.last(
       Self.log, subject: subject, on: executor,
-      reply: executor.bind {
-        reply($0.error == .noLog ? .success(nil) : $0)
+      reply: executor.confine {
+        reply($0.failure == .noLog ? .success(nil) : $0)
       })
   }
 
@@ -83,13 +84,14 @@ struct CreatedLogRegistry {
       value.isEmpty ? [] : [ByteBuffer(string: value)], to: subject, of: Self.log,
       if: .lastOfSubject(0),
       messageID: "\(subject).\(value).\(String(run, radix: 16))", isRemoval: false, on: executor,
-      reply: executor.bind { result in
-        guard result.error == .noLog, mayCreate else {
-          return reply(result.error == .sequenceMoved ? .success(false) : result.map { _ in true })
+      reply: executor.confine { result in
+        guard result.failure == .noLog, mayCreate else {
+          return reply(
+            result.failure == .sequenceMoved ? .success(false) : result.map { _ in true })
         }
         logs.create(
           Self.log, Self.settings, on: executor,
-          reply: executor.bind(else: reply) {
+          reply: executor.confine(else: reply) {
             add(subject, value, run: run, mayCreate: false, reply: reply)
           })
       })
@@ -103,14 +105,14 @@ extension ReplicatedLogs {
     _ log: ReplicatedLogName, subject: String, on executor: any Executor,
     reply: @escaping LogCallback<Void>
   ) {
-    let finish: LogCallback<Void> = { reply($0.error == .noLog ? .success(()) : $0) }
+    let finish: LogCallback<Void> = { reply($0.failure == .noLog ? .success(()) : $0) }
     last(
       log, subject: subject, on: executor,
-      reply: executor.bind(else: finish) { [self] newest in
+      reply: executor.confine(else: finish) { [self] newest in
         guard let newest else { return finish(.success(())) }
         purge(
           log, subject: subject, below: newest.sequence + 1, on: executor,
-          reply: executor.bind(finish))
+          reply: executor.confine(finish))
       })
   }
 }

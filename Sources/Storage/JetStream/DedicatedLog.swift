@@ -37,7 +37,7 @@ struct DedicatedLog: ShardMessages, Sendable {
   }
 
   func exists(reply: @escaping LogCompletion<Bool>) {
-    lastSnapshot { reply($0.error == .noLog ? .success(false) : $0.map { _ in true }) }
+    lastSnapshot { reply($0.failure == .noLog ? .success(false) : $0.map { _ in true }) }
   }
 
   func append(_ append: LogAppend, reply: @escaping LogCompletion<UInt64>) {

@@ -184,7 +184,11 @@ public final class JetStreamLogs: ReplicatedLogs, MeasurableLogs {
     // The timeout is short, because a pool without a leader must not delay the survey of the others.
     reading.call("STREAM.INFO.\(names.stream(log))", .object(body), maxWait: .seconds(2)) {
       result in
-      guard case .success(let info) = result else { return reply(.failure(result.error!.logError)) }
+      let info: JSONValue
+      switch result {
+      case .success(let value): info = value
+      case .failure(let error): return reply(.failure(error.logError))
+      }
       // Without a leader, a replica responds that may lack messages.
       guard let state = info["state"], info["cluster"] == nil || info["cluster"]?["leader"] != nil
       else {

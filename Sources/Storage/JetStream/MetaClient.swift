@@ -73,7 +73,7 @@ final class MetaClient {
     }
     logs.create(
       JetStreamMeta.log, settings, on: executor,
-      reply: executor.bind(else: prepared) { [compaction] in compaction.load(reply: prepared) })
+      reply: executor.confine(else: prepared) { [compaction] in compaction.load(reply: prepared) })
   }
 
   /// Retries for a minute in total, because servers that have all just started need longer to elect their leaders.

@@ -36,7 +36,7 @@ final class MetaCompaction {
   func load(reply: @escaping LogCallback<Void>) {
     logs.last(
       JetStreamMeta.log, subject: Self.subject, on: executor,
-      reply: executor.bind { [self] in reply($0.map { lastRound = $0?.sequence ?? 0 }) })
+      reply: executor.confine { [self] in reply($0.map { lastRound = $0?.sequence ?? 0 }) })
   }
 
   /// - Parameter isDue: whether this node should purge. It is safe for several nodes to do so at once.
@@ -85,7 +85,7 @@ final class MetaCompaction {
     let end = horizon
     let finish: LogCallback<Void> = { [self] result in
       isPurging = false
-      if result.error == nil { purgedBelow = end }
+      if result.failure == nil { purgedBelow = end }
     }
     inBatches(
       contents.sequences(in: purgedBelow..<end, deleted: true)[...], of: Self.concurrentPurgesMax,
@@ -105,13 +105,13 @@ final class MetaCompaction {
   func findMissedChanges(apply: @escaping (LoggedMessage) -> Void, then: @escaping () -> Void) {
     let end = horizon
     let finish: LogCallback<Void> = { [self] result in
-      if result.error == nil { return then() }
+      if result.failure == nil { return then() }
       after(.seconds(1)) { [self] in findMissedChanges(apply: apply, then: then) }
     }
     inBatches(contents.sequences(in: 0..<end, deleted: false)[...], reply: finish) {
       [self] entry, done in
       let subject = entry.subject.text
-      let compare: LogCallback<LoggedMessage?> = onValue(else: done) { [self] stored in
+      let compare: LogCallback<LoggedMessage?> = onLocalSuccess(else: done) { [self] stored in
         let current =
           stored
           ?? LoggedMessage(sequence: end, subject: subject, isRemoval: true, payload: ByteBuffer())
@@ -129,13 +129,13 @@ final class MetaCompaction {
   // MARK: Requests
 
   /// Repeats an idempotent request until the servers respond. After `stop`, it never replies.
-  private func retrying<Value>(
+  private func retrying<Value: Sendable>(
     _ reply: @escaping LogCallback<Value>,
     _ request: @escaping (@escaping LogCompletion<Value>) -> Void
   ) {
     guard !isStopped else { return }
     request(
-      executor.bind { [self] result in
+      executor.confine { [self] result in
         guard case .failure(.undecided) = result else { return reply(result) }
         after(.milliseconds(200)) { [self] in retrying(reply, request) }
       })

@@ -79,7 +79,7 @@ final class ReplicatedShardReader {
     if from < state.tail { return nil }
     // A fenced owner can serve old records, but does not know the current tail.
     if case .fenced(let epoch) = writer.end { return .failed(.fenced(by: epoch)) }
-    return from == state.tail ? .atTail : .beyondTail(state.tail)
+    return ReadOutcome(at: from, tail: state.tail)
   }
 
   func failReaders(_ error: LogError) {

@@ -15,10 +15,11 @@ package struct ShardImport: Sendable {
     locator.executor.execute {
       locator.value.append(append) { result in
         let locator = locator.value
-        guard result.error == .noLog, last == 0 else { return reply(result) }
+        guard result.failure == .noLog, last == 0 else { return reply(result) }
         locator.create(
-          reply: onValue(else: reply) {
-            locator.register(reply: onValue(else: reply) { locator.append(append, reply: reply) })
+          reply: onLocalSuccess(else: reply) {
+            locator.register(
+              reply: onLocalSuccess(else: reply) { locator.append(append, reply: reply) })
           })
       }
     }

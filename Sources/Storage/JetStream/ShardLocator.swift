@@ -44,7 +44,7 @@ final class ShardLocator {
     guard !isRegistered else { return executor.deliver(.success(true), to: reply) }
     context.registry.location(
       of: shard,
-      reply: onValue(else: reply) { [self] location in
+      reply: onLocalSuccess(else: reply) { [self] location in
         switch location {
         case nil: break
         case .dedicated: adopt(nil)
@@ -58,7 +58,7 @@ final class ShardLocator {
   func append(_ append: LogAppend, reply: @escaping LogCompletion<UInt64>) {
     if let messages { return messages.append(append, reply: reply) }
     lookUp(
-      reply: onValue(else: reply) { [self] _ in
+      reply: onLocalSuccess(else: reply) { [self] _ in
         if let messages { return messages.append(append, reply: reply) }
         firstAppend = append
         reply(.failure(.noLog))
@@ -74,13 +74,13 @@ final class ShardLocator {
   }
 
   func exists(reply: @escaping LogCallback<Bool>) {
-    guard messages == nil else { return dedicated.exists(reply: executor.bind(reply)) }
+    guard messages == nil else { return dedicated.exists(reply: executor.confine(reply)) }
     lookUp(
-      reply: onValue(else: reply) { [self] _ in
+      reply: onLocalSuccess(else: reply) { [self] _ in
         if pooled != nil {
           reply(.success(true))
         } else {
-          dedicated.exists(reply: executor.bind(reply))
+          dedicated.exists(reply: executor.confine(reply))
         }
       })
   }
@@ -92,22 +92,22 @@ final class ShardLocator {
     candidate = nil
     let policy = context.pools.policy
     guard messages == nil, policy.isEnabled(), policy.isEligible(shard) else {
-      return dedicated.create(reply: executor.bind(reply))
+      return dedicated.create(reply: executor.confine(reply))
     }
     guard let first else {
       return executor.deliver(.failure(.undecided("the log made did not respond")), to: reply)
     }
     context.pools.choose(
       on: executor,
-      reply: executor.bind(else: reply) { [self] pool in
+      reply: executor.confine(else: reply) { [self] pool in
         checkIsNew(
           pool,
-          reply: onValue(else: reply) { [self] isNew in
+          reply: onLocalSuccess(else: reply) { [self] isNew in
             guard isNew else { return reply(.success(())) }
             let log = PooledLog(shard, in: pool, context)
             candidate = log
             log.create(with: first) { [self] result in
-              if let error = result.error { context.pools.avoid(pool, after: error) }
+              if let error = result.failure { context.pools.avoid(pool, after: error) }
               reply(result)
             }
           })
@@ -116,10 +116,10 @@ final class ShardLocator {
 
   /// A shard without an entry can have records if version 0.1.0 created its log, or if the registry was lost.
   private func checkIsNew(_ pool: PoolID, reply: @escaping LogCallback<Bool>) {
-    let (reply, pools) = (executor.bind(reply), context.pools)
+    let (reply, pools) = (executor.confine(reply), context.pools)
     let all = JoinAll<Result<Bool, ReplicatedLogError>>(2) { results in
       guard results[0] != .success(true) else { return reply(results[1].map { !$0 }) }
-      let error = results[0].error ?? .undecided("the log made is being rebuilt from the pools")
+      let error = results[0].failure ?? .undecided("the log made is being rebuilt from the pools")
       pools.avoid(pool, after: error)
       reply(.failure(error))
     }
@@ -142,14 +142,14 @@ final class ShardLocator {
   /// Idempotent. The entry is removed last, so that a retry still finds the pool.
   func remove(reply: @escaping LogCallback<Void>) {
     let logs = context.logs
-    let unregister: LogCallback<Void> = onValue(else: reply) { [self] in
+    let unregister: LogCallback<Void> = onLocalSuccess(else: reply) { [self] in
       context.registry.remove(shard, reply: reply)
     }
     logs.remove(
       ShardLogNames(shard).log, on: executor,
-      reply: executor.bind(else: reply) { [self] in
+      reply: executor.confine(else: reply) { [self] in
         lookUp(
-          reply: onValue(else: reply) { [self] isRegistered in
+          reply: onLocalSuccess(else: reply) { [self] isRegistered in
             guard isRegistered else { return reply(.success(())) }
             guard let pool = pooled?.pool else { return unregister(.success(())) }
             logs.purgeAll(

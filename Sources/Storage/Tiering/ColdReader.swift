@@ -35,10 +35,10 @@ struct ColdReader {
       return reply(.failure(missing(from, in: index)))
     }
     let (object, next) = (span.object, spans.dropFirst().first?.object)
-    let deliver: Reply<FrameChunk> = unlessFailed(reply) { chunk in
+    let deliver: Reply<FrameChunk> = onLocalSuccess(else: reply) { chunk in
       reply(.success(chunk.part(from: from, bytesMax: chunk.end > span.end ? 1 : bytesMax)))
     }
-    let fetch: Reply<ObjectFormat.Directory> = unlessFailed(reply) { directory in
+    let fetch: Reply<ObjectFormat.Directory> = onLocalSuccess(else: reply) { directory in
       let number = directory.blocks.partitionIndex { $0.offsets.upperBound > from }
       fetcher.block(number, of: object, directory, on: executor, reply: deliver)
       // A reader that arrives at the start of a block has probably finished the previous one.
@@ -55,7 +55,7 @@ struct ColdReader {
       let search = TimeSearch(for: time, now: objects.context.time.now)
       let earliest = objects.entry?.earliest ?? limit
       let spans = index.spans(from: earliest).prefix { $0.object.base < limit }
-      let check: Reply<Offset?> = unlessFailed(reply) { found in
+      let check: Reply<Offset?> = onLocalSuccess(else: reply) { found in
         let offset = min(found ?? limit, limit)
         // Missing objects that precede the result might have had an earlier match.
         let gap = index.gaps.first { $0.lowerBound < offset && offset <= $0.upperBound }
@@ -78,7 +78,7 @@ struct ColdReader {
         return reply(.success(found))
       }
       guard object.firstTime < search.time, search.time <= object.lastTime else { continue }
-      let scan: Reply<FrameChunk> = unlessFailed(reply) { chunk in
+      let scan: Reply<FrameChunk> = onLocalSuccess(else: reply) { chunk in
         var found: Offset?
         chunk.forEachFrame { header, _ in
           guard found == nil, header.baseOffset < span.end else { return }
@@ -86,7 +86,7 @@ struct ColdReader {
         }
         if found == nil { find(search, in: rest, reply: reply) } else { reply(.success(found)) }
       }
-      let fetch: Reply<ObjectFormat.Directory> = unlessFailed(reply) { directory in
+      let fetch: Reply<ObjectFormat.Directory> = onLocalSuccess(else: reply) { directory in
         let number = directory.blocks.partitionIndex { $0.lastTime >= search.time }
         fetcher.block(number, of: object, directory, on: executor, reply: scan)
       }
@@ -150,9 +150,9 @@ struct ColdReader {
     }
     let retry: Reply<Value> = { result in
       guard case .failure(.damaged) = result else { return finish(result) }
-      objects.list(unlessFailed(finish) { work($0, finish) })
+      objects.list(onLocalSuccess(else: finish) { work($0, finish) })
     }
-    objects.withIndex(unlessFailed(finish) { work($0, retry) })
+    objects.withIndex(onLocalSuccess(else: finish) { work($0, retry) })
   }
 
   private func missing(_ offset: Offset, in index: TierIndex) -> LogError {

@@ -2,34 +2,21 @@
 import DequeModule
 import StorageCore
 import Synchronization
+import Wire
 
 typealias Reply<Value> = (Result<Value, LogError>) -> Void
 
-extension Executor {
-  /// Lets `body`, which uses this executor's state, be passed to a call that replies on this executor.
-  func confine<Value>(_ body: @escaping (Value) -> Void) -> @Sendable (Value) -> Void {
-    let body = Confined(body, to: self)
-    return { body.value($0) }
-  }
-}
-
-/// Returns a callback that continues with `next` after a success, and passes a failure to `reply`.
-func unlessFailed<Value, Final>(_ reply: @escaping Reply<Final>, _ next: @escaping (Value) -> Void)
-  -> Reply<Value>
-{
-  { result in
-    switch result {
-    case .success(let value): next(value)
-    case .failure(let error): reply(.failure(error))
-    }
-  }
-}
-
 /// Starts jobs in order, and limits how many run at once. Its users bound its length: a shard queues at most two.
+///
+/// Invariants: `0 <= free <= concurrentMax`, and jobs wait only while `free` is 0.
 final class JobQueue: Sendable {
+  private let concurrentMax: Int
   private let state: Mutex<(free: Int, waiting: Deque<@Sendable () -> Void>)>
 
-  init(concurrentMax: Int) { state = Mutex((concurrentMax, [])) }
+  init(concurrentMax: Int) {
+    self.concurrentMax = concurrentMax
+    state = Mutex((concurrentMax, []))
+  }
 
   /// Runs `job` on `executor`, which must be current. The job ends by calling `finish` once.
   func start(on executor: any Executor, _ job: @escaping () -> Void) {
@@ -43,6 +30,7 @@ final class JobQueue: Sendable {
       state.free -= 1
       return true
     }
+    if Invariants.isEnabled { checkInvariants() }
     if isFree { start() }
   }
 
@@ -51,6 +39,14 @@ final class JobQueue: Sendable {
       if state.waiting.isEmpty { state.free += 1 }
       return state.waiting.popFirst()
     }
+    if Invariants.isEnabled { checkInvariants() }
     next?()
+  }
+
+  private func checkInvariants() {
+    state.withLock { state in
+      precondition((0...concurrentMax).contains(state.free), "a job has finished twice")
+      precondition(state.free == 0 || state.waiting.isEmpty, "a job waits although it could run")
+    }
   }
 }

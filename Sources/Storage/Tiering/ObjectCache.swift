@@ -1,8 +1,11 @@
 // A bounded cache of parts of objects, which loads a missing part once for all of its readers.
 import StorageCore
 import Synchronization
+import Wire
 
 /// Values live in two generations. When the young one is full, it replaces the old one, which approximates LRU.
+///
+/// Invariant: a key is in at most one of `young`, `old` and `waiting`.
 final class ObjectCache<Value: Sendable>: Sendable {
   typealias Loaded = @Sendable (Result<Value, LogError>) -> Void
 
@@ -25,6 +28,11 @@ final class ObjectCache<Value: Sendable>: Sendable {
       young[key] = value
       youngBytes += bytes
     }
+
+    func checkInvariants(of key: Key) {
+      let places = [young[key] != nil, old[key] != nil, waiting[key] != nil]
+      precondition(places.count { $0 } <= 1, "a part of an object is cached or loaded twice")
+    }
   }
 
   private let state = Mutex(State())
@@ -41,6 +49,7 @@ final class ObjectCache<Value: Sendable>: Sendable {
     let reply = executor.confine(reply)
     let deliver: Loaded = { result in executor.execute { reply(result) } }
     let (cached, isFirst) = state.withLock { state -> (Value?, Bool) in
+      defer { if Invariants.isEnabled { state.checkInvariants(of: key) } }
       if let value = state.old.removeValue(forKey: key) {
         state.insert(value, for: key, bytes: bytes, bytesMax: bytesMax)
       }

@@ -50,7 +50,7 @@ final class ObjectCollector {
 
   private func collect(_ reply: @escaping Reply<Void>) {
     objects.needsCheck = false
-    let listed: Reply<TierIndex> = unlessFailed(reply) { [self] index in
+    let listed: Reply<TierIndex> = onLocalSuccess(else: reply) { [self] index in
       if let conflict = objects.conflict(in: index) { return reply(.failure(conflict)) }
       // While objects are missing, an uncommitted one may be the only copy of their records.
       // So may one of a former store, which uploaded it after the backup from which this store was restored.
@@ -63,7 +63,8 @@ final class ObjectCollector {
         return purge(index, and: old, reply)
       }
       objects.fenceUploads(
-        after: index, reply: unlessFailed(reply) { self.purge(index, and: $0 ? old : [], reply) })
+        after: index,
+        reply: onLocalSuccess(else: reply) { self.purge(index, and: $0 ? old : [], reply) })
     }
     objects.list(listed)
   }
@@ -72,8 +73,8 @@ final class ObjectCollector {
     let end = index.entry.retiredAt <= cutoff ? index.entry.retired : index.entry.purged
     let unused = (index.trimmed.filter { $0.end <= end } + index.replaced + strays)
       .filter(context.options.owns)
-    let recorded: Reply<TierEntry> = unlessFailed(reply) { _ in self.check(index, reply) }
-    let deleted: Reply<Void> = unlessFailed(reply) { [self] in
+    let recorded: Reply<TierEntry> = onLocalSuccess(else: reply) { _ in self.check(index, reply) }
+    let deleted: Reply<Void> = onLocalSuccess(else: reply) { [self] in
       if unused.count > Self.deletionsMax { objects.needsCheck = true }
       let now = context.time.now
       objects.update(
@@ -104,10 +105,10 @@ final class ObjectCollector {
         { $0.deletedAt = $0.deletedAt ?? now }, reply: { reply($0.map { _ in }) })
     }
     guard deletedAt <= cutoff else { return reply(.success(())) }
-    let listed: Reply<TierIndex> = unlessFailed(reply) { [self] index in
+    let listed: Reply<TierIndex> = onLocalSuccess(else: reply) { [self] index in
       if let conflict = objects.conflict(in: index) { return reply(.failure(conflict)) }
       let all = index.unused + index.trimmed + index.spans.map(\.object)
-      let deleted: Reply<Void> = unlessFailed(reply) { [self] in
+      let deleted: Reply<Void> = onLocalSuccess(else: reply) { [self] in
         context.table.delete(
           objects.shard, expected: index.entry, on: objects.executor, reply: reply)
       }

@@ -57,13 +57,13 @@ final class ObjectFetcher: Sendable {
   /// Replies with one `KeyFilter` block for each block of the object.
   func filters(of object: TierObject, on executor: any Executor, reply: @escaping Reply<ByteBuffer>)
   {
-    let found: Reply<[ByteBuffer]> = unlessFailed(reply) {
+    let found: Reply<[ByteBuffer]> = onLocalSuccess(else: reply) {
       reply(
         .success(ByteBuffer($0[0].readableBytesView.dropFirst(ObjectFormat.skippableHeaderBytes))))
     }
     directory(
       of: object, on: executor,
-      reply: unlessFailed(reply) {
+      reply: onLocalSuccess(else: reply) {
         self.fetch([$0.filters], of: object, on: executor, reply: found)
       })
   }
@@ -75,7 +75,7 @@ final class ObjectFetcher: Sendable {
     let block = directory.blocks[index]
     blocks.value(index, of: object, bytes: block.bytes, on: executor, reply: reply) { loaded in
       let group = Self.group(around: index, in: directory)
-      let decode: Reply<[ByteBuffer]> = unlessFailed(loaded) { [decompressor] buffers in
+      let decode: Reply<[ByteBuffer]> = onLocalSuccess(else: loaded) { [decompressor] buffers in
         let bytes = buffers[index - group.startIndex]
         decompressor.execute {
           loaded(

@@ -179,13 +179,13 @@ final class ShardObjects {
       reply: after(reply) { self.delete(rest.dropFirst(), reply: reply) })
   }
 
-  private func after<Value, Final>(
+  private func after<Value: Sendable, Final>(
     _ reply: @escaping Reply<Final>, _ next: @escaping (Value) -> Void
   ) -> @Sendable (Result<Value, ObjectError>) -> Void {
     executor.confine { [self] result in
       guard context.table.isOpen else { return reply(.failure(.gone)) }
       if case .failure = result { needsCheck = true }
-      unlessFailed(reply, next)(result.mapError { .bucket($0.description) })
+      onLocalSuccess(else: reply, next)(result.mapError { .bucket($0.description) })
     }
   }
 }

@@ -23,6 +23,8 @@ package struct TierAssignment {
 }
 
 /// Confined to the shard's executor. Each step follows from the entry and the log alone, so any owner can continue.
+///
+/// Invariant: only records before the entry's `end` are evicted.
 final class ShardUploader {
   private enum Step {
     /// Creates the entry, or brings it up to date with the log.
@@ -87,6 +89,10 @@ final class ShardUploader {
       return window != nil && local.tail > local.earliest ? .record : nil
     }
     let cut = min(evictable(entry, now: now), local.tail)
+    if Invariants.isEnabled {
+      precondition(
+        cut <= max(entry.end, local.earliest), "records would be evicted before their upload")
+    }
     if cut > local.earliest || shard.bytes != shard.reportedBytes || !isConfirmed {
       return .evict(before: cut)
     }
@@ -141,7 +147,7 @@ final class ShardUploader {
       }
     case .evict(let cut):
       shard.evictBefore = max(shard.evictBefore, cut)
-      let confirmed: Reply<Void> = unlessFailed(reply) { [self] in
+      let confirmed: Reply<Void> = onLocalSuccess(else: reply) { [self] in
         isConfirmed = true
         reply(.success(()))
       }
@@ -165,14 +171,16 @@ final class ShardUploader {
     let writer = ObjectWriter(draft, blockBytes: context.options.blockBytes)
     fill(writer, with: entry.end..<tail, reply) { [self] encoded in
       let object = encoded.object
-      let committed: Reply<Bool> = unlessFailed(reply) { [shard] isCommitted in
+      let committed: Reply<Bool> = onLocalSuccess(else: reply) { [shard] isCommitted in
         // This corrects the estimate, which includes trimmed frames that the log still holds.
         if isCommitted, object.end == tail { shard.waitingBytes = shard.appendedBytes - appended }
         reply(.success(()))
       }
       objects.put(
         object, encoded.body,
-        reply: unlessFailed(reply) { self.objects.commit(object, after: entry, reply: committed) })
+        reply: onLocalSuccess(else: reply) {
+          self.objects.commit(object, after: entry, reply: committed)
+        })
     }
   }
 
@@ -207,11 +215,12 @@ final class ShardUploader {
   ) {
     guard shard.isOpen, context.table.isOpen else { return reply(.failure(.gone)) }
     let received = objects.executor.confine { (outcome: ReadOutcome) in
-      switch outcome {
-      case .frames(let chunk): then(chunk)
-      case .failed(let error): reply(.failure(error))
-      // The records were trimmed or deleted meanwhile.
-      case .atTail, .trimmed, .beyondTail: reply(.failure(.gone))
+      do throws(LogError) {
+        // Without a chunk, the records were trimmed or deleted meanwhile.
+        guard let chunk = try outcome.chunk() else { throw .gone }
+        then(chunk)
+      } catch {
+        reply(.failure(error))
       }
     }
     context.inner.read(

@@ -2,7 +2,9 @@
 import StorageCore
 import Wire
 
-/// Invariant: the chain of objects that ends with `head` holds the records `earliest..<end`.
+/// Invariants:
+/// - The chain of objects that ends with `head` holds the records `earliest..<end`.
+/// - `purged <= retired <= earliest <= end`. `decode` rejects a stored entry in any other order.
 package struct TierEntry: Sendable, Equatable {
   package static let bucket = "tiers"
 
@@ -35,6 +37,12 @@ package struct TierEntry: Sendable, Equatable {
   package init(stream: String, emptyAt offset: Offset) {
     self.stream = stream
     (earliest, end, evicted, retired, purged) = (offset, offset, offset, offset, offset)
+  }
+
+  private var isOrdered: Bool { purged <= retired && retired <= earliest && earliest <= end }
+
+  func checkInvariants() {
+    precondition(isOrdered, "the offsets of a tier entry are out of order: \(self)")
   }
 
   /// Makes `object` the head. If it starts after `end`, the records before it were trimmed.
@@ -131,6 +139,6 @@ extension TierEntry {
     entry.retiredAt = Timestamp(milliseconds: integer("retired_at"))
     entry.purged = Offset(number(document["purged"]))
     entry.deletedAt = document["deleted_at"]?.asInteger.map { Timestamp(milliseconds: $0) }
-    return isValid && entry.earliest <= entry.end ? entry : nil
+    return isValid && entry.isOrdered ? entry : nil
   }
 }

@@ -2,6 +2,8 @@
 import StorageCore
 import Wire
 
+/// Invariants of a new index, whatever the listing contains: each retained record is in exactly one span or gap, and no
+/// object of a span is classified as trimmed or unused, which would allow its deletion.
 package struct TierIndex: Sendable {
   /// An object, and the end of the records that it provides. That is less than its own end only after a truncation.
   package struct Span: Sendable {
@@ -65,6 +67,24 @@ package struct TierIndex: Sendable {
       } else {
         uncommitted.append(object)
       }
+    }
+    if Invariants.isEnabled { checkInvariants() }
+  }
+
+  private func checkInvariants() {
+    let ranges = (spans.map { $0.object.base..<$0.end } + gaps).sorted {
+      $0.lowerBound < $1.lowerBound
+    }
+    var position = min(entry.earliest, ranges.first?.lowerBound ?? entry.earliest)
+    for range in ranges {
+      precondition(
+        range.lowerBound == position, "the index has a hole or an overlap at \(position)")
+      position = range.upperBound
+    }
+    precondition(position == entry.end, "the index ends at \(position), not at \(entry.end)")
+    let needed = Dictionary(grouping: spans.map(\.object), by: \.id)
+    for object in trimmed + unused {
+      precondition(needed[object.id]?.contains(object) != true, "\(object.name) is still needed")
     }
   }
 

@@ -74,6 +74,7 @@ final class TierTable: Sendable {
     let row = rows.withLock { $0[shard] }
     guard isOpen, var entry = row?.entry ?? initial else { return reply(.failure(.gone)) }
     change(&entry)
+    if Invariants.isEnabled { entry.checkInvariants() }
     guard entry != row?.entry else { return reply(.success(entry)) }
     let written = executor.confine { [self] (result: Result<Revision, MetaError>) in
       switch result {
@@ -81,7 +82,7 @@ final class TierTable: Sendable {
         keep(entry, of: shard, at: revision)
         reply(.success(entry))
       case .failure(.conflict) where attempt < Self.attemptsMax:
-        let retry: Reply<Void> = unlessFailed(reply) { [self] in
+        let retry: Reply<Void> = onLocalSuccess(else: reply) { [self] in
           update(shard, initial: initial, attempt: attempt + 1, on: executor, change, reply: reply)
         }
         refresh(shard, on: executor, reply: retry)

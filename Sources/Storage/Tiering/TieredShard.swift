@@ -53,7 +53,7 @@ final class TieredShard: LogClient {
   func open(epoch: Epoch, client: any LogClient, reply: @escaping Reply<ShardRecovery>) {
     close()
     self.client = client
-    let opened: Reply<ShardRecovery> = unlessFailed(reply) { [self] recovery in
+    let opened: Reply<ShardRecovery> = onLocalSuccess(else: reply) { [self] recovery in
       attempt += 1
       loadEntry(tail: recovery.summary.tail) { [self, attempt] result in
         guard attempt == self.attempt else { return }

@@ -103,13 +103,13 @@ package final class TieredStore: LogStore, LayeredStore, ScrubbingStore {
     _ id: ShardID, mask: ErasureMask, reply: @escaping @Sendable (ScrubOutcome) -> Void
   ) {
     guard let inner = inner as? any ScrubbingStore else {
-      return reply(.waiting("The local store cannot remove erased records."))
+      return reply(.waiting(.unsupportedStore))
     }
     inner.scrub(id, mask: mask) { [self] local in
       guard entry(of: id) != nil else { return reply(local) }
-      shard(id).scrubber.scrub(mask, isFinal: local == .done) { result in
+      shard(id).scrubber.scrub(mask, isFinal: local.isDone) { result in
         guard case .failure(let error) = result else { return reply(local) }
-        reply(Self.outcome(of: error))
+        reply(.waiting(.bucket(error)))
       }
     }
   }
@@ -126,12 +126,8 @@ package final class TieredStore: LogStore, LayeredStore, ScrubbingStore {
       guard case .failure(let error) = result else { return reply(.done) }
       let confined = Confined(scrubber, to: executor(of: id))
       copyScrubbers.withLock { $0[id] = confined }
-      reply(Self.outcome(of: error))
+      reply(.waiting(.bucket(error)))
     }
-  }
-
-  private static func outcome(of error: LogError) -> ScrubOutcome {
-    .waiting("The records may still be in the bucket: \(error).")
   }
 
   /// `mask` applies to this store's objects, and `keys` to those of related stores.
@@ -248,7 +244,7 @@ package final class TieredStore: LogStore, LayeredStore, ScrubbingStore {
       let finish: Reply<Offset> = { result in target.run { reply(result) } }
       guard case .success(let found) = result else { return finish(result) }
       let mayHaveSkipped = options.isShared && context.time.monotonic - start >= Self.skipAfter
-      let search: Reply<Void> = unlessFailed(finish) { [self] in
+      let search: Reply<Void> = onLocalSuccess(else: finish) { [self] in
         guard let entry = entry(of: id), let shard = known(id) else { return finish(result) }
         // A result after the start of the log follows an older record, so the bucket cannot have a better one.
         let isAtStart = mayHaveSkipped || found <= max(shard.local.earliest, shard.evictBefore)

@@ -29,7 +29,8 @@ final class BucketMonitor: Sendable {
 
   func start(afterFailures failures: Int = 0) {
     Task {
-      let reason = await attempt()
+      var reason: String?
+      do { try await attempt() } catch { reason = "\(error)" }
       guard !isStopped.load(ordering: .relaxed) else { return }
       let since = failure?.since ?? SystemTime().now
       lastFailure.withLock { last in last = reason.map { ($0, since) } }
@@ -48,19 +49,13 @@ final class BucketMonitor: Sendable {
 
   func stop() { isStopped.store(true, ordering: .relaxed) }
 
-  /// Returns the reason if the check fails. A restored store also gets a marker of its own, and then no longer depends
-  /// on its predecessor's.
-  private func attempt() async -> String? {
-    do {
-      try await check.run()
-      guard identity.marked != identity.id else { return nil }
-      try await check.writeMarker(origin: identity.origin)
-      if !isStopped.load(ordering: .relaxed) {
-        try await identification.update { $0?.marked = identity.id }
-      }
-      return nil
-    } catch {
-      return "\(error)"
+  /// Runs the check. A restored store also gets a marker of its own, and then no longer depends on its predecessor's.
+  private func attempt() async throws {
+    try await check.run()
+    guard identity.marked != identity.id else { return }
+    try await check.writeMarker(origin: identity.origin)
+    if !isStopped.load(ordering: .relaxed) {
+      try await identification.update { $0?.marked = identity.id }
     }
   }
 }

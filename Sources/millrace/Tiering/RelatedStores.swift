@@ -12,14 +12,12 @@ struct RelatedStores: Sendable {
   let identity: TierIdentity
 
   func list(on executor: any Executor, reply: @escaping MarkedBucket.Reply<[String]>) {
-    objects.listFolders(on: executor) { result in
-      switch result {
-      case .failure(let error): reply(.failure(error))
-      case .success(let names):
+    objects.listFolders(
+      on: executor,
+      reply: onSuccess(else: reply) { (names: [String]) in
         let stores = names.filter { $0.count == 16 && $0.allSatisfy(\.isHexDigit) }
         select(stores.filter { $0 != identity.id }[...], found: [], on: executor, reply)
-      }
-    }
+      })
   }
 
   /// A store whose origin is unknown counts as related.

@@ -54,10 +54,10 @@ extension Engine {
       let stored: CatalogReply<Stream> = onSuccess(else: finish) { [self] changed in
         let receipt = ErasureReceipt(
           id: changed.erasures?.generation ?? 0, stream: changed, ends: ends)
-        ErasureConfirmation(self, on: executor).request(for: changed) { [self] reason in
-          if let reason {
+        ErasureConfirmation(self, on: executor).request(for: changed) { [self] result in
+          if let failure = result.failure {
             return finish(
-              .failure(.failed("the erasure is stored, but \(reason)", applied: .maybe)))
+              .failure(.failed("the erasure is stored, but \(failure)", applied: .maybe)))
           }
           catalog.erasures.requestedKeys.wrappingAdd(keys.count, ordering: .relaxed)
           finish(.success(receipt))

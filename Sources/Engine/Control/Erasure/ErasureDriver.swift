@@ -2,8 +2,10 @@
 import NIOCore
 import Wire
 
-/// Confined to the first lane. Each stream with unfinished erasures has one task, which is in exactly one of three
-/// states: waiting for its timer, in `ready`, or running. A node without such streams has no timer.
+/// Confined to the first lane. Each stream with unfinished erasures has one task. A node without such streams has no
+/// timer.
+///
+/// Invariants: each task in `known` is either sleeping, ready or running. At most `streamsAtOnce` are running.
 final class ErasureDriver {
   private struct StreamTask: Sendable {
     let name: String
@@ -74,6 +76,14 @@ final class ErasureDriver {
       running += 1
       run(task, stream, erasures, engine)
     }
+    if Invariants.isEnabled { checkInvariants() }
+  }
+
+  private func checkInvariants() {
+    precondition((0...Self.streamsAtOnce).contains(running), "\(running) erasure tasks are running")
+    precondition(
+      known.count == sleeping.count + ready.count + running,
+      "an erasure task was lost or duplicated")
   }
 
   private func run(
@@ -101,31 +111,20 @@ final class ErasureDriver {
     let scrubs = shards.map {
       ShardScrub(engine: engine, shard: $0, erasures: erasures, target: task.target)
     }
-    Self.run(scrubs[...], after: [], on: executor) { results in
+    let store = executor.confine { (results: [ShardScrub.Progress]) in
       // Progress that cannot be stored is found again in the next round.
       engine.changeErasures(of: stream, on: executor, reply: { _ in finish() }) { erasures in
         for (shard, result) in zip(shards, results) {
           erasures.record(
-            shard: shard.index, scrubbedThrough: result.through, waitingFor: result.reason,
+            shard: shard.index, scrubbedThrough: result.through,
+            waitingFor: result.failure?.description,
             now: time.now)
         }
       }
     }
-  }
-
-  private static func run(
-    _ scrubs: ArraySlice<ShardScrub>, after earlier: [ShardScrub.Progress],
-    on executor: any Executor,
-    reply: @escaping @Sendable ([ShardScrub.Progress]) -> Void
-  ) {
-    let batch = scrubs.prefix(shardsAtOnce)
-    guard !batch.isEmpty else { return reply(earlier) }
-    let all = JoinAll<ShardScrub.Progress>(batch.count) { results in
-      executor.execute {
-        run(scrubs.dropFirst(batch.count), after: earlier + results, on: executor, reply: reply)
-      }
-    }
-    for (index, scrub) in batch.enumerated() { scrub.start { all.finish(index, $0) } }
+    gatherInBatches(
+      scrubs, of: Self.shardsAtOnce, on: { _ in executor }, each: { $0.start(reply: $1) },
+      then: store)
   }
 
   /// Returns the time until the first erasure after the current batch is due, or nil if there is none.

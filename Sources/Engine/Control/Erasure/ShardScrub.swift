@@ -6,7 +6,7 @@ struct ShardScrub: Sendable {
     /// The ID up to which the records are removed, or 0.
     var through: UInt64 = 0
     /// The reason that the target was not reached.
-    var reason: String?
+    var failure: ScrubFailure?
   }
 
   let engine: Engine
@@ -19,10 +19,10 @@ struct ShardScrub: Sendable {
   func start(reply: @escaping @Sendable (Progress) -> Void) {
     shard.executor.execute {
       scrub(through: target) { outcome in
-        guard case .waiting(let reason) = outcome else { return reply(Progress(through: target)) }
-        guard let earlier = lastTrimmedErasure else { return reply(Progress(reason: reason)) }
+        guard case .waiting(let failure) = outcome else { return reply(Progress(through: target)) }
+        guard let earlier = lastTrimmedErasure else { return reply(Progress(failure: failure)) }
         scrub(through: earlier) {
-          reply(Progress(through: $0 == .done ? earlier : 0, reason: reason))
+          reply(Progress(through: $0.isDone ? earlier : 0, failure: failure))
         }
       }
     }
@@ -38,7 +38,7 @@ struct ShardScrub: Sendable {
 
   private func scrub(through id: UInt64, reply: @escaping @Sendable (ScrubOutcome) -> Void) {
     scrubOwnStorage(through: id) { outcome in
-      guard outcome == .done, let tier = engine.tier else { return reply(outcome) }
+      guard outcome.isDone, let tier = engine.tier else { return reply(outcome) }
       tier.scrubCopies(of: shard.id, keys: erasures.maskOfAllOffsets(through: id), reply: reply)
     }
   }
@@ -48,14 +48,14 @@ struct ShardScrub: Sendable {
   ) {
     guard let mask = erasures.mask(ofShard: shard.index, through: id) else { return reply(.done) }
     guard let store = engine.services.log as? any ScrubbingStore else {
-      return reply(.waiting("This store cannot remove single records. Delete the stream instead."))
+      return reply(.waiting(.unsupportedStore))
     }
     guard engine.home(of: shard) == .here else {
-      return reply(.waiting("The shard is moving to another node."))
+      return reply(.waiting(.shardMoving))
     }
     engine.owner(of: shard).whenOpen { opened in
       if let error = opened.failure {
-        return reply(.waiting("The shard cannot be opened: \(error)."))
+        return reply(.waiting(.openFailed(error)))
       }
       store.scrub(shard.id, mask: mask, reply: reply)
     }

@@ -108,13 +108,3 @@ extension Directory {
     }
   }
 }
-
-/// Returns a callback that passes a value to `next`, and passes a failure or an error that `next` throws to `reply`.
-func onSuccess<Value, Final>(
-  else reply: @escaping CatalogReply<Final>,
-  _ next: @escaping @Sendable (Value) throws(CatalogError) -> Void
-) -> CatalogReply<Value> {
-  { result in
-    do throws(CatalogError) { try next(result.get()) } catch { reply(.failure(error)) }
-  }
-}

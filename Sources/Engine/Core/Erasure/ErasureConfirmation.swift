@@ -3,6 +3,19 @@ import NIOCore
 import Wire
 
 package struct ErasureConfirmation: Sendable {
+  package enum Failure: Error, CustomStringConvertible {
+    /// This node rejects requests, so its list of the other nodes may be outdated.
+    case notServing(reason: String)
+    case unconfirmed(by: NodeID)
+
+    package var description: String {
+      switch self {
+      case .notServing(let reason): reason
+      case .unconfirmed(let node): "node \(node) has not confirmed it"
+      }
+    }
+  }
+
   /// Longer than the last heartbeat of a dead node counts, so that a failover only delays an erasure.
   private static let maxWait = Duration.seconds(10)
   private static let callTimeout = Duration.seconds(2)
@@ -16,9 +29,11 @@ package struct ErasureConfirmation: Sendable {
     self.executor = executor
   }
 
-  /// Replies with nil once every node that may be serving has loaded the erasures of `stream`, or with a reason.
-  package func request(for stream: Stream, reply: @escaping @Sendable (String?) -> Void) {
-    guard let cluster = engine.services.cluster else { return reply(nil) }
+  /// Succeeds once every node that may be serving has loaded the erasures of `stream`.
+  package func request(
+    for stream: Stream, reply: @escaping @Sendable (Result<Void, Failure>) -> Void
+  ) {
+    guard let cluster = engine.services.cluster else { return reply(.success(())) }
     var message = PeerMessageType.erasure.emptyMessage
     message.writePeer(stream.name)
     let deadline = engine.services.time.monotonic + Self.maxWait
@@ -27,16 +42,16 @@ package struct ErasureConfirmation: Sendable {
 
   private func ask(
     _ cluster: Cluster, _ message: ByteBuffer, confirmed: Set<NodeID>, until deadline: Duration,
-    reply: @escaping @Sendable (String?) -> Void
+    reply: @escaping @Sendable (Result<Void, Failure>) -> Void
   ) {
-    if let refusal = cluster.refusal { return reply(refusal) }
+    if let refusal = cluster.refusal { return reply(.failure(.notServing(reason: refusal))) }
     let now = engine.services.time.monotonic
     // A node that has just left the view may not have noticed yet that it lacks a quorum.
     let serving = cluster.others + (cluster.presence?.recentlyServing(at: now) ?? [])
     let nodes = Set(serving).subtracting(confirmed).sorted()
-    guard let first = nodes.first else { return reply(nil) }
+    guard let first = nodes.first else { return reply(.success(())) }
     guard now < deadline, !engine.hasStopped else {
-      return reply("node \(first) has not confirmed it")
+      return reply(.failure(.unconfirmed(by: first)))
     }
     let all = JoinAll<NodeID?>(nodes.count) { answers in
       let confirmed = confirmed.union(answers.compactMap { $0 })

@@ -13,7 +13,8 @@ package struct ErasureSummary: Sendable, Equatable {
 /// A stream keeps this member for the rest of its life, because its frames may contain placeholders.
 ///
 /// Invariants: the IDs in `recent` followed by those in `pending` increase. `scrubbed` has one element per shard
-/// while an erasure is pending, and is empty otherwise.
+/// while an erasure is pending, and is empty otherwise. Every pending erasure has one end per shard. Decoding rejects
+/// a stored value that violates any of these.
 package struct StreamErasures: Sendable, Equatable {
   package struct Pending: Sendable, Equatable {
     package var summary: ErasureSummary
@@ -76,6 +77,18 @@ package struct StreamErasures: Sendable, Equatable {
     }
     if pending.isEmpty { scrubbed = ends.map { _ in 0 } }
     pending = all
+    if Invariants.isEnabled { checkInvariants() }
+  }
+
+  private var hasIncreasingIDs: Bool {
+    let ids = recent.map(\.id) + pending.map(\.summary.id)
+    return zip(ids, ids.dropFirst()).allSatisfy { $0 < $1 }
+  }
+
+  private func checkInvariants() {
+    precondition(hasIncreasingIDs, "the erasures are out of order")
+    precondition(!isFinished || scrubbed.isEmpty, "progress remains after the last erasure")
+    precondition(pending.allSatisfy { $0.ends.count == scrubbed.count }, "an erasure omits a shard")
   }
 
   private static func salt(of id: UInt64) -> [UInt8] { Array(String(id).utf8) }
@@ -118,6 +131,7 @@ package struct StreamErasures: Sendable, Equatable {
     recent = Array(recent.suffix(Self.recentMax))
     pending.removeFirst(done.count)
     if isFinished { (scrubbed, obstacle) = ([], nil) }
+    if Invariants.isEnabled { checkInvariants() }
   }
 
   /// Limits the erasures to the records that still exist after a loss, whose offsets will be assigned again.
@@ -125,6 +139,7 @@ package struct StreamErasures: Sendable, Equatable {
     for index in pending.indices {
       pending[index].ends = zip(pending[index].ends, tails).map { min($0, $1) }
     }
+    if Invariants.isEnabled { checkInvariants() }
   }
 }
 
@@ -170,6 +185,7 @@ extension StreamErasures {
         id: id, requestedAt: Timestamp(milliseconds: numbers[2]), keyCount: Int(numbers[1]),
         completedAt: Timestamp(milliseconds: numbers[3]))
     }
+    guard hasIncreasingIDs else { throw reader.damage("erasures.recent") }
     completedKeys = Int(try reader.integer("completed_keys"))
     obstacle = try reader.optional("obstacle") { stored -> Obstacle? in
       guard let shard = stored["shard"]?.asInteger, let reason = stored["reason"]?.asString else {

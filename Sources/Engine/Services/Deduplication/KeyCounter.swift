@@ -88,23 +88,24 @@ private final class KeyCounter {
   }
 
   private func read(_ outcome: ReadOutcome, before end: Offset) {
-    switch outcome {
-    case .frames(let chunk):
-      chunk.forEachRecord(from: position) { record in
-        if record.offset < end, let key = record.key,
-          keysByHash[KeyHash.xxh64(key)]?.contains(Array(key)) == true
-        {
-          count.records += 1
-        }
-        return true
-      }
-      bytes += chunk.byteCount
-      position = chunk.end
-    case .trimmed(let earliest): position = earliest
-    case .atTail, .beyondTail: position = end
-    case .failed(.gone): return reply(.failure(.notFound))
-    case .failed(let error): return reply(.failure(.failed(error.reason, applied: .no)))
+    do throws(LogError) {
+      if let chunk = try outcome.chunk() { add(chunk, before: end) }
+    } catch {
+      return reply(.failure(error == .gone ? .notFound : .failed(error.reason, applied: .no)))
     }
+    position = outcome.nextOffset ?? end
     advance()
+  }
+
+  private func add(_ chunk: FrameChunk, before end: Offset) {
+    chunk.forEachRecord(from: position) { record in
+      if record.offset < end, let key = record.key,
+        keysByHash[KeyHash.xxh64(key)]?.contains(Array(key)) == true
+      {
+        count.records += 1
+      }
+      return true
+    }
+    bytes += chunk.byteCount
   }
 }

@@ -136,17 +136,14 @@ final class AttemptSearch {
   }
 
   private func receive(_ outcome: ReadOutcome, _ offsets: Range<Offset>) {
-    var next = offsets.upperBound
-    switch outcome {
-    case .frames(let chunk):
-      if let failure = collect(chunk, offsets) {
+    do throws(LogError) {
+      if let chunk = try outcome.chunk(), let failure = collect(chunk, offsets) {
         return reply(.failure(Problem(.storageFailed, failure, applied: .no)))
       }
-      next = chunk.end
-    case .trimmed(let earliest): next = earliest
-    case .atTail, .beyondTail: break
-    case .failed(let error): return reply(.failure(Problem(error)))
+    } catch {
+      return reply(.failure(Problem(error)))
     }
+    let next = outcome.nextOffset ?? offsets.upperBound
     if next < offsets.upperBound { read(next..<offsets.upperBound) } else { readNextSegment() }
   }
 

@@ -101,11 +101,3 @@ final class InputFeed {
     (following, closeWatches, cache, cachedBytes) = ([:], [], [:], 0)
   }
 }
-
-extension Executor {
-  /// Wraps a closure of this executor so that any thread can call it.
-  func confine<Value: Sendable>(_ body: @escaping (Value) -> Void) -> @Sendable (Value) -> Void {
-    let confined = Confined(body, to: self)
-    return { value in confined.executor.run { confined.value(value) } }
-  }
-}

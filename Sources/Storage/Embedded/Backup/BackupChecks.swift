@@ -71,7 +71,7 @@ package enum BackupChecks {
       defer { file.close() }
       var bytes = ByteBuffer()
       _ = try file.read(at: 0, count: try file.size(), into: &bytes)
-      var failure = (position: 0, reason: "no commit group starts at this position")
+      var failure = (position: 0, defect: GroupHeader.Defect.noHeader)
       for position in stride(from: 0, to: bytes.writerIndex, by: lane.blockBytes) {
         guard expected <= log.last,
           let header = GroupHeader(in: bytes, at: position, lane: lane.number, salt: lane.salt)
@@ -91,7 +91,9 @@ package enum BackupChecks {
       }
       guard expected > log.last else {
         let path = LaneFiles.log(lane.number, slot: log.slot)
-        return [Corruption(file: path, position: failure.position, reason: failure.reason)]
+        return [
+          Corruption(file: path, position: failure.position, reason: failure.defect.description)
+        ]
       }
     }
     return []

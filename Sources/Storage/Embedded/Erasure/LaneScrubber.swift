@@ -6,8 +6,10 @@ import NIOCore
 import StorageCore
 import Wire
 
-/// Invariant: a job is queued only while no checkpoint is planned, so the segment sizes that it receives stay true
-/// until it ends. Later checkpoints follow it on the same executor.
+/// Invariants:
+/// - A job is queued only while no checkpoint is planned, so the segment sizes that it receives stay true until it
+///   ends. Later checkpoints follow it on the same executor.
+/// - While there are requests, either a job is running or the timer is set. Otherwise, neither is the case.
 final class LaneScrubber {
   private struct Request {
     var shard: ShardID
@@ -23,7 +25,7 @@ final class LaneScrubber {
     /// The segments before this offset hold no erased record, except those that `failure` describes.
     var next = Offset.zero
     /// The first segment that could not be rewritten in this call. The later ones are rewritten regardless.
-    var failure: (offset: Offset, reason: String)?
+    var failure: (offset: Offset, reason: ScrubFailure)?
     var isDone = false
   }
 
@@ -46,21 +48,22 @@ final class LaneScrubber {
 
   func forget(_ shard: ShardID) { progress[shard] = nil }
 
-  private var obstacle: String? {
-    if lane.isClosing { return "The server is restarting." }
+  private var obstacle: ScrubFailure? {
+    if lane.isClosing { return .storeClosing }
     if lane.backup.retained != nil || lane.backup.isTakingSnapshot {
-      return "A backup is reading the files. The removal continues when it ends."
+      return .backupRunning
     }
     guard lane.checkpoints.isFailing else { return nil }
-    return "Checkpoints are failing: \(lane.counters.lastCheckpointFailure.withLock { $0 })."
+    return .checkpointsFailing(lastFailure: lane.counters.lastCheckpointFailure.withLock { $0 })
   }
 
   /// Takes the next step, if one is possible.
   func advance() {
+    defer { if Invariants.isEnabled { checkInvariants() } }
     timer.take()?.cancel()
     while !isRunning, let request = requests.first {
       guard let shard = lane.shards[request.shard], let state = progress[request.shard] else {
-        finish(.waiting("The shard was removed."))
+        finish(.waiting(.shardRemoved))
         continue
       }
       if state.isDone {
@@ -68,7 +71,7 @@ final class LaneScrubber {
       } else if let obstacle {
         finish(.waiting(obstacle))
       } else if lane.eraser.completedPasses < state.pass, lane.eraser.isFailing {
-        finish(.waiting("A write-ahead log file cannot be overwritten. Check the disk."))
+        finish(.waiting(.walNotOverwritten))
       } else if lane.eraser.completedPasses < state.pass || lane.checkpoints.isRunning {
         timer = lane.executor.schedule(after: lane.options.retryDelay / 10) {
           [lane = lane.confined] in
@@ -79,6 +82,13 @@ final class LaneScrubber {
         startJob(request.mask, of: shard, from: state.next)
       }
     }
+  }
+
+  private func checkInvariants() {
+    precondition(!isRunning || timer == nil, "the timer is set while a job is running")
+    precondition(
+      requests.isEmpty != (isRunning || timer != nil),
+      "a request is stalled, or a job has no request")
   }
 
   private func finish(_ outcome: ScrubOutcome) {
@@ -92,15 +102,15 @@ final class LaneScrubber {
     let (id, segments, scrubber) = (shard.id, shard.segments, SegmentScrubber(lane.context))
     let segment = segments.first { $0.endOffset > next && max(next, $0.baseOffset) < mask.end }
     lane.checkpoints.runInBackground { [lane = lane.confined] in
-      let failure =
-        if let segment { scrubber.scrub(segment, mask) } else {
-          scrubber.removeFiles(of: id, except: segments)
-        }
+      let failure = Result { () throws(ScrubFailure) in
+        guard let segment else { return try scrubber.removeFiles(of: id, except: segments) }
+        try scrubber.scrub(segment, mask)
+      }.failure
       lane.executor.execute { lane.value.scrubber.completed(segment, of: id, failure: failure) }
     }
   }
 
-  private func completed(_ segment: SegmentCheckpoint?, of shard: ShardID, failure: String?) {
+  private func completed(_ segment: SegmentCheckpoint?, of shard: ShardID, failure: ScrubFailure?) {
     isRunning = false
     defer { advance() }
     guard var state = progress[shard] else { return }

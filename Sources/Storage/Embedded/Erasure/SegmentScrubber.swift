@@ -5,7 +5,7 @@ import NIOCore
 import StorageCore
 import Wire
 
-/// Runs on the lane's checkpoint executor. Each operation returns a sentence for the user if it failed.
+/// Runs on the lane's checkpoint executor.
 struct SegmentScrubber: Sendable {
   private static let chunkBytes = 1 << 20
   /// With more keys, testing a run's filter takes longer than reading the run.
@@ -22,37 +22,38 @@ struct SegmentScrubber: Sendable {
     (checkpointer, reserveBytes) = (context.checkpointer, context.reserveBytes)
   }
 
-  func scrub(_ segment: SegmentCheckpoint, _ mask: ErasureMask) -> String? {
+  func scrub(_ segment: SegmentCheckpoint, _ mask: ErasureMask) throws(ScrubFailure) {
     // The segment may have been trimmed meanwhile, in which case a cached file would keep its space.
     defer { reader.forget(segment) }
-    let noSpace = "The disk has no space for a copy of a segment. Free disk space."
-    let remedy = "Restore the file, or trim the shard up to offset \(segment.endOffset)."
     let path = SegmentFiles.records(segment.shard, segment.baseOffset)
     do {
       try checkpointer.finishReplacement()
       try truncate(path, to: segment.bytes)
-      guard try hasMatch(segment, mask) else { return nil }
+      guard try hasMatch(segment, mask) else { return }
       // The copy must not use the reserve, because appends would then be rejected.
-      guard try disk.freeBytes() - segment.bytes >= reserveBytes else { return noSpace }
+      guard try disk.freeBytes() - segment.bytes >= reserveBytes else {
+        throw ScrubFailure.diskFull
+      }
       try replace(segment, at: path, mask)
-      return nil
+    } catch let failure as ScrubFailure {
+      throw failure
     } catch let error as DiskError where error.kind != .notFound {
-      return error.kind == .full ? noSpace : "A segment cannot be rewritten: \(error)."
+      throw error.kind == .full ? .diskFull : .rewriteFailed(error)
     } catch SegmentReadError.failed(let error) {
-      return "A segment cannot be read: \(error). \(remedy)"
+      throw .segmentUnreadable(error, end: segment.endOffset)
     } catch {
-      return "The file \(path) is missing. \(remedy)"
+      throw .segmentMissing(path: path, end: segment.endOffset)
     }
   }
 
   /// Deletes the files of trimmed segments, and those that an interrupted checkpoint or rewrite left behind.
-  func removeFiles(of shard: ShardID, except segments: [SegmentCheckpoint]) -> String? {
+  func removeFiles(of shard: ShardID, except segments: [SegmentCheckpoint]) throws(ScrubFailure) {
     let (directory, kept) = (
       SegmentFiles.directory(shard), Set(segments.map(\.baseOffset.rawValue))
     )
     do throws(DiskError) {
       try checkpointer.finishReplacement()
-      guard try disk.exists(directory) else { return nil }
+      guard try disk.exists(directory) else { return }
       try disk.remove(SegmentReplacement(lane: lane, shard: shard).draft)
       for name in try disk.list(directory)
       where [".seg", ".idx", ".keys"].contains(where: name.hasSuffix) {
@@ -60,9 +61,8 @@ struct SegmentScrubber: Sendable {
         try disk.remove("\(directory)/\(name)")
       }
       try disk.syncDirectory(directory)
-      return nil
     } catch {
-      return "A file cannot be deleted: \(error)."
+      throw .deleteFailed(error)
     }
   }
 

@@ -6,7 +6,8 @@ import NIOCore
 import StorageCore
 import Wire
 
-/// Invariant: at most one file is being erased, and that file is free and pinned, so no commit can select it.
+/// Invariants: at most one file is being erased, and that file is free and pinned, so no commit can select it.
+/// A pass is not complete while a file is being erased.
 final class WALEraser {
   /// Retention and subscriptions trim all the time, so trims wait this many times longer than deletions.
   static let trimDelayFactor = 20
@@ -117,10 +118,17 @@ final class WALEraser {
     isErasingFile = false
     isFailing = !isErased
     guard let index = lane.log.files.firstIndex(where: { $0.handle === handle }) else { return }
+    if Invariants.isEnabled { checkInvariants(erasing: index) }
     lane.log.files[index].pins -= 1
     lane.log.files[index].needsErasure = !isErased
     lane.committer.resumeIfStalled()
     if isErased { advance() } else { advanceLater() }
+  }
+
+  private func checkInvariants(erasing index: Int) {
+    let file = lane.log.files[index]
+    precondition(file.state == .free && file.pins > 0, "\(file.path) was reused during its erasure")
+    precondition(completedPasses < begunPasses, "a pass ended before \(file.path) was erased")
   }
 
   /// Blocks. The first group header stays: it has no records, and recovery needs it to keep generations increasing.

@@ -7,7 +7,6 @@ import Wire
 struct ErasurePurge: Sendable {
   private static let pollInterval = Duration.milliseconds(50)
   private static let pollsMax = 100
-  private static let notOpen = ScrubOutcome.waiting("The shard is being reopened.")
 
   let id: ShardID
   let loop: Confined<StoreLoop>
@@ -22,14 +21,10 @@ struct ErasurePurge: Sendable {
 
   /// Purges every message with a record before `end`.
   func start(before end: Offset) {
-    guard let (shard, state) = open else { return reply(Self.notOpen) }
+    guard let (shard, state) = open else { return reply(.waiting(.shardReopening)) }
     guard state.keptOffset >= end else {
       let last = Offset(end.rawValue - 1)
-      let limit = state.index.end(ofRangeContaining: last).map { "offset \($0)" } ?? "its tail"
-      return reply(
-        .waiting(
-          "NATS holds the records until retention or tiering passes them. To finish sooner, enable "
-            + "tiering with a short local window, or trim the shard up to \(limit)."))
+      return reply(.waiting(.retained(until: state.index.end(ofRangeContaining: last))))
     }
     if state.snapshot.position < state.keptFrom { shard.requestSnapshot() }
     purge(onceSnapshotCovers: state.keptFrom, pollsLeft: Self.pollsMax)
@@ -37,10 +32,10 @@ struct ErasurePurge: Sendable {
 
   /// The next owner replays the messages after the last snapshot, so those cannot be purged.
   private func purge(onceSnapshotCovers position: Int, pollsLeft: Int) {
-    guard let (shard, state) = open else { return reply(Self.notOpen) }
+    guard let (shard, state) = open else { return reply(.waiting(.shardReopening)) }
     guard state.snapshot.position >= position else {
       guard pollsLeft > 0 else {
-        return reply(.waiting("NATS has not stored the state snapshot that precedes the purge."))
+        return reply(.waiting(.snapshotNotStored))
       }
       loop.executor.schedule(after: Self.pollInterval) {
         purge(onceSnapshotCovers: position, pollsLeft: pollsLeft - 1)
@@ -48,7 +43,7 @@ struct ErasurePurge: Sendable {
       return
     }
     shard.messages.purgeFrames(below: min(state.keptSequence, state.snapshot.first)) { result in
-      reply(result.error.map { .waiting("NATS has not confirmed the purge: \($0).") } ?? .done)
+      reply(result.failure.map { .waiting(.purgeFailed($0)) } ?? .done)
     }
   }
 }

@@ -42,7 +42,7 @@ extension ReplicatedLogs {
     guard !pools.isEmpty else { return executor.execute { reply(.success(nil)) } }
     let all = JoinAll<Result<LogUsage, ReplicatedLogError>>(pools.count) { results in
       let highest = results.compactMap { try? $0.get().numbers.last }.max()
-      if highest == nil, let error = results.compactMap(\.error).first {
+      if highest == nil, let error = results.compactMap(\.failure).first {
         return reply(.failure(error))
       }
       reply(.success(highest.map { ShardID($0) }))

@@ -4,6 +4,8 @@ import Synchronization
 import Wire
 
 /// Thread-safe. Nodes do not coordinate, so sizes are estimates, and no decision here affects safety.
+///
+/// Invariants: a pool is available only after a measurement, and the number of pending purges is not negative.
 final class PoolDirectory: Sendable {
   private struct Pool {
     var shards = 0
@@ -24,6 +26,13 @@ final class PoolDirectory: Sendable {
     /// The takeovers that wait for a survey, because no pool is available. At most one per shard.
     var waiting: [(executor: any Executor, reply: LogCompletion<PoolID>)] = []
     var requestSurvey: @Sendable () -> Void = {}
+
+    func checkInvariants() {
+      precondition(status.pendingPurges >= 0, "a purge has finished twice")
+      for (id, pool) in pools where pool.isAvailable {
+        precondition(pool.measuredAt > 0, "the pool \(id) is available, but was never measured")
+      }
+    }
   }
 
   private let options: PoolOptions
@@ -38,7 +47,12 @@ final class PoolDirectory: Sendable {
     state.withLock { ($0.policy, $0.requestSurvey) = (policy, requestSurvey) }
   }
 
-  func update(_ change: (inout PoolStatus) -> Void) { state.withLock { change(&$0.status) } }
+  func update(_ change: (inout PoolStatus) -> Void) {
+    state.withLock { state in
+      change(&state.status)
+      if Invariants.isEnabled { state.checkInvariants() }
+    }
+  }
 
   var status: PoolStatus {
     var (status, pools) = state.withLock { ($0.status, $0.pools.values) }
@@ -145,6 +159,7 @@ final class PoolDirectory: Sendable {
       if let usage { state.pools[pool] = Pool(shards: usage.subjectCount, bytes: usage.bytes) }
       state.pools[pool]?.isAvailable = usage != nil
       state.pools[pool]?.measuredAt = state.measurements
+      if Invariants.isEnabled { state.checkInvariants() }
     }
     if usage != nil { resumeWaiting(nil) }
   }

@@ -6,6 +6,9 @@ import Wire
 /// Confined to the shard's executor. Fencing rests on two invariants:
 /// - Every append is conditional on the address of its predecessor in this one literal subject.
 /// - Only the deletion of the shard purges the newest message. An outdated condition could otherwise hold again.
+///
+/// In addition, `hints` has at most `hintsMax` elements, its sequence numbers increase, and no hint points beyond the
+/// address after `head`. These invariants hold whatever NATS returns.
 final class PoolSubject {
   private static let hintsMax = 256
 
@@ -39,6 +42,7 @@ final class PoolSubject {
   var retainedBytes: Int { head.position - purgedBytes }
 
   private func observe(_ message: PooledMessage) {
+    defer { if Invariants.isEnabled { checkInvariants() } }
     if message.address > head.address { head = message }
     guard message.kind != .moved else { return }
     let index = hints.partitionIndex { $0.sequence > message.sequence }
@@ -46,6 +50,16 @@ final class PoolSubject {
     hints.insert((message.sequence + 1, message.address + 1), at: index)
     guard hints.count > Self.hintsMax else { return }
     hints = hints.indices.filter { $0.isMultiple(of: 2) }.map { hints[$0] }
+  }
+
+  private func checkInvariants() {
+    precondition(hints.count <= Self.hintsMax, "\(name) has too many hints")
+    var previous: UInt64 = 0
+    for hint in hints {
+      precondition(hint.sequence > previous, "the hints of \(name) are out of order")
+      precondition(hint.address - 1 <= head.address, "a hint of \(name) would skip unseen messages")
+      previous = hint.sequence
+    }
   }
 
   /// Returns the message as a dedicated log would have stored it.
@@ -64,7 +78,7 @@ final class PoolSubject {
   func refresh(reply: @escaping LogCallback<Void>) {
     logs.last(
       pool.log, subject: name, on: executor,
-      reply: executor.bind(else: reply) { [self] stored in
+      reply: executor.confine(else: reply) { [self] stored in
         guard let stored else { return reply(.success(())) }
         guard let message = PooledMessage(stored) else {
           return reply(
@@ -91,7 +105,7 @@ final class PoolSubject {
     logs.append(
       [message.header] + payload, to: name, of: pool.log, if: .lastOfSubject(head.address),
       messageID: id, isRemoval: false, on: executor,
-      reply: executor.bind(else: reply) { [self] address in
+      reply: executor.confine(else: reply) { [self] address in
         message.address = address
         observe(message)
         reply(.success(message.sequence))
@@ -112,7 +126,7 @@ final class PoolSubject {
     logs.read(
       pool.log, subject: name, from: address ?? (hint > 0 ? hints[hint - 1].address : 1),
       bytesMax: bytesMax, on: executor,
-      reply: executor.bind(else: reply) { [self] batch in
+      reply: executor.confine(else: reply) { [self] batch in
         guard let last = batch.last else { return reply(.success([])) }
         let all: [Found] = batch.compactMap { stored in PooledMessage(stored).map { ($0, stored) } }
         if let skipped = all.last(where: { $0.header.sequence < sequence }) {
@@ -137,7 +151,7 @@ final class PoolSubject {
   ) {
     scan(
       from: sequence, snapshotsOnly: snapshotsOnly, bytesMax: bytesMax,
-      reply: onValue(else: reply) { [self] found in
+      reply: onLocalSuccess(else: reply) { [self] found in
         guard found.first?.header.kind != .moved else { return reply(.success(nil)) }
         reply(
           .success(found.filter { $0.header.kind != .moved }.map { unwrap($0.stored, $0.header) }))
@@ -153,7 +167,7 @@ final class PoolSubject {
     }
     scan(
       from: 0, at: address, bytesMax: 1,
-      reply: onValue(else: reply) { [self] found in
+      reply: onLocalSuccess(else: reply) { [self] found in
         if let (header, stored) = found.first, header.address == address {
           return reply(.success(unwrap(stored, header)))
         }
@@ -168,7 +182,7 @@ final class PoolSubject {
   func measure(reply: @escaping LogCallback<Void>) {
     scan(
       from: 0, bytesMax: 1,
-      reply: onValue(else: reply) { [self] found in
+      reply: onLocalSuccess(else: reply) { [self] found in
         if let oldest = found.first { notePurge(below: oldest) }
         reply(.success(()))
       })
@@ -182,18 +196,18 @@ final class PoolSubject {
   /// Deletes the messages below `sequence`. The limit is the address of a message that was read, which therefore stays.
   func purge(below sequence: UInt64, bytesMax: Int, reply: @escaping LogCallback<Void>) {
     measure(
-      reply: onValue(else: reply) { [self] in
+      reply: onLocalSuccess(else: reply) { [self] in
         guard sequence > purgedBelow else { return reply(.success(())) }
         scan(
           from: sequence, bytesMax: bytesMax,
-          reply: onValue(else: reply) { [self] found in
+          reply: onLocalSuccess(else: reply) { [self] found in
             guard let kept = found.first,
               kept.header.kind == .moved
                 ? kept.header.sequence < sequence : kept.header.sequence == sequence
             else { return reply(.failure(.undecided("the replica lacks message \(sequence)"))) }
             logs.purge(
               pool.log, subject: name, below: kept.header.address, on: executor,
-              reply: executor.bind(else: reply) { [self] in
+              reply: executor.confine(else: reply) { [self] in
                 notePurge(below: kept)
                 reply(.success(()))
               })

@@ -42,7 +42,7 @@ final class PoolSurveyor {
     survey(extra: extra) { [self] result in
       isRunning = false
       if case .success(let next) = result, pools.needsAnotherPool, !isStopped { create(next) }
-      if !isCreating { report(result.error) }
+      if !isCreating { report(result.failure) }
       if let extra = requested.take() { request(extra: extra) }
     }
   }
@@ -59,15 +59,15 @@ final class PoolSurveyor {
   private func survey(extra: Int, reply: @escaping LogCallback<PoolID>) {
     // The registry is read first, so that a pool that another node creates meanwhile does not appear to be lost.
     context.registry.pools(
-      reply: onValue(else: reply) { [self] registered in
+      reply: onLocalSuccess(else: reply) { [self] registered in
         context.logs.names(
           prefix: "", on: executor,
-          reply: executor.bind(else: reply) { [self] logs in
+          reply: executor.confine(else: reply) { [self] logs in
             let existing = Set(logs.compactMap { PoolID($0) })
             publish(logs, unlisted: registered.filter { !existing.contains($0) })
             let next = PoolID((existing.union(registered).max()?.number ?? 0) + 1)
             register(existing.subtracting(registered).sorted()) { [self] result in
-              let usable = result.error == nil ? existing : existing.intersection(registered)
+              let usable = result.failure == nil ? existing : existing.intersection(registered)
               measure(pools.listed(usable.sorted(), extra: extra)) { _ in reply(result.map { next })
               }
             }
@@ -92,9 +92,9 @@ final class PoolSurveyor {
     isCreating = true
     context.logs.create(
       pool.log, ReplicatedLogSettings(subjects: [pool.allSubjects]), on: executor,
-      reply: executor.bind { [self] result in
+      reply: executor.confine { [self] result in
         isCreating = false
-        if let error = result.error { return report(error) }
+        if let error = result.failure { return report(error) }
         lastCreated = pool
         request()
       })
@@ -104,7 +104,7 @@ final class PoolSurveyor {
     inBatches(due[...], reply: reply) { [self] pool, done in
       context.logs.usage(
         of: pool.log, on: executor,
-        reply: executor.bind { [self] result in
+        reply: executor.confine { [self] result in
           pools.measured(pool, try? result.get())
           done(.success(()))
         })
@@ -117,12 +117,12 @@ final class PoolSurveyor {
   private func register(_ unregistered: [PoolID], reply: @escaping LogCallback<Void>) {
     var found: [UInt64: [PoolID]] = [:]
     let run = random.next()
-    let addPools: LogCallback<Void> = onValue(else: reply) { [self] in
+    let addPools: LogCallback<Void> = onLocalSuccess(else: reply) { [self] in
       inBatches(unregistered[...], reply: reply) { [self] in
         context.registry.add($0, run: run, reply: $1)
       }
     }
-    let addShards: LogCallback<Void> = onValue(else: reply) { [self] in
+    let addShards: LogCallback<Void> = onLocalSuccess(else: reply) { [self] in
       inBatches(found.sorted { $0.key < $1.key }[...], reply: addPools) { [self] entry, done in
         register(ShardID(entry.key), foundIn: entry.value, run: run, reply: done)
       }
@@ -130,7 +130,7 @@ final class PoolSurveyor {
     inBatches(unregistered[...], reply: addShards) { [self] pool, done in
       context.logs.usage(
         of: pool.log, listing: pool.allSubjects, on: executor,
-        reply: executor.bind(else: done) { usage in
+        reply: executor.confine(else: done) { usage in
           for shard in usage.numbers { found[shard, default: []].append(pool) }
           done(.success(()))
         })
@@ -145,11 +145,11 @@ final class PoolSurveyor {
     let add: (LogLocation) -> Void = { [self] location in
       context.registry.add(shard, at: location, run: run) { reply($0.map { _ in }) }
     }
-    let choose: LogCallback<Void> = onValue(else: reply) { [self] in
+    let choose: LogCallback<Void> = onLocalSuccess(else: reply) { [self] in
       let longest = subjects.max { $0.head.sequence < $1.head.sequence }!
       guard longest.head.sequence <= 1 else { return add(.pooled(longest.pool)) }
       DedicatedLog(shard, context).exists(
-        reply: executor.bind(else: reply) {
+        reply: executor.confine(else: reply) {
           add($0 ? .dedicated : .pooled(longest.pool))
         })
     }

@@ -5,9 +5,11 @@
 import StorageCore
 import Wire
 
-/// Confined to the shard's executor. Invariant: the dedicated log is written only after the marker has been seen.
+/// Confined to the shard's executor.
+///
+/// Invariants: the dedicated log is written only after the marker has been seen. At most one move is being prepared.
 final class PooledLog: ShardMessages {
-  private enum Move {
+  private enum Move: Equatable {
     case notBefore(Duration)
     case preparing
     /// The dedicated log exists, and the next append writes the marker first.
@@ -49,7 +51,7 @@ final class PooledLog: ShardMessages {
   /// Stores `first` unless the subject has messages. A later `append` of the same message then succeeds at once.
   func create(with first: LogAppend, reply: @escaping LogCallback<Void>) {
     precondition(subject.head.address == 0, "the subject has messages")
-    write(first) { reply($0.error == .sequenceMoved ? .success(()) : $0.map { _ in }) }
+    write(first) { reply($0.failure == .sequenceMoved ? .success(()) : $0.map { _ in }) }
   }
 
   func append(_ append: LogAppend, reply: @escaping LogCompletion<UInt64>) {
@@ -61,14 +63,14 @@ final class PooledLog: ShardMessages {
     }
     guard case .prepared = move else {
       return write(append) { [self] result in
-        if result.error == .sequenceMoved { return resolveConflict(append, expected, reply) }
-        if result.error == nil { prepareMoveIfDue() }
+        if result.failure == .sequenceMoved { return resolveConflict(append, expected, reply) }
+        if result.failure == nil { prepareMoveIfDue() }
         reply(result)
       }
     }
     subject.append(.moved, [], id: append.id + ".moved") { [self] result in
-      if result.error == .sequenceMoved { return resolveConflict(append, expected, reply) }
-      guard result.error == nil else { return reply(result) }
+      if result.failure == .sequenceMoved { return resolveConflict(append, expected, reply) }
+      guard result.failure == nil else { return reply(result) }
       context.pools.update { $0.moves += 1 }
       self.append(append, reply: reply)
     }
@@ -92,7 +94,7 @@ final class PooledLog: ShardMessages {
   /// Appends after the newest message, whichever that is.
   private func claim(_ append: LogAppend, reply: @escaping LogCompletion<UInt64>) {
     subject.refresh(
-      reply: onValue(else: reply) { [self] in
+      reply: onLocalSuccess(else: reply) { [self] in
         // A shard is registered after its first message, so an empty subject has lost its messages.
         guard subject.head.address > 0 else { return reply(.failure(.noLog)) }
         if hasMoved || isHead(append) { return self.append(append, reply: reply) }
@@ -112,7 +114,7 @@ final class PooledLog: ShardMessages {
     subject.refresh { [self] result in
       if hasMoved || subject.head.sequence > expected { return self.append(append, reply: reply) }
       let reason =
-        result.error?.description ?? "the shard's last message is missing from the log \(name)"
+        result.failure?.description ?? "the shard's last message is missing from the log \(name)"
       reply(.failure(.undecided(reason)))
     }
   }
@@ -131,18 +133,20 @@ final class PooledLog: ShardMessages {
     }
     move = .preparing
     let finish: LogCallback<Bool> = { [self] result in
-      if result.error != nil { context.pools.update { $0.failedMoves += 1 } }
+      if Invariants.isEnabled { precondition(move == .preparing, "a move was prepared twice") }
+      if result.failure != nil { context.pools.update { $0.failedMoves += 1 } }
       let retryAt =
-        context.time.monotonic + context.options.pools.surveyEvery / (result.error == nil ? 100 : 2)
+        context.time.monotonic + context.options.pools.surveyEvery
+        / (result.failure == nil ? 100 : 2)
       move = result == .success(true) ? .prepared : .notBefore(retryAt)
       removeAgain?()
     }
     subject.measure(
-      reply: onValue(else: finish) { [self] in
+      reply: onLocalSuccess(else: finish) { [self] in
         guard isMoveDue, !hasMoved else { return finish(.success(false)) }
         context.pools.update { $0.dedicatedLogs += 1 }
         dedicated.create(
-          reply: executor.bind(else: finish) { [self] in checkIsEmpty(reply: finish) })
+          reply: executor.confine(else: finish) { [self] in checkIsEmpty(reply: finish) })
       })
   }
 
@@ -150,10 +154,10 @@ final class PooledLog: ShardMessages {
   private func checkIsEmpty(reply: @escaping LogCallback<Bool>) {
     dedicated.read(
       from: 1, snapshotsOnly: false, on: executor,
-      reply: executor.bind(else: reply) { [self] messages in
+      reply: executor.confine(else: reply) { [self] messages in
         guard !messages.isEmpty else { return reply(.success(true)) }
         subject.refresh(
-          reply: onValue(else: reply) { [self] in
+          reply: onLocalSuccess(else: reply) { [self] in
             guard !hasMoved else { return reply(.success(false)) }
             context.pools.update { $0.strayLog = dedicated.name }
             reply(.failure(.sequenceMoved))
@@ -184,7 +188,7 @@ final class PooledLog: ShardMessages {
   func lastSnapshot(reply: @escaping LogCompletion<LoggedMessage?>) {
     guard let continuation else { return subject.lastSnapshot(reply: reply) }
     continuation.lastSnapshot(
-      reply: executor.bind(else: reply) { [self] message in
+      reply: executor.confine(else: reply) { [self] message in
         if let message { reply(.success(message)) } else { subject.lastSnapshot(reply: reply) }
       })
   }
@@ -192,7 +196,7 @@ final class PooledLog: ShardMessages {
   func purgeFrames(below sequence: UInt64, reply: @escaping LogCompletion<Void>) {
     subject.purge(
       below: sequence, bytesMax: context.options.fetchBytes,
-      reply: onValue(else: reply) { [self] in
+      reply: onLocalSuccess(else: reply) { [self] in
         guard let continuation else { return reply(.success(())) }
         continuation.purgeFrames(below: sequence, reply: reply)
       })

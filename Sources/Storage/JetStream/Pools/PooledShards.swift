@@ -53,10 +53,10 @@ struct PooledShards: LogPools {
     context.purges.value.add { reply in
       context.logs.remove(
         ShardLogNames(shard).log, on: executor,
-        reply: executor.bind(else: reply) {
+        reply: executor.confine(else: reply) {
           context.logs.purgeAll(pool.log, subject: pool.subject(of: shard), on: executor) {
             result in
-            if result.error == nil { directory.update { $0.orphansRemoved += 1 } }
+            if result.failure == nil { directory.update { $0.orphansRemoved += 1 } }
             reply(result)
           }
         })

@@ -4,6 +4,8 @@ import StorageCore
 import Wire
 
 /// A purge that is given up is covered by the shard's next purge, or by the reconciler if the shard was deleted.
+///
+/// Invariants: at most `concurrentMax` jobs are running, and jobs are in `waiting` only while that many are.
 final class PurgeQueue {
   /// Must be idempotent, and must reply asynchronously.
   typealias Job = (@escaping LogCallback<Void>) -> Void
@@ -41,7 +43,14 @@ final class PurgeQueue {
     executor.schedule(after: delay) { later.value() }
   }
 
+  private func checkInvariants() {
+    precondition((0...Self.concurrentMax).contains(running), "\(running) purges are running")
+    precondition(
+      waiting.isEmpty || running == Self.concurrentMax, "a purge waits although it could run")
+  }
+
   private func startNext() {
+    defer { if Invariants.isEnabled { checkInvariants() } }
     guard running < Self.concurrentMax, let (job, failures) = waiting.popFirst() else { return }
     running += 1
     job { [self] result in
@@ -51,7 +60,7 @@ final class PurgeQueue {
       } else {
         pools.update { status in
           status.pendingPurges -= 1
-          if result.error == nil { status.purges += 1 }
+          if result.failure == nil { status.purges += 1 }
         }
       }
       startNext()

@@ -21,13 +21,13 @@ final class CopyScrubber {
   }
 
   func scrub(reply: @escaping Reply<Void>) {
-    objects.listCopies(unlessFailed(reply) { self.scrub($0[...], reply) })
+    objects.listCopies(onLocalSuccess(else: reply) { self.scrub($0[...], reply) })
   }
 
   private func scrub(_ copies: ArraySlice<TierObject>, _ reply: @escaping Reply<Void>) {
     let rest = copies.drop { clean.contains($0.name) }
     guard let object = rest.first else { return reply(.success(())) }
-    let next: Reply<Void> = unlessFailed(reply) { [self] in
+    let next: Reply<Void> = onLocalSuccess(else: reply) { [self] in
       clean.insert(object.name)
       scrub(rest.dropFirst(), reply)
     }
@@ -35,14 +35,14 @@ final class CopyScrubber {
   }
 
   private func rewrite(_ object: TierObject, _ reply: @escaping Reply<Void>) {
-    let replace: Reply<ObjectWriter.Output?> = unlessFailed(reply) { [objects] output in
+    let replace: Reply<ObjectWriter.Output?> = onLocalSuccess(else: reply) { [objects] output in
       guard let output else { return reply(.success(())) }
       guard objects.context.options.owns(object) else {
         return reply(.failure(.foreignRecords(in: object)))
       }
       objects.put(
         output.object, output.body,
-        reply: unlessFailed(reply) { objects.delete([object], reply: reply) })
+        reply: onLocalSuccess(else: reply) { objects.delete([object], reply: reply) })
     }
     // The replacement stays with the other store's objects, because a later backup of that store may need it.
     ObjectScrubber(objects).replacement(

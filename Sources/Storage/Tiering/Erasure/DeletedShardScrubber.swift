@@ -19,7 +19,7 @@ package final class DeletedShardScrubber {
 
   package func scrub(reply: @escaping (Result<Void, LogError>) -> Void) {
     guard let mask, objects.entry != nil else { return copies.scrub(reply: reply) }
-    let scrubbed: Reply<Void> = unlessFailed(reply) { [self] in
+    let scrubbed: Reply<Void> = onLocalSuccess(else: reply) { [self] in
       self.mask = nil
       copies.scrub(reply: reply)
     }
@@ -27,6 +27,7 @@ package final class DeletedShardScrubber {
     let now = objects.context.time.now
     objects.update(
       { $0.deletedAt = $0.deletedAt ?? now },
-      reply: unlessFailed(reply) { _ in self.own.scrub(mask, isFinal: true, reply: scrubbed) })
+      reply: onLocalSuccess(else: reply) { _ in self.own.scrub(mask, isFinal: true, reply: scrubbed)
+      })
   }
 }

@@ -33,16 +33,16 @@ final class ObjectScrubber {
     }
     isComplete = false
     let store = context.options.storeID
-    let listed: Reply<TierIndex> = unlessFailed(reply) { [self] index in
+    let listed: Reply<TierIndex> = onLocalSuccess(else: reply) { [self] index in
       if let conflict = objects.conflict(in: index) { return reply(.failure(conflict)) }
       // Trimmed objects are rewritten too, because backups may need their other records.
       let spans = (index.trimmed.map { TierIndex.Span(object: $0, end: $0.end) } + index.spans)
         .filter { $0.end > progress.end && $0.object.base < mask.end }
       // A missing object may be put back, so its records must stay masked.
       let gap = index.gaps.first { $0.lowerBound < mask.end }
-      let rewritten: Reply<Void> = unlessFailed(reply) { [self] in
+      let rewritten: Reply<Void> = onLocalSuccess(else: reply) { [self] in
         progress.end = gap?.lowerBound ?? index.entry.end
-        let deleted: Reply<Void> = unlessFailed(reply) { [self] in
+        let deleted: Reply<Void> = onLocalSuccess(else: reply) { [self] in
           isComplete = gap == nil
           reply(gap.map { .failure(.lost(TierIndex.describe($0))) } ?? .success(()))
         }
@@ -60,7 +60,7 @@ final class ObjectScrubber {
           { entry in
             entry.fence += 1
             entry.stores[store] = entry.stores[store] ?? .zero
-          }, reply: unlessFailed(reply) { _ in objects.list(reply) })
+          }, reply: onLocalSuccess(else: reply) { _ in objects.list(reply) })
       }, reply: listed)
   }
 
@@ -68,14 +68,14 @@ final class ObjectScrubber {
     _ spans: ArraySlice<TierIndex.Span>, _ mask: ErasureMask, _ reply: @escaping Reply<Void>
   ) {
     guard let span = spans.first else { return reply(.success(())) }
-    let next: Reply<Void> = unlessFailed(reply) { [self] in
+    let next: Reply<Void> = onLocalSuccess(else: reply) { [self] in
       // A trimmed object can end at the same offset as an uncommitted copy of it.
       if spans.dropFirst().first?.end != span.end { progress.end = span.end }
       rewrite(spans.dropFirst(), mask, reply)
     }
     objects.runJob(
       { [self] reply in
-        let store: Reply<ObjectWriter.Output?> = unlessFailed(reply) { [objects] output in
+        let store: Reply<ObjectWriter.Output?> = onLocalSuccess(else: reply) { [objects] output in
           guard let output else { return reply(.success(())) }
           objects.put(output.object, output.body, reply: reply)
         }
@@ -102,7 +102,7 @@ final class ObjectScrubber {
         executor.execute { confined(result) }
       }
     }
-    let download: Reply<Bool> = unlessFailed(reply) { mayMatch in
+    let download: Reply<Bool> = onLocalSuccess(else: reply) { mayMatch in
       guard mayMatch else { return reply(.success(nil)) }
       context.fetcher.download(nil, of: span.object, reply: encode) { $0 }
     }
@@ -133,7 +133,7 @@ final class ObjectScrubber {
     of object: TierObject, _ mask: ErasureMask, _ reply: @escaping Reply<Bool>
   ) {
     let (executor, confined) = (objects.executor, objects.executor.confine(reply))
-    let search: Reply<ByteBuffer> = unlessFailed(reply) { [context] filters in
+    let search: Reply<ByteBuffer> = onLocalSuccess(else: reply) { [context] filters in
       context.compressor.execute {
         let run = ColdReader.firstRun(of: mask.keyHashes, in: filters, within: .zero..<object.end)
         let mayMatch = run.offsets.lowerBound < object.end
@@ -145,8 +145,8 @@ final class ObjectScrubber {
 
   /// Deletes the objects that no reader needs, without a grace period. The fence also outdates every cached index.
   private func deleteUnused(_ mask: ErasureMask, _ reply: @escaping Reply<Void>) {
-    let listed: Reply<TierIndex> = unlessFailed(reply) { [self] index in
-      let fenced: Reply<Bool> = unlessFailed(reply) { [self] isFenced in
+    let listed: Reply<TierIndex> = onLocalSuccess(else: reply) { [self] index in
+      let fenced: Reply<Bool> = onLocalSuccess(else: reply) { [self] isFenced in
         guard isFenced else { return reply(.failure(.lost("another node has uploaded meanwhile"))) }
         // Another store's object ends the deletions, so those come last.
         var unused = index.unused
@@ -162,7 +162,9 @@ final class ObjectScrubber {
     _ unused: ArraySlice<TierObject>, _ mask: ErasureMask, _ reply: @escaping Reply<Void>
   ) {
     guard let object = unused.first else { return reply(.success(())) }
-    let next: Reply<Void> = unlessFailed(reply) { self.delete(unused.dropFirst(), mask, reply) }
+    let next: Reply<Void> = onLocalSuccess(else: reply) {
+      self.delete(unused.dropFirst(), mask, reply)
+    }
     checkFilters(of: object, mask) { [self] mayMatch in
       if mayMatch == .success(false) { return next(.success(())) }
       if context.options.owns(object) { return objects.delete([object], reply: next) }
