@@ -165,5 +165,5 @@ def sampled(names: list[str], *short: str) -> list:
 
 def archives(*, of_clusters: bool) -> list[str]:
     names = sorted(path.name.removesuffix(".tar.xz") for path in STORES.glob("*.tar.xz"))
-    # The e756a676 archives have different contents, which test_stored_features.py checks.
-    return [name for name in names if ("cluster" in name) == of_clusters and not name.startswith("e756a676")]
+    # The archives of 0.2.0 and later have different contents, and their own tests.
+    return [name for name in names if ("cluster" in name) == of_clusters and name.startswith(("d647a56", "2cacb39"))]

@@ -1,121 +1,23 @@
-"""Views, queries, webhooks, inboxes and forks that commit e756a676 stored still work (stores/README.md)."""
+"""Views, queries, webhooks, inboxes and forks that version 0.2.0 stored still work (stores/README.md)."""
 
 import base64
 import hmac
-import http.server
 import json
-import pathlib
 import shutil
-import ssl
 import subprocess
-import tarfile
-import threading
 import time
-from typing import NamedTuple
 
 import pytest
 
 from support.offline import loopback_only
 from support.polling import until
 from support.server import BINARY, PATIENCE
-from support.stored import STORES
+from support.stored_features import OpenStore, Proxy, assert_contains, in_any_order, past_environment, unpack
 from support.token_server import TokenServer
 
 
-class Post(NamedTuple):
-    path: str
-    headers: dict[str, str]
-    body: bytes
-
-
-class Proxy(http.server.ThreadingHTTPServer):
-    """A webhook proxy that responds in place of the stored endpoints and their OAuth token service."""
-
-    def __init__(self, webhooks, folder: pathlib.Path):
-        super().__init__(("127.0.0.1", 0), Endpoint)
-        pem = folder / "endpoint.pem"
-        pem.write_text(webhooks["certificate"] + webhooks["key"])
-        self.tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cadata=webhooks["certificate"])
-        self.tls.load_cert_chain(pem)
-        self.tls.verify_mode = ssl.CERT_REQUIRED
-        self.tls_address = webhooks["tls_address"]
-        self.posts: list[Post] = []
-
-    def handle_error(self, request, client_address):
-        """Killing the server resets its connections."""
-
-
-class Endpoint(http.server.BaseHTTPRequestHandler):
-    protocol_version = "HTTP/1.1"
-    server: Proxy
-
-    def do_CONNECT(self):
-        self.send_response(200)
-        self.end_headers()
-        self.close_connection = False
-        if self.path == self.server.tls_address:
-            self.request = self.server.tls.wrap_socket(self.request, server_side=True)
-            self.setup()
-
-    def do_POST(self):
-        body = self.rfile.read(int(self.headers["Content-Length"]))
-        self.server.posts.append(Post(self.path, {name.lower(): value for name, value in self.headers.items()}, body))
-        reply = b'{"access_token":"granted","token_type":"Bearer"}'
-        self.send_response(200)
-        self.send_header("Content-Length", str(len(reply)))
-        self.end_headers()
-        self.wfile.write(reply)
-
-    def log_message(self, *_):
-        pass
-
-
-def assert_contains(actual, expected, place: str):
-    """Compares JSON values, allowing objects in `actual` to have additional fields."""
-    if isinstance(expected, dict) and isinstance(actual, dict):
-        for name, value in expected.items():
-            assert name in actual, f"{place}/{name} is missing"
-            assert_contains(actual[name], value, f"{place}/{name}")
-    elif isinstance(expected, list) and isinstance(actual, list):
-        assert len(actual) == len(expected), place
-        for index, pair in enumerate(zip(actual, expected, strict=True)):
-            assert_contains(*pair, f"{place}/{index}")
-    else:
-        assert actual == expected, place
-
-
-def in_any_order(values) -> list[str]:
-    return sorted(json.dumps(value, sort_keys=True) for value in values)
-
-
-class Store:
-    """A server on an unpacked archive, and the checks of its contents against `want`."""
-
-    def __init__(self, server: TokenServer, proxy: Proxy, want):
-        self.server, self.proxy, self.want = server, proxy, want
-
-    def call(self, method, path, body=None):
-        response = self.server.request(method, path, body)
-        assert response.status < 300, (method, path, response)
-        return response.json
-
-    def records_after(self, stream, cursor):
-        records, page = [], {"cursor": cursor, "up_to_date": False}
-        while not page["up_to_date"]:
-            page = self.call("GET", f"/v1/streams/{stream}/records?cursor={page['cursor']}")
-            records += page["records"]
-        return records
-
-    def pull_all(self, subscription, expected_count):
-        """Also waits briefly for messages beyond the expected ones."""
-        values, path = [], f"/v1/subscriptions/{subscription}"
-        while True:
-            wait = "20s" if len(values) < expected_count else "300ms"
-            messages = self.call("POST", f"{path}:pull", {"max_messages": 500, "wait": wait})["messages"]
-            if not messages:
-                return values
-            values += [message["record"]["value"] for message in messages]
-            self.call("POST", f"{path}:ack", {"ack": [message["ack_id"] for message in messages]})
+class Store(OpenStore):
+    """The checks for the `want.json` of a 0.2.0 archive."""
 
     def send(self, probe):
         response = self.server.request(probe["method"], probe["path"], probe["body"], probe["headers"])
@@ -208,25 +110,15 @@ class Store:
 
 @pytest.fixture(params=["e756a676-killed", "e756a676-backup"])
 def store(request, tmp_path, shims):
-    with tarfile.open(STORES / f"{request.param}.tar.xz") as archive:
-        archive.extractall(tmp_path, filter="data")
-    (folder,) = tmp_path.iterdir()
-    want = json.loads((folder / "want.json").read_text(encoding="utf-8"))
-    # Delivery IDs, producers and attempts expire within days, so the clock is set back to the creation of the store.
-    late_seconds = int(time.time() - want["made_at"]) - 60
-    environment = {"LD_PRELOAD": " ".join(map(str, shims)), "SLOW_CLOCK_SECONDS": str(late_seconds)}
+    folder, want = unpack(request.param, tmp_path)
     tools = [["restore", folder / "backup.tar", "--data"]] if (folder / "backup.tar").exists() else []
     for arguments in [*tools, ["verify"]]:
         subprocess.run([BINARY, *arguments, folder / "data"], check=True, timeout=PATIENCE)
-    with loopback_only(), Proxy(want["webhooks"], folder) as proxy:
-        threading.Thread(target=proxy.serve_forever, args=[0.05], daemon=True).start()
-        flags = ["--loops", "2", "--webhook-allow", "127.0.0.1/32"]
-        flags += ["--webhook-proxy", f"http://127.0.0.1:{proxy.server_port}"]
-        try:
-            with TokenServer(folder, flags, environment=environment, token=want["token"]) as server:
-                yield Store(server, proxy, want)
-        finally:
-            proxy.shutdown()
+    with loopback_only(), Proxy() as proxy:
+        proxy.require_mutual_tls(want["webhooks"], folder)
+        flags = ["--loops", "2", *proxy.flags]
+        with TokenServer(folder, flags, environment=past_environment(want, shims), token=want["token"]) as server:
+            yield Store(server, proxy, want)
 
 
 def test_everything_is_returned_and_continues_after_more_appends_and_a_crash(store):

@@ -1,4 +1,4 @@
-"""Tokens, deduplication state, dead letters and webhooks that commit 2cacb39 stored still work (stores/README.md)."""
+"""Tokens, deduplication state, dead letters and webhooks that 0.2.0-pre stored still work (stores/README.md)."""
 
 import datetime
 import os
