@@ -60,8 +60,17 @@ class Tab:
         self._context = browser.new_context()
         self._page = self._context.new_page()
         self.requests, self.responses = [], []
-        self._page.on("request", lambda request: self.requests.append(request.headers))
-        self._page.on("response", lambda response: self.responses.append((response.url, response.status)))
+        # Playwright's `Request.headers` omits Last-Event-ID, so the traffic is recorded from DevTools events.
+        network = self._context.new_cdp_session(self._page)
+        network.on("Network.requestWillBeSentExtraInfo", self._on_request)
+        network.on("Network.responseReceived", self._on_response)
+        network.send("Network.enable")
+
+    def _on_request(self, event):
+        self.requests.append({name.lower(): value for name, value in event["headers"].items()})
+
+    def _on_response(self, event):
+        self.responses.append((event["response"]["url"], event["response"]["status"]))
 
     def open(self, url):
         self._page.goto(url)
