@@ -1,13 +1,12 @@
 """Every node reports the statistics, history and problems of the whole cluster, and says when they are partial."""
 
 import json
-import os
-import pathlib
 import subprocess
 
 import pytest
 
-from asking import get, is_served, is_whole, nodes, until, view
+from asking import get, is_served, is_whole, nodes, until
+from support.earlier_release import BEFORE, earlier_release_has, needs_earlier_release
 from support.monitoring import conforming, kinds, total
 from support.server import BINARY
 
@@ -37,6 +36,10 @@ def has_all_backlogs(node):
 
 @pytest.fixture(scope="module")
 def filled(running):
+    return fill(running)
+
+
+def fill(running):
     until(lambda: is_whole(running), "everything is served")
     for name in SUBSCRIPTIONS:
         call(running["n1"], "PUT", f"/v1/subscriptions/{name}", {"stream": "s1"})
@@ -127,16 +130,26 @@ def test_the_data_of_a_failed_node_is_reported_as_missing(filled):
         filled.wait_ready([lost], 60)
 
 
-@pytest.mark.skipif("MILLRACE_BEFORE" not in os.environ, reason="set MILLRACE_BEFORE to the binary of an older release")
-def test_the_data_of_an_older_node_is_reported_as_missing(filled):
-    first, older = filled["n1"], filled["n3"]
-    older.stop()
-    older.binary = pathlib.Path(os.environ["MILLRACE_BEFORE"])
-    older.start()
-    until(lambda: is_whole(filled) and len(view(first)) == 3, "the older node has joined")
+@needs_earlier_release  # `make upgrade-test` runs the files that mention MILLRACE_BEFORE.
+def test_the_data_of_an_older_node_is_reported_as_missing(make):
+    """If the older release reports statistics, both releases must include each other's instead."""
+    cluster = make()
+    first, older = cluster["n1"], cluster["n3"]
+    older.binary = BEFORE
+    if not earlier_release_has("pools"):
+        first.settings = cluster["n2"].settings = ["--pools", "manual"]
+    cluster.start()
+    until(lambda: is_whole(cluster), "the older node has joined")
+    for name in RECORDS:
+        call(first, "PUT", f"/v1/streams/{name}", {"shards": 4})
+    fill(cluster)
+    paths = ("streams?stats=true", "streams?sort=rate", "subscriptions?stats=true", "problems", "history")
     if older.call("GET", "/v1/problems")[0] == 200:
-        pytest.skip("the older release already reports statistics")
-    for path in ("streams?stats=true", "streams?sort=rate", "subscriptions?stats=true", "problems", "history"):
+        until(lambda: has_all_records(first) and has_all_backlogs(first) and has_all_backlogs(older), "all statistics")
+        for path in paths:
+            assert get(first, f"/v1/{path}")["missing_nodes"] == get(older, f"/v1/{path}")["missing_nodes"] == [], path
+        return
+    for path in paths:
         assert {"node": "n3", "reason": "unsupported"} in get(first, f"/v1/{path}")["missing_nodes"], path
     owned = {item["stream"] for item in get(first, "/v1/cluster/nodes/n3/shards")["items"]}
     assert owned and not any(item["stats"]["complete"] for item in streams(first)["items"] if item["name"] in owned)

@@ -15,13 +15,13 @@ import pytest
 
 from support.buckets import Bucket
 from support.durable import JSON, Durable
+from support.earlier_release import BEFORE, earlier_release_has, needs_earlier_release
 from support.erased_stream import AT_ONCE, ErasedStream, file_contents
 from support.polling import until
 from support.server import BINARY, LONG, PATIENCE, Server, drawn_seed
 from support.small_disks import TMPFS, server_on
 
 Fresh = Callable[..., Server]
-BEFORE = os.environ.get("MILLRACE_BEFORE")
 ONE_LOOP = ("--loops", "1")
 
 
@@ -188,15 +188,21 @@ def test_the_feature_marker_stays_while_a_fork_has_placeholders(fresh: Fresh) ->
     until(lambda: "erasure" not in server.get("/v1/cluster").json["features"])
 
 
-@pytest.mark.skipif(not BEFORE, reason="runs only in `make upgrade-test`")
+@needs_earlier_release  # `make upgrade-test` runs the files that mention MILLRACE_BEFORE.
 def test_an_earlier_release_refuses_a_store_with_placeholders(fresh: Fresh) -> None:
-    if b"--erase-interval" in subprocess.run([BEFORE, "serve", "--help"], capture_output=True).stdout:
-        pytest.skip("the earlier release supports erasure")
+    """A release that has erasure must open the store instead, and keep the records hidden."""
     server = fresh(*ONE_LOOP, *AT_ONCE).start()
     stream = ErasedStream(server)
     stream.append("ada", "bob")
     stream.wait_done(stream.erase("ada"))
     server.stop()
     server.arguments = []
-    done = subprocess.run([BEFORE, *server.command()[1:]], capture_output=True, text=True, timeout=PATIENCE)
-    assert done.returncode == 1 and "erasure" in done.stderr, done
+    command = [BEFORE, *server.command()[1:]]
+    if earlier_release_has("erasure"):
+        server.command = lambda: command
+        server.start()
+        stream.append("ada")
+        stream.check()
+    else:
+        done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE)
+        assert done.returncode == 1 and "erasure" in done.stderr, done

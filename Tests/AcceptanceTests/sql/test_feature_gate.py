@@ -5,7 +5,6 @@ The tests with an earlier release run in `make upgrade-test BEFORE=COMMIT`, whic
 
 import contextlib
 import json
-import os
 import shutil
 import sqlite3
 import subprocess
@@ -15,17 +14,17 @@ import pytest
 from support.cli import Cli
 from support.connectors import ConnectorServer
 from support.consumers import pull, subscribe
+from support.earlier_release import BEFORE, earlier_release_has
 from support.every_node import Cluster, scratch
 from support.polling import until
 from support.receiver import Receiver
 from support.server import BINARY, PATIENCE
 
-BEFORE = os.environ.get("MILLRACE_BEFORE")
 PREFIX = "requires-newer-millrace-for-"
 MARKER = PREFIX + "filters"
-LACKS_FILTERS = BEFORE and b"--where" not in subprocess.run([BEFORE, "read", "--help"], capture_output=True).stdout
-needs_earlier_release = pytest.mark.skipif(
-    not LACKS_FILTERS, reason="runs only in `make upgrade-test` with a commit that has no filters, such as 2cacb39")
+LACKS_FILTERS = BEFORE and not earlier_release_has("filters")
+needs_release_without_filters = pytest.mark.skipif(
+    not LACKS_FILTERS, reason="runs only in `make upgrade-test` with a release that has no filters, such as 0.2.0-pre")
 
 
 def query(server, statement, *parameters):
@@ -136,7 +135,9 @@ def test_a_migration_keeps_the_marker_and_the_filter(filtered, cluster, tmp_path
     Cli(tmp_path).run("migrate", "--from", f"file:{filtered.directory / 'data'}",
                       variables={"MILLRACE_STORE": cluster.store})
     Cli(tmp_path).run("member", "keys", "generate", "--key-file", cluster.key)
-    if BEFORE:
+    if BEFORE and earlier_release_has("pools"):
+        cluster["n2"].binary = BEFORE
+    elif BEFORE:
         cluster["n1"].binary = BEFORE
         assert cluster["n1"].start().process.wait(PATIENCE) == 1
         assert (PREFIX if LACKS_FILTERS else 'the feature "pools"') in cluster["n1"].last_words()
@@ -147,7 +148,7 @@ def test_a_migration_keeps_the_marker_and_the_filter(filtered, cluster, tmp_path
     assert [one["record"]["value"] for one in pulled["messages"]] == [{"n": 2}]
 
 
-@needs_earlier_release
+@needs_release_without_filters
 def test_an_earlier_release_opens_the_store_only_without_filters(filtered):
     filtered.kill()
     assert MARKER in refusal(filtered, BEFORE)
@@ -161,7 +162,7 @@ def test_an_earlier_release_opens_the_store_only_without_filters(filtered):
     assert [one["record"]["value"] for one in pull(filtered, "s", wait="20s")["messages"]] == [{"n": 2}]
 
 
-@needs_earlier_release
+@needs_release_without_filters
 def test_filtered_entries_are_inactive_on_an_earlier_release_that_misses_the_marker(tmp_path):
     file = tmp_path / "lines"
     with ConnectorServer() as server:
@@ -179,7 +180,7 @@ def test_filtered_entries_are_inactive_on_an_earlier_release_that_misses_the_mar
             assert server.request("POST", f"/v1/subscriptions/s:{verb}", {}).json["code"] == "stream_replaced"
 
 
-@needs_earlier_release
+@needs_release_without_filters
 def test_an_old_node_prevents_filters_until_it_is_gone_and_never_delivers_them(cluster):
     new, old = cluster["n1"], cluster["n3"]
     old.binary = BEFORE
