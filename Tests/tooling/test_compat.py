@@ -1,7 +1,5 @@
 """`make compat-test` waives exactly the listed differences and reports all others."""
 
-import shutil
-
 import pytest
 
 import baseline_tests
@@ -43,7 +41,7 @@ def compare(tmp_path, monkeypatch):
     monkeypatch.setattr(baseline_tests, "loopback_only", list)
     directory = tmp_path / "Tests/AcceptanceTests"
     directory.mkdir(parents=True)
-    shutil.copy(baseline_tests.ROOT / "Tests/pool.py", directory.parent)
+    (directory.parent / "pool.py").touch()
     (directory / "helper.py").write_text(HELPER)
 
     def run(listed, source=TESTS, workers=0):
@@ -177,8 +175,10 @@ def test_a_declaration_may_move_to_a_module_that_is_reexported():
     assert targets({near, "Near: protocol Named"}, {"Near: protocol Named"}) == ["- M: protocol Named"]
 
 
-def test_reexports_are_read_from_the_sources(tmp_path):
-    (tmp_path / "M/Folder").mkdir(parents=True)
-    (tmp_path / "Near").mkdir()
-    (tmp_path / "M/Folder/A.swift").write_text("@_exported import Near\n@_exported import Glibc\nimport M\n")
+@pytest.mark.parametrize(("argument", "folder"), [("", "Sources/M/Folder"), ('in: "Job/Core", ', "Sources/Job/Core")])
+def test_reexports_are_read_from_the_sources(tmp_path, argument, folder):
+    swift_api.folders.cache_clear()
+    (tmp_path / "Package.swift").write_text(f'module("M", {argument}.none), module("Near", .none)')
+    (tmp_path / folder).mkdir(parents=True)
+    (tmp_path / folder / "A.swift").write_text("@_exported import Near\n@_exported import Glibc\nimport M\n")
     assert swift_api.reexport_lines(tmp_path) == {"M: @_exported import Near"}

@@ -12,9 +12,10 @@ import sys
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from releases import RELEASES
 from verdicts import Observation
 
-BASELINES = ("e756a676", "2cacb39")
+BASELINES = tuple(RELEASES[version] for version in ("0.3.0", "0.2.0", "0.2.0-pre"))
 """The released commits that can be compared with, newest first."""
 HERE = pathlib.Path(__file__).resolve().parent
 ROOT = HERE.parents[1]

@@ -27,6 +27,7 @@ import skips
 import swift_api
 from baseline_tests import BASELINES, ROOT, CannotRun
 from expected_differences import REASONS, Entry, InvalidList
+from releases import RELEASES
 from verdicts import Observation, Verdict, judge_api, judge_tests, may_retry
 
 RETRIED_TESTS_MAX = 20
@@ -38,7 +39,8 @@ def parse_arguments() -> argparse.Namespace:
     add, path = parser.add_argument, lambda text: pathlib.Path(text).resolve()
     add("tests", nargs="*", metavar="TEST", help="run only these files or tests, such as test_read.py::test_name")
     add("-k", dest="keywords", metavar="EXPRESSION", help="run only the tests that match this pytest expression")
-    add("--baseline", choices=BASELINES, default=BASELINES[0], help="the commit to compare with (default: %(default)s)")
+    add("--baseline", type=lambda name: RELEASES.get(name, name), choices=BASELINES, default=BASELINES[0],
+        help="the version or commit to compare with (default: %(default)s)")
     add("--only", choices=["tests", "api"], help="run only one of the two comparisons")
     add("--binary", type=path, default=ROOT / ".build/release/millrace", help="the binary to test")
     add("--modules", type=path, default=ROOT / ".build/release/Modules", help="the built Swift modules to compare")

@@ -19,7 +19,10 @@ import tempfile
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[1]))
+
 from baseline_tests import ROOT, CannotRun
+from modules import folders
 from verdicts import Difference
 
 MODULES = ("Wire", "Membership", "Storage", "Engine", "IO", "Gateway")
@@ -41,7 +44,7 @@ def declarations(modules: pathlib.Path) -> set[str]:
     build_plan = (build / "release.yaml").read_text(encoding="utf-8")
     module_maps = sorted(set(re.findall(r'"(-fmodule-map-file=[^"]+)"', build_plan)))
     target = json.loads(_output("swiftc", "-print-target-info"))["target"]["triple"]
-    reexports = reexport_lines(build.parent / "Sources")
+    reexports = reexport_lines(build.parent)
     names = {name for module in MODULES for name in _reexported(module, reexports)}
     graphs = []
     for module in sorted(names):
@@ -54,12 +57,13 @@ def declarations(modules: pathlib.Path) -> set[str]:
     return {*graph_lines(graphs), *(line for line in reexports if _module(line) in names)}
 
 
-def reexport_lines(sources: pathlib.Path) -> set[str]:
-    """Returns a `Module: @_exported import Other` line for each module in `sources` that another one re-exports."""
+def reexport_lines(root: pathlib.Path) -> set[str]:
+    """Returns a `Module: @_exported import Other` line for each module of a checkout that another one re-exports."""
     pattern = re.compile(r"^@_exported\s+(?:public\s+)?import\s+(\w+)\s*(?://.*)?$", re.MULTILINE)
     return {
-        f"{file.relative_to(sources).parts[0]}: {REEXPORT}{name}" for file in sources.glob("*/**/*.swift")
-        for name in pattern.findall(file.read_text(encoding="utf-8")) if (sources / name).is_dir()}
+        f"{module}: {REEXPORT}{name}"
+        for module, folder in folders(root).items() for file in (root / folder).rglob("*.swift")
+        for name in pattern.findall(file.read_text(encoding="utf-8")) if name in folders(root)}
 
 
 def graph_lines(graphs: Sequence[tuple[str, dict[str, Any]]]) -> Iterator[str]:
