@@ -53,6 +53,13 @@ def test_a_subset_and_an_unknown_benchmark_are_published(root):
     assert [width / widths[0] for width in widths] == pytest.approx([1, 0.02, 0.5], abs=0.001)
 
 
+def test_only_the_separate_runs_of_the_previous_page_are_kept(root):
+    figures, separate = root / "bench/figures.md", "\n## Separate runs\n\n### Pools\n"
+    figures.write_text("## Outdated\n" + separate)
+    assert publish(root).returncode == 0
+    assert figures.read_text().endswith(separate) and "Outdated" not in figures.read_text()
+
+
 @pytest.mark.parametrize("setup, message", [
     ({"commit": "4567cdef"}, "4567cdef: other"),
     ({"hardware": "Machine: another."}, "mix machines"),

@@ -8,7 +8,8 @@ import subprocess
 import pytest
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
-REAL_PROGRAMS = "bash env dirname grep sed sort head flock tee chmod rm mkdir cp sha256sum".split()
+REAL_PROGRAMS = (
+    "bash", "env", "dirname", "grep", "sed", "sort", "head", "flock", "tee", "chmod", "rm", "mkdir", "cp", "sha256sum")
 LOCATIONS = {
     "program": "usr/sbin/{}", "header": "usr/include/{}", "library": "usr/lib64/{}", "file": ".{}",
     "postgres_program": "usr/lib/postgresql/15/bin/{}", "erlang_library": "usr/lib/erlang/lib/{}-1/ebin",
