@@ -10,6 +10,7 @@ import Testing
     TrapReport.install()
     let outcome = PoolSimulation(seed: seed, trace: Trace()).run(steps: PoolSimulation.stepsDefault)
     #expect(outcome.violation == nil, "\(outcome.report)")
+    #expect(outcome.counts.acknowledged > 0 && outcome.counts.moves > 0, "\(outcome.report)")
   }
 
   /// Runs in a child process, because a precondition in the store may be what detects the bug.

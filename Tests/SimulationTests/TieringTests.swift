@@ -10,6 +10,7 @@ import Testing
     let outcome = Simulation(seed: seed, trace: Trace(), isTiered: true)
       .run(steps: Simulation.stepsInTests)
     #expect(outcome.violation == nil, "\(outcome.report)")
+    #expect(outcome.counts.uploads > 0 && outcome.counts.evictions > 0, "\(outcome.report)")
   }
 
   @Test(arguments: seeds(12, from: 1))
@@ -18,5 +19,6 @@ import Testing
     let outcome = ClusterSimulation(seed: seed, trace: Trace(), isTiered: true)
       .run(steps: ClusterSimulation.stepsInTests)
     #expect(outcome.violation == nil, "\(outcome.report)")
+    #expect(outcome.counts.uploads > 0 && outcome.counts.evictions > 0, "\(outcome.report)")
   }
 }

@@ -73,6 +73,9 @@ public struct Counts: Sendable, CustomStringConvertible {
   public var objectsStored = 0
   public var objectReads = 0
   public var objectsDeleted = 0
+  /// Changes of tier entries that committed an object, and that recorded the eviction of retained records.
+  public var uploads = 0
+  public var evictions = 0
   public init() {}
 
   public var description: String {
@@ -102,6 +105,7 @@ public struct Counts: Sendable, CustomStringConvertible {
     }
     if objectsStored > 0 {
       text += "; \(objectsStored) objects stored, \(objectReads) read, \(objectsDeleted) deleted"
+      text += "; \(uploads) uploads committed, \(evictions) evictions"
     }
     return text
   }
@@ -113,7 +117,7 @@ public struct Counts: Sendable, CustomStringConvertible {
       \.subscriptions, \.delivered, \.redelivered, \.settled, \.stale, \.cancelled, \.returned,
       \.closed, \.attempts, \.deadLetters, \.seeks, \.replays, \.statusChecks, \.runs, \.committed,
       \.corruptOpened, \.corruptRejected, \.drains, \.pauses, \.cuts, \.responsesLost,
-      \.moves, \.queried, \.objectsStored, \.objectReads, \.objectsDeleted,
+      \.moves, \.queried, \.objectsStored, \.objectReads, \.objectsDeleted, \.uploads, \.evictions,
     ] { sum[keyPath: part] += other[keyPath: part] }
   }
 }

@@ -195,7 +195,7 @@ public final class Simulation {
   }
 
   private func makeOutcome() -> Outcome {
-    if let tier { model.counts += tier.bucket.counts }
+    if let tier { model.counts += tier.counts }
     let options = (tier == nil ? "" : " TIERED=1") + (settings.bug.map { " BUG=\($0)" } ?? "")
     let outcome = Outcome(
       seed: seed, options: options, violation: world.violation, steps: world.steps,

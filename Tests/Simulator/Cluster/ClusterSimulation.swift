@@ -112,7 +112,7 @@ public final class ClusterSimulation {
     model.counts.cuts = faultInjector.cuts
     model.counts.responsesLost = cluster.network.lostCount
     let bug = cluster.settings.bug.map { " BUG=\($0)" } ?? ""
-    if let tier = cluster.tier { model.counts += tier.bucket.counts }
+    if let tier = cluster.tier { model.counts += tier.counts }
     let options = " CLUSTER=1" + (cluster.tier == nil ? "" : " TIERED=1") + bug
     let outcome = Outcome(
       seed: seed, options: options, violation: world.violation, steps: world.steps,

@@ -33,6 +33,12 @@ final class SimTier {
     options.sweepInterval = .milliseconds(500)
   }
 
+  var counts: Counts {
+    var sum = bucket.counts
+    sum += commits.counts
+    return sum
+  }
+
   /// Adds the tier to the store of a process that is starting.
   func open(over inner: any LogStore, meta: any MetaStore, time: SimTime, codec: SimExecutor) throws
     -> any LogStore

@@ -5,6 +5,7 @@ import Wire
 final class TierCommits {
   private let world: World
   private var latest: [ShardID: (entry: TierEntry, revision: Revision)] = [:]
+  private(set) var counts = Counts()
 
   init(_ world: World) { self.world = world }
 
@@ -14,6 +15,8 @@ final class TierCommits {
     world.note("tier of \(shard): \(entry.earliest)..<\(entry.end), local from \(entry.evicted)")
     if let (known, knownRevision) = latest[shard] {
       guard revision > knownRevision else { return }
+      if entry.head != known.head { counts.uploads += 1 }
+      if entry.evicted > max(known.evicted, entry.earliest) { counts.evictions += 1 }
       if known.deletedAt == nil, entry.end < known.end || entry.earliest < known.earliest {
         world.violate("a commit of the tier is never undone", "\(shard): \(entry), was \(known)")
       }
