@@ -79,7 +79,15 @@ package final class ContinuousEngine {
           + "\(ByteCount.format(stateBytesMax)). Raise --query-state-bytes-max and resume, or "
           + "create a statement with fewer groups, a shorter window or `keep`.")
     }
+    if Invariants.isEnabled { checkInvariants(of: result, for: step) }
     return result
+  }
+
+  private func checkInvariants(of result: StepResult, for step: ContinuousStep) {
+    precondition(
+      result.isValid(for: step, inputCount: opening.plan.inputs.count),
+      "the step's progress or rejections do not match its batches")
+    precondition(state.bank == current.bank, "the size is not that of the current statement")
   }
 
   /// Evaluates the replacement too, whose inputs follow those of the current statement and whose rows are not emitted.

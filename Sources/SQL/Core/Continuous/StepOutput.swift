@@ -54,6 +54,7 @@ final class StepOutput {
 
   /// Begins a second attempt, which gets as much time as the first. No records may have been appended.
   func restart(from earlier: StepResult) {
+    assert(sizes.isEmpty, "the first attempt has left output")
     (result, rejectedBytes) = (earlier, 0)
     softEndNanoseconds = Deadline.nowNanoseconds + softLimitNanoseconds
   }
@@ -90,6 +91,7 @@ final class StepOutput {
       let value = rest.readSlice(length: size.value) ?? ByteBuffer()
       return OutputRecord(key: size.key.flatMap { rest.readSlice(length: $0) }, value: value)
     }
+    assert(rest.readableBytes == 0, "some output belongs to no record")
     return result
   }
 }

@@ -63,6 +63,12 @@ enum FunctionCatalog {
       || (!isDeterministic && (name == "random" || clockKeywords.contains(name)))
   }
 
+  /// Whether a call is one of an aggregate or window function.
+  /// - Parameter name: In lowercase.
+  static func isAggregate(_ name: String, argumentCount: @autoclosure () -> Int) -> Bool {
+    aggregates.contains(name) || ((name == "min" || name == "max") && argumentCount() == 1)
+  }
+
   /// Returns a name that users cannot write.
   static func internalName(_ name: String) -> String { "\(name)\(SQLText.marker)\(SQLText.marker)" }
 

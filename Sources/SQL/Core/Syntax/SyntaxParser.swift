@@ -32,7 +32,7 @@ final class SyntaxParser {
   init(_ tokens: [SQLToken]) { self.tokens = tokens }
 
   var isAtEnd: Bool { tokens[position...].allSatisfy { $0.syntax == ";" } }
-  var startsQuery: Bool { ["select", "with", "values"].contains(peek()) }
+  var startsQuery: Bool { position < tokens.count && tokens[position].startsQuery }
 
   func peek(_ distance: Int = 0) -> String {
     position + distance < tokens.count ? tokens[position + distance].syntax : ""

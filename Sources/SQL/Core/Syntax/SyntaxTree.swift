@@ -54,8 +54,7 @@ final class Expression {
 
   var isAggregate: Bool {
     kind == .call && window == nil
-      && (FunctionCatalog.aggregates.contains(name)
-        || ((name == "min" || name == "max") && children.count == 1))
+      && FunctionCatalog.isAggregate(name, argumentCount: children.count)
   }
 
   /// The children, and the expressions of a call's filter and window. Subqueries are not entered.

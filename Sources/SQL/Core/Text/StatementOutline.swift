@@ -1,7 +1,8 @@
 // Finds the role of each name in a statement, and the tables and result names of each SELECT.
 
 /// A one-pass summary of a statement's structure. It is not a parser: SQLite decides what is valid and what a name
-/// refers to, and the outline only guides which columns are declared and where errors point.
+/// refers to, and the outline only guides which columns are declared and where errors point. Unlike `SyntaxTree`,
+/// it exists for any text, including invalid statements.
 struct StatementOutline {
   enum Role {
     case other, function, table, tableFunction
@@ -64,7 +65,7 @@ struct StatementOutline {
   init(_ source: [SQLToken]) {
     var rest = source[...]
     while var token = rest.popFirst() {
-      let startsTable = expectsTable && !["select", "with", "values"].contains(token.syntax)
+      let startsTable = expectsTable && !token.startsQuery
       if startsTable { Self.joinStreamName(&token, &rest) }
       expectsTable = false
       tokens.append(token)
@@ -136,26 +137,37 @@ struct StatementOutline {
   /// Returns the first token of each argument of the function whose name is at `index`.
   func arguments(ofCall index: Int) -> [Int] {
     guard syntax(at: index + 2) != ")" else { return [] }
-    var starts = [index + 2]
-    var depth = 0
-    for position in tokens.indices.dropFirst(index + 1) {
-      switch tokens[position].syntax {
-      case "(": depth += 1
-      case ")": depth -= 1
-      case "," where depth == 1: starts.append(position + 1)
-      default: break
-      }
-      if depth == 0 { break }
-    }
-    return starts.filter { $0 < tokens.count }
+    let list = tokens.indices.dropFirst(index + 2).prefix(upTo: end(ofGroupAt: index + 1))
+    return items(in: list).map(\.lowerBound).filter { $0 < tokens.count }
   }
+
+  /// Splits a list at its commas.
+  func items(in list: Range<Int>) -> [Range<Int>] {
+    split(list) { tokens[$0].syntax == "," }
+  }
+
+  /// Returns the parts between the separators that are outside parentheses.
+  func split(_ range: Range<Int>, at isSeparator: (Int) -> Bool) -> [Range<Int>] {
+    var parts: [Range<Int>] = []
+    var (start, index) = (range.lowerBound, range.lowerBound)
+    while index < range.upperBound {
+      if isSeparator(index) {
+        parts.append(start..<index)
+        start = index + 1
+      }
+      index = (tokens[index].syntax == "(" ? end(ofGroupAt: index) : index) + 1
+    }
+    return parts + [start..<range.upperBound]
+  }
+
+  /// A parenthesis that is not closed extends to the end of the text.
+  private func end(ofGroupAt index: Int) -> Int { closingParentheses[index] ?? tokens.count }
 
   /// Whether the token is the name in a call of an aggregate or window function.
   func isAggregateCall(_ index: Int) -> Bool {
     guard contexts[index].role == .function else { return false }
     let name = tokens[index].text.asciiLowercased
-    return FunctionCatalog.aggregates.contains(name)
-      || (["min", "max"].contains(name) && arguments(ofCall: index).count == 1)
+    return FunctionCatalog.isAggregate(name, argumentCount: arguments(ofCall: index).count)
   }
 
   // MARK: Building

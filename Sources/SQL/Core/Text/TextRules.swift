@@ -8,8 +8,7 @@ extension SQLText {
       throw error("The statement is empty. Send a SELECT statement.", at: 0)
     }
     // SQLite reports a first word that is no keyword as a syntax error.
-    if first.isKeyword || first.syntax == ";", !["select", "with", "values"].contains(first.syntax)
-    {
+    if first.isKeyword || first.syntax == ";", !first.startsQuery {
       let advice =
         first.syntax == "create"
         ? " Send the SELECT alone, with PUT /v1/views/NAME or PUT /v1/queries/NAME." : ""

@@ -22,6 +22,7 @@ struct SQLToken {
   var isDoubleQuoted = false
 
   var isName: Bool { kind == .word || kind == .quotedName }
+  var startsQuery: Bool { syntax == "select" || syntax == "with" || syntax == "values" }
   var isKeyword: Bool { kind == .word && text.isSQLKeyword }
 
   /// Returns the tokens of `bytes`, without whitespace and comments.

@@ -103,6 +103,14 @@ final class EventTimeOperator: ContinuousOperator {
     output.result.hasMore = !isComplete
     output.result.nextCloseMilliseconds = try grouping.nextClose()
     output.result.earliestOpenMilliseconds = try (grouping as? SessionWindows)?.earliestStart()
+    if Invariants.isEnabled { checkInvariants(of: output.result, watermark: watermark) }
+  }
+
+  private func checkInvariants(of result: StepResult, watermark: Int64) {
+    guard let nextClose = result.nextCloseMilliseconds else { return }
+    precondition(result.hasMore || nextClose > watermark, "a closed window still has records")
+    precondition(
+      result.earliestOpenMilliseconds ?? .min < nextClose, "a session ends before any starts")
   }
 
   private func advanceWatermark(to requested: Int64?) throws(SQLError) -> Int64 {

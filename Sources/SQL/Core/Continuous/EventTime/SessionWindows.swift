@@ -121,7 +121,14 @@ final class SessionWindows: TimeGrouping {
       overlapping.append(session)
       return true
     }
+    if Invariants.isEnabled { checkInvariants(of: overlapping) }
     return overlapping
+  }
+
+  private func checkInvariants(of sessions: [Range<Int64>]) {
+    for (earlier, later) in zip(sessions, sessions.dropFirst()) {
+      precondition(earlier.upperBound <= later.lowerBound, "two sessions of a group overlap")
+    }
   }
 
   /// Replaces the sessions that overlap `run` with one that covers them all.

@@ -111,6 +111,7 @@ final class RecordStore: TableSource {
     if isKeyed, let lookup = try lookUpKey(plan, arguments: arguments) { return lookup }
     let scan = try scan(for: plan)
     if scan.hasJoinKeys, let copy = try copy(replacing: scan, for: plan) {
+      if Invariants.isEnabled { checkInvariants() }
       return try copy.lookUp(arguments, within: (visibleStart.rawBytes, visibleEnd.rawBytes))
     }
     try state.connection.start(scan.statement, visibleStart.rawBytes, visibleEnd.rawBytes)
@@ -123,6 +124,13 @@ final class RecordStore: TableSource {
       hasScannedAll = true
     }
     return scan
+  }
+
+  private func checkInvariants() {
+    guard let span else { return }
+    precondition(
+      !visibleStart.precedes(span.start) && !span.end.precedes(visibleEnd),
+      "a copy lacks some of the visible records")
   }
 
   /// Returns nil unless the plan compares `_key` with a value that SQLite does not convert.

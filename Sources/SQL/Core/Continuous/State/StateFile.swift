@@ -121,6 +121,7 @@ final class StateFile {
 
   func commit(_ version: StateVersion) throws(SQLError) {
     try begin()
+    if Invariants.isEnabled { checkInvariants() }
     sqlite3_reset(select)
     try version.withStored { entry throws(SQLError) in
       try connection.start(updateVersion, entry.key, storedValue(of: entry))
@@ -187,7 +188,17 @@ final class StateFile {
       try put(Self.rowCountKeys[index], number: Int64(rowCounts[index]))
     }
     savedRowCounts = rowCounts
-    return changes.take()
+    let blocks = changes.take()
+    if Invariants.isEnabled { checkInvariants() }
+    return blocks
+  }
+
+  /// These hold from the end of a step until its commit.
+  private func checkInvariants() {
+    precondition(isInTransaction, "the step's writes are not in a transaction")
+    precondition(changes.byteCount == 0, "the file would be ahead of the journal")
+    precondition(rowCounts == savedRowCounts, "the row counts are not stored")
+    precondition(rowCounts.allSatisfy { $0 >= 0 }, "more rows were removed than added")
   }
 
   func replay(_ blocks: [ByteBuffer]) throws(SQLError) {

@@ -86,6 +86,7 @@ final class TableView: ContinuousOperator {
     }
     if try retryDeferred(output) { output.result.hasMore = true }
     try sink.save(to: store, output: output)
+    assert(sink.usedBytes == 0, "the next step would apply these changes again")
     try store.finish(step, output: output)
     for table in tables where table.store.hasScannedAll {
       connection.notes.insert(

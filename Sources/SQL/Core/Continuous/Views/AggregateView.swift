@@ -94,10 +94,20 @@ final class AggregateView: ContinuousOperator {
       }
       try writeRows(bytesMax: .max, output: output)
     }
+    if Invariants.isEnabled { checkInvariants() }
     try save(nowMilliseconds: step.nowMilliseconds, output: output)
     try store.finish(step, output: output)
     if feed.hasShownTombstone {
       connection.notes.insert(source.undeclaredTableWarning("deletes keys with null"))
+    }
+  }
+
+  /// These hold when the step's groups are ready to be saved.
+  private func checkInvariants() {
+    precondition(undo == nil, "a record is neither accepted nor undone")
+    for group in groups.values where group.isChanged {
+      precondition(group.accumulators.count == slots.count, "a slot has no accumulator")
+      precondition(group.row.upperBound <= rows.writerIndex, "a group's row was discarded")
     }
   }
 

@@ -72,7 +72,8 @@ final class GroupStore {
 
   func load(_ group: RawBytes) throws(SQLError) -> Saved? {
     var found = try state.get(key(of: group, hasRow: true))
-    if found == nil, hasHiddenGroups { found = try state.get(key(of: group, hasRow: false)) }
+    let isHidden = found == nil
+    if isHidden, hasHiddenGroups { found = try state.get(key(of: group, hasRow: false)) }
     guard let found else { return nil }
     var saved = Saved(bytes: Array(found))
     var decoder = StateDecoder(found)
@@ -85,7 +86,14 @@ final class GroupStore {
     if keepTimes == .inline { readTimes(&decoder) }
     saved.accumulatorsStart = found.count - decoder.rest.count
     if keepTimes == .separate { try state.get(timesKey(of: group))?.decode(readTimes) }
+    if Invariants.isEnabled { checkInvariants(of: saved, isHidden: isHidden) }
     return saved
+  }
+
+  private func checkInvariants(of saved: Saved, isHidden: Bool) {
+    precondition(saved.hasRow != isHidden, "a group is in the wrong keyspace")
+    precondition(
+      saved.queuedMilliseconds <= saved.changedMilliseconds, "a group would expire too late")
   }
 
   /// Stores a group without accumulators, or removes it if `row` is empty.

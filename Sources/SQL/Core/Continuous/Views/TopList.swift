@@ -141,12 +141,23 @@ final class TopList {
     for candidate in added where keepsDisplaced {
       try state.put(key(list, .waiting, candidate), candidate.key)
     }
+    if Invariants.isEnabled { try checkInvariants(of: list, count: count) }
     guard count != storedCount else { return }
     if count == 0 {
       try state.delete(key(list, .count))
     } else {
       try state.put(key(list, .count), number: count)
     }
+  }
+
+  /// Reads only the two candidates at the boundary.
+  private func checkInvariants(of list: ByteBuffer, count: Int64) throws(SQLError) {
+    let worst = try first(in: list, .listed)
+    precondition((0...limit).contains(count), "a list has \(count) of \(limit) rows")
+    precondition((worst == nil) == (count == 0), "the count does not match the list")
+    guard let waiting = try first(in: list, .waiting) else { return }
+    precondition(count == limit, "a candidate waits although the list has room")
+    precondition(worst?.rank.precedes(waiting.rank) == true, "a better candidate is waiting")
   }
 
   private func first(in list: ByteBuffer, _ part: Part) throws(SQLError) -> Candidate? {

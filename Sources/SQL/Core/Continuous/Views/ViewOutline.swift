@@ -2,6 +2,8 @@
 import CSQLite
 import Wire
 
+/// The outline builds on `StatementOutline`, because a stored view must open even if SQLite accepts syntax in it that
+/// `SyntaxParser` does not.
 struct ViewOutline {
   struct SortTerm {
     var expression: Range<Int>
@@ -151,28 +153,21 @@ struct ViewOutline {
 
   private mutating func split() {
     let end = tokens.firstIndex { $0.syntax == ";" } ?? tokens.count
-    var clause = "select"
-    var start = outline.syntax(at: 1) == "all" ? 2 : 1
-    var index = start
-    while index <= end {
-      let syntax = index == end ? "" : tokens[index].syntax
-      let startsClause =
-        ["where", "group", "having", "order", "limit"].contains(syntax)
-        || (syntax == "from" && outline.syntax(at: index - 1) != "distinct")
-      if index == end || startsClause || (syntax == "," && clause != "from" && clause != "limit") {
-        switch clause {
-        case "select": results.append(start..<index)
-        case "from": from = start..<index
-        case "where": condition = start..<index
-        case "group": groupTerms.append(start..<index)
-        case "order": order.append(sortTerm(start..<index))
-        case "limit": limit = start..<index
-        default: having = start..<index
-        }
-        if startsClause { clause = syntax }
-        start = index + (syntax == "group" || syntax == "order" ? 2 : 1)
+    let start = outline.syntax(at: 1) == "all" ? 2 : 1
+    let clauses = outline.split(start..<end) { index in
+      ["where", "group", "having", "order", "limit"].contains(tokens[index].syntax)
+        || (tokens[index].syntax == "from" && outline.syntax(at: index - 1) != "distinct")
+    }
+    results = outline.items(in: clauses[0])
+    for clause in clauses.dropFirst() {
+      switch tokens[clause.lowerBound - 1].syntax {
+      case "from": from = clause
+      case "where": condition = clause
+      case "group": groupTerms = outline.items(in: clause.dropFirst())
+      case "order": order = outline.items(in: clause.dropFirst()).map(sortTerm)
+      case "limit": limit = clause
+      default: having = clause
       }
-      index = (outline.closingParentheses[index] ?? index) + 1
     }
   }
 }
