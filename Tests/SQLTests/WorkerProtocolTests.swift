@@ -8,7 +8,7 @@ import Wire
 
 private func job(_ key: Int, range: Range<Offset>? = nil, projects: Bool = false) -> FilterJob {
   FilterJob(
-    spec: ByteBuffer(), key: key, hasProjection: projects,
+    kind: .evaluate, spec: ByteBuffer(), key: key, hasProjection: projects,
     batch: range.map { ScanBatch(shard: 0, chunk: FrameChunk(emptyAt: .zero), range: $0) },
     reply: { _ in })
 }
@@ -65,6 +65,9 @@ private func job(_ key: Int, range: Range<Offset>? = nil, projects: Bool = false
     result.matches = [.init(offset: Offset(2), value: ByteBuffer(string: "{}"))]
     result.failures = [.init(offset: Offset(3), message: "overflow")]
     result.fields.fields["total"] = .init()
+    result.equalities = [
+      .key: [.text([97])], .header("h"): [], .member(["a", "b"]): [.integer(1), .integer(.max)],
+    ]
     var encoded = ByteBuffer()
     encoded.put(result)
     encoded.put(TableScan(id: 1, stream: "orders"))
@@ -84,7 +87,8 @@ private func job(_ key: Int, range: Range<Offset>? = nil, projects: Bool = false
       }
     }
     #expect(rejected > 0)
-    #expect(try encoded.take(FilterResult.self).fields == result.fields)
+    let decoded: FilterResult = try encoded.take()
+    #expect(decoded.fields == result.fields && decoded.equalities == result.equalities)
   }
 
   @Test func `a result must stay within its request`() {

@@ -57,6 +57,27 @@ package final class CompiledFilter {
   }
 }
 
+extension SQLText {
+  /// Wraps one expression of a filter in a statement, and rejects what a filter cannot contain.
+  init(filter expression: String, in clause: SQLError.Clause) throws(SQLError) {
+    guard expression.utf8.count <= CompiledFilter.textBytesMax else {
+      throw SQLError(
+        .invalid,
+        "The expression has \(expression.utf8.count) bytes. The limit is "
+          + "\(CompiledFilter.textBytesMax).", in: clause)
+    }
+    // The line break ends a trailing comment. The first column identifies the row.
+    self =
+      clause == .projection
+      ? SQLText(
+        expression, in: clause, prefix: "SELECT _record._offset, ", suffix: "\nFROM _record")
+      : SQLText(
+        expression, in: clause, prefix: "SELECT _offset FROM _record WHERE (", suffix: "\n)")
+    try checkTokens()
+    try checkIsFilter()
+  }
+}
+
 /// One expression of a filter, as a statement over a table that holds the rows of the current batch.
 private final class FilterStage {
   struct Outcome {
@@ -78,21 +99,7 @@ private final class FilterStage {
   private static let failureBytes = 16
 
   init(_ expression: String, _ clause: SQLError.Clause) throws(SQLError) {
-    guard expression.utf8.count <= CompiledFilter.textBytesMax else {
-      throw SQLError(
-        .invalid,
-        "The expression has \(expression.utf8.count) bytes. The limit is "
-          + "\(CompiledFilter.textBytesMax).", in: clause)
-    }
-    // The line break ends a trailing comment. The first column identifies the row.
-    let text =
-      clause == .projection
-      ? SQLText(
-        expression, in: clause, prefix: "SELECT _record._offset, ", suffix: "\nFROM _record")
-      : SQLText(
-        expression, in: clause, prefix: "SELECT _offset FROM _record WHERE (", suffix: "\n)")
-    try text.checkTokens()
-    try text.checkIsFilter()
+    let text = try SQLText(filter: expression, in: clause)
     self.clause = clause
     statement = try CompiledStatement(
       text, on: SQLConnection(isDeterministic: true), source: source, openStream: { _ in })

@@ -15,6 +15,10 @@ package final class FilterPool: FilterEvaluator {
   /// The frames of one request. The caller asks again for the remainder of a longer range.
   private static let batchBytesMax = 4 << 20
 
+  /// Requests for equalities share one turn in the queue, so that thousands of them are pipelined and do not delay
+  /// evaluations.
+  private static let equalitiesKey = 0
+
   private let pool: WorkerPool<FilterQueue>
   private let runner: FilterSupervisor
   private let later: @Sendable (@escaping @Sendable () -> Void) -> Void
@@ -44,9 +48,15 @@ package final class FilterPool: FilterEvaluator {
   package var queuedJobs: Int { pool.withQueue { $0.count } }
 
   package func check(_ spec: FilterSpec, reply: @escaping @Sendable (SQLError?) -> Void) {
-    submit(spec, batch: nil) { outcome in
+    submit(.check, spec) { outcome in
       if case .failure(let error) = outcome { reply(error) } else { reply(nil) }
     }
+  }
+
+  package func findEqualities(
+    in spec: FilterSpec, reply: @escaping @Sendable (Result<FilterEqualities, SQLError>) -> Void
+  ) {
+    submit(.equalities, spec) { outcome in reply(outcome.map { $0.equalities ?? [:] }) }
   }
 
   package func evaluate(
@@ -54,18 +64,18 @@ package final class FilterPool: FilterEvaluator {
     reply: @escaping @Sendable (Result<FilterResult, SQLError>) -> Void
   ) {
     let batch = ScanBatch(shard: shard, chunk: chunk, range: range)
-    submit(spec, batch: batch.trimmed(bytesMax: Self.batchBytesMax), reply: reply)
+    submit(.evaluate, spec, batch: batch.trimmed(bytesMax: Self.batchBytesMax), reply: reply)
   }
 
   private func submit(
-    _ spec: FilterSpec, batch: ScanBatch?,
+    _ kind: WorkerMessage.Kind, _ spec: FilterSpec, batch: ScanBatch? = nil,
     reply: @escaping @Sendable (Result<FilterResult, SQLError>) -> Void
   ) {
     var encoded = ByteBuffer()
     encoded.put(spec)
     let job = FilterJob(
-      spec: encoded, key: encoded.hashValue, hasProjection: spec.projection != nil, batch: batch,
-      reply: reply)
+      kind: kind, spec: encoded, key: kind == .equalities ? Self.equalitiesKey : encoded.hashValue,
+      hasProjection: spec.projection != nil, batch: batch, reply: reply)
     if pool.withQueue({ $0.add(job) }) { return pool.dispatch() }
     runner.statistics.withLock { $0.rejected += 1 }
     let error = SQLError(

@@ -62,6 +62,8 @@ package struct FilterResult: Sendable {
   /// output reached a size limit. The caller then evaluates the remainder with another call.
   package var end: Offset
   package var fields = FieldObservations()
+  /// Set only in a worker's response to a request for equalities.
+  package var equalities: FilterEqualities?
 
   package init(end: Offset) { self.end = end }
 }
@@ -70,6 +72,10 @@ package struct FilterResult: Sendable {
 package protocol FilterEvaluator: AnyObject, Sendable {
   /// Checks the syntax, functions and size of `spec` without evaluating a record.
   func check(_ spec: FilterSpec, reply: @escaping @Sendable (SQLError?) -> Void)
+
+  /// Finds equalities that hold for every record which matches the condition of `spec`. Any of them may be omitted.
+  func findEqualities(
+    in spec: FilterSpec, reply: @escaping @Sendable (Result<FilterEqualities, SQLError>) -> Void)
 
   /// Evaluates `spec` for the records of `chunk` whose offsets are in `range`, which must not be empty.
   /// - Parameter shard: The value of `_shard`.

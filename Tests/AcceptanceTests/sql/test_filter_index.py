@@ -163,3 +163,18 @@ def test_a_pull_consumer_reaches_the_end_of_a_closed_stream(node, receiver):
     node.request("POST", "/v1/streams/events:close")
     assert pull(node, "worker", wait="20s")["closed"]
     until(lambda: status(node, "c5").get("closed"))
+
+
+@pytest.mark.parametrize("field", ["customer", "rowid", "`true`", "`current_date`"])
+def test_only_candidates_are_evaluated_after_a_restart(node, receiver, field):
+    node.create("events")
+    add_webhooks(node, receiver, customers(12, field))
+    node.stop()
+    node.start()
+    for numbers in ([0], [99] * 1000 + [1]):
+        records = [{field.strip("`"): f"c{n}", "type": "paid"} for n in numbers]
+        assert node.append_lines("events", records).status == 200
+        wait_until_settled(node, customers(12))
+    assert [post.place for post in receiver.accepted] == [(0, 0), (0, 1001)]
+    [evaluated] = re.findall(r"^millrace_filter_records_total (\d+)", node.get("/metrics").body.decode(), re.MULTILINE)
+    assert int(evaluated) < 1000

@@ -25,6 +25,12 @@ private final class ScriptedEvaluator: FilterEvaluator, @unchecked Sendable {
     executor.execute { reply(nil) }
   }
 
+  func findEqualities(
+    in spec: FilterSpec, reply: @escaping @Sendable (Result<FilterEqualities, SQLError>) -> Void
+  ) {
+    executor.execute { reply(.success([:])) }
+  }
+
   func evaluate(
     _ spec: FilterSpec, chunk: FrameChunk, range: Range<Offset>, shard: Int,
     reply: @escaping @Sendable (Result<FilterResult, SQLError>) -> Void

@@ -21,6 +21,17 @@ package final class FilterRunner {
     self.executor = executor
   }
 
+  /// Calls `FilterEvaluator.findEqualities`, and replies later on the executor.
+  package func findEqualities(
+    in spec: FilterSpec, reply: @escaping (Result<FilterEqualities, SQLError>) -> Void
+  ) {
+    let reply = Confined(reply, to: executor)
+    guard let evaluator else { return executor.execute { reply.value(.success([:])) } }
+    evaluator.findEqualities(in: spec) { outcome in
+      reply.executor.execute { reply.value(outcome) }
+    }
+  }
+
   /// Evaluates a non-empty prefix of `range`, which `chunk` must contain. Replies later on the executor. An error is
   /// not caused by a record, so the caller must try the same records again.
   package func evaluate(

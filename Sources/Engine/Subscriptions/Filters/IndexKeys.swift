@@ -13,7 +13,7 @@ extension IndexKey {
   }
 }
 
-struct IndexedValue: Hashable {
+private struct IndexedValue: Hashable {
   let digest: UInt64
   let isText: Bool
 
@@ -25,16 +25,18 @@ struct IndexedValue: Hashable {
     (digest, isText) = (withUnsafeBytes(of: number + 0) { KeyHash.xxh64($0) }, false)
   }
 
+  init(_ constant: FilterConstant) {
+    switch constant {
+    case .text(let bytes): self.init(text: bytes)
+    case .integer(let number): self.init(number: Double(number))
+    }
+  }
+
   /// One bit for the value's type as the field at `position`.
-  fileprivate func typeBit(at position: Int) -> Int { (isText ? 1 : 2) << (2 * position) }
+  func typeBit(at position: Int) -> Int { (isText ? 1 : 2) << (2 * position) }
 }
 
-enum IndexedField: Hashable, Sendable {
-  case key
-  case header(String)
-  /// A path of member names in the record's value.
-  case member([String])
-
+extension IndexedField {
   fileprivate enum Content {
     case value(IndexedValue)
     /// The field is missing, null, an object or an array, and so equals no constant.
@@ -118,10 +120,10 @@ struct FilterKeys {
   /// The bits for the types of the constants.
   private(set) var types = 0
 
-  /// Returns nil if the condition requires no field to equal a constant.
-  init?(condition: String) {
+  /// Returns nil if there are no equalities.
+  init?(_ equalities: FilterEqualities) {
     var combinations = 1
-    let chosen = EqualityParser.requirements(of: condition)
+    let chosen = equalities.mapValues { Set($0.map { IndexedValue($0) }) }
       .sorted { ($0.value.count, $0.key.sortKey) < ($1.value.count, $1.key.sortKey) }
       .prefix(Self.fieldsMax).prefix { _, values in
         combinations *= values.count

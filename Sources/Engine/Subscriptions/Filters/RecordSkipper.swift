@@ -13,10 +13,23 @@ final class RecordSkipper {
     case evaluate(Range<Offset>, FrameChunk?)
   }
 
+  /// The progress of asking a SQL worker for a filter's equalities.
+  private enum Analysis {
+    case pending(isRetry: Bool)
+    /// Every record is evaluated until a retry succeeds, so that the evaluations report a lasting failure.
+    case failed(retryAt: Duration)
+    /// The keys are nil if the filter cannot be indexed.
+    case finished(FilterKeys?)
+  }
+
+  private static let retryDelay = Duration.seconds(1)
+
   private let session: DispatchSession
   private let owner: SubscriptionOwner
-  /// One member for each shard, or none if the filter cannot be indexed. Nil until the first step.
+  /// One member for each shard, or none if the filter cannot be indexed. Nil until a step has its keys.
   private var members: [FilterIndex.Member]?
+  /// Outlasts `leave`, so that a subscription rejoins its indexes without a worker.
+  private var analysis: (filter: FilterSpec, state: Analysis)?
 
   init(_ session: DispatchSession) { (self.session, owner) = (session, session.owner) }
 
@@ -29,18 +42,46 @@ final class RecordSkipper {
     }
   }
 
-  private func join() -> [FilterIndex.Member] {
+  /// Sets `members` if the filter's keys are known, and otherwise requests them.
+  /// - Returns: False while the subscription should wait for them. Thousands of subscriptions that start together
+  ///   would otherwise each read and evaluate their backlog.
+  private func join(now: Duration) -> Bool {
     let spec = owner.subscription.spec
     // A changed filter applies to all records that are not due yet, so a delay rules out skipping ahead.
-    guard spec.delay == nil, let keys = spec.filter?.condition.flatMap(FilterKeys.init) else {
-      return []
+    guard spec.delay == nil, let filter = spec.filter, filter.condition != nil else {
+      members = []
+      return true
     }
-    return session.stream.shards.map { FilterIndex.join($0, keys, for: self, session) }
+    guard let analysis, analysis.filter == filter else {
+      analyze(filter, isRetry: false)
+      return false
+    }
+    switch analysis.state {
+    case .pending(let isRetry): return isRetry
+    case .failed(let retryAt): if retryAt <= now { analyze(filter, isRetry: true) }
+    case .finished(nil): members = []
+    case .finished(let keys?):
+      members = session.stream.shards.map { FilterIndex.join($0, keys, for: self, session) }
+    }
+    return true
+  }
+
+  private func analyze(_ filter: FilterSpec, isRetry: Bool) {
+    analysis = (filter, .pending(isRetry: isRetry))
+    FilterRunner(session.engine, on: owner.executor).findEqualities(in: filter) { [self] outcome in
+      guard session.isOpen, analysis?.filter == filter else { return }
+      switch outcome {
+      case .success(let equalities): analysis = (filter, .finished(FilterKeys(equalities)))
+      case .failure:
+        analysis = (filter, .failed(retryAt: owner.services.time.monotonic + Self.retryDelay))
+      }
+      owner.schedulePass()
+    }
   }
 
   /// Skips as many of the shard's records as possible.
   func step(in shard: Shard, _ now: Instants) -> Step {
-    if members == nil { members = join() }
+    if members == nil, !join(now: now.monotonic) { return .wait }
     guard isMember, let member = members?[shard.index] else { return .unindexed }
     let (cursor, wasWaiting) = (CursorID(UInt32(shard.index)), member.isWaiting)
     defer { if member.isWaiting != wasWaiting { owner.stats.markFloorsMoved() } }

@@ -42,40 +42,41 @@ package struct Acknowledgement: MessageField, Sendable {
 }
 
 extension ContinuousCall: MessageField {
-  private enum Tag: UInt8 { case validate, open, step, replay, commit, rows, release, close }
+  private enum Tag: UInt8, MessageField {
+    case validate, open, step, replay, commit, rows, release, close
+  }
 
   package func write(to body: inout ByteBuffer) {
-    func start(_ tag: Tag) { body.writeInteger(tag.rawValue) }
     switch self {
     case .validate(let definition):
-      start(.validate)
+      body.put(Tag.validate)
       body.put(definition)
     case .open(let definition, let file, let isTemporary):
-      start(.open)
+      body.put(Tag.open)
       body.put(definition)
       body.put(file)
       body.put(isTemporary)
     case .step(let step):
-      start(.step)
+      body.put(Tag.step)
       body.put(step)
     case .replay(let changes):
-      start(.replay)
+      body.put(Tag.replay)
       body.put(changes)
     case .commit(let version):
-      start(.commit)
+      body.put(Tag.commit)
       body.put(version)
     case .rows(let request):
-      start(.rows)
+      body.put(Tag.rows)
       body.put(request)
     case .release(let snapshot):
-      start(.release)
+      body.put(Tag.release)
       body.put(Int64(snapshot))
-    case .close: start(.close)
+    case .close: body.put(Tag.close)
     }
   }
 
   package init(from body: inout ByteBuffer) throws(MessageFailure) {
-    switch try body.readCase() as Tag {
+    switch try body.take(Tag.self) {
     case .validate: self = .validate(try body.take())
     case .open: self = try .open(body.take(), file: body.take(), isTemporary: body.take())
     case .step: self = .step(try body.take())
@@ -90,46 +91,31 @@ extension ContinuousCall: MessageField {
 
 // MARK: - Definitions
 
-extension ContinuousDefinition: MessageField {
-  package func write(to body: inout ByteBuffer) {
-    body.put(kind.map { $0 == .view })
-    body.put(sql)
-    body.put(parameters.map { ByteBuffer(bytes: $0) })
-    body.put(joins)
-    body.put(window)
-    body.put(time)
-    body.put(latenessMilliseconds)
-    body.put(idleMilliseconds)
-    body.put(key)
-    body.put(keepMilliseconds)
-    body.put(keepTimes?.rawValue)
-    body.put(tables)
-    body.put(views)
-    body.put(per)
-    body.put(windowFilter)
-    body.put(usesPanes)
-    body.put(statementNumber)
-    body.put(replacement)
-  }
+extension ContinuousDefinition.Kind: MessageField {}
+extension ContinuousDefinition.KeepTimes: MessageField {}
 
-  package init(from body: inout ByteBuffer) throws(MessageFailure) {
-    try self.init(kind: body.take(Bool?.self).map { $0 ? .view : .query }, sql: body.take())
-    parameters = try body.take(ByteBuffer?.self).map { Array(buffer: $0) }
-    joins = try body.take()
-    window = try body.take(Window?.self)
-    time = try body.take(Time?.self)
-    latenessMilliseconds = try body.take()
-    idleMilliseconds = try body.take(Int64?.self)
-    key = try body.take(String?.self)
-    keepMilliseconds = try body.take(Int64?.self)
-    keepTimes = try body.take(String?.self).flatMap(KeepTimes.init)
-    tables = try body.take()
-    views = try body.take()
-    per = try body.take()
-    windowFilter = try body.take(String?.self)
-    usesPanes = try body.take()
-    statementNumber = try body.take()
-    replacement = try body.take()
+extension ContinuousDefinition: MessageStruct {
+  package static var blank: Self { Self(kind: nil, sql: "") }
+
+  package mutating func codeFields(with code: inout FieldCoder) {
+    code(&kind)
+    code(&sql)
+    code(bytes: &parameters)
+    code(&joins)
+    code(&window)
+    code(&time)
+    code(&latenessMilliseconds)
+    code(&idleMilliseconds)
+    code(&key)
+    code(&keepMilliseconds)
+    code(&keepTimes)
+    code(&tables)
+    code(&views)
+    code(&per)
+    code(&windowFilter)
+    code(&usesPanes)
+    code(&statementNumber)
+    code(&replacement)
   }
 }
 
@@ -155,27 +141,27 @@ extension ContinuousDefinition.Join: MessageField {
 }
 
 extension ContinuousDefinition.Window: MessageField {
-  private enum Tag: UInt8 { case fixed, session, calendar }
+  private enum Tag: UInt8, MessageField { case fixed, session, calendar }
 
   package func write(to body: inout ByteBuffer) {
     switch self {
     case .fixed(let size, let every):
-      body.writeInteger(Tag.fixed.rawValue)
+      body.put(Tag.fixed)
       body.put(size)
       body.put(every)
     case .session(let gap, let by):
-      body.writeInteger(Tag.session.rawValue)
+      body.put(Tag.session)
       body.put(gap)
       body.put(by)
     case .calendar(let size, let zone):
-      body.writeInteger(Tag.calendar.rawValue)
+      body.put(Tag.calendar)
       body.put(size)
       body.put(zone)
     }
   }
 
   package init(from body: inout ByteBuffer) throws(MessageFailure) {
-    switch try body.readCase() as Tag {
+    switch try body.take(Tag.self) {
     case .fixed: self = try .fixed(sizeMilliseconds: body.take(), everyMilliseconds: body.take())
     case .session: self = try .session(gapMilliseconds: body.take(), by: body.take(String?.self))
     case .calendar: self = try .calendar(size: body.take(), zone: body.take())
@@ -191,93 +177,74 @@ extension ContinuousDefinition.Time: MessageField {
       body.put(expression)
     case .perTable(let expressions):
       body.put(false)
-      body.put(Array(expressions.keys))
-      body.put(Array(expressions.values))
+      body.put(expressions)
     }
   }
 
   package init(from body: inout ByteBuffer) throws(MessageFailure) {
-    if try body.take(Bool.self) {
-      self = .all(try body.take())
-    } else {
-      let entries = try zip(body.take([String].self), body.take([String].self))
-      self = .perTable(Dictionary(entries, uniquingKeysWith: { $1 }))
-    }
+    self = try body.take(Bool.self) ? .all(body.take()) : .perTable(body.take())
   }
 }
 
-extension ContinuousPlan.Input: MessageField {
-  package func write(to body: inout ByteBuffer) {
-    body.put(table)
-    body.put(stream)
-    body.writeInteger(role.rawValue)
-    body.put(isTable)
-  }
+extension ContinuousPlan.Input.Role: MessageField {}
 
-  package init(from body: inout ByteBuffer) throws(MessageFailure) {
-    try self.init(table: body.take(), stream: body.take(), role: body.readCase())
-    isTable = try body.take()
+extension ContinuousPlan.Input: MessageStruct {
+  package static var blank: Self { Self(table: "", stream: "", role: .source) }
+
+  package mutating func codeFields(with code: inout FieldCoder) {
+    code(&table)
+    code(&stream)
+    code(&role)
+    code(&isTable)
   }
 }
 
-extension ContinuousPlan: MessageField {
-  package func write(to body: inout ByteBuffer) {
-    body.writeInteger(kind.rawValue)
-    body.put(inputs)
-    body.put(columns)
-    body.put(isStateless)
-    body.put(usesEventTime)
-    body.put(usesPanes)
-    body.put(hasTopList)
-    body.put(keyColumn)
-    body.put(warnings)
+extension ContinuousPlan: MessageStruct {
+  package static var blank: Self {
+    Self(kind: .query, inputs: [], columns: [], isStateless: false, usesEventTime: false)
   }
 
-  package init(from body: inout ByteBuffer) throws(MessageFailure) {
-    try self.init(
-      kind: body.readCase(), inputs: body.take(), columns: body.take(), isStateless: body.take(),
-      usesEventTime: body.take())
-    usesPanes = try body.take()
-    hasTopList = try body.take()
-    keyColumn = try body.take(String?.self)
-    warnings = try body.take()
-    guard inputs.first?.role == .source else { throw .malformed }
+  package mutating func codeFields(with code: inout FieldCoder) {
+    code(&kind)
+    code(&inputs)
+    code(&columns)
+    code(&isStateless)
+    code(&usesEventTime)
+    code(&usesPanes)
+    code(&hasTopList)
+    code(&keyColumn)
+    code(&warnings)
+    code.require(inputs.first?.role == .source)
   }
 }
 
 // MARK: - State
 
-extension StateVersion: MessageField {
-  package func write(to body: inout ByteBuffer) {
-    body.put(step)
-    body.put(checkpoint)
-  }
+extension StateVersion: MessageStruct {
+  package static var blank: Self { Self() }
 
-  package init(from body: inout ByteBuffer) throws(MessageFailure) {
-    try self.init(step: body.take(), checkpoint: body.take())
+  package mutating func codeFields(with code: inout FieldCoder) {
+    code(&step)
+    code(&checkpoint)
   }
 }
 
-extension StateSize: MessageField {
-  package func write(to body: inout ByteBuffer) {
-    body.put(bytes)
-    body.put(rows)
-  }
+extension StateSize: MessageStruct {
+  package static var blank: Self { Self() }
 
-  package init(from body: inout ByteBuffer) throws(MessageFailure) {
-    try self.init(bytes: body.take(), rows: body.take())
+  package mutating func codeFields(with code: inout FieldCoder) {
+    code(&bytes)
+    code(&rows)
   }
 }
 
-extension SessionOpening: MessageField {
-  package func write(to body: inout ByteBuffer) {
-    body.put(plan)
-    body.put(version)
-    body.put(size)
-  }
+extension SessionOpening: MessageStruct {
+  package static var blank: Self { Self(plan: .blank, version: .blank, size: .blank) }
 
-  package init(from body: inout ByteBuffer) throws(MessageFailure) {
-    try self.init(plan: body.take(), version: body.take(), size: body.take())
+  package mutating func codeFields(with code: inout FieldCoder) {
+    code(&plan)
+    code(&version)
+    code(&size)
   }
 }
 
@@ -309,19 +276,26 @@ extension RowsRequest: MessageField {
   }
 }
 
-extension RowsPage: MessageField {
-  package func write(to body: inout ByteBuffer) {
-    body.put(rows)
-    body.put(hasMore)
-    body.put(version)
-  }
+extension RowsPage: MessageStruct {
+  package static var blank: Self { Self(rows: [], hasMore: false, version: .blank) }
 
-  package init(from body: inout ByteBuffer) throws(MessageFailure) {
-    try self.init(rows: body.take(), hasMore: body.take(), version: body.take())
+  package mutating func codeFields(with code: inout FieldCoder) {
+    code(&rows)
+    code(&hasMore)
+    code(&version)
   }
 }
 
 // MARK: - Steps
+
+extension ContinuousStep.Sweep: MessageStruct {
+  package static var blank: Self { Self(position: nil, bytesMax: 0) }
+
+  package mutating func codeFields(with code: inout FieldCoder) {
+    code(&position)
+    code(&bytesMax)
+  }
+}
 
 /// A step must be the last field of its message, with the frames of its batches as the message's attachments.
 extension ContinuousStep: MessageField {
@@ -331,8 +305,7 @@ extension ContinuousStep: MessageField {
     body.put(expiryMilliseconds)
     body.put(outputTime)
     body.put(skipsFailedWindow)
-    body.put(sweep?.bytesMax)
-    body.put(sweep?.position)
+    body.put(sweep)
     body.put(
       batches.map { batch in
         var header = ByteBuffer()
@@ -349,8 +322,7 @@ extension ContinuousStep: MessageField {
     expiryMilliseconds = try body.take()
     outputTime = try body.take(String?.self)
     skipsFailedWindow = try body.take()
-    let (sweepBytes, position) = try (body.take(Int?.self), body.take(ByteBuffer?.self))
-    sweep = sweepBytes.map { Sweep(position: position, bytesMax: $0) }
+    sweep = try body.take(Sweep?.self)
     for var header in try body.take([ByteBuffer].self) {
       let input: Int = try header.take()
       guard let frames = body.readSlice(length: try header.take()) else { throw .malformed }
@@ -371,31 +343,29 @@ extension OutputRecord: MessageField {
   }
 }
 
-extension RejectedRecord: MessageField {
-  package func write(to body: inout ByteBuffer) {
-    body.put(input)
-    body.put(shard)
-    body.put(offset)
-    body.writeInteger(reason.rawValue)
-    body.put(message)
-    body.put(stored)
+extension RejectedRecord.Reason: MessageField {}
+
+extension RejectedRecord: MessageStruct {
+  package static var blank: Self {
+    Self(input: 0, shard: 0, offset: .zero, reason: .error, message: "")
   }
 
-  package init(from body: inout ByteBuffer) throws(MessageFailure) {
-    try self.init(
-      input: body.take(), shard: body.take(), offset: body.take(), reason: body.readCase(),
-      message: body.take(), stored: body.take(OutputRecord?.self))
+  package mutating func codeFields(with code: inout FieldCoder) {
+    code(&input)
+    code(&shard)
+    code(&offset)
+    code(&reason)
+    code(&message)
+    code(&stored)
   }
 }
 
-extension StepResult.BatchProgress: MessageField {
-  package func write(to body: inout ByteBuffer) {
-    body.put(end)
-    body.put(highestTimeMilliseconds)
-  }
+extension StepResult.BatchProgress: MessageStruct {
+  package static var blank: Self { Self(end: .zero) }
 
-  package init(from body: inout ByteBuffer) throws(MessageFailure) {
-    try self.init(end: body.take(), highestTimeMilliseconds: body.take(Int64?.self))
+  package mutating func codeFields(with code: inout FieldCoder) {
+    code(&end)
+    code(&highestTimeMilliseconds)
   }
 }
 
@@ -410,36 +380,22 @@ extension StepResult.SweepProgress: MessageField {
   }
 }
 
-extension StepResult: MessageField {
-  package func write(to body: inout ByteBuffer) {
-    body.put(progress)
-    body.put(output)
-    body.put(changes)
-    body.put(rejected)
-    body.put(hasMore)
-    body.put(nextCloseMilliseconds)
-    body.put(earliestOpenMilliseconds)
-    body.put(nextExpiryMilliseconds)
-    body.put(skippedWindow)
-    body.put(sweep)
-    body.put(size)
-    body.put(fields)
-  }
+extension StepResult: MessageStruct {
+  package static var blank: Self { Self() }
 
-  package init(from body: inout ByteBuffer) throws(MessageFailure) {
-    self.init()
-    progress = try body.take()
-    output = try body.take()
-    changes = try body.take()
-    rejected = try body.take()
-    hasMore = try body.take()
-    nextCloseMilliseconds = try body.take(Int64?.self)
-    earliestOpenMilliseconds = try body.take(Int64?.self)
-    nextExpiryMilliseconds = try body.take(Int64?.self)
-    skippedWindow = try body.take(String?.self)
-    sweep = try body.take(SweepProgress?.self)
-    size = try body.take()
-    fields = try body.take()
+  package mutating func codeFields(with code: inout FieldCoder) {
+    code(&progress)
+    code(&output)
+    code(&changes)
+    code(&rejected)
+    code(&hasMore)
+    code(&nextCloseMilliseconds)
+    code(&earliestOpenMilliseconds)
+    code(&nextExpiryMilliseconds)
+    code(&skippedWindow)
+    code(&sweep)
+    code(&size)
+    code(&fields)
   }
 
   /// Checks what callers rely on, because a worker that SQL has compromised could send anything.

@@ -1,13 +1,13 @@
 // Encodes and decodes the values that the server and its workers exchange.
 //
-// A worker answers `setup` with `ready`, and each `check` or `evaluate` with `filtered`. After `statement`, the worker
-// sends the requests, and the server answers `open` with `opened` and `next` with `batch`, until `finished`. Responses
-// are always in the order of their requests.
+// A worker answers `setup` with `ready`, and each `check`, `equalities` or `evaluate` with `filtered`. After
+// `statement`, the worker sends the requests, and the server answers `open` with `opened` and `next` with `batch`, until
+// `finished`. Responses are always in the order of their requests.
 import NIOCore
 import Wire
 
 /// The first message to a worker.
-package struct WorkerSetup: MessageField, Sendable {
+package struct WorkerSetup: Sendable {
   package var memoryBytesMax: Int
   /// The memory and time limits as errors state them, with the names of their settings.
   package var memoryLimitText: String
@@ -21,6 +21,8 @@ package struct WorkerSetup: MessageField, Sendable {
   package var usesLandlock = true
   /// Set for the workers of continuous queries and views, which keep state files in `directory`.
   package var continuous: ContinuousLimits?
+  /// Passes on the server's setting, because a worker does not inherit the environment.
+  package var checksInvariants = Invariants.isEnabled
 
   package init(
     memoryBytesMax: Int, memoryLimitText: String, timeLimitText: String, directory: String? = nil,
@@ -53,86 +55,68 @@ package struct ContinuousLimits: Sendable {
   }
 }
 
-extension ContinuousLimits: MessageField {
-  package func write(to body: inout ByteBuffer) {
-    body.put(stateBytesMax)
-    body.put(recordBytesMax)
-    body.put(timeLimit)
-  }
+extension ContinuousLimits: MessageStruct {
+  package static var blank: Self { Self(stateBytesMax: 0, recordBytesMax: 0, timeLimit: .zero) }
 
-  package init(from body: inout ByteBuffer) throws(MessageFailure) {
-    try self.init(stateBytesMax: body.take(), recordBytesMax: body.take(), timeLimit: body.take())
+  package mutating func codeFields(with code: inout FieldCoder) {
+    code(&stateBytesMax)
+    code(&recordBytesMax)
+    code(&timeLimit)
   }
 }
 
-extension WorkerSetup {
-  package func write(to body: inout ByteBuffer) {
-    body.put(memoryBytesMax)
-    body.put(memoryLimitText)
-    body.put(timeLimitText)
-    body.put(directory)
-    body.put(temporaryBytesMax)
-    body.put(reservedDiskBytes)
-    body.put(isLowPriority)
-    body.put(usesLandlock)
-    body.put(continuous)
-  }
+extension WorkerSetup: MessageStruct {
+  package static var blank: Self { Self(memoryBytesMax: 0, memoryLimitText: "", timeLimitText: "") }
 
-  package init(from body: inout ByteBuffer) throws(MessageFailure) {
-    try self.init(
-      memoryBytesMax: body.take(), memoryLimitText: body.take(), timeLimitText: body.take(),
-      directory: body.take(), temporaryBytesMax: body.take(), reservedDiskBytes: body.take(),
-      isLowPriority: body.take(),
-      usesLandlock: body.take(), continuous: body.take(ContinuousLimits?.self))
+  package mutating func codeFields(with code: inout FieldCoder) {
+    code(&memoryBytesMax)
+    code(&memoryLimitText)
+    code(&timeLimitText)
+    code(&directory)
+    code(&temporaryBytesMax)
+    code(&reservedDiskBytes)
+    code(&isLowPriority)
+    code(&usesLandlock)
+    code(&continuous)
+    code(&checksInvariants)
   }
 }
 
-extension SQLError: MessageField {
-  package func write(to body: inout ByteBuffer) {
-    body.writeInteger(kind.rawValue)
-    body.put(message)
-    body.writeInteger(clause.rawValue)
-    body.put(position)
-    body.put(isSkippable)
-  }
+extension SQLError.Kind: MessageField {}
+extension SQLError.Clause: MessageField {}
 
-  package init(from body: inout ByteBuffer) throws(MessageFailure) {
-    try self.init(body.readCase(), body.take(), in: body.readCase(), at: body.take(Int?.self))
-    isSkippable = try body.take()
+extension SQLError: MessageStruct {
+  package static var blank: Self { Self(.failed, "") }
+
+  package mutating func codeFields(with code: inout FieldCoder) {
+    code(&kind)
+    code(&message)
+    code(&clause)
+    code(&position)
+    code(&isSkippable)
   }
 }
 
-extension FieldObservations: MessageField {
-  package func write(to body: inout ByteBuffer) {
-    body.put(records)
-    body.put(Array(notes))
-    body.put(fields.count)
-    for (name, field) in fields {
-      body.put(name)
-      body.put(field.occurred)
-      body.put(field.wasText)
-      body.put(field.wasNumber)
-      body.put(field.isComparedWithText)
-      body.put(field.isComparedWithNumber)
-      body.put(field.similarName)
-    }
-  }
+extension FieldObservations.Field: MessageStruct {
+  package static var blank: Self { Self() }
 
-  package init(from body: inout ByteBuffer) throws(MessageFailure) {
-    self.init()
-    records = try body.take()
-    notes = Set(try body.take([String].self))
-    for _ in 0..<(try body.take(Int.self)) {
-      let name: String = try body.take()
-      var field = Field()
-      field.occurred = try body.take()
-      field.wasText = try body.take()
-      field.wasNumber = try body.take()
-      field.isComparedWithText = try body.take()
-      field.isComparedWithNumber = try body.take()
-      field.similarName = try body.take(String?.self)
-      fields[name] = field
-    }
+  package mutating func codeFields(with code: inout FieldCoder) {
+    code(&occurred)
+    code(&wasText)
+    code(&wasNumber)
+    code(&isComparedWithText)
+    code(&isComparedWithNumber)
+    code(&similarName)
+  }
+}
+
+extension FieldObservations: MessageStruct {
+  package static var blank: Self { Self() }
+
+  package mutating func codeFields(with code: inout FieldCoder) {
+    code(&records)
+    code(&notes)
+    code(&fields)
   }
 }
 
@@ -151,6 +135,48 @@ extension FilterSpec: MessageField {
       projection: body.take(String?.self))
     guard let spec else { throw .malformed }
     self = spec
+  }
+}
+
+extension IndexedField: MessageField {
+  private enum Tag: UInt8, MessageField { case key, header, member }
+
+  package func write(to body: inout ByteBuffer) {
+    switch self {
+    case .key: body.put(Tag.key)
+    case .header(let name):
+      body.put(Tag.header)
+      body.put(name)
+    case .member(let path):
+      body.put(Tag.member)
+      body.put(path)
+    }
+  }
+
+  package init(from body: inout ByteBuffer) throws(MessageFailure) {
+    switch try body.take(Tag.self) {
+    case .key: self = .key
+    case .header: self = .header(try body.take())
+    case .member: self = .member(try body.take())
+    }
+    guard self != .member([]) else { throw .malformed }
+  }
+}
+
+extension FilterConstant: MessageField {
+  package func write(to body: inout ByteBuffer) {
+    switch self {
+    case .text(let bytes):
+      body.put(true)
+      body.put(bytes)
+    case .integer(let number):
+      body.put(false)
+      body.put(number)
+    }
+  }
+
+  package init(from body: inout ByteBuffer) throws(MessageFailure) {
+    self = try body.take(Bool.self) ? .text(body.take()) : .integer(body.take())
   }
 }
 
@@ -176,61 +202,46 @@ extension FilterResult.Failure: MessageField {
   }
 }
 
-extension FilterResult: MessageField {
-  package func write(to body: inout ByteBuffer) {
-    body.put(end)
-    body.put(matches)
-    body.put(failures)
-    body.put(fields)
-  }
+extension FilterResult: MessageStruct {
+  package static var blank: Self { Self(end: .zero) }
 
-  package init(from body: inout ByteBuffer) throws(MessageFailure) {
-    self.init(end: try body.take())
-    matches = try body.take()
-    failures = try body.take()
-    fields = try body.take()
+  package mutating func codeFields(with code: inout FieldCoder) {
+    code(&end)
+    code(&matches)
+    code(&failures)
+    code(&fields)
+    code(&equalities)
   }
 }
 
 // MARK: - Statements
 
-extension SQLStatement: MessageField {
-  package func write(to body: inout ByteBuffer) {
-    body.put(text)
-    body.put(parameters.map { ByteBuffer(bytes: $0) })
-    body.writeInteger(format.rawValue)
-    body.put(rowsMax.map { Int64($0) })
-  }
+extension SQLStatement.RowFormat: MessageField {}
 
-  package init(from body: inout ByteBuffer) throws(MessageFailure) {
-    try self.init(
-      text: body.take(), parameters: body.take(ByteBuffer?.self).map { Array(buffer: $0) },
-      format: body.readCase(), rowsMax: body.take(Int64?.self).map { Int($0) })
+extension SQLStatement: MessageStruct {
+  package static var blank: Self { Self(text: "", parameters: nil, format: .csv, rowsMax: nil) }
+
+  package mutating func codeFields(with code: inout FieldCoder) {
+    code(&text)
+    code(bytes: &parameters)
+    code(&format)
+    code(unbounded: &rowsMax)
   }
 }
 
-extension TableScan: MessageField {
-  package func write(to body: inout ByteBuffer) {
-    body.put(id)
-    body.put(stream)
-    body.put(shards)
-    body.put(offsets)
-    body.put(timesMilliseconds)
-    body.put(key.map { ByteBuffer(bytes: $0) })
-    body.put(newestCount)
-    body.put(equalFields)
-    body.put(groupKeys)
-  }
+extension TableScan: MessageStruct {
+  package static var blank: Self { Self(id: 0, stream: "") }
 
-  package init(from body: inout ByteBuffer) throws(MessageFailure) {
-    try self.init(id: body.take(), stream: body.take())
-    shards = try body.take()
-    offsets = try body.take()
-    timesMilliseconds = try body.take()
-    key = try body.take(ByteBuffer?.self).map { Array(buffer: $0) }
-    newestCount = try body.take()
-    equalFields = try body.take()
-    groupKeys = try body.take()
+  package mutating func codeFields(with code: inout FieldCoder) {
+    code(&id)
+    code(&stream)
+    code(&shards)
+    code(&offsets)
+    code(&timesMilliseconds)
+    code(bytes: &key)
+    code(&newestCount)
+    code(&equalFields)
+    code(&groupKeys)
   }
 }
 

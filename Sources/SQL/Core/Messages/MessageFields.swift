@@ -18,17 +18,30 @@ extension ByteBuffer {
     try Field(from: &self)
   }
 
-  mutating func readCase<Case: RawRepresentable<UInt8>>() throws(MessageFailure) -> Case {
-    guard let value = readInteger(as: UInt8.self).flatMap(Case.init) else { throw .malformed }
-    return value
-  }
-
   /// A line break in a value would end an NDJSON line or an SSE field.
   package var isOneLine: Bool {
     withUnsafeReadableBytes { bytes in
       guard let start = bytes.baseAddress, !bytes.isEmpty else { return false }
       return memchr(start, 0x0a, bytes.count) == nil && memchr(start, 0x0d, bytes.count) == nil
     }
+  }
+}
+
+extension MessageField where Self: RawRepresentable, RawValue: MessageField {
+  package func write(to body: inout ByteBuffer) { body.put(rawValue) }
+
+  package init(from body: inout ByteBuffer) throws(MessageFailure) {
+    guard let value = Self(rawValue: try RawValue(from: &body)) else { throw .malformed }
+    self = value
+  }
+}
+
+extension UInt8: MessageField {
+  package func write(to body: inout ByteBuffer) { body.writeInteger(self) }
+
+  package init(from body: inout ByteBuffer) throws(MessageFailure) {
+    guard let value: UInt8 = body.readInteger() else { throw .malformed }
+    self = value
   }
 }
 
@@ -120,6 +133,32 @@ extension Array: MessageField where Element: MessageField {
   package init(from body: inout ByteBuffer) throws(MessageFailure) {
     self.init()
     for _ in 0..<(try body.take(Int.self)) { append(try Element(from: &body)) }
+  }
+}
+
+extension Set: MessageField where Element: MessageField {
+  package func write(to body: inout ByteBuffer) { body.put(Array(self)) }
+
+  package init(from body: inout ByteBuffer) throws(MessageFailure) {
+    self.init(try body.take([Element].self))
+  }
+}
+
+extension Dictionary: MessageField where Key: MessageField, Value: MessageField {
+  package func write(to body: inout ByteBuffer) {
+    body.put(count)
+    for (key, value) in self {
+      body.put(key)
+      body.put(value)
+    }
+  }
+
+  package init(from body: inout ByteBuffer) throws(MessageFailure) {
+    self.init()
+    for _ in 0..<(try body.take(Int.self)) {
+      let key = try Key(from: &body)
+      self[key] = try Value(from: &body)
+    }
   }
 }
 

@@ -6,9 +6,9 @@ import NIOCore
 /// On the socket, a message is its kind (one byte), its body's length (four bytes, little-endian) and its body. Both
 /// ends run the same executable, so the protocol has no version.
 package struct WorkerMessage {
-  package enum Kind: UInt8 {
+  package enum Kind: UInt8, MessageField, Sendable {
     // From the server.
-    case setup, check, evaluate, statement, opened, batch, call
+    case setup, check, equalities, evaluate, statement, opened, batch, call
     // From the worker.
     case ready, filtered, open, next, close, columns, rows, finished, returned
     /// From the worker: the statement has written temporary files.
@@ -121,7 +121,7 @@ package struct MessageSocket {
   }
 
   private mutating func startMessage() throws(MessageFailure) {
-    let kind: WorkerMessage.Kind = try received.readCase()
+    let kind: WorkerMessage.Kind = try received.take()
     guard let length = received.readInteger(endianness: .little, as: UInt32.self),
       length <= bodyBytesMax
     else { throw .malformed }

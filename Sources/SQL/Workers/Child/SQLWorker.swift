@@ -42,6 +42,7 @@ package final class SQLWorker {
     var first = try receive()
     guard first.kind == .setup else { throw .malformed }
     let setup: WorkerSetup = try first.body.take()
+    if setup.checksInvariants { Invariants.enable() }
     SQLEngine.configureProcess(temporaryDirectory: setup.directory == nil ? nil : ".")
     SQLEngine.describeLimits(memory: setup.memoryLimitText, time: setup.timeLimitText)
     TemporaryFileQuota.install(
@@ -56,7 +57,7 @@ package final class SQLWorker {
       case .call:
         guard let sessions else { throw .malformed }
         send(try sessions.perform(session: message.body.take(), message.body.take()))
-      case .check, .evaluate:
+      case .check, .equalities, .evaluate:
         try filter(&message, memoryBytesMax: setup.memoryBytesMax)
       case .statement:
         SQLEngine.limitMemory(toBytes: setup.memoryBytesMax)
@@ -78,6 +79,11 @@ package final class SQLWorker {
     // The heap limit is for the whole process, so the cached filters must not count against it.
     SQLEngine.limitMemory(toBytes: SQLEngine.memoryUsedBytes + memoryBytesMax)
     let outcome = Result { () throws(SQLError) -> FilterResult in
+      if message.kind == .equalities {
+        var result = FilterResult(end: .zero)
+        result.equalities = spec.condition.map(EqualityFinder.equalities(in:))
+        return result
+      }
       let now = Duration.monotonicNow
       let cached = filters.cached(key, now: now)
       let filter: CompiledFilter

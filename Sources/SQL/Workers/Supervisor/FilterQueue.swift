@@ -3,14 +3,15 @@ import DequeModule
 import NIOCore
 import Wire
 
-/// A request to check a filter, or to evaluate it for one batch.
+/// A request to check a filter, to find its equalities, or to evaluate it for one batch.
 struct FilterJob: Sendable {
+  let kind: WorkerMessage.Kind
   /// The encoded `FilterSpec`.
   let spec: ByteBuffer
-  /// The hash of `spec`. A collision only makes two filters share their turns.
+  /// Jobs with the same key share their turns. It is normally the hash of `spec`.
   let key: Int
   let hasProjection: Bool
-  /// Nil for a check.
+  /// Set only for an evaluation.
   let batch: ScanBatch?
   let reply: @Sendable (Result<FilterResult, SQLError>) -> Void
   /// How many workers died while they ran this job.

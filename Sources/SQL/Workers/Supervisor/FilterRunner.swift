@@ -41,7 +41,7 @@ final class FilterSupervisor: Sendable {
       return
     }
     for job in unanswered {
-      let request = WorkerMessage(job.batch == nil ? .check : .evaluate) {
+      let request = WorkerMessage(job.kind) {
         $0.put(job.spec)
         $0.put(timeLimit(of: job))
         job.batch?.write(to: &$0)
@@ -53,7 +53,7 @@ final class FilterSupervisor: Sendable {
       case .result(let outcome, let cost):
         // A quick check says nothing about the cost of evaluating records.
         let isCheap = cost <= Self.cheapTime(of: job)
-        if !isCheap || job.batch != nil {
+        if !isCheap || job.kind != .check {
           pool.withQueue { $0.record(isCheap ? .low : .high, of: job.key) }
         }
         count(outcome, of: job)
