@@ -3,12 +3,17 @@
 // modules.
 import PackageDescription
 
-let house: [SwiftSetting] = [
-  .swiftLanguageMode(.v6),
-  .treatAllWarnings(as: .error),
-]
+/// Set by `make dev` and `make test`, which optimize only the dependencies (docs/decisions/034-modules.md).
+let isDevelopment = Context.environment["MILLRACE_DEV"] == "1"
 
-/// How a release build compiles a module. Debug builds optimize nothing.
+/// Without the second flag, another compiler process would check each module's declarations again.
+let unoptimized = ["-Onone", "-no-emit-module-separately-wmo"]
+
+let house: [SwiftSetting] =
+  [.swiftLanguageMode(.v6), .treatAllWarnings(as: .error)]
+  + (isDevelopment ? [.define("DEBUG"), .unsafeFlags(unoptimized + ["-enable-testing"])] : [])
+
+/// How a release build compiles a module.
 enum Optimization {
   /// For the control plane, which compiles in about a quarter of the time.
   case none
@@ -18,13 +23,15 @@ enum Optimization {
 
   var flags: [String] {
     switch self {
-    case .none: ["-Onone", "-assert-config", "Release"]
+    case .none: unoptimized + ["-assert-config", "Release"]
     case .speed: []
     case .speedAcrossModules: ["-cross-module-optimization"]
     }
   }
 
-  var settings: [SwiftSetting] { house + [.unsafeFlags(flags, .when(configuration: .release))] }
+  var settings: [SwiftSetting] {
+    isDevelopment ? house : house + [.unsafeFlags(flags, .when(configuration: .release))]
+  }
 }
 
 let nio = Target.Dependency.product(name: "NIOCore", package: "swift-nio")

@@ -23,4 +23,4 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     programs = [program for marker in item.iter_markers("tools") for program in marker.args]
     path = os.environ.get("PATH", "") + ":/usr/sbin:/sbin"
     if missing := [program for program in programs if not shutil.which(program, path=path)]:
-        pytest.fail(f"Required tools are not installed: {', '.join(missing)}. Run `make deps-test`.", pytrace=False)
+        pytest.fail(f"Required tools are not installed: {', '.join(missing)}. Run `make deps-ci`.", pytrace=False)

@@ -14,7 +14,7 @@ from typing import TextIO
 import pytest
 
 sys.path.append(str(pathlib.Path(__file__).resolve().parents[1] / "scripts"))
-pytest_plugins = ["timeouts_plugin"]
+pytest_plugins = ["timeouts_plugin", "suite.levels_plugin", "suite.usage_plugin"]
 
 LONGEST = ("test_erlang_client", "/console/", "test_contract", "/cluster/", "test_full_disk", "test_log_erasure",
            "test_continuous_workers", "test_connector", "test_allocations", "test_checkpoints", "test_crash",
@@ -80,7 +80,7 @@ class Results:
             self.skipped[name] = skip_reason(report)
         # A worker that died in the middle of a test reports it with no phase's name, and nothing after it.
         if report.when not in ("setup", "call"):
-            self.note(name)
+            self.note(name, **getattr(report, "usage", {}))
 
     def pytest_collectreport(self, report: pytest.CollectReport) -> None:
         if report.failed:
@@ -90,12 +90,12 @@ class Results:
             self.skipped[report.nodeid] = skip_reason(report)
             self.note(report.nodeid)
 
-    def note(self, name: str) -> None:
+    def note(self, name: str, **usage: object) -> None:
         failures = self.failures.pop(name, [])
         outcome = "failed" if failures else "skipped" if name in self.skipped else "passed"
         line = {"name": name, "seconds": round(self.seconds.pop(name, 0), 3), "outcome": outcome,
                 "output": "\n".join(failures) or self.skipped.get(name, ""),
-                "timed_out": self.timed_out.pop(name, False)}
+                "timed_out": self.timed_out.pop(name, False), **usage}
         self.file.write(json.dumps(line) + "\n")
         self.file.flush()
 

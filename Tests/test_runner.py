@@ -12,30 +12,30 @@ from collections.abc import Iterator
 
 import pytest
 
-sys.path.append(str(pathlib.Path(__file__).resolve().parents[1] / "scripts"))
-
-import pool  # noqa: E402
-import ports  # noqa: E402
-import selection  # noqa: E402
-import tests  # noqa: E402
+import pool
+import ports
+import selection
+from suite import long_plan, plans, scheduler
+from suite.report import report
+from suite.stage import PYTEST, ROOT, SWIFT_TEST, Stage
 
 
 @pytest.fixture
 def folder(monkeypatch: pytest.MonkeyPatch) -> Iterator[pathlib.Path]:
     """Inside of the repository: names of tests begin there."""
-    (tests.ROOT / ".build").mkdir(exist_ok=True)
-    with tempfile.TemporaryDirectory(dir=tests.ROOT / ".build") as made:
-        monkeypatch.setattr(tests, "RESULTS", pathlib.Path(made))
+    (ROOT / ".build").mkdir(exist_ok=True)
+    with tempfile.TemporaryDirectory(dir=ROOT / ".build") as made:
+        monkeypatch.setattr("suite.stage.RESULTS", pathlib.Path(made))
         yield pathlib.Path(made)
 
 
-def ended(folder: pathlib.Path, source: str, *options: str) -> tuple[int, tests.Stage]:
+def ended(folder: pathlib.Path, source: str, *options: str) -> tuple[int, Stage]:
     """The exit code of a run with one file of tests, and its stage."""
     file = folder / "test_it.py"
     file.write_text(f"import pathlib\nfolder = pathlib.Path({str(folder)!r})\n{source}")
-    stage = tests.Stage("it", [*tests.PYTEST, *options, str(file)])
-    tests.run([stage])
-    return tests.report([stage], 1), stage
+    stage = Stage("it", [*PYTEST, *options, str(file)])
+    scheduler.run([stage])
+    return report([stage], 1), stage
 
 
 @pytest.mark.parametrize("name", ["a.py::test", "a.py::test[x]", "a.py::test[b@c]"])
@@ -147,9 +147,7 @@ def test_a_retry_has_the_seed_of_the_first_run(folder: pathlib.Path, monkeypatch
     monkeypatch.delenv("SEED", raising=False)
     monkeypatch.delenv("MILLRACE_SEED", raising=False)
     code, _ = ended(folder, """
-import sys
-sys.path.append("Tests/AcceptanceTests")
-from server import drawn_seed
+from support.server import drawn_seed
 def test_bad():
     (folder / f"seed-{drawn_seed()}").touch()
     if len(list(folder.glob("seed-*"))) == 1: raise TimeoutError()
@@ -161,10 +159,10 @@ def test_rounds_count_how_often_a_test_failed_and_give_no_second_chance(folder, 
     file = folder / "test_it.py"
     file.write_text(f"import os\ndef test_once(): os.rmdir({str(folder / 'luck')!r})\ndef test_good(): pass\n")
     (folder / "luck").mkdir()
-    plan = tests.rounds([tests.Stage("made", ["true"]), tests.Stage("it", [*tests.PYTEST, str(file)], ["made"])], 3)
+    plan = plans.rounds([Stage("made", ["true"]), Stage("it", [*PYTEST, str(file)], ["made"])], 3)
     assert [(stage.name, stage.after) for stage in plan][::3] == [("made", ()), ("it-3", ["it-1"])]
-    tests.run(plan)
-    assert tests.report(plan, 1, times=3) == 1
+    scheduler.run(plan)
+    assert report(plan, 1, times=3) == 1
     said = capsys.readouterr().out
     assert "4 passed, 2 failed" in said and "again" not in said
     assert said.partition("in 3 rounds\n")[2].split()[0] == "2"
@@ -185,12 +183,13 @@ def test_long(server):
     time.sleep(600)
 """)
     runner = subprocess.Popen([sys.executable, "-c", f"""
-import pathlib, sys, tests
-tests.RESULTS = pathlib.Path({str(folder)!r})
-tests.stages = lambda: [
-    tests.Stage("it", [*tests.PYTEST, {str(file)!r}]),
-    tests.Stage("next", ["touch", {str(folder / "next")!r}], after=["it"])]
-sys.exit(tests.main())"""], cwd=tests.ROOT / "scripts")
+import pathlib, sys, tests, suite.stage
+from suite.stage import PYTEST, Stage
+suite.stage.RESULTS = pathlib.Path({str(folder)!r})
+tests.plans.quick = lambda: [
+    Stage("it", [*PYTEST, {str(file)!r}]),
+    Stage("next", ["touch", {str(folder / "next")!r}], after=["it"])]
+sys.exit(tests.main())"""], cwd=ROOT / "scripts")
     while not (folder / "began").exists():
         assert runner.poll() is None
         time.sleep(0.05)
@@ -213,15 +212,15 @@ def test_a_name_finds_its_tests():
     assert selection.named("test_runner").python == ["Tests/test_runner.py"]
     assert selection.named("an unknown room is caught").python == [
         "Tests/test_tidy.py::TidyTests::test_an_unknown_room_is_caught"]
-    assert selection.named("Base64Tests").swift == ["Base64Tests"]
+    assert selection.named("Base64Tests").swift == [r"^WireTests\..*/Base64Tests\.swift:"]
     assert selection.named("arbitrary bytes round-trip").swift and not selection.named("no test has this name").swift
 
 
 def test_a_change_finds_the_tests_that_lean_on_it():
-    found = selection.touched(["Sources/Membership/Swim/Swim.swift", "Tests/AcceptanceTests/receiver.py"])
+    found = selection.touched(["Sources/Membership/Swim/Swim.swift", "Tests/AcceptanceTests/support/receiver.py"])
     assert {"^MembershipTests\\.", "^CommandTests\\."} <= set(found.swift) and "^WireTests\\." not in found.swift
-    assert "Tests/AcceptanceTests/test_webhooks.py" in found.python
-    assert "Tests/AcceptanceTests/test_tls.py" not in found.python
+    assert "Tests/AcceptanceTests/webhooks/test_webhooks.py" in found.python
+    assert "Tests/AcceptanceTests/transport/test_tls.py" not in found.python
 
 
 @pytest.mark.parametrize("file, test", [
@@ -235,21 +234,22 @@ def test_a_file_that_nobody_imports_finds_its_tests(file, test):
 
 @pytest.mark.parametrize("file", ["deploy/helm/millrace/values.yaml", "deploy/nats/nats-server.conf"])
 def test_deployment_tests_run_after_a_change_and_in_the_long_suite_only(file):
-    changed = [str(path.relative_to(tests.ROOT)) for path in selection.python_tests(file)]
-    [stage] = [stage for stage in tests.selected(selection.Selection(python=changed)) if stage.name == "deploy"]
+    changed = [str(path.relative_to(ROOT)) for path in selection.python_tests(file)]
+    [stage] = [stage for stage in plans.selected(selection.Selection(python=changed)) if stage.name == "deploy"]
     assert "Tests/deploy/test_helm_release.py" in stage.command and stage.environment["MILLRACE_LONG"] == "1"
-    assert any("Tests/deploy" in stage.command for stage in tests.long_stages())
-    assert not any("Tests/deploy" in stage.command for stage in tests.stages())
+    assert any("Tests/deploy" in stage.command for stage in long_plan.plan([]))
+    assert not any("Tests/deploy" in stage.command for stage in [*plans.quick(), *plans.ci()])
 
 
 def test_the_long_suite_checks_invariants_except_where_it_measures():
-    checked = {stage.name for stage in tests.long_stages() if stage.environment.get("MILLRACE_CHECK_INVARIANTS") == "1"}
+    checked = {stage.name for stage in long_plan.plan([]) if stage.environment.get("MILLRACE_CHECK_INVARIANTS") == "1"}
     assert checked == {
-        "tests", "transport", "cluster", "postgres-18", "mysql-8", "mysql-9", "buckets", "faults", "contract"}
+        "features", "storage", "sql", "clients", "composition", "api", "connectors", "transport", "cluster", "any-node",
+        "postgres-18", "mysql-8", "mysql-9", "minio", "seaweedfs", "faults", "contract"}
 
 
 def test_the_tests_in_swift_are_read_from_their_own_report(folder):
-    stage = tests.Stage("swift", tests.SWIFT_TEST)
+    stage = Stage("swift", SWIFT_TEST)
 
     def event(kind: str, name: str, at: float, **more: object) -> str:
         payload = {"kind": kind, "testID": f"WireTests.Suite/`{name}`()/File.swift:1:2", "instant": {"absolute": at},
@@ -265,7 +265,7 @@ def test_the_tests_in_swift_are_read_from_their_own_report(folder):
     assert [test.outcome for test in found.values()] == ["passed", "failed", "failed"]
     assert found["WireTests.Suite/`one\u2028line`()"].seconds == 2
     assert "6 is not 7" in found["WireTests.Suite/`fails`()"].output
-    assert "in the middle" in found["WireTests.Suite/`traps`()"].output and not stage.is_whole
+    assert "in the middle" in found["WireTests.Suite/`traps`()"].output and not stage.is_complete
     assert not any(test.timed_out for test in stage.tests)
     stage.results.write_text(json.dumps({"kind": "event", "payload": {"kind": "runEnded"}}) + "\n")
-    assert list(stage.read()) == [] and stage.is_whole
+    assert list(stage.read()) == [] and stage.is_complete

@@ -91,7 +91,7 @@ def passes(root: pathlib.Path, check: Check) -> bool:
     try:
         return subprocess.run([*program, *check.arguments], cwd=root / check.directory, env=environment).returncode == 0
     except FileNotFoundError:
-        print(f"{check.tool} is not installed. Run `make deps-test`.")
+        print(f"{check.tool} is not installed. Run `make deps-ci`.")
         return False
 
 

@@ -95,7 +95,7 @@ class Package:
         self.completions = {shell: completion(shell) for shell in COMPLETIONS}
         self.unit = (ROOT / "deploy/systemd/millrace.service").read_text(encoding="utf-8")
 
-        # The one whose headers the binary was compiled with, under the name that Sources/System/CNats/loader.c looks for.
+        # The one whose headers the binary was compiled with, under the name that CNats/loader.c looks for.
         release = output("pkg-config", "--modversion", "libnats").strip().rpartition(".")[0]
         self.nats = pathlib.Path(
             output("pkg-config", "--variable=libdir", "libnats").strip(), f"libnats.so.{release}")

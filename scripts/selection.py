@@ -16,54 +16,69 @@ HELM = "Tests/deploy/test_helm*.py"
 TERRAFORM = "Tests/deploy/test_terraform*.py"
 OTHERS = ("connectors/tests", "clients/python/tests")
 """Where there are tests in Python beside those under Tests."""
+FEATURES = {
+    **{name: [name.lower()] for name in (
+        "Access", "Append", "Backup", "CLI", "Connectors", "Console", "Erasure", "Inboxes", "Lifecycle", "Monitoring",
+        "SQL", "Streams", "Transport", "Webhooks")},
+    **dict.fromkeys(["Cluster", "JetStream", "Migration", "Peers", "Pools"], ["cluster", "../faults"]),
+    **dict.fromkeys(["Filters", "Queries", "Views"], ["sql"]),
+    **dict.fromkeys(["Live", "MultiStream", "Read"], ["read", "durable"]),
+    **dict.fromkeys(["Member", "Membership"], ["membership", "cluster"]),
+    **dict.fromkeys(["S3", "Snapshots", "Tiering"], ["tiering", "backup"]),
+    "Compression": ["transport"],
+    "Deduplication": ["append", "storage"],
+    "DurableStreams": ["durable"],
+    "Embedded": ["storage", "backup", "upgrades"],
+    "Journals": ["connectors", "sql"],
+    "Subscriptions": ["subscriptions", "webhooks"],
+}
+"""The acceptance test folders for each folder name in Sources. A source file in none of them affects all tests."""
 TOUCHED = {
-    "Sources/Membership/": [f"{ACCEPTANCE}/test_member*.py", f"{ACCEPTANCE}/cluster/test_*.py"],
-    "Sources/Console/": [f"{ACCEPTANCE}/console/test_*.py", f"{ACCEPTANCE}/test_browser.py"],
-    "Sources/IO/Connectors/": [f"{ACCEPTANCE}/test_connector*.py"],
-    **dict.fromkeys(
-        ["Sources/Engine/Core/Cluster/", "Sources/Engine/Services/Cluster/", "Sources/Storage/JetStream/"],
-        [f"{ACCEPTANCE}/**/test_*.py", "Tests/faults/test_*.py"]),
     "Package.": [f"{ACCEPTANCE}/**/test_*.py"],
     "Sources/": [f"{ACCEPTANCE}/**/test_*.py"],
-    "connectors/": ["connectors/tests/test_*.py", f"{ACCEPTANCE}/test_connector*.py"],
-    "rebar.config": [f"{ACCEPTANCE}/test_erlang_client.py"],
+    "connectors/": ["connectors/tests/test_*.py", f"{ACCEPTANCE}/*/test_connector*.py"],
+    "rebar.config": [f"{ACCEPTANCE}/*/test_erlang_client.py"],
     "clients/python/": ["clients/python/tests/test_*.py"],
-    "clients/": ["clients/python/tests/test_*.py", f"{ACCEPTANCE}/test_erlang_client.py"],
-    "openapi.yaml": [f"{ACCEPTANCE}/test_{name}.py" for name in ("openapi", "contract", "generated_clients")],
-    "README.md": [f"{ACCEPTANCE}/test_pages.py"],
-    "examples/": [f"{ACCEPTANCE}/test_{name}.py" for name in ("pages", "tutorial")],
-    "docs/tutorial.md": [f"{ACCEPTANCE}/test_tutorial.py"],
-    "docs/guides/tiering.md": [f"{ACCEPTANCE}/test_{name}.py" for name in ("pages", "tiering_guide")],
-    "docs/monitoring.md": [f"{ACCEPTANCE}/test_{name}.py" for name in ("pages", "alerts")],
-    "docs/reverse-proxy.md": [f"{ACCEPTANCE}/test_pages.py", f"{ACCEPTANCE}/transport/test_proxies.py"],
+    "clients/": ["clients/python/tests/test_*.py", f"{ACCEPTANCE}/*/test_erlang_client.py"],
+    "openapi.yaml": [f"{ACCEPTANCE}/*/test_{name}.py" for name in ("openapi", "contract", "generated_clients")],
+    "README.md": [f"{ACCEPTANCE}/*/test_pages.py"],
+    "examples/": [f"{ACCEPTANCE}/*/test_{name}.py" for name in ("pages", "tutorial")],
+    "docs/tutorial.md": [f"{ACCEPTANCE}/*/test_tutorial.py"],
+    "docs/guides/tiering.md": [f"{ACCEPTANCE}/*/test_{name}.py" for name in ("pages", "tiering_guide")],
+    "docs/monitoring.md": [f"{ACCEPTANCE}/*/test_{name}.py" for name in ("pages", "alerts")],
+    "docs/reverse-proxy.md": [f"{ACCEPTANCE}/*/test_pages.py", f"{ACCEPTANCE}/transport/test_proxies.py"],
     f"{ACCEPTANCE}/stores/": [f"{ACCEPTANCE}/**/test_stored*.py"],
-    "docs/": [f"{ACCEPTANCE}/test_pages.py"],
-    "scripts/contract.py": [f"{ACCEPTANCE}/test_contract.py"],
-    "Tests/contract_hooks.py": [f"{ACCEPTANCE}/test_contract.py"],
-    "Tests/requirements.txt": [f"{place}/**/test_*.py" for place in ("Tests", *OTHERS)],
-    "scripts/demo.py": [f"{ACCEPTANCE}/test_pages.py", f"{ACCEPTANCE}/test_contract.py"],
-    "scripts/tests.py": ["Tests/test_runner.py"],
+    "docs/": [f"{ACCEPTANCE}/*/test_pages.py"],
+    "scripts/contract.py": [f"{ACCEPTANCE}/*/test_contract.py"],
+    "Tests/contract_hooks.py": [f"{ACCEPTANCE}/*/test_contract.py"],
+    "Tests/requirements": [f"{place}/**/test_*.py" for place in ("Tests", *OTHERS)],
+    "scripts/demo.py": [f"{ACCEPTANCE}/*/test_pages.py", f"{ACCEPTANCE}/*/test_contract.py"],
+    **dict.fromkeys(
+        ["scripts/tests.py", "scripts/suite/", "Tests/ci-only.txt"],
+        ["Tests/test_runner.py", "Tests/tooling/test_*.py"]),
+    f"{ACCEPTANCE}/support/": [f"{ACCEPTANCE}/**/test_*.py"],
     "bench/publish/": ["Tests/tooling/test_bench_publish.py"],
     "scripts/timeouts": ["Tests/test_runner.py"],
     "scripts/selection.py": ["Tests/test_runner.py"],
     **dict.fromkeys(
-        ["scripts/skips.py", "scripts/lint", "scripts/compat/", "Tests/compat/", "ruff.toml", "mypy.ini"],
+        ["scripts/skips.py", "scripts/lint", "scripts/compat/", "Tests/compat/", "ruff.toml", "mypy.ini",
+         "scripts/deps.sh", "scripts/releases.py"],
         ["Tests/tooling/test_*.py"]),
     "scripts/cluster.py": [
-        f"{ACCEPTANCE}/cluster/test_*.py", "Tests/faults/test_*.py", f"{ACCEPTANCE}/test_pages.py",
-        f"{ACCEPTANCE}/test_contract.py"],
-    "scripts/ports.py": ["Tests/test_runner.py", f"{ACCEPTANCE}/test_start.py", "Tests/faults/test_alone.py"],
+        f"{ACCEPTANCE}/cluster/test_*.py", "Tests/faults/test_*.py", f"{ACCEPTANCE}/*/test_pages.py",
+        f"{ACCEPTANCE}/*/test_contract.py"],
+    "scripts/ports.py": ["Tests/test_runner.py", f"{ACCEPTANCE}/*/test_start.py", "Tests/faults/test_alone.py"],
     **dict.fromkeys(
         ["deploy/packages/", "deploy/systemd/", "Dockerfile", "scripts/package.py", "scripts/manual.py"],
         ["Tests/packages/test_*.py", TERRAFORM]),
     "deploy/terraform/": ["Tests/packages/test_terraform.py", TERRAFORM],
     "Tests/deploy/terraform_": [TERRAFORM],
-    "deploy/helm/": [HELM, f"{ACCEPTANCE}/test_chart_values.py"],
+    "deploy/helm/": [HELM, f"{ACCEPTANCE}/*/test_chart_values.py"],
     "deploy/nats/": [f"{ACCEPTANCE}/cluster/test_*.py", HELM, TERRAFORM],
     # The chart ships both.
     **dict.fromkeys(
         ["deploy/prometheus/", "deploy/grafana/"],
-        [HELM, *(f"{ACCEPTANCE}/{name}.py" for name in ("test_alerts", "cluster/test_dashboard"))]),
+        [HELM, *(f"{ACCEPTANCE}/*/{name}.py" for name in ("test_alerts", "test_dashboard"))]),
     **dict.fromkeys(["deploy/", "Tests/deploy/"], [HELM, TERRAFORM]),
 }
 """The Python tests of what does not name its tests itself: the first line that fits a changed file counts."""
@@ -92,21 +107,31 @@ def tests_in(file: pathlib.Path) -> Iterable[str]:
 
 
 def named(text: str) -> Selection:
-    """The tests whose file, suite or name holds the text; spaces stand for the underscores of Python's names."""
+    """Returns the tests whose path, suite or name contains `text`. A space also matches an underscore in Python."""
     found = Selection()
-    words = re.sub(r"\W+", "_", text)
+    text = text.removeprefix(f"{ROOT}/").removeprefix("./")
+    path, has_test, rest = text.partition("::")
+    words = re.sub(r"\W+", "_", text) if "/" not in text else text
     for file in python_files():
         name = str(file.relative_to(ROOT))
         if not file.stem.startswith("test_"):
             continue
-        if text in (name, file.stem) or name == text.partition("::")[0]:
-            found.python.append(text if "::" in text else name)
-        else:
-            found.python += [f"{name}::{test}" for test in tests_in(file) if words in test.rpartition("::")[2]]
+        if has_test:
+            found.python += [f"{name}::{rest}"] if f"/{name}".endswith(f"/{path}") else []
+        elif text in name or words in file.stem:
+            found.python.append(name)
+        elif words in file.read_text(encoding="utf-8"):
+            found.python += [f"{name}::{test}" for test in tests_in(file) if words in test]
+    # The ID of a Swift test has the form Module.Suite/name()/File.swift:line:column.
+    declaration = re.compile(rf"(?:struct|class) (?=\w*Tests\b)\w*{re.escape(text)}|func `[^`\n]*{re.escape(text)}")
     for file in sorted((ROOT / "Tests").rglob("*.swift")):
-        source = file.read_text(encoding="utf-8")
-        if re.search(r"(struct|class|func) `?[^`(\n]*" + re.escape(text), source) and "@Test" in source:
-            found.swift = [re.escape(text)]
+        source, relative = file.read_text(encoding="utf-8"), file.relative_to(ROOT)
+        if "@Test" not in source:
+            continue
+        if text in str(relative):
+            found.swift.append(f"^{relative.parts[1]}\\..*/{re.escape(file.name)}:")
+        elif declaration.search(source) and re.escape(text) not in found.swift:
+            found.swift.append(re.escape(text))
     return found
 
 
@@ -142,10 +167,16 @@ def python_tests(file: str) -> Iterable[pathlib.Path]:
         reached, more = {path}, {path}
         while more:
             names = "|".join(one.stem for one in more)
-            users = re.compile(rf"^(from|import) ({names})\b", re.MULTILINE)
+            users = re.compile(rf"^\s*(from support import .*\b|(from|import) [\w.]*\b)({names})\b", re.MULTILINE)
             more = {one for one in known if one not in reached and users.search(one.read_text(encoding="utf-8"))}
             reached |= more
-        return [one for one in reached if one.stem.startswith("test_") and one.exists()]
+        if tests := [one for one in reached if one.stem.startswith("test_") and one.exists()]:
+            return tests
+    if file.startswith("Sources/"):
+        # The folders of the command line are named after the server's features, but do not affect them.
+        folders = ["CLI"] if file.startswith("Sources/CLI/") else file.split("/")[1:-1]
+        if features := {feature for folder in folders for feature in FEATURES.get(folder, [])}:
+            return [one.resolve() for name in features for one in (ROOT / ACCEPTANCE / name).glob("test_*.py")]
     for start, patterns in TOUCHED.items():
         if file.startswith(start):
             return [one for pattern in patterns for one in ROOT.glob(pattern)]

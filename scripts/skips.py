@@ -8,6 +8,12 @@ from collections.abc import Iterable, Mapping
 
 UNKNOWN_REASON = "no reason given"
 SOURCES_PER_REASON_MAX = 6
+BY_DESIGN = ("runs only in `make ", "applies only to ", "requires PostgreSQL ")
+"""How the reason starts if a test belongs to another suite or configuration. CI treats any other skip as a failure."""
+
+
+def is_by_design(reason: str) -> bool:
+    return reason.startswith(BY_DESIGN)
 
 
 def swift_skip_reason(messages: Iterable[Mapping[str, str]]) -> str:

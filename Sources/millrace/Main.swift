@@ -28,18 +28,14 @@ enum Program {
     TrustStore.locateSystemBundle()
     do {
       var command = try Millrace.parseAsRoot()
-      if !(command is any AsyncParsableCommand) {
-        try command.run()
-        exit(.success)
-      }
+      if let command = command as? any AsyncParsableCommand { runAsynchronously(command) }
+      try command.run()
+      exit(.success)
     } catch {
       let complaint = Suggestion.complaint(
         about: CommandLine.arguments.dropFirst(), of: Millrace.self)
       Suggestion.exit(with: complaint ?? error)
     }
-    // The task is detached, because a task on the main actor would wait for this blocked thread.
-    Task.detached { await runAsynchronously() }
-    while true { pause() }
   }
 
   /// If standard output is closed, the next file or socket would get its descriptor and receive the command's output.
@@ -52,17 +48,18 @@ enum Program {
     close(placeholder)
   }
 
-  /// Parses the arguments again, because a parsed command is not `Sendable`.
-  private static func runAsynchronously() async {
-    do {
-      guard var command = try Millrace.parseAsRoot() as? any AsyncParsableCommand else {
-        preconditionFailure("the same arguments were parsed as a different command")
+  private static func runAsynchronously(_ command: sending any AsyncParsableCommand) -> Never {
+    // The task is detached, because a task on the main actor would wait for this blocked thread.
+    Task.detached {
+      var command = command
+      do {
+        try await command.run()
+      } catch {
+        Suggestion.exit(with: error)
       }
-      try await command.run()
-    } catch {
-      Suggestion.exit(with: error)
+      exit(.success)
     }
-    exit(.success)
+    while true { pause() }
   }
 
   /// Ends the process without running exit handlers, which would free OpenSSL's state while other threads use it.

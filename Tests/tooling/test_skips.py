@@ -3,12 +3,15 @@
 import shutil
 
 import skips
-import tests
+from suite import scheduler
+from suite.report import report
+from suite.stage import PYTEST, ROOT, Stage
 
 
 def test_a_missing_tool_fails_and_skips_are_grouped_by_reason(tmp_path, monkeypatch, capsys):
-    monkeypatch.setattr(tests, "RESULTS", tmp_path)
-    shutil.copy(tests.ROOT / "Tests/conftest.py", tmp_path)
+    monkeypatch.setattr("suite.stage.RESULTS", tmp_path)
+    monkeypatch.delenv("CI", raising=False)
+    shutil.copy(ROOT / "Tests/conftest.py", tmp_path)
     (tmp_path / "test_module.py").write_text("import pytest\npytest.skip('no IPv6', allow_module_level=True)\n")
     (tmp_path / "test_cases.py").write_text("""
 import pytest
@@ -18,9 +21,9 @@ def test_tool(): pass
 def test_marked(): pass
 def test_called(): pytest.skip("requires root")
 """)
-    stage = tests.Stage("example", [*tests.PYTEST, f"--rootdir={tmp_path}", str(tmp_path)])
-    tests.run([stage])
-    assert tests.report([stage], 1, times=2) == 1
+    stage = Stage("example", [*PYTEST, f"--rootdir={tmp_path}", f"--confcutdir={tmp_path}", str(tmp_path)])
+    scheduler.run([stage])
+    assert report([stage], 1, times=2) == 1
     output = capsys.readouterr().out
     assert "Required tools are not installed: no-such-tool." in output
     assert "2  requires root\n         test_cases.py (2)\n    1  no IPv6\n" in output

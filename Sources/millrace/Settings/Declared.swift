@@ -5,11 +5,13 @@
 @propertyWrapper
 struct Declared<Value: Equatable & Sendable>: Equatable, Sendable, Declaration {
   var wrappedValue: Value
-  let setting: Setting
+  /// A reference keeps `Configuration` small. Copying a hundred inline settings is slow to run and to compile.
+  private let load: @Sendable () -> Setting
+  var setting: Setting { load() }
 
   init(wrappedValue: Value, _ setting: Setting) {
     self.wrappedValue = wrappedValue
-    self.setting = setting
+    load = { setting }
   }
 
   static func == (left: Self, right: Self) -> Bool { left.wrappedValue == right.wrappedValue }

@@ -1,5 +1,6 @@
 // Generates command-line flags from the declared settings.
 import ArgumentParser
+import Synchronization
 import Wire
 
 struct ServeOptions: ParsableArguments {
@@ -93,7 +94,18 @@ private struct SettingKey: CodingKey {
 extension ArgumentHelp {
   /// Returns a setting's help text, followed by its default and its environment variable.
   static func setting(_ name: String) -> ArgumentHelp {
-    let setting = Setting.named(name)
+    settingHelp.withLock { cache in
+      if let help = cache[name] { return help }
+      let help = describing(Setting.named(name))
+      cache[name] = help
+      return help
+    }
+  }
+
+  /// ArgumentParser asks for the definition of every flag several times while it parses one command line.
+  private static let settingHelp = Mutex<[String: ArgumentHelp]>([:])
+
+  private static func describing(_ setting: Setting) -> ArgumentHelp {
     let shown = setting.show(.defaults)
     let value = shown == .array([]) ? nil : shown.map { $0.asString ?? $0.text() }
     let details = (value.map { "default: \($0); " } ?? "") + "env: \(setting.environmentName)"

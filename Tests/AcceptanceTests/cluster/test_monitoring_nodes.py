@@ -130,7 +130,7 @@ def test_the_data_of_a_failed_node_is_reported_as_missing(filled):
         filled.wait_ready([lost], 60)
 
 
-@needs_earlier_release  # `make upgrade-test` runs the files that mention MILLRACE_BEFORE.
+@needs_earlier_release
 def test_the_data_of_an_older_node_is_reported_as_missing(make):
     """If the older release reports statistics, both releases must include each other's instead."""
     cluster = make()

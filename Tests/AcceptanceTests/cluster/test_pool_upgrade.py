@@ -46,7 +46,7 @@ def test_a_restart_does_not_enable_pools() -> None:
         check_opt_in(cluster, old)
 
 
-@needs_earlier_release  # `make upgrade-test` runs the files that mention MILLRACE_BEFORE.
+@needs_earlier_release
 def test_pools_require_every_node_to_be_upgraded_and_end_rollbacks() -> None:
     """A release that has pools can rejoin instead, and must continue the pooled stream that this build created."""
     has_pools = earlier_release_has("pools")

@@ -15,7 +15,7 @@ from support.tokens import Tokens, bearer
 
 
 def seeded():
-    seed = int(os.environ.get("SEED") or random.randrange(1 << 32))
+    seed = int(os.environ.get("SEED") or os.environ.get("MILLRACE_SEED") or random.randrange(1 << 32))
     print(f"To reproduce, set SEED={seed}.")
     return random.Random(seed)
 

@@ -188,7 +188,7 @@ def test_the_feature_marker_stays_while_a_fork_has_placeholders(fresh: Fresh) ->
     until(lambda: "erasure" not in server.get("/v1/cluster").json["features"])
 
 
-@needs_earlier_release  # `make upgrade-test` runs the files that mention MILLRACE_BEFORE.
+@needs_earlier_release
 def test_an_earlier_release_refuses_a_store_with_placeholders(fresh: Fresh) -> None:
     """A release that has erasure must open the store instead, and keep the records hidden."""
     server = fresh(*ONE_LOOP, *AT_ONCE).start()

@@ -80,10 +80,12 @@ class Server:
         return self._start("/livez", wait)
 
     def _start(self, path, wait, wrap=()):
+        # The server would warn about the runner's variables, and search for settings with similar names.
+        inherited = {key: value for key, value in os.environ.items() if key not in ("MILLRACE_BINARY", "MILLRACE_SEED")}
         with open(self.log, "ab") as log:
             self.process = subprocess.Popen(
                 [*wrap, *self.command()], stdout=log, stderr=log, stdin=subprocess.DEVNULL,
-                env={**os.environ, **self.environment})
+                env={**inherited, **self.environment})
         deadline, pause = time.monotonic() + wait, 0.02
         while True:
             if self.process.poll() is not None:

@@ -10,11 +10,11 @@ import Testing
 @testable import StorageJetStream
 
 final class NatsCluster: Sendable {
-  /// The path of nats-server, from NATS_SERVER, the PATH or .venv/bin.
+  /// The path of nats-server, from NATS_SERVER, the PATH, .venv/bin or .nats/bin.
   static let program: String? = {
     if let named = getenv("NATS_SERVER") { return String(cString: named) }
     let path = getenv("PATH").map { String(cString: $0) } ?? ""
-    let folders = path.split(separator: ":").map(String.init) + [".venv/bin"]
+    let folders = path.split(separator: ":").map(String.init) + [".venv/bin", ".nats/bin"]
     return folders.map { $0 + "/nats-server" }.first { access($0, X_OK) == 0 }
   }()
 

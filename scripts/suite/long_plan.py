@@ -1,0 +1,98 @@
+"""The named parts of `make test-long`."""
+
+from __future__ import annotations
+
+import itertools
+import os
+from collections.abc import Sequence
+
+from .levels import ACCEPTANCE
+from .plans import MAKE, PLACES, RELEASE, installation, pool, with_prerequisites
+from .stage import PYTEST, ROOT, SWIFT_TEST, Stage
+
+LONG = {"MILLRACE_LONG": "1"}
+CHECKED = {**LONG, "MILLRACE_CHECK_INVARIANTS": "1"}
+"""The checks take time in proportion to a server's state, so stages that measure speed or memory run without them."""
+RELEASES = ("0.2.0-pre", "0.2.0", "0.3.0")
+"""Each mixed-version test applies to at least one of these."""
+
+
+def plan(names: Sequence[str]) -> list[Stage]:
+    """Returns the stages of the named parts, or of all parts. They run one at a time, because some measure speed."""
+    stages = with_prerequisites([
+        stage for name, part in parts().items() if name in names or not names for stage in part])
+    for previous, stage in itertools.pairwise(stages):
+        stage.after = [previous.name]
+    return stages
+
+
+def parts() -> dict[str, list[Stage]]:
+    """Split a part when it takes more than 30 minutes on two cores."""
+    measured = _acceptance("streams/test_many_streams.py", "storage/test_restart.py", "membership")
+    # These also measure speed or memory, but do not need an idle machine.
+    budgets = _acceptance("process/test_allocations.py", "api/test_soak.py", "subscriptions/test_subscriptions.py")
+    million_rows = _acceptance("cluster/test_postgres_million_rows.py")
+    own_part = {name: _acceptance(name) for name in (
+        "api", "clients", "cluster", "composition", "connectors", "sql", "transport")}
+    own_part["clients"].append("clients/python/tests")
+    own_part["connectors"].append("connectors/tests")
+    own_part["storage"] = _acceptance("storage", "backup", "tiering", "erasure", "upgrades")
+    elsewhere = [path for paths in own_part.values() for path in paths]
+    own_part["features"] = [
+        *(path for path in PLACES if path not in elsewhere), *(f"--ignore={path}" for path in elsewhere)]
+    ignored = [f"--ignore={path}" for path in [*measured, *budgets, *million_rows]]
+
+    def folders(name: str, *needs: str, **environment: str) -> Stage:
+        return _stage(name, [*pool(), *ignored, *own_part[name]], {**CHECKED, **environment}, *needs)
+
+    mysql_tests = ["-k", "mysql", "connectors/tests", *_acceptance(
+        "connectors/test_connector_mysql.py", "connectors/test_connector_copies_random.py")]
+    postgres_tests = [
+        "-k", "not mysql", "connectors/tests", *_acceptance("connectors/test_connector_postgres_random.py")]
+    return {
+        "simulators": [_stage("simulations", [*MAKE, "simulations"], {})],
+        "swift": [Stage("swift", SWIFT_TEST, needs=["swift-build", "ci-tools"], environment=dict(LONG))],
+        "measured": [_stage("measured", [*PYTEST, *measured], LONG), _stage("budgets", [*pool(), *budgets], LONG)],
+        **{name: [folders(name)] for name in ("features", "storage", "sql", "clients", "composition")},
+        "api": [folders("api"), _stage("contract", [*MAKE, "api-long"])],
+        "connectors": [
+            Stage("install-connectors", ["scripts/connectors.sh", "whole"], needs=["ci-tools"]),
+            folders("connectors", "install-connectors")],
+        "transport": [
+            installation("install-proxies", "proxies"),
+            folders("transport", "install-proxies", SEEDS=os.environ.get("SEEDS", "5"))],
+        "cluster": [
+            folders("cluster"), _stage("any-node", [*pool(), ACCEPTANCE], {**CHECKED, "MILLRACE_TESTS_ON": "cluster"})],
+        "faults": [_stage("faults", [*PYTEST, "Tests/faults"])],
+        "postgres": [
+            *_database("postgres-18", "postgresql=18", "POSTGRES_BIN", postgres_tests),
+            _stage("postgres-cluster", [*PYTEST, *million_rows], LONG)],
+        "mysql": [stage for major in (8, 9) for stage in _database(
+            f"mysql-{major}", f"mysql-server={major}", "MYSQL_BIN", mysql_tests)],
+        **{name: [_stage(name, [*MAKE, "tier-test", f"S3={name}"])] for name in ("minio", "seaweedfs")},
+        **{f"compat-{version}": [_stage(f"compat-{version}", [*MAKE, "compat-test", f"BASELINE={version}"], {})]
+           for version in RELEASES},
+        **{f"upgrade-{version}": [_stage(f"upgrade-{version}", [*MAKE, "upgrade-test", f"BEFORE={version}"], {})]
+           for version in RELEASES},
+        "packages": [_stage("packages", [*PYTEST, "Tests/packages"], LONG)],
+        "helm": [_stage("helm", [*PYTEST, "Tests/deploy", "-k", "not test_terraform"], LONG)],
+        "terraform": [_stage("terraform", [*PYTEST, "Tests/deploy", "-k", "test_terraform"], LONG)],
+    }
+
+
+def _acceptance(*names: str) -> list[str]:
+    return [f"{ACCEPTANCE}/{name}" for name in names]
+
+
+def _stage(name: str, command: Sequence[str], environment: dict[str, str] = CHECKED, *needs: str) -> Stage:
+    return Stage(name, command, needs=[*RELEASE, *needs], environment=dict(environment))
+
+
+def _database(name: str, package: str, variable: str, tests: Sequence[str]) -> list[Stage]:
+    """Installs another version of a database from conda-forge, and runs the tests that otherwise use Debian's."""
+    prefix = ROOT / ".connectors" / name
+    return [
+        Stage(f"install-{name}", ["micromamba", "create", "--yes", "--quiet", "--prefix", str(prefix),
+                                  "--override-channels", "--channel", "conda-forge", package]),
+        _stage(name, [*PYTEST, *tests], {**CHECKED, variable: str(prefix / "bin")}, f"install-{name}"),
+    ]
