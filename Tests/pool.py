@@ -20,6 +20,8 @@ LONGEST = ("test_erlang_client", "/console/", "test_contract", "/cluster/", "tes
            "test_continuous_workers", "test_connector", "test_allocations", "test_checkpoints", "test_crash",
            "test_scenarios", "test_pages", "test_round_trip", "test_many_streams", "test_browser")
 """What takes longest begins first, so that none goes on long after all others."""
+SERVICES = {"mysql": "mysql", "postgres": "postgres", "database": "postgres", "bucket": "bucket"}
+"""The service behind each of these fixtures. In `make test`, one worker runs its tests, so that no other starts it."""
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -33,9 +35,13 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 @pytest.hookimpl(tryfirst=True)
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    # The other levels have too many tests of a service for one worker.
+    services = SERVICES if config.getoption("--level") == "quick" else {}
     for item in items:
-        if shares(item):
+        if service := next((services[name] for name in getattr(item, "fixturenames") if name in services), None):
+            item.add_marker(pytest.mark.xdist_group(service))
+        elif shares(item):
             item.add_marker(pytest.mark.xdist_group(item.path.stem))
     items.sort(key=lambda item: next(
         (place for place, name in enumerate(LONGEST) if name in item.nodeid), len(LONGEST)))

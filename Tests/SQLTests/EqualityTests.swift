@@ -8,7 +8,7 @@ private func text(_ value: String) -> FilterConstant { .text(Array(value.utf8)) 
 
 @Suite struct EqualityTests {
   private static let fields: [(String, IndexedField)] = [
-    ("X", .member(["X"])), ("`user-id`", .member(["user-id"])), ("\"a b\"", .member(["a b"])),
+    ("X", .member(["X"])), ("`user-id`", .member(["user-id"])), ("`a b`", .member(["a b"])),
     ("key", .member(["key"])), ("x->'a'->>'b'", .member(["x", "a", "b"])),
     ("x->>'$.a.b'", .member(["x", "a", "b"])), ("JSON_EXTRACT(x, '$.a')", .member(["x", "a"])),
     ("_value->>'a'", .member(["a"])), ("_key", .key), ("_headers->>'a-b'", .header("a-b")),
@@ -20,6 +20,8 @@ private func text(_ value: String) -> FilterConstant { .text(Array(value.utf8)) 
         #expect(EqualityFinder.equalities(in: condition) == [field: [text("it's")]], "\(condition)")
       }
     }
+    // On the right side, a filter rejects a name in double quotes as a misquoted string.
+    #expect(EqualityFinder.equalities(in: "\"a b\" = 'c'") == [.member(["a b"]): [text("c")]])
   }
 
   @Test func `AND intersects the constants of a field, and OR keeps the common fields`() {

@@ -17,8 +17,10 @@ def results(tmp_path, monkeypatch):
 def test_every_entry_of_the_ci_list_exists():
     for name, section in levels.entries().items():
         path, _, test = name.partition("::")
-        assert section in ("optimized", "tools", "privileged", "slow") and (ROOT / path).exists(), name
+        assert section in ("optimized", "tools", "privileged", "slow", "exceptions") and (ROOT / path).exists(), name
         assert not test or test.partition("[")[0] in selection.tests_in(ROOT / path), name
+        # `make test` does not import a listed file, so an exception inside it would run at no level.
+        assert section != "exceptions" or not levels.section_of(path), name
 
 
 def test_an_entry_covers_what_it_contains_and_no_similar_name(monkeypatch):

@@ -27,4 +27,5 @@ def section_of(name: str) -> str | None:
     function = name.partition("[")[0]
     parts = function.partition("::")[0].split("/")
     candidates = [name, function, *("/".join(parts[:count]) for count in range(len(parts), 0, -1))]
-    return next((entries()[candidate] for candidate in candidates if candidate in entries()), None)
+    section = next((entries()[candidate] for candidate in candidates if candidate in entries()), None)
+    return None if section == "exceptions" else section

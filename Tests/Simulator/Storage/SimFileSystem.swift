@@ -164,7 +164,7 @@ final class SimFileSystem {
     guard !bytes.isEmpty else { return }
     let end = position + bytes.count
     let oldEnd = file.cached.count
-    if end > oldEnd { file.cached.append(contentsOf: repeatElement(0, count: end - oldEnd)) }
+    if end > oldEnd { file.cached += [UInt8](repeating: 0, count: end - oldEnd) }
     file.cached.withUnsafeMutableBytes { cached in
       UnsafeMutableRawBufferPointer(rebasing: cached[position..<end]).copyMemory(from: bytes)
     }
@@ -178,7 +178,7 @@ final class SimFileSystem {
       // The remainder of a partly truncated page must read as zeros if the file grows again.
       if size % Self.pageBytes != 0 { touch(size - 1..<size, of: file) }
     } else if size > old {
-      file.cached.append(contentsOf: repeatElement(0, count: size - old))
+      file.cached += [UInt8](repeating: 0, count: size - old)
       touch(old..<size, of: file)
     }
   }
@@ -237,7 +237,7 @@ final class SimFileSystem {
     if size < now {
       file.durable.removeLast(now - size)
     } else {
-      file.durable.append(contentsOf: repeatElement(0, count: size - now))
+      file.durable += [UInt8](repeating: 0, count: size - now)
     }
   }
 
