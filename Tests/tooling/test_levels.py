@@ -19,8 +19,6 @@ def test_every_entry_of_the_ci_list_exists():
         path, _, test = name.partition("::")
         assert section in ("optimized", "tools", "privileged", "slow", "exceptions") and (ROOT / path).exists(), name
         assert not test or test.partition("[")[0] in selection.tests_in(ROOT / path), name
-        # `make test` does not import a listed file, so an exception inside it would run at no level.
-        assert section != "exceptions" or not levels.section_of(path), name
 
 
 def test_an_entry_covers_what_it_contains_and_no_similar_name(monkeypatch):
@@ -30,6 +28,9 @@ def test_an_entry_covers_what_it_contains_and_no_similar_name(monkeypatch):
     assert levels.section_of("a/test_b.py::test_c_too") == "tools"
     assert levels.section_of("d/test_e.py::test_f[x/y]") == "slow"
     assert not any(map(levels.section_of, ["ab/test_b.py", "d/test_e.py", "d/test_e.py::test_f[z]"]))
+    assert levels.is_wholly_listed("a")
+    listed["a/test_b.py::test_g"] = "exceptions"
+    assert not levels.section_of("a/test_b.py::test_g") and not levels.is_wholly_listed("a")
 
 
 def test_the_long_suite_reaches_every_test_file():

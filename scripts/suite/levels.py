@@ -29,3 +29,12 @@ def section_of(name: str) -> str | None:
     candidates = [name, function, *("/".join(parts[:count]) for count in range(len(parts), 0, -1))]
     section = next((entries()[candidate] for candidate in candidates if candidate in entries()), None)
     return None if section == "exceptions" else section
+
+
+def entries_within(path: str) -> list[str]:
+    return [name for name in entries() if name.startswith((f"{path}/", f"{path}::"))]
+
+
+def is_wholly_listed(path: str) -> bool:
+    """Returns whether `make test` runs nothing in this folder or file."""
+    return all(map(section_of, [path, *entries_within(path)]))

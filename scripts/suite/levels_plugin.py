@@ -7,7 +7,7 @@ import pathlib
 
 import pytest
 
-from .levels import section_of
+from .levels import is_wholly_listed, section_of
 from .stage import ROOT
 
 LEVELS = pytest.StashKey[list[str]]()
@@ -19,7 +19,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_ignore_collect(collection_path: pathlib.Path, config: pytest.Config) -> bool | None:
     """The listed files are not even imported, because `make test` does not install all of their packages."""
-    is_left_out = config.getoption("--level") == "quick" and section_of(os.path.relpath(collection_path, ROOT))
+    is_left_out = config.getoption("--level") == "quick" and is_wholly_listed(os.path.relpath(collection_path, ROOT))
     return True if is_left_out else None
 
 

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 from selection import Selection
 
-from .levels import ACCEPTANCE, entries, section_of
+from .levels import ACCEPTANCE, entries, entries_within, section_of
 from .stage import CORES, PYTEST, ROOT, SWIFT_TEST, Stage
 
 MAKE = ["make", "--no-print-directory"]
@@ -61,7 +61,9 @@ def quick() -> list[Stage]:
 def ci() -> list[Stage]:
     """`make test-ci`: the checks, and the required tests that `make test` leaves out, on the optimized binary."""
     separate = tuple(f"Tests/{name}" for name in SEPARATE_SUITES)
-    paths = sorted({name.partition("::")[0] for name in entries() if not name.startswith(separate)})
+    listed = {name.partition("::")[0] for name in entries() if not name.startswith(separate)}
+    # Pytest omits the other files of a folder if it is also given one of them.
+    paths = sorted(path for path in listed if os.path.dirname(path) not in listed)
     return with_prerequisites([
         Stage("tidy", ["python3", "Tests/tidy.py"]),
         Stage("lint", [".venv/bin/python", "scripts/lint.py"], needs=["ci-tools"]),
@@ -86,7 +88,7 @@ def selected(found: Selection) -> list[Stage]:
         separate = [suite for suite in SEPARATE_SUITES if name.startswith(f"Tests/{suite}/")]
         groups[separate[0] if separate else "optimized" if section_of(name) == "optimized" else "tests"].append(name)
     if names := groups.pop("tests", []):
-        inside = [test for test in entries() if test.startswith(tuple(f"{name}::" for name in names))]
+        inside = [test for name in names for test in entries_within(name)]
         tools = "ci-tools" if "tools" in map(section_of, [*names, *inside]) else "tools"
         optimized = [test for test in inside if section_of(test) == "optimized"]
         if optimized:

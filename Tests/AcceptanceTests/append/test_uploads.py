@@ -91,6 +91,15 @@ def test_a_file_of_any_size_is_loaded(server, stream, tmp_path, flags):
     assert [value["n"] for value in values(server, stream)] == list(range(lines))
 
 
+def test_an_upload_to_a_shard_ignores_the_keys(server, name):
+    server.create(name, {"shards": 4})
+    lines = [{"user": f"u{number}"} for number in range(20)]
+    body = "".join(json.dumps(line) + "\n" for line in lines)
+    response = server.request("PUT", f"/v1/streams/{name}/shards/2/records?key_pointer=/user", body, NDJSON)
+    assert response.json["ranges"] == [{"shard": 2, "start": "0", "end": "20"}], response
+    assert [record["value"] for record in server.read_all(name, 2)] == lines
+
+
 def test_keys_choose_shards_and_keep_their_order(server, name):
     server.create(name, {"shards": 4})
     lines = [{"user": f"u{number % 9}", "n": number} for number in range(3000)]

@@ -10,6 +10,7 @@ from support.server import INVARIANT_CHECKS, PATIENCE
 def test_a_node_drains_whoever_is_asked(cluster):
     drained = millrace(cluster["n1"], "drain", "n2", "--wait")
     assert drained.returncode == 0, drained
+    assert cluster["n3"].call("POST", "/v1/cluster/nodes/n2:drain", timeout=60)[0] < 300, "a drain can be repeated"
     assert nodes(cluster["n3"])["n2"]["status"] == "leaving" and nodes(cluster["n3"])["n2"]["shards"] == 0
     for number in range(20):
         status, body = cluster["n2"].call("POST", "/v1/streams/s1/records", {"n": number})

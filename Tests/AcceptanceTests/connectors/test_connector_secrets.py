@@ -51,7 +51,7 @@ def test_no_secret_is_in_any_answer_log_or_file(server):
     until(lambda: len([line for line in server.log_lines("blab") if "has expired" in line]) >= 1)
     answers = [answer] + [server.get(path) for path in (
         "/v1/connectors/blab", "/v1/connectors", "/v1/connectors/blab/state", "/v1/connectors/blab/logs",
-        "/v1/streams/blab/records", "/v1/connector_types/source-odd", "/metrics")]
+        "/v1/streams/blab/records", "/v1/connector_types", "/v1/connector_types/source-odd", "/metrics")]
     answers.append(server.request("PUT", "/v1/connectors/blab", {
         "type": "source-odd", "config": {"behaviour": "count", "token": token},
         "streams": [{"name": "numbers", "stream": "blab"}]}))
