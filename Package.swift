@@ -174,10 +174,11 @@ let package = Package(
     .testTarget(
       name: "EngineTests", dependencies: ["Engine", "Simulator", "Samples", "CPlatform"],
       swiftSettings: house),
+    // These tests run the executable. Declaring that dependency would recompile them whenever it is linked.
     .testTarget(
       name: "IOTests",
       dependencies: [
-        "IO", "Engine", "Wire", "Samples", "millrace",
+        "IO", "Engine", "Wire", "Samples",
         nio,
         posix,
       ],

@@ -16,7 +16,8 @@ import pytest
 sys.path.append(str(pathlib.Path(__file__).resolve().parents[1] / "scripts"))
 pytest_plugins = ["timeouts_plugin", "suite.levels_plugin", "suite.usage_plugin"]
 
-LONGEST = ("test_erlang_client", "/console/", "test_contract", "/cluster/", "test_full_disk", "test_log_erasure",
+LONGEST = ("/console/", "test_erlang_client", "/composition/", "test_expected_results",
+           "test_contract", "/cluster/", "test_full_disk", "test_log_erasure",
            "test_continuous_workers", "test_connector", "test_allocations", "test_checkpoints", "test_crash",
            "test_scenarios", "test_pages", "test_round_trip", "test_many_streams", "test_browser")
 """What takes longest begins first, so that none goes on long after all others."""

@@ -1,6 +1,6 @@
 """Ten thousand streams on one node are ordinary: made quickly, written to all at once, few files, little memory.
 
-`make test` has 700 of them, more than the files that may be open, and no time limits.
+`make test-ci` has 700 of them, more than the files that may be open, and no time limits.
 """
 
 import json

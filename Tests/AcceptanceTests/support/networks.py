@@ -91,7 +91,7 @@ class Namespace(Loopback):
                     command, input=text, capture_output=True, text=True, env={**os.environ, "PATH": path})
             except FileNotFoundError:
                 # Callers treat an OSError as a missing privilege and skip the test.
-                pytest.fail(f"{command[0]} is not installed. Run `make deps-test`.", pytrace=False)
+                pytest.fail(f"{command[0]} is not installed. Run `make deps-ci`.", pytrace=False)
         if done.returncode != 0:
             raise OSError(f"{' '.join(command)}: {done.stderr.strip()}")
         return done.stdout

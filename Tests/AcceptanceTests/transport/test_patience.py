@@ -1,6 +1,6 @@
 """Peers that are slow, go away by halves, or come by the ten thousand: bounded, and others are served meanwhile.
 
-`make test` has fewer of those that come in numbers.
+`make test-ci` has fewer of those that come in numbers.
 """
 
 import json
