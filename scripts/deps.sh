@@ -64,9 +64,12 @@ case $level in
   proxies) needed=("nginx program nginx" "haproxy program haproxy" "caddy program caddy") ;;
   connectors) needed=("${venv[@]}" "${postgres[@]}") ;;
   # 115 MB, for tests that run connectors' images
-  images) needed=("podman program podman" "buildah program buildah" "runc program runc" "catatonit program catatonit") ;;
+  images)
+    needed=("podman program podman" "buildah program buildah" "runc program runc" "catatonit program catatonit") ;;
   pictures) needed=("fonts-inter file /usr/share/fonts/*/inter/Inter*" "pngquant program pngquant") ;;
-  *) echo "usage: scripts/deps.sh build|python|package|test|ci|nats|cluster|proxies|connectors|images|pictures" >&2; exit 64 ;;
+  *)
+    echo "usage: scripts/deps.sh build|python|package|test|ci|nats|cluster|proxies|connectors|images|pictures" >&2
+    exit 64 ;;
 esac
 
 fail() {

@@ -1,8 +1,8 @@
 // Encodes and decodes the values that the server and its workers exchange.
 //
 // A worker answers `setup` with `ready`, and each `check`, `equalities` or `evaluate` with `filtered`. After
-// `statement`, the worker sends the requests, and the server answers `open` with `opened` and `next` with `batch`, until
-// `finished`. Responses are always in the order of their requests.
+// `statement`, the worker sends the requests, and the server answers `open` with `opened` and `next` with `batch`,
+// until `finished`. Responses are always in the order of their requests.
 import NIOCore
 import Wire
 
