@@ -19,10 +19,17 @@ SWIFT_BUILD := TERM=dumb GLIBC_TUNABLES=$(MALLOC) swift build -c release -Xswift
 RELEASE := $(SWIFT_BUILD) --static-swift-stdlib -Xswiftc -enforce-exclusivity=unchecked -Xcc -ffile-prefix-map=$(CURDIR)=. \
   $(addprefix -Xswiftc -Xfrontend -Xswiftc ,-disable-incremental-llvm-codegen -disable-llvm-verify -sil-verify-none)
 # Package.swift leaves Millrace's own modules unoptimized for MILLRACE_DEV (decision 034). The dependencies keep their assertions.
-DEV := MILLRACE_DEV=1 $(SWIFT_BUILD) --scratch-path .build/dev \
+# The compiler writes macro expansions to a fixed folder in TMPDIR, or into the checkout if another user owns that folder.
+DEV := mkdir -p .build/dev/tmp && TMPDIR="$(CURDIR)/.build/dev/tmp" MILLRACE_DEV=1 $(SWIFT_BUILD) --scratch-path .build/dev \
   $(addprefix -Xswiftc ,-assert-config Debug -index-ignore-system-modules -use-ld=lld -Xfrontend -disable-llvm-verify)
 MILLRACE := .build/release/millrace
 SERVE = mkdir -p .connectors/types && exec deploy/packages/with-connectors .connectors/types $(1) serve --data $(DATA) --listen $(LISTEN)
+
+ifeq ($(origin TEST),command line)
+ifneq ($(filter test test-ci test-long,$(MAKECMDGOALS)),)
+$(error This target does not take TEST. Use `make test-one TEST=...`, with MILLRACE_LONG=1 for a long test)
+endif
+endif
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-17s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)

@@ -30,7 +30,7 @@ FEATURES = {
     "DurableStreams": ["durable"],
     "Embedded": ["storage", "backup", "upgrades"],
     "Journals": ["connectors", "sql"],
-    "Subscriptions": ["subscriptions", "webhooks"],
+    "Subscriptions": ["subscriptions", "webhooks", "sql", "erasure"],
 }
 """The acceptance test folders for each folder name in Sources. A source file in none of them affects all tests."""
 TOUCHED = {
@@ -54,7 +54,7 @@ TOUCHED = {
     "Tests/requirements": [f"{place}/**/test_*.py" for place in ("Tests", *OTHERS)],
     "scripts/demo.py": [f"{ACCEPTANCE}/*/test_pages.py", f"{ACCEPTANCE}/*/test_contract.py"],
     **dict.fromkeys(
-        ["scripts/tests.py", "scripts/suite/", "Tests/ci-only.txt"],
+        ["scripts/tests.py", "scripts/suite/", "Tests/ci-only.txt", "Makefile", "pytest.ini"],
         ["Tests/test_runner.py", "Tests/tooling/test_*.py"]),
     f"{ACCEPTANCE}/support/": [f"{ACCEPTANCE}/**/test_*.py"],
     "bench/publish/": ["Tests/tooling/test_bench_publish.py"],
@@ -110,6 +110,11 @@ def named(text: str) -> Selection:
     """Returns the tests whose path, suite or name contains `text`. A space also matches an underscore in Python."""
     found = Selection()
     text = text.removeprefix(f"{ROOT}/").removeprefix("./")
+    if re.match(r"\w+Tests\..*\)$", text):
+        # A Swift test, as the report prints it.
+        return Selection(swift=[f"^{re.escape(text)}/"])
+    if case := re.fullmatch(r"(test_\w+)(\[.*\])", text):
+        return Selection(python=[name + case[2] for name in named(case[1]).python if name.endswith(f"::{case[1]}")])
     path, has_test, rest = text.partition("::")
     words = re.sub(r"\W+", "_", text) if "/" not in text else text
     for file in python_files():
@@ -177,7 +182,10 @@ def python_tests(file: str) -> Iterable[pathlib.Path]:
         # The folders of the command line are named after the server's features, but do not affect them.
         folders = ["CLI"] if file.startswith("Sources/CLI/") else file.split("/")[1:-1]
         if features := {feature for folder in folders for feature in FEATURES.get(folder, [])}:
-            return [one.resolve() for name in features for one in (ROOT / ACCEPTANCE / name).glob("test_*.py")]
+            # Other folders have tests that combine features, such as sql/test_cli_sql.py.
+            patterns = [f"{name}/test_*.py" for name in features]
+            patterns += [f"*/test_{name.removesuffix('s')}_*.py" for name in features if name.isalpha()]
+            return {one.resolve() for pattern in patterns for one in (ROOT / ACCEPTANCE).glob(pattern)}
     for start, patterns in TOUCHED.items():
         if file.startswith(start):
             return [one for pattern in patterns for one in ROOT.glob(pattern)]

@@ -53,7 +53,9 @@ def execute(plan: Sequence[Stage], times: int = 1, busy_loops: int = 0, required
             scheduler.run(plan)
         return report(plan, time.monotonic() - started, times, required)
     except KeyboardInterrupt:
-        scheduler.say(f"Interrupted. The results of finished stages are in {os.path.relpath(results, ROOT)}")
+        # Another Ctrl-C would leave servers and files behind. The cleanup has its own time limit.
+        signal.signal(signal.SIGINT, signal.SIG_IGN)
+        scheduler.say(f"Interrupted; stopping the stages. The results so far are in {os.path.relpath(results, ROOT)}")
         return 130
     finally:
         scheduler.stop_all()

@@ -1,5 +1,7 @@
 """The levels of the test suite omit no test, and the report accounts for skips, CPU time and API operations."""
 
+import re
+
 import pytest
 import yaml
 
@@ -50,6 +52,14 @@ def test_part_of_a_path_selects_whole_files(text):
     assert len(expected) > 3 and expected <= set(selection.named(text).python)
 
 
+def test_a_name_from_the_report_selects_its_test():
+    case = "test_part_of_a_path_selects_whole_files[sql/]"
+    assert selection.named(case).python == [f"Tests/tooling/test_levels.py::{case}"]
+    swift = "WireTests.Base64Tests/`arbitrary bytes round-trip`()"
+    [pattern] = selection.named(swift).swift
+    assert re.match(pattern, f"{swift}/Base64Tests.swift:1:2")
+
+
 def test_a_selected_test_needs_the_release_build_only_if_it_is_listed():
     def stages(text):
         return [stage.name for stage in plans.selected(selection.named(text))]
@@ -60,7 +70,8 @@ def test_a_selected_test_needs_the_release_build_only_if_it_is_listed():
 
 
 def test_a_source_folder_selects_the_tests_of_its_feature():
-    assert {path.parent.name for path in selection.python_tests("Sources/CLI/Commands/Read/A.swift")} == {"cli"}
+    found = selection.python_tests("Sources/CLI/Commands/Read/A.swift")
+    assert set(found) == set((ROOT / levels.ACCEPTANCE).glob("*/test_cli_*.py"))
     for source, features in selection.FEATURES.items():
         assert any((ROOT / "Sources").rglob(f"{source}/")), source
         assert all((ROOT / levels.ACCEPTANCE / feature).is_dir() for feature in features), source

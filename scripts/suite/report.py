@@ -40,7 +40,8 @@ def report(plan: Sequence[Stage], seconds: float, times: int = 1, operations: Co
         problems.append("API coverage")
     outcomes = collections.Counter(test.outcome for test in tests)
     if tests and outcomes["skipped"] == len(tests):
-        print("\nEvery selected test was skipped. Set MILLRACE_LONG=1 to run the tests of `make test-long`.")
+        is_long = any("make test-long" in test.output for test in tests)
+        print("\nEvery selected test was skipped.", "Set MILLRACE_LONG=1." if is_long else "The reasons are above.")
     print(f"\nFAILED: {', '.join(problems)}" if problems else "\nFinished", f"in {clock(seconds)}.")
     # A failed build or check counts as one failure, so that the last line of a failed run never says "0 failed".
     failures = outcomes["failed"] or min(1, len(problems))

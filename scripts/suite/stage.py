@@ -126,6 +126,8 @@ class Stage:
         self.tests = list(self.read())
         if (self.is_pytest or self.is_swift) and not self.is_complete:
             self.code = self.code or 1
+        if self.is_swift and not self.tests:
+            self.code = self.code or 1
         if self.is_live:
             self.log.write_text("".join(f"== {test.name}\n{test.output}\n" for test in self.failures), encoding="utf-8")
 
