@@ -54,8 +54,13 @@ build-dev: deps ## Build the unoptimized development binary, .build/dev/bin/mill
 	@mkdir -p .build/dev && ln -sfn release .build/dev/bin
 	@$(DEV) --product millrace
 
+# With --build-tests, SwiftPM can also compile the tools of ArgumentParser's plugins, which takes over a minute.
 build-tests: deps
-	@$(DEV) --build-tests
+	@$(DEV) --product millracePackageTests
+
+build-sim-commands: deps
+	@$(DEV) --product millrace-sim
+	@$(DEV) --product millrace-member-sim
 
 package: build ## Build a Debian package and a tar archive in .build/packages
 	@scripts/deps.sh package
@@ -185,7 +190,7 @@ demo-connectors: build ## Load PostgreSQL through a stream, and keep a live tota
 	@scripts/connectors.sh airbyte-source-faker millrace-connectors
 	.connectors/millrace-connectors/bin/python scripts/demo-connectors.py $(DEMO)
 
-.PHONY: deps-ci build-dev build-tests dev test-ci
+.PHONY: deps-ci build-dev build-tests build-sim-commands dev test-ci
 .PHONY: help deps deps-python deps-test build package image run cluster test test-one test-changed test-often \
   test-long sim member-sim simulators simulations tidy fmt api api-long faults upgrade-test round-trip soak member-long \
   connectors-long lint compat-test transport-matrix composition tier-test fuzz pictures bench demo demo-connectors

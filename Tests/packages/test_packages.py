@@ -105,7 +105,8 @@ def test_the_archive_needs_glibc_alone(
         packages: dict[str, pathlib.Path], root: None, release: str, tmp_path: pathlib.Path) -> None:
     system = pathlib.Path("/") if release == "here" else tree(release)
     with tarfile.open(packages["archive"]) as archive:
-        archive.extractall(tmp_path, filter="tar")
+        archive.extraction_filter = getattr(tarfile, "tar_filter", None)  # Python 3.11.2 has no filters.
+        archive.extractall(tmp_path)
     next(tmp_path.iterdir()).rename(tmp_path / "millrace")
     for name in ("dev", "proc", "tmp"):
         (tmp_path / name).mkdir()
@@ -143,7 +144,8 @@ wait $server"""], stdout=subprocess.PIPE, text=True, check=True).stdout
 def test_both_packages_contain_the_connectors(packages: dict[str, pathlib.Path], tmp_path: pathlib.Path) -> None:
     subprocess.run(["dpkg-deb", "--extract", packages["deb"], tmp_path], check=True)
     with tarfile.open(packages["archive"]) as archive:
-        archive.extractall(tmp_path, filter="tar")
+        archive.extraction_filter = getattr(tarfile, "tar_filter", None)  # Python 3.11.2 has no filters.
+        archive.extractall(tmp_path)
     assert (tmp_path / "etc/millrace/connectors").is_dir()
     for program in (tmp_path / "usr/bin/millrace", next(tmp_path.glob("millrace-*/millrace"))):
         done = subprocess.run([program, "connectors", "install", "source-unknown"], capture_output=True, text=True)
@@ -153,7 +155,8 @@ def test_both_packages_contain_the_connectors(packages: dict[str, pathlib.Path],
 def test_nothing_names_where_it_was_built(packages: dict[str, pathlib.Path], tmp_path: pathlib.Path) -> None:
     subprocess.run(["dpkg-deb", "--raw-extract", packages["deb"], tmp_path / "deb"], check=True)
     with tarfile.open(packages["archive"]) as archive:
-        archive.extractall(tmp_path, filter="tar")
+        archive.extraction_filter = getattr(tarfile, "tar_filter", None)  # Python 3.11.2 has no filters.
+        archive.extractall(tmp_path)
     names = [str(ROOT).encode(), str(pathlib.Path.home()).encode() + b"/"]
     for file in filter(pathlib.Path.is_file, tmp_path.rglob("*")):
         content = file.read_bytes()

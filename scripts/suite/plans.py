@@ -68,6 +68,7 @@ def ci() -> list[Stage]:
         Stage("tidy", ["python3", "Tests/tidy.py"]),
         Stage("lint", [".venv/bin/python", "scripts/lint.py"], needs=["ci-tools"]),
         Stage("format", ["scripts/fmt.sh", "check"], after=["lint"]),
+        Stage("sim-commands", [*MAKE, "build-sim-commands"], needs=["ci-tools"], after=["format"]),
         Stage("ci-collect", [*PYTEST, "--collect-only", *paths], needs=["ci-tools"], after=["format"]),
         Stage("ci-tests", [*pool(), "--level=ci", *paths], needs=[*RELEASE, "ci-collect"]),
         Stage("faults", [*PYTEST, "-m", "not long", "Tests/faults"], needs=RELEASE),

@@ -30,7 +30,8 @@ class Stored:
     def __init__(self, archive: str, folder: pathlib.Path, shims: list[pathlib.Path]):
         require_loopback_only()
         with tarfile.open(STORES / f"{archive}.tar.xz") as packed:
-            packed.extractall(folder, filter="data")
+            packed.extraction_filter = getattr(tarfile, "data_filter", None)  # Python 3.11.2 has no filters.
+            packed.extractall(folder)
         (self.folder,) = folder.iterdir()
         if (backup := self.folder / "backup.tar").exists():
             subprocess.run([BINARY, "restore", backup, "--data", self.folder / "data"], check=True, timeout=PATIENCE)

@@ -16,7 +16,8 @@ from support.token_server import TokenServer
 def unpack(archive: str, directory: pathlib.Path):
     """Extracts an archive into an empty directory, and returns its folder and the contents of its `want.json`."""
     with tarfile.open(STORES / f"{archive}.tar.xz") as packed:
-        packed.extractall(directory, filter="data")
+        packed.extraction_filter = getattr(tarfile, "data_filter", None)  # Python 3.11.2 has no filters.
+        packed.extractall(directory)
     (folder,) = directory.iterdir()
     return folder, json.loads((folder / "want.json").read_text(encoding="utf-8"))
 
