@@ -1,0 +1,47 @@
+// `millrace restore --from`: creates a data directory from a catalog snapshot in a bucket.
+import Engine
+import Wire
+
+extension RestoreCommand {
+  func restore(fromBucket from: String) async throws {
+    let plan = try await makePlan(TierSettings.load(tier.given, url: (from, "--from")))
+    let directory = dryRun ? nil : data
+    if let directory { try restore(plan, to: directory) }
+    let report = RestoreReport(plan: plan, directory: directory)
+    Console.output(json ? report.json : report.text)
+    guard plan.hasGaps else { return }
+    throw failure(
+      "objects are missing from the bucket. Reads of their records fail until you put the objects "
+        + "back, or trim the shards beyond them.")
+  }
+
+  private func makePlan(_ settings: TierSettings) async throws -> RestorePlan {
+    let reason: String
+    do {
+      let key = try SnapshotKey.load(
+        settings.keyFile, hint: "Pass the key file that the server used.")
+      guard let client = try settings.connect() else { preconditionFailure("--from has no URL") }
+      let bucket = BucketReader(client, on: ThreadExecutor(name: "bucket"))
+      let choice = try await SnapshotChoice.choose(snapshot, in: bucket, key: key)
+      if !quiet { Console.error("Read \(choice.name). Listing the objects.\n") }
+      return try await RestorePlan(choice, in: bucket)
+    } catch CatalogLoadError.document(let key, let cause) {
+      reason = "cannot read the entry \(key): \(cause)\nUse the version that the server ran."
+    } catch {
+      reason = "\(error)"
+    }
+    throw failure("\(reason)\nNothing was restored.")
+  }
+
+  private func restore(_ plan: RestorePlan, to data: String) throws {
+    switchToOwner(of: data)
+    var random = SystemRandomNumberGenerator()
+    do throws(RestoreFailure) {
+      try RestoredDirectory(data).fill(
+        with: plan.seed, connectorKey: plan.choice.snapshot.connectorKey, salt: random.next())
+    } catch {
+      guard case .unreadable(let reason) = error else { throw failure(message(error, data)) }
+      throw failure("cannot write \(data): \(reason)\nNothing was restored.")
+    }
+  }
+}
