@@ -299,3 +299,27 @@ def test_unready_pods_can_be_evicted(release):
     path = f"/api/v1/namespaces/{release.namespace}/pods/{SERVER}/eviction"
     eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": SERVER}}
     assert release.plane.request("POST", path, eviction)["status"] == "Success"
+
+
+def test_a_cluster_is_restored_only_under_a_new_name_or_into_new_volumes(release):
+    values = ("cluster.enabled=true", "backup.enabled=true", "nats.persistence.size=2Gi")
+    release.install(*values)
+    release.append(1)
+    backup = release.back_up()
+    release.append(2)
+    release.upgrade(f"backup.restore={backup}", fails=True)
+    release.upgrade("cluster.name=restored", f"backup.restore={backup}")
+    release.upgrade("backup.restore=")
+    assert release.read() == [1]
+    assert "different connector key" not in release.logs()
+
+    release.upgrade("backup.restore=absent.tar", "cluster.name=other", fails=True)
+    release.upgrade("backup.restore=", "cluster.name=millrace")
+    assert release.read() == [1, 2]
+
+    release.uninstall()
+    release.kubectl("delete", "pvc", *(f"data-{FULLNAME}-nats-{number}" for number in range(3)))
+    release.install(*values, f"backup.restore={backup}")
+    release.upgrade("backup.restore=")
+    assert release.read() == [1]
+    assert [path.name for path in (release.kubelet.folder / f"{FULLNAME}-backups").iterdir()] == [backup]

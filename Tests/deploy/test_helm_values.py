@@ -24,7 +24,9 @@ def pods(values: dict[str, Any]) -> dict[str, Any]:
     return {pod["metadata"]["labels"]["app.kubernetes.io/component"]: pod for pod in found if pod}
 
 
-@pytest.mark.parametrize("mode, own", [(SINGLE, {"backup", "restore"}), (CLUSTER, {"nats", "rollout"})])
+@pytest.mark.parametrize("mode, own", [
+    (SINGLE, {"backup", "restore"}), (CLUSTER, {"nats", "rollout"}),
+    (SINGLE | CLUSTER, {"backup", "restore", "nats", "rollout"})])
 def test_every_pod_takes_the_common_values(mode, own):
     scheduling = {"nodeSelector": {"disk": "ssd"}, "tolerations": [{"operator": "Exists"}], "priorityClassName": "high"}
     nodes = {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": []}}

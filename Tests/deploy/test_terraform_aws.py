@@ -29,7 +29,8 @@ ACCEPTED_EDITS = {
     "domain": "other.streams.example.com", "certificate_arn": f"arn:aws:acm:{REGION}:123456789012:certificate/other",
     "zone_id": None, "clients": ["203.0.113.0/24"], "millrace_package": NEW_PACKAGE, "nats_package": NEW_PACKAGE,
     "architecture": "arm64", "instance_type": "m7i.xlarge", "disk": {"size": 200, "iops": 4000, "throughput": 250},
-    "snapshots": 7, "settings": {"open-metrics": "true"}, "tier": {"bucket": "history", "prefix": "shop/eu"}}
+    "snapshots": 7, "settings": {"open-metrics": "true"}, "tier": {"bucket": "history", "prefix": "shop/eu"},
+    "backup": {"bucket": "archives", "prefix": "shop/eu"}}
 
 
 @pytest.fixture
@@ -129,8 +130,10 @@ def test_create_upgrade_back_up_restore_and_destroy(moto: Moto, zones: list[str]
 def test_a_bucket_is_configured_and_its_prefix_is_granted(moto: Moto) -> None:
     workspace = moto.workspace([A])
     workspace.variables["tier"] = ACCEPTED_EDITS["tier"]
+    workspace.variables["backup"] = ACCEPTED_EDITS["backup"]
     workspace.apply()
     assert server_settings(workspace.values(MACHINE, "user_data_base64")[0]) == {
         "MILLRACE_TIER_URL": "s3://history/shop/eu", "MILLRACE_TIER_REGION": REGION}
     assert '"arn:aws:s3:::history/shop/eu/*"' in "".join(workspace.values("aws_iam_role_policy", "policy"))
     assert workspace.plan() == NO_CHANGES
+    assert '"arn:aws:s3:::archives/shop/eu/*"' in "".join(workspace.values("aws_iam_role_policy", "policy"))

@@ -26,7 +26,8 @@ VARIABLES = {
 ACCEPTED_EDITS = {
     "region": "nowhere-2", "domain": "other.example", "certificate_id": "2", "clients": ["203.0.113.0/24"],
     "millrace_package": NEW_PACKAGE, "nats_package": NEW_PACKAGE, "instance_type": "larger",
-    "settings": {"open-metrics": "true"}, "tier": {"bucket": "history", "prefix": "shop/eu"}}
+    "settings": {"open-metrics": "true"}, "tier": {"bucket": "history", "prefix": "shop/eu"},
+    "backup": {"bucket": "archives", "prefix": "shop/eu"}}
 REJECTED_EDITS = [
     ("name", "prod", "Changing `name` from millrace to prod"),
     ("zones", ["b", "c", "a"], "millrace-1 is in a, and moving it to b"),
@@ -196,3 +197,16 @@ def test_a_bucket_is_configured_and_its_prefix_is_granted(tmp_path: Path, cloud:
     assert "tier.prefix must" in workspace.plan(tier={"bucket": "history", "prefix": "shop/"}).error
     if module == "aliyun":
         assert "must differ from `bucket`" in workspace.plan(tier={"bucket": "first", "prefix": "shop"}).error
+
+
+def test_backups_are_granted_their_prefix_and_validated(tmp_path: Path, cloud: Cloud, module: str) -> None:
+    policy = ("alicloud_ram_policy", "policy_document") if module == "aliyun" else (
+        "huaweicloud_identity_role", "policy")
+    backup = {"bucket": "archives", "prefix": "shop/eu"}
+    workspace = deploy(tmp_path, cloud, module, backup=backup)
+    assert ':archives/shop/eu/*"' in "".join(workspace.values(*policy))
+    assert all(len(data) < 16 << 10 for data in workspace.values(MODULES[module].machine, "user_data"))
+    invalid = {"prefix": "shop/", "times": [], "keep": 0, "restore": "../a.tar"}
+    error = workspace.plan(backup={**backup, **invalid}).error
+    for name in invalid:
+        assert f"backup.{name} must" in error

@@ -130,3 +130,19 @@ def test_a_node_with_a_bucket_gets_a_key_and_the_credentials_of_its_role(
     [command] = [line for line in guide.splitlines() if line.startswith("printf tier")]
     derived = subprocess.check_output(["sh", "-c", f"SEED={secret.partition('.')[2]}; {command}"], text=True)
     assert derived == (tmp_path / "tier.key").read_text()
+
+
+@pytest.mark.parametrize("name", ["a", "b"])
+def test_the_first_node_schedules_backups_and_every_node_waits_for_a_restore(
+        node: types.ModuleType, monkeypatch: pytest.MonkeyPatch, tmp_path: pathlib.Path, name: str) -> None:
+    for folder in ("FOLDER", "UNITS", "DISK"):
+        monkeypatch.setattr(node, folder, tmp_path)
+    monkeypatch.setattr(node.shutil, "which", lambda *_, **__: "/bin/true")
+    names = node.services({
+        "name": name, "zone": "", "cluster": "shop", "address": "127.0.0.1", "nodes": dict.fromkeys("abc", "127.0.0.1"),
+        "secret": {"store": "file", "path": tmp_path / "secret"}, "settings": {},
+        "backup": {"times": ["03:17", "15:17"], "restore": "a.tar"}})
+    assert "millrace-backup restore" in (tmp_path / "millrace.service.d/node.conf").read_text()
+    assert ("millrace-backup.timer" in names) == (name == "a")
+    if name == "a":
+        assert "OnCalendar=03:17 UTC\nOnCalendar=15:17 UTC\n" in (tmp_path / "millrace-backup.timer").read_text()

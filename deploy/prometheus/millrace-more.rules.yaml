@@ -91,3 +91,27 @@ groups:
           summary: The bytes of an erased key are still stored after ten days.
           description: "`millrace streams erasures NAME` shows what the erasure waits for."
           runbook: docs/monitoring.md#millraceerasureoverdue
+      - alert: MillraceShardUnreadable
+        expr: millrace_shards_unreadable > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} cannot open or read some shards."
+          description: Requests for those shards fail or skip records. `millrace problems` names them.
+          runbook: docs/monitoring.md#millraceshardunreadable
+      - alert: MillraceNatsServerCatchingUp
+        expr: max(millrace_cluster_log_catching_up_servers) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: The replicas on a NATS server have been behind for 15 minutes.
+          description: Do not stop another NATS server. `millrace cluster status` names the one that is behind.
+          runbook: docs/monitoring.md#millracenatsservercatchingup
+      - alert: MillraceNatsVersionUnsafe
+        expr: max(millrace_cluster_pools_unsafe) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: Pools are in use on NATS 2.12.0 or 2.12.1, which they can deadlock.
+          description: Upgrade every NATS server to 2.12.2 or later.
+          runbook: docs/monitoring.md#millracenatsversionunsafe

@@ -83,6 +83,7 @@ def test_queries_ask_for_what_servers_tell(hook_server: Any, hook: Callable[...,
     webhook = hook()
     webhook.append(1)
     webhook.receiver.wait_accepted(1)
+    assert hook_server.get("/v1/backup").status == 200
     assert cluster["n1"].call("POST", "/v1/streams/s0/records", {"n": 1})[0] == 200
 
     # A loop that never stood still has no line. It does if the process is paused while it works.

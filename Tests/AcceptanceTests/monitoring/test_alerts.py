@@ -26,6 +26,8 @@ ELSEWHERE = {
     "millrace_cluster_pools_missing": "Sources/Gateway/Control/Cluster/PoolReport.swift",
     "millrace_cluster_pool_shards": "Sources/Gateway/Control/Cluster/PoolReport.swift",
     "millrace_cluster_pool_shards_max": "Sources/Gateway/Control/Cluster/PoolReport.swift",
+    "millrace_cluster_log_catching_up_servers": "Sources/Storage/JetStream/JetStreamStore.swift",
+    "millrace_cluster_pools_unsafe": "Sources/Gateway/Control/Cluster/PoolReport.swift",
     "millrace_jwt_keys_age_seconds": "Sources/Gateway/Core/Access/KeyFetcher.swift"}
 
 
@@ -35,6 +37,8 @@ def test_it_asks_for_what_there_is_and_says_what_to_do(rule: dict[str, Any], ser
     if "millrace_query_" in rule["expr"]:
         create(server, "views", f"{stream}-count", f'SELECT count(*) FROM "{stream}"')
         wait_for(server, f"/v1/views/{stream}-count", lambda status: status["state"] == "running")
+    if "millrace_backup_" in rule["expr"]:
+        assert server.get("/v1/backup").status == 200
     metrics = server.get("/metrics").body.decode()
     names = re.findall(r"\bmillrace_\w+", rule["expr"])
     assert names

@@ -133,4 +133,4 @@ class _Handler(http.server.BaseHTTPRequestHandler):
             reply.headers.pop(header, None)
         return reply
 
-    do_GET = do_PUT = do_DELETE = respond
+    do_GET = do_POST = do_PUT = do_DELETE = respond

@@ -110,8 +110,8 @@ persistence:
   existingClaim: ""
   annotations: {}
 
-# Scheduled online backups of a single server, stored on a separate volume. Backups contain secrets, so restrict access
-# to them.
+# Scheduled online backups of a single server or a cluster, stored on a separate volume. Backups contain secrets, so
+# restrict access to them.
 backup:
   enabled: false
   # A cron expression, in the time zone of the Kubernetes controller manager (usually UTC).
@@ -119,6 +119,9 @@ backup:
   # The number of backups that a scheduled backup keeps. A manual backup deletes none. The volume needs space for one
   # more while a backup is running, and for the manual backups since the last scheduled one.
   keep: 7
+  # With metrics.prometheusRule, an alert fires after this many hours without a complete backup. 0 derives the limit
+  # from the schedule: two hours more than a day, a week or a month.
+  alertAfterHours: 0
   size: 100Gi
   storageClass: ""
   # The name of an existing PersistentVolumeClaim to use instead of creating one, such as a claim on a remote file
@@ -126,6 +129,7 @@ backup:
   existingClaim: ""
   # The file name of a backup to restore, for example millrace-20260101T031700Z.tar. The server restores it once, and
   # does not start until the restore succeeds or this value is cleared. Clear this value afterwards.
+  # A cluster must be empty, so also set a new cluster.name. Its nodes are stopped until you clear this value.
   restore: ""
   # Identifies a restore request. Set a new value to restore the same backup again with a tool that only renders the
   # chart, such as Argo CD. Helm itself does not need this value. While it is set, only a new value repeats a restore.

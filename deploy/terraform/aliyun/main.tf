@@ -188,6 +188,7 @@ module "node" {
   millrace_package = var.millrace_package
   nats_package     = var.nats_package
   settings         = merge(local.tier_settings, var.settings)
+  backup           = local.backup
   secret = {
     store    = "aliyun"
     bucket   = alicloud_oss_bucket.secret.bucket

@@ -230,6 +230,7 @@ module "node" {
   # As the disk says of itself.
   disk     = replace(aws_ebs_volume.node[each.key].id, "-", "")
   settings = merge(local.tier_settings, var.settings)
+  backup   = local.backup
   secret = {
     store    = "aws"
     id       = aws_secretsmanager_secret.this.arn

@@ -101,7 +101,7 @@ resource "huaweicloud_identity_agency" "node" {
   name                   = "${var.name}-node"
   description            = "Nodes of Millrace"
   delegated_service_name = "op_svc_ecs"
-  all_resources_roles    = var.tier == null ? null : huaweicloud_identity_role.tier[*].name
+  all_resources_roles    = var.tier == null && var.backup == null ? null : concat(huaweicloud_identity_role.tier[*].name, huaweicloud_identity_role.backup[*].name)
   project_role {
     project = var.region
     roles   = [huaweicloud_identity_role.node.name]
@@ -161,6 +161,7 @@ module "node" {
   millrace_package = var.millrace_package
   nats_package     = var.nats_package
   settings         = merge(local.tier_settings, var.settings)
+  backup           = local.backup
   secret = {
     store    = "huaweicloud"
     name     = local.secret

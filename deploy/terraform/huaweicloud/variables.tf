@@ -47,7 +47,7 @@ variable "millrace_package" {
 }
 
 variable "nats_package" {
-  description = "The URL and SHA-256 checksum of the Debian package of nats-server 2.12 or later. Required for a cluster."
+  description = "The URL and SHA-256 checksum of the Debian package of nats-server 2.12.2 or later. Required for a cluster."
   type        = object({ url = string, sha256 = string })
   default     = null
 }
@@ -87,6 +87,18 @@ variable "tier" {
     )
     error_message = "tier.bucket must be a bucket name without s3://. tier.prefix must have letters, digits, _ or -, with slashes only between them."
   }
+}
+
+variable "backup" {
+  description = "Scheduled backups to an existing bucket in this region (docs/guides/clouds.md). `times` are in UTC, and `keep` is the number of archives. `restore` names the archive that a new cluster starts from."
+  type = object({
+    bucket  = string
+    prefix  = string
+    times   = optional(list(string), ["03:17"])
+    keep    = optional(number, 7)
+    restore = optional(string, "")
+  })
+  default = null
 }
 
 variable "network" {

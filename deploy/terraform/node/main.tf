@@ -12,6 +12,7 @@ locals {
     disk     = var.disk
     packages = local.packages
     secret   = var.secret
+    backup   = var.backup
     settings = { for name, value in var.settings : "MILLRACE_${upper(replace(name, "-", "_"))}" => value }
   }
 
@@ -43,6 +44,7 @@ locals {
     "/etc/millrace-node/node.json"              = jsonencode(local.node)
     "/etc/millrace-node/nats-server.conf"       = local.nats
     "/usr/local/sbin/millrace-node"             = file("${path.module}/millrace-node.py")
+    "/usr/local/sbin/millrace-backup"           = file("${path.module}/millrace-backup.py")
     "/etc/systemd/system/millrace-node.service" = local.unit
   }
 

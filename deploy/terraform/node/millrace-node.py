@@ -19,6 +19,7 @@ import subprocess
 import sys
 import time
 import urllib.error
+import urllib.parse
 import urllib.request
 from typing import Any
 
@@ -61,6 +62,21 @@ OnCalendar=minutely
 AccuracySec=1s
 [Install]
 WantedBy=timers.target
+"""
+BACKUP = "/usr/bin/python3 /usr/local/sbin/millrace-backup"
+BACKUP_SERVICE = f"""[Unit]
+Description=Back up Millrace to its bucket
+After=millrace.service
+[Service]
+Type=oneshot
+StandardOutput=journal+console
+ExecStart={BACKUP}
+TimeoutStartSec=23h
+Restart=on-failure
+RestartSec=30min
+"""
+RESTORE = f"""ExecStartPre=+/bin/sh -c '{BACKUP} restore || {{ sleep 60; exit 1; }}'
+TimeoutStartSec=infinity
 """
 NATS = """[Unit]
 Description=NATS JetStream storage for Millrace
@@ -234,9 +250,9 @@ def role_key(metadata: str, vendor: str, service: str) -> dict[str, Any]:
     return asked(roles + ask(roles, headers).strip(), headers)
 
 
-def digest(method: str, path: str, headers: dict[str, str], names: str, body: str) -> str:
+def digest(method: str, path: str, headers: dict[str, str], names: str, body: str, query: str = "") -> str:
     """What clouds sign of a request. Its headers are in the order of their names."""
-    lines = [method, path, "", *(f"{name}:{value}" for name, value in headers.items()), "", names, body]
+    lines = [method, path, query, *(f"{name}:{value}" for name, value in headers.items()), "", names, body]
     return hashlib.sha256("\n".join(lines).encode()).hexdigest()
 
 
@@ -246,6 +262,23 @@ def signature(method: str, key: str, scope: list[str], now: str, request: str) -
     for part in scope:
         of_scope = hmac.digest(of_scope, part.encode(), "sha256")
     return hmac.digest(of_scope, "\n".join([method, now, "/".join(scope), request]).encode(), "sha256").hex()
+
+
+def sign_aws(
+        method: str, url: str, headers: dict[str, str], body: bytes, credentials: tuple[str, str, str], region: str,
+        service: str) -> dict[str, str]:
+    """Returns the headers with a Signature Version 4. The URL's query must be sorted."""
+    key, secret_key, token = credentials
+    parts = urllib.parse.urlsplit(url)
+    now = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
+    headers = dict(sorted({**headers, "host": parts.netloc, "x-amz-date": now, "x-amz-security-token": token}.items()))
+    scope = [now[:8], region, service, "aws4_request"]
+    names = ";".join(headers)
+    request = digest(method, parts.path, headers, names, hashlib.sha256(body).hexdigest(), parts.query)
+    signed = signature("AWS4-HMAC-SHA256", f"AWS4{secret_key}", scope, now, request)
+    headers["authorization"] = (
+        f"AWS4-HMAC-SHA256 Credential={key}/{'/'.join(scope)}, SignedHeaders={names}, Signature={signed}")
+    return headers
 
 
 class SecretsManager:
@@ -258,19 +291,10 @@ class SecretsManager:
 
     def call(self, action: str, **members: str) -> dict[str, Any]:
         body = json.dumps({"SecretId": self.where["id"], **members}).encode()
-        now = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
-        headers = {
-            "content-type": "application/x-amz-json-1.1", "host": self.where["endpoint"].partition("://")[2],
-            "x-amz-date": now, "x-amz-security-token": self.key["Token"], "x-amz-target": f"secretsmanager.{action}",
-        }
-        scope = [now[:8], self.where["region"], "secretsmanager", "aws4_request"]
-        names = ";".join(headers)
-        request = digest("POST", "/", headers, names, hashlib.sha256(body).hexdigest())
-        signed = signature("AWS4-HMAC-SHA256", f"AWS4{self.key['SecretAccessKey']}", scope, now, request)
-        headers["authorization"] = (
-            f"AWS4-HMAC-SHA256 Credential={self.key['AccessKeyId']}/{'/'.join(scope)}, "
-            f"SignedHeaders={names}, Signature={signed}")
-        return asked(self.where["endpoint"] + "/", headers, "POST", body)
+        url = self.where["endpoint"] + "/"
+        headers = {"content-type": "application/x-amz-json-1.1", "x-amz-target": f"secretsmanager.{action}"}
+        headers = sign_aws("POST", url, headers, body, self.credentials, self.where["region"], "secretsmanager")
+        return asked(url, headers, "POST", body)
 
     def agree(self, proposal: str) -> str:
         try:
@@ -451,6 +475,15 @@ def services(node: dict[str, Any]) -> list[str]:
             raise Fault("nats-server is not installed; check nats_package")
         (UNITS / "nats.service").write_text(NATS.format(program=program))
         names.insert(0, "nats")
+    if backup := node.get("backup"):
+        if backup["restore"]:
+            unit += RESTORE
+        if node["name"] == min(nodes):
+            times = "".join(f"OnCalendar={at} UTC\n" for at in backup["times"])
+            (UNITS / "millrace-backup.service").write_text(BACKUP_SERVICE)
+            (UNITS / "millrace-backup.timer").write_text(
+                f"[Timer]\n{times}Persistent=yes\n[Install]\nWantedBy=timers.target\n")
+            names.append("millrace-backup.timer")
     variables(FOLDER / "millrace.env", settings)
     extra = UNITS / "millrace.service.d/node.conf"
     extra.parent.mkdir(exist_ok=True)

@@ -47,7 +47,7 @@ variable "millrace_package" {
 }
 
 variable "nats_package" {
-  description = "The URL and SHA-256 checksum of the Debian package of nats-server 2.12 or later. Required for a cluster."
+  description = "The URL and SHA-256 checksum of the Debian package of nats-server 2.12.2 or later. Required for a cluster."
   type        = object({ url = string, sha256 = string })
   default     = null
   validation {
@@ -79,5 +79,37 @@ variable "settings" {
       for name, value in var.settings : can(regex("^[a-z][a-z-]*$", name)) && !can(regex("[\"\\\\$`\n]", value))
     ])
     error_message = "Setting names must be lowercase names from docs/configuration.md. Values must not contain double quotes, backslashes, $, ` or line breaks."
+  }
+}
+
+variable "backup" {
+  description = "Scheduled backups to the S3-compatible bucket at `url`. The nodes use their machine's role, so `secret` must be in a cloud secret store."
+  type = object({
+    url     = string
+    region  = string
+    prefix  = string
+    times   = list(string)
+    keep    = number
+    restore = optional(string, "")
+  })
+  default = null
+  validation {
+    condition = var.backup == null || (
+      can(regex("^https?://[a-z0-9.-]+(:[0-9]+)?(/[a-z0-9.-]+)?$", var.backup.url)) &&
+      can(regex("^[A-Za-z0-9_-]+(/[A-Za-z0-9_-]+)*$", var.backup.prefix))
+    )
+    error_message = "The backup's bucket must be a bucket name without s3://. backup.prefix must have letters, digits, _ or -, with slashes only between them."
+  }
+  validation {
+    condition     = var.backup == null || can(regex("^(([01][0-9]|2[0-3]):[0-5][0-9];)+$", "${join(";", var.backup.times)};"))
+    error_message = "The list backup.times must have at least one time of day, such as 03:17."
+  }
+  validation {
+    condition     = var.backup == null || can(regex("^[1-9][0-9]{0,2}$", var.backup.keep))
+    error_message = "The value of backup.keep must be a whole number from 1 to 999."
+  }
+  validation {
+    condition     = var.backup == null || can(regex("^([A-Za-z0-9_][A-Za-z0-9_.-]*)?$", var.backup.restore))
+    error_message = "The value of backup.restore must be the name of an archive without the prefix, such as millrace-20260101T031700Z.tar."
   }
 }

@@ -16,12 +16,7 @@ if [ -n "${MILLRACE_STORE:-}" ]; then
   # Pods know their zone from Kubernetes 1.35 on, and no zone is no name of one.
   if [ -z "${MILLRACE_ZONE:-}" ]; then unset MILLRACE_ZONE; fi
   # A node gives up after 20 s without NATS, whose volumes may take longer to be made; each restart would wait longer.
-  until [ -z "${NATS_HOSTS:-}" ]; do
-    for host in $NATS_HOSTS; do
-      if timeout 2 bash -c ": </dev/tcp/$host/4222" 2>/dev/null; then NATS_HOSTS=; fi
-    done
-    [ -z "$NATS_HOSTS" ] || sleep 1
-  done
+  await_nats
   exec millrace serve
 fi
 

@@ -2,9 +2,6 @@
 
 {{/* Rejects combinations of values that the schema cannot express. */}}
 {{- define "millrace.checkValues" -}}
-{{- if and .Values.backup.enabled .Values.cluster.enabled }}
-{{- fail "backup.enabled is supported only for a single server. A cluster stores its data in NATS, so back up NATS instead (docs/cluster.md)" }}
-{{- end }}
 {{- $tier := default dict .Values.tier }}
 {{- if and $tier.url (not $tier.keySecret) }}
 {{- fail "tier.url requires tier.keySecret. Store the output of `openssl rand -base64 32` in a Secret, and keep a copy outside Kubernetes (docs/guides/tiering.md)" }}

@@ -95,7 +95,8 @@ affinity: {{- toYaml . | nindent 2 }}
 {{- end }}
 {{- end }}
 
-{{/* A container that runs scripts from files/ in one shell: (dict "root" $ "scripts" (list "api" "keys")). */}}
+{{/* A container that runs scripts from files/ in one shell: (dict "root" $ "scripts" (list "api" "keys")).
+`resources` is optional. */}}
 {{- define "millrace.script" -}}
 image: {{ include "millrace.image" .root | quote }}
 imagePullPolicy: {{ .root.Values.image.pullPolicy }}
@@ -108,7 +109,7 @@ args:
     millrace --version
     {{- end }}
 securityContext: {{- toYaml .root.Values.securityContext | nindent 2 }}
-resources: {{- toYaml (default .root.Values.resources (default dict .root.Values.jobs).resources) | nindent 2 }}
+resources: {{- toYaml (.resources | default (default dict .root.Values.jobs).resources | default .root.Values.resources) | nindent 2 }}
 {{- end }}
 
 {{/* A ServiceAccount with its Role: (dict "root" $ "suffix" "-test" "annotations" … "rules" …). */}}

@@ -4,7 +4,7 @@ rollback fail once the volume has grown. The Job in prepare.yaml therefore creat
 
 A plan is JSON with `steps` for files/volumes.sh and `notes` for the user. A step has an `action`, a `name` and a `body`. */}}
 
-{{/* The claims of a single server, as a JSON object that maps the path of their values to the claim. */}}
+{{/* The claims for a single server's data and for backups, as a JSON object that maps the path of their values to the claim. */}}
 {{- define "millrace.claims" -}}
 {{- $suffixes := dict }}
 {{- if not .Values.cluster.enabled }}{{ $_ := set $suffixes "persistence" "-data" }}{{ end }}
@@ -38,7 +38,8 @@ A plan is JSON with `steps` for files/volumes.sh and `notes` for the user. A ste
 {{- $nats := include "millrace.natsVolumes" . | fromJson }}
 {{- $steps = $nats.steps }}
 {{- $notes = $nats.notes }}
-{{- else if include "millrace.isConnected" . }}
+{{- end }}
+{{- if include "millrace.isConnected" . }}
 {{- range $path, $claim := include "millrace.claims" . | fromJson }}
 {{- $name := $claim.metadata.name }}
 {{- $action := "apply" }}

@@ -39,6 +39,9 @@ spec:
     {{- range list "millrace" "millrace-more" }}
     {{- ($.Files.Get (printf "files/%s.rules.yaml" .) | fromYaml).groups | toYaml | nindent 4 }}
     {{- end }}
+    {{- if $.Values.backup.enabled }}
+    {{- (include "millrace.backupRules" $ | fromYaml).groups | toYaml | nindent 4 }}
+    {{- end }}
 {{- end }}
 {{- end }}
 {{- with .Values.metrics.dashboard }}
@@ -52,4 +55,20 @@ data:
   millrace.json: |
     {{- $.Files.Get "files/millrace.json" | trim | nindent 4 }}
 {{- end }}
+{{- end }}
+
+{{- /* The backup alerts with this release's limit. They select its job if the chart's ServiceMonitor sets that label. */}}
+{{- define "millrace.backupRules" -}}
+{{- $days := 31 }}
+{{- if regexMatch `^@(hourly|daily|midnight)$|( [*?]){3}$` .Values.backup.schedule }}
+{{- $days = 1 }}
+{{- else if regexMatch `^@weekly$|( [*?]){2} \S+$` .Values.backup.schedule }}
+{{- $days = 7 }}
+{{- end }}
+{{- $hours := default (add 2 (mul 24 $days)) .Values.backup.alertAfterHours | int64 | toString }}
+{{- $rules := .Files.Get "files/millrace-backup.rules.yaml" | replace "26" $hours }}
+{{- if .Values.metrics.serviceMonitor.enabled }}
+{{- $rules = replace `job=~".+"` (printf `job="%s/%s"` .Release.Namespace (include "millrace.fullname" .)) $rules }}
+{{- end }}
+{{- $rules }}
 {{- end }}

@@ -144,6 +144,10 @@ spec:
             matchLabels:
               {{- include "millrace.selector" . | nindent 14 }}
               app.kubernetes.io/component: server
+        - podSelector:
+            matchLabels:
+              {{- include "millrace.selector" . | nindent 14 }}
+              app.kubernetes.io/component: restore
     - ports: [{port: routes}]
       from:
         - podSelector:

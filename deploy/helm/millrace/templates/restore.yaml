@@ -83,7 +83,7 @@ metadata:
 {{- end }}
 
 {{- /* This hook makes Helm wait for the restore and fail if it fails, even without --wait. */}}
-{{- if .Values.backup.restore }}
+{{- if and .Values.backup.restore (not .Values.cluster.enabled) }}
 {{- $name := include "millrace.fullname" . }}
 {{- $rules := list
   (dict "apiGroups" (list "apps") "resources" (list "statefulsets") "resourceNames" (list $name) "verbs" (list "get"))

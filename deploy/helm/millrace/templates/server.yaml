@@ -4,7 +4,7 @@
 {{- $certificate := include "millrace.certificate" . }}
 {{- $health := dict "port" "http" "scheme" (include "millrace.scheme" . | upper) }}
 {{- $cluster := .Values.cluster.enabled }}
-{{- $restore := .Values.backup.restore }}
+{{- $restore := and (not $cluster) .Values.backup.restore }}
 {{- /* An upgrade with --reuse-values can lack `tier`. */}}
 {{- $tier := default dict .Values.tier }}
 {{- $tierFiles := dict }}
@@ -20,7 +20,12 @@ metadata:
   {{- $rollout := ternary (dict "millrace/rollout" (include "millrace.rollout" .)) (dict) $cluster }}
   {{- include "millrace.metadata" (dict "root" . "suffix" "" "annotations" $rollout) | nindent 2 }}
 spec:
+  {{- if and $cluster .Values.backup.restore }}
+  # A restore needs a store that no node has used.
+  replicas: 0
+  {{- else }}
   replicas: {{ ternary .Values.cluster.nodes 1 $cluster }}
+  {{- end }}
   # By the other policy a pod that never gets ready, as of a wrong setting, would hold up the release that mends it.
   podManagementPolicy: Parallel
   {{- if $cluster }}
@@ -61,6 +66,7 @@ spec:
           args:
             - |
               {{- .Files.Get "files/restore.sh" | trim | nindent 14 }}
+              {{- .Files.Get "files/await-nats.sh" | trim | nindent 14 }}
               {{- .Files.Get "files/start.sh" | trim | nindent 14 }}
           terminationMessagePolicy: FallbackToLogsOnError
           env:
@@ -82,22 +88,7 @@ spec:
             - {name: MILLRACE_JOIN, value: "{{ $fullname }}-nodes.{{ .Release.Namespace }}.svc:8421"}
             - {name: MILLRACE_CLUSTER_KEY, value: /run/millrace/cluster.key}
             - {name: MILLRACE_CONNECTOR_KEY, value: /run/millrace/connector.key}
-            {{- if include "millrace.hasNats" . }}
-            - name: NATS_PASSWORD
-              valueFrom: {secretKeyRef: {name: {{ include "millrace.keys" . | quote }}, key: nats-password}}
-            - {name: NATS_HOSTS, value: {{ include "millrace.natsHosts" . }}}
-            - name: MILLRACE_STORE
-              value: nats://millrace:$(NATS_PASSWORD)@{{ include "millrace.natsHosts" . | replace " " ":4222," }}:4222/{{ .Values.cluster.name }}
-            {{- else }}
-            - name: MILLRACE_STORE
-              valueFrom: {secretKeyRef: {name: {{ .Values.store.urlSecret.name | quote }}, key: {{ .Values.store.urlSecret.key | quote }}}}
-            {{- if .Values.store.credentialsSecret }}
-            - {name: MILLRACE_STORE_CREDENTIALS, value: /etc/millrace/store-credentials/file}
-            {{- end }}
-            {{- if .Values.store.caSecret }}
-            - {name: MILLRACE_STORE_CA, value: /etc/millrace/store-ca/file}
-            {{- end }}
-            {{- end }}
+            {{- include "millrace.storeEnv" . | trim | nindent 12 }}
             {{- end }}
             {{- if .Values.auth.enabled }}
             - {name: MILLRACE_ADMIN_TOKEN_FILE, value: /etc/millrace/keys/admin-token}
@@ -114,15 +105,7 @@ spec:
             {{- range $file, $_ := $tierFiles }}
             - {name: MILLRACE_TIER_{{ upper $file }}_FILE, value: /etc/millrace/tier-{{ $file }}/file}
             {{- end }}
-            {{- range $name, $value := .Values.settings }}
-            {{- if ne (toString $value) "<nil>" }}
-            - name: MILLRACE_{{ $name | upper | replace "-" "_" }}
-              value: {{ include "millrace.text" $value | quote }}
-            {{- end }}
-            {{- end }}
-            {{- with .Values.extraEnv }}
-            {{- toYaml . | nindent 12 }}
-            {{- end }}
+            {{- include "millrace.settingsEnv" . | trim | nindent 12 }}
           {{- with .Values.extraEnvFrom }}
           envFrom: {{- toYaml . | nindent 12 }}
           {{- end }}
@@ -163,14 +146,7 @@ spec:
             {{- end }}
             {{- if $cluster }}
             - {name: run, mountPath: /run/millrace}
-            {{- if not .Values.nats.enabled }}
-            {{- if .Values.store.credentialsSecret }}
-            - {name: store-credentials, mountPath: /etc/millrace/store-credentials, readOnly: true}
-            {{- end }}
-            {{- if .Values.store.caSecret }}
-            - {name: store-ca, mountPath: /etc/millrace/store-ca, readOnly: true}
-            {{- end }}
-            {{- end }}
+            {{- include "millrace.storeMounts" . | trim | nindent 12 }}
             {{- end }}
             {{- if or $cluster .Values.auth.enabled }}
             - {name: keys, mountPath: /etc/millrace/keys, readOnly: true}
@@ -192,14 +168,7 @@ spec:
         {{- if $cluster }}
         - {name: data, emptyDir: {}}
         - {name: run, emptyDir: {medium: Memory, sizeLimit: 16Mi}}
-        {{- if not .Values.nats.enabled }}
-        {{- range $volume, $secret := dict "store-credentials" .Values.store.credentialsSecret "store-ca" .Values.store.caSecret }}
-        {{- if $secret }}
-        - name: {{ $volume }}
-          secret: {secretName: {{ $secret.name | quote }}, defaultMode: 0440, items: [{key: {{ $secret.key | quote }}, path: file}]}
-        {{- end }}
-        {{- end }}
-        {{- end }}
+        {{- include "millrace.storeVolumes" . | trim | nindent 8 }}
         {{- else }}
         - name: data
           persistentVolumeClaim:

@@ -1,0 +1,1 @@
+../../../prometheus/millrace-backup.rules.yaml

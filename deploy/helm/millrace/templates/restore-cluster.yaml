@@ -1,0 +1,42 @@
+{{- /* The hook that restores a cluster while its nodes are stopped. Unlike the restore of a single server, it needs no
+permit, because `millrace restore` writes only to an empty cluster. The Job is kept for a day, so that its log can be read. */}}
+{{- if and .Values.cluster.enabled .Values.backup.restore }}
+{{- $hook := dict "helm.sh/hook" "post-install,post-upgrade" "helm.sh/hook-delete-policy" "before-hook-creation" "helm.sh/hook-output-log-policy" "hook-failed" }}
+apiVersion: batch/v1
+kind: Job
+metadata:
+  {{- include "millrace.metadata" (dict "root" . "suffix" "-restore" "annotations" $hook) | nindent 2 }}
+spec:
+  backoffLimit: 1
+  ttlSecondsAfterFinished: 86400
+  template:
+    metadata:
+      {{- include "millrace.jobMetadata" (dict "root" . "component" "restore" "isClient" true) | nindent 6 }}
+    spec:
+      automountServiceAccountToken: false
+      {{- include "millrace.jobPod" (dict "root" .) | nindent 6 }}
+      containers:
+        - name: restore
+          {{- include "millrace.script" (dict "root" . "scripts" (list "await-nats" "restore-cluster") "resources" .Values.resources) | nindent 10 }}
+          env:
+            - {name: RESTORE, value: {{ .Values.backup.restore | quote }}}
+            {{- include "millrace.storeEnv" . | trim | nindent 12 }}
+            {{- include "millrace.settingsEnv" . | trim | nindent 12 }}
+          {{- with .Values.extraEnvFrom }}
+          envFrom: {{- toYaml . | nindent 12 }}
+          {{- end }}
+          volumeMounts:
+            - {name: backups, mountPath: /backups}
+            - {name: run, mountPath: /run/millrace}
+            - {name: keys, mountPath: /etc/millrace/keys, readOnly: true}
+            {{- include "millrace.storeMounts" . | trim | nindent 12 }}
+      volumes:
+        - {name: backups, persistentVolumeClaim: {claimName: {{ include "millrace.backups" . | quote }}}}
+        - {name: run, emptyDir: {medium: Memory, sizeLimit: 16Mi}}
+        - name: keys
+          secret:
+            secretName: {{ include "millrace.keys" . | quote }}
+            defaultMode: 0440
+            items: [{key: connector.key, path: connector.key}]
+        {{- include "millrace.storeVolumes" . | trim | nindent 8 }}
+{{- end }}
