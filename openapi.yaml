@@ -3456,6 +3456,11 @@ paths:
       description: |
         Returns the state of the cluster as this node sees it. Two nodes can report different states for a few seconds.
         A standalone server reports itself as a single node that owns everything.
+      parameters:
+        - name: unreadable
+          in: query
+          description: Also asks every node for the shards that it cannot open or read, which can take three seconds.
+          schema: { type: boolean, default: false }
       responses:
         "200":
           description: The cluster status.
@@ -3477,13 +3482,76 @@ paths:
         further effect.
 
         **This cannot be undone.** Versions without pools can no longer start on the cluster. The operation returns 409
-        `feature_unsupported` while a node runs such a version, and on a standalone server.
+        `feature_unsupported` while a node runs such a version, while a NATS server runs 2.12.0 or 2.12.1, which pools
+        can deadlock, and on a standalone server.
       responses:
         "200":
           description: The cluster status.
           content:
             application/json:
               schema: { $ref: "#/components/schemas/Cluster" }
+        "400": { $ref: "#/components/responses/Problem" }
+        "409": { $ref: "#/components/responses/Problem" }
+        "503": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+
+  /v1/cluster/verification:
+    get:
+      operationId: verifyCluster
+      security: [{ token: [admin] }]
+      tags: [cluster]
+      summary: Verify a cluster's stored records
+      description: |
+        Verifies the next shards and journals, and lists those that cannot be opened or read. Repeat the request on any
+        node until `next_page_token` is empty. A page covers at most `page_size` shards or a few seconds of reading, but
+        can take minutes if NATS or an owner does not respond.
+
+        The owner of each shard keeps serving it. It reads the records from one NATS replica, verifies their checksums
+        and offsets, and checks that another node could take the shard over. Findings also become problems.
+
+        Returns 503 if a shard cannot be verified at the moment, and 409 `feature_unsupported` on a standalone server.
+      parameters:
+        - $ref: "#/components/parameters/pageSize"
+        - $ref: "#/components/parameters/pageToken"
+        - name: bucket
+          in: query
+          description: Whether to download and verify the records that are only in the bucket.
+          schema: { type: boolean, default: true }
+      responses:
+        "200":
+          description: The findings of this page, and the work that it has done.
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [items, next_page_token, shards, shards_remaining, records, bytes]
+                properties:
+                  items:
+                    type: array
+                    items:
+                      type: object
+                      required: [resource, shard, offsets, message]
+                      properties:
+                        resource:
+                          type: object
+                          required: [type, name]
+                          properties:
+                            type: { anyOf: [{ enum: [stream, subscription, query, view, connector] }, { type: string }] }
+                            name: { type: string }
+                        shard: { description: "The shard of a stream, or null for a journal or a connector's log.", type: [integer, "null"] }
+                        offsets:
+                          description: The affected records, without `end`. Null if the log cannot be opened.
+                          type: [object, "null"]
+                          required: [start, end]
+                          properties:
+                            start: { $ref: "#/components/schemas/UInt64" }
+                            end: { $ref: "#/components/schemas/UInt64" }
+                        message: { type: string }
+                  next_page_token: { $ref: "#/components/schemas/NextPageToken" }
+                  shards: { description: The number of shards and journals that this page has finished., type: integer, minimum: 0 }
+                  shards_remaining: { type: integer, minimum: 0 }
+                  records: { description: The number of intact records that this page has read., $ref: "#/components/schemas/UInt64" }
+                  bytes: { $ref: "#/components/schemas/UInt64" }
         "400": { $ref: "#/components/responses/Problem" }
         "409": { $ref: "#/components/responses/Problem" }
         "503": { $ref: "#/components/responses/Problem" }
@@ -4407,15 +4475,15 @@ paths:
       tags: [operation]
       summary: Download a backup
       description: |
-        Returns a point-in-time backup of the entire server as a `tar` archive. The server keeps handling requests
+        Returns a point-in-time backup of the entire server or cluster as a `tar` archive. Requests are handled
         during the backup. The archive contains every record that was acknowledged before the request, and all streams,
         subscriptions (with their progress), connectors and tokens. It includes secrets, so store it securely.
 
         To restore, run `millrace restore`, which checks the archive. Extracting the archive with `tar x` also produces
         a data directory, but without those checks. An interrupted download is not a valid backup.
 
-        Only one backup can run at a time. A cluster node returns 409 `kept_elsewhere`, because a cluster stores its
-        records in NATS.
+        Only one backup can run at a time. Any node of a cluster can take its backup. While a node runs version 0.3.0
+        or earlier, the request returns 409 `kept_elsewhere`.
 
         The server verifies the data that it copies. If it finds corruption, it returns 500 `damaged`, or aborts the
         response if that has already started. `/readyz` then names the corrupt file.
@@ -6098,9 +6166,13 @@ components:
               `records_missed` and `records_dropped`. The last three stay listed until `:reset` or `:dismiss`.
             - `node`: `disk_full`, `disk_filling`, `data_corrupt`, `checkpoints_failing`, `storage_warning`,
               `clock_step`, `jwt_keys_stale`, `node_not_ready`, `node_down`, `node_unreachable`, `pool_missing`,
-              `pools_full`, `pools_degraded`, `bucket_unavailable` and `tier_snapshot_failing`.
+              `pools_full`, `pools_degraded`, `nats_version_unsafe`, `bucket_unavailable`, `bucket_fenced`,
+              `takeover_failed`, `uploads_unrecovered` and `tier_snapshot_failing`.
             - `stream`: `stream_full` (its storage quota rejects appends), `tier_failing` and `erasure_stuck`.
-            - `nats_server`: `nats_server_down`.
+            - `nats_server`: `nats_server_down` and `nats_server_catching_up`.
+
+            `shard_unreadable` belongs to the stream, subscription, query, view or connector whose shard or journal cannot
+            be opened or read. A monitoring token without a scope for that resource sees it as a problem of the node.
           type: string
           pattern: "^[a-z_]+$"
         severity: { enum: [critical, warning] }
@@ -7106,7 +7178,7 @@ components:
             queries: { description: Queries and views. Absent if zero., type: integer, minimum: 0 }
         reason: { description: The reason why the resources in `without_owner` have no owner., type: [string, "null"] }
         unready: { description: "The reason why this node cannot accept appends, or null if it is ready.", type: [string, "null"] }
-        warnings: { description: "Conditions that an operator should fix even though this node is still serving requests: those in `/readyz`, and problems of the pools.", type: array, items: { type: string } }
+        warnings: { description: "Conditions that an operator should fix even though this node is still serving requests: those in `/readyz`, problems of the pools, and NATS servers that are catching up.", type: array, items: { type: string } }
         remarks: { description: Informational notices that require no action., type: array, items: { type: string } }
         features:
           description: The gated features that the store uses, such as `filters`. Versions without them cannot open the store.
@@ -7137,7 +7209,18 @@ components:
                 total: { description: "The number of servers with JetStream enabled, or null if it is not yet known.", type: [integer, "null"], minimum: 1 }
                 copies: { description: The number of servers that store each record (the replication factor)., type: integer, minimum: 1 }
                 absent: { description: "The servers that are known to be unavailable. If there are more servers than copies, the list may be incomplete.", type: array, items: { type: string } }
+                catching_up: { description: The reachable servers whose replicas are behind. Absent if there are none., type: array, items: { type: string } }
             - { type: "null" }
+        unreadable:
+          description: |
+            With `unreadable=true`, the problems of kind `shard_unreadable`, and those of kind `tier_failing` that concern
+            unavailable or corrupt objects. `items` has at most ten per node.
+          type: object
+          required: [items, total, missing_nodes]
+          properties:
+            items: { type: array, items: { $ref: "#/components/schemas/HealthProblem" } }
+            total: { type: integer, minimum: 0 }
+            missing_nodes: { $ref: "#/components/schemas/MissingNodes" }
       examples:
         - { id: demo, store: nats, node: n1, view: { id: 0123456789abcdef, nodes: [n1, n2] }, shards: 12,
             without_owner: { shards: 0, subscriptions: 0, connectors: 0 }, reason: null, unready: null }

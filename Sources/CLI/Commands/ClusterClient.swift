@@ -9,6 +9,9 @@ public struct ClusterClientOptions: ParsableArguments {
   @Option(help: .hidden) var key: String?
 
   public init() {}
+
+  /// Whether a flag selects a server.
+  package var isGiven: Bool { serverOptions.isGiven }
 }
 
 /// Every method prints its error and throws an `ExitCode`: 1 if a node rejected an operation, and otherwise 2.
@@ -27,8 +30,24 @@ public struct ClusterClient {
 
   public func cluster() throws -> JSONValue {
     try reporting { () throws(CommandError) in
-      try client.json(ClientRequest("GET", ClientRequest.path("cluster")))
+      let path = ClientRequest.path("cluster")
+      do throws(CommandError) {
+        return try client.json(ClientRequest("GET", path, query: [("unreadable", "true")]))
+      } catch {
+        // An earlier release rejects the parameter.
+        guard error.problem?.status == 400 else { throw error }
+        return try client.json(ClientRequest("GET", path))
+      }
     }
+  }
+
+  /// - Parameter pageToken: Empty for the first page.
+  package func verification(pageToken: String, includesBucket: Bool) throws -> JSONValue {
+    var request = ClientRequest(
+      "GET", ClientRequest.path("cluster", "verification"),
+      query: [("page_size", "1000"), ("page_token", pageToken), ("bucket", "\(includesBucket)")])
+    request.timeout = .seconds(300)
+    return try reporting { () throws(CommandError) in try client.json(request) }
   }
 
   public func nodes() throws -> [JSONValue] {

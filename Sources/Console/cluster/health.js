@@ -16,7 +16,8 @@ import { badge, facts, notice, section, withCode } from "../ui/basics.js";
  * @property {string | null} unready
  * @property {string[]} [warnings]
  * @property {string[]} [remarks]
- * @property {{total: number | null, copies: number, absent: string[]} | null} [log_servers]
+ * @property {{total: number | null, copies: number, absent: string[], catching_up?: string[]} | null} [log_servers]
+ * @property {{items: import("../ui/problems.js").Problem[], total: number}} [unreadable]
  * @property {{enabled: boolean, count: number, shards: number, shards_max: number} | null} [pools]
  */
 /**
@@ -87,6 +88,15 @@ export function loadingNotices(nodes) {
   );
 }
 
+/** @param {Cluster} cluster */
+function unreadableNotices({ unreadable: { items, total } = { items: [], total: 0 } }) {
+  const shown = items.slice(0, 3);
+  return [
+    ...shown.map(problem => notice("bad", withCode(`${problem.message} ${problem.next_step}`))),
+    total > shown.length && notice("bad", `${total} resources have unreadable shards. The overview lists them.`),
+  ];
+}
+
 /** @param {Cluster} cluster @param {ClusterNode[]} nodes */
 export function healthNotices(cluster, nodes) {
   const { node, unready, reason, warnings = [], remarks = [] } = cluster;
@@ -110,6 +120,7 @@ export function healthNotices(cluster, nodes) {
         "bad",
         `No node owns ${unowned}${reason ? `: ${reason}` : ""}. If this lasts longer than 15 seconds, start the missing nodes.`,
       ),
+    ...unreadableNotices(cluster),
     ...nodes.map(nodeNotice),
     // The warnings include each unavailable NATS server.
     ...warnings.map(text =>
@@ -146,7 +157,7 @@ export function healthNotices(cluster, nodes) {
 /** @param {Cluster} cluster */
 export function natsSection({ log_servers: servers, pools }) {
   if (!servers) return null;
-  const { total, copies, absent } = servers;
+  const { total, copies, absent, catching_up: behind = [] } = servers;
   const quorum = Math.floor(copies / 2) + 1;
   const spare = copies - absent.length - quorum;
   return section(
@@ -161,9 +172,12 @@ export function natsSection({ log_servers: servers, pools }) {
             ? badge("Unknown")
             : absent.length
               ? badge(`${total - absent.length} of ${total} available`, "bad")
-              : badge(total === copies ? `All ${total} available` : `No failure known among ${total}`, "good"),
+              : behind.length
+                ? badge(`${behind.length} of ${total} catching up`, "warn")
+                : badge(total === copies ? `All ${total} available` : `No failure known among ${total}`, "good"),
         ],
         absent.length > 0 && ["Unavailable", `${absent.join(", ")}. Restart ${absent.length === 1 ? "it" : "them"}.`],
+        behind.length > 0 && ["Catching up", `${behind.join(", ")}. Wait before you stop another server.`],
         ["Replication", `${plural(copies, "copy", "copies")} of each record. An append requires ${quorum}.`],
         pools && [
           "Pools",
@@ -174,9 +188,9 @@ export function natsSection({ log_servers: servers, pools }) {
         // The number of tolerable failures is known only if every server stores every record.
         total === copies && [
           "Next failure",
-          spare > 0
-            ? `${plural(spare, "more server")} can fail without stopping appends.`
-            : spare === 0
+          spare > behind.length
+            ? `${plural(spare - behind.length, "more server")} can fail without stopping appends.`
+            : spare >= 0
               ? "Appends stop if one more server fails."
               : "Too few servers are available, so appends fail.",
         ],

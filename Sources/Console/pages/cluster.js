@@ -79,7 +79,11 @@ export default function clusterPage(route) {
   const refresh = () => content.refresh();
   const content = view({
     signal: route.signal,
-    load: signal => Promise.all([call({ path: "/v1/cluster" }, signal), allItems("/v1/cluster/nodes", signal)]),
+    load: signal =>
+      Promise.all([
+        call({ path: "/v1/cluster", query: { unreadable: "true" } }, signal),
+        allItems("/v1/cluster/nodes", signal),
+      ]),
     render: ([cluster, nodes]) =>
       cluster.store === "file" ? standalone(cluster, nodes[0]) : clustered(cluster, nodes, refresh),
   });

@@ -17,6 +17,7 @@ package struct OwnerServices: Sendable {
   var clock: ClockMonitor?
   package var ackNonce: UInt32 = 0
   package let sharedSequences = SharedSequences()
+  package let suspects = SuspectShards()
   var keys = KeyResources()
 
   func makeCore(of shard: Shard, _ epoch: Epoch, _ recovery: ShardRecovery) -> ShardCore {

@@ -355,8 +355,11 @@ enum Routes {
 
   static let cluster: [Route] = [
     Route(
-      "GET", "/v1/cluster", "getCluster", ClusterHandlers.get, .servesWhileStopping,
+      "GET", "/v1/cluster", "getCluster", async: ClusterHandlers.get, .servesWhileStopping,
       needs: .cluster),
+    Route(
+      "GET", "/v1/cluster/verification", "verifyCluster", async: VerificationHandler.get,
+      .refreshesCatalog, needs: .admin),
     Route(
       "POST", "/v1/cluster:enable-pools", "enablePools", async: ClusterHandlers.enablePools,
       needs: .cluster),

@@ -107,6 +107,10 @@ public struct LogServers: Sendable, Equatable {
   public var copies: Int
   /// The names of unreachable servers. The list may be incomplete if there are more servers than replicas.
   public var absent: [String]
+  /// The reachable servers whose replicas are behind, each with the number of those logs.
+  package var catchingUp: [String: Int] = [:]
+  /// Why pools are unsafe on these servers, or nil.
+  package var poolHazard: String?
 
   package init(total: Int? = nil, copies: Int, absent: [String]) {
     self.total = total

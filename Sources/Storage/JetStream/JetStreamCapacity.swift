@@ -52,9 +52,15 @@ public final class JetStreamCapacity: Sendable {
   private let exchange: NatsExchange
   private let clock: any Executor
   private let replicas: Int
+  /// Receives the response of each server, on any thread.
+  private let observe: @Sendable (JSONValue) -> Void
   private let state = Mutex(State())
 
-  init(_ exchange: NatsExchange, clock: any Executor, replicas: Int) {
+  init(
+    _ exchange: NatsExchange, clock: any Executor, replicas: Int,
+    observe: @escaping @Sendable (JSONValue) -> Void
+  ) {
+    self.observe = observe
     self.exchange = exchange
     self.clock = clock
     self.replicas = replicas
@@ -103,7 +109,7 @@ public final class JetStreamCapacity: Sendable {
   // MARK: Status
 
   /// True while records are rejected or soon will be, so that trimmed records should be purged without delay.
-  var isLow: Bool { state.withLock { Self.lowLimit($0, now) != nil } }
+  package var isLow: Bool { state.withLock { Self.lowLimit($0, now) != nil } }
 
   /// True once half of the reserve is used. No node admits records then.
   var isReserveLow: Bool {
@@ -191,6 +197,7 @@ public final class JetStreamCapacity: Sendable {
         guard let document = try? JSONValue.parse(response.payload), let data = document["data"],
           let total = JetStreamSync.count(in: data)
         else { return false }
+        observe(document)
         let (count, now) = (responses.value.add(1, ordering: .relaxed).newValue, now)
         update(number) { state, measurement in
           if let limit = JetStreamLimit(server: document), case .server(let name) = limit.scope {

@@ -1,4 +1,4 @@
-// Monitors whether the NATS servers accept appends, and which of them are unreachable.
+// Monitors whether the NATS servers accept appends, and which of them are unreachable or catching up.
 import StorageCore
 import Synchronization
 import Wire
@@ -13,6 +13,11 @@ final class JetStreamHealth: Sendable {
     /// The number of servers, and the number of replicas of the health log.
     var servers: Int?
     var copies: Int?
+    var list = NatsServerList()
+    /// The servers that have restarted since the last check.
+    var restarted: Set<String> = []
+    /// The number of logs in which each server is behind.
+    var behind: [String: Int] = [:]
     var otherClusters: String?
     var changed: (@Sendable ([String]) -> Void)?
   }
@@ -23,13 +28,24 @@ final class JetStreamHealth: Sendable {
   private let names: JetStreamNames
   private let clock: any Executor
   private let replicas: Int
+  private let survey: Confined<ReplicaSurvey>
   private let state = Mutex(State())
 
-  init(_ exchange: NatsExchange, _ names: JetStreamNames, clock: any Executor, replicas: Int) {
+  init(
+    _ exchange: NatsExchange, _ names: JetStreamNames, clock: any Executor, replicas: Int,
+    list: NatsServerList
+  ) {
     self.exchange = exchange
     self.names = names
     self.clock = clock
     self.replicas = replicas
+    survey = Confined(ReplicaSurvey(exchange, names, on: clock), to: clock)
+    state.withLock { $0.list = list }
+  }
+
+  /// Reads one server's response to `JetStreamSync.subject`.
+  func observe(server response: JSONValue) {
+    state.withLock { if let name = $0.list.add(response) { $0.restarted.insert(name) } }
   }
 
   var unready: String? { state.withLock { $0.probeError } }
@@ -38,9 +54,12 @@ final class JetStreamHealth: Sendable {
   var servers: LogServers? {
     state.withLock { state in
       // A log that was created under another setting keeps its number of replicas.
-      LogServers(
+      var servers = LogServers(
         total: state.servers, copies: min(replicas, state.copies ?? replicas),
         absent: state.absent)
+      servers.catchingUp = state.behind.filter { !state.absent.contains($0.key) }
+      servers.poolHazard = state.list.poolHazard
+      return servers
     }
   }
 
@@ -85,7 +104,7 @@ final class JetStreamHealth: Sendable {
       case .success: state.withLock { $0.probeError = nil }
       case .failure(let error): state.withLock { $0.probeError = "\(error)" }
       }
-      checkReplicas()
+      checkReplicas(logs)
       // Counting is infrequent, because it makes every server scan all of its streams.
       if number % 12 == 1 { countServers() }
       let isHealthy = unready == nil
@@ -95,26 +114,21 @@ final class JetStreamHealth: Sendable {
     }
   }
 
-  /// Replicas send a heartbeat every second. NATS itself marks them offline only after a minute.
-  private static let silence = Duration.seconds(5)
-
   /// Asks the health log's leader which replicas it is not hearing from.
-  private func checkReplicas() {
+  private func checkReplicas(_ logs: JetStreamLogs) {
     exchange.call(
       "STREAM.INFO.\(names.stream(JetStreamLogs.healthLog))", [:], maxWait: JetStreamLogs.maxWait
     ) { [weak self] result in
       guard let self, case .success(let response) = result else { return }
-      let others = response["cluster"]?["replicas"]?.asArray ?? []
-      let silent = others.compactMap { server in
-        // The value is 0 if this leader has never heard from the replica.
-        let silence = server["active"]?.asInteger ?? 0
-        let isSilent =
-          server["current"]?.asBool == false
-          && (silence == 0 || silence > Self.silence.nanoseconds)
-        return server["offline"]?.asBool == true || isSilent ? server["name"]?.asString : nil
-      }.sorted()
+      let silent = ReplicaStatus.all(in: response).filter(\.isSilent).map(\.server).sorted()
       let copies = response["config"]?["num_replicas"]?.asInteger
+      let returned = state.withLock { state in
+        defer { state.restarted = [] }
+        return state.restarted.union(state.silent.filter { !silent.contains($0) })
+      }
+      if replicas > 1 { surveyReplicas(logs, returned: returned, down: Set(silent)) }
       let changed = state.withLock { state in
+        state.list.add(logStatus: response)
         state.copies = copies.map { Int($0) }
         // Require two consecutive checks, because a new leader has not heard from any replica at first.
         let absent = silent.filter { state.silent.contains($0) }
@@ -122,6 +136,14 @@ final class JetStreamHealth: Sendable {
         return state.absent == absent ? nil : state.changed
       }
       changed?(absentServers)
+    }
+  }
+
+  private func surveyReplicas(_ logs: JetStreamLogs, returned: Set<String>, down: Set<String>) {
+    clock.execute { [self] in
+      survey.value.run(logs, returned: returned, down: down) { [self] behind in
+        state.withLock { $0.behind = behind }
+      }
     }
   }
 

@@ -32,6 +32,7 @@ public final class JetStreamLogs: ReplicatedLogs, MeasurableLogs {
 
   init(
     _ settings: JetStreamSettings, _ names: JetStreamNames, remarks: [String],
+    servers: NatsServerList,
     clock: ThreadExecutor, writing: NatsExchange, reading: NatsExchange
   ) {
     replicas = settings.replicas
@@ -40,8 +41,11 @@ public final class JetStreamLogs: ReplicatedLogs, MeasurableLogs {
     self.clock = clock
     self.writing = writing
     self.reading = reading
-    health = JetStreamHealth(writing, names, clock: clock, replicas: settings.replicas)
-    capacity = JetStreamCapacity(writing, clock: clock, replicas: settings.replicas)
+    health = JetStreamHealth(
+      writing, names, clock: clock, replicas: settings.replicas, list: servers)
+    capacity = JetStreamCapacity(writing, clock: clock, replicas: settings.replicas) { [health] in
+      health.observe(server: $0)
+    }
   }
 
   public func create(
@@ -203,7 +207,7 @@ public final class JetStreamLogs: ReplicatedLogs, MeasurableLogs {
           LogUsage(
             bytes: Int(state["bytes"]?.asInteger ?? 0),
             subjectCount: Int(state["num_subjects"]?.asInteger ?? 0),
-            subjects: subjects)))
+            subjects: subjects, lastSequence: UInt64(clamping: state["last_seq"]?.asInteger ?? 0))))
     }
   }
 

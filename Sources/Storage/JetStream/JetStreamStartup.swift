@@ -61,11 +61,13 @@ private enum JetStreamStartup {
     let name = "millrace \(settings.name)"
     let writing = try open(settings.address, name: name, on: clock)
     do throws(JetStreamStartError) {
-      let remarks = try check(writing.connection, settings)
-      try createHealthLog(by: writing.connection, settings, names)
+      var servers = NatsServerList()
+      let remarks = try check(writing.connection, settings, &servers)
+      try createHealthLog(by: writing.connection, settings, names, &servers)
       let reading = try open(settings.address, name: name + " reads", on: clock)
       let logs = JetStreamLogs(
-        settings, names, remarks: remarks, clock: clock, writing: writing, reading: reading)
+        settings, names, remarks: remarks, servers: servers, clock: clock, writing: writing,
+        reading: reading)
       logs.health.probe(logs, asNode: SecretBytes.generate(count: 8).map { "\($0)" }.joined())
       return logs
     } catch {
@@ -90,7 +92,9 @@ private enum JetStreamStartup {
   }
 
   /// Returns notices about problems that do not prevent startup.
-  private static func check(_ connection: NatsConnection, _ settings: JetStreamSettings)
+  private static func check(
+    _ connection: NatsConnection, _ settings: JetStreamSettings, _ servers: inout NatsServerList
+  )
     throws(JetStreamStartError) -> [String]
   {
     guard connection.messageBytesMax >= messageBytesNeeded else {
@@ -120,10 +124,12 @@ private enum JetStreamStartup {
             + "recommended.")
       }
     }
-    return try checkSync(connection, settings)
+    return try checkSync(connection, settings, &servers)
   }
 
-  private static func checkSync(_ connection: NatsConnection, _ settings: JetStreamSettings)
+  private static func checkSync(
+    _ connection: NatsConnection, _ settings: JetStreamSettings, _ servers: inout NatsServerList
+  )
     throws(JetStreamStartError) -> [String]
   {
     let sync: JetStreamSync
@@ -132,6 +138,7 @@ private enum JetStreamStartup {
     } catch {
       throw connectionLost(error)
     }
+    servers = sync.list
     guard let problem = sync.problem else { return sync.remarks + sync.disabledServerNotices }
     guard settings.allowsUnsynced else {
       throw JetStreamStartError(description: problem, isTransient: sync.isTransient)
@@ -148,12 +155,14 @@ private enum JetStreamStartup {
 
   /// Creating the health log also proves that the servers support the configured number of replicas.
   private static func createHealthLog(
-    by connection: NatsConnection, _ settings: JetStreamSettings, _ names: JetStreamNames
+    by connection: NatsConnection, _ settings: JetStreamSettings, _ names: JetStreamNames,
+    _ servers: inout NatsServerList
   ) throws(JetStreamStartError) {
     let stream = names.stream(JetStreamLogs.healthLog)
     let body = names.configuration(
       of: JetStreamLogs.healthLog, JetStreamHealth.logSettings, replicas: settings.replicas)
     let response = try request(connection, "STREAM.CREATE.\(stream)", body)
+    if case .success(let status) = response { servers.add(logStatus: status) }
     guard case .failure(let failure) = response, failure.code != JetStreamFailure.exists else {
       return
     }
@@ -193,6 +202,7 @@ struct JetStreamSync {
 
   /// The number of servers with JetStream, or 0 if none has reported it.
   private(set) var servers = 0
+  private(set) var list = NatsServerList()
   /// True if not even an error was received in time, which suggests that the servers are busy.
   private var isSilent = true
   private var syncing: [String] = []
@@ -235,6 +245,7 @@ struct JetStreamSync {
     let name = document["server"]?["name"]?.asString ?? "?"
     // A server on which JetStream is disabled reports an empty configuration, regardless of its file.
     guard let count = Self.count(in: data) else { return disabled.append(name) }
+    list.add(document)
     isStandalone = data["meta_cluster"] == nil
     servers = max(servers, count)
     if config["sync_always"]?.asBool == true {

@@ -174,8 +174,42 @@ public final class JetStreamStore: LogStore, PoolingStore, PurgingStore {
       MetricSample(
         "millrace_cluster_log_absent_servers", .gauge,
         "NATS servers that store records and are unreachable.",
-        value: Double(logs.absentServers.count))
+        value: Double(logs.absentServers.count)),
+      MetricSample(
+        "millrace_cluster_log_catching_up_servers", .gauge,
+        "NATS servers that are reachable, but have replicas that are behind their leaders.",
+        value: Double(logs.servers?.catchingUp.count ?? 0)),
     ]
+  }
+
+  // MARK: Verification
+
+  /// Like `hasLog`, but also true for a log that NATS has lost. *(shard's executor; replies there)*
+  package func wasCreated(_ id: ShardID, reply: @escaping @Sendable (Bool?) -> Void) {
+    let loop = loop(of: id).value
+    guard loop.shards[id]?.writer == nil else { return reply(true) }
+    loop.locator(of: id).wasCreated { [self] result in
+      if result == .success(false) { hasLog(id, reply: reply) } else { reply(try? result.get()) }
+    }
+  }
+
+  /// Verifies the records of one fetch, from an offset below the tail. *(shard's executor; replies there)*
+  /// - Parameter previous: The end of the previous scan, which saves a search.
+  package func scan(
+    _ id: ShardID, from: Offset, after previous: ScanPosition?,
+    reply: @escaping @Sendable (ScanOutcome) -> Void
+  ) {
+    guard let shard = loop(of: id).value.shards[id] else { return reply(.notOpen) }
+    RecordScan(shard, from: from, after: previous, reply: reply).fetch()
+  }
+
+  /// Replies with the error that a takeover would have, or with `.fenced` if the shard is not open.
+  /// *(shard's executor; replies there)*
+  package func checkReplay(of id: ShardID, reply: @escaping @Sendable (LogError?) -> Void) {
+    guard let shard = loop(of: id).value.shards[id], let last = shard.writer?.state.sequence else {
+      return reply(.notOpen)
+    }
+    ReplayCheck(shard, upTo: last, reply: reply).start()
   }
 }
 

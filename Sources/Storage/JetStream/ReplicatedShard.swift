@@ -298,10 +298,14 @@ final class ReplicatedShard {
     lastRequest += 1
     requestStart = loop.time.monotonic
     lastUse = requestStart
-    let (number, shard, owner, executor) = (lastRequest, confined, loop.confined, loop.executor)
-    let deliver: @Sendable (LogReply) -> Void = { reply in
+    let (number, shard, owner) = (lastRequest, confined, loop.confined)
+    send(request) { reply in
       withExtendedLifetime(owner) { shard.value.receive(reply, to: number) }
     }
+  }
+
+  func send(_ request: LogRequest, deliver: @escaping @Sendable (LogReply) -> Void) {
+    let executor = loop.executor
     switch request {
     case .wasCreated: locator.wasCreated { deliver(.wasCreated($0)) }
     case .register: locator.register { deliver(.registered($0)) }

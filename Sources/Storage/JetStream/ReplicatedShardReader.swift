@@ -36,9 +36,9 @@ final class ReplicatedShardReader {
   private var loop: StoreLoop { shard.loop }
 
   /// The time for which lagging replicas are retried.
-  private static let maxWait = Duration.seconds(10)
+  static let maxWait = Duration.seconds(10)
   /// Missing records count as trimmed only after this time, in which another replica may still return them.
-  private static let gapTimeout = Duration.seconds(1)
+  static let gapTimeout = Duration.seconds(1)
 
   func read(
     from: Offset, bytesMax: Int, on executor: any Executor,

@@ -349,7 +349,7 @@ struct ShardTakeover {
     }
     guard state.sequence > before else {
       let request = LogRequest.read(from: state.sequence + 1, snapshotsOnly: false)
-      return retry(request, "messages up to \(end) cannot be read", now)
+      return retry(request, "message \(before + 1) of the log \(logName) cannot be read", now)
     }
     deadline = now + lostAfter
     backoff.reset()

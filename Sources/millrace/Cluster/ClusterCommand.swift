@@ -103,7 +103,8 @@ struct ClusterEnablePools: ParsableCommand {
     discussion: """
       Pools raise a cluster's capacity from a few thousand streams to 100,000. Existing records \
       stay where they are. Upgrade every node first. This cannot be undone: versions without \
-      pools can no longer start on this cluster.
+      pools can no longer start on this cluster. The command fails on NATS 2.12.0 and 2.12.1, \
+      which pools can deadlock.
       """)
 
   @OptionGroup var options: ClusterClientOptions

@@ -11,7 +11,7 @@ struct ClusterDiagnosis {
   let cluster: JSONValue
   let nodes: [JSONValue]
 
-  var findings: [Finding] { placement + nodes.flatMap(findings) + versions }
+  var findings: [Finding] { placement + unreadable + nodes.flatMap(findings) + versions }
   var isWrong: Bool { findings.contains(where: \.isWrong) }
 
   /// The effect of one more failure of a node or a NATS server.
@@ -74,11 +74,14 @@ struct ClusterDiagnosis {
           "Each log is replicated on \(copies) of the NATS servers and accepts appends while "
           + "\(needed) of them are available.")
     }
-    let spare = max(0, Int(copies) - absent - needed)
+    let behind = servers["catching_up"]?.asArray?.count ?? 0
+    let spare = max(0, Int(copies) - absent - behind - needed)
     let text =
       if spare > 0 {
         "\(Self.more(spare, "NATS server")) can fail without stopping appends. A further failure "
           + "would stop them."
+      } else if behind > 0 {
+        "Appends can stop if another NATS server fails before all replicas have caught up."
       } else {
         "Appends will stop if \(absent > 0 ? "one more" : copies == 1 ? "the only" : "any") NATS "
           + "server fails."
@@ -123,6 +126,28 @@ struct ClusterDiagnosis {
       findings.append(Finding(isWrong: false, text: "\(node) reports: \(remark)."))
     }
     return findings
+  }
+
+  private var unreadable: [Finding] {
+    guard let list = cluster["unreadable"], let items = list["items"]?.asArray else { return [] }
+    var texts = items.map { item in
+      // The message of a bucket's problem does not name the stream.
+      let stream = item["kind"] == "tier_failing" ? item["resource"]?["name"]?.asString : nil
+      return [
+        stream.map { "Stream \($0):" }, item["message"]?.asString, item["next_step"]?.asString,
+      ]
+      .compactMap(\.self).joined(separator: " ")
+    }
+    if let total = list["total"]?.asInteger, total > items.count {
+      texts.append("\(total) resources have unreadable shards. `millrace problems` lists them.")
+    }
+    for missing in list["missing_nodes"]?.asArray ?? [] where missing["reason"] == "unreachable" {
+      guard let id = missing["node"]?.asString,
+        nodes.contains(where: { $0["id"]?.asString == id && $0["status"] == "alive" })
+      else { continue }
+      texts.append("\(id) did not respond, so the state of its shards is unknown.")
+    }
+    return texts.map { Finding(isWrong: true, text: $0) }
   }
 
   private func findings(_ node: JSONValue) -> [Finding] {

@@ -470,7 +470,7 @@ WAYS: dict[str, tuple[int, Way]] = {
     "dismissConnector": (1, PLAIN),
     "getCheckpoint": (1, PLAIN), "readLogs": (2, read),
     "getCluster": (1, PLAIN), "listNodes": (1, LIST), "drainNode": (1, PLAIN), "resumeNode": (1, PLAIN),
-    "enablePools": (1, PLAIN),
+    "enablePools": (1, PLAIN), "verifyCluster": (1, PLAIN),
     "followCluster": (1, PLAIN), "livez": (1, PLAIN), "readyz": (1, PLAIN), "metrics": (1, PLAIN),
     "openapi": (1, PLAIN), "docs": (1, PLAIN), "home": (1, PLAIN), "console": (1, PLAIN), "tailPage": (1, PLAIN),
     "runSQL": (3, statement), "whoami": (1, PLAIN), "listProblems": (1, PLAIN), "getHistory": (1, PLAIN),
@@ -572,7 +572,8 @@ class Soak:
                         if operation not in well and times >= 30]
 
 
-NEVER_WELL = {"drainNode", "enablePools", "ensureToken", "getToken", "changeToken", "deleteToken", "rotateToken"}
+NEVER_WELL = {
+    "drainNode", "enablePools", "verifyCluster", "ensureToken", "getToken", "changeToken", "deleteToken", "rotateToken"}
 """What a server refuses that is by itself, and has no token."""
 PASSING = (
     "millrace_connections", "millrace_live_readers", "millrace_streams", "millrace_subscriptions",

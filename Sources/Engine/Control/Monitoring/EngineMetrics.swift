@@ -47,6 +47,10 @@ extension Engine {
         "millrace_appends_misdescribed_total", .counter,
         "Batches that the server encoded incorrectly and rejected. Should always be 0.",
         value: Double(meters.misdescribed.load(ordering: .relaxed))),
+      MetricSample(
+        "millrace_shards_unreadable", .gauge,
+        "Shards and journals that this node cannot open or read.",
+        value: Double(Set(shardHealth.findings.map(\.shard.id)).count)),
     ] + subscriptionSamples + erasureSamples + balancing + clock.samples + services.log.metrics
   }
 }

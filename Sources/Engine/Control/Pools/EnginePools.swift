@@ -28,6 +28,11 @@ extension Engine {
 
   func startPools() {
     guard let pools, let shards = services.cluster?.shards else { return }
+    if let hazard = logServers?.poolHazard {
+      services.notice(
+        "pools are \(usesPools ? "in use, but" : "not enabled, because") \(hazard). "
+          + JetStreamLogs.poolHazardRemedy)
+    }
     pools.start(
       PoolPolicy(
         isEnabled: { [weak gate = catalog.features] in gate?.isEnabled(.pools) ?? false },
@@ -73,7 +78,8 @@ extension CatalogContents {
     reply: @escaping Catalog.Reply<CatalogContents>
   ) {
     guard isCluster, !hasEpoch,
-      (log.base as? any PoolingStore)?.pools.options.isEnabledInNewCluster == true
+      (log.base as? any PoolingStore)?.pools.options.isEnabledInNewCluster == true,
+      log.servers?.poolHazard == nil
     else { return reply(.success(self)) }
     meta.put(Feature.bucket, Feature.pools.key, Feature.markerValue, if: .always, on: executor) {
       result in

@@ -58,6 +58,12 @@ package final class ShardIndex: Sendable {
     entries.withLock { $0.values.filter { isIncluded($0.shard) } }
   }
 
+  /// A nil bound does not apply.
+  package func sortedIDs(after first: ShardID?, through last: ShardID?) -> [ShardID] {
+    entries.withLock { Array($0.keys) }
+      .filter { id in first.map { id > $0 } ?? true && id <= last ?? id }.sorted()
+  }
+
   package subscript(_ id: ShardID) -> Entry? { entries.withLock { $0[id] } }
 
   /// Adds the shards of a created resource, or removes those of a deleted one. An update never changes the shards.

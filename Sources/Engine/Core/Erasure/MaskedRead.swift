@@ -13,6 +13,10 @@ struct MaskedRead: Sendable {
   func start() {
     let completed = shard.erasures?.completedThrough ?? 0
     engine.readStored(shard, from: from, bytesMax: bytesMax, on: executor) { outcome in
+      // In a cluster, the owner observes the read.
+      if case .failed(let error) = outcome, engine.services.cluster == nil {
+        engine.services.suspect(shard, at: from, after: error)
+      }
       // A tier commits a trim before the owner publishes it. No later call may report an earlier start than this one.
       if case .trimmed(let earliest) = outcome, earliest <= shard.tail, engine.isTiered(shard) {
         shard.advance(earliest: earliest)

@@ -23,13 +23,17 @@ package struct NodePoll<Answer: Sendable>: Sendable {
 extension Engine {
   /// Sends `question` to the other nodes in the current view, and replies on `executor` within `time`. A single server
   /// does not evaluate `question`.
+  /// - Parameter node: The only node to ask, or nil to ask all.
   /// - Parameter decode: Parses the body of a response that `nodeAnswer` built, or returns nil if it is malformed.
   package func pollOtherNodes<Answer: Sendable>(
-    _ question: @autoclosure () -> ByteBuffer, within time: Duration, on executor: any Executor,
+    _ question: @autoclosure () -> ByteBuffer, only node: NodeID? = nil, within time: Duration,
+    on executor: any Executor,
     decode: @escaping @Sendable (ByteBuffer) -> Answer?,
     reply: @escaping @Sendable (NodePoll<Answer>) -> Void
   ) {
-    guard let cluster = services.cluster, case let nodes = cluster.others, !nodes.isEmpty else {
+    guard let cluster = services.cluster, case let nodes = node.map({ [$0] }) ?? cluster.others,
+      !nodes.isEmpty
+    else {
       return executor.execute { reply(NodePoll()) }
     }
     let background = settings.background

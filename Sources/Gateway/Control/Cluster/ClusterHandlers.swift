@@ -1,16 +1,34 @@
 // Handles the cluster routes: status, nodes, pools, draining and events.
+import Engine
 import NIOCore
 import Wire
 
 enum ClusterHandlers {
   /// `GET /v1/cluster`.
-  static func get(_ request: Request) throws(Problem) {
-    _ = try request.query([])
+  nonisolated(nonsending) static func get(_ request: Request) async throws(Problem) {
+    guard try request.query(["unreadable"]).flag("unreadable") == true else {
+      return request.respond(status(request))
+    }
+    let (answers, missing) = await request.askNodes(.unreadableShards(request.access.scopes))
+    var document = status(request)
+    document["unreadable"] = [
+      "items": .array(answers.flatMap { $0.answer["items"]?.asArray ?? [] }),
+      "total": .integer(answers.reduce(0) { $0 + ($1.answer["total"]?.asInteger ?? 0) }),
+      "missing_nodes": request.missingNodes(missing, period: .zero),
+    ]
+    request.respond(document)
+  }
+
+  private static func status(_ request: Request) -> JSONObject {
     let report = request.loop.gateway.cluster.report
     let ownership = request.loop.gateway.monitor.shardOwnership(request.engine, here: report.node)
     let pools = PoolReport(request.loop.gateway)
-    let warnings = request.engine.warnings + (pools?.warnings ?? [])
-    request.respond([
+    let catchingUp = (request.engine.logServers?.catchingUp ?? [:]).sorted { $0.key < $1.key }
+    let warnings =
+      request.engine.warnings + (pools?.warnings ?? [])
+      + catchingUp.map { ServerHealth.describeCatchingUp($0.key, logs: $0.value) }
+    let remarks = request.engine.remarks + [pools?.refusal].compactMap { $0 }
+    return [
       "id": report.name.map(JSONValue.string) ?? .null,
       "store": .string(report.store.rawValue),
       "node": .string(report.node.text),
@@ -22,17 +40,21 @@ enum ClusterHandlers {
       "reason": ownership.reason.map(JSONValue.string) ?? .null,
       "unready": request.engine.unready.map(JSONValue.string) ?? .null,
       "warnings": .array(warnings.map(JSONValue.string)),
-      "remarks": .array(request.engine.remarks.map(JSONValue.string)),
+      "remarks": .array(remarks.map(JSONValue.string)),
       "features": .array(request.engine.features.map(JSONValue.string)),
       "log_servers": request.engine.logServers.map { servers in
-        [
+        var document: JSONObject = [
           "total": servers.total.map { .int($0) } ?? .null,
           "copies": .int(servers.copies),
           "absent": .array(servers.absent.map(JSONValue.string)),
         ]
+        if !catchingUp.isEmpty {
+          document["catching_up"] = .array(catchingUp.map { .string($0.key) })
+        }
+        return JSONValue.object(document)
       } ?? .null,
       "pools": pools?.document ?? .null,
-    ])
+    ]
   }
 
   /// `POST /v1/cluster:enable-pools`.
@@ -44,13 +66,16 @@ enum ClusterHandlers {
         "Only a cluster has pools, and this is a single server. Send the request to a cluster node."
       )
     }
+    if let refusal = PoolReport(request.loop.gateway)?.refusal {
+      throw Problem(.featureUnsupported, HealthProblem.sentence(refusal))
+    }
     let result: Result<Void, CatalogError> = await request.wait {
       request.engine.enablePools(on: request.executor, reply: $0)
     }
     if case .failure(let error) = result {
       throw Problem(error, noun: "cluster", notFound: .nodeNotFound)
     }
-    try get(request)
+    request.respond(status(request))
   }
 
   /// `GET /v1/cluster/nodes`.

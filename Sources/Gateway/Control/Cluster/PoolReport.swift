@@ -14,11 +14,13 @@ struct PoolReport {
   private let status: PoolStatus
   /// The names of the lost NATS streams.
   private let missing: [String]
+  private let hazard: String?
 
   /// Returns nil on a single server.
   init?(_ gateway: Gateway) {
     guard let status = gateway.engine.poolStatus else { return nil }
     self.status = status
+    hazard = gateway.engine.logServers?.poolHazard
     let prefix = gateway.cluster.report.name.map { "millrace_\($0)_" } ?? ""
     missing = status.missing.map { prefix + $0 }
   }
@@ -32,11 +34,24 @@ struct PoolReport {
     ]
   }
 
+  /// Why pools cannot be enabled, and the remedy, without the final period.
+  var refusal: String? {
+    guard !status.isEnabled, let hazard else { return nil }
+    return "pools cannot be enabled, because \(hazard). \(JetStreamLogs.poolHazardRemedy), and "
+      + "then run `millrace cluster enable-pools`"
+  }
+
   var warnings: [String] { findings.map { "\($0.condition). \($0.nextStep)" } }
 
   var findings: [Finding] {
     guard status.isEnabled else { return [] }
     var findings: [Finding] = []
+    if let hazard {
+      findings.append(
+        Finding(
+          kind: .natsVersionUnsafe, severity: .critical,
+          condition: "pools are in use, but \(hazard)", nextStep: JetStreamLogs.poolHazardRemedy))
+    }
     if !missing.isEmpty {
       let names = missing.prefix(5).joined(separator: ", ") + (missing.count > 5 ? ", …" : "")
       findings.append(
@@ -78,6 +93,11 @@ struct PoolReport {
     let gauges: [(name: String, help: String, value: Int)] = [
       ("millrace_cluster_pools", "NATS streams that small shards share.", status.pools),
       ("millrace_cluster_pools_missing", "Pools that NATS has lost.", missing.count),
+      (
+        "millrace_cluster_pools_unsafe",
+        "1 if pools are in use on a version of NATS that they can deadlock.",
+        status.isEnabled && hazard != nil ? 1 : 0
+      ),
       ("millrace_cluster_pool_shards", "Shards and journals in pools.", status.shards),
       ("millrace_cluster_pool_shards_max", "Limit on shards in pools.", status.shardsMax),
       ("millrace_cluster_pool_bytes", "Size of all pools, without replicas.", status.bytes),

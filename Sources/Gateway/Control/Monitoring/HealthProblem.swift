@@ -36,10 +36,16 @@ struct HealthProblem: Sendable {
     case nodeDown = "node_down"
     case nodeUnreachable = "node_unreachable"
     case natsServerDown = "nats_server_down"
+    case natsServerCatchingUp = "nats_server_catching_up"
+    case natsVersionUnsafe = "nats_version_unsafe"
+    case shardUnreadable = "shard_unreadable"
     case poolMissing = "pool_missing"
     case poolsFull = "pools_full"
     case poolsDegraded = "pools_degraded"
     case bucketUnavailable = "bucket_unavailable"
+    case bucketFenced = "bucket_fenced"
+    case takeoverFailed = "takeover_failed"
+    case uploadsUnrecovered = "uploads_unrecovered"
     case tierFailing = "tier_failing"
     case tierSnapshotFailing = "tier_snapshot_failing"
     case streamFull = "stream_full"
@@ -56,6 +62,8 @@ struct HealthProblem: Sendable {
     }
     var kind: Kind
     var name: String
+
+    var document: JSONValue { ["type": .string(kind.rawValue), "name": .string(name)] }
   }
 
   /// Identifies a problem for as long as it lasts.
@@ -101,7 +109,7 @@ struct HealthProblem: Sendable {
     let message = quoting.flatMap { $0.isAllowed(scopes) ? $0.message : nil } ?? message
     var document: JSONObject = [
       "kind": .string(kind.rawValue), "severity": .string(severity.rawValue),
-      "resource": ["type": .string(resource.kind.rawValue), "name": .string(resource.name)],
+      "resource": resource.document,
       "since": .time(since), "message": .string(message), "next_step": .string(nextStep),
     ]
     if let action { document["action"] = action.document }

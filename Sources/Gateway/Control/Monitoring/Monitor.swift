@@ -27,9 +27,10 @@ final class Monitor: Sendable {
 }
 
 extension Gateway {
-  /// Starts to sample rates for stream statistics and `/v1/history`. Call this once, before serving requests.
+  /// Starts to sample rates for statistics and to check failing shards. Call this once, before serving requests.
   package func startMonitoring(on executor: any Executor) {
     scheduleSample(ActivitySampler(engine), on: executor, after: .zero)
+    engine.shardHealth.start(in: engine)
   }
 
   /// Samples are recorded at multiples of the interval on the wall clock, so that those of different nodes line up.

@@ -40,7 +40,8 @@ final class NodeProblems: Sendable {
   ) {
     findings(gateway, on: executor) { [self] findings in
       NIOThreadPool.singleton.submit { [self] _ in
-        let visible = (ofServer(gateway) + findings.problems)
+        let shards = ShardHealth.problems(visibleTo: scopes, gateway)
+        let visible = (ofServer(gateway) + shards + findings.problems)
           .filter { !$0.isShared && $0.isVisible(to: scopes) }
           .sorted { ($0.severity.rawValue, $0.since) < ($1.severity.rawValue, $1.since) }
         let isPartial =

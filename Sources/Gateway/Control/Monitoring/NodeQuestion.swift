@@ -16,13 +16,17 @@ enum NodeQuestion: Sendable {
   case subscriptions([(name: String, incarnation: UInt64)])
   /// Asks for the status of those of the queries and views, by incarnation, that the node runs.
   case queries(Set<UInt64>)
+  /// Asks for the problems of unreadable shards, as these scopes may see them.
+  case unreadableShards(Scopes)
+  /// Asks the owner of a shard to verify a part of it.
+  case verify(VerificationStep, includesBucket: Bool)
 
   /// The message type. It differs from the first byte of every other peer message.
   fileprivate static let messageType = PeerMessageType.nodeQuestion.rawValue
   /// Leaves a node time for its own survey of the shards, and for loading idle subscriptions.
   fileprivate static let timeout = Duration.seconds(3)
 
-  fileprivate var message: ByteBuffer {
+  var message: ByteBuffer {
     let document: JSONValue =
       switch self {
       case .history(let points): ["history": .int(points)]
@@ -33,6 +37,8 @@ enum NodeQuestion: Sendable {
         ["problems": .string(Scopes(scopes.all.filter { $0.right != .eraseStreams }).text)]
       case .subscriptions(let all):
         ["subscriptions": .array(all.map { [.string($0.name), "\($0.incarnation)"] })]
+      case .unreadableShards(let scopes): ["unreadable_shards": .string(scopes.text)]
+      case .verify(let step, let bucket): ["verify": .string(step.text), "bucket": .bool(bucket)]
       case .queries(let all): ["queries": .array(all.map { "\($0)" })]
       }
     var buffer = ByteBuffer(integer: Self.messageType)
@@ -58,6 +64,10 @@ enum NodeQuestion: Sendable {
         all.map { ($0[0]?.asString ?? "", $0[1]?.asString.flatMap { UInt64($0) } ?? 0) })
     } else if let all = document["queries"]?.asTexts {
       self = .queries(Set(all.compactMap { UInt64($0) }))
+    } else if let scopes = document["unreadable_shards"]?.asString.flatMap({ Scopes($0) }) {
+      self = .unreadableShards(scopes)
+    } else if let step = document["verify"]?.asString.flatMap({ VerificationStep(text: $0) }) {
+      self = .verify(step, includesBucket: document["bucket"] == true)
     } else {
       return nil
     }
@@ -76,6 +86,10 @@ enum NodeQuestion: Sendable {
     case .inboxActivity(let name):
       reply(gateway.engine.inbox(named: name)?.localActivity.report ?? [:])
     case .inboxesAccepted(let names): reply(InboxHealth.localAcceptances(of: names, gateway.engine))
+    case .unreadableShards(let scopes):
+      gateway.engine.settings.background { reply(ShardHealth.answer(for: scopes, gateway)) }
+    case .verify(let step, let includesBucket):
+      step.answer(includesBucket: includesBucket, gateway.engine, reply: reply)
     case .queries(let wanted): reply(QueryDocument.localStatuses(of: wanted, gateway))
     case .subscriptions(let wanted):
       let subscriptions = wanted.compactMap { name, incarnation in

@@ -106,6 +106,15 @@ struct ServerHealth {
   }
 
   private mutating func checkBucket() {
+    for notice in engine.bucketNotices.all {
+      let (kind, severity): (HealthProblem.Kind, HealthProblem.Severity) =
+        switch notice.kind {
+        case .fenced: (.bucketFenced, .critical)
+        case .takeoverFailed: (.takeoverFailed, .critical)
+        case .unrecoveredUploads: (.uploadsUnrecovered, .warning)
+        }
+      add(kind, severity, notice.message, next: notice.nextStep, since: notice.since)
+    }
     if let failure = gateway.configuration.bucketFailure() {
       add(
         .bucketUnavailable, .critical,
@@ -155,6 +164,11 @@ struct ServerHealth {
     }
   }
 
+  static func describeCatchingUp(_ server: String, logs: Int) -> String {
+    "NATS server \(server) is catching up on \(HealthProblem.count(logs, "log")), so some records "
+      + "have one replica fewer"
+  }
+
   private mutating func checkCluster() {
     for node in report.nodes where node.status == .dead || node.status == .suspect {
       let isDead = node.status == .dead
@@ -165,6 +179,13 @@ struct ServerHealth {
           ? "Restart the node. If it was removed permanently, this problem ends after three days."
           : "Check the process and the network of the node.",
         on: .init(kind: .node, name: node.id.text), since: node.since, isShared: true)
+    }
+    for (name, logs) in engine.logServers?.catchingUp ?? [:] {
+      add(
+        .natsServerCatchingUp, .warning, Self.describeCatchingUp(name, logs: logs) + ".",
+        next: "Wait for this to end before you stop another NATS server. If the number does not "
+          + "fall, check the log, the disk and the network of \(name).",
+        on: .init(kind: .natsServer, name: name), isShared: true)
     }
     guard let servers = engine.logServers else { return }
     for name in servers.absent {

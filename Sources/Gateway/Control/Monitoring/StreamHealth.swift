@@ -15,9 +15,11 @@ enum StreamHealth {
   }
 
   /// Returns one problem for each stream, with its most serious failure on this node.
-  private static func tierFailures(in engine: Engine) -> [HealthProblem] {
+  static func tierFailures(
+    in engine: Engine, of kinds: [TierFailure.Kind] = TierFailure.Kind.allCases
+  ) -> [HealthProblem] {
     var reported: Set<String> = []
-    let failures = (engine.tier?.failures ?? []).sorted {
+    let failures = (engine.tier?.failures ?? []).filter { kinds.contains($0.kind) }.sorted {
       (-$0.kind.rawValue, $0.since) < (-$1.kind.rawValue, $1.since)
     }
     return failures.filter { reported.insert($0.stream).inserted }.map { failure in

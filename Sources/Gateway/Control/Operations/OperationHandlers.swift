@@ -47,7 +47,7 @@ enum OperationHandlers {
         + gateway.records.inboxCounts.withLock { $0 }.samples
         + (gateway.attachedConnectors?.metrics ?? [])
         + (gateway.signedTokens?.metrics ?? [])
-        + cluster + gateway.otherMetrics(), into: &buffer)
+        + cluster + gateway.serviceMetrics, into: &buffer)
     return buffer
   }
 

@@ -1,4 +1,4 @@
-// The measurement of a log's size and subjects, which only pools need.
+// The measurement of a log's size and subjects, for pools and backups.
 import StorageCore
 import Wire
 
@@ -6,9 +6,11 @@ package struct LogUsage: Sendable {
   var bytes: Int
   var subjectCount: Int
   /// The last tokens of the requested subjects, if they are numbers. Sorted.
-  var numbers: [UInt64]
+  package var numbers: [UInt64]
+  package var lastSequence: UInt64
 
-  package init(bytes: Int, subjectCount: Int, subjects: [String]) {
+  package init(bytes: Int, subjectCount: Int, subjects: [String], lastSequence: UInt64 = 0) {
+    self.lastSequence = lastSequence
     self.bytes = bytes
     self.subjectCount = subjectCount
     numbers = subjects.compactMap { $0.split(separator: ".").last.flatMap { UInt64($0) } }.sorted()
