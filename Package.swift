@@ -112,6 +112,7 @@ let package = Package(
     module(
       "Engine", in: "Engine/Control", .none,
       ["SubscriptionRuntime", "EngineServices", "Storage", nio]),
+    module("BucketControl", in: "Engine/Bucket", .none, ["Engine", nio, logging]),
     module("RunJournals", in: "IO/Journals", .speed, ["EngineCore", nio, deque]),
     module("QueryRuntime", in: "IO/Queries", .speed, ["RunJournals", nio]),
     module(
@@ -144,7 +145,8 @@ let package = Package(
     .executableTarget(
       name: "millrace",
       dependencies: [
-        "Gateway", "CLI", "SQL", "Membership", "S3", "CCurlWorkaround", "CPlatform", nio, posix,
+        "Gateway", "CLI", "SQL", "Membership", "S3", "BucketControl", "CCurlWorkaround",
+        "CPlatform", nio, posix,
         logging,
         arguments,
       ], swiftSettings: Optimization.none.settings),
@@ -186,7 +188,7 @@ let package = Package(
     // The simulator is a library, so that the tests and `make sim` run the same code.
     .target(
       name: "Simulator",
-      dependencies: ["Engine", "IO", "Wire", nio],
+      dependencies: ["Engine", "IO", "BucketControl", "Wire", nio, logging],
       path: "Tests/Simulator", swiftSettings: house),
     .executableTarget(
       name: "millrace-sim", dependencies: ["Simulator", "Engine", "Wire"],

@@ -1,4 +1,5 @@
 // Creates, connects and stops the server's components. This is the only place that wires the modules together.
+import BucketControl
 import Engine
 import Gateway
 import Glibc
@@ -88,7 +89,7 @@ final class Server: Sendable {
         ProcessMetrics.samples + loopWatch.samples + sql.samples + queries.metrics
       })
     self.gateway = gateway
-    if let backups = store.backups { gateway.attach(backups) }
+    if let backups = store.backupSource { gateway.attach(backupsFrom: backups) }
     signedTokens = try configuration.signedTokens(clock: clock, logger: logger)
     if let signedTokens { gateway.attach(signedTokens) }
     tokens = TokenImporter(of: configuration, engine, logger: logger) { gateway.noteToken($0) }
@@ -196,9 +197,12 @@ final class Server: Sendable {
   ) async throws(StartFailure) -> Engine {
     var settings = configuration.engine(logger)
     settings.filters = filters
+    let catalog =
+      configuration.rehearse
+      ? try await store.rehearsedCatalog(on: lanes[0], logger) : store.catalog
     let opened = await withCheckedContinuation { continuation in
       Engine.open(
-        store.catalog, meta: store.meta, log: tier?.log ?? store.log, time: clock, lanes: lanes,
+        catalog, meta: store.meta, log: tier?.log ?? store.log, time: clock, lanes: lanes,
         settings: settings, cluster: cluster, on: lanes[0]
       ) { continuation.resume(returning: $0) }
     }
@@ -255,7 +259,7 @@ final class Server: Sendable {
     await atRest
     await queriesStopped
     await snapshots?.stop()
-    tier?.stop()
+    await tier?.stop()
     await withCheckedContinuation { continuation in
       engine.stop(on: lanes[0]) { continuation.resume() }
     }

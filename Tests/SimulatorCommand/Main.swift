@@ -12,6 +12,7 @@ struct Main {
   private var trials = 0
   private var isCluster = false
   private var isPools = false
+  private var isOwners = false
   private var isTiered = false
   private var bug: String?
   private var isVerbose = false
@@ -40,6 +41,7 @@ struct Main {
       case "--damage": trials = value(argument) { Int($0) }
       case "--cluster": isCluster = true
       case "--pools": isPools = true
+      case "--owners": isOwners = true
       case "--tiered": isTiered = true
       case "--bug": bug = value(argument) { $0 }
       case "--verbose": isVerbose = true
@@ -53,7 +55,9 @@ struct Main {
   private func run() -> Bool {
     var progress = SeedProgress(count: count, totals: Counts())
     for seed in seed..<(seed + count) {
-      let outcome = isPools ? playPools(seed) : isCluster ? playCluster(seed) : play(seed)
+      let outcome =
+        isOwners
+        ? playOwners(seed) : isPools ? playPools(seed) : isCluster ? playCluster(seed) : play(seed)
       if count == 1 || outcome.violation != nil { print(outcome.report) }
       if outcome.violation != nil { return false }
       progress.add { $0 += outcome.counts }
@@ -82,6 +86,11 @@ struct Main {
       steps: steps ?? PoolSimulation.stepsDefault)
   }
 
+  private func playOwners(_ seed: UInt64) -> Outcome {
+    OwnershipSimulation(seed: seed, trace: Trace(echoes: isVerbose), bug: planted()).run(
+      steps: steps ?? OwnershipSimulation.stepsDefault)
+  }
+
   private func planted<Bug: RawRepresentable<String>>() -> Bug? {
     guard let bug else { return nil }
     guard let known = Bug(rawValue: bug) else { Self.fail("no bug \(bug)") }
@@ -91,10 +100,12 @@ struct Main {
   private static func fail(_ message: String) -> Never {
     print("millrace-sim: \(message)")
     print("usage: millrace-sim [--seed N] [--seeds COUNT] [--turns N] [--verbose]")
-    print("                    [--damage TRIALS | --tiered] [--bug NAME] [--cluster | --pools]")
+    print("                    [--damage TRIALS | --tiered] [--bug NAME]")
+    print("                    [--cluster | --pools | --owners]")
     print("bugs: \(PlantedBug.allCases.map(\.rawValue).joined(separator: ", "))")
     print("of a cluster: \(ClusterBug.allCases.map(\.rawValue).joined(separator: ", "))")
     print("of pools: \(PoolBug.allCases.map(\.rawValue).joined(separator: ", "))")
+    print("of owners: \(OwnershipBug.allCases.map(\.rawValue).joined(separator: ", "))")
     exit(2)
   }
 }

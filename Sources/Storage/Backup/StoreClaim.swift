@@ -16,6 +16,13 @@ package struct StoreClaim: Sendable, Equatable {
     self.interval = .milliseconds(interval.milliseconds)
   }
 
+  /// A takeover leaves this in place of a former store's claim. It supersedes every other claim.
+  package static var revoked: StoreClaim {
+    var claim = StoreClaim(after: nil, nonce: 0, interval: .zero)
+    claim.number = 1 << 61
+    return claim
+  }
+
   package init?(_ text: String) {
     let parts = text.split(separator: "-")
     guard parts.count == 3, let number = Int64(parts[0]), number < 1 << 62,

@@ -10,7 +10,7 @@ package struct TierIdentity: Sendable, Equatable {
 
   /// The first part of the name of every object that this store writes.
   package var id: String
-  /// The stores from which this one was restored or copied, oldest first.
+  /// The stores from which this one was restored or copied, oldest first, and the other owners that it replaced.
   package var predecessors: [String] = []
   /// The predecessors whose objects this store may delete.
   package var adopted: [String] = []
@@ -20,6 +20,14 @@ package struct TierIdentity: Sendable, Equatable {
   package var catalogFile: String?
   /// The latest claim, which the bucket may not have yet.
   package var claim: StoreClaim?
+  /// The bucket, prefix and endpoint in which the marker was last found.
+  package var location: String?
+  /// Whether a takeover was requested, and has neither completed nor been refused.
+  package var isTakingOver = false
+  /// The number in this store's fences. It is 0 after a takeover by version 0.3.0.
+  package var takeoverNumber: Int64 = 0
+  /// Whether the last start had `--tier-take-over-force`. A forgotten flag must not undo a later takeover.
+  package var wasForced = false
 
   package init(id: String) {
     self.id = id
@@ -44,10 +52,17 @@ package struct TierIdentity: Sendable, Equatable {
     var successor = TierIdentity(id: id)
     successor.predecessors = predecessors + [self.id]
     successor.marked = marked
+    successor.location = location
     return successor
   }
 
-  package mutating func adoptPredecessors() { adopted = predecessors }
+  /// Completes a takeover from `stores`, which include all predecessors.
+  package mutating func adopt(_ stores: [String], takeoverNumber: Int64) {
+    predecessors += stores.filter { !predecessors.contains($0) }
+    adopted = predecessors
+    isTakingOver = false
+    self.takeoverNumber = takeoverNumber
+  }
 
   package var encoded: [UInt8] {
     let document: JSONValue = [
@@ -55,6 +70,8 @@ package struct TierIdentity: Sendable, Equatable {
       "adopted": .array(adopted.map(JSONValue.string)), "marked": .string(marked),
       "catalog_file": catalogFile.map(JSONValue.string) ?? .null,
       "claim": claim.map { JSONValue.string($0.text) } ?? .null,
+      "location": location.map(JSONValue.string) ?? .null, "taking_over": .bool(isTakingOver),
+      "takeover_number": .integer(takeoverNumber), "forced": .bool(wasForced),
     ]
     return Array(document.text().utf8)
   }
@@ -71,6 +88,10 @@ package struct TierIdentity: Sendable, Equatable {
     self.adopted = adopted.compactMap(\.asString)
     catalogFile = document["catalog_file"]?.asString
     claim = document["claim"]?.asString.flatMap { StoreClaim($0) }
+    location = document["location"]?.asString
+    isTakingOver = document["taking_over"]?.asBool ?? false
+    takeoverNumber = document["takeover_number"]?.asInteger ?? 0
+    wasForced = document["forced"]?.asBool ?? false
   }
 
   package static func decode(_ record: MetaRecord?) throws(MetaError) -> TierIdentity? {

@@ -8,6 +8,7 @@ import Wire
 /// cause and the next step.
 package final class S3Client: ObjectStore {
   package let url: BucketURL
+  package let endpoint: S3Endpoint
   private let reads: RequestQueue
   private let writes: RequestQueue
 
@@ -22,6 +23,7 @@ package final class S3Client: ObjectStore {
     _ address: BucketAddress, credentials: S3Credentials, trust: TrustStore, userAgent: String
   ) {
     url = address.url
+    endpoint = address.endpoint
     reads = RequestQueue(
       name: "s3-read", Self.readLimits, address, credentials, trust: trust, userAgent: userAgent)
     writes = RequestQueue(

@@ -36,12 +36,27 @@ package struct BucketReader: Sendable {
   package func records(in stores: [String], of shard: ShardID? = nil) async throws(ObjectError)
     -> [TierObject]
   {
-    var found: [TierObject] = []
+    let found = try await inventory(of: stores, shard: shard)
+    return found.intact + found.incomplete
+  }
+
+  /// Like `records`, but separates the objects whose size differs from the one in their name.
+  package func inventory(of stores: [String], shard: ShardID? = nil) async throws(ObjectError)
+    -> (intact: [TierObject], incomplete: [TierObject])
+  {
+    var (intact, incomplete) = ([TierObject](), [TierObject]())
     for store in stores {
       let prefix = shard.map { TierObject.prefix(store: store, shard: $0) } ?? "\(store)/shards/"
-      found += try await list(prefix).compactMap { TierObject(name: $0.name) }
+      for listed in try await list(prefix) {
+        guard let object = TierObject(name: listed.name) else { continue }
+        if object.storedBytes == listed.bytes {
+          intact.append(object)
+        } else {
+          incomplete.append(object)
+        }
+      }
     }
-    return found
+    return (intact, incomplete)
   }
 
   /// Downloads only the object's last block. Returns false if that is corrupt, which reads and `verify` report.

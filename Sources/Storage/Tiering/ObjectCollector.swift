@@ -43,7 +43,8 @@ final class ObjectCollector {
     guard elapsed >= context.options.backoff.delay(afterFailures: failures) else { return false }
     let hasTrimmed =
       entry.retired > entry.purged ? entry.retiredAt <= cutoff : entry.earliest > entry.retired
-    return failures > 0 || hasTrimmed || objects.needsCheck || objects.current == nil
+    return failures > 0 || (hasTrimmed && !context.options.isReadOnly) || objects.needsCheck
+      || objects.current == nil
       || elapsed >= context.options.sweepInterval
       || revisitAt.map { $0 <= context.time.now } ?? false
   }
@@ -51,6 +52,7 @@ final class ObjectCollector {
   private func collect(_ reply: @escaping Reply<Void>) {
     objects.needsCheck = false
     let listed: Reply<TierIndex> = onLocalSuccess(else: reply) { [self] index in
+      if context.options.isReadOnly { return check(index, reply) }
       if let conflict = objects.conflict(in: index) { return reply(.failure(conflict)) }
       // While objects are missing, an uncommitted one may be the only copy of their records.
       // So may one of a former store, which uploaded it after the backup from which this store was restored.
@@ -71,7 +73,8 @@ final class ObjectCollector {
 
   private func purge(_ index: TierIndex, and strays: [TierObject], _ reply: @escaping Reply<Void>) {
     let end = index.entry.retiredAt <= cutoff ? index.entry.retired : index.entry.purged
-    let unused = (index.trimmed.filter { $0.end <= end } + index.replaced + strays)
+    let expired = index.keptForBackups(by: context.options.storeID).filter { $0.end <= end }
+    let unused = (expired + index.replaced + strays)
       .filter(context.options.owns)
     let recorded: Reply<TierEntry> = onLocalSuccess(else: reply) { _ in self.check(index, reply) }
     let deleted: Reply<Void> = onLocalSuccess(else: reply) { [self] in
@@ -104,7 +107,7 @@ final class ObjectCollector {
       return objects.update(
         { $0.deletedAt = $0.deletedAt ?? now }, reply: { reply($0.map { _ in }) })
     }
-    guard deletedAt <= cutoff else { return reply(.success(())) }
+    guard deletedAt <= cutoff, !context.options.isReadOnly else { return reply(.success(())) }
     let listed: Reply<TierIndex> = onLocalSuccess(else: reply) { [self] index in
       if let conflict = objects.conflict(in: index) { return reply(.failure(conflict)) }
       let all = index.unused + index.trimmed + index.spans.map(\.object)

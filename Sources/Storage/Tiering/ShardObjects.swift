@@ -102,10 +102,13 @@ final class ShardObjects {
       })
   }
 
-  /// Replies with the shard's objects in the related stores that the entry does not list, the adopted ones first.
+  /// Replies with the shard's objects in related stores that the entry has not committed, the adopted ones first.
   func listCopies(_ reply: @escaping Reply<[TierObject]>) {
     func list(_ stores: ArraySlice<String>, found: [TierObject]) {
-      guard let store = stores.first else { return reply(.success(found)) }
+      guard let store = stores.first else {
+        let owns = context.options.owns
+        return reply(.success(found.filter(owns) + found.filter { !owns($0) }))
+      }
       context.objects.list(
         TierObject.prefix(store: store, shard: shard), on: executor,
         reply: after(reply) { (listed: [ListedObject]) in
@@ -115,9 +118,12 @@ final class ShardObjects {
     context.options.listRelatedStores(
       executor,
       after(reply) { [self] (related: [String]) in
-        var stores = related.filter { entry?.stores[$0] == nil }
-        _ = stores.partition { !context.options.adoptedStores.contains($0) }
-        list(stores[...], found: [])
+        let (stores, own) = (related.filter { entry?.stores[$0] == nil }, context.options.storeID)
+        guard stores.count < related.count else { return list(stores[...], found: []) }
+        let listed: Reply<TierIndex> = onLocalSuccess(else: reply) {
+          list(stores[...], found: $0.leftovers(besides: own))
+        }
+        self.list(listed)
       })
   }
 

@@ -99,7 +99,7 @@ final class ShardUploader {
     var recorded = entry
     record(in: &recorded)
     if recorded != entry { return .record }
-    guard let window, local.tail > entry.end else { return nil }
+    guard let window, local.tail > entry.end, !context.options.isReadOnly else { return nil }
     if shard.waitingBytes >= objectBytesMax { return .upload(entry) }
     guard let oldest, oldest.offset == entry.end else { return .readOldest(entry.end) }
     // The minimum keeps a short window from producing thousands of tiny objects per hour.

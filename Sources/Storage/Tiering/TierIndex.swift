@@ -23,6 +23,8 @@ package struct TierIndex: Sendable {
   private(set) var trimmed: [TierObject] = []
   /// The earlier generations of committed objects.
   private(set) var replaced: [TierObject] = []
+  /// The objects whose replacement is only in another store. A backup may not know that store, and then needs them.
+  private(set) var shadowed: [TierObject] = []
   /// The objects that `entry` has not committed. An upload that starts at or after its end may still be committed.
   private(set) var uncommitted: [TierObject] = []
   /// The links of the chain that a truncation left without records.
@@ -59,16 +61,32 @@ package struct TierIndex: Sendable {
     if position > entry.earliest { gaps.append(entry.earliest..<position) }
     gaps.reverse()
     for span in chain.reversed() { add(span.object, upTo: span.end) }
+    classify(listed, linked: linked, newest: newest)
+    if Invariants.isEnabled { checkInvariants() }
+  }
+
+  private mutating func classify(
+    _ listed: [TierObject], linked: [UInt64: TierObject], newest: [UInt64: TierObject]
+  ) {
+    var older: [TierObject] = []
     for object in listed where linked[object.id] != object {
       if linked[object.id] != nil || object.end <= entry.earliest && newest[object.id] != object {
-        replaced.append(object)
+        older.append(object)
       } else if object.end <= entry.earliest {
         trimmed.append(object)
       } else {
         uncommitted.append(object)
       }
     }
-    if Invariants.isEnabled { checkInvariants() }
+    let versions = Dictionary(grouping: older, by: \.id)
+    for object in older {
+      let isReplaced =
+        newest[object.id]?.store == object.store
+        || versions[object.id, default: []].contains {
+          $0.store == object.store && $0.generation > object.generation
+        }
+      if isReplaced { replaced.append(object) } else { shadowed.append(object) }
+    }
   }
 
   private func checkInvariants() {
@@ -88,8 +106,25 @@ package struct TierIndex: Sendable {
     }
   }
 
-  /// The objects that neither a read nor a backup needs.
-  var unused: [TierObject] { replaced + uncommitted + truncated }
+  /// The objects that no read needs, apart from the trimmed ones.
+  var unused: [TierObject] { replaced + shadowed + uncommitted + truncated }
+
+  /// The objects of other stores that this catalog never committed, or has given up. They can have the only copy of
+  /// records that were appended after a backup, whatever this store has done with the same offsets.
+  package func leftovers(besides store: String) -> [TierObject] {
+    (uncommitted + truncated).filter { $0.store != store }
+      + (trimmed + shadowed).filter { isLeftover($0, besides: store) }
+  }
+
+  /// The committed objects that only backups need.
+  func keptForBackups(by store: String) -> [TierObject] {
+    (trimmed + shadowed).filter { !isLeftover($0, besides: store) }
+  }
+
+  private func isLeftover(_ object: TierObject, besides store: String) -> Bool {
+    object.store != store && object.end <= entry.earliest
+      && object.end > entry.stores[object.store] ?? .zero
+  }
 
   private mutating func add(_ object: TierObject, upTo end: Offset) {
     spans.append(Span(object: object, end: end, before: total))

@@ -6,8 +6,10 @@ import Wire
 package struct TierOptions: Sendable {
   /// The first component of the names of new objects. A restored store has a new ID.
   package var storeID: String
-  /// The IDs of earlier stores whose objects this one may delete.
-  package var adoptedStores: Set<String> = []
+  /// Returns whether this store may change and delete the objects of an earlier one.
+  package var hasAdopted: @Sendable (String) -> Bool = { _ in false }
+  /// Whether uploads and deletions are turned off, as in a rehearsal.
+  package var isReadOnly = false
   /// Replies with the IDs of the other stores in the bucket that descend from the same original as this one.
   package var listRelatedStores:
     @Sendable (any Executor, @escaping @Sendable (Result<[String], ObjectError>) -> Void) -> Void =
@@ -36,7 +38,7 @@ package struct TierOptions: Sendable {
   package init(storeID: String) { self.storeID = storeID }
 
   func owns(_ object: TierObject) -> Bool {
-    object.store == storeID || adoptedStores.contains(object.store)
+    object.store == storeID || hasAdopted(object.store)
   }
 
   var backoff: Backoff { Backoff(from: checkInterval, upTo: checkInterval * 15) }

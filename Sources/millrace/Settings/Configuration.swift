@@ -66,6 +66,15 @@ struct Configuration: Sendable, Equatable {
       \.truncateDamaged))
   var truncateDamaged: Bool = false
   @Declared(
+    .toggle(
+      "rehearse",
+      """
+      Try out a restored or copied store: pause its webhooks and connectors, and change nothing in \
+      the bucket.
+      """,
+      \.rehearse))
+  var rehearse: Bool = false
+  @Declared(
     .count(
       "loops",
       "Number of event loops. Each has its own write-ahead log. Defaults to one per CPU core.",
@@ -375,7 +384,7 @@ extension Configuration {
         "Increase --body-bytes-max, or decrease --record-bytes-max.")
     }
     if let problem = listenError(source: source("listen")) { errors.append(problem) }
-    errors += tier.errors(source: source)
+    errors += tier.errors(isRehearsal: rehearse, source: source)
     return errors + signed.errors(source: source) + clusterErrors(source: source)
   }
 

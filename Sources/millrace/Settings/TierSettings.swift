@@ -59,11 +59,30 @@ struct TierSettings: Sendable, Equatable {
     .toggle(
       "tier-take-over",
       """
-      Allow a restored or copied store to delete the objects of the original, which must never run \
-      again. Needed for one start only.
+      Make a restored or copied store the owner of the bucket, and fence the former store, which \
+      must have stopped. Needed for one start only.
       """,
       \.tier.takeOver))
   var takeOver: Bool = false
+  @Declared(
+    .toggle(
+      "tier-take-over-force",
+      "Take over the bucket even if the former store is running, or if this store is fenced.",
+      \.tier.takeOverByForce))
+  var takeOverByForce: Bool = false
+  @Declared(
+    .list(
+      "tier-discard-uploads", "STORE,…",
+      "Delete the records that these former stores uploaded after the backup that was restored.",
+      \.tier.discardedStores
+    ) { store throws(Setting.Rejection) in
+      if store.count != 16 || !store.allSatisfy(\.isHexDigit) {
+        throw Setting.Rejection(
+          reason: "\"\(store)\" is not a valid store ID",
+          hint: "Use the 16 hexadecimal digits from the problem uploads_unrecovered.")
+      }
+    })
+  var discardedStores: [String] = []
   @Declared(
     .bytes(
       "tier-object-size", "Uncompressed size at which a shard's waiting records are uploaded.",
@@ -143,12 +162,21 @@ extension TierSettings {
     }
   }
 
-  func errors(source: (String) -> String) -> [SettingError] {
-    guard url == nil else { return [] }
-    let dependent = [
-      ("tier-endpoint", endpoint != nil), ("tier-credentials-file", credentialsFile != nil),
-      ("tier-take-over", takeOver),
+  func errors(isRehearsal: Bool, source: (String) -> String) -> [SettingError] {
+    let changing = [
+      ("tier-take-over", takeOver), ("tier-take-over-force", takeOverByForce),
+      ("tier-discard-uploads", !discardedStores.isEmpty),
     ]
+    guard url == nil else {
+      return changing.filter { $0.1 && isRehearsal }.map {
+        SettingError(
+          source: source($0.0), reason: "this setting changes the bucket, which --rehearse forbids",
+          hint: "Remove one of the two settings.")
+      }
+    }
+    let dependent: [(String, Bool)] =
+      [("tier-endpoint", endpoint != nil), ("tier-credentials-file", credentialsFile != nil)]
+      + changing
     return dependent.filter(\.1).map {
       SettingError(
         source: source($0.0), reason: "this setting also requires --tier-url",
@@ -158,8 +186,7 @@ extension TierSettings {
 
   func options(for identity: TierIdentity, isCluster: Bool) -> TierOptions {
     var options = TierOptions(storeID: identity.id)
-    options.adoptedStores = Set(identity.adopted)
-    options.takesOver = takeOver
+    options.takesOver = takeOver || takeOverByForce
     options.isShared = isCluster
     options.objectBytes = objectBytes
     options.uploadInterval = uploadInterval

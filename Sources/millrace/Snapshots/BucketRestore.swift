@@ -1,4 +1,5 @@
 // `millrace restore --from`: creates a data directory from a catalog snapshot in a bucket.
+import BucketControl
 import Engine
 import Wire
 
@@ -11,8 +12,8 @@ extension RestoreCommand {
     Console.output(json ? report.json : report.text)
     guard plan.hasGaps else { return }
     throw failure(
-      "objects are missing from the bucket. Reads of their records fail until you put the objects "
-        + "back, or trim the shards beyond them.")
+      "objects are missing from the bucket, or incomplete. Reads of their records fail until you "
+        + "put the objects back, or trim the shards beyond them.")
   }
 
   private func makePlan(_ settings: TierSettings) async throws -> RestorePlan {
@@ -38,7 +39,7 @@ extension RestoreCommand {
     var random = SystemRandomNumberGenerator()
     do throws(RestoreFailure) {
       try RestoredDirectory(data).fill(
-        with: plan.seed, connectorKey: plan.choice.snapshot.connectorKey, salt: random.next())
+        with: plan.seed, connectorKey: plan.connectorKey, salt: random.next())
     } catch {
       guard case .unreadable(let reason) = error else { throw failure(message(error, data)) }
       throw failure("cannot write \(data): \(reason)\nNothing was restored.")

@@ -52,7 +52,7 @@ final class SimTier {
 
   /// Gives the next process the identity of a store that was restored from a backup.
   func restore() {
-    if random.oneIn(2) { options.adoptedStores = [options.storeID] }
+    if random.oneIn(2) { options.hasAdopted = { $0 == "original" } }
     options.storeID = "restored"
     commits = TierCommits(world)
   }

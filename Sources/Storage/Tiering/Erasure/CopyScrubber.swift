@@ -1,8 +1,8 @@
-// Finds erased records in the objects of related stores that a shard's entry does not list.
+// Finds erased records in the objects of related stores that a shard's entry has not committed.
 import StorageCore
 import Wire
 
-/// A rehearsal writes such objects, and so does a predecessor that tiers a stream after the backup that was restored.
+/// A copy writes such objects, and so does a predecessor that kept running after the backup that was restored.
 /// The objects of an adopted store are rewritten. Any other object with a match fails the call, and is never changed.
 ///
 /// Confined to the executor of its objects.

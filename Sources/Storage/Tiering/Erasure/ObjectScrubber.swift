@@ -10,6 +10,8 @@ final class ObjectScrubber {
   private var progress: (mask: ErasureMask?, end: Offset) = (nil, .zero)
   /// Whether the other objects were removed too.
   private var isComplete = false
+  /// The adopted stores for which `progress` holds.
+  private var adopted: Set<String> = []
 
   private var context: TierContext { objects.context }
 
@@ -35,9 +37,13 @@ final class ObjectScrubber {
     let store = context.options.storeID
     let listed: Reply<TierIndex> = onLocalSuccess(else: reply) { [self] index in
       if let conflict = objects.conflict(in: index) { return reply(.failure(conflict)) }
+      let adoptedNow = Set(index.entry.stores.keys.filter(context.options.hasAdopted))
+      if adoptedNow != adopted { (adopted, progress.end) = (adoptedNow, .zero) }
       // Trimmed objects are rewritten too, because backups may need their other records.
-      let spans = (index.trimmed.map { TierIndex.Span(object: $0, end: $0.end) } + index.spans)
-        .filter { $0.end > progress.end && $0.object.base < mask.end }
+      let kept = index.keptForBackups(by: store)
+        .filter { wasOwned($0) || !index.shadowed.contains($0) }
+      let spans = (kept.map { TierIndex.Span(object: $0, end: $0.end) } + index.spans)
+        .filter { $0.end > progress.end && $0.object.base < mask.end }.sorted { $0.end < $1.end }
       // A missing object may be put back, so its records must stay masked.
       let gap = index.gaps.first { $0.lowerBound < mask.end }
       let rewritten: Reply<Void> = onLocalSuccess(else: reply) { [self] in
@@ -64,6 +70,11 @@ final class ObjectScrubber {
       }, reply: listed)
   }
 
+  /// Ignores a takeover during the current pass, which has not rewritten the former store's objects.
+  private func wasOwned(_ object: TierObject) -> Bool {
+    object.store == context.options.storeID || adopted.contains(object.store)
+  }
+
   private func rewrite(
     _ spans: ArraySlice<TierIndex.Span>, _ mask: ErasureMask, _ reply: @escaping Reply<Void>
   ) {
@@ -79,7 +90,9 @@ final class ObjectScrubber {
           guard let output else { return reply(.success(())) }
           objects.put(output.object, output.body, reply: reply)
         }
-        replacement(for: span, in: context.options.storeID, mask) { [self] result in
+        // Earlier backups look for the object only in the store that uploaded it.
+        let home = wasOwned(span.object) ? span.object.store : context.options.storeID
+        replacement(for: span, in: home, mask) { [self] result in
           guard case .failure(.damaged) = result, context.options.owns(span.object),
             span.end <= objects.entry?.earliest ?? .zero
           else { return store(result) }
@@ -148,9 +161,12 @@ final class ObjectScrubber {
     let listed: Reply<TierIndex> = onLocalSuccess(else: reply) { [self] index in
       let fenced: Reply<Bool> = onLocalSuccess(else: reply) { [self] isFenced in
         guard isFenced else { return reply(.failure(.lost("another node has uploaded meanwhile"))) }
+        let rewritten =
+          index.shadowed.filter(wasOwned) + index.leftovers(besides: context.options.storeID)
+        let kept = Set(rewritten.map(\.name))
+        var unused = index.unused.filter { !kept.contains($0.name) }
         // Another store's object ends the deletions, so those come last.
-        var unused = index.unused
-        _ = unused.partition { !context.options.owns($0) }
+        _ = unused.partition { !wasOwned($0) }
         delete(unused[...], mask, reply)
       }
       objects.fenceUploads(after: index, reply: fenced)
@@ -167,7 +183,7 @@ final class ObjectScrubber {
     }
     checkFilters(of: object, mask) { [self] mayMatch in
       if mayMatch == .success(false) { return next(.success(())) }
-      if context.options.owns(object) { return objects.delete([object], reply: next) }
+      if wasOwned(object) { return objects.delete([object], reply: next) }
       let reason =
         "objects under \(TierObject.prefix(store: object.store, shard: object.shard)) have the "
         + "records, and belong to the store from which this one was restored; if that store is "

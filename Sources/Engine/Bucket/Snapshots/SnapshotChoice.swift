@@ -3,20 +3,21 @@ import Engine
 import NIOCore
 import Wire
 
-struct SnapshotChoice {
-  let name: SnapshotName
+package struct SnapshotChoice {
+  package let name: SnapshotName
   let snapshot: CatalogSnapshot
   let identity: TierIdentity
 
   /// Takes the latest snapshot, if its store has taken over or outlived all others. A copy that never took over may
   /// be a rehearsal or the new production, so only the operator can choose it.
   /// - Parameter wanted: A store ID, or the name of a snapshot.
-  static func choose(_ wanted: String?, in bucket: BucketReader, key: SnapshotKey) async throws
+  package static func choose(_ wanted: String?, in bucket: BucketReader, key: SnapshotKey)
+    async throws
     -> SnapshotChoice
   {
     let names = try await SnapshotName.list(in: bucket)
     guard let newest = names.last else {
-      throw StartFailure(
+      throw BucketFailure(
         reason: "--from: the bucket has no catalog snapshot under this prefix",
         hint: "Use exactly the URL that the server had as --tier-url.")
     }
@@ -31,7 +32,7 @@ struct SnapshotChoice {
       do {
         identities[name.store] = try await SnapshotChoice(name, of: names, in: bucket, key: key)
           .identity
-      } catch is StartFailure {
+      } catch is BucketFailure {
         // A store with an unreadable snapshot is listed as such.
       }
     }
@@ -49,7 +50,7 @@ struct SnapshotChoice {
       let summary =
         wanted.map { "--snapshot: \($0) does not exist. These stores have snapshots:" }
         ?? "several stores have snapshots under this prefix:"
-      throw StartFailure(
+      throw BucketFailure(
         reason: summary + lines.joined(), hint: "Choose one with --snapshot STORE.")
     }
     return try await SnapshotChoice(newest, of: names, in: bucket, key: key)
@@ -70,7 +71,7 @@ struct SnapshotChoice {
     }
     let fallback = earlier.map { " To use an earlier snapshot, add --snapshot \($0)" } ?? ""
     guard name.keyID == key.id else {
-      throw StartFailure(
+      throw BucketFailure(
         reason:
           "\(name) is encrypted with the key \(name.keyID), but --tier-key-file has \(key.id)",
         hint: "Use the key file of the server that wrote the snapshot." + fallback)
@@ -79,7 +80,7 @@ struct SnapshotChoice {
     guard let bytes = key.open(sealed, as: name.description),
       let snapshot = try? CatalogSnapshot(decoding: bytes), let identity = snapshot.identity
     else {
-      throw StartFailure(
+      throw BucketFailure(
         reason: "\(name) is corrupt, or needs a newer version of Millrace",
         hint: "Use the version that the server ran." + fallback)
     }

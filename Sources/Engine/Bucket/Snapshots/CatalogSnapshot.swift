@@ -4,7 +4,7 @@ import NIOCore
 import Wire
 
 /// `snapshots/STORE/NUMBER-KEY`.
-struct SnapshotName: Sendable, CustomStringConvertible {
+package struct SnapshotName: Sendable, CustomStringConvertible {
   static let root = "snapshots/"
 
   var store: String
@@ -12,7 +12,7 @@ struct SnapshotName: Sendable, CustomStringConvertible {
   var number: Int64
   var keyID: String
 
-  var description: String { "\(Self.root)\(store)/\(number)-\(keyID)" }
+  package var description: String { "\(Self.root)\(store)/\(number)-\(keyID)" }
 
   /// Returns the snapshots of all stores, oldest first.
   static func list(in bucket: BucketReader) async throws(ObjectError) -> [SnapshotName] {

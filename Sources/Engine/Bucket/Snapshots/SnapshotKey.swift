@@ -3,7 +3,7 @@ import Glibc
 import Wire
 
 /// A sealed snapshot is the magic, a 16-byte salt, the AES-256-GCM ciphertext and its tag. See docs/dev/formats.md.
-struct SnapshotKey: Sendable {
+package struct SnapshotKey: Sendable {
   private static let magic = Array("MRS1".utf8)
   private static let saltBytes = 16
   /// A constant nonce is safe, because each derived key encrypts only once.
@@ -11,16 +11,17 @@ struct SnapshotKey: Sendable {
 
   private let secret: [UInt8]
 
-  static let creationHint = """
+  package static let creationHint = """
     Create a key with `openssl rand -base64 32 > tier.key`, and pass --tier-key-file tier.key to \
     every node. Keep a copy on another machine: without it, a lost server cannot be restored from \
     the bucket.
     """
 
-  static func load(_ path: String?, hint: String = creationHint) throws(StartFailure) -> SnapshotKey
+  package static func load(_ path: String?, hint: String = creationHint) throws(BucketFailure)
+    -> SnapshotKey
   {
     guard let path else {
-      throw StartFailure(
+      throw BucketFailure(
         reason: "--tier-key-file is required, because the catalog snapshots in the bucket are "
           + "encrypted", hint: hint)
     }
@@ -29,7 +30,7 @@ struct SnapshotKey: Sendable {
       bytes = try SmallFile.read(path, bytesMax: 4096)
     } catch {
       if case .system(_, let code) = error {
-        throw StartFailure(
+        throw BucketFailure(
           reason: "--tier-key-file: cannot read \(path): \(String(cString: strerror(code)))",
           hint: hint)
       }
@@ -38,7 +39,7 @@ struct SnapshotKey: Sendable {
     guard lines.count == 1, let secret = Base64.decode(lines[0].text),
       secret.count == AES256GCM.keyBytes
     else {
-      throw StartFailure(
+      throw BucketFailure(
         reason: "--tier-key-file: \(path) must contain one line with 32 bytes in base64", hint: hint
       )
     }

@@ -1,8 +1,6 @@
 // Renews the store's claim, and decides from it whether this process may change the bucket.
 import Engine
 import Logging
-import NIOCore
-import S3
 import Synchronization
 import Wire
 
@@ -16,7 +14,6 @@ final class ClaimKeeper: Sendable {
     var mayDeleteUntil: Duration?
     var failure: String?
     var supersededAt: Timestamp?
-    var isStopped = false
   }
 
   private enum Phase {
@@ -29,31 +26,27 @@ final class ClaimKeeper: Sendable {
     another copy of this store has claimed the bucket, so this server changes no objects; restart \
     this server to give it a store ID of its own
     """
-  /// A start must not depend on the bucket, so a slower response is left to the background check.
-  private static let startWait = Duration.seconds(2)
 
-  private let objects: MarkedBucket
-  private let storeID: String
+  private let objects: GuardedBucket
+  private let fence: FenceGuard
   private let identification: StoreIdentification
+  private let context: BucketContext
   private let interval: Duration
-  private let logger: Logger
-  private let clock = SystemTime()
   private let state = Mutex(State())
 
-  /// Starts the renewals.
+  /// - Parameter objects: Does not read the fences. A renewal reads the claim instead, which a takeover revokes.
   init(
-    _ objects: MarkedBucket, storeID: String, _ identification: StoreIdentification, logger: Logger
+    _ objects: GuardedBucket, _ fence: FenceGuard, _ identification: StoreIdentification,
+    interval: Duration
   ) {
     self.objects = objects
-    self.storeID = storeID
+    self.fence = fence
     self.identification = identification
-    self.logger = logger
-    interval = min(
-      .seconds(20), max(.milliseconds(500), identification.configuration.tier.uploadInterval))
-    Task { await run() }
+    self.interval = interval
+    context = identification.context
   }
 
-  func stop() { state.withLock { $0.isStopped = true } }
+  private var clock: any TimeSource { context.time }
 
   var conflict: (reason: String, since: Timestamp)? {
     state.withLock { $0.supersededAt }.map { (Self.supersededReason, $0) }
@@ -61,62 +54,69 @@ final class ClaimKeeper: Sendable {
 
   /// Returns nil if that is not decided yet.
   func permission(toDelete: Bool) -> Result<Void, ObjectError>? {
+    if let fenced = fence.fenced { return .failure(.failed(fenced.reason)) }
     let state = state.withLock { $0 }
     let mayDelete = state.mayDeleteUntil.map { clock.monotonic < $0 } ?? false
     if toDelete ? mayDelete : state.mayAdd { return .success(()) }
-    return (state.isStopped ? "the server is stopping" : state.failure).map {
+    return (context.isStopped ? "the server is stopping" : state.failure).map {
       .failure(.failed($0))
     }
   }
 
-  /// Returns nil if the bucket has no claim or is unavailable.
-  static func readAtStart(of storeID: String, in objects: MarkedBucket, on executor: any Executor)
-    async -> StoreClaim?
-  {
-    let (results, sink) = AsyncStream.makeStream(of: StoreClaim?.self)
-    Task { sink.yield(try? await read(of: storeID, in: objects)) }
-    executor.schedule(after: startWait) { sink.finish() }
-    for await claim in results { return claim }
-    return nil
+  /// A change waits until it is allowed or rejected.
+  func admit(_ access: GuardedBucket.Access, _ reply: @escaping GuardedBucket.Reply<Void>) {
+    if access == .read { return reply(.success(())) }
+    if let result = permission(toDelete: access == .delete) { return reply(result) }
+    context.executor.schedule(after: .milliseconds(50)) { self.admit(access, reply) }
   }
 
-  private static func name(of storeID: String) -> String { "\(storeID)/claim" }
+  static func name(of storeID: String) -> String { "\(storeID)/claim" }
 
-  private static func read(of storeID: String, in objects: MarkedBucket) async throws -> StoreClaim?
-  {
+  static func read(of storeID: String, in objects: GuardedBucket) async throws -> StoreClaim? {
     let name = name(of: storeID)
-    do {
-      if let claim = StoreClaim(String(buffer: try await objects.get(name))) { return claim }
-    } catch ObjectError.missing {
-      return nil
-    }
+    guard let text = try await objects.text(of: name) else { return nil }
+    if let claim = StoreClaim(text) { return claim }
     throw ObjectError.failed("the object \(name) is corrupt; delete it if that persists")
   }
 
-  private var isStopped: Bool { state.withLock { $0.isStopped } }
-
-  private func run() async {
+  func run() async {
     var phase = Phase.watching(since: nil)
-    while !isStopped {
+    while !context.isStopped, fence.fenced == nil {
       var delay = interval / 4
       do {
         if try await advance(&phase) { delay = interval }
       } catch {
-        state.withLock { $0.failure = (error as? StartFailure)?.reason ?? "\(error)" }
+        state.withLock { $0.failure = "\(error)" }
         // An outage also keeps the original from renewing, so that time does not count.
         if case .watching = phase { phase = .watching(since: nil) }
       }
-      if !isStopped { await identification.executor.pause(delay) }
+      await context.sleep(delay)
     }
+  }
+
+  /// Lets a takeover proceed without a watch.
+  func release() async throws {
+    guard state.withLock({ $0.mayAdd }) else { return }
+    try await writeHeartbeat(StoreActivity.stopped(at: identification.current.claim))
+  }
+
+  private func writeHeartbeat(_ text: String) async throws {
+    let admitted: Result<Void, ObjectError> = await context.wait { fence.admit(.add, $0) }
+    try admitted.get()
+    try await objects.write(text, to: StoreActivity.heartbeat(of: identification.id))
   }
 
   /// Returns whether this process holds the claim.
   private func advance(_ phase: inout Phase) async throws -> Bool {
     let start = clock.monotonic
-    let found = try await Self.read(of: storeID, in: objects)
-    guard !isStopped, let own = try await identification.update({ _ in }) else { return false }
-    guard own.id == storeID, found?.supersedes(own.claim) != true else {
-      if conflict == nil { logger.error("\(Self.supersededReason)") }
+    let found = try await Self.read(of: identification.id, in: objects)
+    if found == .revoked {
+      try await fence.check()
+      throw fence.fence(by: "another store")
+    }
+    guard let own = try await identification.update({ _ in }), found?.supersedes(own.claim) != true
+    else {
+      if conflict == nil { context.logger.error("\(Self.supersededReason)") }
       phase = .watching(since: nil)
       state.withLock {
         ($0.mayAdd, $0.mayDeleteUntil, $0.supersededAt) = (false, nil, $0.supersededAt ?? clock.now)
@@ -127,7 +127,10 @@ final class ClaimKeeper: Sendable {
     switch phase {
     case .watching(let since):
       phase = .watching(since: since ?? clock.monotonic)
-      guard start - (since ?? start) >= (own.claim?.interval ?? .zero) * 2 else { return false }
+      guard start - (since ?? start) >= (own.claim?.interval ?? .zero) * 2 else {
+        try await writeHeartbeat(nextClaim(after: nil).text)
+        return false
+      }
       // Two copies may do this at once. The next round finds which one wrote last.
       if let claim = try await renew(found), claim != own.claim { phase = .renewing(last: claim) }
       return false
@@ -140,16 +143,16 @@ final class ClaimKeeper: Sendable {
     }
   }
 
+  private func nextClaim(after claim: StoreClaim?) -> StoreClaim {
+    StoreClaim(after: claim, nonce: context.nextRandom(), interval: interval)
+  }
+
   /// Raises the claim only if the bucket has the current one, so a read-only clone never overtakes its original.
   private func renew(_ found: StoreClaim?) async throws -> StoreClaim? {
-    guard !isStopped else { return nil }
-    var random = SystemRandomNumberGenerator()
-    let next = StoreClaim(after: found, nonce: random.next(), interval: interval)
-    let stored = try await identification.update {
-      if $0?.id == storeID, $0?.claim == found { $0?.claim = next }
-    }
-    guard stored?.id == storeID, let claim = stored?.claim else { return nil }
-    try await objects.put(Self.name(of: storeID), ByteBuffer(string: claim.text))
+    let next = nextClaim(after: found)
+    let stored = try await identification.update { if $0.claim == found { $0.claim = next } }
+    guard let claim = stored?.claim else { return nil }
+    try await objects.write(claim.text, to: Self.name(of: identification.id))
     return claim
   }
 }

@@ -19,10 +19,12 @@ struct RestoredShard {
 
   var tail: Offset { offsets.upperBound }
 
-  /// - Parameter store: The ID of the store that wrote the snapshot.
+  /// - Parameters:
+  ///   - incomplete: The names of the listed objects that have the wrong size.
+  ///   - store: The ID of the store that wrote the snapshot.
   init(
     _ id: ShardID, of stream: StoredStream, before: Positions.Bounds?, entry stored: TierEntry?,
-    listed: [TierObject], store: String
+    listed: [TierObject], incomplete: Set<String>, store: String
   ) {
     self.id = id
     self.before = before
@@ -40,7 +42,8 @@ struct RestoredShard {
       if entry.earliest == entry.end { entry.trim(before: lost.upperBound) }
       isClosed = before?.isClosed ?? false
     }
-    let index = TierIndex(entry, listed: listed.filter { entry.stores[$0.store] != nil })
+    let intact = incomplete.isEmpty ? listed : listed.filter { !incomplete.contains($0.name) }
+    let index = TierIndex(entry, listed: intact.filter { entry.stores[$0.store] != nil })
     entry.bytes = index.spans.reduce(0) { $0 + $1.object.bytes }
     entry.storedBytes = index.spans.reduce(0) { $0 + $1.object.storedBytes }
     (entry.evicted, entry.overlapBytes) = (entry.end, 0)

@@ -6,7 +6,7 @@ import Synchronization
 import Wire
 
 /// At most one upload runs at a time on a node. Two nodes may upload at once, because each snapshot is complete.
-final class SnapshotService: Sendable {
+package final class SnapshotService: Sendable {
   private static let snapshotsKept = 12
   private static let checkInterval = Duration.milliseconds(100)
   /// How long a shutdown waits for the last snapshot.
@@ -19,7 +19,7 @@ final class SnapshotService: Sendable {
     var due = Duration.zero
     /// Changes are batched until this time.
     var notBefore = Duration.zero
-    var tierChanges = 0
+    var changes = 0
     var failures = 0
     var positions = Positions()
     var missingPositions = Int.max
@@ -27,47 +27,37 @@ final class SnapshotService: Sendable {
 
   private let engine: Engine
   private let meta: any MetaStore
-  private let objects: ClaimedBucket
-  private let storeID: String
+  private let owner: BucketOwner
+  private let formerUploads: FormerUploads
   private let key: SnapshotKey
   private let connectorKey: String
   private let interval: Duration
   private let logger: Logger
-  private let clock = SystemTime()
+  private let clock: any TimeSource
   /// Runs the blocking reads of the catalog. It ends with the process, because an upload can outlast `stop`.
   private let thread = ThreadExecutor(name: "snapshots")
   private let isStopping = Atomic(false)
   private let hasStopped = Atomic(false)
 
-  /// Starts the uploads. The connector key must exist.
-  init(
-    _ configuration: Configuration, engine: Engine, meta: any MetaStore, objects: ClaimedBucket,
-    storeID: String, key: SnapshotKey, interval: Duration, logger: Logger
-  ) throws(StartFailure) {
-    let path = configuration.connectorKey ?? "\(configuration.data)/connector.key"
-    guard let bytes = try? SmallFile.read(path, bytesMax: 4096) else {
-      throw StartFailure(
-        reason: "--connector-key: cannot read \(path)", hint: "Check the path and its permissions.")
-    }
-    connectorKey = String(decoding: bytes, as: UTF8.self)
+  /// Starts the uploads.
+  package init(
+    _ owner: BucketOwner, _ formerUploads: FormerUploads, engine: Engine, meta: any MetaStore,
+    key: SnapshotKey, connectorKey: String, interval: Duration
+  ) {
+    self.owner = owner
+    self.formerUploads = formerUploads
     self.engine = engine
     self.meta = meta
-    self.objects = objects
-    self.storeID = storeID
     self.key = key
+    self.connectorKey = connectorKey
     self.interval = interval
-    self.logger = logger
-    if let file = configuration.tier.keyFile,
-      SmallFile.absolutePath(file).hasPrefix(SmallFile.absolutePath(configuration.data) + "/")
-    {
-      logger.warning(
-        "--tier-key-file is in the data directory and would be lost with it; keep a copy elsewhere")
-    }
+    logger = owner.context.logger
+    clock = owner.context.time
     Task.detached { await self.run() }
   }
 
   /// Uploads a last snapshot on a single server. In a cluster, another node continues instead.
-  func stop() async {
+  package func stop() async {
     isStopping.store(true, ordering: .relaxed)
     guard !engine.isClustered else { return }
     let end = clock.monotonic + Self.stopTime
@@ -79,21 +69,14 @@ final class SnapshotService: Sendable {
     }
   }
 
-  /// In a cluster, the first node that has a bucket and owns shards writes the snapshots.
-  private var isWriter: Bool {
-    guard let cluster = engine.services.cluster else { return true }
-    let owners = cluster.ownerNodes
-    let writer = cluster.lastView?.nodes.first {
-      owners.contains($0.id) && $0.features.contains(Feature.tiering.rawValue)
-    }
-    return writer?.id == cluster.node
-  }
+  /// Grows with each change that needs a snapshot soon.
+  private var changes: Int { engine.tierChanges + owner.identity.adopted.count }
 
   private func run() async {
     var schedule = Schedule()
     while !isStopping.load(ordering: .relaxed) {
-      let hasChanged = engine.tierChanges != schedule.tierChanges
-      if !isWriter {
+      let hasChanged = changes != schedule.changes
+      if !engine.maintainsBucket || owner.isFenced {
         schedule = Schedule()
         engine.snapshotStatus.reset(lastSuccess: nil)
       } else if clock.monotonic >= (hasChanged ? schedule.notBefore : schedule.due) {
@@ -101,13 +84,13 @@ final class SnapshotService: Sendable {
       }
       await thread.pause(Self.checkInterval)
     }
-    if !engine.isClustered { await attempt(&schedule) }
+    if !engine.isClustered, !owner.isFenced { await attempt(&schedule) }
     hasStopped.store(true, ordering: .relaxed)
   }
 
   private func attempt(_ schedule: inout Schedule) async {
     let (status, start) = (engine.snapshotStatus, clock.monotonic)
-    schedule.tierChanges = engine.tierChanges
+    schedule.changes = changes
     schedule.failures += 1
     // Frequent changes of a large catalog must not keep the server busy with snapshots.
     var rest = Duration.seconds(1)
@@ -137,13 +120,8 @@ final class SnapshotService: Sendable {
 
   private func collect() async throws -> CatalogSnapshot {
     var snapshot = CatalogSnapshot(time: clock.now, connectorKey: connectorKey)
-    if engine.isClustered {
-      // A node that has lost its connection to NATS must not publish its outdated catalog as the latest.
-      let error: CatalogError? = await withCheckedContinuation { continuation in
-        engine.catalog.catchUp(on: engine.lanes[0]) { continuation.resume(returning: $0) }
-      }
-      if let error { throw error }
-    }
+    // A node that has lost its connection to NATS must not publish its outdated catalog as the latest.
+    try await engine.catchUpIfClustered()
     snapshot.entries = try await withCheckedThrowingContinuation { continuation in
       thread.execute { [meta] in
         continuation.resume(with: Result { try CatalogSnapshot.entries(of: meta) })
@@ -154,6 +132,7 @@ final class SnapshotService: Sendable {
   }
 
   private func upload(_ snapshot: CatalogSnapshot) async throws(ObjectError) {
+    let (objects, storeID) = (owner.objects, owner.identity.id)
     let owned = [storeID] + (snapshot.identity?.adopted ?? [])
     let earlier = try await SnapshotName.list(in: BucketReader(objects, on: thread))
       .filter { owned.contains($0.store) }
@@ -170,9 +149,32 @@ final class SnapshotService: Sendable {
     let body = ByteBuffer(bytes: key.seal(snapshot.encoded, as: name))
     try await objectCall { objects.put(name, body, on: thread, reply: $0) }
     // Waiting for the claim after a start would delay the next snapshot, which can delete these instead.
-    guard case .success = objects.claim.permission(toDelete: true) else { return }
+    guard case .success = owner.claim.permission(toDelete: true) else { return }
+    let latest = Dictionary(earlier.map { ($0.store, $0.number) }) { $1 }
     for old in earlier.dropLast(Self.snapshotsKept - 1) {
+      if old.number == latest[old.store], formerUploads.needsSnapshot(of: old.store) { continue }
       try await objectCall { objects.delete(old.description, on: thread, reply: $0) }
     }
+  }
+}
+
+extension Engine {
+  /// Whether this node does the work that the store needs only once. In a cluster, that is the first node that has a
+  /// bucket and owns shards.
+  var maintainsBucket: Bool {
+    guard let cluster = services.cluster else { return true }
+    let owners = cluster.ownerNodes
+    let first = cluster.lastView?.nodes.first {
+      owners.contains($0.id) && $0.features.contains(Feature.tiering.rawValue)
+    }
+    return first?.id == cluster.node
+  }
+
+  func catchUpIfClustered() async throws {
+    guard isClustered else { return }
+    let error: CatalogError? = await withCheckedContinuation { continuation in
+      catalog.catchUp(on: lanes[0]) { continuation.resume(returning: $0) }
+    }
+    if let error { throw error }
   }
 }

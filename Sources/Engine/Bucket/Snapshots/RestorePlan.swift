@@ -4,7 +4,7 @@ import Wire
 
 /// All journals are lost. Subscriptions continue at their floors and views are computed again. Queries and connectors
 /// would repeat their output, so they wait for a reset.
-struct RestorePlan {
+package struct RestorePlan {
   struct RestoredStream {
     var document: StoredStream
     var shards: [RestoredShard]
@@ -30,15 +30,16 @@ struct RestorePlan {
   private static let skippedEpochs: UInt64 = 100_000
 
   let choice: SnapshotChoice
-  private(set) var seed = StoreSeed()
+  package private(set) var seed = StoreSeed()
   private(set) var streams: [String: RestoredStream] = [:]
   private(set) var effects: [Effect] = []
   /// The objects of the shards that the snapshot does not know.
   private(set) var unknownShards: [ShardID: [TierObject]] = [:]
 
-  var hasGaps: Bool { streams.values.contains { $0.shards.contains { !$0.gaps.isEmpty } } }
+  package var connectorKey: String { choice.snapshot.connectorKey }
+  package var hasGaps: Bool { streams.values.contains { $0.shards.contains { !$0.gaps.isEmpty } } }
 
-  init(_ choice: SnapshotChoice, in bucket: BucketReader) async throws {
+  package init(_ choice: SnapshotChoice, in bucket: BucketReader) async throws {
     self.choice = choice
     seed.entries = choice.snapshot.entries
     // This rejects the features of later releases, whose members would be lost below.
@@ -53,9 +54,15 @@ struct RestorePlan {
 
   private mutating func restoreShards(from bucket: BucketReader) async throws {
     let store = choice.identity.id
-    var listed = Dictionary(
-      grouping: try await bucket.records(in: choice.identity.predecessors + [store]), by: \.shard)
-    var tiers = records(in: TierEntry.bucket)
+    let found = try await bucket.inventory(of: choice.identity.predecessors + [store])
+    var listed = Dictionary(grouping: found.intact + found.incomplete, by: \.shard)
+    let incomplete = Set(found.incomplete.map(\.name))
+    // Local records are lost, so the uploads of former stores must be compared again.
+    var tiers = records(in: TierEntry.bucket).filter { !$0.key.hasPrefix(FormerShard.prefix) }
+    // The objects are verified in this location, so the store can use it even if the marker is lost.
+    var identity = choice.identity
+    identity.location = nil
+    tiers[TierIdentity.key]?.value = identity.encoded
     for record in seed.entries[StoredStream.bucket] ?? [] {
       let stream = try StoredStream(name: record.key, decoding: record.value)
       var shards: [RestoredShard] = []
@@ -66,7 +73,7 @@ struct RestorePlan {
         }
         var shard = RestoredShard(
           id, of: stream, before: choice.snapshot.positions.shards[id], entry: entry,
-          listed: listed.removeValue(forKey: id) ?? [], store: store)
+          listed: listed.removeValue(forKey: id) ?? [], incomplete: incomplete, store: store)
         if let last = shard.lastObject, last.end == shard.tail,
           last.end > shard.before?.offsets.upperBound ?? .zero, try await bucket.endsWithClose(last)
         {

@@ -2,10 +2,15 @@
 import Engine
 import Wire
 
-struct RestoreReport {
+package struct RestoreReport {
   let plan: RestorePlan
   /// Nil for a dry run.
   let directory: String?
+
+  package init(plan: RestorePlan, directory: String?) {
+    self.plan = plan
+    self.directory = directory
+  }
 
   /// The losses that a snapshot cannot list.
   private static let warnings = [
@@ -33,7 +38,7 @@ struct RestoreReport {
 
   // MARK: Text
 
-  var text: String {
+  package var text: String {
     let role = SnapshotChoice.role(of: plan.choice.identity)
     var lines = ["Snapshot of \(time), from store \(plan.choice.name.store) (\(role)).", ""]
     for stream in streams {
@@ -54,9 +59,9 @@ struct RestoreReport {
     guard let directory else { return "This was a dry run. Nothing was written." }
     return """
       Restored to \(directory). Next, run `millrace serve --data \(directory)` with the same \
-      --tier-* settings as before. That server delivers webhooks.
-      Add --tier-take-over only if the old server is gone for good. Without it, the old server's \
-      objects are never changed or deleted.
+      --tier-* settings as before.
+      Add --tier-take-over to replace the old server, or --rehearse to try out the copy without \
+      changing the bucket or delivering webhooks.
       For a cluster, stop that server again and run `millrace migrate`.
       """
   }
@@ -80,7 +85,7 @@ struct RestoreReport {
 
   // MARK: JSON
 
-  var json: String {
+  package var json: String {
     let document: JSONValue = .members([
       "data": directory.map(JSONValue.string) ?? .null,
       "dry_run": .bool(directory == nil),
