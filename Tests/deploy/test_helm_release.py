@@ -311,7 +311,6 @@ def test_a_cluster_is_restored_only_under_a_new_name_or_into_new_volumes(release
     release.upgrade("cluster.name=restored", f"backup.restore={backup}")
     release.upgrade("backup.restore=")
     assert release.read() == [1]
-    assert "different connector key" not in release.logs()
 
     release.upgrade("backup.restore=absent.tar", "cluster.name=other", fails=True)
     release.upgrade("backup.restore=", "cluster.name=millrace")

@@ -11,6 +11,7 @@ from pods import BINARY, ROOT
 
 sys.path.append(str(ROOT / "Tests/packages"))
 import secret_store  # noqa: E402
+
 from cluster import Cluster  # noqa: E402
 from support.bucket_service import BUCKET, REGION, SECRET, expected_signature  # noqa: E402
 from support.buckets import Bucket, s3_error  # noqa: E402

@@ -45,7 +45,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: NATS has lost a stream that holds the records of many shards.
-          description: Requests for those shards fail. `millrace cluster status` names the NATS stream to restore.
+          description: Requests for those shards fail. `millrace cluster status` names the lost NATS stream.
           runbook: docs/monitoring.md#millracepoolmissing
       - alert: MillracePoolsFilling
         expr: max(millrace_cluster_pool_shards / millrace_cluster_pool_shards_max) >= 0.9

@@ -108,7 +108,7 @@ def restore(node: dict[str, Any]) -> None:
         shutil.rmtree(scratch, ignore_errors=True)
         scratch.mkdir(mode=0o700)
         archive = request(node, "GET", key)
-        command = ["millrace", "restore", "-", f"--scratch={scratch}", f"--connector-key={setup.FOLDER}/connector.key"]
+        command = ["millrace", "restore", "-", f"--scratch={scratch}"]
         with contextlib.suppress(BrokenPipeError), subprocess.Popen(command, stdin=subprocess.PIPE) as process:
             assert process.stdin
             shutil.copyfileobj(archive, process.stdin)

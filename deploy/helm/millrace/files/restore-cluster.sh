@@ -4,12 +4,6 @@ umask 077
 trap 'exit 143' TERM
 trap 'rm -rf /backups/restore.scratch' EXIT
 await_nats
-rm -rf /backups/restore.scratch
-mkdir /backups/restore.scratch
-key=/run/millrace/connector.key
-# The URL contains a password, so it is not passed as --to.
-millrace restore "/backups/$RESTORE" --scratch /backups/restore.scratch --connector-key $key
-if [ -s $key ] && ! grep -qxFf /etc/millrace/keys/connector.key $key; then
-  echo "WARNING: The archive has a different connector key. If it contains connectors, replace connector.key in the" \
-    "release's Secret with the output of: tar -xOf $RESTORE connector.key" >&2
-fi
+# The URL contains a password, so it is not passed as --to. The command fails if the archive has connectors and a key
+# that differs from the release's key.
+millrace restore "/backups/$RESTORE" --scratch /backups/restore.scratch --connector-key /etc/millrace/keys/connector.key

@@ -27,12 +27,10 @@ spec:
           {{- end }}
           volumeMounts:
             - {name: backups, mountPath: /backups}
-            - {name: run, mountPath: /run/millrace}
             - {name: keys, mountPath: /etc/millrace/keys, readOnly: true}
             {{- include "millrace.storeMounts" . | trim | nindent 12 }}
       volumes:
         - {name: backups, persistentVolumeClaim: {claimName: {{ include "millrace.backups" . | quote }}}}
-        - {name: run, emptyDir: {medium: Memory, sizeLimit: 16Mi}}
         - name: keys
           secret:
             secretName: {{ include "millrace.keys" . | quote }}
