@@ -13,6 +13,8 @@ struct OpenedStore {
   var recovery: RecoveryReport?
   /// Creates backups of the data directory. Nil in a cluster.
   var backups: Backups?
+  var clusterBackups: ClusterBackups?
+  var backupSource: (any BackupSource)? { backups ?? clusterBackups }
   /// Releases the store's resources. Call this after the Engine has stopped.
   var release: @Sendable () -> Void = {}
 

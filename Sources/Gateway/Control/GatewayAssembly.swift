@@ -14,7 +14,7 @@ private final class ControlState: Sendable {
   let liveStatements = TemporaryQuerySlots(countMax: 16)
   let webhooks = Mutex<Webhooks?>(nil)
   let connectors = Mutex<Connectors?>(nil)
-  let backups = Mutex<Backups?>(nil)
+  let backups = Mutex<BackupService?>(nil)
   let clusterSource: Mutex<any ClusterSource>
 
   init(_ gateway: Gateway) {
@@ -53,8 +53,13 @@ extension Gateway {
   var attachedConnectors: Connectors? { control.connectors.withLock { $0 } }
 
   /// Attaches the backup service. Without it, backup requests are rejected.
-  public func attach(_ backups: Backups) { control.backups.withLock { $0 = backups } }
-  var attachedBackups: Backups? { control.backups.withLock { $0 } }
+  public func attach(_ backups: Backups) { attach(backupsFrom: backups) }
+  package func attach(backupsFrom source: any BackupSource) {
+    let service = BackupService(source, engine.meta)
+    control.backups.withLock { $0 = service }
+  }
+  var attachedBackups: BackupService? { control.backups.withLock { $0 } }
+  var serviceMetrics: [MetricSample] { otherMetrics() + (attachedBackups?.metrics ?? []) }
 
   /// Attaches the cluster membership. Call this before serving requests. The default is a single node.
   public func attach(_ cluster: any ClusterSource) {

@@ -6,8 +6,16 @@ import NIOCore
 import Synchronization
 import Wire
 
-/// Takes backups of one store, one at a time.
-public final class Backups: Sendable {
+/// Takes backups of a single server or of a cluster.
+package protocol BackupSource: Sendable {
+  /// Starts a backup that contains everything acknowledged before this call.
+  /// - Parameter lost: called on any thread if the backup must be aborted. The caller must still end it.
+  func begin(lost: @escaping @Sendable (BackupFailure) -> Void) async throws(BackupFailure)
+    -> Backup
+}
+
+/// Takes backups of one embedded store, one at a time.
+public final class Backups: BackupSource, Sendable {
   /// The longest time that one attempt pauses appends while it waits for the commits in flight.
   private static let pauseMax = Duration.milliseconds(200)
   private static let attemptsMax = 40
@@ -162,12 +170,12 @@ public final class Backups: Sendable {
     var found = BackupChecks.checkManifest(on: disk)
     found += BackupChecks.check(
       database: "\(directory)/\(BackupFiles.catalog)", copyOf: "catalog.db")
-    var copies: [ArchiveWriter.Lane] = []
+    var copies: [DirectoryContents.Lane] = []
     do throws(DiskError) {
       for (lane, view) in zip(snapshot.lanes, views) {
         let checkpointed = try Self.logSequence(view)
         copies.append(
-          ArchiveWriter.Lane(
+          DirectoryContents.Lane(
             number: lane.number, slots: try copyLogs(of: lane, after: checkpointed))
         )
         found += try BackupChecks.checkLogs(of: lane, after: checkpointed, on: disk)
@@ -179,8 +187,8 @@ public final class Backups: Sendable {
       throw BackupFailure(error)
     }
     for lane in lanes { lane.executor.execute { lane.value.backup.unpinLog() } }
-    let writer = ArchiveWriter(copies, at: snapshot.time, disk: disk, directory: directory) {
-      [lanes] corruption in
+    let contents = DirectoryContents(copies, at: snapshot.time, disk: disk, directory: directory)
+    let writer = ArchiveWriter(contents, at: snapshot.time) { [lanes] corruption in
       let lane = lanes[Int((corruption.shard?.rawValue ?? 0) % UInt64(lanes.count))]
       lane.executor.execute { lane.value.reader.report(corruption) }
     }

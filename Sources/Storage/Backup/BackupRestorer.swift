@@ -24,7 +24,8 @@ public struct BackupRestorer {
   private let archive: CInt
   private let directory: RestoredDirectory
   private let progress: (Int) -> Void
-  private var checksum: UInt32 = 0
+  /// The checksum of the bytes read so far.
+  package private(set) var checksum: UInt32 = 0
   public private(set) var bytes = 0
   /// The time of the backup's snapshot.
   public private(set) var time = Timestamp(milliseconds: 0)

@@ -303,11 +303,9 @@ package final class Checkpointer: Sendable {
   private func fits(
     _ entry: FrameEntry, in segment: SegmentCheckpoint, _ shard: CheckpointPlan.Shard
   ) -> Bool {
-    segment.bytes + Int(entry.byteCount) <= shard.segmentBytesMax
-      // Searches by time require that timestamps never decrease within a segment.
-      && entry.timestamp >= segment.lastTimestamp
-      && entry.timestamp.milliseconds - segment.firstTimestamp.milliseconds
-        <= shard.segmentMillisecondsMax
+    segment.fits(
+      Int(entry.byteCount), at: entry.timestamp, bytesMax: shard.segmentBytesMax,
+      millisecondsMax: shard.segmentMillisecondsMax)
   }
 
   private func createDirectory(

@@ -169,7 +169,7 @@ package final class ShardLog {
     swap(&flushingBytes, &recentBytes)
     swap(&trimmedFlushing, &trimmed)
     trimmedOfFlushing = 0
-    let limits = segmentLimits(options)
+    let limits = retention.segmentLimits(options)
     return CheckpointPlan.Shard(
       row: row, open: segments.last, trimmed: trimmedFlushing, entries: flushing,
       removed: trimmedSegments,
@@ -248,11 +248,23 @@ package final class ShardLog {
     }
     return cut > earliest ? cut : nil
   }
+}
 
+extension Retention {
   /// Keeps segments small enough that retention, which deletes whole segments, exceeds its limits only slightly.
-  func segmentLimits(_ options: StoreOptions) -> (bytes: Int, milliseconds: Int64) {
-    let bytes = retention.bytes.map { max($0 / 4, options.indexEveryBytes) } ?? .max
-    let age = retention.age.map { max($0.milliseconds / 8, 1) } ?? .max
+  package func segmentLimits(_ options: StoreOptions) -> (bytes: Int, milliseconds: Int64) {
+    let bytes = bytes.map { max($0 / 4, options.indexEveryBytes) } ?? .max
+    let age = age.map { max($0.milliseconds / 8, 1) } ?? .max
     return (min(bytes, options.segmentBytes), age)
+  }
+}
+
+extension SegmentCheckpoint {
+  /// Whether a frame can continue this segment. Searches by time require that timestamps never decrease within one.
+  package func fits(_ frameBytes: Int, at time: Timestamp, bytesMax: Int, millisecondsMax: Int64)
+    -> Bool
+  {
+    bytes + frameBytes <= bytesMax && time >= lastTimestamp
+      && time.milliseconds - firstTimestamp.milliseconds <= millisecondsMax
   }
 }

@@ -1,4 +1,4 @@
-// `millrace restore`: creates a data directory from a backup or a bucket, either completely or not at all.
+// `millrace restore`: creates a data directory or a cluster from a backup or a bucket.
 import ArgumentParser
 import Engine
 import Glibc
@@ -6,7 +6,8 @@ import Wire
 
 struct RestoreCommand: AsyncParsableCommand {
   static let configuration = CommandConfiguration(
-    commandName: "restore", abstract: "Restore a backup or a bucket into a new data directory.",
+    commandName: "restore",
+    abstract: "Restore a backup or a bucket into a new data directory or cluster.",
     discussion: """
       ARCHIVE is a backup from `millrace backup` or GET /v1/backup, which may be compressed with \
       gzip. DIR must be empty, and is \
@@ -14,7 +15,10 @@ struct RestoreCommand: AsyncParsableCommand {
       the owner of DIR. If the archive is truncated or corrupt, nothing is restored.
 
       A server that you start on the restored directory behaves like the original: it delivers \
-      webhooks and runs connectors.
+      webhooks and runs connectors, unless you start it with --rehearse.
+
+      With --to, the command restores the backup of a server or a cluster into a cluster NAME that \
+      no node has used. If it is interrupted, run it again. Nodes cannot start until it has finished.
 
       The command then verifies the restored data. If the data was already corrupt when the backup \
       was taken, the command lists the corruption and keeps DIR.
@@ -29,12 +33,26 @@ struct RestoreCommand: AsyncParsableCommand {
       Examples:
         curl -sSf localhost:8420/v1/backup -o backup.tar
         millrace restore backup.tar --data /var/lib/millrace
+        millrace restore backup.tar --to nats://nats-1/prod2
         zstd -dc backup.tar.zst | millrace restore - --data ./copy
         millrace restore --from s3://history/prod --tier-key-file tier.key --dry-run
       """)
 
   @Argument(help: ArgumentHelp("Backup archive, or - for standard input.")) var archive: String?
   @Option(help: ArgumentHelp("Data directory to create.", valueName: "DIR")) var data: String?
+  @Option(
+    help: ArgumentHelp(
+      "Store of a new cluster, instead of --data. Defaults to MILLRACE_STORE.",
+      valueName: "nats://HOST:PORT,…/NAME"))
+  var to: String?
+  @Option(
+    help: ArgumentHelp(
+      "With --to: where to unpack the archive. Defaults to TMPDIR or /var/tmp.", valueName: "DIR"))
+  var scratch: String?
+  @Option(
+    help: ArgumentHelp(
+      "With --to: file to create with the archive's connector key.", valueName: "PATH"))
+  var connectorKey: String?
   @Flag(name: .shortAndLong, help: "Do not print progress on standard error.") var quiet = false
   @Option(
     help: ArgumentHelp(
@@ -46,6 +64,8 @@ struct RestoreCommand: AsyncParsableCommand {
   @Flag(help: "With --from: list what would be lost, and write nothing.") var dryRun = false
   @Flag(help: "With --from: print the result as one JSON object.") var json = false
   @OptionGroup(title: "Object storage") var tier: SettingFlags<TierAccessSettings>
+  @OptionGroup(title: "NATS connection") var nats: SettingFlags<NATSConnectionSettings>
+  @OptionGroup(title: "Pools") var pools: SettingFlags<MigrationPoolSettings>
 
   func validate() throws {
     guard (archive == nil) != (from == nil), archive?.hasPrefix("s3://") != true else {
@@ -54,18 +74,65 @@ struct RestoreCommand: AsyncParsableCommand {
     guard from != nil || (snapshot == nil && !dryRun && !json && tier.given.isEmpty) else {
       throw ValidationError("--snapshot, --dry-run, --json and --tier-* require --from.")
     }
-    guard data != nil || dryRun else {
-      throw ValidationError("Missing expected argument '--data <DIR>'")
+    let hasStore = to != nil || Environment.all["MILLRACE_STORE"]?.hasPrefix("nats://") == true
+    if archive != nil, data == nil, hasStore { return }
+    guard data != nil || dryRun || to != nil else {
+      throw ValidationError(
+        "Missing expected argument '--data <DIR>', or '--to <URL>' for a cluster")
+    }
+    guard to == nil, scratch == nil, connectorKey == nil, nats.given.isEmpty, pools.given.isEmpty
+    else {
+      throw ValidationError(
+        "--to and the other options for a cluster cannot be combined with --data or --from.")
     }
   }
 
   func run() async throws {
     if let archive, let data { try restore(archive, to: data) }
+    if let archive, data == nil { try await restore(archive, to: MigrationTarget(to, nats, pools)) }
     guard let from else { return }
     try await restore(fromBucket: from)
   }
 
+  static let effects = """
+    Cursors beyond the end of the backup and earlier ack IDs will be rejected.
+    Warning: tokens that were revoked or rotated since the backup are valid again. Check \
+    `millrace tokens list` and revoke them again before you let clients in.
+    """
+
+  /// A directory with corrupt data is kept, because it may be the only copy.
   private func restore(_ archive: String, to data: String) throws {
+    let unpacked = try unpack(archive, to: data)
+    Console.output(
+      """
+      Restored the backup taken at \(RFC3339.text(unpacked.time)) to \(data) \
+      (\(ByteCount.readable(unpacked.bytes))).
+      Next, run `millrace verify \(data)` to check the data, then `millrace serve --data \(data)`.
+      \(Self.effects)
+
+      """)
+    guard let verification = verify(data) else { return }
+    if verification.tieredRecords > 0 {
+      Console.output(
+        """
+        \(verification.tieredRecords) records are in the bucket, and were not checked. Pass the \
+        original --tier-* settings to `verify` and `serve`. Add --tier-take-over to replace the old \
+        server, or --rehearse for a trial.
+
+        """)
+    }
+    guard verification.isDamaged else { return }
+    throw failure(
+      """
+      the backup contains corrupt data. It was restored to \(data) so that you can recover the \
+      intact records. Use an earlier backup if you have one.
+      \(InspectionText.text(verification, of: data).dropLast())
+      """)
+  }
+
+  func unpack(_ archive: String, to data: String) throws -> (
+    time: Timestamp, bytes: Int, checksum: UInt32
+  ) {
     let input: BackupInput
     do throws(BackupInput.Failure) {
       input = try BackupInput(archive)
@@ -86,16 +153,7 @@ struct RestoreCommand: AsyncParsableCommand {
         throw error
       }
       progress.end()
-      Console.output(
-        """
-        Restored the backup taken at \(RFC3339.text(restorer.time)) to \(data) \
-        (\(ByteCount.readable(restorer.bytes))).
-        Next, run `millrace verify \(data)` to check the data, then `millrace serve --data \(data)`.
-        Cursors beyond the end of the backup and earlier ack IDs will be rejected.
-        Warning: tokens that were revoked or rotated since the backup are valid again. Check \
-        `millrace tokens list` and revoke them again before you let clients in.
-
-        """)
+      return (restorer.time, restorer.bytes, restorer.checksum)
     } catch {
       if isNew {
         unlink("\(data)/lock")
@@ -106,37 +164,22 @@ struct RestoreCommand: AsyncParsableCommand {
       }
       throw failure(message(error, data))
     }
-    try verify(data)
   }
 
   /// The archive's checksum only proves that it is what the server sent. Backups from earlier releases, and those taken
-  /// with --allow-corrupt, can contain corrupt data. The directory is kept, because it may be the only copy.
-  private func verify(_ data: String) throws {
+  /// with --allow-corrupt, can contain corrupt data.
+  func verify(_ data: String) -> StoreVerification? {
     let inspector: StoreInspector
     do throws(InspectionFailure) {
       inspector = try StoreInspector(data)
     } catch {
-      return Console.error("millrace: warning: the restored data was not verified: \(error)\n")
+      Console.error("millrace: warning: the restored data was not verified: \(error)\n")
+      return nil
     }
     var progress = Progress(isQuiet: quiet)
     let verification = inspector.verify { done, total in progress.show(done, total) }
     progress.end()
-    if verification.tieredRecords > 0 {
-      Console.output(
-        """
-        \(verification.tieredRecords) records are in the bucket, and were not checked. Pass the \
-        original --tier-* settings to `verify` and `serve`. Add --tier-take-over only if the old \
-        server is gone for good.
-
-        """)
-    }
-    guard verification.isDamaged else { return }
-    throw failure(
-      """
-      the backup contains corrupt data. It was restored to \(data) so that you can recover the \
-      intact records. Use an earlier backup if you have one.
-      \(InspectionText.text(verification, of: data).dropLast())
-      """)
+    return verification
   }
 
   func failure(_ reason: String) -> ExitCode {

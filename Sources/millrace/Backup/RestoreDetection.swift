@@ -7,8 +7,8 @@ import Logging
 /// previous process used. The second test covers `tar x` and copies. Both can report a restore that lost nothing, which
 /// is harmless.
 enum RestoreDetection {
-  private static let bucket = "node"
-  private static let key = "catalog_file"
+  private static let bucket = RestoreSigns.bucket
+  private static let key = RestoreSigns.catalogFileKey
 
   /// Must finish before the first append.
   static func run(

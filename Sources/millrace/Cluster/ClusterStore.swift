@@ -33,10 +33,9 @@ extension OpenedStore {
     }
     Self.logLimits(of: logs, configuration, logger)
     let catalogThread = ThreadExecutor(name: "catalog")
-    let readers = lanes.indices.map { ThreadExecutor(name: "history-\($0)") }
-    // The seeds generate message IDs, which must be unique across all processes.
+    // The seed generates message IDs, which must be unique across all processes.
     var random = SystemRandomNumberGenerator()
-    let (metaSeed, logSeed) = (random.next(), random.next())
+    let metaSeed = random.next()
     // List the logs before reading the catalog, so that the catalog includes any listed shard that another node just
     // created.
     let known = await Self.retrying { logs.names(prefix: "", on: catalogThread, reply: $0) }
@@ -77,15 +76,34 @@ extension OpenedStore {
           "Check the logs of the NATS servers. Run `nats stream report` to see whether the "
           + "streams have a leader.")
     }
+    self.init(logs, meta, on: catalogThread, catalog, configuration, lanes: lanes, clock: clock)
+  }
+
+  private init(
+    _ logs: JetStreamLogs, _ meta: JetStreamMeta, on catalogThread: ThreadExecutor,
+    _ catalog: CatalogContents, _ configuration: Configuration, lanes: [any Executor],
+    clock: any TimeSource
+  ) {
+    var random = SystemRandomNumberGenerator()
+    let readers = lanes.indices.map { ThreadExecutor(name: "history-\($0)") }
+    let backups = ClusterBackups(
+      of: logs, meta, on: catalogThread, buckets: Migration.buckets,
+      plan: BackupPlan.init(ofCluster:),
+      node: configuration.nodeName, directory: configuration.data, time: clock,
+      random: Random(seed: random.next()))
     var options = JetStreamOptions()
     options.frameBytesMax = logs.frameBytesMax
     options.pools = configuration.pools.options
     self.init(
       log: JetStreamStore(
-        logs, options: options, loops: lanes, readers: readers, time: clock,
-        random: Random(seed: logSeed)),
-      meta: meta, catalog: catalog, threads: readers + [catalogThread],
-      release: { logs.close() })
+        backups.logs, options: options, loops: lanes, readers: readers, time: clock,
+        random: Random(seed: random.next())),
+      meta: meta, catalog: catalog, threads: backups.threads + readers + [catalogThread],
+      release: {
+        backups.cancel()
+        logs.close()
+      })
+    clusterBackups = backups
   }
 }
 
@@ -188,8 +206,9 @@ extension OpenedStore {
         started at \(RFC3339.text(mark.begunAt)) is still running or was interrupted
         """,
       hint: """
-        Wait for `millrace migrate` to finish. If it is no longer running, run the same command \
-        again to resume it. To start without that data, use a different NAME in the store URL.
+        Wait for `millrace migrate` or `millrace restore` to finish. If it is no longer running, \
+        run the same command again to resume it. To start without that data, use a different NAME \
+        in the store URL.
         """)
   }
 }

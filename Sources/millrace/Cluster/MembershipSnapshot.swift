@@ -94,7 +94,7 @@ struct MembershipSnapshot {
         var node = ClusterNode(
           id: id, isDraining: attributes.isDraining,
           isCutOff: attributes.isStoreUnavailable && isReached,
-          messages: attributes.version.hasPrefix("0.1.") ? 1 : 2)
+          messages: ["0.1.": 1, "0.2.": 2, "0.3.": 2][String(attributes.version.prefix(4))] ?? 3)
         node.features = attributes.features
         return node
       })

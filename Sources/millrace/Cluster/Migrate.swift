@@ -2,6 +2,7 @@
 import ArgumentParser
 import Engine
 import Glibc
+import Wire
 
 struct Migrate: AsyncParsableCommand {
   static let configuration = CommandConfiguration(
@@ -41,16 +42,27 @@ struct Migrate: AsyncParsableCommand {
   @OptionGroup(title: "Pools") var pools: SettingFlags<MigrationPoolSettings>
 
   func run() async throws {
-    let (directory, configuration, location) = try settings()
+    let target = try MigrationTarget(to, access, pools)
+    let directory = try sourceDirectory()
     do throws(MigrationFailure) {
-      let job = try await MigrationJob(directory, configuration, location)
-      Console.output(job.summary)
+      let job = try await MigrationJob(directory, to: target)
+      Console.output("\(directory): \(job.summary)")
       if dryRun {
         let words = try await job.describeDryRun()
         await job.close()
         return Console.output("\(words) This was a dry run; nothing was copied.\n")
       }
-      try await job.run(isQuiet: quiet)
+      switch try await job.run(origin: "file:\(directory)", isQuiet: quiet) {
+      case (.moved, let total): Console.output("Migration complete and verified: \(total).\n\n")
+      case (.wasMoved(let time), _):
+        Console.output(
+          "The data was already migrated by a run that started at \(RFC3339.text(time)). Nothing "
+            + "was changed.\n\n")
+      }
+      Console.output(
+        job.instructions(
+          "Do not start the old server again: \(directory) is unchanged and will not receive the "
+            + "cluster's writes.", connectorKey: "\(directory)/connector.key"))
       await job.close()
     } catch {
       Console.error("millrace: \(error.reason)\n\(error.remedy)\n")
@@ -58,32 +70,16 @@ struct Migrate: AsyncParsableCommand {
     }
   }
 
-  private func settings() throws(ExitCode) -> (String, Configuration, NATSLocation) {
-    let accepted = NATSConnectionSettings.settings + MigrationPoolSettings.settings
-    let names = ([Setting.named("store")] + accepted).map(\.environmentName)
-    let environment = Environment.all.filter { names.contains($0.key) }
+  private func sourceDirectory() throws(ExitCode) -> String {
     do throws(SettingErrors) {
-      var flags = SettingLayer.flags(access.given + pools.given)
-      if let to { flags.texts["store"] = (to, "--to") }
-      let configuration = try Configuration(layers: [flags, .environment(environment)])
-      guard case .nats(let location) = configuration.storeLocation else {
-        throw [
-          SettingError(
-            source: "--to", reason: "the URL of a cluster's store is required",
-            hint: "Use the format nats://nats-1:4222,nats-2:4222/NAME.")
-        ]
-      }
-      guard case .file(let directory?) = try Self.location(from) else {
-        throw [
-          SettingError(
-            source: "--from", reason: "the value must be a data directory",
-            hint: "Use the format file:/var/lib/millrace.")
-        ]
-      }
-      return (directory, configuration, location)
+      if case .file(let directory?) = try Self.location(from) { return directory }
+      throw [
+        SettingError(
+          source: "--from", reason: "the value must be a data directory",
+          hint: "Use the format file:/var/lib/millrace.")
+      ]
     } catch {
-      for problem in error.errors { Console.error("millrace: \(problem)\n") }
-      throw ExitCode(EX_CONFIG)
+      throw MigrationTarget.report(error)
     }
   }
 

@@ -3,9 +3,8 @@ import Engine
 import Wire
 
 struct MigrationJob {
-  private let directory: String
   private let location: NATSLocation
-  private let plan: MigrationPlan
+  let plan: MigrationPlan
   private let source: Confined<MigrationSource>
   private let logs: JetStreamLogs
   private let replicas: Int
@@ -14,11 +13,12 @@ struct MigrationJob {
   private let threads: [ThreadExecutor]
 
   /// Opens the data directory, then connects to NATS.
+  /// - Parameter archive: distinguishes the backups of one store, if the directory was restored from one.
   init(
-    _ directory: String, _ configuration: Configuration, _ location: NATSLocation
+    _ directory: String, to target: MigrationTarget, archive: String = ""
   ) async throws(MigrationFailure) {
-    self.directory = directory
-    self.location = location
+    let configuration = target.configuration
+    location = target.location
     replicas = configuration.cluster.storeReplicas
     pools = configuration.pools.options
     let reading = ThreadExecutor(name: "source")
@@ -28,16 +28,13 @@ struct MigrationJob {
         continuation.resume(
           returning: Result { () throws(MigrationFailure) in
             let source = try MigrationSource(directory)
+            source.identity += archive
             return (source.plan, Confined(source, to: reading))
           })
       }
     }
     (plan, source) = try opened.get()
-    do throws(JetStreamStartError) {
-      logs = try JetStreamLogs.connect(configuration.jetStream(location))
-    } catch {
-      throw MigrationFailure("--to: \(error)", "See docs/cluster.md for how to set up NATS.")
-    }
+    logs = try target.connect()
     for remark in logs.remarks { Console.error("\(remark)\n") }
   }
 
@@ -48,7 +45,7 @@ struct MigrationJob {
 
   var summary: String {
     """
-    \(directory): \(plan.records) records, \(ByteCount.readable(plan.bytes)) in \
+    \(plan.records) records, \(ByteCount.readable(plan.bytes)) in \
     \(plan.shards.count) logs; streams: \(plan.streams), subscriptions: \(plan.subscriptions), \
     connectors: \(plan.connectors)\(plan.queries > 0 ? ", queries and views: \(plan.queries)" : "")
 
@@ -119,19 +116,8 @@ struct MigrationJob {
 
   private func makeMigration() async throws(MigrationFailure) -> Migration {
     var random = SystemRandomNumberGenerator()
-    let (metaSeed, logSeed) = (random.next(), random.next())
-    let (logs, executor) = (logs, threads[1])
-    let opened = await withCheckedContinuation { continuation in
-      JetStreamMeta.open(logs, on: executor, random: Random(seed: metaSeed)) {
-        continuation.resume(returning: $0)
-      }
-    }
-    let meta: JetStreamMeta
-    do {
-      meta = try opened.get()
-    } catch {
-      throw MigrationFailure("--to: \(error)", "Check that the NATS servers are healthy.")
-    }
+    let (logSeed, executor) = (random.next(), threads[1])
+    let meta = try await MigrationTarget.openCatalog(in: logs, on: executor)
     var options = MigrationOptions()
     options.pools = pools
     return Migration(
@@ -139,31 +125,20 @@ struct MigrationJob {
       options: options, time: SystemTime(), random: Random(seed: logSeed))
   }
 
-  func run(isQuiet: Bool) async throws(MigrationFailure) {
+  /// - Returns: also a summary of the amount that was copied.
+  func run(origin: String, isQuiet: Bool) async throws(MigrationFailure) -> (
+    Migration.Outcome, String
+  ) {
     try await checkBatches()
     let migration = try await makeMigration()
     if try await migration.lookAtTarget() == nil { try checkCapacity() }
     let report = MigrationReport(migration, isQuiet: isQuiet)
-    let outcome: Migration.Outcome
-    do {
-      outcome = try await migration.run(origin: "file:\(directory) on \(NodeName.ofHost)")
-    } catch {
-      report.end()
-      throw error
-    }
-    report.end()
-    switch outcome {
-    case .moved: Console.output("Migration complete and verified: \(report.total).\n\n")
-    case .wasMoved(let time):
-      Console.output(
-        "The data was already migrated by a run that started at \(RFC3339.text(time)). Nothing "
-          + "was changed.\n\n")
-    }
-    Console.output(next)
+    defer { report.end() }
+    return (try await migration.run(origin: "\(origin) on \(NodeName.ofHost)"), report.total)
   }
 
   /// Instructions for starting the cluster after the migration.
-  private var next: String {
+  func instructions(_ remark: String, connectorKey: String) -> String {
     var command = """
         MILLRACE_STORE='\(location.description)' \\
           millrace serve --data /var/lib/millrace-node --node n1 --listen 127.0.0.1:8420
@@ -171,17 +146,14 @@ struct MigrationJob {
     if replicas != Configuration().cluster.storeReplicas {
       command += " --store-replicas \(replicas)"
     }
-    var remarks = """
-      Do not start the old server again: \(directory) is unchanged and will not receive the \
-      cluster's writes.
-      """
+    var remarks = remark
     if location.password != nil { remarks = "Replace the asterisks with the password. " + remarks }
     if plan.connectors > 0 {
       command += " \\\n    --connectors DIR --connector-key PATH"
       remarks += """
 
         Every node needs the key that encrypts connector configurations. Copy \
-        \(directory)/connector.key, or the file that the old server used as --connector-key, to \
+        \(connectorKey), or the file that the old server used as --connector-key, to \
         each node.
         """
     }
@@ -190,7 +162,7 @@ struct MigrationJob {
       remarks += """
 
         Every node needs the old server's --tier-* settings, because uploaded records stay in the \
-        bucket. For a trial, omit --tier-take-over, which lets the cluster delete those objects.
+        bucket. For a trial, replace --tier-take-over with --rehearse.
         """
     }
     return "Start the first node with a new data directory:\n\n\(command)\n\n\(remarks)\n"

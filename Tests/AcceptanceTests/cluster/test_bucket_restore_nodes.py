@@ -44,7 +44,7 @@ def test_a_cluster_is_rebuilt_from_the_bucket_and_writes_snapshots(fresh: Fresh,
         cleanup.callback(shutil.rmtree, cluster.folder, ignore_errors=True)
         cleanup.callback(cluster.kill)
         cluster.start_servers()
-        assert "no server has recorded the restore" in run(server, cluster).stderr
+        assert run(server, cluster, "--dry-run").returncode == 0
         server.start().create("local")
         append(server, "local", [{"k": "a"}, {"k": "b"}], key="k")
         wait_for(server, erase(server, "local", "a"), lambda erasure: erasure["state"] == "done")

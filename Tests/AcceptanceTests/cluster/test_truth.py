@@ -61,11 +61,6 @@ def test_a_server_of_nats_that_is_away_is_named(cluster) -> None:
     until(lambda: all(warnings(node) == [] for node in cluster.nodes), "it is there again")
 
 
-def test_a_node_says_who_has_what_a_backup_needs(cluster) -> None:
-    status, body = cluster["n1"].call("GET", "/v1/backup")
-    assert status == 409 and json.loads(body)["code"] == "kept_elsewhere" and "NATS" in json.loads(body)["detail"]
-
-
 @pytest.mark.parametrize("copies", [2, 3])
 def test_nodes_start_beside_a_server_of_nats_whose_jetstream_is_off(copies: int, tmp_path: pathlib.Path) -> None:
     """With two copies it was never on; with three it goes off later, as with a full disk."""

@@ -5,7 +5,7 @@ import Wire
 
 struct BackupCommand: ClientCommand {
   static let configuration = CommandConfiguration(
-    commandName: "backup", abstract: "Back up a running server.",
+    commandName: "backup", abstract: "Back up a running server or cluster.",
     discussion: """
       The backup is a consistent snapshot of all data, and the server keeps running while it is \
       taken. FILE is created or replaced only when the backup is complete and the server has \
@@ -119,7 +119,11 @@ struct BackupCommand: ClientCommand {
       let corruption =
         error.problem?.code == "damaged"
         ? error.problem?.detail : isAborted ? knownCorruption(client) : nil
-      guard let corruption else { throw error }
+      guard let corruption else {
+        var error = error
+        if isAborted { error.hint = "The backup is incomplete. The server's log gives the cause." }
+        throw error
+      }
       throw CommandError(
         "the backup failed, and the server reports corrupt data: \(corruption)",
         hint: """

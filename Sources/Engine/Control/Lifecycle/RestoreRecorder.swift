@@ -11,12 +11,14 @@ extension Engine {
     random: UInt32, on executor: any Executor,
     reply: @escaping @Sendable (CatalogError?) -> Void
   ) {
-    catalog.shardIDs.allocate(afterSkipping: 1 << 24 + Int(random), on: executor) {
+    catalog.shardIDs.allocate(afterSkipping: Self.shardIDsToSkip(random: random), on: executor) {
       [self] result in
       guard case .success(let ids) = result else { return reply(result.failure) }
       RestoreRecorder(engine: self, id: ids[0].rawValue, executor: executor, reply: reply).run()
     }
   }
+
+  static func shardIDsToSkip(random: UInt32) -> Int { 1 << 24 + Int(random) }
 }
 
 /// Adds one restore to the history of every stream.

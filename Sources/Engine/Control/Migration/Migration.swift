@@ -86,7 +86,7 @@ public final class Migration: Sendable {
     try await removeStrays()
     try await advanceRevisions()
     try await writeCatalog(now: time.now)
-    try await finish(mark)
+    try await finish(mark, epoch)
     return .moved
   }
 

@@ -2,7 +2,7 @@
 import Wire
 
 extension Migration {
-  static let buckets = CatalogContents.buckets + [TierEntry.bucket]
+  package static let buckets = CatalogContents.buckets + [TierEntry.bucket]
 
   enum Claim {
     case begun(MigrationMark)
@@ -106,6 +106,9 @@ extension Migration {
     let last = try await readSource { source in
       source.documents.values.joined().map(\.revision.rawValue).max() ?? 0
     }
+    // A cluster uses up a number for every read of its catalog, so an old one would take days. Its entries are then
+    // sparse among the numbers, and a later revision of the same entry is unlikely to hit the same one.
+    guard last <= Self.skippedRevisionsMax else { return }
     let run = nextRun()
     var (sent, reached) = (0, UInt64(0))
     while reached <= last {
@@ -135,10 +138,17 @@ extension Migration {
 
   /// The maximum number of requests in flight. Sending them concurrently hides the network latency.
   private static let callsAtOnce = 64
+  private static let skippedRevisionsMax: UInt64 = 200_000
 
   /// Makes the target's catalog equal to the source's, and removes the entries that were deleted since an earlier run.
   func writeCatalog(now: Timestamp) async throws(MigrationFailure) {
     var documents = try await readSource { $0.documents }
+    var nextShard = Self.number(in: documents, ShardIDBlock.key)
+    if try await readSource({ $0.isRestored }) {
+      nextShard += UInt64(Engine.shardIDsToSkip(random: UInt32(truncatingIfNeeded: nextRun())))
+      try recordRestore(id: nextShard, in: &documents[StoredStream.bucket, default: []])
+      nextShard += 1
+    }
     // The source can be started again, so the cluster must not own its objects until it takes over.
     documents[TierIdentity.bucket] = documents[TierIdentity.bucket]?.map { record in
       guard record.key == TierIdentity.key, let identity = TierIdentity(decoding: record.value)
@@ -161,9 +171,23 @@ extension Migration {
       try await putAll(bucket, wanted.filter { stored[$0.key] != $0.value })
     }
     // Copying the counter ensures that no shard ID is reused.
-    let next = Self.number(in: documents, ShardIDBlock.key)
-    guard next > 0 else { return }
-    _ = try await put(ShardIDBlock.bucket, ShardIDBlock.key, Array(String(next).utf8), if: .always)
+    guard nextShard > 0 else { return }
+    _ = try await put(
+      ShardIDBlock.bucket, ShardIDBlock.key, Array(String(nextShard).utf8), if: .always)
+  }
+
+  /// Does what the first server on the directory would have done in `Engine.recordRestore`.
+  private func recordRestore(id: UInt64, in streams: inout [MetaRecord]) throws(MigrationFailure) {
+    let tails = Dictionary(uniqueKeysWithValues: plan.shards.map { ($0.id, $0.tail) })
+    for (index, record) in streams.enumerated() {
+      do throws(CatalogLoadError) {
+        var stream = try StoredStream(name: record.key, decoding: record.value)
+        stream.restores.record(id: id, tails: stream.shards.map { tails[$0] ?? .zero })
+        streams[index].value = stream.encoded
+      } catch {
+        throw catalogFailure("\(error)")
+      }
+    }
   }
 
   private func putAll(_ bucket: String, _ records: [MetaRecord]) async throws(MigrationFailure) {
@@ -188,9 +212,9 @@ extension Migration {
   }
 
   /// Marks the migration as finished, which allows nodes to start.
-  func finish(_ mark: MigrationMark) async throws(MigrationFailure) {
+  func finish(_ mark: MigrationMark, _ epoch: Epoch) async throws(MigrationFailure) {
     var finished = mark
-    finished.isFinished = true
+    (finished.isFinished, finished.epoch) = (true, String(epoch.rawValue))
     _ = try await put(MigrationMark.bucket, MigrationMark.key, finished.encoded, if: .always)
   }
 

@@ -14,11 +14,14 @@ public struct MigrationMark: Sendable, Equatable {
   public var isFinished: Bool
   /// The identity of the source's data directory, which does not depend on its path.
   var source: String
+  /// The epoch of the run that finished. The first node raises the store's epoch above it.
+  var epoch: String?
 
   var encoded: [UInt8] {
     let document: JSONValue = [
       "source": .string(source), "origin": .string(origin),
       "begun_at": .integer(begunAt.milliseconds), "finished": .bool(isFinished),
+      "epoch": epoch.map(JSONValue.string) ?? .null,
     ]
     return Array(document.text().utf8)
   }
@@ -34,6 +37,7 @@ public struct MigrationMark: Sendable, Equatable {
     let reader = try StoredFields(name: record.key, parsing: record.value)
     source = try reader.text("source")
     origin = try reader.text("origin")
+    epoch = reader["epoch"]?.asString
     begunAt = Timestamp(milliseconds: try reader.integer("begun_at"))
     guard let isFinished = reader["finished"]?.asBool else { throw reader.damage("finished") }
     self.isFinished = isFinished
@@ -51,6 +55,14 @@ public struct MigrationMark: Sendable, Equatable {
           Result { () throws(CatalogLoadError) in try record.map(MigrationMark.read) ?? nil }
         })
     }
+  }
+
+  /// Whether a node has started on the store, so that it may differ from what was copied into it. Blocks.
+  package static func wasServed(_ meta: any MetaStore) throws -> Bool {
+    let mark = try meta.list(bucket).first.map { try MigrationMark($0) }
+    let epoch = try meta.list(ShardIDBlock.bucket).first { $0.key == CatalogContents.epochKey }
+    return mark?.isFinished != false
+      && mark?.epoch != epoch.map { String(decoding: $0.value, as: UTF8.self) }
   }
 
   private static func read(_ record: MetaRecord) throws(CatalogLoadError) -> MigrationMark? {

@@ -4,8 +4,10 @@ import Wire
 /// Must be confined to one executor that is allowed to block.
 public final class MigrationSource {
   public let plan: MigrationPlan
-  /// A unique identifier of this store.
-  let identity: String
+  /// Identifies the source, so that a run resumes only its own migration.
+  package var identity: String
+  /// Whether the directory was restored or copied, and no server has recorded that yet.
+  let isRestored: Bool
   /// The catalog's documents and counters, by bucket.
   let documents: [String: [MetaRecord]]
   private let directory: String
@@ -48,6 +50,10 @@ public final class MigrationSource {
         documents[bucket] = try SQLiteMeta.list(bucket, at: path)
       }
       self.documents = documents
+      let created = Array("\(PosixDisk.creationTime(ofFile: "\(directory)/catalog.db"))".utf8)
+      let isCopy = try SQLiteMeta.list(RestoreSigns.bucket, at: path)
+        .contains { $0.key == RestoreSigns.catalogFileKey && $0.value != created }
+      isRestored = try inspector.disk.exists(BackupRestorer.restoredMarker) || isCopy
     } catch {
       throw MigrationFailure(
         "\(directory) cannot be read: \(error)", "Check the permissions of the directory.")
@@ -60,12 +66,6 @@ public final class MigrationSource {
     self.laneIndexes = laneIndexes
     var plan = MigrationPlan()
     plan.hasTier = documents[TierEntry.bucket]?.isEmpty == false
-    if plan.hasTier, (try? inspector.disk.exists(BackupRestorer.restoredMarker)) == true {
-      throw MigrationFailure(
-        "\(directory) was restored, but no server has recorded the restore yet",
-        "Start `millrace serve --data \(directory)` with its --tier-* settings, stop it once it is "
-          + "ready, and then run this command again.")
-    }
     plan.streams = catalog.summaries.count
     plan.subscriptions = catalog.subscriptionSummaries.count
     plan.connectors = catalog.connectorSummaries.count

@@ -8,7 +8,7 @@ public struct ClusterNode: Sendable, Equatable {
   public var isDraining: Bool
   /// The node cannot reach the store although others can, so it must not own shards.
   public var isCutOff: Bool
-  /// The peer protocol version that the node supports: 1 for Millrace 0.1, and 2 for later releases.
+  /// The peer protocol version that the node supports: 1 for Millrace 0.1, 2 up to 0.3, and 3 for later releases.
   public var messages: Int
   /// The names of the gated features that the node supports.
   package var features = Feature.names

@@ -360,6 +360,7 @@ package final class ShardOwner: TrimClient, StoppableOwner {
     case .failure(.fenced(let other)) where isAssignedHere:
       reopenWithNewEpoch(other)
     case .failure(let error):
+      services.suspect(shard, after: error)
       // The next call tries again.
       state = .closed
       for then in queue { then(.failure(AppendError(error, applied: .no))) }
@@ -884,7 +885,9 @@ extension ShardOwner {
         return mailboxes.post(to: executor) { reply(.failure(error)) }
       }
       let (owner, epoch, wasExclusive) = (Confined(self, to: shard.executor), epoch, isExclusive)
-      services.log.read(shard.id, from: from, bytesMax: bytesMax, on: executor) { [shard] outcome in
+      services.log.read(shard.id, from: from, bytesMax: bytesMax, on: executor) {
+        [shard, suspects = services.suspects] outcome in
+        suspects.observe(outcome, of: shard, from: from)
         let isBeyond: Bool
         switch outcome {
         // The shard has moved, so the caller retries with the new owner.

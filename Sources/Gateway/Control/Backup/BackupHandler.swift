@@ -1,4 +1,4 @@
-// Streams a backup of the whole server, as fast as the client reads it.
+// Streams a backup of the whole server or cluster, as fast as the client reads it.
 import Engine
 import NIOCore
 import Wire
@@ -7,14 +7,18 @@ enum BackupHandler {
   static func take(_ request: Request) throws(Problem) {
     let allowsCorruption = try request.query(["allow_corrupt"]).flag("allow_corrupt") ?? false
     guard let backups = request.loop.gateway.attachedBackups else {
+      throw Problem(.keptElsewhere, "The program that embeds this gateway provides no backups.")
+    }
+    let nodes = request.loop.gateway.engine.services.cluster?.lastView?.nodes ?? []
+    if let earlier = nodes.first(where: { $0.messages < 3 }) {
       throw Problem(
         .keptElsewhere,
         """
-        This node stores its records in NATS. Use the NATS tools to back up the NATS streams whose \
-        names start with millrace_. See docs/cluster.md.
+        Node \(earlier.id) runs an earlier version of Millrace, which could purge records from NATS \
+        during a backup. Upgrade every node, and then retry.
         """)
     }
-    BackupResponse(request, allowsCorruption: allowsCorruption).start(backups)
+    BackupResponse(request, allowsCorruption: allowsCorruption).start(backups.source)
   }
 }
 
@@ -50,7 +54,7 @@ private final class BackupResponse: ResponseProducer {
     ])
   }
 
-  func start(_ backups: Backups) {
+  func start(_ backups: any BackupSource) {
     if request.isHead { return request.respondHead(200, headers) }
     listen()
     let response = confined
@@ -119,8 +123,15 @@ private final class BackupResponse: ResponseProducer {
     self.backup = nil
     close()
     // Release the backup before finishing the response, so that the client can start the next one immediately.
-    backup?.end { response.executor.execute { response.value.exchange.finish() } }
-    let logger = request.loop.gateway.logger
+    let gateway = request.loop.gateway
+    backup?.end {
+      let finish: @Sendable () -> Void = { response.value.exchange.finish() }
+      guard corruptFiles.isEmpty, let backups = gateway.attachedBackups else {
+        return response.executor.execute(finish)
+      }
+      backups.recordCompletion(at: gateway.clock.now, on: response.executor, then: finish)
+    }
+    let logger = gateway.logger
     logger.notice("backup completed", metadata: ["bytes": "\(bytes)"])
     guard !corruptFiles.isEmpty else { return }
     logger.warning(

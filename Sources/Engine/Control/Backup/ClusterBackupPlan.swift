@@ -1,0 +1,40 @@
+// Derives the contents of a cluster's backup from its catalog.
+import Wire
+
+extension BackupPlan {
+  package init(ofCluster documents: [String: [MetaRecord]]) throws {
+    let contents = try CatalogContents.load { documents[$0] ?? [] }
+    self.init(catalog: documents)
+    // Pools are a property of the NATS streams, which the archive does not preserve.
+    catalog[Feature.bucket]?.removeAll { $0.key == Feature.pools.key }
+    // No file has this creation time, so a server detects the restore even after `tar x`.
+    catalog[RestoreSigns.bucket] = [
+      MetaRecord(key: RestoreSigns.catalogFileKey, value: Array("-1".utf8), revision: Revision(1))
+    ]
+    let retentions = Dictionary(
+      uniqueKeysWithValues: contents.summaries.map { ($0.name, $0.spec.retention) })
+    shards = contents.shardNames.sorted { $0.key < $1.key }.map { id, name in
+      Shard(
+        id, name: Self.describe(name),
+        retention: name.stream.flatMap { retentions[$0] } ?? Retention(age: nil, bytes: nil))
+    }
+  }
+
+  private static func describe(_ name: ShardName) -> String {
+    switch name {
+    case .shard(let stream, let index): "shard \(index) of stream \(stream)"
+    case .journal(let subscription): "the journal of subscription \(subscription)"
+    case .checkpoints(let connector):
+      name.query.map { "the journal of \($0.kind.rawValue) \($0.name)" }
+        ?? "the journal of connector \(connector)"
+    case .log(let connector): "the log of connector \(connector)"
+    }
+  }
+}
+
+/// The catalog entry by which a data directory is recognized as a copy.
+package enum RestoreSigns {
+  package static let bucket = "node"
+  /// The creation time of the catalog file that the previous process used.
+  package static let catalogFileKey = "catalog_file"
+}
