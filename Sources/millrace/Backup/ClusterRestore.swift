@@ -15,7 +15,8 @@ extension RestoreCommand {
       let unpacked = try unpack(archive, to: scratch.data)
       if let verification = verify(scratch.data), verification.isDamaged {
         throw MigrationFailure(
-          "the backup contains corrupt data.\n\(InspectionText.text(verification, of: scratch.data).dropLast())",
+          "the backup contains corrupt data.\n"
+            + InspectionText.text(verification, of: scratch.data).dropLast(),
           "Nothing was restored. Use an earlier backup. Or restore this one with --data, trim the "
             + "corrupt records, and then run `millrace migrate`.")
       }
@@ -56,7 +57,8 @@ extension RestoreCommand {
     }
     throw MigrationFailure(
       "--connector-key: \(path) has another key than the archive",
-      "Nothing was restored. Choose a new file, or omit the option if the original servers used this key."
+      "Nothing was restored. Choose a new file, or omit the option if the original servers "
+        + "used this key."
     )
   }
 }

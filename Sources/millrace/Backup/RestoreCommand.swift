@@ -18,7 +18,8 @@ struct RestoreCommand: AsyncParsableCommand {
       webhooks and runs connectors, unless you start it with --rehearse.
 
       With --to, the command restores the backup of a server or a cluster into a cluster NAME that \
-      no node has used. If it is interrupted, run it again. Nodes cannot start until it has finished.
+      no node has used. If it is interrupted, run it again. Nodes cannot start until it has \
+      finished.
 
       The command then verifies the restored data. If the data was already corrupt when the backup \
       was taken, the command lists the corruption and keeps DIR.
@@ -116,8 +117,8 @@ struct RestoreCommand: AsyncParsableCommand {
       Console.output(
         """
         \(verification.tieredRecords) records are in the bucket, and were not checked. Pass the \
-        original --tier-* settings to `verify` and `serve`. Add --tier-take-over to replace the old \
-        server, or --rehearse for a trial.
+        original --tier-* settings to `verify` and `serve`. Add --tier-take-over to replace the \
+        old server, or --rehearse for a trial.
 
         """)
     }

@@ -14,8 +14,8 @@ enum BackupHandler {
       throw Problem(
         .keptElsewhere,
         """
-        Node \(earlier.id) runs an earlier version of Millrace, which could purge records from NATS \
-        during a backup. Upgrade every node, and then retry.
+        Node \(earlier.id) runs an earlier version of Millrace, which could purge records from \
+        NATS during a backup. Upgrade every node, and then retry.
         """)
     }
     BackupResponse(request, allowsCorruption: allowsCorruption).start(backups.source)
