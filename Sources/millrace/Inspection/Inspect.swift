@@ -1,6 +1,7 @@
 // `millrace inspect DIR`: summarizes a data directory without modifying it.
 import ArgumentParser
 import Engine
+import Glibc
 
 struct Inspect: ParsableCommand {
   static let configuration = CommandConfiguration(
@@ -48,6 +49,11 @@ extension StoreInspector {
       return try StoreInspector(directory)
     } catch {
       Console.error("millrace: \(error)\n")
+      if ["http://", "https://", "nats://"].contains(where: { directory.hasPrefix($0) }) {
+        Console.error("To check a cluster, run `millrace verify --url URL` with a node's URL.\n")
+      } else if access(directory, F_OK) == 0, access(directory + "/", F_OK) != 0 {
+        Console.error("To check a backup, run `millrace restore`, and then verify the result.\n")
+      }
       throw InspectionExit.cannotInspect
     }
   }

@@ -61,6 +61,14 @@ def test_drain_a_node_and_see_failures_in_a_cluster(console, cluster):
     console.screenshot("cluster-node")
 
     page.go_back()
+    status = page.request.get(cluster["n1"].url + "/v1/cluster?unreadable=true").json()
+    status["log_servers"]["catching_up"] = ["s2"]
+    status["unreadable"] |= {"items": [{"message": "Shard 0 cannot be opened.", "next_step": "Verify."}], "total": 5}
+    page.route("**/v1/cluster?unreadable=true", lambda route: route.fulfill(json=status))
+    for text in "Shard 0 cannot be opened.", "5 resources have unreadable shards.", "1 of 3 catching up":
+        console.see(text)
+    page.unroute("**/v1/cluster?unreadable=true")
+
     cluster["n3"].kill()
     console.see("Node n3 went down")
     console.see("n3 is down.")

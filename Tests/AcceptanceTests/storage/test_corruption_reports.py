@@ -124,3 +124,14 @@ def test_a_backup_of_a_corrupt_write_ahead_log_fails(fresh, tmp_path):
     flip(log, position + 1)
     failed = tool("backup", tmp_path / "backup.tar", "--url", server.url)
     assert failed.returncode == 1 and log.name in failed.stderr, failed
+
+
+def test_an_io_error_is_a_problem_until_the_shard_can_be_read_again(fresh):
+    server, segment = start_with_records(fresh)
+    saved = segment.rename(segment.with_suffix(".saved"))
+    segment.symlink_to(segment.name)
+    assert server.read("s", 0).status >= 500
+    until(lambda: kinds(problems(server)) == {("shard_unreadable", "s")})
+    assert tool("cluster", "status", "--url", f"http://127.0.0.1:{server.port}").returncode == 1
+    saved.replace(segment)
+    until(lambda: not kinds(problems(server)), interval=0.2)

@@ -31,7 +31,7 @@ extension Engine {
     if let hazard = logServers?.poolHazard {
       services.notice(
         "pools are \(usesPools ? "in use, but" : "not enabled, because") \(hazard). "
-          + JetStreamLogs.poolHazardRemedy)
+          + "See `millrace cluster status`")
     }
     pools.start(
       PoolPolicy(

@@ -31,7 +31,8 @@ enum ShardHealth {
       kind: .shardUnreadable, severity: .critical, resource: .init(kind: .node, name: node.text),
       since: since,
       message: "Node \(node) cannot open or read the shards of "
-        + "\(HealthProblem.count(all.count - visible.count, "resource")) outside this token's scopes.",
+        + HealthProblem.count(all.count - visible.count, "resource")
+        + " outside this token's scopes.",
       nextStep: "Run `millrace problems` with the scope `admin` to see the names.")
     return [summary] + visible
   }
@@ -55,7 +56,7 @@ enum ShardHealth {
         nextStep: engine.isClustered
           ? "Check that all NATS servers are running. Then run `millrace verify --url URL` "
             + "to find all affected records, and follow \(guide)."
-          : "Check the disk and the permissions of the data directory, and run `millrace verify DIR`."
+          : "Check the disk and the file permissions, and run `millrace verify DIR`."
       )
       if label.resource.kind == .subscription {
         let stream = engine.subscription(named: label.resource.name)?.spec.stream
