@@ -97,11 +97,11 @@ test-often: deps-python ## Find flaky tests by repeating them under CPU load (TI
 test-long: deps-python ## Run the long suite, which takes hours, or some of its parts (PART="faults sql")
 	@scripts/tests.py --long $(PART)
 
-sim: deps ## Run the deterministic simulator (SEED=42, SEEDS=1, CLUSTER=1, POOLS=1, TIERED=1, TURNS=, BUG=, VERBOSE=1)
+sim: deps ## Run the deterministic simulator (SEED=42, SEEDS=1, CLUSTER=1, POOLS=1, TIERED=1, OWNERS=1, TURNS=, BUG=, VERBOSE=1)
 	$(RELEASE) --product millrace-sim
 	.build/release/millrace-sim --seed $(SEED) --seeds $(SEEDS) $(if $(TURNS),--turns $(TURNS)) \
 	  $(if $(BUG),--bug $(BUG)) $(if $(DAMAGE),--damage $(DAMAGE)) $(if $(VERBOSE),--verbose) $(if $(CLUSTER),--cluster) $(if $(POOLS),--pools) \
-	  $(if $(TIERED),--tiered)
+	  $(if $(TIERED),--tiered) $(if $(OWNERS),--owners)
 
 simulators: deps
 	$(RELEASE) --product millrace-sim
@@ -149,9 +149,11 @@ transport-matrix: deps-ci build ## Run the same requests over every kind of conn
 	SEED=$(SEED) SEEDS=$(SEEDS) $(if $(LONG),MILLRACE_LONG=1) .venv/bin/python -m pytest -q -rfEs -n 4 \
 	  Tests/AcceptanceTests/transport $(if $(TEST),-k "$(TEST)")
 
-composition: deps-ci build ## Check a random graph of resources under faults (SEED=42, SEEDS=1, CLUSTER=1, ROUNDS=, JOBS=3 seeds at a time)
-	SEED=$(SEED) SEEDS=$(SEEDS) COMPOSITION_ROUNDS=$(ROUNDS) .venv/bin/python -m pytest -q -rfE -n $(or $(JOBS),3) \
-	  --maxschedchunk 1 Tests/AcceptanceTests/composition -k $(if $(CLUSTER),test_three_nodes,test_one_server)
+composition: deps-ci build ## Check a random graph of resources under faults, or under operator actions with OPERATIONS=1 (SEED=42, SEEDS=1, CLUSTER=1, ROUNDS=, JOBS=3, BEFORE=)
+	$(if $(BEFORE),before=$$(scripts/releases.py $(BEFORE)) && MILLRACE_BEFORE=$$before) \
+	  SEED=$(SEED) SEEDS=$(SEEDS) COMPOSITION_ROUNDS=$(ROUNDS) .venv/bin/python -m pytest -q -rfE -n $(or $(JOBS),3) \
+	  --maxschedchunk 1 Tests/AcceptanceTests/composition/test_$(if $(OPERATIONS),operations,composition).py \
+	  -k $(if $(CLUSTER),test_three_nodes,test_one_server)
 
 tier-test: deps-ci build ## Run the bucket tests against real MinIO and SeaweedFS; needs micromamba (S3=minio, TEST=)
 	for service in $(or $(S3),minio seaweedfs); do \

@@ -6,6 +6,9 @@ flow. After each round, `checks` compares every output with the `model` and reso
 To add an event, write a function in `events`. To add a kind of resource, subclass `resource.Resource`, as `producers`,
 `queries`, `tables`, `consumers` and `destinations` do, and list the class in `graph`.
 
+A second scenario, `operations`, applies an operator's `actions` to a smaller graph, which moves between `stores`. A
+`snapshot` rewinds the model to a backup. `ledger` and `churn` model erasures, and changes during a backup.
+
 SEED selects the first seed and SEEDS the number of seeds. A seed fixes the graph and the events, but not their timing.
 COMPOSITION_ROUNDS changes the length of a run, and COMPOSITION_PATIENCE the seconds that a wait may take.
 """
@@ -14,4 +17,5 @@ import pytest
 
 pytest.register_assert_rewrite(
     *(f"{__name__}.{module}"
-      for module in ("checks", "consumers", "model", "producers", "queries", "tables", "tenants")))
+      for module in ("actions", "checks", "churn", "consumers", "ledger", "model", "producers", "queries", "resource",
+                     "tables", "tenants")))

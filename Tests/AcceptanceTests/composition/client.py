@@ -35,12 +35,12 @@ class Client:
         finally:
             connection.close()
 
-    def call(self, method, path, body=None, expect=(200, 201, 204)):
+    def call(self, method, path, body=None, expect=(200, 201, 204), headers=None):
         """Sends an idempotent request, and retries it while the deployment is starting or failing over."""
         responses = []
 
         def is_final():
-            responses.append(self.send(method, path, body))
+            responses.append(self.send(method, path, body, headers))
             return not self.deployment.is_transient(responses[-1])
 
         wait_until(is_final, lambda: f"{method} {path}, which returns {responses[-1]}")
@@ -49,3 +49,13 @@ class Client:
 
     def get(self, path):
         return self.call("GET", path).json
+
+    def read(self, stream_path, cursor=None):
+        """Returns the records from the cursor or the start to the tail, and the cursor that follows them."""
+        records = []
+        while True:
+            page = self.get(f"{stream_path}/records" + (f"?cursor={cursor}" if cursor else ""))
+            records += page["records"]
+            cursor = page["cursor"]
+            if page["up_to_date"]:
+                return records, cursor

@@ -63,6 +63,8 @@ class Subscription(Consumer):
 
 
 class Pull(Subscription):
+    external = ("pulled",)
+
     def settings(self):
         self.pulled = set()
         return {**super().settings(), "ack_deadline": "2s", "max_deliveries": 1000, "backoff": ["0s"]}
@@ -81,6 +83,8 @@ class Pull(Subscription):
 
 
 class Webhook(Subscription):
+    external = ("receiver",)
+
     def __init__(self, graph, tenant, stream):
         super().__init__(graph, tenant, stream)
         self.response_status = 204

@@ -53,7 +53,7 @@ class Deployment:
 
     def cli(self, *arguments):
         environment = {
-            **os.environ, "MILLRACE_URL": f"http://127.0.0.1:{self.port}", "MILLRACE_TOKEN": self.admin.secret}
+            **os.environ, "MILLRACE_URL": f"http://127.0.0.1:{self.port}", "MILLRACE_TOKEN": self.admin.secret or ""}
         result = subprocess.run(
             [BINARY, *arguments], env=environment, capture_output=True, text=True, timeout=PATIENCE)
         assert result.returncode == 0, f"millrace {arguments} exited with {result.returncode}: {result.stderr}"
@@ -167,10 +167,13 @@ class ThreeNodes(Deployment):
 
         wait_until(lambda: all(map(is_stable, self.ports)), "three nodes that serve everything")
 
-    def kill(self, node):
+    def exclude(self, node):
         self.nodes = [other for other in self.nodes if other is not node]
         if self.port == node.port:
             self.port = self.ports[0]
+
+    def kill(self, node):
+        self.exclude(node)
         node.kill()
 
     def restart(self, node):

@@ -10,6 +10,7 @@ from .resource import Resource
 
 class TableCopy(Resource):
     type, collection = "connector", "connectors"
+    external = ("database",)
     COLUMNS: tuple[str, ...]
 
     def settings(self):

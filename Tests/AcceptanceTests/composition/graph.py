@@ -5,7 +5,7 @@ import contextlib
 import itertools
 import threading
 
-from .client import wait_until
+from .client import Client, wait_until
 from .consumers import Pull, Sink, Webhook
 from .destinations import StreamCopy, ViewCopy
 from .producers import Appender, Inbox, Source
@@ -49,6 +49,13 @@ class Graph:
             self.add(kind)
         for _ in range(2):
             self.add(self.rng.choice(PRODUCERS + READERS))
+
+    def switch_to(self, deployment):
+        """Sends all further requests to another store that has the same tokens."""
+        self.deployment = deployment
+        for tenant in self.tenants:
+            tenant.deployment, tenant.admin = deployment, deployment.admin
+            tenant.client = Client(deployment, tenant.client.secret)
 
     def add_stream(self, tenant, depth):
         self.streams.append(Stream(self, tenant, depth))
@@ -108,14 +115,14 @@ class Graph:
             self.ticks += 1
 
     @contextlib.contextmanager
-    def traffic(self):
+    def traffic(self, tick_seconds=TICK_SECONDS):
         """Keeps producing and consuming records in another thread."""
         stop = threading.Event()
 
         def run():
             while not stop.is_set():
                 self.tick()
-                stop.wait(TICK_SECONDS)
+                stop.wait(tick_seconds)
 
         with concurrent.futures.ThreadPoolExecutor(1) as executor:
             self._traffic = executor.submit(run)

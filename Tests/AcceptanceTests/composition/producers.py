@@ -1,5 +1,6 @@
 """The resources that bring records into the graph: clients that append, inboxes and source connectors."""
 
+import itertools
 import json
 import random
 
@@ -18,27 +19,27 @@ class Sender(Resource):
     """Sends records over HTTP. An acknowledged record is stored once, and a rejected record is never stored."""
 
     is_pausable = False
+    external = ("ids", "not_rejected")
 
     def __init__(self, graph, tenant, stream):
         super().__init__(graph, tenant, stream)
         self.writer = graph.next_number()
-        self.next_id = self.writer * IDS_PER_WRITER
+        self.ids = itertools.count(self.writer * IDS_PER_WRITER)
         self.log = stream.log
-        self.acknowledged, self.uncertain = set(), set()
+        self.acknowledged, self.not_rejected = set(), set()
         self.last_response = None
 
     def request(self, values, port):
         raise NotImplementedError
 
     def send(self, count, pad_bytes=0):
-        ids = range(self.next_id, self.next_id + count)
-        self.next_id += count
+        ids = list(itertools.islice(self.ids, count))
         values = [{"id": id, "writer": self.writer, "pad": "x" * pad_bytes} for id in ids]
         response = self.last_response = self.request(values, random.choice(self.graph.deployment.ports))
         if response.status == 200:
             self.acknowledged.update(ids)
-        elif response.status == 0 or response.json.get("applied") != "no":
-            self.uncertain.update(ids)
+        if response.status in (0, 200) or response.json.get("applied") != "no":
+            self.not_rejected.update(ids)
 
     @property
     def is_rejected(self):
@@ -52,12 +53,12 @@ class Sender(Resource):
         if self.log is not self.stream.log:
             # The requests around a deletion can have reached either incarnation.
             self.log = self.stream.log
-            self.acknowledged, self.uncertain = set(), self.uncertain | self.acknowledged
+            self.acknowledged = set()
             self.produce()
             return "has not written to the new stream"
         stored = [entry.id for entry in self.log.written_by(self.writer)]
         assert not duplicates(stored), "Records were stored twice"
-        assert not set(stored) - self.acknowledged - self.uncertain, "Rejected records were stored"
+        assert not set(stored) - self.not_rejected, "Rejected records were stored"
         if not self.log.is_deleted:
             assert not self.acknowledged - set(stored), "Acknowledged records are missing"
         return f"gets {self.last_response}" if self.is_rejected else None
@@ -66,7 +67,7 @@ class Sender(Resource):
         self.backed_up = set(self.acknowledged)
 
     def after_restore(self):
-        self.acknowledged, self.uncertain = self.backed_up, self.uncertain | self.acknowledged
+        self.acknowledged = self.backed_up
 
 
 class Appender(Sender):
@@ -149,3 +150,6 @@ class Source(Resource):
         if self.log.is_deleted:
             return "writes to a deleted stream"
         return describe_missing(set(range(self.released)) - set(stored))
+
+    def after_restore(self):
+        self.released = int(self.gate.read_text())

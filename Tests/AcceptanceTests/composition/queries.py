@@ -20,13 +20,9 @@ class Continuous(Resource):
 
     def replay(self, stream):
         """Returns the rows that a stream of changes results in."""
-        latest, position = {}, ""
-        while True:
-            page = self.tenant.client.get(f"/v1/streams/{stream}/records{position}")
-            latest |= {record["key"]: record["value"] for record in page["records"]}
-            if page["up_to_date"]:
-                return [value for value in latest.values() if value is not None]
-            position = f"?cursor={page['cursor']}"
+        records, _ = self.tenant.client.read(f"/v1/streams/{stream}")
+        latest = {record["key"]: record["value"] for record in records}
+        return [value for value in latest.values() if value is not None]
 
     def start_over(self):
         """Starts the model again with the streams that exist now, as a creation or a reset does."""

@@ -2,7 +2,7 @@
 
 from support.tiered import COLD
 
-from .model import Log
+from .model import Entry, Log
 
 
 class Resource:
@@ -16,6 +16,8 @@ class Resource:
     """The resource type in `/v1/problems`."""
     collection: str
     is_pausable = True
+    external = ()
+    """The attributes that describe the world outside the store, which restoring a backup does not rewind."""
 
     def __init__(self, graph, tenant, stream):
         """`stream` is the stream that the resource reads, or that a producer writes."""
@@ -131,13 +133,20 @@ class Stream:
         self.log.is_deleted = True
 
     def read(self):
-        while self.exists:
-            page = self.tenant.client.get(f"{self.path}/records" + (f"?cursor={self.cursor}" if self.cursor else ""))
-            for record in page["records"]:
+        if self.exists:
+            records, self.cursor = self.tenant.client.read(self.path, self.cursor)
+            for record in records:
                 self.log.add(record["shard"], int(record["offset"]), record["key"], record["value"])
-            self.cursor = page["cursor"]
-            if page["up_to_date"]:
-                return
+
+    def check_history(self):
+        """Reads the stream again from its start. Every untrimmed record must be unchanged."""
+        records, _ = self.tenant.client.read(self.path)
+        found = [
+            (Entry(record["shard"], int(record["offset"]), record["value"]["id"]), record["key"], record["value"])
+            for record in records if int(record["offset"]) < self.log.tails[record["shard"]]]
+        retained = sorted(self.log.values.keys() - self.log.trimmed)
+        expected = [(entry, self.log.keys[entry], self.log.values[entry]) for entry in retained]
+        assert sorted(found, key=lambda item: item[0].shard) == expected, f"The history of {self} has changed"
 
     def trim(self):
         """Trims every record that the test has read."""

@@ -1,8 +1,11 @@
 """Runs one seed, and prints its trace. pytest shows the trace if the test fails."""
 
 import contextlib
+import os
 import random
 import time
+
+from support.server import LONG, drawn_seed
 
 from . import events
 from .checks import check_and_recover
@@ -10,7 +13,15 @@ from .graph import Graph
 from .jobs import Job
 
 
-def run(deployment, seed, rounds, directory):
+def seed_offsets(in_long_suite):
+    return range(int(os.environ.get("SEEDS", in_long_suite if LONG else 1)))
+
+
+def run(play, deployment, seed_offset, rounds, directory, options=""):
+    """`options` are the variables with which `make composition` selects the calling test."""
+    seed = drawn_seed() + seed_offset
+    print(f"This test uses the seed {seed}.")
+    rounds = int(os.environ.get("COMPOSITION_ROUNDS") or rounds)
     started = time.monotonic()
 
     def trace(text):
@@ -24,12 +35,11 @@ def run(deployment, seed, rounds, directory):
             play(graph, rounds)
         except BaseException as error:
             print(f"The end of the server's log:\n{deployment.logs()}")
-            cluster = " CLUSTER=1" if "cluster" in deployment.features else ""
-            error.add_note(f"To reproduce: make composition SEED={seed} ROUNDS={rounds}{cluster}")
+            error.add_note(f"To reproduce: make composition SEED={seed} ROUNDS={rounds} {options}")
             raise
 
 
-def play(graph, rounds):
+def play_faults(graph, rounds):
     # The plan has its own generator, so that the events of a seed do not depend on the state of the graph.
     planner = random.Random(graph.rng.random())
     graph.build()
