@@ -74,7 +74,7 @@ final class BucketMonitor: Sendable {
       try await StoreMarker.write(for: identity, to: objects)
       if identity.marked == identity.id {
         context.logger.warning(
-          "repaired the store's lost marker; check that no lifecycle rule expires the bucket's objects"
+          "repaired the store's lost marker; check that no lifecycle rule expires objects"
         )
       }
     }

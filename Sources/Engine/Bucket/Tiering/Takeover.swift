@@ -109,7 +109,7 @@ final class Takeover: Sendable {
     guard let interval = watched.compactMap({ $0.activity.interval }).max() else { return nil }
     let time = interval * 2 + .seconds(1)
     context.logger.notice(
-      "--tier-take-over: checking for \(time.components.seconds) s that the former store has stopped"
+      "checking for \(time.components.seconds) s that the former store has stopped"
     )
     let end = context.time.monotonic + time
     var isLastRound = false

@@ -1,0 +1,196 @@
+"""A takeover fences the former store, and destroys neither its later uploads nor its backups."""
+
+import pytest
+
+from support.backups import take as take_backup
+from support.bucket_restore import (
+    TIERED,
+    cold_keys,
+    erase,
+    flags,
+    lose,
+    reject_uploads,
+    restore,
+    run_restore,
+    values,
+    wait_for_snapshot,
+    wait_until_cold,
+)
+from support.cold_store import copy_of, start_failure, store_ids
+from support.data_files import data, tool
+from support.erased_stream import wait_blocked, wait_done
+from support.monitoring import kinds, problems
+from support.polling import until
+from support.query_api import append
+
+KEPT = {"k": "kept"}
+BOTH = [{"k": "forgotten"}, KEPT]
+
+
+@pytest.fixture
+def archive(tmp_path):
+    return tmp_path / "backup.tar"
+
+
+def restored(archive, server):
+    assert tool("restore", archive, "--data", data(server)).returncode == 0
+    return server.start()
+
+
+def restart(server, *arguments):
+    server.stop()
+    server.arguments = arguments
+    return server.start()
+
+
+def wait_for_problem(server, kind):
+    return until(lambda: [one for one in problems(server)["items"] if one["kind"] == kind], interval=0.2)[0]
+
+
+def wait_for_objects(bucket, names):
+    until(lambda: bucket.names("/shards/"), accept=lambda found: found == names, interval=0.2)
+
+
+def upload(server, records):
+    append(server, "s", records, key="k")
+    wait_until_cold(server, "s")
+
+
+def test_a_replaced_server_changes_nothing_and_names_its_successor(fresh, bucket):
+    old = cold_keys(fresh, bucket)
+    lose(old, bucket)
+    new = fresh(*flags(bucket), "--tier-take-over")
+    former = restore(bucket, new)["store"]
+    new.start()
+    [successor] = until(lambda: store_ids(bucket) - {former})
+    new.stop()
+    objects = bucket.objects()
+    restart(old, *flags(bucket, tier_delete_after="0s"), "--tier-take-over")
+    assert successor in wait_for_problem(old, "bucket_fenced")["message"]
+    assert old.request("DELETE", "/v1/streams/s").status == 204
+    assert "has taken over" in wait_for_problem(old, "tier_failing")["message"]
+    old.stop()
+    assert bucket.objects() == objects
+    assert values(new.start(), "s") == BOTH
+
+
+def test_a_takeover_from_a_running_store_needs_the_override(fresh, bucket, archive):
+    # After a restart, a store with the default interval sends a heartbeat every five seconds.
+    old = fresh(*bucket.flags).start()
+    until(lambda: bucket.names("/claim"))
+    take_backup(restart(old, *bucket.flags), archive)
+    until(lambda: b"stopped" not in b"".join(bucket.objects("/heartbeat").values()))
+    new = fresh(*flags(bucket), "--tier-take-over")
+    assert tool("restore", archive, "--data", data(new)).returncode == 0
+    assert "--tier-take-over-force" in start_failure(new)
+    assert not bucket.names("fences/")
+
+    forced = [*flags(bucket), "--tier-take-over-force"]
+    restart(new, *forced)
+    wait_for_problem(old, "bucket_fenced")
+    restart(old, *forced)
+    wait_for_problem(new, "bucket_fenced")
+    # An override that was left in the settings does not take the bucket back.
+    wait_for_problem(restart(new, *forced), "bucket_fenced")
+    assert not kinds(problems(old))
+
+
+def test_a_takeover_continues_after_an_outage_and_a_restart(fresh, bucket):
+    old = cold_keys(fresh, bucket)
+    old.stop()
+    reject_uploads(bucket, "fences/")
+    new = copy_of(old, fresh(*flags(bucket), "--tier-take-over")).start()
+    wait_for_problem(restart(new, *flags(bucket)), "takeover_failed")
+    erasure = erase(new, "s", "forgotten")
+    wait_blocked(new, erasure, "--tier-take-over")
+    bucket.proxy.heal()
+    wait_done(new, erasure)
+    assert b"forgotten" not in b"".join(bucket.decompressed("/shards/").values())
+    assert "takeover_failed" not in dict(kinds(problems(new)))
+
+
+@pytest.mark.parametrize("erases_first", [False, True])
+def test_an_erasure_after_a_move_leaves_an_earlier_backup_readable(fresh, bucket, archive, erases_first):
+    old = cold_keys(fresh, bucket)
+    take_backup(old, archive)
+    old.stop()
+    taking_over = [*flags(bucket), "--tier-take-over"]
+    moved = copy_of(old, fresh(*(flags(bucket) if erases_first else taking_over))).start()
+    erasure = erase(moved, "s", "forgotten")
+    if erases_first:
+        wait_blocked(moved, erasure, "--tier-take-over")
+        restart(moved, *taking_over)
+    wait_done(moved, erasure)
+    assert b"forgotten" not in b"".join(bucket.decompressed("/shards/").values())
+    moved.stop()
+
+    new = restored(archive, fresh(*flags(bucket, tier_delete_after="0s"), "--tier-take-over"))
+    assert values(new, "s") == [KEPT]
+    wait_for_problem(moved.start(), "bucket_fenced")
+    assert not kinds(problems(new))
+    assert new.request("DELETE", "/v1/streams/s").status == 204
+    wait_for_objects(bucket, [])
+
+
+def test_later_uploads_are_listed_and_survive_an_erasure_and_a_trim(fresh, bucket, archive):
+    old = cold_keys(fresh, bucket)
+    take_backup(old, archive)
+    upload(old, BOTH)
+    old.stop()
+    [former] = store_ids(bucket)
+    new = restored(archive, fresh(*flags(bucket, tier_delete_after="0s"), "--tier-take-over"))
+    assert f"--snapshot {former}" in wait_for_problem(new, "uploads_unrecovered")["next_step"]
+    wait_done(new, erase(new, "s", "forgotten"))
+    assert b"forgotten" not in b"".join(bucket.decompressed("/shards/").values())
+    later = fresh(*flags(bucket), "--rehearse")
+    restore(bucket, later, "--snapshot", former)
+    assert values(later.start(), "s") == [KEPT, KEPT]
+
+    _, newer = bucket.names("/shards/")
+    upload(new, [KEPT, KEPT])
+    assert new.request("POST", "/v1/streams/s/shards/0:trim", {"before": "4"}).status == 200
+    wait_for_objects(bucket, [newer])
+    wait_for_problem(restart(new, *new.arguments), "uploads_unrecovered")
+    assert new.request("DELETE", "/v1/streams/s").status == 204
+    wait_for_objects(bucket, [])
+    until(lambda: not kinds(problems(new)), interval=0.2)
+
+
+@pytest.mark.parametrize("removal", [("DELETE", "", None), ("POST", "/shards/0:trim", {"before": "2"})])
+def test_a_stream_that_was_tiered_after_the_backup_leaves_no_objects(fresh, bucket, archive, removal):
+    old = fresh(*flags(bucket)).start()
+    old.create("s")
+    append(old, "s", BOTH)
+    take_backup(old, archive)
+    assert old.request("PATCH", "/v1/streams/s", TIERED).status == 200
+    wait_until_cold(old, "s")
+    old.stop()
+    [former] = store_ids(bucket)
+    new = restored(archive, fresh(*flags(bucket, tier_delete_after="0s"), "--tier-take-over"))
+    until(lambda: not bucket.names(f"snapshots/{former}"), "the uploads are found to be duplicates", interval=0.2)
+    assert bucket.names("/shards/") and not kinds(problems(new))
+    method, path, body = removal
+    assert new.request(method, f"/v1/streams/s{path}", body).status < 300
+    wait_for_objects(bucket, [])
+
+
+def test_a_lost_marker_is_repaired_and_does_not_prevent_a_restore(fresh, bucket):
+    server = cold_keys(fresh, bucket)
+    [(marker, text)] = bucket.objects("/marker").items()
+    bucket.delete(marker)
+    until(lambda: bucket.objects("/marker") == {marker: text}, interval=0.2)
+    lose(server, bucket)
+    bucket.delete(marker)
+    copy = fresh(*flags(bucket), "--rehearse")
+    restore(bucket, copy)
+    assert values(copy.start(), "s") == values(server.start(), "s") == BOTH
+    until(lambda: bucket.objects("/marker") == {marker: text}, interval=0.2)
+
+
+def test_a_restore_fails_if_an_object_is_incomplete(fresh, bucket):
+    cold_keys(fresh, bucket)
+    wait_for_snapshot(bucket)
+    [(name, body)] = bucket.objects("/shards/").items()
+    bucket.put(name, body[:-1])
+    done = run_restore(bucket, "--data", data(fresh()))
+    assert done.returncode == 1 and "MISSING from the bucket: records 0 to 1" in done.stdout, done
