@@ -316,7 +316,7 @@ package struct Router: Sendable {
         }.joined()
       }
     let target = given.map { "/\($0)" }.joined()
-    return Spelling.nearest(to: target, among: paths.filter { $0 != path }.sorted())
+    return Spelling.nearest(to: target, among: paths.filter { $0 != path }.ordered())
   }
 
   /// Paths that other servers use for their liveness probe.

@@ -57,7 +57,7 @@ public final class StallMonitor: NIOEventLoopMetricsDelegate {
   }
 
   public var samples: [MetricSample] {
-    let stalls = stalls.withLock { $0 }.sorted { $0.key < $1.key }
+    let stalls = stalls.withLock { $0 }.ordered { $0.key < $1.key }
     return stalls.flatMap { work, stall in
       let labels = [("work", work)]
       return [

@@ -24,7 +24,7 @@ final class WebhookSender {
 
   /// Masks the values of the configured headers, and the password, in later responses.
   func mask(headers: [String: String]) {
-    secrets = headers.values.sorted { $0.count > $1.count }
+    secrets = headers.values.ordered { $0.count > $1.count }
     if case .basic(_, let password) = credentials.auth { secrets.append(password) }
   }
 

@@ -196,7 +196,7 @@ package final class QueryPlacement: Sendable {
   /// Stops all runs, and calls `then` on any thread once their positions are in their journals.
   func drain(then: @escaping @Sendable () -> Void) {
     isStopping.store(true, ordering: .releasing)
-    let slots = slots.withLock { slots in slots.sorted { $0.key < $1.key }.map(\.value) }
+    let slots = slots.withLock { slots in slots.ordered { $0.key < $1.key }.map(\.value) }
     guard !slots.isEmpty else { return then() }
     let all = JoinAll<Void>(slots.count) { _ in then() }
     for (index, slot) in slots.enumerated() {

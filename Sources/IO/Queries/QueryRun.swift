@@ -117,7 +117,7 @@ final class QueryRun {
     isReady && phase != .copying ? loader?.session : nil
   }
 
-  var warnings: [String] { (plan?.warnings ?? []) + (source?.staleViews.values.sorted() ?? []) }
+  var warnings: [String] { (plan?.warnings ?? []) + (source?.staleViews.values.ordered() ?? []) }
 
   /// Starts or stops taking steps. A step that is in progress is completed.
   func setStepping(_ isStepping: Bool) {

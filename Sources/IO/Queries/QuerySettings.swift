@@ -85,7 +85,7 @@ package struct QuerySettings: Sendable, Equatable {
         "join", "has \(tables.names.count) entries, and the limit is \(joinsMax)")
     }
     var joins: [ContinuousDefinition.Join] = []
-    for table in tables.names.sorted() {
+    for table in tables.names.ordered() {
       let entry = try tables.object(
         table, allowing: ["latest", "before", "after", "stream", "immediate"])
       let (before, after) = (try entry?.milliseconds("before"), try entry?.milliseconds("after"))
@@ -182,7 +182,7 @@ package struct QuerySettings: Sendable, Equatable {
     switch definition.time {
     case .all(let expression): members.append(("time", .string(expression)))
     case .perTable(let expressions):
-      let sorted = expressions.sorted { $0.key < $1.key }.map {
+      let sorted = expressions.ordered { $0.key < $1.key }.map {
         ($0.key, JSONValue.string($0.value))
       }
       members.append(("time", .object(JSONObject(sorted))))
@@ -288,7 +288,7 @@ package struct QuerySettings: Sendable, Equatable {
       guard let names = value.asString.map({ [$0] }) ?? value.asTexts, names.count <= 32 else {
         throw invalid(name, "must be a name, or an array of at most 32 names")
       }
-      return Set(names).sorted()
+      return Set(names).ordered()
     }
 
     func milliseconds(_ name: String, atLeast least: Int64 = 0) throws(Fault) -> Int64? {

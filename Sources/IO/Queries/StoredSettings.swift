@@ -98,7 +98,7 @@ extension QuerySettings {
   /// Adds what validation has decided, so that it holds for the life of the state.
   package func adopting(_ plan: ContinuousPlan) -> QuerySettings {
     var settings = self
-    settings.definition.tables = plan.inputs.filter(\.isTable).map(\.table).sorted()
+    settings.definition.tables = plan.inputs.filter(\.isTable).map(\.table).ordered()
     (settings.definition.usesPanes, settings.hasTopList) = (plan.usesPanes, plan.hasTopList)
     return settings
   }

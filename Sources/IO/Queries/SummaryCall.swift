@@ -24,7 +24,7 @@ struct SummaryCall {
 
   static func encode(_ summaries: [UInt64: QuerySummary]) -> ByteBuffer {
     var document = JSONObject()
-    for (incarnation, summary) in summaries.sorted(by: { $0.key < $1.key }) {
+    for (incarnation, summary) in summaries.ordered(by: { $0.key < $1.key }) {
       document["\(incarnation)"] = [
         "state": .string(summary.state.rawValue), "loading": .bool(summary.isLoading),
         "state_bytes": .int(summary.stateBytes),

@@ -128,7 +128,7 @@ final class StreamPort {
     isClosed = true
     listener?.close(promise: nil)
     listener = nil
-    for id in streams.keys.sorted() { close(id) }
+    for id in streams.keys.ordered() { close(id) }
   }
 
   // MARK: Connection events

@@ -24,7 +24,7 @@ public struct Metadata: Hashable, Sendable {
   public init(pairs: [(name: String, value: String)]) throws(MetadataError) {
     var buffer = ByteBuffer()
     var last: String?
-    for (name, value) in pairs.sorted(by: { $0.name < $1.name }) {
+    for (name, value) in pairs.ordered(by: { $0.name < $1.name }) {
       guard MemberID(name) != nil else { throw .invalidName(name) }
       guard name != last else { throw .repeatedName(name) }
       for text in [name, value] {

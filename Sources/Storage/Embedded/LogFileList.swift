@@ -55,7 +55,7 @@ package enum LogFileList {
   }
 
   package static func text(_ slots: Set<Int>) -> String {
-    let names = slots.sorted().map { " \($0)" }.joined()
+    let names = slots.ordered().map { " \($0)" }.joined()
     var checked = "\(title)\nslots\(names)\n"
     let checksum = checked.withUTF8 { CRC32C.checksum(UnsafeRawBufferPointer($0)) }
     return checked + "crc \(String(checksum, radix: 16))"

@@ -218,7 +218,7 @@ package struct StoreRecovery {
     }
     return LogDamage(
       file: damage.file, position: damage.position, reason: damage.reason,
-      losses: losses.values.sorted { $0.shard < $1.shard }, unknownBytes: damage.unknownBytes,
+      losses: losses.values.ordered { $0.shard < $1.shard }, unknownBytes: damage.unknownBytes,
       further: damage.further)
   }
 

@@ -121,7 +121,7 @@ struct WALRecovery {
     var headless: [(slot: Int, headers: [GroupHeader])] = []
     var torn: [(file: File, stale: [GroupHeader])] = []
     do {
-      let slots = try disk.list(LaneFiles.directory(lane)).compactMap(LaneFiles.slot).sorted()
+      let slots = try disk.list(LaneFiles.directory(lane)).compactMap(LaneFiles.slot).ordered()
       outcome.missingSlot = try LogFileList.read(disk, lane: lane)?.subtracting(slots).min()
       for slot in slots {
         guard let first = try header(slot) else {

@@ -232,7 +232,7 @@ public final class JetStreamCapacity: Sendable {
   }
 
   private func limits(_ state: State, _ now: Duration) -> [JetStreamLimit] {
-    let servers = state.servers.sorted { $0.key < $1.key }.map(\.value.limit)
+    let servers = state.servers.ordered { $0.key < $1.key }.map(\.value.limit)
     guard var account = state.account.storage else { return servers }
     // In a NATS cluster the account's usage lags, so add an estimate of the latest writes. The servers' usage is
     // current, and the account cannot use more than their sum.

@@ -77,7 +77,7 @@ final class JetStreamHealth: Sendable {
           })
       }
       let own = names.cluster
-      let others = found.filter { $0 != own }.sorted()
+      let others = found.filter { $0 != own }.ordered()
       let notice =
         others.isEmpty
         ? nil
@@ -120,7 +120,7 @@ final class JetStreamHealth: Sendable {
       "STREAM.INFO.\(names.stream(JetStreamLogs.healthLog))", [:], maxWait: JetStreamLogs.maxWait
     ) { [weak self] result in
       guard let self, case .success(let response) = result else { return }
-      let silent = ReplicaStatus.all(in: response).filter(\.isSilent).map(\.server).sorted()
+      let silent = ReplicaStatus.all(in: response).filter(\.isSilent).map(\.server).ordered()
       let copies = response["config"]?["num_replicas"]?.asInteger
       let returned = state.withLock { state in
         defer { state.restarted = [] }

@@ -263,7 +263,7 @@ struct JetStreamSync {
     if !unsynced.isEmpty {
       return """
         NATS acknowledges writes before syncing them on \
-        \(unsynced.sorted().joined(separator: ", ")), so a power failure can lose acknowledged \
+        \(unsynced.ordered().joined(separator: ", ")), so a power failure can lose acknowledged \
         records. Set sync_interval: always in the jetstream { … } block of each server's \
         configuration.
         """
@@ -288,7 +288,7 @@ struct JetStreamSync {
       ? []
       : [
         """
-        JetStream is disabled on \(disabled.sorted().joined(separator: ", ")), so no records are \
+        JetStream is disabled on \(disabled.ordered().joined(separator: ", ")), so no records are \
         being stored there. See the NATS server log for the cause. If the disk was full, free some \
         space and restart that server.
         """

@@ -301,7 +301,7 @@ final class StoreLoop {
     isClosing = true
     var left = shards.count
     guard left > 0 else { return done() }
-    for shard in shards.values.sorted(by: { $0.id < $1.id }) {
+    for shard in shards.values.ordered(by: { $0.id < $1.id }) {
       shard.release { [self] in
         shard.reader.failReaders(.gone)
         drop(shard.id)

@@ -61,7 +61,7 @@ final class MetaBarrier {
   private func completeDelivered() {
     guard suspensions == 0 else { return }
     let reached = markers.filter { $0.value.sequence.map { $0 <= lastReceived } ?? false }.keys
-      .sorted()
+      .ordered()
     for number in reached {
       if behind > 0, let waiters = markers[number]?.waiters {
         // Compaction may have replaced a change from before the marker with one after it. The replacement is then among

@@ -108,7 +108,7 @@ extension MetaClient {
   func watch(_ bucket: String, _ changed: @escaping @Sendable (MetaChange) -> Void) {
     watchers[bucket] = changed
     let newer = contents.entries(of: bucket).filter { $0.value.sequence > openedAt }
-    for (key, entry) in newer.sorted(by: { $0.value.sequence < $1.value.sequence }) {
+    for (key, entry) in newer.ordered(by: { $0.value.sequence < $1.value.sequence }) {
       changed(MetaChange(key: key, value: entry.value, revision: Revision(entry.sequence)))
     }
   }

@@ -167,7 +167,7 @@ private final class NatsWaiters: NatsConnectionDelegate {
     }
     guard !waiters.isEmpty else { return }
     clock.schedule(after: NatsExchange.retryDelay) {
-      for (_, waiter) in waiters.sorted(by: { $0.key < $1.key }) {
+      for (_, waiter) in waiters.ordered(by: { $0.key < $1.key }) {
         waiter.fail("the connection to NATS was lost")
       }
     }
@@ -201,7 +201,7 @@ private final class NatsWaiters: NatsConnectionDelegate {
       if state.isWatched { clock.schedule(after: Self.interval) { [self] in failTimedOut() } }
       return late
     }
-    for (_, waiter) in late.sorted(by: { $0.key < $1.key }) {
+    for (_, waiter) in late.ordered(by: { $0.key < $1.key }) {
       waiter.fail("NATS did not respond within \(waiter.maxWait)")
     }
   }

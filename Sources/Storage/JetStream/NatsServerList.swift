@@ -45,7 +45,7 @@ struct NatsServerList: Sendable {
       ["2.12.0", "2.12.1"].contains(String(text.prefix { $0 == "." || $0.isNumber }))
     }
     guard !affected.isEmpty else { return nil }
-    return "this version of NATS (\(affected.sorted().joined(separator: ", "))) can deadlock when "
+    return "this version of NATS (\(affected.ordered().joined(separator: ", "))) can deadlock when "
       + "a pool is read and written at the same time"
   }
 }

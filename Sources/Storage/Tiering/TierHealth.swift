@@ -40,7 +40,7 @@ final class TierHealth: Sendable {
 
   var failures: [TierFailure] {
     shards.withLock { $0.values.flatMap(\.failures) }
-      .sorted { ($0.shard, $0.kind.rawValue) < ($1.shard, $1.kind.rawValue) }
+      .ordered { ($0.shard, $0.kind.rawValue) < ($1.shard, $1.kind.rawValue) }
   }
 
   /// A repeated failure keeps the time of the first one.

@@ -9,6 +9,6 @@ extension JSONValue {
 
   /// Returns an object of strings, sorted by name.
   package static func strings(_ members: some Sequence<(key: String, value: String)>) -> JSONValue {
-    .object(JSONObject(members.sorted { $0.key < $1.key }.map { ($0.key, .string($0.value)) }))
+    .object(JSONObject(members.ordered { $0.key < $1.key }.map { ($0.key, .string($0.value)) }))
   }
 }

@@ -90,12 +90,12 @@ package struct FieldObservations: Sendable, Equatable {
   }
 
   /// The messages about fields, followed by the notes.
-  package var warnings: [String] { fieldWarnings + notes.sorted() }
+  package var warnings: [String] { fieldWarnings + notes.ordered() }
 
   /// Messages about fields that never occurred and about text that is compared with numbers, sorted by field.
   private var fieldWarnings: [String] {
     guard records > 0 else { return [] }
-    return fields.sorted { $0.key < $1.key }.compactMap { name, field in
+    return fields.ordered { $0.key < $1.key }.compactMap { name, field in
       if !field.occurred {
         // One warning is enough for a field that no stream has.
         let plain = name.lastIndex(of: " ").map {

@@ -153,7 +153,7 @@ package final class StreamCopier {
     state.pending = (shard, max(end, state.pending?.end ?? 0))
     try file.write(state)
     let batches = Dictionary(grouping: records) { destinationShard(of: $0, from: shard) }
-    for (target, batch) in batches.sorted(by: { $0.key < $1.key }) {
+    for (target, batch) in batches.ordered(by: { $0.key < $1.key }) {
       try write(batch[...], to: target)
     }
     if isTrimmed { missed += end - offsets.lowerBound }

@@ -15,7 +15,7 @@ extension Scopes {
     let ranges =
       prefixes.map { (start: $0, isExact: false) } + exactNames.map { (start: $0, isExact: true) }
     var found: [Item] = []
-    for (start, isExact) in ranges.sorted(by: { $0.start < $1.start }) where found.count < limit {
+    for (start, isExact) in ranges.ordered(by: { $0.start < $1.start }) where found.count < limit {
       if isExact {
         guard start.hasPrefix(prefix) else { continue }
         found += page(start, after, 1).filter { name($0) == start }

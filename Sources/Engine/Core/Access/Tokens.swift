@@ -152,7 +152,9 @@ package struct StoredToken: DirectoryDocument {
 
   package var encoded: [UInt8] {
     func time(_ time: Timestamp?) -> JSONValue { time.map { .integer($0.milliseconds) } ?? .null }
-    let labels = spec.labels.sorted { $0.key < $1.key }.map { ($0.key, JSONValue.string($0.value)) }
+    let labels = spec.labels.ordered { $0.key < $1.key }.map {
+      ($0.key, JSONValue.string($0.value))
+    }
     var document: JSONValue = [
       "incarnation": .string(String(incarnation)), "created_at": time(createdAt),
       "expires_at": time(spec.expiresAt),

@@ -65,7 +65,7 @@ package final class FeatureGate: Sendable {
 
   /// The names of the features in use, sorted.
   package var enabled: [String] {
-    state.withLock { $0.markers.filter(\.value.isPresent).keys.sorted() }
+    state.withLock { $0.markers.filter(\.value.isPresent).keys.ordered() }
   }
 
   package func isEnabled(_ feature: Feature) -> Bool {

@@ -47,7 +47,7 @@ extension Scopes {
   /// Returns the prefixes and exact names for which one of `rights` is granted. No two results overlap.
   package func names(_ rights: Rights) -> (prefixes: [String], exactNames: [String]) {
     if allowAlways(rights) { return ([""], []) }
-    let patterns = Set(all.filter { rights.contains($0.right) }.compactMap(\.pattern)).sorted()
+    let patterns = Set(all.filter { rights.contains($0.right) }.compactMap(\.pattern)).ordered()
     var prefixes: [String] = []
     // In sorted order, a prefix comes before the longer patterns that it covers.
     for pattern in patterns where pattern.hasSuffix("*") {

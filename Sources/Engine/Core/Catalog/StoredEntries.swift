@@ -50,7 +50,7 @@ package struct StoredStream: DirectoryDocument {
   }
 
   package var encoded: [UInt8] {
-    let labels = spec.labels.sorted { $0.key < $1.key }
+    let labels = spec.labels.ordered { $0.key < $1.key }
       .map { ($0.key, JSONValue.string($0.value)) }
     var members: JSONObject = [
       "created_at": .integer(createdAt.milliseconds),
@@ -263,7 +263,7 @@ package struct StoredSubscription: DirectoryDocument {
       "retry_ms": .array(webhook.retry.map { .integer($0.milliseconds) }),
       "disable_after_ms": webhook.disableAfter.map { .integer($0.milliseconds) } ?? .null,
       "headers": .object(
-        JSONObject(webhook.headers.sorted { $0.key < $1.key }.map { ($0.key, .string($0.value)) })),
+        JSONObject(webhook.headers.ordered { $0.key < $1.key }.map { ($0.key, .string($0.value)) })),
     ]
     webhook.credentials.write(into: &document, placeholder: nil)
     webhook.writeEndpointSettings(into: &document)

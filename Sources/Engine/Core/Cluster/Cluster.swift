@@ -103,7 +103,7 @@ package final class Cluster: Sendable {
     let others = ownerNodes.filter { $0 != node }
     guard !others.isEmpty else { return nil }
     let map = PlacementMap(
-      serial: 0, nodes: isDraining ? others : (others + [node]).sorted(), pins: pins.pins)
+      serial: 0, nodes: isDraining ? others : (others + [node]).ordered(), pins: pins.pins)
     return shards.map(map.uncachedOwner)
   }
 

@@ -27,7 +27,7 @@ public struct ClusterNode: Sendable, Equatable {
 public struct ClusterView: Sendable, Equatable {
   /// Sorted by ID.
   public var nodes: [ClusterNode]
-  public init(nodes: [ClusterNode]) { self.nodes = nodes.sorted { $0.id < $1.id } }
+  public init(nodes: [ClusterNode]) { self.nodes = nodes.ordered { $0.id < $1.id } }
 }
 
 extension Engine {

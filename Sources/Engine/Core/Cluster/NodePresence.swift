@@ -69,7 +69,7 @@ package final class NodePresence: Sendable {
       guard let lastHeartbeat = other.lastHeartbeat, now - lastHeartbeat < Self.heartbeatTimeout
       else { return false }
       return servingSince == nil || other.epoch < epoch
-    }.sorted { $0.key < $1.key }
+    }.ordered { $0.key < $1.key }
     guard let first = unknownNodes.first else {
       let isOpen = others.contains { $0.value.lastHeartbeat == nil }
       return servingSince == nil && now - startedAt < Self.probeDuration && isOpen

@@ -63,7 +63,7 @@ package final class SharedSequences: Sendable {
           (epoch: history.epoch, use: Use(stream: stream, batch: $0))
         }
         state.deleted[producer] = (state.deleted[producer, default: []] + uses)
-          .sorted { ($0.epoch, $0.use.batch.sequence) < ($1.epoch, $1.use.batch.sequence) }
+          .ordered { ($0.epoch, $0.use.batch.sequence) < ($1.epoch, $1.use.batch.sequence) }
           .suffix(Self.deletedBatchesPerProducerMax)
       }
     }
@@ -101,7 +101,7 @@ package final class SharedSequences: Sendable {
   /// Returns the producer's batches in each deleted stream, in order of sequence number.
   private func deletedUses(for stamp: ProducerStamp) -> [[Use]] {
     let uses = state.withLock { $0.deleted[stamp.id] ?? [] }.filter { $0.epoch == stamp.epoch }
-    return Dictionary(grouping: uses.map(\.use), by: \.stream).sorted { $0.key < $1.key }.map(
+    return Dictionary(grouping: uses.map(\.use), by: \.stream).ordered { $0.key < $1.key }.map(
       \.value)
   }
 
@@ -131,7 +131,7 @@ package final class SharedSequences: Sendable {
         let common = zip(stream.name.utf8, name.utf8).prefix { $0 == $1 }.count
         return (stream, common + (isActive ? 8 : 0))
       }
-    return ranked.sorted { $0.rank > $1.rank }.map(\.stream).prefix { stream in
+    return ranked.ordered { $0.rank > $1.rank }.map(\.stream).prefix { stream in
       defer { shardsLeft -= stream.shards.count }
       return shardsLeft > 0
     }
@@ -183,7 +183,7 @@ package final class SharedSequences: Sendable {
           .flatMap { shard, history in
             history.batches.map { Use(stream: stream.name, shard: stream.shards[shard], batch: $0) }
           }
-        all.finish(index, uses.sorted { $0.batch.sequence < $1.batch.sequence })
+        all.finish(index, uses.ordered { $0.batch.sequence < $1.batch.sequence })
       }
     }
   }

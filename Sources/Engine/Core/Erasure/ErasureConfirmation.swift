@@ -48,7 +48,7 @@ package struct ErasureConfirmation: Sendable {
     let now = engine.services.time.monotonic
     // A node that has just left the view may not have noticed yet that it lacks a quorum.
     let serving = cluster.others + (cluster.presence?.recentlyServing(at: now) ?? [])
-    let nodes = Set(serving).subtracting(confirmed).sorted()
+    let nodes = Set(serving).subtracting(confirmed).ordered()
     guard let first = nodes.first else { return reply(.success(())) }
     guard now < deadline, !engine.hasStopped else {
       return reply(.failure(.unconfirmed(by: first)))

@@ -44,7 +44,7 @@ package final class ErasureIndex: Sendable {
 
   /// Sorted by name.
   package var pending: [Stream] {
-    streams.withLock { Array($0.values) }.sorted { $0.name < $1.name }
+    streams.withLock { Array($0.values) }.ordered { $0.name < $1.name }
   }
 
   func replace(_ before: Stream?, with now: Stream?) {

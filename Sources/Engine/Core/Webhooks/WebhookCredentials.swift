@@ -18,7 +18,7 @@ package struct WebhookCredentials: Sendable, Equatable {
     func object(_ members: [String: String]) -> JSONValue {
       .object(
         JSONObject(
-          members.sorted { $0.key < $1.key }.map { name, value in
+          members.ordered { $0.key < $1.key }.map { name, value in
             (name, .string(Self.secretNames.contains(name) ? placeholder ?? value : value))
           }))
     }
@@ -64,7 +64,7 @@ package enum WebhookAuth: Sendable, Equatable {
     guard let names = ["basic": Self.basicNames, "oauth2": Self.oauthNames][type] else {
       throw .invalid(field: "delivery.auth.type", reason: "the value must be basic or oauth2.")
     }
-    if let other = members.keys.sorted().first(where: { $0 != "type" && !names.contains($0) }) {
+    if let other = members.keys.ordered().first(where: { $0 != "type" && !names.contains($0) }) {
       throw .invalid(
         field: "delivery.auth.\(other)", reason: "this field does not apply to the type \(type).")
     }
@@ -186,7 +186,7 @@ package struct CredentialFields: Sendable, Equatable {
     _ changes: Changes, into members: [String: String], of object: String
   ) throws(CatalogError) -> [String: String] {
     var members = members
-    for (name, change) in changes.sorted(by: { $0.key < $1.key }) {
+    for (name, change) in changes.ordered(by: { $0.key < $1.key }) {
       switch change {
       case .value(let value): members[name] = value
       case .removed: members[name] = nil

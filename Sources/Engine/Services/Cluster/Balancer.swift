@@ -102,7 +102,7 @@ private final class LoadSurvey {
       loads.append((node, load))
     }
     missing -= 1
-    if missing == 0 { then(loads.sorted { $0.node < $1.node }) }
+    if missing == 0 { then(loads.ordered { $0.node < $1.node }) }
   }
 }
 

@@ -30,7 +30,7 @@ struct StreamIndex: Sendable {
     ranges += ResourceName.systemStreams.filter { scopes.allow(.anyOfStreams, on: $0) }
       .map(range(ofName:))
     var found: [Int] = []
-    for range in ranges.sorted(by: { $0.lowerBound < $1.lowerBound }) {
+    for range in ranges.ordered(by: { $0.lowerBound < $1.lowerBound }) {
       let range = range.clamped(to: wanted)
       found += needle.isEmpty ? Array(range) : range.filter { name(at: $0, contains: needle) }
     }

@@ -36,7 +36,7 @@ struct DeletedTierSweeper: Sendable {
     engine.catalog.catchUp(on: executor) { error in
       guard error == nil, engine.catalog.features.refusal == nil else { return schedule() }
       let deleted = due.filter { isDeleted($0.key, of: $0.value.stream, engine) }
-      erasures.value.sweep(saved) { collect(deleted.keys.sorted()[...], failures: 0) }
+      erasures.value.sweep(saved) { collect(deleted.keys.ordered()[...], failures: 0) }
     }
   }
 

@@ -124,13 +124,13 @@ struct FilterKeys {
   init?(_ equalities: FilterEqualities) {
     var combinations = 1
     let chosen = equalities.mapValues { Set($0.map { IndexedValue($0) }) }
-      .sorted { ($0.value.count, $0.key.sortKey) < ($1.value.count, $1.key.sortKey) }
+      .ordered { ($0.value.count, $0.key.sortKey) < ($1.value.count, $1.key.sortKey) }
       .prefix(Self.fieldsMax).prefix { _, values in
         combinations *= values.count
         return combinations <= max(Self.combinationsMax, values.count)
       }
     guard !chosen.isEmpty else { return nil }
-    for (field, values) in chosen.sorted(by: { $0.key.sortKey < $1.key.sortKey }) {
+    for (field, values) in chosen.ordered(by: { $0.key.sortKey < $1.key.sortKey }) {
       keys = keys.flatMap { values.map($0.adding) }
       for value in values { types |= value.typeBit(at: fields.count) }
       fields.append(field)

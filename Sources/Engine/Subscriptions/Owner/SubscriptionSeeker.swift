@@ -126,7 +126,7 @@ struct SubscriptionSeeker {
     case .tail: done(.success(shards.map(\.tail)))
     case .offsets(let requested):
       var offsets = defaults
-      for (shard, offset) in requested.sorted(by: { $0.key < $1.key }) {
+      for (shard, offset) in requested.ordered(by: { $0.key < $1.key }) {
         guard shards.indices.contains(shard) else {
           return done(.failure(.badPlace(shard: shard, tail: nil)))
         }

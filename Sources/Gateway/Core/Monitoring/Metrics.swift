@@ -24,7 +24,7 @@ package final class LoopMetrics: Sendable {
 
   /// All statuses that the gateway sends. The entry 0 counts any other status.
   static let statuses: [Int] =
-    [0] + Set([200, 201, 202, 204, 304] + ErrorCode.allCases.map(\.row.status)).sorted()
+    [0] + Set([200, 201, 202, 204, 304] + ErrorCode.allCases.map(\.row.status)).ordered()
   private static let columns: [UInt8] = {
     var columns = [UInt8](repeating: 0, count: 600)
     for (column, status) in statuses.enumerated() { columns[status] = UInt8(column) }

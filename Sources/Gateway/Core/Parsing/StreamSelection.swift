@@ -24,7 +24,7 @@ package enum StreamSelection {
         throw Query.invalid(
           "streams", "\"\(invalid)\" is not a stream name. \(Self.rule(for: invalid))")
       }
-      let unique = Set(names).sorted()
+      let unique = Set(names).ordered()
       guard unique.count <= Self.shardsMax else { throw Self.overLimit }
       self = .names(unique)
     case (nil, let prefix?):

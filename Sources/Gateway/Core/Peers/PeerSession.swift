@@ -293,7 +293,7 @@ final class PeerSession: HTTP2Callbacks {
     if isOver { return }
     isOver = true
     deliverEvents()
-    let failed = transfers.values.sorted { $0.stream < $1.stream }
+    let failed = transfers.values.ordered { $0.stream < $1.stream }
     transfers = [:]
     for transfer in failed { transfer.end(Self.failure(of: transfer, reason)) }
   }

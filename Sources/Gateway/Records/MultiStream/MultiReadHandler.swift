@@ -171,7 +171,7 @@ extension StreamSelection {
       return 0
     }
     let patterns = scopes.onlyReading.all.compactMap(\.pattern).filter { $0.hasPrefix(prefix) }
-    return KeyHash.xxh64(patterns.sorted().joined(separator: " ")) >> 32 | 1
+    return KeyHash.xxh64(patterns.ordered().joined(separator: " ")) >> 32 | 1
   }
 
   /// Returns the selected streams that exist and that `scopes` may read, in order of name.

@@ -46,7 +46,7 @@ final class LiveRows: SteppedProducer {
     self.reader = reader
     self.format = format
     statementNumber = reader.statementNumber
-    self.keys = keys?.sorted {
+    self.keys = keys?.ordered {
       $0.readableBytesView.lexicographicallyPrecedes($1.readableBytesView)
     }
   }

@@ -394,7 +394,7 @@ final class HTTP2Session: HTTP2Callbacks, HTTPSession {
     if isOver { return }
     hasInputEnded = true
     finishDraining()
-    for exchange in streams.values.sorted(by: { $0.stream < $1.stream }) {
+    for exchange in streams.values.ordered(by: { $0.stream < $1.stream }) {
       if exchange.isRequestComplete {
         endInput(of: exchange.stream)
       } else if exchange.isOpen {
@@ -427,7 +427,7 @@ final class HTTP2Session: HTTP2Callbacks, HTTPSession {
   /// Drops all streams once the connection has closed or can send nothing more.
   func closed() {
     isOver = true
-    let dropped = streams.values.sorted { $0.stream < $1.stream }
+    let dropped = streams.values.ordered { $0.stream < $1.stream }
     streams = [:]
     current = nil
     if dropped.contains(where: { $0.phase != .finished }) { loop.counters.connectionsBroken += 1 }

@@ -76,12 +76,12 @@ public struct ProcessHost: Sendable {
         command: [
           runtime, "run", "--rm", "-i", "--init", "--name", name, "-v", files + ":/millrace",
         ]
-          + Self.flags(plan.limits) + own.keys.sorted().flatMap { ["-e", $0] } + [image]
+          + Self.flags(plan.limits) + own.keys.ordered().flatMap { ["-e", $0] } + [image]
           + arguments,
         environment: [])
       instructions.killContainer = [runtime, "kill", name]
     }
-    instructions.environment = environment.sorted { $0.key < $1.key }.map {
+    instructions.environment = environment.ordered { $0.key < $1.key }.map {
       "\($0.key)=\($0.value)"
     }
     guard (instructions.command + instructions.environment).allSatisfy({ !$0.utf8.contains(0) })

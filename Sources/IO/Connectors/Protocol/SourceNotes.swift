@@ -21,7 +21,7 @@ package struct SourceNotes: Equatable, Sendable {
   var state: JSONValue {
     func encode(_ offsets: [Offset]) -> JSONValue { .texts(offsets.map(\.description)) }
     var streams = JSONObject()
-    for (incarnation, mirror) in mirrors.sorted(by: { $0.key < $1.key }) {
+    for (incarnation, mirror) in mirrors.ordered(by: { $0.key < $1.key }) {
       streams[String(incarnation)] = [
         "start": encode(mirror.start), "refresh": mirror.refresh.map(encode) ?? .null,
       ]

@@ -52,7 +52,7 @@ package final class SinkDeadLetters {
 
   /// Calls `then` once all records so far are durable, or with the first error.
   func flush(then: @escaping (ConnectorFailure?) -> Void) {
-    builders.keys.sorted().forEach(append)
+    builders.keys.ordered().forEach(append)
     if appendsInFlight == 0 { then(failure) } else { waiters.append(then) }
   }
 

@@ -97,7 +97,7 @@ final class InputFeed {
   func stop() {
     isStopped = true
     changed = {}
-    for id in following.keys.sorted() { following[id]?.cancel() }
+    for id in following.keys.ordered() { following[id]?.cancel() }
     (following, closeWatches, cache, cachedBytes) = ([:], [], [:], 0)
   }
 }

@@ -78,7 +78,7 @@ enum FunctionCatalog {
       alternatives[folded].map { " Use \($0)." }
       ?? Spelling.nearest(
         to: folded,
-        among: deterministic.filter { $0.unicodeScalars.last != SQLText.marker }.sorted()
+        among: deterministic.filter { $0.unicodeScalars.last != SQLText.marker }.ordered()
       ).map {
         " Did you mean \($0)()?"
       }

@@ -187,7 +187,7 @@ struct RegexSyntax {
   private static func complement(_ set: CharacterSet) -> CharacterSet {
     var result: CharacterSet = []
     var next: UInt32 = 0
-    for range in set.sorted(by: { $0.lowerBound < $1.lowerBound }) {
+    for range in set.ordered(by: { $0.lowerBound < $1.lowerBound }) {
       if range.lowerBound > next { result.append(next...(range.lowerBound - 1)) }
       next = max(next, range.upperBound + 1)
     }

@@ -111,7 +111,7 @@ final class StatementRewriter {
     guard edits.count > 0 || !outerJoins.isEmpty else { return nil }
     for select in selects where select.query !== tree.root { keepColumnNames(of: select) }
     // This rule repeats edited text, so it comes last, and inner statements come first.
-    outerJoins.sorted { $0.query.range.count < $1.query.range.count }.forEach(useLeftJoins)
+    outerJoins.ordered { $0.query.range.count < $1.query.range.count }.forEach(useLeftJoins)
     return edits.result
   }
 

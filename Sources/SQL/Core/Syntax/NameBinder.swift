@@ -149,7 +149,7 @@ final class NameBinder {
         }
       }
     }
-    streamsOfSource[ObjectIdentifier(source)] = streams.sorted()
-    return streams.sorted()
+    streamsOfSource[ObjectIdentifier(source)] = streams.ordered()
+    return streams.ordered()
   }
 }

@@ -50,7 +50,7 @@ final class IndexedCopy: RowSupply {
     keyColumns = keyReader == nil ? [] : constraints.filter { $0.key != nil }.map(\.column)
     let ranges = constraints.filter { $0.comparison == .atLeast || $0.comparison == .atMost }
     let equalities = constraints.filter { $0.comparison == .equal && $0.key == nil }
-    let equal = Set(keyColumns + equalities.map(\.column)).sorted()
+    let equal = Set(keyColumns + equalities.map(\.column)).ordered()
     let range = ranges.first { !$0.isLiteral && !equal.contains($0.column) }
     columns = equal + (range.map { [$0.column] } ?? [])
     timeColumn = range?.ordersTimes == true ? range?.column : nil

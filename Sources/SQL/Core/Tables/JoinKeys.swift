@@ -42,7 +42,7 @@ final class JoinKeyReader {
     let expansions = keys.reduce(into: [Int: String]()) { $0.merge($1.expansions) { $1 } }
     let tables =
       ["_record AS \(keys[0].qualifier.sqlQuoted)"]
-      + expansions.sorted { $0.key < $1.key }.map(\.value)
+      + expansions.ordered { $0.key < $1.key }.map(\.value)
     let sql =
       "SELECT \(keys.map(\.expression).joined(separator: ", ")) "
       + "FROM \(tables.joined(separator: " LEFT JOIN ")) WHERE 1"

@@ -72,7 +72,7 @@ final class NewestScan: RowSupply {
   private func nextPiece() -> TableScan? {
     while !oldest.isEmpty {
       if pending.isEmpty {
-        pending = oldest.sorted { $0.value < $1.value }.map(\.key)
+        pending = oldest.ordered { $0.value < $1.value }.map(\.key)
         pieceRecords = min(pieceRecords * 4, Self.pieceRecordsMax)
       }
       // A shard returns to `oldest` if its piece has records.

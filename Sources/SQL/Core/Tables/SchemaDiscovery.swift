@@ -199,7 +199,7 @@ struct SchemaDiscovery {
         && text.tokens[$0].text.utf8.count == folded.utf8.count
         && text.tokens[$0].text.asciiLowercased == folded
     }
-    let spellings = Set(uses.map { text.tokens[$0].text }).sorted()
+    let spellings = Set(uses.map { text.tokens[$0].text }).ordered()
     guard spellings.count > 1 || TableColumns.Metadata.named(folded) != nil else { return }
     for index in uses {
       let model = isOrderingByAlias(index) ? orderingAlias(index) ?? index : index
@@ -234,7 +234,7 @@ struct SchemaDiscovery {
   /// Renames the streams whose names differ only in case, or could be those of SQLite's own tables.
   private mutating func distinguishStreams() {
     let tables = outline.indices(with: .table)
-    let names = Set(tables.map { text.tokens[$0].text }).sorted()
+    let names = Set(tables.map { text.tokens[$0].text }).ordered()
     let spellingCounts = Dictionary(names.map { ($0.asciiLowercased, 1) }, uniquingKeysWith: +)
     let qualifiers = Set(
       outline.scopes.flatMap(\.tables).filter {

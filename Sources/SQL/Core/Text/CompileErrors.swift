@@ -71,7 +71,7 @@ extension SQLText {
     }
     let known = tokens.indices.filter { [.alias, .column].contains(outline.contexts[$0].role) }
       .map { tokens[$0].text }.filter { $0 != tokens[index].text }
-    var hint = Spelling.nearest(to: tokens[index].text, among: Set(known).sorted()).map {
+    var hint = Spelling.nearest(to: tokens[index].text, among: Set(known).ordered()).map {
       " Did you mean \($0)?"
     }
     if hint == nil, tokens[index].isDoubleQuoted { hint = " Text is written in single quotes." }

@@ -38,7 +38,7 @@ struct SQLText {
   var rewritten: [UInt8] {
     var result: [UInt8] = []
     var position = 0
-    for (index, text) in replacements.sorted(by: { $0.key < $1.key }) {
+    for (index, text) in replacements.ordered(by: { $0.key < $1.key }) {
       result += bytes[position..<tokens[index].range.lowerBound]
       result += ((qualifiers[index] ?? "") + text).utf8
       position = tokens[index].range.upperBound

@@ -66,7 +66,7 @@ package enum BackupChecks {
     throws(DiskError) -> [Corruption]
   {
     var expected = checkpointed + 1
-    for log in lane.logs.sorted(by: { $0.last < $1.last }) where log.last >= expected {
+    for log in lane.logs.ordered(by: { $0.last < $1.last }) where log.last >= expected {
       let file = try disk.open(BackupFiles.log(lane.number, slot: log.slot), create: false)
       defer { file.close() }
       var bytes = ByteBuffer()

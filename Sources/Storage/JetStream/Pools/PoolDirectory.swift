@@ -41,7 +41,7 @@ final class PoolDirectory: Sendable {
   init(_ options: PoolOptions) { self.options = options }
 
   var policy: PoolPolicy { state.withLock { $0.policy } }
-  var all: [PoolID] { state.withLock { $0.pools.keys.sorted() } }
+  var all: [PoolID] { state.withLock { $0.pools.keys.ordered() } }
 
   func start(_ policy: PoolPolicy, requestSurvey: @escaping @Sendable () -> Void) {
     state.withLock { ($0.policy, $0.requestSurvey) = (policy, requestSurvey) }
@@ -145,7 +145,7 @@ final class PoolDirectory: Sendable {
     state.withLock { state in
       let known = pools.map { ($0, state.pools[$0] ?? Pool()) }
       state.pools = Dictionary(known) { first, _ in first }
-      return known.sorted { $0.1.measuredAt < $1.1.measuredAt }.enumerated().compactMap {
+      return known.ordered { $0.1.measuredAt < $1.1.measuredAt }.enumerated().compactMap {
         index, pool in
         index < extra || !pool.1.isAvailable || pool.1.assigned > 0 ? pool.0 : nil
       }

@@ -66,9 +66,10 @@ final class PoolSurveyor {
             let existing = Set(logs.compactMap { PoolID($0) })
             publish(logs, unlisted: registered.filter { !existing.contains($0) })
             let next = PoolID((existing.union(registered).max()?.number ?? 0) + 1)
-            register(existing.subtracting(registered).sorted()) { [self] result in
+            register(existing.subtracting(registered).ordered()) { [self] result in
               let usable = result.failure == nil ? existing : existing.intersection(registered)
-              measure(pools.listed(usable.sorted(), extra: extra)) { _ in reply(result.map { next })
+              measure(pools.listed(usable.ordered(), extra: extra)) { _ in
+                reply(result.map { next })
               }
             }
           })
@@ -123,7 +124,7 @@ final class PoolSurveyor {
       }
     }
     let addShards: LogCallback<Void> = onLocalSuccess(else: reply) { [self] in
-      inBatches(found.sorted { $0.key < $1.key }[...], reply: addPools) { [self] entry, done in
+      inBatches(found.ordered { $0.key < $1.key }[...], reply: addPools) { [self] entry, done in
         register(ShardID(entry.key), foundIn: entry.value, run: run, reply: done)
       }
     }

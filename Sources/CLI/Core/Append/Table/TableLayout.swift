@@ -142,7 +142,7 @@ package struct TableLayout {
     }
     // The first line may be a title. The separator of the rows below it leads to an error that says so.
     for split in splits where split.separator != .comma || !options.hasDecimalComma {
-      let width = split.widths.sorted().dropFirst(split.widths.count / 2).first ?? 0
+      let width = split.widths.ordered().dropFirst(split.widths.count / 2).first ?? 0
       let matches = split.widths.count { $0 == width }
       if width >= (best == nil ? 3 : 2), matches >= 2, matches * 2 >= split.widths.count {
         separator = split.separator

@@ -48,7 +48,7 @@ extension ContinuousStatement {
   private func checkTimeNames() throws(SQLError) {
     guard case .perTable(let expressions) = definition.time else { return }
     let timed = inputs.filter { $0.role != .latest }
-    for name in expressions.keys.sorted()
+    for name in expressions.keys.ordered()
     where !timed.contains(where: { $0.table == name || $0.stream == name }) {
       throw SQLError(
         .invalid,

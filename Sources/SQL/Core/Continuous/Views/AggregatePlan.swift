@@ -78,7 +78,7 @@ struct AggregatePlan {
       try addTerm(term.withoutParentheses)
     }
     matchable = terms.indices.filter { terms[$0].contains { $0.column != nil } }
-      .sorted { terms[$0].count > terms[$1].count }.map { ($0, terms[$0].precedence) }
+      .ordered { terms[$0].count > terms[$1].count }.map { ($0, terms[$0].precedence) }
 
     var computed: [String] = []
     for range in reader.results {
