@@ -45,6 +45,11 @@ def parts() -> dict[str, list[Stage]]:
     def folders(name: str, *needs: str, **environment: str) -> Stage:
         return _stage(name, [*pool(), *ignored, *own_part[name]], {**CHECKED, **environment}, *needs)
 
+    def with_connectors(name: str) -> list[Stage]:
+        """Also installs the third-party connectors and the client generator, unless an earlier part has done so."""
+        install = Stage(f"install-{name}", ["scripts/connectors.sh", "whole"], needs=["ci-tools"])
+        return [install, folders(name, install.name)]
+
     mysql_tests = ["-k", "mysql", "connectors/tests", *_acceptance(
         "connectors/test_connector_mysql.py", "connectors/test_connector_copies_random.py")]
     postgres_tests = [
@@ -53,16 +58,15 @@ def parts() -> dict[str, list[Stage]]:
         "simulators": [_stage("simulations", [*MAKE, "simulations"], {})],
         "swift": [Stage("swift", SWIFT_TEST, needs=["swift-build", "ci-tools"], environment=dict(LONG))],
         "measured": [_stage("measured", [*PYTEST, *measured], LONG), _stage("budgets", [*pool(), *budgets], LONG)],
-        **{name: [folders(name)] for name in ("features", "storage", "sql", "clients", "composition")},
+        **{name: [folders(name)] for name in ("storage", "sql", "composition")},
+        **{name: with_connectors(name) for name in ("features", "clients", "connectors")},
         "api": [folders("api"), _stage("contract", [*MAKE, "api-long"])],
-        "connectors": [
-            Stage("install-connectors", ["scripts/connectors.sh", "whole"], needs=["ci-tools"]),
-            folders("connectors", "install-connectors")],
         "transport": [
             installation("install-proxies", "proxies"),
             folders("transport", "install-proxies", SEEDS=os.environ.get("SEEDS", "5"))],
         "cluster": [
-            folders("cluster"), _stage("any-node", [*pool(), ACCEPTANCE], {**CHECKED, "MILLRACE_TESTS_ON": "cluster"})],
+            *with_connectors("cluster"),
+            _stage("any-node", [*pool(), ACCEPTANCE], {**CHECKED, "MILLRACE_TESTS_ON": "cluster"})],
         "faults": [_stage("faults", [*PYTEST, "Tests/faults"])],
         "postgres": [
             *_database("postgres-18", "postgresql=18", "POSTGRES_BIN", postgres_tests),
