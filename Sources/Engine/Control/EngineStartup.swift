@@ -43,7 +43,7 @@ extension Engine {
           for lane in lanes { lane.execute { IdleShardOpener(engine, on: lane).schedule() } }
         }
         engine.startTiering()
-        ExpirySweeper.start(in: engine)
+        if !settings.keepsExpiredData { ExpirySweeper.start(in: engine) }
         ErasureDriver.start(in: engine)
         SubscriptionCleanup(engine).start()
         let mayUseFeatures = (log.base as? any RecoveredWriteStates)?.hadWriteStates ?? true

@@ -23,6 +23,8 @@ public struct EngineSettings: Sendable {
   package var filters: (any FilterEvaluator)?
   /// How long an erasure waits for others to join its batch before its records are removed from storage.
   package var eraseInterval = Duration.seconds(3600)
+  /// Turns off retention and expiry, which would empty an old backup before it could be read.
+  package var keepsExpiredData = false
   public init() {}
 }
 

@@ -47,7 +47,9 @@ package struct RetentionSweeper: Sendable {
 
   /// Returns the number of closed shards of a cluster that are being opened for a trim.
   private func trimExpired(_ stream: Stream, _ engine: Engine) -> Int {
-    guard stream.spec.retention != Retention(age: nil, bytes: nil) else { return 0 }
+    guard stream.spec.retention != Retention(age: nil, bytes: nil),
+      !engine.settings.keepsExpiredData
+    else { return 0 }
     var opened = 0
     for shard in stream.shards
     where shard.executor === lane && !shard.isRemoved && engine.home(of: shard) == .here {

@@ -11,6 +11,7 @@ extension RestoreCommand {
       let scratch = try ScratchDirectory(
         in: scratch ?? Environment.all["TMPDIR"] ?? "/var/tmp", for: target.location)
       defer { scratch.remove() }
+      scratch.removeIfInterrupted()
       if !quiet { Console.error("Unpacking and verifying the archive in \(scratch.data).\n") }
       let unpacked = try unpack(archive, to: scratch.data)
       if let verification = verify(scratch.data), verification.isDamaged {
@@ -27,10 +28,9 @@ extension RestoreCommand {
       let (_, total) = try await job.run(origin: backup, isQuiet: quiet)
       await job.close()
       Console.output("Restored \(backup) to \(target.location): \(total).\n\n")
+      let key = connectorKey ?? "the output of `tar -xOf ARCHIVE connector.key`"
       Console.output(
-        job.instructions(
-          Self.effects,
-          connectorKey: connectorKey ?? "the output of `tar -xOf ARCHIVE connector.key`"))
+        job.instructions(Self.effects, connectorKey: scratch.connectorKey == nil ? nil : key))
     } catch let error as MigrationFailure {
       throw failure("\(error.reason)\n\(error.remedy)")
     }
@@ -40,8 +40,14 @@ extension RestoreCommand {
   private func saveConnectorKey(from scratch: ScratchDirectory, isUsed: Bool)
     throws(MigrationFailure)
   {
-    guard let path = connectorKey, let key = try? scratch.disk.contents(of: "data/connector.key")
-    else { return }
+    guard let path = connectorKey else { return }
+    guard let key = scratch.connectorKey else {
+      guard isUsed, access(path, F_OK) != 0 else { return }
+      throw MigrationFailure(
+        "--connector-key: the archive has connectors but not their key, and \(path) does not exist",
+        "Nothing was restored. Copy the original servers' --connector-key file there, or omit the "
+          + "option.")
+    }
     let bytes = Array(key.readableBytesView)
     let file = open(path, access(path, F_OK) == 0 ? O_RDONLY : O_RDWR | O_CREAT | O_EXCL, 0o600)
     defer { close(file) }
@@ -68,6 +74,7 @@ private struct ScratchDirectory {
   let disk: PosixDisk
   private let path: String
   var data: String { "\(path)/data" }
+  var connectorKey: ByteBuffer? { try? disk.contents(of: "data/connector.key") }
 
   init(in parent: String, for location: NATSLocation) throws(MigrationFailure) {
     let hash = Array(location.description.utf8).withUnsafeBytes { CRC32C.checksum($0) }
@@ -91,6 +98,18 @@ private struct ScratchDirectory {
       throw MigrationFailure("another restore to this cluster is running", "Wait for it to finish.")
     } catch {
       throw MigrationFailure("cannot use \(path): \(error)", remedy)
+    }
+  }
+
+  /// The unpacked archive is large and contains secrets.
+  func removeIfInterrupted() {
+    let signals = Signals.pipe()
+    ThreadExecutor(name: "signals").execute {
+      var signal: UInt8 = 0
+      while read(signals, &signal, 1) != 1 || signal == SIGHUP {}
+      // The other thread may still be creating files.
+      for _ in 0..<100 where access(path, F_OK) == 0 { remove() }
+      _exit(128 + CInt(signal))
     }
   }
 

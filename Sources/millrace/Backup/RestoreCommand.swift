@@ -75,6 +75,9 @@ struct RestoreCommand: AsyncParsableCommand {
     guard from != nil || (snapshot == nil && !dryRun && !json && tier.given.isEmpty) else {
       throw ValidationError("--snapshot, --dry-run, --json and --tier-* require --from.")
     }
+    if data?.hasPrefix("nats://") == true {
+      throw ValidationError("--data takes a directory. Use --to for the store of a cluster.")
+    }
     let hasStore = to != nil || Environment.all["MILLRACE_STORE"]?.hasPrefix("nats://") == true
     if archive != nil, data == nil, hasStore { return }
     guard data != nil || dryRun || to != nil else {
@@ -97,6 +100,8 @@ struct RestoreCommand: AsyncParsableCommand {
 
   static let effects = """
     Cursors beyond the end of the backup and earlier ack IDs will be rejected.
+    Records and streams that have expired since the backup are deleted when the server starts. To \
+    read them, or to extend their retention first, start it with --rehearse.
     Warning: tokens that were revoked or rotated since the backup are valid again. Check \
     `millrace tokens list` and revoke them again before you let clients in.
     """
@@ -200,6 +205,12 @@ struct RestoreCommand: AsyncParsableCommand {
     let source = archive.flatMap { $0 == "-" ? nil : $0 } ?? "the archive"
     let unchanged = "Nothing was restored."
     switch failure {
+    case .directory(.disk(let error)) where error.kind == .full:
+      return """
+        no space is left in \(data).
+        \(unchanged) Set \(self.data == nil ? "--scratch" : "--data") to a directory that has room \
+        for the uncompressed archive.
+        """
     case .directory(let error): return "\(StartFailure(error, data: data))"
     case .notEmpty:
       return """

@@ -138,7 +138,7 @@ struct MigrationJob {
   }
 
   /// Instructions for starting the cluster after the migration.
-  func instructions(_ remark: String, connectorKey: String) -> String {
+  func instructions(_ remark: String, connectorKey: String?) -> String {
     var command = """
         MILLRACE_STORE='\(location.description)' \\
           millrace serve --data /var/lib/millrace-node --node n1 --listen 127.0.0.1:8420
@@ -153,8 +153,8 @@ struct MigrationJob {
       remarks += """
 
         Every node needs the key that encrypts connector configurations. Copy \
-        \(connectorKey), or the file that the old server used as --connector-key, to \
-        each node.
+        \(connectorKey.map { "\($0), or " } ?? "")the file that the old server used as \
+        --connector-key to each node.
         """
     }
     if plan.hasTier {

@@ -210,6 +210,21 @@ def test_the_documented_restore_rejects_old_cursors_and_reuses_no_event_ids(fres
                 assert server.get(f"/v1/streams/{hook.name}/records?cursor={lost}").json["code"] == "beyond_tail"
 
 
+def test_records_that_await_their_erasure_are_not_copied(tmp_path):
+    archive = tmp_path / "backup.tar"
+    with new_cluster() as cluster:
+        server = Node(cluster.start()["n1"])
+        server.create("people")
+        query_api.append(server, "people", [{"name": "forgotten"}, {"name": "remembered"}], key="name")
+        assert server.request("POST", "/v1/streams/people:erase", {"key": "forgotten"}).status == 200
+        records = everything(server, "people")
+        assert command("backup", archive, "--url", server.url).returncode == 0
+    assert b"remembered" in archive.read_bytes() and b"forgotten" not in archive.read_bytes()
+    with restored(archive) as cluster:
+        assert everything(Node(cluster["n1"]), "people") == records
+        assert command("restore", archive, "--data", cluster.store).returncode == 64
+
+
 def test_a_backup_fails_visibly_with_its_node_and_holds_nothing_afterwards():
     with new_cluster(*SMALL_POOLS) as cluster:
         [node] = cluster.start().nodes

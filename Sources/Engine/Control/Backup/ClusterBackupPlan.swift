@@ -11,12 +11,18 @@ extension BackupPlan {
     catalog[RestoreSigns.bucket] = [
       MetaRecord(key: RestoreSigns.catalogFileKey, value: Array("-1".utf8), revision: Revision(1))
     ]
-    let retentions = Dictionary(
-      uniqueKeysWithValues: contents.summaries.map { ($0.name, $0.spec.retention) })
+    var streams: [String: (retention: Retention, erasures: StreamErasures?)] = [:]
+    for record in documents[StoredStream.bucket] ?? [] {
+      let stream = try StoredStream(name: record.key, decoding: record.value)
+      streams[stream.name] = (stream.spec.retention, stream.erasures)
+    }
     shards = contents.shardNames.sorted { $0.key < $1.key }.map { id, name in
-      Shard(
-        id, name: Self.describe(name),
-        retention: name.stream.flatMap { retentions[$0] } ?? Retention(age: nil, bytes: nil))
+      var shard = Shard(id, name: Self.describe(name))
+      if case .shard(let name, let index) = name, let stream = streams[name] {
+        shard.retention = stream.retention
+        shard.makeMask = { stream.erasures?.mask(ofShard: index) }
+      }
+      return shard
     }
   }
 

@@ -8,7 +8,8 @@ extension Engine {
   package func hasExpired(_ stream: Stream) -> Bool {
     switch stream.spec.lifecycle.expiry {
     case nil: false
-    case .at(let time): ExpiryCheck(self).timeLeft(of: stream, until: time) <= .zero
+    case .at(let time):
+      !settings.keepsExpiredData && ExpiryCheck(self).timeLeft(of: stream, until: time) <= .zero
     case .idle: stream.shards[0].use.isExpiring.load(ordering: .acquiring)
     }
   }

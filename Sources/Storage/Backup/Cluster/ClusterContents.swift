@@ -7,12 +7,13 @@ package struct BackupPlan {
   package struct Shard {
     var id: ShardID
     var name: String
-    var retention: Retention
+    package var retention = Retention(age: nil, bytes: nil)
+    /// NATS keeps erased records until they are trimmed, so without the mask every backup would copy them.
+    package var makeMask: () -> ErasureMask? = { nil }
 
-    package init(_ id: ShardID, name: String, retention: Retention) {
+    package init(_ id: ShardID, name: String) {
       self.id = id
       self.name = name
-      self.retention = retention
     }
   }
 
@@ -32,6 +33,7 @@ final class ClusterContents: ArchiveContents {
   private struct CurrentShard {
     var shard: BackupPlan.Shard
     var row: ShardCheckpoint
+    var mask: ErasureMask?
     var next: Offset
     var segments: SegmentBuilder
     var read: BackupLease.Pending<ReadOutcome>
@@ -115,7 +117,8 @@ final class ClusterContents: ArchiveContents {
       try checkpoint.commit(exchange(&change, with: CheckpointChange()))
     }
     current = CurrentShard(
-      shard: shard, row: row, next: row.earliest, segments: SegmentBuilder(shard.retention),
+      shard: shard, row: row, mask: shard.makeMask(), next: row.earliest,
+      segments: SegmentBuilder(shard.retention),
       read: BackupLease.Pending { $0(first) })
   }
 
@@ -125,7 +128,7 @@ final class ClusterContents: ArchiveContents {
     switch try lease.wait(for: state.read) {
     case .frames(let chunk):
       state.next = chunk.end
-      state.segments.add(chunk)
+      state.segments.add(state.mask?.apply(to: chunk) ?? chunk)
     case .trimmed(let earliest): try skip(to: earliest, &state, "NATS no longer has the records")
     case .failed(.damaged(_, _, let reason)): try skip(to: tail, &state, reason)
     case .failed(let error): throw failure(of: state.shard, error)
@@ -162,8 +165,8 @@ final class ClusterContents: ArchiveContents {
   private func failure(of shard: BackupPlan.Shard, _ error: LogError) -> BackupFailure {
     do { try lease.confirm() } catch { return error }
     return .failed(
-      "\(shard.name) cannot be read: \(error). Check `millrace cluster status`. If its data is "
-        + "lost, delete that resource, and then back up the others.")
+      "\(shard.name) cannot be read: \(error). Retry once all nodes are healthy and run this "
+        + "version. If the error persists, run `millrace verify --url URL`.")
   }
 
   private func finish() throws {
