@@ -197,9 +197,8 @@ final class Server: Sendable {
   ) async throws(StartFailure) -> Engine {
     var settings = configuration.engine(logger)
     settings.filters = filters
-    let catalog =
-      configuration.rehearse
-      ? try await store.rehearsedCatalog(on: lanes[0], logger) : store.catalog
+    let catalog = try await store.preparedCatalog(
+      isRehearsal: configuration.rehearse, on: lanes[0], logger)
     let opened = await withCheckedContinuation { continuation in
       Engine.open(
         catalog, meta: store.meta, log: tier?.log ?? store.log, time: clock, lanes: lanes,
@@ -366,6 +365,7 @@ extension Configuration {
     settings.shardLimits.deliveryIDsMax = deliveryIDsMax
     settings.shardLimits.producersMax = producersMax
     settings.eraseInterval = eraseInterval
+    settings.keepsExpiredData = rehearse
     return settings
   }
 

@@ -4,8 +4,40 @@ import Logging
 import Wire
 
 package enum Rehearsal {
+  /// This entry exists from the start of a rehearsal until the next start without the flag.
+  private static let bucket = "node"
+  private static let key = "rehearsal"
+  /// The bucket in which `NodePresence` writes a heartbeat every three seconds.
+  private static let heartbeats = "presence"
+
+  package static func end(_ context: BucketContext) async throws {
+    guard try context.entries(of: bucket).contains(where: { $0.key == key }) else { return }
+    context.logger.warning(
+      "this store was a rehearsal, so its webhooks and connectors are paused until you resume them")
+    try await context.update(bucket, key) { _ in nil }
+  }
+
+  private static func requireNoOtherNodes(_ context: BucketContext) async throws {
+    func hasBegun() async throws -> Bool {
+      try await context.update(bucket, key) { $0?.value } != nil
+    }
+    if try await hasBegun() { return }
+    let before = try context.entries(of: heartbeats)
+    for _ in 0..<7 where !before.isEmpty {
+      await context.sleep(.seconds(1))
+      let changed = try context.entries(of: heartbeats).first { !before.contains($0) }
+      if try await hasBegun() { return }
+      guard let changed else { continue }
+      throw BucketFailure(
+        reason: "--rehearse: the node \(changed.key) is serving this cluster without the flag",
+        hint: "Remove the flag. If this cluster is a copy, stop all nodes and start them with it.")
+    }
+  }
+
   /// Pauses all webhooks and connectors in the catalog. Load the catalog afterwards, so that none of them ever starts.
-  package static func pauseDeliveries(_ context: BucketContext) async throws {
+  package static func begin(_ context: BucketContext) async throws {
+    try await requireNoOtherNodes(context)
+    try await context.update(bucket, key) { _ in Array("1".utf8) }
     try await edit(StoredSubscription.self, context) {
       if $0.spec.webhook != nil, $0.spec.state == .active { $0.spec.state = .paused }
     }

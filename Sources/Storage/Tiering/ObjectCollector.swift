@@ -73,7 +73,9 @@ final class ObjectCollector {
 
   private func purge(_ index: TierIndex, and strays: [TierObject], _ reply: @escaping Reply<Void>) {
     let end = index.entry.retiredAt <= cutoff ? index.entry.retired : index.entry.purged
-    let expired = index.keptForBackups(by: context.options.storeID).filter { $0.end <= end }
+    let expired = releasable(index.keptForBackups(by: context.options.storeID), in: index).filter {
+      $0.end <= end
+    }
     let unused = (expired + index.replaced + strays)
       .filter(context.options.owns)
     let recorded: Reply<TierEntry> = onLocalSuccess(else: reply) { _ in self.check(index, reply) }
@@ -88,6 +90,13 @@ final class ObjectCollector {
         }, reply: recorded)
     }
     objects.delete(unused.prefix(Self.deletionsMax), reply: deleted)
+  }
+
+  /// Omits the objects of a former store that kept uploading after the restored backup, and may have had a longer
+  /// retention by then. `FormerUploads` deletes those.
+  private func releasable(_ objects: [TierObject], in index: TierIndex) -> [TierObject] {
+    let held = Set(index.leftovers(besides: context.options.storeID).map(\.store))
+    return objects.filter { !held.contains($0.store) }
   }
 
   /// Fails if objects are missing, or if the last read that failed still fails.
@@ -110,7 +119,7 @@ final class ObjectCollector {
     guard deletedAt <= cutoff, !context.options.isReadOnly else { return reply(.success(())) }
     let listed: Reply<TierIndex> = onLocalSuccess(else: reply) { [self] index in
       if let conflict = objects.conflict(in: index) { return reply(.failure(conflict)) }
-      let all = index.unused + index.trimmed + index.spans.map(\.object)
+      let all = releasable(index.unused + index.trimmed + index.spans.map(\.object), in: index)
       let deleted: Reply<Void> = onLocalSuccess(else: reply) { [self] in
         context.table.delete(
           objects.shard, expected: index.entry, on: objects.executor, reply: reply)

@@ -67,7 +67,7 @@ final class ShardObjects {
     var callers = exchange(&waiting, with: [])
     guard let entry else { return callers.forEach { $0(.failure(.gone)) } }
     isListing = true
-    list(entry.stores.keys.sorted()[...], for: entry, found: []) { [self] result in
+    list(entry.stores.keys.ordered()[...], for: entry, found: []) { [self] result in
       switch result {
       case .success(let listed):
         if current == nil || listed.isCurrent(for: self.entry ?? entry) { index = listed }

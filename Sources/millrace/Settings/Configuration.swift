@@ -69,8 +69,8 @@ struct Configuration: Sendable, Equatable {
     .toggle(
       "rehearse",
       """
-      Try out a restored or copied store: pause its webhooks and connectors, and change nothing in \
-      the bucket.
+      Try out a restored or copied store: pause its webhooks and connectors, suspend retention \
+      and expiry, and change nothing in the bucket.
       """,
       \.rehearse))
   var rehearse: Bool = false

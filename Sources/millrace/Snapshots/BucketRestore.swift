@@ -23,9 +23,12 @@ extension RestoreCommand {
         settings.keyFile, hint: "Pass the key file that the server used.")
       guard let client = try settings.connect() else { preconditionFailure("--from has no URL") }
       let bucket = BucketReader(client, on: ThreadExecutor(name: "bucket"))
-      let choice = try await SnapshotChoice.choose(snapshot, in: bucket, key: key)
+      let suffix = "+deleted"
+      let includesDeleted = snapshot?.hasSuffix(suffix) == true
+      let wanted = snapshot.map { String($0.dropLast(includesDeleted ? suffix.count : 0)) }
+      let choice = try await SnapshotChoice.choose(wanted, in: bucket, key: key)
       if !quiet { Console.error("Read \(choice.name). Listing the objects.\n") }
-      return try await RestorePlan(choice, in: bucket)
+      return try await RestorePlan(choice, in: bucket, includesDeleted: includesDeleted)
     } catch CatalogLoadError.document(let key, let cause) {
       reason = "cannot read the entry \(key): \(cause)\nUse the version that the server ran."
     } catch {

@@ -10,15 +10,23 @@ extension OpenedStore {
       meta: meta, on: executor, time: SystemTime(), seed: random.next(), logger: logger)
   }
 
-  /// Returns the catalog after pausing its webhooks and connectors.
-  func rehearsedCatalog(on executor: any Executor, _ logger: Logger) async throws(StartFailure)
-    -> CatalogContents
+  /// Returns the catalog, after pausing its webhooks and connectors for a rehearsal.
+  func preparedCatalog(isRehearsal: Bool, on executor: any Executor, _ logger: Logger)
+    async throws(StartFailure) -> CatalogContents
   {
-    logger.warning(
-      "this is a rehearsal: webhooks and connectors stay paused until you resume them")
+    let context = bucketContext(on: executor, logger)
+    guard isRehearsal else {
+      // A full disk must not prevent the start, and the next start tries again.
+      try? await Rehearsal.end(context)
+      return catalog
+    }
     do {
-      try await Rehearsal.pauseDeliveries(bucketContext(on: executor, logger))
+      try await Rehearsal.begin(context)
+      logger.warning(
+        "this is a rehearsal: webhooks and connectors stay paused until you resume them")
       return try CatalogContents.load(meta)
+    } catch let failure as BucketFailure {
+      throw StartFailure(reason: failure.reason, hint: failure.hint)
     } catch {
       throw StartFailure(
         reason: "--rehearse: cannot pause the webhooks and connectors: \(error)",

@@ -80,7 +80,10 @@ def test_later_uploads_are_exported_and_discarded(fresh, bucket, tmp_path):
     until(lambda: len(bucket.names("snapshots/")) - len(bucket.names(f"snapshots/{store}")) >= 12, interval=0.2)
 
     later = follow("Recover later uploads", bucket, fresh(), STORE=store, BACKUP_TIME=time)
-    assert json.loads((later.directory / "later.ndjson").read_text())["value"] == "today"
+    # The backup's time is rounded down to a second.
+    overlap = [record["value"] for record in new.read_all("archive") if record["timestamp"][:19] >= time[:19]]
+    exported = (later.directory / "later.ndjson").read_text().splitlines()
+    assert [json.loads(line)["value"] for line in exported] == [*overlap, "today"]
     assert values(later, "newer") == ["today"]
     new.stop()
     new.arguments = [*flags(bucket), "--tier-discard-uploads", store]

@@ -60,9 +60,13 @@ def test_a_cluster_rehearses(bucket):
         until(lambda: nodes.request("PUT", "/v1/streams/s", TIERED).status < 300)
         append(nodes, "s", ["cold"])
         wait_until_cold(nodes, "s")
+        first, *others = nodes.cluster.nodes
         for node in nodes.cluster.nodes:
-            node.stop()
             node.settings = [*node.settings, "--rehearse"]
+        first.stop()
+        assert first.start().process.wait(PATIENCE) == 1, "a rehearsing node does not join production"
+        for node in others:
+            node.stop()
         bucket.proxy.requests.clear()
         nodes.cluster.wait_ready([node.start() for node in nodes.cluster.nodes], PATIENCE)
         check_paused_until_resumed(nodes, hook)

@@ -67,6 +67,7 @@ def test_a_replaced_server_changes_nothing_and_names_its_successor(fresh, bucket
     objects = bucket.objects()
     restart(old, *flags(bucket, tier_delete_after="0s"), "--tier-take-over")
     assert successor in wait_for_problem(old, "bucket_fenced")["message"]
+    assert successor in str(old.get("/readyz").json["warnings"])
     assert old.request("DELETE", "/v1/streams/s").status == 204
     assert "has taken over" in wait_for_problem(old, "tier_failing")["message"]
     old.stop()
@@ -132,7 +133,7 @@ def test_an_erasure_after_a_move_leaves_an_earlier_backup_readable(fresh, bucket
     wait_for_objects(bucket, [])
 
 
-def test_later_uploads_are_listed_and_survive_an_erasure_and_a_trim(fresh, bucket, archive):
+def test_later_uploads_are_listed_and_survive_until_they_are_discarded(fresh, bucket, archive):
     old = cold_keys(fresh, bucket)
     take_backup(old, archive)
     upload(old, BOTH)
@@ -146,14 +147,31 @@ def test_later_uploads_are_listed_and_survive_an_erasure_and_a_trim(fresh, bucke
     restore(bucket, later, "--snapshot", former)
     assert values(later.start(), "s") == [KEPT, KEPT]
 
-    _, newer = bucket.names("/shards/")
+    kept = bucket.names("/shards/")
     upload(new, [KEPT, KEPT])
     assert new.request("POST", "/v1/streams/s/shards/0:trim", {"before": "4"}).status == 200
-    wait_for_objects(bucket, [newer])
+    wait_for_objects(bucket, kept)
     wait_for_problem(restart(new, *new.arguments), "uploads_unrecovered")
     assert new.request("DELETE", "/v1/streams/s").status == 204
+    wait_for_snapshot(bucket)
+    wait_for_problem(restart(new, *new.arguments), "uploads_unrecovered")
+    assert bucket.names("/shards/") == kept
+    restart(new, *new.arguments, "--tier-discard-uploads", former)
     wait_for_objects(bucket, [])
     until(lambda: not kinds(problems(new)), interval=0.2)
+
+
+@pytest.mark.parametrize("removal", [("DELETE", "", None), ("POST", "/shards/0:trim", {"before": "4"})])
+def test_records_that_the_former_store_removed_can_be_recovered(fresh, bucket, removal):
+    old = cold_keys(fresh, bucket)
+    upload(old, BOTH)
+    method, path, body = removal
+    assert old.request(method, f"/v1/streams/s{path}", body).status < 300
+    lose(old, bucket)
+    [former] = store_ids(bucket)
+    copy = fresh(*flags(bucket), "--rehearse")
+    [stream] = restore(bucket, copy, "--snapshot", f"{former}+deleted")["streams"]
+    assert values(copy.start(), stream["name"]) == BOTH * 2
 
 
 @pytest.mark.parametrize("removal", [("DELETE", "", None), ("POST", "/shards/0:trim", {"before": "2"})])

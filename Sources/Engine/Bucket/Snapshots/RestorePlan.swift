@@ -39,12 +39,15 @@ package struct RestorePlan {
   package var connectorKey: String { choice.snapshot.connectorKey }
   package var hasGaps: Bool { streams.values.contains { $0.shards.contains { !$0.gaps.isEmpty } } }
 
-  package init(_ choice: SnapshotChoice, in bucket: BucketReader) async throws {
+  /// - Parameter includesDeleted: Also restores the trimmed and deleted records whose objects still exist.
+  package init(_ choice: SnapshotChoice, in bucket: BucketReader, includesDeleted: Bool)
+    async throws
+  {
     self.choice = choice
     seed.entries = choice.snapshot.entries
     // This rejects the features of later releases, whose members would be lost below.
     _ = try CatalogContents.load { name throws(MetaError) in choice.snapshot.entries[name] ?? [] }
-    try await restoreShards(from: bucket)
+    try await restoreShards(from: bucket, includesDeleted: includesDeleted)
     try rewrite(StoredStream.self) { $0.restore(stream: &$1) }
     try rewrite(StoredSubscription.self) { $0.restore(subscription: &$1) }
     try rewrite(StoredQuery.self) { $0.restore(query: &$1) }
@@ -52,7 +55,8 @@ package struct RestorePlan {
     restoreCounters()
   }
 
-  private mutating func restoreShards(from bucket: BucketReader) async throws {
+  private mutating func restoreShards(from bucket: BucketReader, includesDeleted: Bool) async throws
+  {
     let store = choice.identity.id
     let found = try await bucket.inventory(of: choice.identity.predecessors + [store])
     var listed = Dictionary(grouping: found.intact + found.incomplete, by: \.shard)
@@ -63,6 +67,7 @@ package struct RestorePlan {
     var identity = choice.identity
     identity.location = nil
     tiers[TierIdentity.key]?.value = identity.encoded
+    if includesDeleted { try addStreams(for: listed, tiers) }
     for record in seed.entries[StoredStream.bucket] ?? [] {
       let stream = try StoredStream(name: record.key, decoding: record.value)
       var shards: [RestoredShard] = []
@@ -73,7 +78,8 @@ package struct RestorePlan {
         }
         var shard = RestoredShard(
           id, of: stream, before: choice.snapshot.positions.shards[id], entry: entry,
-          listed: listed.removeValue(forKey: id) ?? [], incomplete: incomplete, store: store)
+          listed: listed.removeValue(forKey: id) ?? [], incomplete: incomplete, store: store,
+          includesDeleted: includesDeleted)
         if let last = shard.lastObject, last.end == shard.tail,
           last.end > shard.before?.offsets.upperBound ?? .zero, try await bucket.endsWithClose(last)
         {
@@ -91,6 +97,30 @@ package struct RestorePlan {
     // A shard with an entry but no stream was deleted.
     unknownShards = listed.mapValues { $0.filter { $0.store == store } }
       .filter { tiers["\($0.key)"] == nil && !$0.value.isEmpty }
+  }
+
+  /// Gives each shard that has objects but no stream a stream of its own.
+  private mutating func addStreams(
+    for listed: [ShardID: [TierObject]], _ tiers: [String: MetaRecord]
+  ) throws {
+    var orphans = listed
+    for record in seed.entries[StoredStream.bucket] ?? [] {
+      for id in try StoredStream(name: record.key, decoding: record.value).shards {
+        orphans[id] = nil
+      }
+    }
+    for (id, objects) in orphans {
+      let entry = tiers["\(id)"].flatMap { TierEntry.decode($0.value) }
+      guard entry != nil || objects.contains(where: { $0.store == choice.identity.id }) else {
+        continue
+      }
+      let stream = StoredStream(
+        name: "recovered-\(entry?.stream.prefix(64) ?? "shard")-\(id)",
+        spec: StreamSpec(retention: Retention(age: nil, bytes: nil)),
+        createdAt: choice.snapshot.time, shards: [id])
+      seed.entries[StoredStream.bucket, default: []].append(
+        MetaRecord(key: stream.name, value: stream.encoded, revision: Revision(1)))
+    }
   }
 
   private func records(in bucket: String) -> [String: MetaRecord] {
@@ -197,6 +227,12 @@ package struct RestorePlan {
     }
     set(CatalogContents.epochKey, Array(String((epoch ?? 0) + Self.skippedEpochs).utf8))
     let shards = streams.values.flatMap(\.shards)
+    let next = counters[ShardIDBlock.key].flatMap {
+      UInt64(String(decoding: $0.value, as: UTF8.self))
+    }
+    if let last = shards.map(\.id.rawValue).max(), last >= next ?? 0 {
+      set(ShardIDBlock.key, Array(String(last + 1).utf8))
+    }
     if shards.contains(where: \.isClosed) { set(Feature.lifecycle.key, Feature.markerValue) }
     if shards.contains(where: { $0.entry != nil }) { set(Feature.tiering.key, Feature.markerValue) }
     counters[Feature.pools.key] = nil

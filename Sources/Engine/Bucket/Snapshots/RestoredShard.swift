@@ -24,7 +24,7 @@ struct RestoredShard {
   ///   - store: The ID of the store that wrote the snapshot.
   init(
     _ id: ShardID, of stream: StoredStream, before: Positions.Bounds?, entry stored: TierEntry?,
-    listed: [TierObject], incomplete: Set<String>, store: String
+    listed: [TierObject], incomplete: Set<String>, store: String, includesDeleted: Bool
   ) {
     self.id = id
     self.before = before
@@ -36,7 +36,11 @@ struct RestoredShard {
       lost = known
     } else {
       entry.extend(with: listed, of: store)
-      entry.trim(before: known.lowerBound)
+      if includesDeleted {
+        entry.undelete(listed, as: stream.name)
+      } else {
+        entry.trim(before: known.lowerBound)
+      }
       lost = entry.end..<max(entry.end, known.upperBound)
       // Without objects to continue from, the lost offsets are skipped, so that readers see them as trimmed.
       if entry.earliest == entry.end { entry.trim(before: lost.upperBound) }
@@ -59,5 +63,21 @@ struct RestoredShard {
       epoch: Epoch(0))
     row.writeState.isClosed = isClosed
     return row
+  }
+}
+
+extension TierEntry {
+  /// Makes the entry cover the unbroken run of objects that ends with its head, whether or not they were trimmed.
+  fileprivate mutating func undelete(_ listed: [TierObject], as name: String) {
+    (stream, deletedAt) = (name, nil)
+    var objects = Dictionary(listed.filter { stores[$0.store] != nil }.map { ($0.id, $0) }) { $1 }
+    var id = head
+    if earliest == end, let last = objects[head], last.end < end {
+      (earliest, end) = (last.end, last.end)
+    }
+    while let object = objects.removeValue(forKey: id), object.end >= earliest {
+      (earliest, id) = (min(earliest, object.base), object.previous)
+    }
+    (retired, purged) = (min(retired, earliest), min(purged, earliest))
   }
 }

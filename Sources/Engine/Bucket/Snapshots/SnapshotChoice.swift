@@ -60,7 +60,7 @@ package struct SnapshotChoice {
     guard let identity else { return "corrupt, or encrypted with another key" }
     guard let source = identity.predecessors.last else { return "an original store" }
     return identity.isRehearsal
-      ? "a copy of \(source) that never took over, such as a rehearsal" : "took over from \(source)"
+      ? "a copy of \(source) that never took over" : "took over from \(source)"
   }
 
   private init(

@@ -4,8 +4,8 @@ import Logging
 import Synchronization
 import Wire
 
-/// Objects with records that this store lacks are kept and listed as a problem, until the operator discards them or
-/// deletes their stream. The others are deleted when this store has trimmed their records, after the grace period.
+/// Objects with records that this store lacks are kept and listed as a problem, until the operator discards them.
+/// The others are deleted when this store has trimmed or deleted their records, after the grace period.
 package final class FormerUploads: Sendable {
   private struct State {
     var notice: BucketNotice?
@@ -89,12 +89,14 @@ package final class FormerUploads: Sendable {
     var readFailure: (any Error)?
     for (id, objects) in listed {
       var (leftovers, isIntact) = (objects, true)
+      var expired: [TierObject] = []
       if let entry = entries[id], shards[id] != nil {
         let all = try await objects + bucket.records(in: [identity.id], of: id)
         let index = TierIndex(entry, listed: all.filter { entry.stores[$0.store] != nil })
         leftovers =
           index.leftovers(besides: identity.id) + objects.filter { entry.stores[$0.store] == nil }
         isIntact = index.gaps.isEmpty
+        expired = objects.filter { $0.end <= min(entry.purged, entry.stores[$0.store] ?? .zero) }
       }
       for store in Set(objects.map(\.store)) {
         let (own, isAdopted) = (
@@ -106,19 +108,26 @@ package final class FormerUploads: Sendable {
         let key = FormerShard.key(store: store, shard: id)
         let name = shards[id]?.stream.name ?? entries[id]?.stream
         var row = rows.removeValue(forKey: key) ?? name.map { FormerShard(stream: $0) }
-        if let known = row {
+        if var known = row {
+          known.accounted = max(known.accounted, entries[id]?.stores[store] ?? .zero)
           do { row = try await advance(known, own, shards[id]) } catch { readFailure = error }
           try await context.update(TierEntry.bucket, key) { _ in row?.encoded }
         }
         // While objects are missing, a leftover may be the only copy of their records.
         let mayDelete = isAdopted && isIntact
+        let overdue = expired.filter { $0.store == store }
         if mayDelete, discarded.contains(store) {
-          unused += own
-        } else if let row, own.allSatisfy({ $0.end <= row.accounted }) {
+          // A deleted stream's committed objects keep their grace period.
+          let committed = shards[id] == nil ? row?.accounted ?? .zero : .zero
+          unused += overdue + own.filter { $0.end > committed }
+        }
+        if let row, own.allSatisfy({ $0.end <= row.accounted }) {
+          if mayDelete { unused += overdue }
           let cutoff = context.time.now.earlier(by: tier.options.deleteAfter)
           if mayDelete, row.retiredAt <= cutoff { unused += own.filter { $0.end <= row.retired } }
-        } else {
-          unrecovered[store, default: []].insert(row?.stream ?? "streams that do not exist here")
+        } else if !mayDelete || !discarded.contains(store) {
+          unrecovered[store, default: []].insert(
+            row?.stream ?? "(streams created after the backup)")
         }
       }
     }
@@ -150,6 +159,8 @@ package final class FormerUploads: Sendable {
     guard let last = objects.max(by: { $0.end < $1.end }), let firstEnd = objects.map(\.end).min(),
       !engine.mayBeOutdated(stream: row.stream), engine.catalog.features.refusal == nil
     else { return row }
+    // A deletion can be the expiry of a stream whose settings were changed after the backup.
+    if live == nil, row.accounted < last.end { return row }
     var trimmed = last.end
     // A view computes its changes again, so it lacks none.
     if let live, live.stream.document.view == nil {
@@ -202,8 +213,8 @@ package final class FormerUploads: Sendable {
       next.notice = BucketNotice(
         .unrecoveredUploads, message,
         nextStep: """
-          Run `millrace restore --from \(url) --snapshot \(store) --data DIR` with this server's \
-          key and endpoint, serve DIR with --rehearse, and copy the records that you need. Then \
+          Run `millrace restore --from \(url) --snapshot \(store)+deleted --data DIR` with this \
+          server's key and endpoint, serve DIR with --rehearse, and copy the records. Then \
           restart this server with \(identity.isRehearsal ? "--tier-take-over " : "")\
           --tier-discard-uploads \(store), which deletes them from the bucket.
           """, since: notice?.since ?? context.time.now)

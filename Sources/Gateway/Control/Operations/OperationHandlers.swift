@@ -19,7 +19,8 @@ enum OperationHandlers {
       let warnings = request.engine.warnings.map { "; warning: \($0)" }
       throw Problem(.notReady, reason + warnings.joined())
     }
-    respondOK(request, warnings: request.engine.warnings)
+    let fences = request.engine.bucketNotices.all.filter { $0.kind == .fenced }
+    respondOK(request, warnings: request.engine.warnings + fences.map(\.message))
   }
 
   private static func respondOK(_ request: Request, warnings: [String] = []) {

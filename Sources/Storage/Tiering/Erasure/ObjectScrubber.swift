@@ -43,7 +43,7 @@ final class ObjectScrubber {
       let kept = index.keptForBackups(by: store)
         .filter { wasOwned($0) || !index.shadowed.contains($0) }
       let spans = (kept.map { TierIndex.Span(object: $0, end: $0.end) } + index.spans)
-        .filter { $0.end > progress.end && $0.object.base < mask.end }.sorted { $0.end < $1.end }
+        .filter { $0.end > progress.end && $0.object.base < mask.end }.ordered { $0.end < $1.end }
       // A missing object may be put back, so its records must stay masked.
       let gap = index.gaps.first { $0.lowerBound < mask.end }
       let rewritten: Reply<Void> = onLocalSuccess(else: reply) { [self] in
