@@ -7,10 +7,11 @@ from typing import NamedTuple
 
 from support import cold_store
 
-from .checks import check_and_recover, list_problems, settle
+from .checks import check_and_recover, concerns, list_problems, settle
 from .churn import Churn
 from .client import wait_until
-from .consumers import Pull, Webhook
+from .consumers import Pull, Sink, Webhook
+from .destinations import StreamCopy
 from .ledger import Ledger
 from .snapshot import Snapshot
 from .stores import ClusterStore, ServerStore
@@ -34,7 +35,7 @@ class Operator:
         self.backups, self.replaced, self.created = [], [], []
         self.lineage = []
         """The backups of the current store's history. The others contain records that a restore has abandoned."""
-        self.has_later_uploads = False
+        self.has_later_uploads = self.was_moved = False
         self.old_cursors = []
         """For each stream, its cursor and records just before this round's restore."""
 
@@ -66,11 +67,22 @@ class Operator:
         self.lineage, self.has_later_uploads = [*backup.ancestors, backup], True
         backup.snapshot.rewind(self.graph, store)
 
+    def is_expected(self, problem):
+        """A destination can report an earlier trim only now, and distrusts its table after a restore.
+
+        A server cannot tell a moved directory from an outdated copy, so it treats a move as a restore.
+        """
+        if problem["kind"] == "records_missed":
+            return any(
+                concerns(problem, reader) and reader.reading.log.trimmed - reader.reading.excluded
+                for reader in self.graph.existing((Sink, StreamCopy)))
+        return problem["kind"] == "copy_differs" and (bool(self.old_cursors) or self.was_moved)
+
     def check(self):
-        """No action may leave a resource to be repaired, except a table that has rows which a restore has lost."""
-        is_restored = bool(self.old_cursors)
-        if settle(self.graph, is_excuse=lambda problem: is_restored and problem["kind"] == "copy_differs"):
+        """Repairs only expected problems, because a reset would hide what an action has damaged."""
+        if settle(self.graph, self.is_expected):
             check_and_recover(self.graph)
+        self.was_moved = False
         check_history(self.graph)
         self.ledger.check_bucket()
         while self.old_cursors:
@@ -182,6 +194,7 @@ def relocate(operator, store_class):
 
 def move_server(operator):
     relocate(operator, ServerStore)
+    operator.was_moved = True
 
 
 def migrate(operator):
@@ -206,7 +219,7 @@ def take_over(operator):
         if resource.type == "connector":
             resource.set_paused(True)
     with operator.graph.traffic_lock:
-        settle(operator.graph, is_excuse=lambda problem: False)
+        settle(operator.graph, operator.is_expected)
         operator.note_cursors()
         operator.rewind(store, backup)
         store.start(FORCE)
