@@ -2,7 +2,8 @@
 
 extension Sequence {
   /// Returns the same as `sorted(by:)`, of which the optimizer compiles a copy for every call, in about half a second.
-  /// All calls of this method share one sort, which is slower, so keep `sorted` where it runs for each request or record.
+  /// All calls of this method share one sort, which is up to ten times slower. Keep `sorted` for large collections, and
+  /// for work that is done for each record.
   @inlinable
   package func ordered(by precedes: (Element, Element) -> Bool) -> [Element] {
     let elements = SharedSort.collect(self)

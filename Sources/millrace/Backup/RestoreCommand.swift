@@ -60,7 +60,9 @@ struct RestoreCommand: AsyncParsableCommand {
       "Bucket to restore from, instead of an archive.", valueName: "s3://BUCKET/PREFIX"))
   var from: String?
   @Option(
-    help: ArgumentHelp("With --from: a store ID, or the name of one snapshot.", valueName: "NAME"))
+    help: ArgumentHelp(
+      "With --from: a store ID or a snapshot's name. STORE+deleted includes deleted uploads.",
+      valueName: "NAME"))
   var snapshot: String?
   @Flag(help: "With --from: list what would be lost, and write nothing.") var dryRun = false
   @Flag(help: "With --from: print the result as one JSON object.") var json = false

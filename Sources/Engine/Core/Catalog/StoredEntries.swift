@@ -263,7 +263,8 @@ package struct StoredSubscription: DirectoryDocument {
       "retry_ms": .array(webhook.retry.map { .integer($0.milliseconds) }),
       "disable_after_ms": webhook.disableAfter.map { .integer($0.milliseconds) } ?? .null,
       "headers": .object(
-        JSONObject(webhook.headers.ordered { $0.key < $1.key }.map { ($0.key, .string($0.value)) })),
+        JSONObject(
+          webhook.headers.ordered { $0.key < $1.key }.map { ($0.key, .string($0.value)) })),
     ]
     webhook.credentials.write(into: &document, placeholder: nil)
     webhook.writeEndpointSettings(into: &document)
