@@ -201,7 +201,8 @@ final class Server: Sendable {
       isRehearsal: configuration.rehearse, on: lanes[0], logger)
     let opened = await withCheckedContinuation { continuation in
       Engine.open(
-        catalog, meta: store.meta, log: tier?.log ?? store.log, time: clock, lanes: lanes,
+        tier?.changedCatalog ?? catalog, meta: store.meta, log: tier?.log ?? store.log, time: clock,
+        lanes: lanes,
         settings: settings, cluster: cluster, on: lanes[0]
       ) { continuation.resume(returning: $0) }
     }

@@ -21,6 +21,8 @@ struct OpenedTier: Sendable {
   }
 
   let log: TieredStore
+  /// Replaces the catalog that was loaded with the store.
+  private(set) var changedCatalog: CatalogContents?
   private let access: Access
   private let owner: BucketOwner
 
@@ -46,7 +48,12 @@ struct OpenedTier: Sendable {
       settings.location = "\(access.client.url) at \(access.client.endpoint)"
       let owner = try await BucketOwner.open(access.client, as: stored, settings, context)
       logOwnership(owner.identity, configuration, logger)
-      return try OpenedTier(access, owner, over: store, configuration)
+      var tier = try OpenedTier(access, owner, over: store, configuration)
+      if let stored, stored.isRehearsal || stored.id != owner.identity.id, !configuration.rehearse {
+        try await owner.adoptLongerRetention(key: access.key)
+        tier.changedCatalog = try CatalogContents.load(store.meta)
+      }
+      return tier
     } catch {
       throw StartFailure(tier: error)
     }

@@ -192,6 +192,22 @@ def test_a_stream_that_was_tiered_after_the_backup_leaves_no_objects(fresh, buck
     wait_for_objects(bucket, [])
 
 
+def test_a_retention_that_was_extended_after_the_backup_is_kept(fresh, bucket, archive):
+    def change(server, **settings):
+        assert server.request("PATCH", "/v1/streams/s", settings).status == 200
+
+    old = cold_keys(fresh, bucket)
+    change(old, retention={"age": "1h", "bytes": "2000000000"}, idle_ttl="1h")
+    take_backup(old, archive)
+    change(old, retention={"age": "30d", "bytes": "1000000000"}, idle_ttl=None)
+    lose(old, bucket)
+    new = restored(archive, fresh(*flags(bucket), "--tier-take-over"))
+    stream = new.get("/v1/streams/s").json
+    assert stream["retention"] == {"age": "30d", "bytes": "2000000000"} and not stream.get("idle_ttl")
+    change(new, retention={"age": "2h"})
+    assert restart(new, *flags(bucket)).get("/v1/streams/s").json["retention"]["age"] == "2h"
+
+
 def test_a_lost_marker_is_repaired_and_does_not_prevent_a_restore(fresh, bucket):
     server = cold_keys(fresh, bucket)
     [(marker, text)] = bucket.objects("/marker").items()

@@ -63,7 +63,7 @@ package struct SnapshotChoice {
       ? "a copy of \(source) that never took over" : "took over from \(source)"
   }
 
-  private init(
+  init(
     _ name: SnapshotName, of names: [SnapshotName], in bucket: BucketReader, key: SnapshotKey
   ) async throws {
     let earlier = names.last {
