@@ -53,7 +53,8 @@ private func snapshot(_ members: [Member], view: [String]?) -> MembershipSnapsho
     #expect(
       found.settled
         == ClusterView(nodes: [
-          ClusterNode(id: NodeID("n1")), ClusterNode(id: NodeID("n2"), isDraining: true),
+          ClusterNode(id: NodeID("n1"), messages: 3),
+          ClusterNode(id: NodeID("n2"), isDraining: true, messages: 3),
         ]))
     #expect(snapshot(members, view: nil).settled == nil)
   }
