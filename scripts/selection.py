@@ -128,8 +128,8 @@ def named(text: str) -> Selection:
         elif words in file.read_text(encoding="utf-8"):
             found.python += [f"{name}::{test}" for test in tests_in(file) if words in test]
     # The ID of a Swift test has the form Module.Suite/name()/File.swift:line:column.
-    declaration = re.compile(rf"(?:@Suite(?:(?!struct|class).)*(?:struct|class)|@Test(?:(?!func ).)*func"
-                             rf"|(?:struct|class)(?= \w+Tests\b)) (?:`[^`]*|\w*){re.escape(text)}", re.DOTALL)
+    declaration = re.compile(rf"(?:@Suite(?:(?!struct|class).)*(?:struct|class)|@Test(?:(?!func\s).)*func"
+                             rf"|(?:struct|class)(?= \w+Tests\b))\s+(?:`[^`]*|\w*){re.escape(text)}", re.DOTALL)
     for file in sorted((ROOT / "Tests").rglob("*.swift")):
         source, relative = file.read_text(encoding="utf-8"), file.relative_to(ROOT)
         if "@Test" not in source:

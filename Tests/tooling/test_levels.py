@@ -60,6 +60,10 @@ def test_a_name_from_the_report_selects_its_test():
     assert re.match(pattern, f"{swift}/Base64Tests.swift:1:2")
 
 
+def test_a_swift_name_on_a_line_of_its_own_is_found():
+    assert selection.named("shards are shared out among").swift
+
+
 def test_a_selected_test_needs_the_release_build_only_if_it_is_listed():
     def stages(text):
         return [stage.name for stage in plans.selected(selection.named(text))]
