@@ -113,7 +113,7 @@ def judge(samples: Sequence[Sample]) -> list[Growth]:
 # Counting
 
 NO_COUNTS = ("process_start_time", "process_max_fds", "millrace_webhook_concurrency", "millrace_cluster_load",
-             "millrace_store_free_bytes")
+             "millrace_store_free_bytes", "millrace_backup_last_success")
 """Gauges of something else than what is there."""
 
 
