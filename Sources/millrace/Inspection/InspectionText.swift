@@ -84,19 +84,30 @@ enum InspectionText {
       text += "to check them, pass the server's --tier-url and credentials.\n"
     }
     text += findings(verification.findings, verification.shardNames)
-    let damages = verification.findings.count { $0.severity == .damage }
-    text +=
-      damages == 0
-      ? verification.server == nil
+    return text + conclusion(of: verification)
+  }
+
+  private static func conclusion(of verification: StoreVerification) -> String {
+    let damages = verification.findings.filter { $0.severity == .damage }
+    guard !damages.isEmpty else {
+      return verification.server == nil
         ? "No corruption found.\n"
         : "No corruption found. The write-ahead logs were skipped because a server is running.\n"
-      : """
-      Found corruption in \(count(damages, "location")). Check the disk (dmesg, smartctl). Then \
-      restore the directory from a backup, or continue without the lost records. See \
-      docs/troubleshooting.md#repair-corrupt-data.
-
-      """
-    return text
+    }
+    var text = "Found corruption in \(count(damages.count, "location")). "
+    if damages.contains(where: { !$0.isInBucket }) {
+      text += """
+        Check the disk (dmesg, smartctl). Then restore the directory from a backup, or continue \
+        without the lost records.\u{20}
+        """
+    }
+    if damages.contains(where: \.isInBucket) {
+      text += """
+        Check --tier-url, the bucket's lifecycle rules, and whether this directory is older than \
+        --tier-delete-after. Then put the objects back, or trim their records.\u{20}
+        """
+    }
+    return text + "See docs/troubleshooting.md#repair-corrupt-data.\n"
   }
 
   private static func server(_ holder: PosixDisk.Holder?) -> String {

@@ -21,6 +21,8 @@ public struct StoreFinding: Sendable, Equatable {
   public var losses: [RecordLoss] = []
   /// Intact records that version 0.1.0 returned incorrectly.
   public var mended: [RecordLoss] = []
+  /// Whether `file` names an object or the bucket.
+  package var isInBucket = false
 
   static func damage(
     _ file: String, at position: Int? = nil, _ what: String, _ losses: [RecordLoss] = []

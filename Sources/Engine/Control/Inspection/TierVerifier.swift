@@ -48,6 +48,7 @@ extension StoreInspector {
         findings = []
         if let current { findings = try await check.run(current, intact: count) }
       }
+      for index in findings.indices { findings[index].isInBucket = true }
       verification.findings += findings
     }
     verification.bucket = verified
