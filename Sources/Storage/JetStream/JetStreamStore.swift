@@ -193,6 +193,17 @@ public final class JetStreamStore: LogStore, PoolingStore, PurgingStore {
     }
   }
 
+  /// Replies on `executor` with the shards that have a NATS stream of their own, or with nil if that is unknown.
+  package func shardsWithOwnLog(
+    on executor: any Executor, reply: @escaping @Sendable (Set<ShardID>?) -> Void
+  ) {
+    logs.names(prefix: ShardLogNames.prefix, on: executor) { result in
+      guard case .success(let names) = result else { return reply(nil) }
+      let numbers = names.compactMap { UInt64($0.text.dropFirst(ShardLogNames.prefix.count)) }
+      reply(Set(numbers.map { ShardID($0) }))
+    }
+  }
+
   /// Verifies the records of one fetch, from an offset below the tail. *(shard's executor; replies there)*
   /// - Parameter previous: The end of the previous scan, which saves a search.
   package func scan(

@@ -68,6 +68,16 @@ package struct ShardCheck: Sendable {
     return wasCreated != false
   }
 
+  /// Whether a log was created for the shard, but does not exist. Does not open the shard.
+  func lacksItsLog() async throws(Interruption) -> Bool {
+    guard let store else { return false }
+    let wasCreated: Bool? = await call { store.wasCreated(shard.id, reply: $0) }
+    if wasCreated == false { return false }
+    let exists: Bool? = await call { store.hasLog(shard.id, reply: $0) }
+    guard wasCreated != nil, let exists else { throw Interruption(reason: "NATS did not respond") }
+    return !exists
+  }
+
   /// Opens the log, as a request would, unless it is open already.
   func open() async throws(Interruption) -> ShardDamage? {
     try requireOwnership()

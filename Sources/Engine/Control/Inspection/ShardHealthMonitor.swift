@@ -57,15 +57,20 @@ package final class ShardHealthMonitor: Sendable {
     services.notice("\(name) (id \(shard.id)) \(damage.predicate)")
   }
 
-  /// Checks suspects and findings until the Engine stops.
+  /// Looks for lost logs, and checks suspects and findings, until the Engine stops.
   package func start(in engine: Engine) {
+    LostLogPatrol(engine).schedule()
+    scheduleProbes(in: engine)
+  }
+
+  private func scheduleProbes(in engine: Engine) {
     guard !engine.hasStopped else { return }
     engine.lanes[0].schedule(after: Self.interval) { [self, weak engine] in
       guard let engine else { return }
       gatherInBatches(
         engine.unready == nil ? dueProbes() : [], of: 32, on: { $0.shard.executor },
         each: { [self] probe, reply in Task { reply(await run(probe, in: engine)) } },
-        then: { [self] (_: [Void]) in start(in: engine) })
+        then: { [self] (_: [Void]) in scheduleProbes(in: engine) })
     }
   }
 
