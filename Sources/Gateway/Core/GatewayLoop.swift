@@ -142,6 +142,15 @@ public final class GatewayLoop {
       if route.resource.hasOwner, let peerServer, try peerServer.forwardIfRemote(request, route) {
         return
       }
+      if engine.isClustered, !request.hasRefreshedCatalog, route.needs == .appendToStreams,
+        let quota = request.access.basis?.token.quota, engine.lacksMeasurement(of: quota)
+      {
+        // After a start, the token's streams would otherwise count as empty.
+        let proceed = pause(request, route)
+        return engine.measure(quota, request.access.scopes, on: executor) { [engine, executor] in
+          engine.refreshCatalog(on: executor, then: proceed)
+        }
+      }
       guard engine.isClustered, !request.hasRefreshedCatalog, needsCurrentCatalog(request, route)
       else {
         request.mayRetryAfterRefresh = engine.isClustered && !request.hasRefreshedCatalog

@@ -92,6 +92,8 @@ public struct Quota: Sendable {
       var newQueries = 0
       /// The result of the cluster's last measurement.
       var measuredBytes = 0
+      /// Whether this node has completed a measurement of the cluster.
+      var isMeasured = false
       /// The total bytes of the steps that this node's queries have begun and finished writing in a cluster.
       var stepBytes = (begun: 0, finished: 0)
       /// The callbacks that wait for the cluster's measurement. Nil if none is in progress.

@@ -101,6 +101,22 @@ extension Engine {
     return Quota.Hold(quota.use, bytes: bytes)
   }
 
+  /// Whether the token has a `stored_bytes` limit whose usage this node of a cluster has not measured yet.
+  package func lacksMeasurement(of quota: Quota) -> Bool {
+    StorageLimit(.storedBytes, of: quota, self)?.isUnmeasured == true
+  }
+
+  /// Calls `then` on `executor` once the usage of the token's `stored_bytes` limit is known.
+  package func measure(
+    _ quota: Quota, _ scopes: Scopes, on executor: any Executor,
+    then: @escaping @Sendable () -> Void
+  ) {
+    guard let limit = StorageLimit(.storedBytes, of: quota, self) else {
+      return executor.execute(then)
+    }
+    limit.whenMeasured(scopes, on: executor) { executor.execute(then) }
+  }
+
   /// Rejects an append before its body arrives if `stream` is full. In a cluster, only `holdRoom` checks the limit.
   public func checkRoom(in stream: Stream) throws(Quota.Refusal) {
     try StorageLimit(.storedBytes, of: stream.quota, self)?.checkNotFull(stream)
@@ -269,6 +285,9 @@ struct StorageLimit: Sendable {
     }
   }
 
+  /// Whether this node of a cluster does not know yet how much is stored.
+  var isUnmeasured: Bool { engine.isClustered && !use.state.withLock { $0.isMeasured } }
+
   /// Does nothing while another measurement is in progress.
   private func measureCluster(_ scopes: Scopes, on executor: any Executor) {
     let finished: Int? = use.state.withLock { state in
@@ -277,18 +296,32 @@ struct StorageLimit: Sendable {
       return state.stepBytes.finished
     }
     guard let finished else { return }
+    refreshSizes(scopes, finishedStepBytes: finished, retries: isUnmeasured ? 3 : 0, on: executor)
+  }
+
+  /// - Parameter retries: After a start, a shard without an owner would count as empty. The number is limited, so that
+  ///   an unreadable shard cannot block the token.
+  private func refreshSizes(
+    _ scopes: Scopes, finishedStepBytes finished: Int, retries: Int, on executor: any Executor
+  ) {
     let holdings = holdings(scopes)
-    let all = JoinAll<Void>(2) { _ in
+    let all = JoinAll<Bool>(2) { succeeded in
+      if retries > 0, succeeded.contains(false), !engine.hasStopped {
+        executor.schedule(after: .milliseconds(250)) {
+          refreshSizes(scopes, finishedStepBytes: finished, retries: retries - 1, on: executor)
+        }
+        return
+      }
       let stored = holdings.bytes
       let waiting = use.state.withLock { state in
-        state.measuredBytes = stored
+        (state.measuredBytes, state.isMeasured) = (stored, true)
         state.storedBytes = stored + state.stepBytes.begun - finished
         return state.awaitingMeasurement.take() ?? []
       }
       for then in waiting { then() }
     }
-    engine.refresh(holdings.shards, within: .seconds(5), on: executor) { _ in all.finish(0) }
-    engine.refreshStateSizes(of: holdings.queries, on: executor) { all.finish(1) }
+    engine.refresh(holdings.shards, within: .seconds(5), on: executor) { all.finish(0, $0 == nil) }
+    engine.refreshStateSizes(of: holdings.queries, on: executor) { all.finish(1, true) }
   }
 
   /// Calls `body` with each stream on which `scopes` grant one of `rights`, until it returns false.
