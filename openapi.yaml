@@ -4230,6 +4230,7 @@ paths:
                       version: { type: [string, "null"] }
                       mode: { enum: [standalone, cluster] }
                       tiering: { description: Whether the server has a bucket for tiered streams., type: boolean }
+                      rehearsal: { description: Whether the server runs with `--rehearse`., type: boolean }
                       node: { description: The node that produced this response., type: string }
                       time: { $ref: "#/components/schemas/Time" }
         "400": { $ref: "#/components/responses/Problem" }
@@ -4243,7 +4244,7 @@ paths:
       summary: List current problems
       description: |
         Lists the conditions that need attention on all nodes, critical ones first and then the oldest first. A problem
-        disappears when its cause ends. The list can be a few seconds old.
+        disappears when its cause ends, but a loss of records stays until it is dismissed. The list can be a few seconds old.
 
         Any valid token is accepted. Problems of a subscription, query, view, connector or inbox require a scope for it.
         Problems of nodes, disks and NATS require `metrics:read` or `cluster:admin`.
@@ -4263,6 +4264,46 @@ paths:
                   total: { description: "The number of problems, including those beyond the first 1,000.", type: integer, minimum: 0 }
                   missing_nodes: { $ref: "#/components/schemas/MissingNodes" }
         "400": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+
+  /v1/problems:dismiss:
+    post:
+      operationId: dismissLoss
+      security: [{ token: [subscriptions:manage] }, { token: [queries:manage] }, { token: [connectors:admin] }]
+      tags: [monitoring]
+      summary: Dismiss a loss of records
+      description: |
+        Accepts a loss, so that it is no longer listed as a problem. Nothing is repaired, and a further loss is listed
+        again. The problem's `action` has the complete request.
+
+        Without `missed` and `failed`, the request dismisses the records that the resource lost when its stream expired.
+        It then succeeds even if the resource no longer exists or has no such loss. The token needs the scope that
+        manages the resource.
+      parameters:
+        - name: type
+          in: query
+          required: true
+          description: The type of the problem's resource.
+          schema: { enum: [subscription, query, view, connector] }
+        - name: name
+          in: query
+          required: true
+          description: The name of the problem's resource.
+          schema: { type: string, minLength: 1 }
+        - name: missed
+          in: query
+          description: Dismisses a subscription's `records_missed` for as long as its `counts.missed` has this value.
+          schema: { type: integer, format: int64, minimum: 1, maximum: 1000000000000000 }
+        - name: failed
+          in: query
+          description: |
+            Dismisses a subscription's `dead_letters` and `records_dropped` for as long as the sum of its
+            `counts.dead_letters` and `counts.dropped` has this value.
+          schema: { type: integer, format: int64, minimum: 1, maximum: 1000000000000000 }
+      responses:
+        "204": { description: The loss is dismissed. The list of problems can take a few seconds to reflect that. }
+        "400": { $ref: "#/components/responses/Problem" }
+        "404": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
 
   /v1/history:
@@ -6156,7 +6197,8 @@ components:
 
             - `subscription`: `webhook_failing`, `subscription_disabled`, `subscription_stream_deleted`,
               `subscription_blocked`, `subscription_stuck`, `lag_growing`, `dead_letters`, `records_dropped`,
-              `records_missed` and `filter_matches_nothing`.
+              `records_missed` and `filter_matches_nothing`. Failed and missed records stay listed until they are
+              replayed or dismissed.
             - `query` and `view`: `query_failed`, `query_retrying`, `query_lagging`, `query_input_paused` and
               `query_rejecting` (at least 10% and at least 5 of the last 1,000 records were rejected; listed for up to
               24 hours).
@@ -6167,7 +6209,7 @@ components:
             - `node`: `disk_full`, `disk_filling`, `data_corrupt`, `checkpoints_failing`, `storage_warning`,
               `clock_step`, `jwt_keys_stale`, `node_not_ready`, `node_down`, `node_unreachable`, `pool_missing`,
               `pools_full`, `pools_degraded`, `nats_version_unsafe`, `bucket_unavailable`, `bucket_fenced`,
-              `takeover_failed`, `uploads_unrecovered` and `tier_snapshot_failing`.
+              `takeover_failed`, `uploads_unrecovered`, `retention_suspended` and `tier_snapshot_failing`.
             - `stream`: `stream_full` (its storage quota rejects appends), `tier_failing` and `erasure_stuck`.
             - `nats_server`: `nats_server_down` and `nats_server_catching_up`.
 
@@ -7180,6 +7222,9 @@ components:
         unready: { description: "The reason why this node cannot accept appends, or null if it is ready.", type: [string, "null"] }
         warnings: { description: "Conditions that an operator should fix even though this node is still serving requests: those in `/readyz`, problems of the pools, and NATS servers that are catching up.", type: array, items: { type: string } }
         remarks: { description: Informational notices that require no action., type: array, items: { type: string } }
+        last_backup_at:
+          description: When the last complete backup ended, or null if there was none.
+          anyOf: [{ $ref: "#/components/schemas/Time" }, { type: "null" }]
         features:
           description: The gated features that the store uses, such as `filters`. Versions without them cannot open the store.
           type: array

@@ -78,6 +78,7 @@ final class Server: Sendable {
       store, tier, configuration, cluster: cluster?.engineConfiguration, filters: sql.filters,
       lanes: lanes, clock: clock, logger: logger)
     try await Self.checkOrigin(of: store, engine, configuration, on: lanes[0], logger)
+    await tier?.attach(engine)
     let queries = Queries(engine: engine, runner: sql.continuous, clock: clock) {
       logger.warning("\($0)")
     }
@@ -197,12 +198,12 @@ final class Server: Sendable {
   ) async throws(StartFailure) -> Engine {
     var settings = configuration.engine(logger)
     settings.filters = filters
+    if let retention = tier?.retention { settings.keepsExpiredTiers = { retention.isPending } }
     let catalog = try await store.preparedCatalog(
       isRehearsal: configuration.rehearse, on: lanes[0], logger)
     let opened = await withCheckedContinuation { continuation in
       Engine.open(
-        tier?.changedCatalog ?? catalog, meta: store.meta, log: tier?.log ?? store.log, time: clock,
-        lanes: lanes,
+        catalog, meta: store.meta, log: tier?.log ?? store.log, time: clock, lanes: lanes,
         settings: settings, cluster: cluster, on: lanes[0]
       ) { continuation.resume(returning: $0) }
     }

@@ -16,6 +16,7 @@ import { badge, facts, notice, section, withCode } from "../ui/basics.js";
  * @property {string | null} unready
  * @property {string[]} [warnings]
  * @property {string[]} [remarks]
+ * @property {string | null} [last_backup_at]
  * @property {{total: number | null, copies: number, absent: string[], catching_up?: string[]} | null} [log_servers]
  * @property {{items: import("../ui/problems.js").Problem[], total: number}} [unreadable]
  * @property {{enabled: boolean, count: number, shards: number, shards_max: number} | null} [pools]

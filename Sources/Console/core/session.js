@@ -6,8 +6,8 @@ import { ApiError, call, setBearerToken } from "./api.js";
  * @property {boolean} authentication
  * @property {string | null} name
  * @property {string[]} scopes
- * @property {{version: string | null, mode: "standalone" | "cluster", node: string, time: string, tiering?: boolean}}
- *   server
+ * @property {{version: string | null, mode: "standalone" | "cluster", node: string, time: string, tiering?: boolean,
+ *   rehearsal?: boolean}} server
  */
 
 /** @type {Caller} */

@@ -1,5 +1,5 @@
 // The frame around every page: navigation, the account, the theme and the connection banner.
-import { button, toast } from "../ui/basics.js";
+import { badge, button, toast } from "../ui/basics.js";
 import { icon } from "../ui/icon.js";
 import { connection } from "./connection.js";
 import { h, replace, update } from "./dom.js";
@@ -157,6 +157,7 @@ function drawMenu() {
           { class: "truncate", title: caller.name },
           caller.authentication ? `Signed in as ${caller.name}` : "Authentication is off",
         ),
+        caller.server.rehearsal && h("p", null, badge("Rehearsal", "warn")),
         isSessionTemporary && h("p", null, "Reloading signs you out."),
         h(
           "p",

@@ -14,6 +14,11 @@ import { view } from "../ui/view.js";
 /** @typedef {import("../cluster/health.js").Cluster} Cluster */
 /** @typedef {import("../cluster/health.js").ClusterNode} ClusterNode */
 
+/** @param {Cluster} cluster */
+function lastBackup({ last_backup_at: time }) {
+  return { label: "Last backup", value: time ? ago(time) : "None" };
+}
+
 /** @param {Cluster} cluster @param {ClusterNode} node */
 function standalone(cluster, node) {
   return [
@@ -24,6 +29,7 @@ function standalone(cluster, node) {
       { label: "Subscriptions", value: count(node.subscriptions) },
       { label: "Connectors", value: count(node.connectors) },
       { label: "Queries and views", value: count(node.queries ?? 0) },
+      lastBackup(cluster),
     ]),
     section(
       { title: "This server" },
@@ -62,6 +68,7 @@ function clustered(cluster, nodes, refresh) {
         value: count(cluster.shards),
         detail: unowned ? `${count(unowned)} without an owner` : "all have an owner",
       },
+      lastBackup(cluster),
     ]),
     section(
       { title: "Nodes", actions: curlButton({ path: "/v1/cluster/nodes" }) },

@@ -46,8 +46,14 @@ const ACTIONS = {
     done: "Reset",
     consequence: "Its state is discarded, and it starts again with the records that its inputs still have.",
   },
-  dismiss: { title: "Dismiss", done: "Dismissed the differences of", consequence: "The copy is not repaired." },
+  dismiss: { title: "Dismiss", done: "Dismissed the losses of", consequence: "The records are not recovered." },
   delete: { title: "Delete", done: "Deleted", consequence: "Its settings and state are deleted permanently." },
+};
+
+const DISMISS_DIFFERENCES = {
+  title: "Dismiss",
+  done: "Dismissed the differences of",
+  consequence: "The copy is not repaired.",
 };
 
 /** @type {Record<string, string | undefined>} */
@@ -65,8 +71,13 @@ const RIGHTS = {
  */
 function maySend({ method, path }) {
   if (!path.startsWith("/v1/")) return false;
-  const [, collection, name] = /^\/v1\/(\w+)\/?([^/:]*)/.exec(new URL(path, location.origin).pathname) ?? [];
+  const { pathname, searchParams } = new URL(path, location.origin);
+  const [, collection, name] = /^\/v1\/(\w+)\/?([^/:]*)/.exec(pathname) ?? [];
   if (!collection) return false;
+  if (collection === "problems") {
+    const page = RESOURCE_TYPES[searchParams.get("type") ?? ""]?.page ?? "";
+    return can(RIGHTS[page] ?? "admin", searchParams.get("name") ?? "");
+  }
   if (collection === "inboxes") return can("streams:append") || can("streams:manage");
   // Running a statement also requires access to its streams. The path names only the output of a view.
   const runsStatement = RIGHTS[collection] === "queries:manage" && method !== "DELETE";
@@ -84,7 +95,8 @@ function maySend({ method, path }) {
 export function actionButton({ action, resource }, done) {
   if (!action?.requests.every(maySend)) return null;
   const { name, destructive, requests } = action;
-  const words = ACTIONS[name] ?? { title: "Fix", done: "Changed" };
+  const isOfCopy = name === "dismiss" && resource.type === "connector";
+  const words = (isOfCopy ? DISMISS_DIFFERENCES : ACTIONS[name]) ?? { title: "Fix", done: "Changed" };
   const subject = `${resource.type} ${resource.name}`;
   const send = async () => {
     for (const { method, path, body } of requests) await call({ method, path, body });
@@ -96,7 +108,7 @@ export function actionButton({ action, resource }, done) {
   };
   const confirm = () =>
     confirmDialog({
-      title: `${words.title}${name === "dismiss" ? " the differences of" : ""} the ${subject}?`,
+      title: `${words.title}${name === "dismiss" ? ` the ${isOfCopy ? "differences" : "losses"} of` : ""} the ${subject}?`,
       submitLabel: words.title,
       typeToConfirm: ["skip", "dismiss"].includes(name) ? undefined : resource.name,
       consequences: [

@@ -25,6 +25,8 @@ public struct EngineSettings: Sendable {
   package var eraseInterval = Duration.seconds(3600)
   /// Turns off retention and expiry, which would empty an old backup before it could be read.
   package var keepsExpiredData = false
+  /// Suspends retention and expiry for tiered streams only, for as long as it returns true.
+  package var keepsExpiredTiers: @Sendable () -> Bool = { false }
   public init() {}
 }
 

@@ -18,15 +18,17 @@ package struct OwnerServices: Sendable {
   package var ackNonce: UInt32 = 0
   package let sharedSequences = SharedSequences()
   package let suspects = SuspectShards()
+  let replacement = StoreReplacement()
   var keys = KeyResources()
 
   func makeCore(of shard: Shard, _ epoch: Epoch, _ recovery: ShardRecovery) -> ShardCore {
     ShardCore(shard: shard.id, epoch: epoch, recovery: recovery, limits: limits, resources: keys)
   }
 
-  /// Returns an error if `draft` is inconsistent. Readers trust a frame's metadata, so an encoding bug must not reach
-  /// the log.
+  /// Returns an error if the store was replaced or `draft` is inconsistent. Readers trust a frame's metadata, so an
+  /// encoding bug must not reach the log.
   func refusal(of draft: borrowing FrameDraft, for shard: Shard) -> AppendError? {
+    if replacement.rejectsAppends(to: shard) { return .rejected(.storeReplaced) }
     do throws(FrameDamage) {
       try draft.check()
       return nil

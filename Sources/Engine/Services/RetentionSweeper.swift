@@ -48,7 +48,7 @@ package struct RetentionSweeper: Sendable {
   /// Returns the number of closed shards of a cluster that are being opened for a trim.
   private func trimExpired(_ stream: Stream, _ engine: Engine) -> Int {
     guard stream.spec.retention != Retention(age: nil, bytes: nil),
-      !engine.settings.keepsExpiredData
+      !engine.keepsExpiredData(of: stream)
     else { return 0 }
     var opened = 0
     for shard in stream.shards

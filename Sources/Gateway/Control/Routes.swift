@@ -418,6 +418,10 @@ enum Routes {
       "GET", "/v1/problems", "listProblems", async: MonitoringHandlers.problems,
       on: .checkedByHandler, needs: .any),
     Route(
+      "POST", "/v1/problems:dismiss", "dismissLoss", async: MonitoringHandlers.dismiss,
+      .refreshesCatalog, on: .checkedByHandler,
+      needs: [.manageSubscriptions, .manageQueries, .connectors]),
+    Route(
       "GET", "/v1/history", "getHistory", async: MonitoringHandlers.history, needs: .monitoring),
   ]
 

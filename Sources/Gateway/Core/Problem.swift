@@ -216,6 +216,11 @@ extension Problem {
       self = Problem.invalidHeader(
         "producer-seq", "The first request of a new Producer-Epoch must have the value 0.")
     case .unsupported(let message): self.init(.featureUnsupported, message)
+    case .storeReplaced:
+      self.init(
+        .notReady,
+        "Another store has taken over from this one. Nothing was appended; send the request to "
+          + "the new server.")
     }
   }
 

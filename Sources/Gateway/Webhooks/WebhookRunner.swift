@@ -165,6 +165,7 @@ package final class WebhookRunner {
 
   private var isActive: Bool {
     !isStopping && setup != nil && subscription.spec.state == .active
+      && !services.engine.replacement.hasHappened
   }
 
   // MARK: Stored state

@@ -33,6 +33,9 @@ package struct StoreClaim: Sendable, Equatable {
     interval = .milliseconds(milliseconds)
   }
 
+  /// How long a claim must stay unchanged to show that its store has stopped.
+  package var watchTime: Duration { interval + min(interval, .seconds(40)) }
+
   package var text: String { "\(number)-\(nonce)-\(interval.milliseconds)" }
 
   /// Whether another catalog wrote this claim. `own` must have been read from the catalog later than this claim.

@@ -28,6 +28,10 @@ package struct TierIdentity: Sendable, Equatable {
   package var takeoverNumber: Int64 = 0
   /// Whether the last start had `--tier-take-over-force`. A forgotten flag must not undo a later takeover.
   package var wasForced = false
+  /// The store that has fenced this one. A restart remembers it even if the bucket is unreachable.
+  package var fencedBy: String?
+  /// Whether this copy has not yet compared its retention settings with the last ones of its former store.
+  package var lacksFormerRetention = false
 
   package init(id: String) {
     self.id = id
@@ -53,6 +57,7 @@ package struct TierIdentity: Sendable, Equatable {
     successor.predecessors = predecessors + [self.id]
     successor.marked = marked
     successor.location = location
+    successor.lacksFormerRetention = true
     return successor
   }
 
@@ -72,6 +77,8 @@ package struct TierIdentity: Sendable, Equatable {
       "claim": claim.map { JSONValue.string($0.text) } ?? .null,
       "location": location.map(JSONValue.string) ?? .null, "taking_over": .bool(isTakingOver),
       "takeover_number": .integer(takeoverNumber), "forced": .bool(wasForced),
+      "fenced_by": fencedBy.map(JSONValue.string) ?? .null,
+      "lacks_former_retention": .bool(lacksFormerRetention),
     ]
     return Array(document.text().utf8)
   }
@@ -92,6 +99,8 @@ package struct TierIdentity: Sendable, Equatable {
     isTakingOver = document["taking_over"]?.asBool ?? false
     takeoverNumber = document["takeover_number"]?.asInteger ?? 0
     wasForced = document["forced"]?.asBool ?? false
+    fencedBy = document["fenced_by"]?.asString
+    lacksFormerRetention = document["lacks_former_retention"]?.asBool ?? false
   }
 
   package static func decode(_ record: MetaRecord?) throws(MetaError) -> TierIdentity? {

@@ -21,8 +21,7 @@ struct OpenedTier: Sendable {
   }
 
   let log: TieredStore
-  /// Replaces the catalog that was loaded with the store.
-  private(set) var changedCatalog: CatalogContents?
+  let retention: FormerRetention
   private let access: Access
   private let owner: BucketOwner
 
@@ -48,12 +47,7 @@ struct OpenedTier: Sendable {
       settings.location = "\(access.client.url) at \(access.client.endpoint)"
       let owner = try await BucketOwner.open(access.client, as: stored, settings, context)
       logOwnership(owner.identity, configuration, logger)
-      var tier = try OpenedTier(access, owner, over: store, configuration)
-      if let stored, stored.isRehearsal || stored.id != owner.identity.id, !configuration.rehearse {
-        try await owner.adoptLongerRetention(key: access.key)
-        tier.changedCatalog = try CatalogContents.load(store.meta)
-      }
-      return tier
+      return try OpenedTier(access, owner, over: store, configuration)
     } catch {
       throw StartFailure(tier: error)
     }
@@ -64,6 +58,8 @@ struct OpenedTier: Sendable {
   ) throws(MetaError) {
     self.access = access
     self.owner = owner
+    retention = FormerRetention(
+      owner, key: access.key, discarding: configuration.tier.discardedStores)
     var options = configuration.tier.options(
       for: owner.identity, isCluster: configuration.storeLocation.isCluster)
     options.isReadOnly = configuration.rehearse
@@ -80,6 +76,18 @@ struct OpenedTier: Sendable {
   }
 
   var failure: (reason: String, since: Timestamp)? { owner.failure }
+
+  /// Call this before the Engine serves requests. A rehearsal is never fenced, and has no retention.
+  func attach(_ engine: Engine) async {
+    guard !log.options.isReadOnly else { return }
+    engine.bucketNotices.add { [owner] in owner.notice }
+    engine.bucketNotices.add { [retention] in retention.notice }
+    owner.whenFenced { [replacement = engine.replacement] in replacement.announce() }
+    owner.observeActivity { [meters = engine.services.meters] in
+      meters.records.load(ordering: .relaxed) &+ meters.deliveredRecords.load(ordering: .relaxed)
+    }
+    await retention.adopt(in: engine)
+  }
 
   /// Starts the work that needs the Engine and the connector key. A rehearsal has none.
   func startSnapshots(
@@ -100,7 +108,6 @@ struct OpenedTier: Sendable {
     let uploads = FormerUploads(
       owner, engine, log, url: access.client.url.description,
       discarding: configuration.tier.discardedStores)
-    engine.bucketNotices.add { [owner] in owner.notice }
     engine.bucketNotices.add { [weak uploads] in uploads?.notice }
     return SnapshotService(
       owner, uploads, engine: engine, meta: meta, key: access.key,
@@ -172,6 +179,8 @@ extension Configuration {
     if rehearse { settings.intent = .rehearse }
     if !storeLocation.isCluster {
       settings.catalogFile = String(PosixDisk.creationTime(ofFile: "\(data)/catalog.db"))
+      // A renewal takes two requests, so this is 720 requests a day.
+      settings.idleClaimInterval = min(.seconds(240), tier.uploadInterval)
     }
     settings.claimInterval = min(
       settings.claimInterval, max(.milliseconds(500), tier.uploadInterval))

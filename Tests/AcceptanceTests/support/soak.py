@@ -468,6 +468,7 @@ WAYS: dict[str, tuple[int, Way]] = {
     "deleteConnector": (1, lambda client: Ask(names=client.own("connector"))), "pauseConnector": (1, PLAIN),
     "resumeConnector": (1, PLAIN), "restartConnector": (1, PLAIN), "resetConnector": (1, PLAIN),
     "dismissConnector": (1, PLAIN),
+    "dismissLoss": (1, lambda client: Ask(query="?type=subscription&name=none")),
     "getCheckpoint": (1, PLAIN), "readLogs": (2, read),
     "getCluster": (1, PLAIN), "listNodes": (1, LIST), "drainNode": (1, PLAIN), "resumeNode": (1, PLAIN),
     "enablePools": (1, PLAIN), "verifyCluster": (1, PLAIN),

@@ -8,6 +8,7 @@ struct ProblemsCommand: ClientCommand {
     discussion: """
         millrace problems
         millrace problems --critical --json
+        millrace problems --dismiss billing
 
       The list covers all nodes, and the resources that your token can access. The command exits \
       with 5 if it lists a problem, and with 6 if it lists none but some node's data is missing.
@@ -19,12 +20,18 @@ struct ProblemsCommand: ClientCommand {
   private static let incomplete: Int32 = 6
 
   @Flag(help: "Ignore warnings, and list only critical problems.") var critical = false
+  @Option(
+    help: ArgumentHelp(
+      "Accept the listed losses of the resources with this name. Nothing is repaired.",
+      valueName: "name"))
+  var dismiss: String?
   @OptionGroup var response: ResponseOptions
 
   func execute() throws(CommandError) {
     let document = try fetch()
     let all = document["items"]?.asArray ?? []
     let items = critical ? all.filter { $0["severity"] == "critical" } : all
+    if let dismiss { return try dismissLosses(of: dismiss, among: items) }
     // Critical problems come first, so none is omitted if the list reaches the warnings.
     let total = items.count < all.count ? items.count : Int(document["total"]?.asInteger ?? 0)
     let missing = MissingNodesWarning.warning(document)
@@ -46,6 +53,27 @@ struct ProblemsCommand: ClientCommand {
     let omitted = total > items.count ? "; only the first \(items.count) are listed" : ""
     throw CommandError(
       "found \(Readable.count(total, "problem"))\(omitted)", code: Self.problemsFound)
+  }
+
+  private func dismissLosses(of name: String, among problems: [JSONValue]) throws(CommandError) {
+    let losses = problems.filter {
+      $0.at("resource.name")?.asString == name && $0.at("action.name") == "dismiss"
+    }
+    guard !losses.isEmpty else {
+      throw CommandError(
+        "no resource named \(name) has a loss that can be dismissed",
+        hint: "To see the problems and their next steps, run: millrace problems")
+    }
+    let client = try response.client()
+    for request in losses.flatMap({ $0.at("action.requests")?.asArray ?? [] }) {
+      guard let path = request["path"]?.asString, path.hasPrefix("/v1/") else { continue }
+      _ = try client.send(ClientRequest("POST", path, isIdempotent: true))
+    }
+    guard response.json else {
+      return Terminal.output.write("Dismissed \(Readable.count(losses.count, "problem")).\n")
+    }
+    let document: JSONValue = ["items": .array(losses)]
+    Terminal.output.write(json: Array(document.text().utf8))
   }
 
   private func fetch() throws(CommandError) -> JSONValue {

@@ -37,6 +37,21 @@ struct CatalogSnapshot: Sendable {
       .flatMap { TierIdentity(decoding: $0.value) }
   }
 
+  /// Ignores the time and the claim, which change even in an idle store.
+  func hasSameContents(as other: CatalogSnapshot) -> Bool {
+    var (own, others) = (identity, other.identity)
+    own?.claim = nil
+    others?.claim = nil
+    return own == others && positions == other.positions
+      && entriesWithoutIdentity == other.entriesWithoutIdentity
+  }
+
+  private var entriesWithoutIdentity: [String: [MetaRecord]] {
+    var entries = entries
+    entries[TierIdentity.bucket]?.removeAll { $0.key == TierIdentity.key }
+    return entries
+  }
+
   /// Blocks. The buckets are not read atomically, so each one is read before those that its entries refer to.
   static func entries(of meta: any MetaStore) throws(MetaError) -> [String: [MetaRecord]] {
     let last = [StoredStream.bucket, TierIdentity.bucket, ShardIDBlock.bucket]

@@ -1,54 +1,119 @@
 // Keeps a restored store from expiring the history that its former store had decided to keep after the backup.
 import Engine
 import Logging
+import Synchronization
 import Wire
 
-extension BucketOwner {
-  /// Gives each tiered stream the longer of its own retention and that in the former store's last snapshot. Does
-  /// nothing once this store has a snapshot of its own. Load the catalog afterwards.
-  package func adoptLongerRetention(key: SnapshotKey) async throws {
-    let bucket = BucketReader(objects, on: context.executor)
-    let found: [MetaRecord]? = await context.within(.seconds(10)) { [identity] in
-      try? await Self.formerStreams(of: identity, in: bucket, key: key)
-    }
-    guard let found else {
-      return context.logger.warning(
-        """
-        the former store's last snapshot cannot be read, so tiered streams keep the retention and \
-        expiry of the backup, even if those were extended later
-        """)
-    }
-    let own = Dictionary(
-      uniqueKeysWithValues: try context.entries(of: StoredStream.bucket).map { ($0.key, $0) })
-    for record in found {
-      guard let former = try? StoredStream(name: record.key, decoding: record.value),
-        former.spec.tier != nil, try Self.extended(own[record.key], like: former) != nil
-      else { continue }
-      try await context.update(StoredStream.bucket, record.key) {
-        try Self.extended($0, like: former) ?? $0?.value
+/// Gives each tiered stream the longer of its own retention and that in the former store's last snapshot. The Engine
+/// must suspend the retention of tiered streams while `isPending` is true.
+package final class FormerRetention: Sendable {
+  private static let startWait = Duration.seconds(10)
+  private static let backoff = Backoff(from: .milliseconds(500), upTo: .seconds(60))
+
+  private let owner: BucketOwner
+  private let key: SnapshotKey
+  private let discarded: [String]
+  private let pending: Atomic<Bool>
+  private let failure = Mutex<BucketNotice?>(nil)
+
+  /// - Parameter discarded: The former stores whose later changes the operator has given up.
+  package init(_ owner: BucketOwner, key: SnapshotKey, discarding discarded: [String]) {
+    self.owner = owner
+    self.key = key
+    self.discarded = discarded
+    pending = Atomic(owner.identity.lacksFormerRetention)
+  }
+
+  private var context: BucketContext { owner.context }
+  package var isPending: Bool { pending.load(ordering: .acquiring) }
+  package var notice: BucketNotice? { isPending ? failure.withLock { $0 } : nil }
+
+  /// Waits a limited time for the first attempt. Further attempts run in the background.
+  package func adopt(in engine: Engine) async {
+    guard isPending else { return }
+    let _: Void? = await context.within(Self.startWait) { await self.run(engine, failures: 0) }
+  }
+
+  private func run(_ engine: Engine, failures: Int) async {
+    do {
+      try await attempt(engine)
+      pending.store(false, ordering: .releasing)
+    } catch {
+      guard !context.isStopped else { return }
+      report((error as? BucketFailure)?.reason ?? "\(error)")
+      context.spawn { [self] in
+        await context.sleep(Self.backoff.delay(afterFailures: failures + 1))
+        await run(engine, failures: failures + 1)
       }
-      context.logger.warning(
-        "extended a stream's retention or expiry, as the former store had done after the backup",
-        metadata: ["stream": "\(record.key)"])
     }
   }
 
-  private static func formerStreams(
-    of identity: TierIdentity, in bucket: BucketReader, key: SnapshotKey
-  ) async throws -> [MetaRecord] {
-    let names = try await SnapshotName.list(in: bucket)
-    guard !names.contains(where: { $0.store == identity.id }),
-      let name = names.last(where: { identity.predecessors.contains($0.store) })
-    else { return [] }
-    return try await SnapshotChoice(name, of: names, in: bucket, key: key)
-      .snapshot.entries[StoredStream.bucket] ?? []
+  private func report(_ reason: String) {
+    let message = """
+      Retention and expiry are suspended for tiered streams, because the former store may have \
+      extended them, and its snapshot cannot be read: \(reason).
+      """
+    let earlier = failure.withLock { $0 }
+    if earlier == nil { context.logger.warning("\(message)") }
+    let notice = BucketNotice(
+      .retentionSuspended, message,
+      nextStep: """
+        Fix the reported cause; the server retries automatically. If the former store's key is \
+        lost, check the retention of each tiered stream, and restart with --tier-discard-uploads \
+        \(owner.identity.predecessors.joined(separator: ",")), which also deletes the records \
+        that it uploaded after the backup.
+        """, since: earlier?.since ?? context.time.now)
+    failure.withLock { $0 = notice }
+  }
+
+  private func attempt(_ engine: Engine) async throws {
+    // Another node may have finished meanwhile.
+    if try await owner.identification.update({ _ in })?.lacksFormerRetention == true {
+      for record in try await formerStreams() { try await extend(like: record, engine) }
+      try await owner.identification.update { $0.lacksFormerRetention = false }
+    }
+    try await engine.catchUpIfClustered()
+  }
+
+  /// Uses the newest snapshot that can be decrypted.
+  private func formerStreams() async throws -> [MetaRecord] {
+    let bucket = BucketReader(owner.objects, on: context.executor)
+    let stores = owner.identity.predecessors.filter { !discarded.contains($0) }
+    let names = try await SnapshotName.list(in: bucket).filter { stores.contains($0.store) }
+    var unreadable: BucketFailure?
+    for name in names.reversed() where name.store == names.last?.store {
+      do {
+        return try await SnapshotChoice(name, of: names, in: bucket, key: key)
+          .snapshot.entries[StoredStream.bucket] ?? []
+      } catch let error as BucketFailure {
+        unreadable = unreadable ?? error
+      }
+    }
+    if let unreadable { throw unreadable }
+    return []
+  }
+
+  private func extend(like record: MetaRecord, _ engine: Engine) async throws {
+    guard let former = try? StoredStream(name: record.key, decoding: record.value),
+      former.spec.tier != nil, let own = engine.stream(named: record.key),
+      Self.extended(own.document, like: former) != nil
+    else { return }
+    try await context.update(StoredStream.bucket, record.key) { stored in
+      guard let stored else { return nil }
+      let document = try StoredStream(name: stored.key, decoding: stored.value)
+      return Self.extended(document, like: former)?.encoded ?? stored.value
+    }
+    let error: MetaError? = await context.wait {
+      engine.catalog.streams.refresh(record.key, on: engine.lanes[0], then: $0)
+    }
+    if let error { throw error }
+    context.logger.warning(
+      "extended a stream's retention or expiry, as the former store had done after the backup",
+      metadata: ["stream": "\(record.key)"])
   }
 
   /// Returns the new document, or nil if it needs no change.
-  private static func extended(_ record: MetaRecord?, like former: StoredStream) throws -> [UInt8]?
-  {
-    guard let record else { return nil }
-    let stored = try StoredStream(name: record.key, decoding: record.value)
+  private static func extended(_ stored: StoredStream, like former: StoredStream) -> StoredStream? {
     guard stored.incarnation == former.incarnation else { return nil }
     var stream = stored
     stream.spec.retention = Retention(
@@ -59,7 +124,7 @@ extension BucketOwner {
     case (.idle(let own), .idle(let other)): stream.spec.lifecycle.expiry = .idle(max(own, other))
     default: stream.spec.lifecycle.expiry = nil
     }
-    return stream == stored ? nil : stream.encoded
+    return stream == stored ? nil : stream
   }
 
   /// Nil means unlimited.

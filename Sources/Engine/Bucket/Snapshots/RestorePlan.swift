@@ -67,7 +67,7 @@ package struct RestorePlan {
     var identity = choice.identity
     identity.location = nil
     tiers[TierIdentity.key]?.value = identity.encoded
-    if includesDeleted { try addStreams(for: listed, tiers) }
+    if includesDeleted { try addStreams(for: listed, &tiers) }
     for record in seed.entries[StoredStream.bucket] ?? [] {
       let stream = try StoredStream(name: record.key, decoding: record.value)
       var shards: [RestoredShard] = []
@@ -99,9 +99,9 @@ package struct RestorePlan {
       .filter { tiers["\($0.key)"] == nil && !$0.value.isEmpty }
   }
 
-  /// Gives each shard that has objects but no stream a stream of its own.
+  /// Gives each shard that has objects but no stream a stream of its own, which continues its pending erasures.
   private mutating func addStreams(
-    for listed: [ShardID: [TierObject]], _ tiers: [String: MetaRecord]
+    for listed: [ShardID: [TierObject]], _ tiers: inout [String: MetaRecord]
   ) throws {
     var orphans = listed
     for record in seed.entries[StoredStream.bucket] ?? [] {
@@ -109,18 +109,41 @@ package struct RestorePlan {
         orphans[id] = nil
       }
     }
+    let erasures = try Self.takeErasures(of: Set(orphans.keys), from: &tiers)
+    let mayHavePlaceholders = records(in: ShardIDBlock.bucket)[Feature.erasure.key] != nil
     for (id, objects) in orphans {
       let entry = tiers["\(id)"].flatMap { TierEntry.decode($0.value) }
       guard entry != nil || objects.contains(where: { $0.store == choice.identity.id }) else {
         continue
       }
-      let stream = StoredStream(
+      var stream = StoredStream(
         name: "recovered-\(entry?.stream.prefix(64) ?? "shard")-\(id)",
         spec: StreamSpec(retention: Retention(age: nil, bytes: nil)),
         createdAt: choice.snapshot.time, shards: [id])
+      stream.erasures = erasures[id] ?? (mayHavePlaceholders ? StreamErasures() : nil)
       seed.entries[StoredStream.bucket, default: []].append(
         MetaRecord(key: stream.name, value: stream.encoded, revision: Revision(1)))
     }
+  }
+
+  /// Removes the saved erasures of the deleted streams that had these shards, and returns the latest ones by shard.
+  private static func takeErasures(of shards: Set<ShardID>, from tiers: inout [String: MetaRecord])
+    throws -> [ShardID: StreamErasures]
+  {
+    var found: [ShardID: StreamErasures] = [:]
+    for (key, record) in tiers where key.hasPrefix(SavedErasures.prefix) {
+      guard let stream = StoredStream(savedErasures: record.value), let erasures = stream.erasures
+      else {
+        throw CatalogLoadError.document(key: "\(TierEntry.bucket)/\(key)", reason: "it is invalid")
+      }
+      guard !shards.isDisjoint(with: stream.shards) else { continue }
+      tiers[key] = nil
+      for (index, id) in stream.shards.enumerated()
+      where erasures.generation > found[id]?.generation ?? 0 {
+        found[id] = erasures.only(shard: index)
+      }
+    }
+    return found
   }
 
   private func records(in bucket: String) -> [String: MetaRecord] {
@@ -175,6 +198,7 @@ package struct RestorePlan {
     let floors = choice.snapshot.positions.floors[subscription.journal]
     let start = source.clamp(floors ?? source.shards.map(\.offsets.lowerBound))
     subscription.spec.startPlaces = start
+    subscription.spec.dismissed = DismissedLosses()
     var effect = Effect(kind: "subscription", name: subscription.name, outcome: .paused, detail: "")
     if source.document.view != nil {
       effect.detail = "Once resumed, it delivers all changes of the rebuilt view."
@@ -235,6 +259,9 @@ package struct RestorePlan {
     }
     if shards.contains(where: \.isClosed) { set(Feature.lifecycle.key, Feature.markerValue) }
     if shards.contains(where: { $0.entry != nil }) { set(Feature.tiering.key, Feature.markerValue) }
+    if streams.values.contains(where: { $0.document.erasures != nil }) {
+      set(Feature.erasure.key, Feature.markerValue)
+    }
     counters[Feature.pools.key] = nil
     seed.entries[ShardIDBlock.bucket] = Array(counters.values)
   }

@@ -13,6 +13,8 @@ package final class SnapshotService: Sendable {
   private static let stopTime = Duration.seconds(2)
   /// After this many snapshots in a row that lack positions and make no progress, a problem is listed.
   private static let incompleteMax = 6
+  /// An idle store repeats an unchanged snapshot only after this time, which replaces one that was lost.
+  private static let unchangedTimeMax = Duration.seconds(3 * 3600)
 
   /// The state of the upload loop. Times are monotonic.
   private struct Schedule {
@@ -23,6 +25,7 @@ package final class SnapshotService: Sendable {
     var failures = 0
     var positions = Positions()
     var missingPositions = Int.max
+    var uploaded: (snapshot: CatalogSnapshot, at: Duration)?
   }
 
   private let engine: Engine
@@ -98,7 +101,12 @@ package final class SnapshotService: Sendable {
       var snapshot = try await collect()
       let missing = snapshot.positions.complete(from: schedule.positions, in: engine)
       rest = max(rest, min((clock.monotonic - start) * 10, .seconds(30)))
-      try await upload(snapshot)
+      // The time of the last snapshot tells a restore when the store has stopped.
+      if isStopping.load(ordering: .relaxed) || !isUploaded(snapshot, schedule) {
+        schedule.uploaded = nil
+        try await upload(snapshot)
+        schedule.uploaded = (snapshot, start)
+      }
       if missing < schedule.missingPositions { schedule.failures = 1 }
       if missing == 0 { schedule.failures = 0 }
       (schedule.positions, schedule.missingPositions) = (snapshot.positions, missing)
@@ -116,6 +124,13 @@ package final class SnapshotService: Sendable {
       afterFailures: max(1, schedule.failures))
     schedule.notBefore = clock.monotonic + min(rest, interval)
     schedule.due = clock.monotonic + (schedule.failures == 0 ? interval : min(retry, interval))
+  }
+
+  private func isUploaded(_ snapshot: CatalogSnapshot, _ schedule: Schedule) -> Bool {
+    guard owner.claim.pace.isSlow, let last = schedule.uploaded,
+      clock.monotonic - last.at < Self.unchangedTimeMax
+    else { return false }
+    return snapshot.hasSameContents(as: last.snapshot)
   }
 
   private func collect() async throws -> CatalogSnapshot {
@@ -152,6 +167,7 @@ package final class SnapshotService: Sendable {
     guard case .success = owner.claim.permission(toDelete: true) else { return }
     let latest = Dictionary(earlier.map { ($0.store, $0.number) }) { $1 }
     for old in earlier.dropLast(Self.snapshotsKept - 1) {
+      if old.store != storeID, owner.identity.lacksFormerRetention { continue }
       if old.number == latest[old.store], formerUploads.needsSnapshot(of: old.store) { continue }
       try await objectCall { objects.delete(old.description, on: thread, reply: $0) }
     }

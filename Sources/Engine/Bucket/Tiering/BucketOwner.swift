@@ -17,6 +17,8 @@ package final class BucketOwner: Sendable {
     /// The creation time of a single server's catalog file, which differs in a copy.
     package var catalogFile: String?
     package var claimInterval = Duration.seconds(20)
+    /// Replaces `claimInterval` while the store is idle. Nil in a cluster, whose nodes rely on each other's renewals.
+    package var idleClaimInterval: Duration?
     package var repairInterval = Duration.seconds(3600)
 
     package init() {}
@@ -29,7 +31,7 @@ package final class BucketOwner: Sendable {
   let claim: ClaimKeeper
   let guarded: GuardedBucket
   private let marked: GuardedBucket
-  private let identification: StoreIdentification
+  let identification: StoreIdentification
   private let fence: FenceGuard
   private let takeover: Takeover
   private let monitor: BucketMonitor
@@ -61,6 +63,7 @@ package final class BucketOwner: Sendable {
     }
     let owner = BucketOwner(marked, StoreIdentification(identity, context), settings)
     if !isRehearsal {
+      if let successor = identity.fencedBy { _ = owner.fence.fence(by: successor) }
       try await owner.takeOver(isRequested: settings.intent != .serve)
       context.spawn { await owner.claim.run() }
     }
@@ -75,7 +78,7 @@ package final class BucketOwner: Sendable {
     context = identification.context
     fence = FenceGuard(marked, identification)
     let fenced = GuardedBucket(marked, context, admit: fence.admit)
-    claim = ClaimKeeper(marked, fence, identification, interval: settings.claimInterval)
+    claim = ClaimKeeper(marked, fence, identification, ClaimPace(settings, context))
     guarded =
       settings.intent == .rehearse ? marked : GuardedBucket(fenced, context, admit: claim.admit)
     monitor = BucketMonitor(fenced, fence, identification, settings)
@@ -98,6 +101,14 @@ package final class BucketOwner: Sendable {
   package var identity: TierIdentity { identification.current }
   package var isFenced: Bool { fence.fenced != nil }
   package var notice: BucketNotice? { fence.notice ?? takeover.notice }
+
+  /// Calls `watcher` on any thread once another store has taken over, or immediately if one already has.
+  package func whenFenced(_ watcher: @escaping @Sendable () -> Void) { fence.whenFenced(watcher) }
+
+  /// Lets the claim be renewed rarely while `count`, which grows with the store's work, does not change.
+  package func observeActivity(_ count: @escaping @Sendable () -> Int) {
+    claim.pace.observe(count)
+  }
 
   package var failure: (reason: String, since: Timestamp)? {
     isFenced ? nil : claim.conflict ?? monitor.failure

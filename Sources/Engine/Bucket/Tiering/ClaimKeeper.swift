@@ -4,7 +4,7 @@ import Logging
 import Synchronization
 import Wire
 
-/// A starting process only watches the claim for two intervals. If the process runs on a clone, its original renews the
+/// A starting process at first only watches the claim. If the process runs on a clone, its original renews the
 /// claim meanwhile, so the clone is the copy that stops. See docs/decisions/045-tiering.md.
 final class ClaimKeeper: Sendable {
   private struct State {
@@ -17,10 +17,14 @@ final class ClaimKeeper: Sendable {
   }
 
   private enum Phase {
-    case watching(since: Duration?)
+    /// `until` is monotonic, and nil before the first successful round.
+    case watching(until: Duration?)
     /// `last` was the catalog's claim at the end of the previous round.
     case renewing(last: StoreClaim?)
   }
+
+  /// The longest watch of a claim whose store was not idle.
+  private static let busyWatchTime = Duration.seconds(40)
 
   private static let supersededReason = """
     another copy of this store has claimed the bucket, so this server changes no objects; restart \
@@ -31,22 +35,23 @@ final class ClaimKeeper: Sendable {
   private let fence: FenceGuard
   private let identification: StoreIdentification
   private let context: BucketContext
-  private let interval: Duration
+  let pace: ClaimPace
   private let state = Mutex(State())
 
   /// - Parameter objects: Does not read the fences. A renewal reads the claim instead, which a takeover revokes.
   init(
     _ objects: GuardedBucket, _ fence: FenceGuard, _ identification: StoreIdentification,
-    interval: Duration
+    _ pace: ClaimPace
   ) {
     self.objects = objects
     self.fence = fence
     self.identification = identification
-    self.interval = interval
+    self.pace = pace
     context = identification.context
   }
 
   private var clock: any TimeSource { context.time }
+  private var interval: Duration { pace.interval }
 
   var conflict: (reason: String, since: Timestamp)? {
     state.withLock { $0.supersededAt }.map { (Self.supersededReason, $0) }
@@ -55,6 +60,7 @@ final class ClaimKeeper: Sendable {
   /// Returns nil if that is not decided yet.
   func permission(toDelete: Bool) -> Result<Void, ObjectError>? {
     if let fenced = fence.fenced { return .failure(.failed(fenced.reason)) }
+    if !context.isStopped, pace.requestRenewalIfStale() { return nil }
     let state = state.withLock { $0 }
     let mayDelete = state.mayDeleteUntil.map { clock.monotonic < $0 } ?? false
     if toDelete ? mayDelete : state.mayAdd { return .success(()) }
@@ -80,17 +86,18 @@ final class ClaimKeeper: Sendable {
   }
 
   func run() async {
-    var phase = Phase.watching(since: nil)
+    var phase = Phase.watching(until: nil)
     while !context.isStopped, fence.fenced == nil {
       var delay = interval / 4
       do {
-        if try await advance(&phase) { delay = interval }
+        delay = try await advance(&phase) ?? delay
       } catch {
         state.withLock { $0.failure = "\(error)" }
         // An outage also keeps the original from renewing, so that time does not count.
-        if case .watching = phase { phase = .watching(since: nil) }
+        if case .watching = phase { phase = .watching(until: nil) }
       }
-      await context.sleep(delay)
+      pace.endRound()
+      await pace.wait(delay)
     }
   }
 
@@ -106,50 +113,71 @@ final class ClaimKeeper: Sendable {
     try await objects.write(text, to: StoreActivity.heartbeat(of: identification.id))
   }
 
-  /// Returns whether this process holds the claim.
-  private func advance(_ phase: inout Phase) async throws -> Bool {
+  /// Returns the time until the next renewal if this process holds the claim.
+  private func advance(_ phase: inout Phase) async throws -> Duration? {
     let start = clock.monotonic
     let found = try await Self.read(of: identification.id, in: objects)
     if found == .revoked {
       try await fence.check()
-      throw fence.fence(by: "another store")
+      throw fence.fence(by: FenceGuard.unknownSuccessor)
     }
     guard let own = try await identification.update({ _ in }), found?.supersedes(own.claim) != true
     else {
       if conflict == nil { context.logger.error("\(Self.supersededReason)") }
-      phase = .watching(since: nil)
+      phase = .watching(until: nil)
       state.withLock {
         ($0.mayAdd, $0.mayDeleteUntil, $0.supersededAt) = (false, nil, $0.supersededAt ?? clock.now)
       }
       throw ObjectError.failed(Self.supersededReason)
     }
-    state.withLock { ($0.mayAdd, $0.failure, $0.supersededAt) = (true, nil, nil) }
     switch phase {
-    case .watching(let since):
-      phase = .watching(since: since ?? clock.monotonic)
-      guard start - (since ?? start) >= (own.claim?.interval ?? .zero) * 2 else {
-        try await writeHeartbeat(nextClaim(after: nil).text)
-        return false
+    case .watching(let until):
+      var end = until ?? .zero
+      if until == nil { end = try await watchTime(of: own.claim) + clock.monotonic }
+      phase = .watching(until: end)
+      // The clone of an idle store is found late, and must not add objects for all that time.
+      let mayAdd = end - clock.monotonic <= Self.busyWatchTime
+      state.withLock { ($0.mayAdd, $0.failure, $0.supersededAt) = (mayAdd, nil, nil) }
+      guard start >= end || own.claim == nil else {
+        try await writeHeartbeat(nextClaim(after: nil, interval: interval).text)
+        return nil
       }
       // Two copies may do this at once. The next round finds which one wrote last.
-      if let claim = try await renew(found), claim != own.claim { phase = .renewing(last: claim) }
-      return false
+      if let claim = try await renew(found, interval: interval), claim != own.claim {
+        phase = .renewing(last: claim)
+      }
+      return nil
     case .renewing(let last):
-      state.withLock { $0.mayDeleteUntil = clock.monotonic + interval * 2 }
+      state.withLock {
+        ($0.mayAdd, $0.failure, $0.supersededAt) = (true, nil, nil)
+        $0.mayDeleteUntil = clock.monotonic + interval * 2
+      }
       // In a cluster, one node's renewal suffices.
       let isRenewed = own.claim != last && own.claim == found
-      phase = .renewing(last: isRenewed ? found : try await renew(found))
-      return true
+      let next = pace.nextInterval
+      let claim = isRenewed ? found : try await renew(found, interval: next)
+      phase = .renewing(last: claim)
+      return min(next, max(interval, claim?.interval ?? interval))
     }
   }
 
-  private func nextClaim(after claim: StoreClaim?) -> StoreClaim {
+  /// After a clean shutdown, no original can be waiting for its long idle interval to end.
+  private func watchTime(of claim: StoreClaim?) async throws -> Duration {
+    guard let claim else { return .zero }
+    guard claim.interval > interval,
+      try await objects.text(of: StoreActivity.heartbeat(of: identification.id))
+        == StoreActivity.stopped(at: claim)
+    else { return claim.watchTime }
+    return min(claim.watchTime, Self.busyWatchTime)
+  }
+
+  private func nextClaim(after claim: StoreClaim?, interval: Duration) -> StoreClaim {
     StoreClaim(after: claim, nonce: context.nextRandom(), interval: interval)
   }
 
   /// Raises the claim only if the bucket has the current one, so a read-only clone never overtakes its original.
-  private func renew(_ found: StoreClaim?) async throws -> StoreClaim? {
-    let next = nextClaim(after: found)
+  private func renew(_ found: StoreClaim?, interval: Duration) async throws -> StoreClaim? {
+    let next = nextClaim(after: found, interval: interval)
     let stored = try await identification.update { if $0.claim == found { $0.claim = next } }
     guard let claim = stored?.claim else { return nil }
     try await objects.write(claim.text, to: Self.name(of: identification.id))

@@ -8,12 +8,15 @@ import Wire
 final class FenceGuard: Sendable {
   /// How long one listing of the fences admits further changes.
   static let validity = Duration.seconds(1)
+  /// Stands for the successor if the claim is revoked, but the fence is lost.
+  static let unknownSuccessor = "(ID unknown)"
 
   private struct State {
     /// Monotonic.
     var clearUntil: Duration?
     /// Never reset.
     var fenced: (reason: String, since: Timestamp)?
+    var watcher: (@Sendable () -> Void)?
   }
 
   private let objects: GuardedBucket
@@ -29,10 +32,20 @@ final class FenceGuard: Sendable {
 
   var fenced: (reason: String, since: Timestamp)? { state.withLock { $0.fenced } }
 
+  /// Calls `watcher` on any thread once the store is fenced, or immediately if it already is.
+  func whenFenced(_ watcher: @escaping @Sendable () -> Void) {
+    state.withLock { $0.watcher = watcher }
+    if fenced != nil { watcher() }
+  }
+
   var notice: BucketNotice? {
     fenced.map {
       BucketNotice(
-        .fenced, "This store is fenced: \($0.reason). Its records in the bucket can disappear.",
+        .fenced,
+        """
+        This store is fenced: \($0.reason). It rejects appends, runs no webhooks or connectors, \
+        and its records in the bucket can disappear.
+        """,
         nextStep: """
           Send clients to the new server, copy any records that only this one has, and shut it \
           down. To make this store the owner again, restart it with --tier-take-over-force.
@@ -62,17 +75,28 @@ final class FenceGuard: Sendable {
     let start = context.time.monotonic
     let fences = try await Fences.read(of: identification.current.origin, in: objects)
     if let successor = fences.successor(of: identification.current) {
-      throw fence(by: "the store \(successor)")
+      throw fence(by: successor)
     }
     state.withLock { $0.clearUntil = start + Self.validity }
     return fences
   }
 
   /// Returns the error with which changes fail from now on.
+  /// - Parameter successor: The ID of the new owner, or `unknownSuccessor`.
   func fence(by successor: String) -> ObjectError {
-    let reason = "\(successor) has taken over the bucket, so this server changes no objects"
-    if fenced == nil { context.logger.error("\(reason)") }
-    state.withLock { $0.fenced = $0.fenced ?? (reason, context.time.now) }
+    let reason =
+      "the store \(successor) has taken over the bucket, so this server changes no objects"
+    guard fenced == nil else { return .failed(reason) }
+    context.logger.error("\(reason)")
+    let watcher = state.withLock { state in
+      state.fenced = (reason, context.time.now)
+      return state.watcher
+    }
+    watcher?()
+    context.spawn { [identification] in
+      // If this fails, the next start finds the fence in the bucket.
+      _ = try? await identification.update { $0.fencedBy = $0.fencedBy ?? successor }
+    }
     return .failed(reason)
   }
 }

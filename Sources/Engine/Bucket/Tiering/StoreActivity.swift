@@ -17,9 +17,9 @@ struct StoreActivity: Equatable {
   /// The last heartbeat of a server. It names the claim, so that it is void once another process renews that.
   static func stopped(at claim: StoreClaim?) -> String { "stopped \(claim?.text ?? "")" }
 
-  /// The time between two changes. Nil if the store has shut down, is fenced, or never ran.
-  var interval: Duration? {
+  /// The time within which a running store makes a change. Nil if the store has shut down, is fenced, or never ran.
+  var watchTime: Duration? {
     guard claim != .revoked, heartbeat != Self.stopped(at: claim) else { return nil }
-    return [claim, heartbeat.flatMap { StoreClaim($0) }].compactMap { $0?.interval }.max()
+    return [claim, heartbeat.flatMap { StoreClaim($0) }].compactMap { $0?.watchTime }.max()
   }
 }

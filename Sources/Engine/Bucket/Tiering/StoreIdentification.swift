@@ -65,9 +65,12 @@ extension BucketContext {
       )
     }
     let renewed = try await updateIdentity { identity in
-      if let found, let stored = identity, stored.id == loaded.id {
-        let isFenced = found.claim == .revoked || found.fences.successor(of: stored) != nil
-        if isFenced ? takesBack : found.claim?.supersedes(stored.claim) == true {
+      if var stored = identity, stored.id == loaded.id {
+        stored.fencedBy =
+          found?.fences.successor(of: stored) ?? stored.fencedBy
+          ?? (found?.claim == .revoked ? FenceGuard.unknownSuccessor : nil)
+        identity = stored
+        if stored.fencedBy != nil ? takesBack : found?.claim?.supersedes(stored.claim) == true {
           identity = stored.succeeded(by: newStoreID())
           identity?.catalogFile = stored.catalogFile
         }

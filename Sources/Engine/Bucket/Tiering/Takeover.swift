@@ -8,7 +8,7 @@ import Wire
 ///
 /// Invariant: a store is adopted only after it was fenced.
 final class Takeover: Sendable {
-  /// Long enough to see one renewal of a running store. The rest of the watch does not delay the start.
+  /// Long enough to see one renewal of a store that is not idle. The rest of the watch does not delay the start.
   static let startWait = Duration.seconds(25)
   private static let backoff = Backoff(from: .milliseconds(500), upTo: .seconds(30))
 
@@ -99,26 +99,26 @@ final class Takeover: Sendable {
     return nil
   }
 
-  /// Watches the stores for two of their renewal intervals.
+  /// Watches the stores until each running one must have renewed its claim.
   private func findRunning(among stores: [String]) async throws -> String? {
     var watched: [(store: String, activity: StoreActivity)] = []
     for store in stores {
       let activity = try await StoreActivity(of: store, in: objects)
-      if activity.interval != nil { watched.append((store, activity)) }
+      if activity.watchTime != nil { watched.append((store, activity)) }
     }
-    guard let interval = watched.compactMap({ $0.activity.interval }).max() else { return nil }
-    let time = interval * 2 + .seconds(1)
+    guard let watchTime = watched.compactMap({ $0.activity.watchTime }).max() else { return nil }
+    let time = watchTime + .seconds(1)
     context.logger.notice(
       "checking for \(time.components.seconds) s that the former store has stopped"
     )
     let end = context.time.monotonic + time
     var isLastRound = false
     while !isLastRound, !context.isStopped {
-      await context.sleep(min(interval / 2, .seconds(2)))
+      await context.sleep(min(watchTime / 4, .seconds(2)))
       isLastRound = context.time.monotonic >= end
       for (store, before) in watched {
         let activity = try await StoreActivity(of: store, in: objects)
-        if activity != before, activity.interval != nil { return store }
+        if activity != before, activity.watchTime != nil { return store }
       }
     }
     return nil

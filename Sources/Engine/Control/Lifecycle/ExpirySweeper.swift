@@ -56,7 +56,7 @@ struct ExpirySweeper: Sendable {
     }
     guard let left = expiry.timeLeft(of: stream) else { return checkAgain(nil) }
     guard left <= .zero else { return checkAgain(min(left, renewIfUsed(stream) ?? left)) }
-    guard engine.home(of: stream.shards[0]) == .here else {
+    guard engine.home(of: stream.shards[0]) == .here, !engine.keepsExpiredData(of: stream) else {
       _ = renewIfUsed(stream)
       return checkAgain(ExpiryCheck.retryDelay)
     }
@@ -114,7 +114,7 @@ struct ExpirySweeper: Sendable {
         result in
         if let error = result.failure { return fail(error) }
         engine.services.meters.streamsExpired.wrappingAdd(1, ordering: .relaxed)
-        survey.report(of: stream.name)
+        survey.report(of: stream.name, on: executor)
         then(nil)
       }
     }

@@ -2,7 +2,7 @@
 import Wire
 
 extension Migration {
-  package static let buckets = CatalogContents.buckets + [TierEntry.bucket]
+  package static let buckets = CatalogContents.buckets + [TierEntry.bucket, ExpiryLosses.bucket]
 
   enum Claim {
     case begun(MigrationMark)

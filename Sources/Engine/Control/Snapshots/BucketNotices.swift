@@ -9,6 +9,8 @@ package struct BucketNotice: Sendable {
     case takeoverFailed
     /// A former store has uploaded records that this store lacks.
     case unrecoveredUploads
+    /// The retention settings of a former store cannot be read.
+    case retentionSuspended
   }
 
   package var kind: Kind
@@ -37,4 +39,19 @@ package final class BucketNotices: Sendable {
 
 extension Engine {
   package var bucketNotices: BucketNotices { attachments.value { BucketNotices() } }
+
+  /// The reason that clients cannot append, or nil if they can.
+  package var unreadyOrFenced: String? {
+    guard replacement.hasHappened else { return unready }
+    return "another store has taken over the bucket; run `millrace problems` for the next step"
+  }
+
+  /// Empty unless the server runs with `--rehearse`.
+  package var rehearsalNotices: [String] {
+    guard settings.keepsExpiredData else { return [] }
+    return [
+      "this server runs with --rehearse, so it uploads nothing, and retention and expiry are "
+        + "suspended"
+    ]
+  }
 }

@@ -54,11 +54,18 @@ struct SubscriptionCleanup: Sendable {
     guard let engine, !orphans.isEmpty else { return then() }
     let all = JoinAll<Void>(orphans.count) { _ in executor.execute(then) }
     for (index, orphan) in orphans.enumerated() {
-      engine.deleteSubscription(orphan.name, ifRevision: orphan.revision, on: executor) { result in
-        if result.failure == nil, orphan.spec.expiredRecords > 0 {
-          engine.expiryLosses.add(ExpiryLoss(orphan, at: engine.services.time.now))
+      let delete: ExpiryLosses.Completion = { error in
+        // Until the loss is stored, only the subscription's entry preserves it.
+        guard error == nil else { return all.finish(index, ()) }
+        engine.deleteSubscription(orphan.name, ifRevision: orphan.revision, on: executor) { _ in
+          all.finish(index, ())
         }
-        all.finish(index, ())
+      }
+      if orphan.spec.expiredRecords > 0 {
+        let loss = ExpiryLoss(orphan, at: engine.services.time.now)
+        engine.expiryLosses.add(loss, on: executor, then: delete)
+      } else {
+        delete(nil)
       }
     }
   }

@@ -228,6 +228,12 @@ package struct StoredSubscription: DirectoryDocument {
     if spec.expiredRecords > 0 {
       document["expired_records"] = .integer(Int64(spec.expiredRecords))
     }
+    if spec.dismissed.missed > 0 {
+      document["dismissed_missed"] = .integer(Int64(spec.dismissed.missed))
+    }
+    if spec.dismissed.failed > 0 {
+      document["dismissed_failed"] = .integer(Int64(spec.dismissed.failed))
+    }
     if let delay = spec.delay { document["delay_ms"] = .integer(delay.milliseconds) }
     // No stream has the incarnation 0, so an earlier release cannot resume or change the subscription.
     if !features.isEmpty { document.gate(with: ["stream_incarnation": "0", "state": "paused"]) }
@@ -298,6 +304,8 @@ extension StoredSubscription {
     spec.isDeletedWithStream = reader["delete_with_stream"] == true
     spec.hasTimeInIDs = reader["time_in_ids"] == true
     spec.expiredRecords = Int(try reader.optional("expired_records", \.asInteger) ?? 0)
+    spec.dismissed.missed = Int(try reader.optional("dismissed_missed", \.asInteger) ?? 0)
+    spec.dismissed.failed = Int(try reader.optional("dismissed_failed", \.asInteger) ?? 0)
     spec.delay = try reader.optional("delay_ms") { $0.asInteger.map { .milliseconds($0) } }
     spec.filter = FilterSpec(
       condition: try reader.optional("where", \.asString),

@@ -42,8 +42,10 @@ extension Engine {
   /// Returns the location of the owner of a stream's shard or of a journal.
   public func home(of shard: Shard) -> Home { services.cluster?.home(of: shard) ?? .here }
 
-  /// Calls `watcher` from any thread whenever subscriptions or connectors may have moved.
+  /// Calls `watcher` from any thread whenever subscriptions or connectors may have moved, or must stop because
+  /// another store has taken over.
   public func watchPlacement(_ watcher: @escaping @Sendable () -> Void) {
+    replacement.watch(watcher)
     services.cluster?.watch(watcher)
   }
 }

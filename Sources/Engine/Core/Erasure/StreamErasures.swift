@@ -134,6 +134,14 @@ package struct StreamErasures: Sendable, Equatable {
     if Invariants.isEnabled { checkInvariants() }
   }
 
+  /// Returns the erasures of a stream that consists of only this shard. None of the pending ones has any progress.
+  package func only(shard index: Int) -> StreamErasures {
+    var result = self
+    for number in pending.indices { result.pending[number].ends = [pending[number].ends[index]] }
+    (result.scrubbed, result.obstacle) = (isFinished ? [] : [0], nil)
+    return result
+  }
+
   /// Limits the erasures to the records that still exist after a loss, whose offsets will be assigned again.
   package mutating func clamp(to tails: [Offset]) {
     for index in pending.indices {

@@ -1,4 +1,4 @@
-// The rejections of an append that only streams with the feature `lifecycle` produce.
+// The rejections of an append that have no case in `AppendError`.
 import Wire
 
 /// Travels inside `AppendError.device` with `applied: .no`, because a new case in that public enum would break
@@ -12,15 +12,19 @@ package enum AppendRejection: Sendable, Equatable {
   case epochStartsAboveZero
   /// Some nodes do not support the feature. The value is a complete message.
   case unsupported(String)
+  /// Another store has taken over.
+  case storeReplaced
 
   private static let closedPrefix = "the stream is closed at offset "
   private static let unsupportedPrefix = "unsupported feature: "
+  private static let plainCases = [Self.streamSequenceStale, .epochStartsAboveZero, .storeReplaced]
 
   fileprivate var message: String {
     switch self {
     case .closed(let tail): Self.closedPrefix + tail.description
     case .streamSequenceStale: "the Stream-Seq is not greater than the previous one"
     case .epochStartsAboveZero: "a new producer epoch must start with sequence number 0"
+    case .storeReplaced: "another store has taken over from this one"
     case .unsupported(let message): Self.unsupportedPrefix + message
     }
   }
@@ -32,9 +36,7 @@ package enum AppendRejection: Sendable, Equatable {
       self = .closed(tail: Offset(tail))
     } else if message.hasPrefix(Self.unsupportedPrefix) {
       self = .unsupported(String(message.dropFirst(Self.unsupportedPrefix.count)))
-    } else if let plain = [Self.streamSequenceStale, .epochStartsAboveZero].first(where: {
-      $0.message == message
-    }) {
+    } else if let plain = Self.plainCases.first(where: { $0.message == message }) {
       self = plain
     } else {
       return nil

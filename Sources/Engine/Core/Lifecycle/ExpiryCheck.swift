@@ -4,12 +4,17 @@ import Synchronization
 import Wire
 
 extension Engine {
+  /// Whether the stream's retention and expiry are suspended.
+  package func keepsExpiredData(of stream: Stream) -> Bool {
+    settings.keepsExpiredData || stream.spec.tier != nil && settings.keepsExpiredTiers()
+  }
+
   /// Whether requests must treat the stream as deleted, although its entry still exists.
   package func hasExpired(_ stream: Stream) -> Bool {
     switch stream.spec.lifecycle.expiry {
     case nil: false
     case .at(let time):
-      !settings.keepsExpiredData && ExpiryCheck(self).timeLeft(of: stream, until: time) <= .zero
+      !keepsExpiredData(of: stream) && ExpiryCheck(self).timeLeft(of: stream, until: time) <= .zero
     case .idle: stream.shards[0].use.isExpiring.load(ordering: .acquiring)
     }
   }

@@ -87,6 +87,7 @@ public struct SubscriptionSpec: Sendable, Equatable {
   package var isDeletedWithStream = false
   /// The number of unsettled records when the stream expired. It is meaningful only once the stream is gone.
   package var expiredRecords = 0
+  package var dismissed = DismissedLosses()
   /// The name of the token that created the subscription. Nil if authentication was off, or before version 0.3.
   package var createdBy: String?
 

@@ -21,6 +21,18 @@ extension Engine {
   }
 }
 
+extension StoredStream {
+  /// Decodes a value of `SavedErasures`. Returns nil if it is corrupt.
+  package init?(savedErasures value: [UInt8]) {
+    let name = Self.name(inSavedErasures: value)
+    try? self.init(name: name, decoding: Array(value.dropFirst(name.utf8.count + 1)))
+  }
+
+  fileprivate static func name(inSavedErasures value: [UInt8]) -> String {
+    String(decoding: value.prefix { $0 != UInt8(ascii: "\n") }, as: UTF8.self)
+  }
+}
+
 /// Confined to `executor`. It takes turns with `DeletedTierSweeper`, so that no object is rewritten after its shard's
 /// entry was deleted.
 final class DeletedErasureSweeper {
@@ -54,11 +66,8 @@ final class DeletedErasureSweeper {
     var rest = saved
     while let (key, value) = rest.popFirst() {
       if let retryAt = work[key]?.retryAt, engine.services.time.monotonic < retryAt { continue }
-      let name = String(decoding: value.prefix { $0 != UInt8(ascii: "\n") }, as: UTF8.self)
-      let document = Array(value.dropFirst(name.utf8.count + 1))
-      guard let stream = try? StoredStream(name: name, decoding: document),
-        let erasures = stream.erasures
-      else {
+      let name = StoredStream.name(inSavedErasures: value)
+      guard let stream = StoredStream(savedErasures: value), let erasures = stream.erasures else {
         report("the catalog entry tiers/\(key) is corrupt", for: key, of: name)
         continue
       }

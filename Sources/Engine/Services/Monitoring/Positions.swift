@@ -4,8 +4,8 @@ import NIOCore
 import Wire
 
 /// The encoding is part of the snapshot format in docs/dev/formats.md.
-package struct Positions: Sendable {
-  package struct Bounds: Sendable {
+package struct Positions: Sendable, Equatable {
+  package struct Bounds: Sendable, Equatable {
     package var offsets: Range<Offset>
     package var lastRecordAt: Timestamp?
     package var isClosed: Bool

@@ -33,6 +33,8 @@ final class BackupService: Sendable {
     meta.put(Self.bucket, Self.key, value, if: .always, on: executor) { _ in then() }
   }
 
+  var lastCompletion: Timestamp? { completedAt.withLock { $0 }.map { Timestamp(milliseconds: $0) } }
+
   var metrics: [MetricSample] {
     guard let milliseconds = completedAt.withLock({ $0 }) else { return [] }
     return [

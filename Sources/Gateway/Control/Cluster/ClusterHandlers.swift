@@ -27,7 +27,9 @@ enum ClusterHandlers {
     let warnings =
       request.engine.warnings + (pools?.warnings ?? [])
       + catchingUp.map { ServerHealth.describeCatchingUp($0.key, logs: $0.value) }
-    let remarks = request.engine.remarks + [pools?.refusal].compactMap { $0 }
+    let remarks =
+      request.engine.rehearsalNotices + request.engine.remarks + [pools?.refusal].compactMap { $0 }
+    let lastBackup = request.loop.gateway.attachedBackups?.lastCompletion
     return [
       "id": report.name.map(JSONValue.string) ?? .null,
       "store": .string(report.store.rawValue),
@@ -38,7 +40,7 @@ enum ClusterHandlers {
       "shards": .int(ownership.total.shards),
       "without_owner": .object(document(of: ownership.nowhere)),
       "reason": ownership.reason.map(JSONValue.string) ?? .null,
-      "unready": request.engine.unready.map(JSONValue.string) ?? .null,
+      "unready": request.engine.unreadyOrFenced.map(JSONValue.string) ?? .null,
       "warnings": .array(warnings.map(JSONValue.string)),
       "remarks": .array(remarks.map(JSONValue.string)),
       "features": .array(request.engine.features.map(JSONValue.string)),
@@ -54,6 +56,7 @@ enum ClusterHandlers {
         return JSONValue.object(document)
       } ?? .null,
       "pools": pools?.document ?? .null,
+      "last_backup_at": lastBackup.map(JSONValue.time) ?? .null,
     ]
   }
 

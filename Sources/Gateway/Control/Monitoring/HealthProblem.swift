@@ -46,6 +46,7 @@ struct HealthProblem: Sendable {
     case bucketFenced = "bucket_fenced"
     case takeoverFailed = "takeover_failed"
     case uploadsUnrecovered = "uploads_unrecovered"
+    case retentionSuspended = "retention_suspended"
     case tierFailing = "tier_failing"
     case tierSnapshotFailing = "tier_snapshot_failing"
     case streamFull = "stream_full"

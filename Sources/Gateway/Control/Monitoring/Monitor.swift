@@ -27,10 +27,13 @@ final class Monitor: Sendable {
 }
 
 extension Gateway {
-  /// Starts to sample rates for statistics and to check failing shards. Call this once, before serving requests.
+  /// Starts to sample rates for statistics and to check failing shards. Blocks. Call it once, before serving requests.
   package func startMonitoring(on executor: any Executor) {
     scheduleSample(ActivitySampler(engine), on: executor, after: .zero)
     engine.shardHealth.start(in: engine)
+    do { try engine.expiryLosses.load() } catch {
+      logger.error("the stored losses cannot be read, and are not listed until a restart: \(error)")
+    }
   }
 
   /// Samples are recorded at multiples of the interval on the wall clock, so that those of different nodes line up.

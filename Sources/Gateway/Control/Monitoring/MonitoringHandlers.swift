@@ -13,6 +13,8 @@ enum MonitoringHandlers {
       .filter { $0.isShared && $0.isVisible(to: scopes) }.map { $0.document(for: scopes) }
     var combined = await InboxHealth.problems(from: answers.map(\.answer), request)
     combined += await QuotaHealth.problems(from: answers.map(\.answer), request)
+    combined += request.engine.expiryLosses.all.map { HealthProblem($0, isSubscriptionKept: false) }
+      .filter { $0.isVisible(to: scopes) }
     items += combined.map { $0.document(for: scopes) }
     var total = items.count
     for (node, answer) in answers {
@@ -30,6 +32,46 @@ enum MonitoringHandlers {
       "items": .array(listed), "total": .int(total),
       "missing_nodes": request.missingNodes(missing),
     ])
+  }
+
+  /// `POST /v1/problems:dismiss`.
+  nonisolated(nonsending) static func dismiss(_ request: Request) async throws(Problem) {
+    let query = try request.query(["type", "name", "missed", "failed"])
+    guard let kind = query["type"].flatMap({ ResourceKind(rawValue: $0) }),
+      ResourceKind.protectingStreams.contains(kind)
+    else {
+      throw Query.invalid("type", "The value must be subscription, query, view or connector.")
+    }
+    guard let name = query["name"], !name.isEmpty else {
+      throw Query.invalid("name", "The name of the resource is required.")
+    }
+    let totals = 1...1_000_000_000_000_000
+    let missed = try query.integer("missed", in: totals)
+    let failed = try query.integer("failed", in: totals)
+    switch kind {
+    case .subscription: try request.require(.manageSubscriptions, on: name)
+    case .connector: try request.require(.connectors, on: nil)
+    default: try request.require(.manageQueries, on: name)
+    }
+    let (engine, executor) = (request.engine, request.executor)
+    let error: CatalogError?
+    if missed == nil, failed == nil {
+      let failure: MetaError? = await request.wait {
+        engine.expiryLosses.dismiss(kind, name, on: executor, then: $0)
+      }
+      error = failure.map { .failed("the dismissal cannot be stored: \($0)", applied: .maybe) }
+    } else {
+      guard kind == .subscription else {
+        throw Query.invalid("type", "Only a subscription takes the parameters missed and failed.")
+      }
+      let result: Result<Subscription, CatalogError> = await request.wait {
+        engine.dismissLosses(
+          ofSubscription: name, missed: missed, failed: failed, on: executor, reply: $0)
+      }
+      error = result.failure
+    }
+    if let error { throw Problem(error, of: .subscription) }
+    request.respond(204, Headers(), nil)
   }
 
   /// `GET /v1/history?window=15m`.
@@ -82,6 +124,7 @@ enum MonitoringHandlers {
         "mode": request.engine.isClustered ? "cluster" : "standalone",
         "node": .string(gateway.configuration.nodeName), "time": .time(gateway.clock.now),
         "tiering": .bool(request.engine.tier != nil),
+        "rehearsal": .bool(request.engine.settings.keepsExpiredData),
       ],
     ])
   }

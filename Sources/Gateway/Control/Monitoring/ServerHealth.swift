@@ -112,6 +112,7 @@ struct ServerHealth {
         case .fenced: (.bucketFenced, .critical)
         case .takeoverFailed: (.takeoverFailed, .critical)
         case .unrecoveredUploads: (.uploadsUnrecovered, .warning)
+        case .retentionSuspended: (.retentionSuspended, .warning)
         }
       add(kind, severity, notice.message, next: notice.nextStep, since: notice.since)
     }

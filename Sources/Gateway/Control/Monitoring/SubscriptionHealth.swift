@@ -7,8 +7,6 @@ struct SubscriptionHealth: Sendable {
   static let lagMin = Duration.seconds(60)
   /// The age from which it is critical, as in the alert rule `MillraceConsumersBehind`.
   private static let criticalLag = Duration.seconds(3600)
-  /// How long failed and missed records are reported after the last one.
-  private static let reportingTime = Duration.seconds(86_400)
 
   let subscription: Subscription
   let isStreamDeleted: Bool
@@ -61,7 +59,11 @@ struct SubscriptionHealth: Sendable {
   // MARK: Problems
 
   func problems(now: Timestamp) -> [HealthProblem] {
-    [delivery(now), failedRecords(now), missedRecords(now), filterMistake(now)].compactMap { $0 }
+    [delivery(now), failedRecords(), missedRecords(now), filterMistake(now)].compactMap { $0 }
+  }
+
+  private var resource: HealthProblem.Resource {
+    .init(kind: .subscription, name: subscription.name)
   }
 
   private func problem(
@@ -69,8 +71,8 @@ struct SubscriptionHealth: Sendable {
     _ message: String, next: String, action: ProblemAction? = nil
   ) -> HealthProblem {
     HealthProblem(
-      kind: kind, severity: severity, resource: .init(kind: .subscription, name: subscription.name),
-      since: since, message: message, nextStep: next, action: action,
+      kind: kind, severity: severity, resource: resource, since: since,
+      message: message, nextStep: next, action: action,
       stream: ResourceName.systemStreams.first { $0 == subscription.spec.stream })
   }
 
@@ -174,10 +176,11 @@ struct SubscriptionHealth: Sendable {
         : "Start more consumers, or raise max_in_flight.")
   }
 
-  private func failedRecords(_ now: Timestamp) -> HealthProblem? {
-    guard let failures = summary?.failures, now - failures.lastAt < Self.reportingTime else {
-      return nil
-    }
+  private func failedRecords() -> HealthProblem? {
+    guard let summary, let failures = summary.failures,
+      case let total = summary.counts.deadLetters + summary.counts.dropped,
+      total != subscription.spec.dismissed.failed
+    else { return nil }
     let records = HealthProblem.count(failures.count, "record")
     return problem(
       failures.wasLastDropped ? .recordsDropped : .deadLetters, .warning, since: failures.lastAt,
@@ -185,7 +188,8 @@ struct SubscriptionHealth: Sendable {
         ? "The subscription dropped \(records) that failed, because it has no dead-letter stream."
         : "The subscription dead-lettered \(records) after delivery failed.",
       next: "See the reasons with \(command("dead-letters")), fix the cause, and run "
-        + "\(command("replay", " --failed")).")
+        + "\(command("replay", " --failed")). " + HealthProblem.dismissal(of: subscription.name),
+      action: .dismissLoss(of: resource, total: ("failed", total)))
   }
 
   private func filterMistake(_ now: Timestamp) -> HealthProblem? {
@@ -202,12 +206,16 @@ struct SubscriptionHealth: Sendable {
   }
 
   private func missedRecords(_ now: Timestamp) -> HealthProblem? {
-    guard let summary, let at = summary.missedAt, now - at < Self.reportingTime else { return nil }
+    guard let summary, summary.counts.missed > 0,
+      summary.counts.missed != subscription.spec.dismissed.missed
+    else { return nil }
     return problem(
-      .recordsMissed, .critical, since: at,
+      .recordsMissed, .critical, since: summary.missedAt ?? now,
       "Retention or a trim deleted \(HealthProblem.count(summary.counts.missed, "record")) that "
         + "the subscription had not processed.",
-      next: "Increase the retention of the stream, and find out why the consumers are lagging.")
+      next: "Increase the retention of the stream, and find out why the consumers are lagging. "
+        + HealthProblem.dismissal(of: subscription.name),
+      action: .dismissLoss(of: resource, total: ("missed", summary.counts.missed)))
   }
 }
 

@@ -15,12 +15,13 @@ enum OperationHandlers {
   static func readyz(_ request: Request) throws(Problem) {
     _ = try request.query([])
     let gateway = request.loop.gateway
-    if let reason = gateway.shutdownReason ?? request.engine.unready ?? gateway.startupReason {
+    if let reason = gateway.shutdownReason ?? request.engine.unreadyOrFenced
+      ?? gateway.startupReason
+    {
       let warnings = request.engine.warnings.map { "; warning: \($0)" }
       throw Problem(.notReady, reason + warnings.joined())
     }
-    let fences = request.engine.bucketNotices.all.filter { $0.kind == .fenced }
-    respondOK(request, warnings: request.engine.warnings + fences.map(\.message))
+    respondOK(request, warnings: request.engine.warnings + request.engine.rehearsalNotices)
   }
 
   private static func respondOK(_ request: Request, warnings: [String] = []) {

@@ -103,6 +103,8 @@ public final class Connectors: Sendable {
         runner?.finish { withExtendedLifetime(runner) {} }
         return
       }
+      var settings = settings
+      if services.engine.replacement.hasHappened { settings.isPaused = true }
       if let runner = holder.runner {
         // The initial listing can arrive after a newer change.
         guard runner.connector.revision <= connector.revision else { return }

@@ -5,7 +5,7 @@ import Wire
 
 /// An entry is written before the deletion, so its stream may still exist. The Engine defines the values.
 package final class SavedErasures: Sendable {
-  private static let prefix = "erasure-"
+  package static let prefix = "erasure-"
 
   private let meta: any MetaStore
   private let rows = Mutex<[String: (value: [UInt8], failure: TierFailure?)]>([:])
