@@ -350,6 +350,7 @@ extension Problem {
 
   package init(_ error: CatalogError, noun: String, notFound: ErrorCode) {
     switch error {
+    case CatalogError.storeReplaced: self.init(AppendRejection.storeReplaced)
     case .notFound:
       self.init(notFound, "The \(noun) does not exist.")
     case .alreadyExists:

@@ -134,6 +134,25 @@ def test_skipped_records_and_lost_logs_are_reported_without_revealing_names():
         assert tool("verify", "--url", node.url, "--token", secrets["cluster:admin"]).returncode == 2
 
 
+def test_the_lost_logs_of_unused_shards_are_reported():
+    with new_cluster() as cluster:
+        node = cluster.start()["n1"]
+
+        def lose_log(name):
+            before = log_bytes(cluster, "shard").keys()
+            send(node, "PUT", f"/v1/streams/{name}", {"shards": 2, "retention": {"age": None}})
+            send(node, "POST", f"/v1/streams/{name}/shards/1/records", {})
+            [log] = log_bytes(cluster, "shard").keys() - before
+            nats(cluster, f"DELETE.{log}")
+
+        filled(node, "pooled")
+        lose_log("closed")
+        restart(cluster, node)
+        lose_log("open")
+        until(lambda: unreadable(node), accept=lambda names: names == {"closed", "open"}, interval=0.5)
+        assert millrace(node, "status").returncode == 1 and not log_bytes(cluster, "shard")
+
+
 def test_after_a_failover_every_node_reports_only_the_damaged_shard():
     with new_cluster(nodes=3) as cluster:
         cluster.start()

@@ -169,10 +169,15 @@ def rehearse(operator):
     assert not store.bucket_changes(), "The rehearsal changed the bucket"
 
 
-def clear_out(operator, store):
+def clear_out(operator, store, is_fenced=False):
     """Asks a store that does not own the bucket for an upload, an erasure and a deletion."""
     ledger = operator.ledger
-    ledger.append(store.admin)
+    if is_fenced:
+        wait_until(
+            lambda: store.admin.send("GET", "/readyz").status == 503, f"{store} to stop accepting appends")
+        assert store.admin.send("POST", f"{ledger.path}/records", {}).status == 503
+    else:
+        ledger.append(store.admin)
     store.admin.send("POST", f"{ledger.path}:erase", {"keys": ledger.keys})
     for stream in operator.graph.streams:
         store.admin.send("DELETE", f"{stream.path}?force=true")
@@ -225,7 +230,7 @@ def take_over(operator):
         store.start(FORCE)
     wait_until_fenced(former)
     former.proxy.requests.clear()
-    clear_out(operator, former)
+    clear_out(operator, former, is_fenced=True)
     former.power_off()
     assert not former.bucket_changes(), f"{former} changed the bucket after the takeover"
     backup.churn.check_restored(store.admin)
@@ -244,9 +249,9 @@ def start_old_machine(operator):
     operator.graph.trace(f"  start {store}")
     store.isolate()
     store.proxy.requests.clear()
-    with store.running():
+    with store.running(is_fenced=True):
         wait_until_fenced(store)
-        clear_out(operator, store)
+        clear_out(operator, store, is_fenced=True)
     assert not store.bucket_changes(), f"{store} changed the bucket after it was replaced"
 
 

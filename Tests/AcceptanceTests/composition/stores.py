@@ -39,8 +39,8 @@ class Store:
             connector_type.unlink()
 
     @contextlib.contextmanager
-    def running(self, *flags):
-        self.start(*flags)
+    def running(self, *flags, is_fenced=False):
+        self.start(*flags, is_fenced=is_fenced)
         yield
         self.power_off()
 
@@ -63,10 +63,10 @@ class ServerStore(Store, SingleServer):
     def command(self, *flags):
         return [self.binary, "serve", "--data", self.data, "--listen", f"127.0.0.1:{self.port}", *self.flags, *flags]
 
-    def start(self, *flags):
-        """The flags apply to this start only."""
+    def start(self, *flags, is_fenced=False):
+        """The flags apply to this start only. A fenced store never becomes ready."""
         self.server.command = lambda: self.command(*flags)
-        self.server.start()
+        (self.server.start_unready if is_fenced else self.server.start)()
 
     def start_rejected(self, *flags):
         """Returns the error message of a start that must fail."""
@@ -99,15 +99,16 @@ class ClusterStore(Store, ThreeNodes):
     def flags(self):
         return self.cluster.settings
 
-    def start(self, *flags):
-        """The flags apply to this start only."""
+    def start(self, *flags, is_fenced=False):
+        """The flags apply to this start only. A fenced store never becomes ready."""
         self._start_nats()
         if not self.cluster.key.exists():
             self.cli("member", "keys", "generate", "--key-file", self.cluster.key)
         for node in self.nodes:
             node.binary, node.settings = self.binary, flags
             node.start().settings = ()
-        self.cluster.wait_ready(self.nodes, PATIENCE)
+        if not is_fenced:
+            self.cluster.wait_ready(self.nodes, PATIENCE)
         self.wait_until_stable()
 
     def _start_nats(self):

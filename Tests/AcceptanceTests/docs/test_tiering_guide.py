@@ -57,7 +57,7 @@ def test_a_lost_server_is_restored_from_the_bucket(fresh, bucket):
     wait_until_cold(old, "archive")
     lose(old, bucket)
     assert values(follow("Restore from the bucket", bucket, fresh()), "archive") == [1, 2]
-    old.start()
+    old.start_unready()
     until(lambda: "bucket_fenced" in dict(kinds(problems(old))))
 
 

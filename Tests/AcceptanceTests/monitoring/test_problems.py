@@ -59,7 +59,7 @@ def test_a_webhook_is_listed_while_it_fails_and_when_it_is_disabled(fresh, tmp_p
         hook.close()
 
 
-def test_failed_missed_and_orphaned_records_are_listed(fresh):
+def test_failed_missed_and_orphaned_records_are_listed_until_they_are_dismissed(fresh, tmp_path):
     server = fresh().start()
     for name in ("s", "dead", "short", "gone"):
         server.create(name)
@@ -83,9 +83,46 @@ def test_failed_missed_and_orphaned_records_are_listed(fresh):
     stats = subscription_stats(server.start())
     assert (stats["careful"]["dead_letters"], stats["careless"]["dropped"], stats["late"]["missed"]) == ("1", "1", "3")
     assert stats["orphan"] is None
-    assert kinds(problems(server)) >= {("dead_letters", "careful"), *lasting}
+    wait_for_problems(server, {("dead_letters", "careful"), ("records_missed", "late"), *lasting})
     assert server.request("POST", "/v1/subscriptions/careful/dead_letters:replay").status == 202
     until(lambda: ("dead_letters", "careful") not in kinds(problems(server)))
+
+    cli = Cli(tmp_path, server)
+    for name in ("late", "careless"):
+        assert cli.run("problems", "--dismiss", name).output == "Dismissed 1 problem.\n"
+    cli.run("problems", "--dismiss", "orphan", code=1)
+    assert server.request("PATCH", "/v1/subscriptions/late", {"ack_deadline": "1m"}).status == 200
+    server.kill()
+    orphan = ("subscription_stream_deleted", "orphan")
+    wait_for_problems(server.start(), {orphan})
+    server.append("short", 1)
+    server.request("POST", "/v1/streams/short:trim", {"before": "tail"})
+    wait_for_problems(server, {orphan, ("records_missed", "late")})
+    for query, status in ("type=stream&name=s", 400), ("type=view&name=v&missed=1", 400), (
+            "type=subscription&name=none&missed=1", 404):
+        assert server.request("POST", f"/v1/problems:dismiss?{query}").status == status
+
+
+def test_losses_by_expiry_outlast_their_subscriptions_and_restarts(fresh):
+    def listed():
+        return [item for item in problems(server)["items"] if item["kind"] == "records_missed"]
+
+    server = fresh().start()
+    server.append("job", 1, query="?create=true")
+    for number in range(103):
+        subscribe(server, f"worker{number}", "job", delete_with_stream=True)
+    assert server.request("PATCH", "/v1/streams/job", {"idle_ttl": "100ms"}).status == 200
+    until(lambda: not server.get("/v1/subscriptions").json["items"])
+    server.kill()
+    server.start()
+    *dismissed, kept = found = listed()
+    assert len(found) == 101 and sum("omits 2 more" in item["message"] for item in found) == 1
+    for item in dismissed:
+        [request] = item["action"]["requests"]
+        assert server.request(request["method"], request["path"]).status == 204
+    server.kill()
+    server.start()
+    assert listed() == [kept]
 
 
 def test_stuck_and_overloaded_subscriptions_are_told_from_healthy_ones(stepped):

@@ -97,6 +97,8 @@ def check_leases_and_losses(server, names):
     for name in names:
         assert server.get(f"/v1/subscriptions/{name}.kept").json["expired_records"] == "1"
         assert server.request("DELETE", f"/v1/subscriptions/{name}.kept").status == 204
+        assert server.request("POST", f"/v1/problems:dismiss?type=subscription&name={name}.deleted").status == 204
+    until(lambda: not losses(server))
 
 
 def check_close_after(server, name):

@@ -38,6 +38,8 @@ def test_a_rehearsal_only_reads_the_bucket(fresh, bucket):
     for server in copy_of(original, fresh(*rehearsing)), original:
         append(server.start(), "s", ["new"])
         assert len(values(server, "s")) == 3 and not kinds(problems(server))
+        assert "--rehearse" in server.get("/readyz").json["warnings"][0]
+        assert server.get("/v1/whoami").json["server"]["rehearsal"]
         wait_blocked(server, erase(server, "s", "forgotten"), "--rehearse")
         assert values(server, "s") == [{"k": "kept"}, "new"]
         assert server.request("DELETE", "/v1/streams/s").status == 204

@@ -36,6 +36,7 @@ public final class OwnershipSimulation {
       pass(.milliseconds(random.below(1 << (1 + random.below(12)))))
     }
     checkHandover()
+    checkIdleOwner()
     (counts.acknowledged, counts.moves) = (model.changes, model.fencedAt.count)
     defer { world.kill { _ in true } }
     return Outcome(
@@ -101,6 +102,55 @@ public final class OwnershipSimulation {
     pass(.seconds(5))
     expect(second.canDelete, "a takeover from a stopped store needs no override")
     expect(first.owner?.notice?.kind == .fenced, "a replaced store reports its fence")
+  }
+
+  /// With the default intervals, an idle store sends few requests, and still prevails over clones and takeovers.
+  private func checkIdleOwner() {
+    func idleCopy(of store: SimOwningStore) -> SimOwningStore {
+      let copy = restore(store)
+      copy.settings.claimInterval = .seconds(20)
+      copy.settings.idleClaimInterval = .seconds(240)
+      copy.settings.repairInterval = .seconds(3600)
+      return copy
+    }
+    func rest(_ store: SimOwningStore) {
+      store.isIdle = true
+      pass(.seconds(150 + random.below(240)))
+    }
+    func expectWork(of store: SimOwningStore, within seconds: Int, _ invariant: String) {
+      store.isIdle = false
+      pass(.seconds(seconds)) { store.canDelete }
+      expect(store.canDelete, invariant)
+    }
+    let owner = idleCopy(of: stores[stores.count - 1])
+    for store in stores { store.crash() }
+    open(owner, .takeOverByForce)
+    rest(owner)
+    let before = model.requests
+    pass(.seconds(1200))
+    expect(model.requests - before <= 14, "an idle store sends at most 1,000 requests a day")
+
+    let clone = idleCopy(of: owner)
+    (clone.settings, clone.isCloned) = (owner.settings, true)
+    let changes = model.changes
+    open(clone, .serve)
+    pass(.seconds(300))
+    expect(model.changes == changes, "the clone of an idle store changes no objects")
+    clone.crash()
+    let rival = idleCopy(of: owner)
+    rival.isIdle = true
+    open(rival, .takeOver)
+    pass(.seconds(300))
+    expect(rival.owner?.identity.isRehearsal != false, "a takeover from an idle store is refused")
+    rival.crash()
+    expectWork(of: owner, within: 12, "an idle store resumes its work at once")
+
+    rest(owner)
+    let isClean = random.oneIn(2)
+    if isClean { shutDown(owner) } else { owner.crash() }
+    open(owner, .serve)
+    expectWork(
+      of: owner, within: isClean ? 60 : 300, "an idle store owns the bucket after a restart")
   }
 
   private func expect(_ holds: Bool, _ invariant: String) {

@@ -14,6 +14,8 @@ final class OwnershipModel {
   /// When a completed takeover of each store was first observed.
   var fencedAt: [String: Int64] = [:]
   var changes = 0
+  /// The requests of all stores, including reads.
+  var requests = 0
 
   init(_ world: World) { self.world = world }
 }
@@ -22,10 +24,13 @@ final class SimOwningStore: CustomStringConvertible {
   let rows: MetaRows
   var settings = BucketOwner.Settings()
   var isCloned = false
+  /// An idle store neither changes the bucket nor reports any activity.
+  var isIdle = false
   private(set) var owner: BucketOwner?
   private(set) var isOpening = false
   /// Whether the latest deletion succeeded.
   private(set) var canDelete = false
+  private var attempts = 0
   private let model: OwnershipModel
   private var process: (thread: SimExecutor, disk: SimExecutor, context: BucketContext)?
   /// The ID of the last process. Nil if the override may have changed it.
@@ -56,8 +61,11 @@ final class SimOwningStore: CustomStringConvertible {
       meta: meta, on: thread, time: SimTime(world), seed: seed, logger: logger)
     process = (thread, disk, context)
     let held = Held(self)
-    let watched = WatchedBucket(bucket, bug: bug) {
-      if intent == .rehearse { held.value.world.violate("a rehearsal changes nothing", $0) }
+    let watched = WatchedBucket(bucket, bug: bug) { changed in
+      held.value.model.requests += 1
+      if intent == .rehearse, let changed {
+        held.value.world.violate("a rehearsal changes nothing", changed)
+      }
     }
     context.spawn { [settings] in
       let owner = try? await BucketOwner.open(
@@ -85,11 +93,20 @@ final class SimOwningStore: CustomStringConvertible {
     world.note("runs as \(id)")
     if !isCloned, lastID ?? id != id { world.violate("a restart keeps the store's ID", id) }
     lastID = id
+    opened?.observeActivity { [held = Held(self)] in held.value.attempts }
     change(deletes: false)
   }
 
   private func change(deletes: Bool) {
     guard let owner, let thread = process?.thread else { return }
+    let again: @Sendable () -> Void = { [held = Held(self)] in held.value.change(deletes: !deletes)
+    }
+    guard !isIdle else {
+      canDelete = false
+      thread.schedule(after: .seconds(5), again)
+      return
+    }
+    attempts += 1
     let (identity, now) = (owner.identity, world.nanoseconds)
     for store in identity.adopted where model.fencedAt[store] == nil { model.fencedAt[store] = now }
     // A listing of the fences admits changes for one second.
@@ -100,9 +117,7 @@ final class SimOwningStore: CustomStringConvertible {
         model.changes += 1
         if isFenced { world.violate("a replaced store changes no objects", identity.id) }
       }
-      thread.schedule(after: .milliseconds(300)) { [held = Held(self)] in
-        held.value.change(deletes: !deletes)
-      }
+      thread.schedule(after: .milliseconds(300), again)
     }
     let name = "\(identity.id)/probe"
     if deletes { return owner.objects.delete(name, on: thread, reply: reply) }
@@ -110,13 +125,13 @@ final class SimOwningStore: CustomStringConvertible {
   }
 }
 
-/// Reports each change, and plants the bugs.
+/// Reports each request, with the object's name if it is a change, and plants the bugs.
 private final class WatchedBucket: ObjectStore {
   private let base: SimBucket
   private let bug: OwnershipBug?
-  private let changed: @Sendable (String) -> Void
+  private let changed: @Sendable (String?) -> Void
 
-  init(_ base: SimBucket, bug: OwnershipBug?, changed: @escaping @Sendable (String) -> Void) {
+  init(_ base: SimBucket, bug: OwnershipBug?, changed: @escaping @Sendable (String?) -> Void) {
     self.base = base
     self.bug = bug
     self.changed = changed
@@ -140,9 +155,13 @@ private final class WatchedBucket: ObjectStore {
   func get(
     _ name: String, range: Range<Int>?, on executor: any Executor,
     reply: @escaping Reply<ByteBuffer>
-  ) { base.get(name, range: range, on: executor, reply: reply) }
+  ) {
+    changed(nil)
+    base.get(name, range: range, on: executor, reply: reply)
+  }
 
   func list(_ prefix: String, on executor: any Executor, reply: @escaping Reply<[ListedObject]>) {
+    changed(nil)
     base.list(prefix, on: executor, reply: reply)
   }
 }

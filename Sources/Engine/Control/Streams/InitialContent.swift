@@ -27,6 +27,7 @@ final class InitialContent: Sendable {
       return reply(
         .failure(.invalid(field: "shards", reason: "a stream with initial content has one shard.")))
     }
+    guard !engine.replacement.hasHappened else { return reply(.failure(.storeReplaced)) }
     let bytesMax = engine.frameBytesMax
     if let large = drafts.first(where: { $0.byteCount > bytesMax }) {
       return reply(

@@ -53,3 +53,8 @@ extension AppendError {
     if case .device(let message, .no) = self { AppendRejection(message: message) } else { nil }
   }
 }
+
+extension CatalogError {
+  /// Rejects a new stream with initial content.
+  package static let storeReplaced = failed(AppendRejection.storeReplaced.message, applied: .no)
+}
