@@ -49,6 +49,8 @@ ci=(
   "${tests[@]}" "${package[@]}" "debootstrap program debootstrap" "nftables program nft"
   "erlang-dialyzer erlang_library dialyzer" "shellcheck program shellcheck"
   "node-typescript program tsc" "eslint program eslint"
+  # For the TypeScript client. Debian 12 has Node.js 18, so its tests then use the newer one that Playwright contains.
+  "npm program npm" "node-react-dom file /usr/share/nodejs/react-dom/umd/react-dom.development.js"
   # Ubuntu's package `chromium` installs a snap, which cannot read the tests' temporary directories.
   "chromium-headless-shell program chromium-headless-shell"
 )

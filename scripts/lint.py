@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
 """Runs the linters (`make lint`): ruff on Python files, mypy on Python files other than tests, shellcheck on shell
-scripts, and tsc and ESLint on the web console.
+scripts, and tsc and ESLint on the web console and the TypeScript client.
 
 Every file that Git tracks or would track is checked unless it is listed in scripts/lint-exempt.txt.
 """
@@ -21,6 +21,7 @@ EXEMPTIONS = "scripts/lint-exempt.txt"
 PYTHON_CLIENT = "clients/python"
 """This package has its own ruff and mypy settings, which also name the files that mypy checks."""
 CONSOLE = "Sources/Console"
+TYPESCRIPT_CLIENT = "clients/typescript"
 DEBIAN_NODE_MODULES = "/usr/share/nodejs"
 """Debian's ESLint loads its modules from here, where other builds of Node.js do not look."""
 
@@ -71,6 +72,13 @@ def checks(root: pathlib.Path, files: Iterable[str]) -> Iterator[Check]:
         yield Check("shellcheck", ["--format=gcc", *shell])
     if scripts := [name for name in languages if name.startswith(f"{CONSOLE}/") and name.endswith(".js")]:
         yield Check("tsc", ["--project", CONSOLE, "--pretty", "false"])
+        yield Check("eslint", ["--format", "unix", *scripts])
+    if scripts := [name for name in languages if name.startswith(f"{TYPESCRIPT_CLIENT}/") and name.endswith(".js")]:
+        # This also generates the declarations, which the committed ones must equal.
+        yield Check("tsc", ["--project", TYPESCRIPT_CLIENT, "--pretty", "false"])
+        committed = f"{TYPESCRIPT_CLIENT}/millrace.d.ts"
+        yield Check("diff", ["--unified", "--label", committed, "--label", "the result of `npm run types`",
+                             committed, ".build/typescript/millrace.d.ts"])
         yield Check("eslint", ["--format", "unix", *scripts])
     mypy_options = ["--cache-dir", str(root / ".build/mypy"), "--no-error-summary"]
     if any(name.startswith(f"{PYTHON_CLIENT}/") for name in python):

@@ -47,3 +47,19 @@ def test_the_console_is_type_checked_and_linted(tmp_path, capfd):
     assert lint.lint(tmp_path) == 1
     output = capfd.readouterr().out
     assert "implicitly has an 'any' type" in output and "Build elements with h()" in output
+
+
+@pytest.mark.tools("tsc", "eslint")
+def test_outdated_declarations_of_the_typescript_client_are_reported(tmp_path, capfd):
+    subprocess.run(["git", "init", "--quiet", tmp_path], check=True)
+    client = tmp_path / lint.TYPESCRIPT_CLIENT
+    for folder in (client, tmp_path / "scripts"):
+        folder.mkdir(parents=True)
+    for settings in ("tsconfig.json", ".eslintrc.json"):
+        shutil.copy(lint.ROOT / lint.TYPESCRIPT_CLIENT / settings, client)
+    (tmp_path / lint.EXEMPTIONS).touch()
+    (client / "millrace.js").write_text("export const added = 1;\n")
+    (client / "millrace.d.ts").write_text("export {};\n")
+    assert lint.lint(tmp_path) == 1
+    output = capfd.readouterr().out
+    assert "+export const added: 1;" in output and "lint: failed (diff)" in output

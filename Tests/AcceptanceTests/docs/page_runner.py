@@ -24,6 +24,7 @@ BLOCK = re.compile(
 PROBLEM = re.compile(r"urn:millrace:problem:(\w+)")
 TUTORIAL = ROOT / "docs/tutorial.md"
 TIERING = ROOT / "docs/guides/tiering.md"
+TYPESCRIPT = ROOT / "docs/guides/typescript.md"
 
 
 class Block:

@@ -20,7 +20,7 @@ import re
 
 import pytest
 
-from page_runner import TIERING, TUTORIAL, blocks, reader_environment, run_page
+from page_runner import TIERING, TUTORIAL, TYPESCRIPT, blocks, reader_environment, run_page
 from support.server import BINARY, ROOT
 
 # What a page makes, or what it listens on: one page's alone.
@@ -34,7 +34,7 @@ FOR_USERS = [ROOT / "README.md", *sorted((ROOT / "docs/guides").glob("*.md"))]
 def pages():
     """What has something to run: the page's blocks, and how many times they are run."""
     for path in [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]:
-        if path in (TUTORIAL, TIERING):
+        if path in (TUTORIAL, TIERING, TYPESCRIPT):
             continue  # each has a test of its own
         if marked := [block for block in blocks(path.read_text(encoding="utf-8")) if block.is_run]:
             # Connectors that others wrote take minutes to install.

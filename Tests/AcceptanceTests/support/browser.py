@@ -75,6 +75,10 @@ class Tab:
     def open(self, url):
         self._page.goto(url)
 
+    def add_script(self, **source):
+        """Loads a script, which Playwright's arguments `path`, `content` and `type` describe."""
+        self._page.add_script_tag(**source)
+
     def evaluate(self, expression):
         """Returns the value of a JavaScript expression, and awaits it if it is a promise."""
         return self._page.evaluate(expression)
