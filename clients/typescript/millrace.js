@@ -251,19 +251,16 @@ function onAbort(signals, action) {
  * @returns {Promise<T>}
  */
 function abortable(promise, signals) {
-  return new Promise((resolve, reject) => void promise.then(resolve, reject).finally(onAbort(signals, reject)));
+  const result = deferred();
+  promise.then(result.resolve, result.reject);
+  return result.promise.finally(onAbort(signals, result.reject));
 }
 
 /** @param {number} delayMs @param {Signals} signals */
 async function sleep(delayMs, signals = []) {
   const { promise, resolve } = deferred();
   const timer = setTimeout(resolve, delayMs);
-  try {
-    await abortable(promise, signals);
-  } finally {
-    clearTimeout(timer);
-    resolve(undefined);
-  }
+  await abortable(promise, signals).finally(() => clearTimeout(timer));
 }
 
 /** @typedef {{promise: Promise<any>, resolve: (value: any) => void, reject: (error: unknown) => void}} Deferred */
@@ -2051,14 +2048,14 @@ export async function verifyWebhook(secret, headers, body, { toleranceMs = 300_0
     throw new WebhookVerificationError("not_genuine", message);
   }
   const signed = await new Blob([`${id}.${timestamp}.`, bytes]).arrayBuffer();
-  const signatures = fields.get("webhook-signature")?.match(/(?<=(?:^| )v1,)[A-Za-z\d+/]{43}=/g)?.slice(0, 16) ?? [];
+  const signatures = fields.get("webhook-signature")?.match(/\bv1,[A-Za-z\d+/]{43}=/g)?.slice(0, 16) ?? [];
   for (const text of [secret].flat()) {
     const [, encoded] = /^\s*(?:whsec_)?([A-Za-z\d+/]{16,}=*)\s*$/.exec(text) ?? [];
     if (!encoded) throw new TypeError("secret must be the subscription's signing secret, which starts with whsec_.");
     const algorithm = { name: "HMAC", hash: "SHA-256" };
     const hmac = await crypto.subtle.importKey("raw", fromBase64(encoded), algorithm, false, ["verify"]);
     for (const signature of signatures) {
-      if (!(await crypto.subtle.verify("HMAC", hmac, fromBase64(signature), signed))) continue;
+      if (!(await crypto.subtle.verify("HMAC", hmac, fromBase64(signature.slice(3)), signed))) continue;
       const [key, subscription] = [fields.get("millrace-key"), fields.get("millrace-subscription")];
       const json = () => parseJson(new TextDecoder().decode(bytes));
       const delivery = Number(fields.get("millrace-delivery") ?? 1);
