@@ -1410,7 +1410,9 @@ paths:
                 sql: { description: The statement., type: string }
                 params:
                   description: The values of named parameters (`:name`) as an object, or of positional ones (`?`) as an array.
-                  oneOf: [{ type: object }, { type: array, items: {} }]
+                  # With `oneOf`, the TypeScript client of openapi-generator would send an empty object instead.
+                  if: { type: object }
+                  else: { type: array }
                 start: { $ref: "#/components/schemas/QueryStart" }
                 join: { $ref: "#/components/schemas/QueryJoins" }
                 dead_letter: { $ref: "#/components/schemas/DeadLetter" }
@@ -4347,7 +4349,9 @@ paths:
                   type: string
                 params:
                   description: The parameters of `sql`, as an object or an array.
-                  oneOf: [{ type: object }, { type: array, items: {} }]
+                  # With `oneOf`, the TypeScript client of openapi-generator would send an empty object instead.
+                  if: { type: object }
+                  else: { type: array }
                 session:
                   description: |
                     Set to `true` for a reading session, such as a catch-up read followed by live reads. The ticket is
@@ -5326,6 +5330,11 @@ components:
           properties:
             local: { description: "How long records also stay in local storage. The maximum is `3650d`.", $ref: "#/components/schemas/DurationOrZero" }
         - { type: "null" }
+    TierResponse:
+      type: object
+      required: [local]
+      properties:
+        local: { $ref: "#/components/schemas/DurationOrZero" }
     TierStatus:
       type: object
       required: [available, enabled, local, retention, summary, uploaded_records, waiting_records, bytes, stored_bytes, shards]
@@ -5868,14 +5877,15 @@ components:
       additionalProperties: false
       properties:
         hmac: { type: object }
-        signature: { type: [object, array], items: { type: object } }
+        # With `type: [object, array]`, openapi-generator would fail to generate a Python client.
+        signature: { if: { type: object }, else: { type: array, items: { type: object } } }
         challenges: { type: [array, "null"], items: { type: object } }
         responses: { type: [array, "null"], items: { type: object } }
         public_url: { type: [string, "null"] }
         verify_token: { type: [string, "null"] }
         omit: { type: [array, "null"], items: { type: string } }
         tolerance: { type: [string, "null"] }
-        event_type: { type: [object, array, "null"], items: { type: object } }
+        event_type: { if: { type: [object, "null"] }, else: { type: array, items: { type: object } } }
         headers: { type: [array, "null"], items: { type: string } }
         raw: { type: [boolean, "null"] }
         limits: { type: [object, "null"] }
@@ -5893,16 +5903,16 @@ components:
         hmac: { $ref: "#/components/schemas/InboxHMACResponse" }
         signature:
           description: The signature formats of the scheme `custom`, in the form of `InboxSignature`.
-          type: [object, array]
-          items: { type: object }
+          if: { type: object }
+          else: { type: array, items: { type: object } }
         challenges:
           description: The requests that test the URL and are not stored, in the form of `InboxRule`.
-          type: [object, array]
-          items: { type: object }
+          if: { type: object }
+          else: { type: array, items: { type: object } }
         responses:
           description: The responses to stored events, in the form of `InboxRule`.
-          type: [object, array]
-          items: { type: object }
+          if: { type: object }
+          else: { type: array, items: { type: object } }
         public_url: { description: "The URL that the sender signs, without its query.", type: string }
         split:
           description: A JSON pointer to an array whose elements become records, or false. The default depends on the scheme.
@@ -6059,10 +6069,7 @@ components:
         tier:
           description: Absent if the stream was never tiered, and null if tiering was turned off.
           anyOf:
-            - type: object
-              required: [local]
-              properties:
-                local: { $ref: "#/components/schemas/DurationOrZero" }
+            - { $ref: "#/components/schemas/TierResponse" }
             - { type: "null" }
         content_type: { description: Present only if the stream has a fixed content type., type: string }
         expires_at: { description: Present only if the stream expires at a time., $ref: "#/components/schemas/Time" }

@@ -2,11 +2,13 @@
 
 import importlib
 import os
+import re
 import subprocess
 import sys
 
 import pytest
 
+from support.node import node
 from support.server import ROOT
 
 GENERATOR = ROOT / ".connectors/openapi-generator/bin"
@@ -21,6 +23,8 @@ def generated(tmp_path, monkeypatch):
             [*map(str, command)], cwd=tmp_path, text=True, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
             env={**os.environ, **environment})
         assert done.returncode == 0, done.stdout[-4000:]
+        # openapi-python-client only warns when it drops a schema, and with it every response that has this schema.
+        assert not re.findall(r"Unable to (?:process|parse) schema.*|Could not find reference.*", done.stdout)
         monkeypatch.syspath_prepend(tmp_path)
         return lambda module: importlib.import_module(f"{name}.{module}")
 
@@ -52,6 +56,12 @@ def test_openapi_python_client_appends_and_reads(server, stream, generated, tmp_
     refused = append.sync("is-not-there", client=client, body=models.Envelope(records=batch))
     assert refused.code == models.ProblemCode.STREAM_NOT_FOUND
 
+    name = f"{stream}-generated"
+    assert module("api.streams.ensure_stream").sync(name, client=client).name == name
+    assert module("api.streams.get_stream").sync(name, client=client).name == name
+    listed = module("api.streams.list_streams").sync(client=client, prefix=name)
+    assert [item.name for item in listed.items] == [name]
+
     # A later release can send fields and values that this client does not know.
     later = models.Problem.from_dict({**refused.to_dict(), "code": "added", "added": 1})
     assert (later.code, later["added"]) == ("added", 1)
@@ -82,3 +92,23 @@ def test_openapi_generator_appends_and_reads(server, stream, generated):
     # A later release can send fields and values that this client does not know.
     problem = {**server.get("/v1/streams/is-not-there").json, "code": "added", "added": 1}
     assert module("models.problem").Problem.from_dict(problem).code.actual_instance == "added"
+
+
+@pytest.mark.long
+@pytest.mark.tools("tsc")
+def test_a_generated_typescript_client_sends_sql_parameters(server, generated, tmp_path):
+    generated("typescript", [
+        GENERATOR / "openapi-generator-cli", "generate", "--input-spec", ROOT / "openapi.yaml",
+        "--generator-name", "typescript-fetch", "--output", "."])
+    discards = "any { if (value == null) { return value; } return {}; }"
+    assert not [path.name for path in tmp_path.glob("models/*.ts") if discards in " ".join(path.read_text().split())]
+    (tmp_path / "main.ts").write_text(f"""
+        import {{ SqlApi }} from "./apis/SqlApi";
+        import {{ Configuration }} from "./runtime";
+        const api = new SqlApi(new Configuration({{ basePath: "{server.url}" }}));
+        Promise.all([{{ sql: "SELECT :n", params: {{ n: 1 }} }}, {{ sql: "SELECT ?", params: ["two"] }}].map(
+          async runSQLRequest => (await api.runSQL({{ runSQLRequest }})).rows
+        )).then(results => console.log(JSON.stringify(results)));""")
+    subprocess.run(["tsc", "--target", "es2022", "--module", "commonjs", "--skipLibCheck", "main.ts"],
+                   cwd=tmp_path, check=True)
+    assert subprocess.check_output([node(), "main.js"], cwd=tmp_path, text=True) == '[[[1]],[["two"]]]\n'
