@@ -22,7 +22,8 @@ export function typeOf(api, node) {
   if ("const" in schema) return JSON.stringify(schema.const);
   if (schema.enum) return schema.enum.map((/** @type {unknown} */ one) => JSON.stringify(one)).join(" or ");
   /** @type {unknown[] | undefined} */
-  const alternatives = schema.oneOf ?? schema.anyOf;
+  const alternatives =
+    schema.oneOf ?? schema.anyOf ?? (!schema.type && schema.else ? [schema.if, schema.else] : undefined);
   if (alternatives) return [...new Set(alternatives.map(one => typeOf(api, one)))].join(" or ");
   if (schema.type === "array") {
     const items = [schema, ...(schema.allOf ?? [])].find(one => one.items)?.items;
