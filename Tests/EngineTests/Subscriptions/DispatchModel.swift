@@ -25,16 +25,19 @@ struct ModelRecord {
   var isIsolated = false
   /// Whether the record was delivered since the last restart.
   var wasDelivered = false
+  var isFiltered = false
 
   /// Whether the record blocks later records with the same key.
   var isHeld: Bool {
     switch state {
-    case .inFlight, .parked, .settling, .undeliverable(isDurable: false): true
+    case .inFlight, .parked, .undeliverable(isDurable: false): true
+    case .settling: !isFiltered
     case .waiting, .undeliverable(isDurable: true), .deadLettered, .settled: false
     }
   }
   /// Whether the record has no key and was never delivered.
   var isNew: Bool { key == 0 && !wasDelivered && deliveries == 0 && due == 0 }
+  var isParked: Bool { if case .parked = state { true } else { false } }
   var isInFlight: Bool { if case .inFlight = state { true } else { false } }
 }
 

@@ -7,12 +7,18 @@ import Wire
 extension DispatchModel {
   // MARK: Records
 
-  mutating func arrived(_ index: Int, _ offsets: Range<UInt64>, keys: [UInt64]) {
+  mutating func arrived(_ index: Int, _ offsets: Range<UInt64>, keys: [UInt64], matches: [Offset]?)
+  {
     for (offset, key) in zip(offsets, keys) where cursors[index].includes(offset) {
       if let record = cursors[index].records.firstIndex(where: { $0.offset == offset }) {
         cursors[index].records[record].isFetched = true
       } else {
         cursors[index].records.append(ModelRecord(offset: offset, key: key))
+      }
+      let position = Position(cursor: cursors[index].id, offset: offset)
+      if matches?.contains(Offset(offset)) == false, self[position]!.state == .waiting {
+        self[position]!.state = .settling
+        self[position]!.isFiltered = true
       }
     }
     removeFinished()

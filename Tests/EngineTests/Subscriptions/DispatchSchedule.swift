@@ -17,6 +17,8 @@ struct DispatchSchedule {
   var now: Int64 = 0
   let hasBatches: Bool
   let keyCount: Int
+  /// One in this many records matches the filter. Nil means that there is no filter.
+  let matchingOneIn: Int?
   /// The key hashes in each shard's log.
   var logs: [[UInt64]]
   var earliest: [UInt64]
@@ -51,6 +53,7 @@ struct DispatchSchedule {
     policy.windowMax = 4 + random.below(20)
     hasBatches = random.oneIn(3)
     keyCount = 1 + random.below(6)
+    matchingOneIn = random.oneIn(2) ? nil : 1 + random.below(6)
     let shards = 1 + random.below(3)
     logs = (0..<shards).map { _ in [] }
     earliest = logs.map { _ in 0 }
@@ -102,7 +105,7 @@ struct DispatchSchedule {
 
   mutating func append() {
     let shard = random.below(logs.count)
-    for _ in 0..<(1 + random.below(6)) where logs[shard].count < 400 {
+    for _ in 0..<(1 + random.below(6 * (matchingOneIn ?? 1))) where logs[shard].count < 400 {
       logs[shard].append(UInt64(random.below(keyCount + 1)))
     }
   }
@@ -112,12 +115,11 @@ struct DispatchSchedule {
       guard let index = model.index(of: cursor) else { continue }
       let shard = model.cursors[index].shard
       let expected = model.cursors[index]
-      let (nextFetch, floor) = (expected.nextFetch, expected.floor)
-      // Settled records between the floor and the next fetch still count towards the window.
-      let hasRecords = expected.records.contains { $0.isFetched && $0.offset >= floor }
-      let used = hasRecords ? nextFetch - floor : 0
-      let isOpen =
-        (expected.end.map { nextFetch < $0 } ?? true) && used < UInt64(model.policy.windowMax)
+      let nextFetch = expected.nextFetch
+      let used = expected.records.count { $0.isFetched && $0.state != .settled }
+      let hasRoom =
+        used < model.policy.windowMax || expected.records.contains { $0.isParked && !$0.isFetched }
+      let isOpen = (expected.end.map { nextFetch < $0 } ?? true) && hasRoom
       let found = core.fetchWindow(cursor)
       try check(
         found.map(\.offset.rawValue) == (isOpen ? nextFetch : nil),
@@ -130,11 +132,14 @@ struct DispatchSchedule {
       let end = min(
         UInt64(logs[shard].count), nextFetch + UInt64(1 + random.below(found.capacity + 2)))
       let keys = Array(logs[shard][Int(nextFetch)..<Int(end)])
-      trace.append("arrived \(cursor) \(nextFetch)..<\(end) \(keys)")
+      let matches = matchingOneIn.map { rate in
+        (nextFetch..<end).filter { _ in random.oneIn(rate) }.map { Offset($0) }
+      }
+      trace.append("arrived \(cursor) \(nextFetch)..<\(end) \(keys) \(matches ?? [])")
       core.arrived(
         cursor, Offset(nextFetch)..<Offset(end), keys: model.policy.ordering == .key ? keys : [],
-        now: instants)
-      model.arrived(index, nextFetch..<end, keys: keys)
+        matches: matches, now: instants)
+      model.arrived(index, nextFetch..<end, keys: keys, matches: matches)
     }
   }
 

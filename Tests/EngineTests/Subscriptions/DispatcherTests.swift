@@ -87,6 +87,61 @@ private func policy(_ change: (inout DispatchPolicy) -> Void = { _ in }) -> Disp
 }
 
 struct DispatcherTests {
+  @Test func `filtered and delivered records take no room behind a retry, also after a restart`()
+    throws
+  {
+    let small = policy { $0.windowMax = 4 }
+    var harness = DispatcherHarness(small, keys: [7, 7])
+    var worker = harness.core.join(share: nil)
+    let failed = try #require(harness.lease(worker, 1, asBatch: true))
+    #expect(harness.settle(failed, .retry(after: .seconds(60), countsAsFailure: true)))
+    var (next, blocked): (UInt64, [UInt64]) = (2, [1])
+    for round in 0..<40 {
+      // An index skips more records than 32 bits can count, and the filter then rejects 99 of 100.
+      let start = Offset(next + 5_000_000_000)
+      let isSkipped = harness.core.skipUnmatched(inShard: 0, to: start)
+      let (match, key): (Offset, UInt64) = (start + 50, round == 30 ? 7 : 8)
+      try #require(isSkipped && harness.core.fetchWindow(CursorID(0))?.offset == start)
+      harness.core.arrived(
+        CursorID(0), start..<(start + 100), keys: Array(repeating: key, count: 100),
+        matches: [match], now: harness.now)
+      next = start.rawValue + 100
+      if key == 7 {
+        blocked.append(match.rawValue)
+      } else {
+        let lease = try #require(harness.lease(worker, 10, asBatch: true))
+        #expect(lease.offsets == [match.rawValue] && harness.settle(lease, .delivered))
+      }
+      harness.commit()
+      let state = harness.core.state(now: harness.now)
+      #expect(state.cursors[0].settled.ranges.count == blocked.count)
+      #expect(harness.core.scheduler.cursors[0].slots.count == 1 + blocked.count)
+      guard round == 20 else { continue }
+      harness = DispatcherHarness(small, keys: [7, 7], state: state)
+      worker = harness.core.join(share: nil)
+    }
+    harness.wait(60_000)
+    for offset in [0] + blocked {
+      // The last two records have one key, but are too far apart to share a batch.
+      let lease = try #require(harness.lease(worker, 10, asBatch: true))
+      #expect(lease.offsets == [offset] && harness.settle(lease, .delivered))
+      harness.commit()
+    }
+    #expect(harness.core.floor(of: CursorID(0)) == Offset(next))
+  }
+
+  @Test func `a nak revokes the later records of its key across acknowledged ones`() {
+    let harness = DispatcherHarness(policy(), keys: [7, 7] + Array(repeating: 0, count: 30) + [7])
+    let worker = harness.core.join(share: nil)
+    let ids = harness.take(worker, 33)
+    _ = harness.ack(Array(ids[1..<32]))
+    harness.commit()
+    #expect(harness.core.scheduler.cursors[0].slots.count == 3)
+    harness.feed([7])
+    #expect(harness.settle(Settlement(nak: [Settlement.Nak(ids[0], delay: nil)])) == [.ok])
+    #expect(harness.take(worker, 10).offsets == [0, 32, 33])
+  }
+
   @Test func `an acknowledged record is settled at the commit and is never redelivered`() {
     let harness = DispatcherHarness(policy(), keys: [0, 0, 0])
     let worker = harness.core.join(share: nil)

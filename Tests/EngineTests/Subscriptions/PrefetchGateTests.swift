@@ -52,7 +52,7 @@ struct PrefetchGateTests {
         guard let found = (subscription.local.owner as? SubscriptionOwner)?.active?.session else {
           return
         }
-        owner.set((found.dispatcher.scheduler.cursors[0].slots.count, found.cache.byteCount))
+        owner.set((found.dispatcher.scheduler.cursors[0].slots.capacity, found.cache.byteCount))
       }
       return try #require(owner.value)
     }

@@ -192,7 +192,7 @@ public struct SubscriptionTuning: Sendable {
   public var restMax = Duration.seconds(30)
   /// A snapshot is written when the changes since the last one exceed both this size and twice that snapshot's size.
   public var snapshotAfterBytes = 256 << 10
-  /// The maximum number of records between a shard's floor and its newest fetched record.
+  /// A subscription stops fetching a shard while this many of its fetched records are unsettled.
   public var windowMax = 1_000_000
   /// An owner that is unused for this long releases its memory, and an idle pull consumer is removed.
   public var idleMax = Duration.seconds(60)

@@ -3,28 +3,28 @@ import DequeModule
 import EngineCore
 import Wire
 
-/// Keeps one `Slot` in a ring buffer for each record in the window `floor..<fetched`.
+/// Keeps a `Slot` for each unsettled record in the window `floor..<fetched`. Settled records lose their slots, so the
+/// memory does not depend on how many records pass one that awaits a retry.
 struct DeliveryCursor {
-  /// Marks an entry of `queue` as a key queue number. Other entries are the low bits of an offset.
-  static let keyQueueTag: UInt64 = 1 << 32
+  /// Marks an entry of `queue` as a key queue number. Other entries are offsets.
+  static let keyQueueTag: UInt64 = 1 << 63
+  /// Fewer settled slots than this are not worth a compaction.
+  private static let compactedSlotsMin = 8
 
   let id: CursorID
   let shardIndex: Int
   /// The exclusive end of a replay, or `UInt64.max` for the cursor of a shard.
   let end: UInt64
   let only: OffsetRanges?
-  /// All records below this offset are durably settled, or in `skipped`.
-  private(set) var floor: UInt64
-  private(set) var fetched: UInt64
-  /// No record at or above this offset has been considered for a lease yet.
-  var scanOffset: UInt64
-  /// The ring buffer. The slot of offset `n` is at index `n & mask`.
-  private(set) var slots: [Slot] = []
-  private var mask: UInt64 = 0
-  /// The number of slots in the window whose state is `done`.
-  private(set) var doneCount = 0
-  /// The number of slots at or above `scanOffset` that have `isRejected` set.
-  var rejectedAhead = 0
+  private(set) var slots: SlotWindow
+  /// The number of leading slots that have been considered for a lease.
+  private var scannedCount = 0
+  /// The number of slots whose state is `done`.
+  private var doneCount = 0
+  /// The number of those slots that the last compaction had to keep.
+  private var doneKept = 0
+  /// The number of unscanned slots that have `isRejected` set.
+  private var rejectedAhead = 0
   var keyQueues = KeyQueues()
   /// The ready queue: records and key queues that became deliverable after `scanOffset` had passed them.
   var queue = Deque<UInt64>()
@@ -46,24 +46,31 @@ struct DeliveryCursor {
     shardIndex = state.shardIndex
     end = state.end?.rawValue ?? .max
     only = state.only
-    floor = state.floor.rawValue
-    fetched = floor
-    scanOffset = floor
+    slots = SlotWindow(emptyAt: state.floor.rawValue)
     restored = RestoredRecords(state)
     advanceFloor()
   }
 
+  /// All records below this offset are durably settled, or in `skipped`.
+  var floor: UInt64 { slots.start }
+  var fetched: UInt64 { slots.end }
+  /// No record at or above this offset has been considered for a lease yet.
+  var scanOffset: UInt64 { slots.offset(at: scannedCount) }
   var isFinished: Bool { floor >= end }
   /// The number of records that the scan must still consider.
-  var unscannedCount: Int { Int(fetched - scanOffset) - rejectedAhead }
+  var unscannedCount: Int { slots.count - scannedCount - rejectedAhead }
+  /// The number of fetched records that are not durably settled.
+  private var unsettledFetched: Int { slots.count - doneCount }
 
-  @inline(__always)
-  private func index(_ offset: UInt64) -> Int { Int(offset & mask) }
-
-  /// The slot of a record in the window.
+  /// The slot of a record. A record without one reads as `done`, and must not be changed.
   subscript(offset: UInt64) -> Slot {
-    @inline(__always) get { slots[index(offset)] }
-    @inline(__always) _modify { yield &slots[index(offset)] }
+    @inline(__always) get { slots.position(of: offset).map { slots[$0] } ?? Slot(state: .done) }
+    @inline(__always) _modify {
+      guard let position = slots.position(of: offset) else {
+        preconditionFailure("record \(offset) has no slot")
+      }
+      yield &slots[position]
+    }
   }
 
   /// Returns the offsets of the run that are still in the window.
@@ -72,7 +79,14 @@ struct DeliveryCursor {
     return start..<max(start, min(run.first + UInt64(run.count), fetched))
   }
 
-  func holds(_ offset: UInt64) -> Bool { offset >= floor && offset < fetched }
+  /// Returns whether the record has a slot.
+  func holds(_ offset: UInt64) -> Bool { slots.position(of: offset) != nil }
+
+  /// Moves the scan past the record at `scanOffset`.
+  mutating func advanceScan() {
+    if slots[scannedCount].isRejected { rejectedAhead -= 1 }
+    scannedCount += 1
+  }
 
   /// The first offset at or above `fetched` that is unsettled and that this cursor includes.
   var nextFetch: UInt64 {
@@ -93,7 +107,8 @@ struct DeliveryCursor {
   /// completely fetched.
   func fetchWindow(windowMax: UInt64) -> (offset: Offset, capacity: Int)? {
     let nextFetch = nextFetch
-    let used = floor == fetched ? 0 : nextFetch - floor
+    // A restored batch cannot be retried until all of its members are fetched.
+    let used = min(UInt64(unsettledFetched), restored.hasMembers ? windowMax - 1 : windowMax)
     guard nextFetch < end, used < windowMax else { return nil }
     return (Offset(nextFetch), Int(min(windowMax - used, end - nextFetch)))
   }
@@ -107,21 +122,17 @@ struct DeliveryCursor {
     return CursorSummary(
       cursor: id, shardIndex: shardIndex, end: end == .max ? nil : Offset(end),
       isPartial: only != nil, floor: Offset(floor),
-      settled: doneCount + restored.settledCount(from: fetched), inFlight: inFlight,
-      nextFetch: Offset(nextFetch), untouchedFrom: Offset(max(nextFetch, restored.end)))
+      settled: Int(fetched - floor) - unsettledFetched + restored.settledCount(from: fetched),
+      inFlight: inFlight, nextFetch: Offset(nextFetch),
+      untouchedFrom: Offset(max(nextFetch, restored.end)))
   }
 
   private func includes(_ offset: UInt64) -> Bool { only?.contains(Offset(offset)) ?? true }
 
-  /// Grows the ring buffer to hold offsets up to `end`, and marks the skipped offsets below `start` as done.
+  /// Prepares the window for the records `start..<end`. The unfetched records before them are settled.
   mutating func extend(from start: UInt64, to end: UInt64) {
-    if floor == fetched {
-      floor = start
-      fetched = start
-      scanOffset = start
-    }
-    reserve(Int(end - floor))
-    while fetched < start { append(Slot(state: .done)) }
+    slots.skip(to: start)
+    slots.reserve(Int(end - start))
   }
 
   /// Appends the slot of the next fetched record, with the state that the journal has for it.
@@ -141,73 +152,69 @@ struct DeliveryCursor {
       slot.keyQueue = keyQueues.keyQueue(for: key)
       link(offset, toKeyQueue: slot.keyQueue, holds: slot.state == .parked)
     }
-    append(slot)
+    slots.append(slot)
+    if slot.state == .done { doneCount += 1 }
     return slot.state == .parked ? slot.holder : nil
   }
 
-  private mutating func append(_ slot: Slot) {
-    slots[index(fetched)] = slot
-    if slot.state == .done { doneCount += 1 }
-    fetched += 1
-  }
-
   mutating func finish(_ offset: UInt64) {
-    slots[index(offset)].state = .done
+    self[offset].state = .done
     doneCount += 1
   }
 
-  /// Advances the floor to the first unsettled record, and shrinks the ring buffer if it is mostly empty.
+  /// Advances the floor to the first unsettled record, and frees the slots of settled records. Positions change.
   mutating func advanceFloor() {
-    while floor < fetched, slots[index(floor)].state == .done {
-      leaveWindow()
-      doneCount -= 1
+    while slots.count > 0, slots[0].state == .done { removeFirstSlot() }
+    if slots.count == 0 {
+      slots.skip(to: nextFetch)
+      restored.advance(to: fetched)
     }
-    if floor == fetched {
-      floor = nextFetch
-      fetched = floor
-      restored.advance(to: floor)
-    }
-    if scanOffset < floor { scanOffset = floor }
-    if slots.count > 64, (fetched - floor) * 8 < UInt64(slots.count) {
-      resize(slots.count / 4)
-      if queue.isEmpty { queue = Deque() }
-    }
+    // The work is constant per record, because at least half of the slots are new candidates.
+    doneKept = min(doneKept, doneCount)
+    if doneCount - doneKept >= max(Self.compactedSlotsMin, slots.count / 2) { compact() }
+    if slots.shrink(), queue.isEmpty { queue = Deque() }
   }
 
   /// Removes all records below `offset` from the window, whatever their state.
   mutating func drop(below offset: UInt64) {
-    while floor < min(offset, fetched) {
-      if slots[index(floor)].state == .done { doneCount -= 1 }
-      leaveWindow()
-    }
+    while floor < min(offset, fetched) { removeFirstSlot() }
     if fetched < offset {
-      floor = offset
-      fetched = offset
+      slots.skip(to: offset)
       restored.advance(to: offset)
     }
     advanceFloor()
   }
 
-  /// Removes the record at the floor from the window.
   @inline(__always)
-  private mutating func leaveWindow() {
-    if rejectedAhead > 0, floor >= scanOffset, slots[index(floor)].isRejected { rejectedAhead -= 1 }
-    floor += 1
+  private mutating func removeFirstSlot() {
+    if slots[0].state == .done { doneCount -= 1 }
+    if scannedCount == 0 { advanceScan() }
+    scannedCount -= 1
+    slots.removeFirst()
   }
 
-  private mutating func reserve(_ count: Int) {
-    guard count > slots.count else { return }
-    var capacity = max(16, slots.count)
-    while capacity < count { capacity *= 2 }
-    resize(capacity)
-  }
-
-  private mutating func resize(_ capacity: Int) {
-    var moved = [Slot](repeating: Slot(), count: capacity)
-    let newMask = UInt64(capacity - 1)
-    for offset in floor..<fetched { moved[Int(offset & newMask)] = slots[index(offset)] }
-    slots = moved
-    mask = newMask
+  /// Removes the slots of settled records, except for those that `rewind` could reach from an earlier record.
+  private mutating func compact() {
+    var heldKeyQueues: Set<UInt32> = []
+    var removed = (all: 0, scanned: 0, rejectedAhead: 0)
+    let scanned = scannedCount
+    slots.removeAll { position, slot in
+      if slot.keyQueue != 0, slot.state == .inFlight || slot.state == .parked {
+        heldKeyQueues.insert(slot.keyQueue)
+      }
+      guard slot.state == .done, !heldKeyQueues.contains(slot.keyQueue) else { return false }
+      removed.all += 1
+      if position < scanned {
+        removed.scanned += 1
+      } else if slot.isRejected {
+        removed.rejectedAhead += 1
+      }
+      return true
+    }
+    doneCount -= removed.all
+    doneKept = doneCount
+    scannedCount -= removed.scanned
+    rejectedAhead -= removed.rejectedAhead
   }
 
   // MARK: Key queues and the ready queue
@@ -216,17 +223,16 @@ struct DeliveryCursor {
   /// - Parameter holds: Whether the record is parked in a batch, and therefore blocks the records after it.
   private mutating func link(_ offset: UInt64, toKeyQueue number: UInt32, holds: Bool) {
     var keyQueue = keyQueues[number]
-    if keyQueue.held > 0 || keyQueue.waiting > 0 {
-      let tail = floor.offset(low: keyQueue.tail)
-      if tail < fetched { slots[index(tail)].next = offset.low }
+    if keyQueue.held > 0 || keyQueue.waiting > 0, let tail = slots.position(of: keyQueue.tail) {
+      slots[tail].next = offset
     }
-    keyQueue.tail = offset.low
+    keyQueue.tail = offset
     if holds {
       precondition(keyQueue.waiting == 0, "a batch member follows a waiting record of its key")
       keyQueue.held += 1
       keyQueue.holder = 0
     } else {
-      if keyQueue.waiting == 0 { keyQueue.next = offset.low }
+      if keyQueue.waiting == 0 { keyQueue.next = offset }
       keyQueue.waiting += 1
     }
     keyQueues[number] = keyQueue
@@ -235,7 +241,7 @@ struct DeliveryCursor {
   /// Removes the first waiting record from its key queue.
   mutating func leaveKeyQueue(_ offset: UInt64, _ slot: Slot) {
     precondition(
-      keyQueues[slot.keyQueue].next == offset.low, "\(offset) is not the first waiting record")
+      keyQueues[slot.keyQueue].next == offset, "\(offset) is not the first waiting record")
     keyQueues[slot.keyQueue].waiting -= 1
     keyQueues[slot.keyQueue].next = slot.next
   }
@@ -249,26 +255,27 @@ struct DeliveryCursor {
     var last = offset
     var current = offset
     var isJoined = false
-    while current.low != keyQueue.tail {
-      let following = current.offset(low: slots[index(current)].next)
-      if keyQueue.waiting > 0, following.low == keyQueue.next {
-        slots[index(last)].next = following.low
+    while current != keyQueue.tail {
+      let following = self[current].next
+      precondition(holds(following), "the key queue is broken after \(current)")
+      if keyQueue.waiting > 0, following == keyQueue.next {
+        self[last].next = following
         isJoined = true
         break
       }
       current = following
-      let state = slots[index(current)].state
+      let state = self[current].state
       // Settled and undeliverable records are unlinked, but they still count in `held` until they are durable.
       guard state == .inFlight || state == .parked else { continue }
       revoked.append(current)
-      slots[index(last)].next = current.low
+      self[last].next = current
       last = current
     }
-    if !isJoined { keyQueue.tail = last.low }
+    if !isJoined { keyQueue.tail = last }
     if isFirst {
-      keyQueue.next = offset.low
+      keyQueue.next = offset
     } else if let first = revoked.first {
-      keyQueue.next = first.low
+      keyQueue.next = first
     }
     keyQueue.waiting += UInt32(revoked.count) + (isFirst ? 1 : 0)
     keyQueue.held -= UInt32(revoked.count)
@@ -278,8 +285,8 @@ struct DeliveryCursor {
 
   /// Adds an unordered record to the ready queue.
   mutating func enqueue(_ offset: UInt64) {
-    slots[index(offset)].isQueued = true
-    queue.append(UInt64(offset.low))
+    self[offset].isQueued = true
+    queue.append(offset)
     queuedCount += 1
   }
 
@@ -293,7 +300,7 @@ struct DeliveryCursor {
   }
 
   mutating func unqueue(_ offset: UInt64) -> Int {
-    slots[index(offset)].isQueued = false
+    self[offset].isQueued = false
     queuedCount -= 1
     return 1
   }
@@ -311,7 +318,7 @@ struct DeliveryCursor {
   /// Returns the number of records below `tail` that are not durably settled.
   func unsettledCount(below tail: UInt64) -> Int {
     let end = min(tail, end)
-    let inWindow = Int(fetched - floor) - doneCount
+    let inWindow = unsettledFetched
     guard end > fetched else { return inWindow }
     if only == nil, restored.isEmpty { return inWindow + Int(end - fetched) }
     return inWindow + unsettled(from: fetched, to: end).count
@@ -323,12 +330,14 @@ struct DeliveryCursor {
     var state = CursorState(
       cursor: id, shardIndex: shardIndex, end: end == .max ? nil : Offset(end), only: only,
       floor: Offset(floor))
-    var settled: [UInt64] = []
-    for offset in floor..<fetched {
-      let slot = self[offset]
+    var settledFrom = floor
+    for position in 0..<slots.count {
+      let (offset, slot) = (slots.offset(at: position), slots[position])
+      if slot.state == .done || slot.state == .settling || slot.state == .deadLettered { continue }
+      state.settled.insert(Offset(settledFrom)..<Offset(offset))
+      settledFrom = offset + 1
       switch slot.state {
-      case .done, .settling, .deadLettered: settled.append(offset)
-      case .parked, .undeliverable: continue
+      case .parked, .undeliverable, .done, .settling, .deadLettered: continue
       case .inFlight where isBatchLease(slot.holder): continue
       case .waiting, .inFlight:
         var attempt = slot.attempt(at: offset, now)
@@ -336,7 +345,7 @@ struct DeliveryCursor {
         if attempt.isSignificant { state.attempts.append(attempt) }
       }
     }
-    state.settled = OffsetRanges(offsets: settled)
+    state.settled.insert(Offset(settledFrom)..<Offset(fetched))
     state.settled.formUnion(restored.settled(from: fetched).ranges)
     state.attempts += restored.attempts(from: fetched)
     state.normalize()
@@ -344,20 +353,20 @@ struct DeliveryCursor {
   }
 
   /// Invariant checks visit the slots of small windows only, so that tests with large backlogs stay fast.
-  var isSmallEnoughToCheck: Bool { fetched - floor <= 128 }
+  var isSmallEnoughToCheck: Bool { slots.count <= 128 }
 
   func checkInvariants() {
-    precondition(
-      floor <= scanOffset && scanOffset <= fetched, "the scan offset is outside the window")
-    precondition(fetched <= end && fetched - floor <= slots.count, "the window is too large")
-    precondition(floor == fetched || self[floor].state != .done, "the floor is settled")
+    slots.checkInvariants()
+    precondition((0...slots.count).contains(scannedCount), "the scan is outside the window")
+    precondition(fetched <= end, "the window exceeds the replay")
+    precondition(slots.count == 0 || slots[0].state != .done, "the floor is settled")
     guard isSmallEnoughToCheck else { return }
     var counts = (done: 0, inFlight: 0, rejected: 0)
-    for offset in floor..<fetched {
-      let slot = self[offset]
+    for position in 0..<slots.count {
+      let slot = slots[position]
       if slot.state == .done { counts.done += 1 }
       if slot.state == .inFlight { counts.inFlight += 1 }
-      if slot.isRejected, offset >= scanOffset { counts.rejected += 1 }
+      if slot.isRejected, position >= scannedCount { counts.rejected += 1 }
       precondition(!slot.isRejected || slot.state != .waiting, "a rejected record is waiting")
       precondition(!slot.isQueued || slot.state == .waiting, "a queued record is not waiting")
     }

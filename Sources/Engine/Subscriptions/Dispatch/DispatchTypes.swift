@@ -23,7 +23,7 @@ struct DispatchPolicy: Sendable, Equatable {
   var backoff: [Duration] = []
   /// Whether undeliverable records go to a dead-letter stream. Otherwise they are dropped and counted.
   var hasDeadLetterStream = false
-  /// The maximum number of records between a cursor's floor and its newest fetched record.
+  /// A cursor stops fetching while this many of its fetched records are unsettled.
   var windowMax = 1_000_000
   /// Delivery pauses while this many records are waiting to be appended to the dead-letter stream.
   var undeliverableMax = 3000

@@ -10,7 +10,7 @@ import Wire
 /// cannot reorder the records of a key.
 ///
 /// Invariants:
-/// - In each cursor, `floor <= scanOffset <= fetched <= end`, and the window fits into the ring buffer.
+/// - In each cursor, `floor <= scanOffset <= fetched <= end`, and every unsettled record in the window has a slot.
 /// - The record at the floor is not durably settled.
 /// - Each in-flight record belongs to one current lease, and each parked record belongs to a batch without a lease.
 /// - The in-flight records of one key in one cursor all belong to the same delivery.
@@ -212,7 +212,8 @@ struct Dispatcher {
     let end = min(below.rawValue, scheduler.cursors[index].end)
     guard end > floor else { return }
     var unsettled: [UInt64] = []
-    for offset in floor..<min(end, fetched) {
+    for position in scheduler.cursors[index].slots.positions(from: floor, to: end) {
+      let offset = scheduler.cursors[index].slots.offset(at: position)
       let record = RecordRef(cursorIndex: index, offset: offset)
       let slot = scheduler[record]
       if slot.state == .inFlight {
@@ -269,6 +270,7 @@ struct Dispatcher {
     guard countMax > 0, !isDeadLetterQueueFull else { return nil }
     if newFirst, scheduler.unscannedCount > 0 {
       var draft = leases.draft(for: consumer)
+      draft.isBatch = asBatch
       scheduler.pickUnscanned(into: &draft, countMax: countMax, now)
       if let lease = grant(&draft, asBatch: asBatch, now) { return lease }
     }
@@ -281,6 +283,7 @@ struct Dispatcher {
       dissolve(batch, now)
     }
     var draft = leases.draft(for: consumer)
+    draft.isBatch = asBatch
     scheduler.pickReady(into: &draft, countMax: countMax, now)
     scheduler.pickUnscanned(into: &draft, countMax: countMax, now)
     return grant(&draft, asBatch: asBatch, now)
@@ -796,8 +799,10 @@ struct Dispatcher {
         if cursor.id < position.cursor { continue }
         if cursor.id == position.cursor { start = max(start, position.offset.rawValue + 1) }
       }
-      for offset in start..<max(start, cursor.fetched) where cursor[offset].state == .inFlight {
+      for position in cursor.slots.positions(from: start)
+      where cursor.slots[position].state == .inFlight {
         guard records.count < limit else { return records }
+        let offset = cursor.slots.offset(at: position)
         let lease = leases[cursor[offset].holder]
         records.append(
           InFlightRecord(
@@ -825,8 +830,8 @@ struct Dispatcher {
     for cursor in scheduler.cursors {
       guard cursor.isSmallEnoughToCheck else { return }
       var deliveryOfKey: [UInt32: UInt64] = [:]
-      for offset in cursor.floor..<cursor.fetched {
-        let slot = cursor[offset]
+      for position in 0..<cursor.slots.count {
+        let slot = cursor.slots[position]
         precondition(
           slot.state != .parked || batches[slot.holder].lease == nil, "a parked batch is leased")
         guard slot.state == .inFlight else { continue }

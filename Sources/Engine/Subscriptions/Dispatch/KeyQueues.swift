@@ -8,10 +8,10 @@ struct KeyQueue {
   var holder: UInt64 = 0
   /// The due time of the backoff timer that is already scheduled for this queue, or 0.
   var timer: Int64 = 0
-  /// The low bits of the first waiting offset.
-  var next: UInt32 = 0
-  /// The low bits of the last offset.
-  var tail: UInt32 = 0
+  /// The first waiting offset.
+  var next: UInt64 = 0
+  /// The last offset.
+  var tail: UInt64 = 0
   var held: UInt32 = 0
   var waiting: UInt32 = 0
   /// The value of `waiting` when this queue was added to the ready queue.

@@ -285,7 +285,8 @@ struct LeaseTable {
     guard deadline < .max else { return }
     self[index].deadline = deadline
     self[index].sequence = sequence
-    timers.add(.init(due: deadline, sequence: sequence, kind: .lease, cursorIndex: 0, index: index))
+    timers.add(
+      .init(due: deadline, sequence: sequence, kind: .lease, cursorIndex: 0, target: UInt64(index)))
     if staleTimers > 64, staleTimers > timers.count / 2 {
       staleTimers = 0
       timers.removeAll { $0.kind == .lease && isStale($0) }

@@ -5,10 +5,16 @@ import Wire
 
 /// A lease that is being filled with records.
 struct LeaseDraft {
+  /// A batch takes no record that is this far from its first one in the same cursor. Version 0.3.0 fetches at most a
+  /// million offsets past the floor, so after a failover or rollback it could never complete a wider batch.
+  private static let batchReachMax: UInt64 = 500_000
+
   let index: UInt32
   let serial: UInt64
   /// Whether the consumer is a connection that holds other records, and therefore cannot take an isolated one.
   let sharesConnection: Bool
+  /// Whether the records will be retried together.
+  var isBatch = false
   fileprivate(set) var count = 0
   fileprivate(set) var runs = RecordRuns()
   fileprivate(set) var pieces: [DispatchLease.Piece] = []
@@ -16,7 +22,7 @@ struct LeaseDraft {
   fileprivate(set) var isIsolated = false
   /// The cursor index of each piece.
   fileprivate var cursorIndices: [Int] = []
-  /// Whether the draft takes no more records, because it contains an isolated record or one would be next.
+  /// Whether the draft takes no more records, because it contains an isolated record or rejected the next one.
   fileprivate var isClosed = false
 
   init(index: UInt32, serial: UInt64, sharesConnection: Bool) {
@@ -25,8 +31,14 @@ struct LeaseDraft {
     self.sharesConnection = sharesConnection
   }
 
-  /// Returns whether the record in `slot` may join the draft, and closes the draft if the record is isolated.
-  fileprivate mutating func accepts(_ slot: Slot) -> Bool {
+  /// Returns whether a record may join the draft, and closes the draft if the record is isolated or too distant.
+  /// - Parameter piece: The index of the piece of the record's cursor, or -1.
+  fileprivate mutating func accepts(_ slot: Slot, at offset: UInt64, piece: Int) -> Bool {
+    if isBatch, piece >= 0, case let first = pieces[piece].picks[0].offset.rawValue,
+      max(first, offset) - min(first, offset) >= Self.batchReachMax
+    {
+      isClosed = true
+    }
     guard slot.isIsolated else { return !isClosed }
     let isFirst = count == 0 && !sharesConnection
     isClosed = true
@@ -101,7 +113,7 @@ struct RecordScheduler {
     return index
   }
 
-  /// Returns the record if its cursor exists and has it in its window.
+  /// Returns the record if its cursor exists and has a slot for it.
   func record(at offset: UInt64, in cursor: CursorID) -> RecordRef? {
     guard let index = index(of: cursor), cursors[index].holds(offset) else { return nil }
     return RecordRef(cursorIndex: index, offset: offset)
@@ -215,9 +227,10 @@ struct RecordScheduler {
       while draft.count < countMax, !draft.isClosed, let entry = cursors[index].queue.first {
         steps &+= 1
         if entry & DeliveryCursor.keyQueueTag != 0 {
-          pickReady(keyQueue: entry.low, in: index, into: &draft, countMax, now)
+          pickReady(
+            keyQueue: UInt32(truncatingIfNeeded: entry), in: index, into: &draft, countMax, now)
         } else {
-          pickReady(record(low: entry.low, in: index), into: &draft)
+          pickReady(RecordRef(cursorIndex: index, offset: entry), into: &draft)
         }
       }
       if cursors[index].queue.isEmpty {
@@ -228,15 +241,19 @@ struct RecordScheduler {
     }
   }
 
-  private func record(low: UInt32, in index: Int) -> RecordRef {
-    RecordRef(cursorIndex: index, offset: cursors[index].floor.offset(low: low))
+  private func accept(_ record: RecordRef, into draft: inout LeaseDraft) -> Bool {
+    draft.accepts(self[record], at: record.offset, piece: pieceIndices[record.cursorIndex])
+  }
+
+  private func firstWaiting(inKeyQueue number: UInt32, of index: Int) -> RecordRef {
+    RecordRef(cursorIndex: index, offset: cursors[index].keyQueues[number].next)
   }
 
   private mutating func pickReady(_ record: RecordRef, into draft: inout LeaseDraft) {
     let index = record.cursorIndex
     // The entry is stale if its record was trimmed.
-    let isQueued = record.offset < cursors[index].fetched && self[record].isQueued
-    if isQueued, !draft.accepts(self[record]) { return }
+    let isQueued = self[record].isQueued
+    if isQueued, !accept(record, into: &draft) { return }
     cursors[index].queue.removeFirst()
     guard isQueued else { return }
     queuedCount -= cursors[index].unqueue(record.offset)
@@ -249,14 +266,14 @@ struct RecordScheduler {
   ) {
     let queue = cursors[index].keyQueues[number]
     let isFree = queue.held == 0 && queue.waiting > 0 && !isHeldByOtherCursor(queue.key, index)
-    if isFree, !draft.accepts(self[record(low: queue.next, in: index)]) { return }
+    if isFree, !accept(firstWaiting(inKeyQueue: number, of: index), into: &draft) { return }
     cursors[index].queue.removeFirst()
     queuedCount -= cursors[index].unqueue(keyQueue: number)
     while isFree, draft.count < countMax, cursors[index].keyQueues[number].waiting > 0 {
-      let record = record(low: cursors[index].keyQueues[number].next, in: index)
+      let record = firstWaiting(inKeyQueue: number, of: index)
       // Records that have not been scanned yet are left to the scan, which fills the same draft next.
       guard record.offset < cursors[index].scanOffset, now.hasReached(self[record].due),
-        draft.accepts(self[record])
+        accept(record, into: &draft)
       else { break }
       pick(record, into: &draft)
     }
@@ -293,22 +310,19 @@ struct RecordScheduler {
     if isEligible, slot.keyQueue != 0 {
       let queue = cursors[index].keyQueues[slot.keyQueue]
       isEligible =
-        queue.next == record.offset.low
+        queue.next == record.offset
         && (queue.held > 0 ? queue.holder == draft.serial : !isHeldByOtherCursor(queue.key, index))
     }
     let isDue = slot.due <= present
-    if isEligible, isDue, !draft.accepts(slot) { return }
-    cursors[index].scanOffset += 1
-    guard isEligible else {
-      if slot.isRejected { cursors[index].rejectedAhead -= 1 }
-      return
-    }
+    if isEligible, isDue, !accept(record, into: &draft) { return }
+    cursors[index].advanceScan()
+    guard isEligible else { return }
     if isDue {
       pick(record, into: &draft)
     } else if slot.keyQueue != 0 {
       schedule(keyQueue: slot.keyQueue, in: index, now)
     } else {
-      timers.add(.record, record.offset.low, in: index, due: slot.due)
+      timers.add(.record, record.offset, in: index, due: slot.due)
     }
   }
 
@@ -395,7 +409,7 @@ struct RecordScheduler {
     if now.hasReached(slot.due) {
       enqueue(record)
     } else {
-      timers.add(.record, record.offset.low, in: index, due: slot.due)
+      timers.add(.record, record.offset, in: index, due: slot.due)
     }
     return []
   }
@@ -481,12 +495,11 @@ struct RecordScheduler {
   mutating func markSettled(_ ranges: some Sequence<Range<Offset>>, in index: Int, _ now: Instants)
   {
     for range in ranges {
-      let start = max(range.lowerBound.rawValue, cursors[index].floor)
-      for offset in start..<max(start, min(range.upperBound.rawValue, cursors[index].fetched)) {
+      let (start, end) = (range.lowerBound.rawValue, range.upperBound.rawValue)
+      for position in cursors[index].slots.positions(from: start, to: end) {
         steps &+= 1
-        guard cursors[index].holds(offset), cursors[index][offset].state == .settling else {
-          continue
-        }
+        guard cursors[index].slots[position].state == .settling else { continue }
+        let offset = cursors[index].slots.offset(at: position)
         cursors[index].finish(offset)
         releaseKey(of: RecordRef(cursorIndex: index, offset: offset), now)
       }
@@ -495,9 +508,9 @@ struct RecordScheduler {
   }
 
   private mutating func advanceFloor(of index: Int) {
-    let (unscannedBefore, floor) = (cursors[index].unscannedCount, cursors[index].floor)
+    let (unscannedBefore, slotsBefore) = (cursors[index].unscannedCount, cursors[index].slots.count)
     cursors[index].advanceFloor()
-    steps &+= Int(clamping: cursors[index].floor - floor)
+    steps &+= slotsBefore - cursors[index].slots.count
     unscannedCount += cursors[index].unscannedCount - unscannedBefore
     removeIfFinished(index)
   }
@@ -547,7 +560,7 @@ struct RecordScheduler {
     guard queue.held == 0, !queue.isQueued else { return }
     guard queue.waiting > 0 else { return cursors[index].keyQueues.end(number) }
     guard !isHeldByOtherCursor(queue.key, index) else { return }
-    let first = record(low: queue.next, in: index)
+    let first = firstWaiting(inKeyQueue: number, of: index)
     let due = self[first].due
     if !now.hasReached(due) {
       guard queue.timer != due else { return }
@@ -561,9 +574,10 @@ struct RecordScheduler {
 
   /// Handles a record or key queue timer. Its target may have been settled, trimmed or replaced in the meantime.
   mutating func timerFired(_ timer: TimerQueue.Timer, _ now: Instants) {
-    let (index, number) = (Int(timer.cursorIndex), timer.index)
+    let index = Int(timer.cursorIndex)
     guard cursors[index].isPresent else { return }
     if timer.kind == .keyQueue {
+      let number = timer.index
       guard cursors[index].keyQueues.has(number), cursors[index].keyQueues[number].waiting > 0
       else { return }
       if cursors[index].keyQueues[number].timer == timer.due {
@@ -571,7 +585,7 @@ struct RecordScheduler {
       }
       return schedule(keyQueue: number, in: index, now)
     }
-    let record = record(low: timer.index, in: index)
+    let record = RecordRef(cursorIndex: index, offset: timer.target)
     guard record.offset < cursors[index].scanOffset else { return }
     let slot = self[record]
     if slot.state == .waiting, slot.keyQueue == 0, !slot.isQueued, now.hasReached(slot.due) {

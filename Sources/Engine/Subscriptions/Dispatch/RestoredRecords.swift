@@ -124,6 +124,9 @@ struct RestoredRecords {
     settled.isEmpty && attempts.isEmpty && undeliverable.isEmpty && members.isEmpty
   }
 
+  /// Whether any member of a batch has not been fetched.
+  var hasMembers: Bool { memberIndex < members.count }
+
   private var isExhausted: Bool {
     settledIndex == settled.ranges.count && attemptIndex == attempts.count
       && undeliverableIndex == undeliverable.count && memberIndex == members.count

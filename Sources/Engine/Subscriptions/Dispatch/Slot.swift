@@ -26,8 +26,8 @@ struct Slot {
   var holder: UInt32 = 0
   /// The number of the record's key queue, or 0 if the record is unordered.
   var keyQueue: UInt32 = 0
-  /// The low bits of the next offset in the key queue. The value is undefined for the queue's last record.
-  var next: UInt32 = 0
+  /// The next offset in the key queue. The value is undefined for the queue's last record.
+  var next: UInt64 = 0
   /// The number of deliveries, including the current one.
   var deliveries: UInt16 = 0
   var failures: UInt16 = 0
@@ -52,13 +52,6 @@ struct Slot {
 
   /// The `holder` of an undeliverable record that still blocks its key, because its state is not durable yet.
   static let undeliverableHolds = UInt32.max
-}
-
-extension UInt64 {
-  var low: UInt32 { UInt32(truncatingIfNeeded: self) }
-
-  /// Returns the first offset at or above this one that has the given low bits.
-  func offset(low: UInt32) -> UInt64 { self &+ UInt64(low &- self.low) }
 }
 
 extension Int64 {

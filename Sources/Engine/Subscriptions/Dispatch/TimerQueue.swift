@@ -15,8 +15,11 @@ struct TimerQueue {
     var kind: Kind
     /// The cursor of a record or key queue.
     var cursorIndex: UInt32
-    /// The index of a lease or batch, the number of a key queue, or the low bits of a record's offset.
-    var index: UInt32
+    /// The index of a lease or batch, the number of a key queue, or a record's offset.
+    var target: UInt64
+
+    /// The `target` of a timer that is not for a record.
+    var index: UInt32 { UInt32(target) }
 
     static func < (left: Self, right: Self) -> Bool {
       (left.due, left.sequence) < (right.due, right.sequence)
@@ -37,11 +40,14 @@ struct TimerQueue {
     return sequence
   }
 
-  mutating func add(_ kind: Kind, _ index: UInt32, in cursorIndex: Int = 0, due: Int64) {
+  mutating func add(
+    _ kind: Kind, _ target: some UnsignedInteger, in cursorIndex: Int = 0, due: Int64
+  ) {
     let sequence = nextSequence()
     add(
       Timer(
-        due: due, sequence: sequence, kind: kind, cursorIndex: UInt32(cursorIndex), index: index))
+        due: due, sequence: sequence, kind: kind, cursorIndex: UInt32(cursorIndex),
+        target: UInt64(target)))
   }
 
   mutating func add(_ timer: Timer) {

@@ -39,9 +39,9 @@ extension Dispatcher {
         add(offset, deliveries: batches[batch].deliveries, due: batches[batch].due, batch: batch)
       }
       let unfetched = max(start, cursor.fetched)
-      for offset in start..<unfetched {
+      for position in cursor.slots.positions(from: start) {
         guard found.count < limit else { break }
-        let slot = cursor[offset]
+        let (offset, slot) = (cursor.slots.offset(at: position), cursor.slots[position])
         if slot.state == .waiting { add(offset, deliveries: Int(slot.deliveries), due: slot.due) }
         if slot.state == .parked { add(offset, batch: slot.holder) }
       }

@@ -48,8 +48,8 @@ enum SubscriptionStatusDocument {
     switch block {
     case .window(let records):
       let detail =
-        "The delivery window is full: \(records) records are between the oldest unsettled record "
-        + "and the newest delivered record."
+        "The delivery window is full: \(records) records of one shard are unsettled. Settle the "
+        + "records that block the others."
       return ["reason": "window", "detail": .string(detail)]
     case .deadLetter(let detail): return ["reason": "dead_letter", "detail": .string(detail)]
     case .journal(let detail): return ["reason": "journal", "detail": .string(detail)]
