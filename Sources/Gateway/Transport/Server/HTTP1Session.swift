@@ -298,9 +298,11 @@ final class HTTP1Session: HTTPSession {
 
   /// RFC 9112 §9.3.2 lets safe requests overlap. POSTs to one path may too, because their handler processes them in
   /// order, except for long bodies, which it parses on another thread. Large reads do not overlap, because their
-  /// responses would wait for each other in memory.
+  /// responses would wait for each other in memory. A request without an idempotency key does not overlap one with a
+  /// key, which it would overtake while the keys are being loaded.
   private func mayOverlap(_ exchange: HTTP1Exchange) -> Bool {
     var earlier = first
+    var previous: HTTP1Exchange?
     while let other = earlier, other !== exchange {
       if other.phase != .finished {
         let bothSafe = Self.isSafe(other.request.method) && Self.isSafe(exchange.request.method)
@@ -309,10 +311,12 @@ final class HTTP1Session: HTTPSession {
           && other.request.path == exchange.request.path && !other.hasLongBody
         if !bothSafe && !sameAppend { return false }
         if exchange.isBulk || other.isBulk || other.openBody != nil { return false }
+        previous = other
       }
       earlier = other.next
     }
-    return true
+    return previous?.request.sharedHeaders["idempotency-key"] == nil
+      || exchange.request.sharedHeaders["idempotency-key"] != nil
   }
 
   private static func isSafe(_ method: String) -> Bool {
