@@ -87,6 +87,17 @@ package struct KeyBlock: Sendable {
     }
   }
 
+  /// Visits the keys from the entry at `first`, without decoding their uses.
+  @inline(__always)
+  func forEachKey(from first: Int, _ body: (UnsafeRawBufferPointer) -> Void) {
+    bytes.withUnsafeBytes { raw in
+      for position in positions[first...] {
+        let start = Int(position) + 1
+        body(UnsafeRawBufferPointer(rebasing: raw[start..<(start + Int(raw[start - 1]))]))
+      }
+    }
+  }
+
   /// Decodes the `bytes` of a block.
   package struct Reader: FormatReader {
     package let bytes: UnsafeRawBufferPointer
@@ -128,4 +139,6 @@ package protocol KeyBlockStore: Sendable {
   var permitsKeyBlocks: Bool { get }
   /// Makes later checkpoints write blocks. The feature's marker must be durable. Thread-safe.
   func startKeyBlocks()
+  /// Lets `open` reply before it has read a large number of keys. See `ShardRecovery.loadKeys`. Thread-safe.
+  func deferKeyLoading()
 }

@@ -16,7 +16,8 @@ package struct KeyLog: Sendable {
   package private(set) var numbers = 0..<0
   /// The timestamp of the first entry.
   package private(set) var oldest: Timestamp?
-  private var newest = Timestamp(milliseconds: .min)
+  /// No entry has a later timestamp.
+  package private(set) var newest = Timestamp(milliseconds: .min)
   /// The length of the longest key that was ever added.
   package private(set) var keyBytesMax = 0
 
@@ -34,6 +35,15 @@ package struct KeyLog: Sendable {
     -> Value
   {
     slots[slot(of: number)]!.withEntry(at: (number - base) % KeyBlock.capacity, body)
+  }
+
+  /// Visits the key of each entry in order, which is much faster than `withEntry`. A key is valid only during `body`.
+  package func forEachKey(_ body: (UnsafeRawBufferPointer) -> Void) {
+    var skipped = (numbers.lowerBound - base) % KeyBlock.capacity
+    for block in blocks {
+      block.forEachKey(from: skipped, body)
+      skipped = 0
+    }
   }
 
   private func slot(of number: Int) -> Int { (number - base) / KeyBlock.capacity }

@@ -191,6 +191,10 @@ public struct ShardRecovery: Sendable {
   }
   /// The idempotency keys of `stamps` that the store provides in compact form.
   package var keys = ShardKeys()
+  package typealias KeysReply = @Sendable (Result<ShardKeys, LogError>) -> Void
+  /// Set instead of `keys` if the store has deferred reading them. No frame with a key may be appended until it has
+  /// succeeded. *(shard's executor; replies on any executor)*
+  package var loadKeys: (@Sendable (@escaping KeysReply) -> Void)?
   /// The rest of `stamps`. Any keys in it follow those in `keys`.
   package var listedStamps: [StampedRange]
   /// Another node owned the shard and may not have noticed yet that it is fenced.

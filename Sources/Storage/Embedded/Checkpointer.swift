@@ -71,6 +71,8 @@ package final class Checkpointer: Sendable {
   private let options: StoreOptions
   /// Set from any thread once the feature marker of key blocks is durable.
   let allowsKeyBlocks = Atomic(false)
+  /// Set from any thread. See `KeyBlockStore.deferKeyLoading`.
+  let defersKeys = Atomic(false)
   private let replacement = Mutex<SegmentReplacement?>(nil)
 
   init(store: any CheckpointStore, disk: any Disk, options: StoreOptions) {
@@ -117,22 +119,32 @@ package final class Checkpointer: Sendable {
   }
 
   /// Sets the deduplication metadata of `recovery` from the store, followed by `logged` from the write-ahead log.
+  /// - Returns: The load that provides the keys, if `recovery` lacks them.
   func loadStamps(
     of shard: ShardID, followedBy logged: [StampedRange], into recovery: inout ShardRecovery
-  ) throws(MetaError) {
+  ) throws(MetaError) -> DeferredKeyLoad? {
     // A checkpoint may since have stored entries that were also read from the log.
     let end = logged.first?.offsets.lowerBound ?? Offset(.max)
     let stored: [StampedRange]
+    var deferred: DeferredKeyLoad?
     if let store = store as? SQLiteCheckpoint {
-      recovery.keys = try store.keys(of: shard, before: end)
+      var scan = SQLiteKeyTables.Scan(of: shard, before: end)
+      try store.advance(
+        &scan, keysMax: defersKeys.load(ordering: .relaxed) ? DeferredKeyLoad.firstPageKeys : .max)
+      if scan.isFinished {
+        recovery.keys = scan.keys
+      } else {
+        deferred = DeferredKeyLoad(continuing: scan, followedBy: logged)
+      }
       stored = try store.producerStamps(of: shard)
     } else {
       stored = try store.stamps(of: shard)
     }
     for stamp in stored.filter({ $0.offsets.lowerBound < end }) + logged {
-      recovery.keys.append(keyOf: stamp)
+      if deferred == nil { recovery.keys.append(keyOf: stamp) }
       if let part = stamp.producerPart { recovery.listedStamps.append(part) }
     }
+    return deferred
   }
 
   /// Converts the store's key blocks to rows if the options forbid them. Returns whether blocks remain.

@@ -103,6 +103,10 @@ public final class EmbeddedStore: LogStore, RecoveredTimestamps, RecoveredWriteS
     }
   }
 
+  package func deferKeyLoading() {
+    for checkpointer in checkpointers { checkpointer.defersKeys.store(true, ordering: .relaxed) }
+  }
+
   private func lane(of shard: ShardID) -> Confined<Lane> {
     lanes[Int(shard.rawValue % UInt64(lanes.count))]
   }

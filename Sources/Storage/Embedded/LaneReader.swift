@@ -257,7 +257,9 @@ package final class LaneReader {
         let logged = try reader.stamps(stamped)
         var recovery = unstamped
         do {
-          try checkpointer.loadStamps(of: id, followedBy: logged, into: &recovery)
+          if let load = try checkpointer.loadStamps(of: id, followedBy: logged, into: &recovery) {
+            recovery.loadKeys = { load.run(on: lane, reply: $0) }
+          }
         } catch {
           throw .device("\(error)")
         }

@@ -120,6 +120,10 @@ public final class SQLiteCheckpoint: CheckpointStore {
     try keyTables.keys(of: shard, before: end)
   }
 
+  func advance(_ scan: inout SQLiteKeyTables.Scan, keysMax: Int) throws(MetaError) {
+    try keyTables.advance(&scan, keysMax: keysMax)
+  }
+
   func producerStamps(of shard: ShardID) throws(MetaError) -> [StampedRange] {
     let rows = try database.prepare(
       """

@@ -27,36 +27,63 @@ struct SQLiteKeyTables {
     return try database.prepare("SELECT 1 FROM key_blocks").step()
   }
 
+  /// The progress of reading a shard's keys.
+  struct Scan: Sendable {
+    fileprivate let shard: ShardID
+    fileprivate let end: Offset
+    fileprivate(set) var keys = ShardKeys()
+    fileprivate(set) var isFinished = false
+    /// The start of the last row that was read.
+    fileprivate var lastRow = Offset.zero
+    /// For each kind of key, the offset after the start of the last frame in `keys`.
+    fileprivate var next = (request: Offset.zero, delivery: Offset.zero)
+
+    /// Covers the frames that start before `end`.
+    init(of shard: ShardID, before end: Offset) { (self.shard, self.end) = (shard, end) }
+
+    fileprivate mutating func add(_ key: UnsafeRawBufferPointer, _ use: KeyUse) {
+      let (start, isDelivery) = (use.offsets.lowerBound, DeliveryKey.matches(key))
+      // Two checkpoints may have stored the same frame, and a page repeats the last row of the previous one.
+      guard start < end, start >= (isDelivery ? next.delivery : next.request) else { return }
+      if isDelivery { next.delivery = start + 1 } else { next.request = start + 1 }
+      keys.append(key, use)
+    }
+  }
+
   /// Returns the keys of the frames that start before `end`.
   func keys(of shard: ShardID, before end: Offset) throws(MetaError) -> ShardKeys {
+    var scan = Scan(of: shard, before: end)
+    try advance(&scan, keysMax: .max)
+    return scan.keys
+  }
+
+  /// Reads about `keysMax` further keys. After an error, the scan can be continued.
+  func advance(_ scan: inout Scan, keysMax: Int) throws(MetaError) {
     let blocks = """
       UNION ALL
-      SELECT start, NULL, timestamp, base_time, checksum, entries FROM key_blocks WHERE shard = ?1
+      SELECT start, NULL, timestamp, base_time, checksum, entries FROM key_blocks
+      WHERE shard = ?1 AND start >= ?2
       """
     let rows = try database.prepare(
       """
-      SELECT start, end, timestamp, digest_high, digest_low, key FROM keys WHERE shard = ?1
+      SELECT start, end, timestamp, digest_high, digest_low, key FROM keys
+      WHERE shard = ?1 AND start >= ?2
       \(try hasBlocks() ? blocks : "") ORDER BY 1
       """)
-    try rows.bind(.unsigned(shard.rawValue))
-    var keys = ShardKeys()
-    var next = (request: Offset.zero, delivery: Offset.zero)
+    try rows.bind(.unsigned(scan.shard.rawValue), .unsigned(scan.lastRow.rawValue))
+    let countBefore = scan.keys.count
     while try rows.step() {
+      guard scan.keys.count - countBefore < keysMax else { return }
+      scan.lastRow = Offset(rows.unsigned(0))
       do {
-        try Self.decode(rows) { key, use in
-          let (start, isDelivery) = (use.offsets.lowerBound, DeliveryKey.matches(key))
-          // Two checkpoints may have stored the same frame.
-          guard start < end, start >= (isDelivery ? next.delivery : next.request) else { return }
-          if isDelivery { next.delivery = start + 1 } else { next.request = start + 1 }
-          keys.append(key, use)
-        }
+        try Self.decode(rows) { scan.add($0, $1) }
       } catch {
         throw .failed(
-          "the idempotency keys of shard \(shard) at offset \(rows.unsigned(0)) are corrupt: "
+          "the idempotency keys of shard \(scan.shard) at offset \(scan.lastRow) are corrupt: "
             + "\(error)")
       }
     }
-    return keys
+    scan.isFinished = true
   }
 
   private static func decode(

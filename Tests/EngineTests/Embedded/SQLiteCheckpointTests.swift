@@ -1,4 +1,4 @@
-// Tests checkpoint databases that a crashed server left behind.
+// Tests checkpoint databases that a crashed server left behind, and reading their keys in pages.
 import Testing
 import Wire
 
@@ -7,6 +7,31 @@ import Wire
 @testable import StorageEmbedded
 
 @Suite struct `Checkpoints in SQLite` {
+  @Test func `keys that are read in pages of any size are complete and appear once`() throws {
+    let directory = TemporaryDirectory()
+    let store = try SQLiteCheckpoint(path: "\(directory.path)/checkpoint.db")
+    defer { store.close() }
+    let stamps = (0..<UInt64(600)).map { offset in
+      StampedRange(
+        extras: .key("k\(offset)"), offsets: Offset(offset)..<Offset(offset + 1),
+        timestamp: Timestamp(milliseconds: 1000))
+    }
+    // Rows and blocks overlap, as they do after a checkpoint was repeated.
+    for (offsets, asBlocks) in [
+      (0..<50, false), (40..<400, true), (290..<450, false), (420..<600, true),
+    ] {
+      var change = CheckpointChange()
+      change.stamps = stamps[offsets].map { (ShardID(1), $0) }
+      change.allowsKeyBlocks = asBlocks
+      try store.commit(change)
+    }
+    for keysMax in [1, 7, 128, 1000] {
+      var scan = SQLiteKeyTables.Scan(of: ShardID(1), before: Offset(590))
+      while !scan.isFinished { try store.advance(&scan, keysMax: keysMax) }
+      #expect(scan.keys.merged(with: []) == Array(stamps[..<590]))
+    }
+  }
+
   @Test func `an incomplete schema left by version 0.1.0 is treated as a new store`() throws {
     let directory = TemporaryDirectory()
     let path = "\(directory.path)/checkpoint.db"
