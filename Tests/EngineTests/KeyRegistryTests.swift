@@ -1,4 +1,5 @@
 // Tests which requests an idempotency key admits, and how long the key is remembered.
+import Samples
 import Testing
 import Wire
 
@@ -14,6 +15,17 @@ private func fingerprint(_ key: String) -> KeyFingerprint {
   key.withKeyBytes { KeyFingerprint($0) }
 }
 
+/// Returns a shard's log of keys that were used with the digest `one`.
+private func log(_ uses: (key: String, seconds: Int64)...) -> KeyLog {
+  var log = KeyLog()
+  for (key, seconds) in uses {
+    let offset = Offset(UInt64(log.count))
+    let use = KeyUse(digest: one, offsets: offset..<(offset + 1), timestamp: at(seconds))
+    key.withKeyBytes { log.append($0, use) }
+  }
+  return log
+}
+
 private func registry(keysMax: Int = 10) -> Requests { Requests(keysMax: keysMax) }
 
 /// Wraps a registry so that each claim has a new claimant, and each settlement applies to the key's latest claim.
@@ -22,7 +34,9 @@ private struct Requests {
   private var claimed: UInt64 = 0
   private var claims: [String: (digest: BodyDigest, claimant: KeyClaimant)] = [:]
 
-  init(keysMax: Int) { registry = KeyRegistry(keysMax: keysMax, kept: .seconds(600)) }
+  init(_ logs: [KeyLog] = [], keysMax: Int) {
+    registry = KeyRegistry(logs, keysMax: keysMax, kept: .seconds(600))
+  }
 
   mutating func claim(
     _ key: String, _ digest: BodyDigest, mayBeLost: Bool = false, now: Timestamp
@@ -44,9 +58,6 @@ private struct Requests {
     registry.settle(fingerprint(key), digest, outcome, by: claimant, now: now)
   }
 
-  mutating func remember(_ key: String, _ digest: BodyDigest, timestamp: Timestamp) {
-    registry.remember(fingerprint(key), digest, timestamp: timestamp)
-  }
   var count: Int { registry.count }
 }
 
@@ -138,10 +149,7 @@ struct KeyRegistryTests {
   }
 
   @Test func `keys recovered from shards behave like keys claimed locally`() throws {
-    var registry = registry()
-    registry.remember("old", one, timestamp: at(10))
-    registry.remember("k", one, timestamp: at(90))
-    registry.remember("k", one, timestamp: at(100))
+    var registry = Requests([log(("old", 10), ("k", 100)), log(), log(("k", 90))], keysMax: 10)
     #expect(throws: AppendError.idempotencyMismatch) {
       try registry.claim("k", other, now: at(200))
     }
@@ -150,6 +158,50 @@ struct KeyRegistryTests {
       try registry.claim("k", other, now: at(700))
     }
     try registry.claim("k", other, now: at(701))
+  }
+
+  @Test func `recovered keys count towards the limit until they expire`() throws {
+    var registry = Requests([log(("a", 0)), log(("b", 50))], keysMax: 2)
+    #expect(throws: AppendError.idempotencyFull) { try registry.claim("c", one, now: at(60)) }
+    #expect(registry.registry.nextCapacityAt == at(600))
+    try registry.claim("c", one, now: at(601))
+    registry.registry.sweep(now: at(651))
+    #expect(registry.count == 1)
+  }
+
+  @Test func `recovered keys from the future expire ten minutes after the clock was set back`()
+    throws
+  {
+    var registry = Requests([log(("k", 1_000_000))], keysMax: 10)
+    #expect(throws: AppendError.idempotencyMismatch) { try registry.claim("k", other, now: at(0)) }
+    try registry.claim("k", other, now: at(601))
+  }
+
+  @Test(arguments: seeds(4))
+  func `the latest use of each recovered key is found in any shard`(seed: UInt64) {
+    var random = Random(seed: seed)
+    var logs = [KeyLog](repeating: KeyLog(), count: 1 + random.below(5))
+    var model: [String: KeyUse] = [:]
+    for number in 0..<UInt64(2000) {
+      let key = "k\(random.below(1500))"
+      let use = KeyUse(
+        digest: BodyDigest(high: number, low: 0), offsets: Offset(number)..<Offset(number + 1),
+        timestamp: at(Int64(number)))
+      for shard in 0...random.below(logs.count) { key.withKeyBytes { logs[shard].append($0, use) } }
+      model[key] = use
+    }
+    var horizon = at(Int64(random.below(500)))
+    for shard in logs.indices { logs[shard].expire(before: horizon) }
+    var recovered = RecoveredKeys(logs)
+    for next in [at(500 + Int64(random.below(1000))), at(2000), at(2000)] {
+      let wrong = (0..<1600).map { "k\($0)" }.filter { key in
+        let expected = model[key].flatMap { $0.timestamp >= horizon ? $0 : nil }
+        return recovered.latestUse(of: fingerprint(key), now: at(2000)) != expected
+      }
+      #expect(wrong.isEmpty)
+      horizon = next
+      recovered.expire(before: horizon)
+    }
   }
 
   @Test func `a claimant whose response was lost can repeat its claim`() throws {

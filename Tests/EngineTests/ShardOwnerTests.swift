@@ -1,4 +1,5 @@
 // Tests a shard owner on an embedded store: replies after failed commits, producer claims and mailbox order.
+import Synchronization
 import Testing
 import Wire
 
@@ -55,6 +56,37 @@ struct ShardOwnerTests {
     #expect(throws: AppendError.diskFull) { try second.value?.get() }
     #expect(
       try repeated.value?.get() == Appended(offsets: Offset(0)..<Offset(1), isDuplicate: true))
+  }
+
+  @Test func `only appends that need the recovered keys wait for them`() throws {
+    let jobs = Mutex<[@Sendable () -> Void]>([])
+    var settings = EngineSettings()
+    settings.inlineKeysMax = 0
+    settings.keyLoading = { job in jobs.withLock { $0.append(job) } }
+    var fixture = try EngineFixture(settings: settings)
+    try fixture.stream("s")
+    func append(_ extras: FrameExtras) throws -> Box<Result<Appended, AppendError>> {
+      let shard = try #require(fixture.engine.stream(named: "s")).shards[0]
+      return fixture.begin {
+        fixture.engine.append(
+          draft("1", extras), to: shard, if: .none, on: fixture.client, reply: $0)
+      }
+    }
+    func appended(at offset: UInt64, isDuplicate: Bool = false) -> Appended {
+      Appended(offsets: Offset(offset)..<Offset(offset + 1), isDuplicate: isDuplicate)
+    }
+    #expect(try append(.key("old")).value?.get() == appended(at: 0))
+    fixture = try fixture.crashed()
+    var keyedBatch = FrameExtras.producer("p", 0)
+    keyedBatch.idempotencyKey = "new"
+    let waiting = try [.key("old"), keyedBatch, .producer("p", 1)].map(append)
+    #expect(try append(.none).value?.get() == appended(at: 1))
+    #expect(try append(.producer("other", 0)).value?.get() == appended(at: 2))
+    #expect(waiting.allSatisfy { $0.value == nil })
+    for job in jobs.withLock({ $0 }) { job() }
+    fixture.scheduler.run()
+    let results = try waiting.map { try $0.value?.get() }
+    #expect(results == [appended(at: 0, isDuplicate: true), appended(at: 3), appended(at: 4)])
   }
 
   /// One batch is durable and another is staged when the producer is claimed.

@@ -55,6 +55,8 @@ struct Settings {
     engine.subscriptions.restMax = .milliseconds(20)
     engine.subscriptions.snapshotAfterBytes = 100 << random.below(6)
     engine.subscriptions.windowMax = [8, 100, 1_000_000][random.below(3)]
+    // About half of the seeds open their shards before the keys are loaded.
+    if engine.subscriptions.snapshotAfterBytes < 800 { engine.inlineKeysMax = 0 }
     engine.subscriptions.idleMax = .milliseconds(4 << random.below(8))
     engine.subscriptions.followingIdleMax = .milliseconds(1 << random.below(6))
     return Settings(

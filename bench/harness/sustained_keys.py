@@ -31,10 +31,10 @@ def longest_pause_ms(server: Millrace) -> float:
     return 1000 * max(map(float, found), default=0.0)
 
 
-def first_append_seconds(server: Millrace) -> float:
+def append_seconds(server: Millrace, headers: dict[str, str]) -> float:
     request = urllib.request.Request(
         f"http://127.0.0.1:{server.port}{realistic.RECORDS_PATH}", b"1",
-        {"Content-Type": "application/json", "Idempotency-Key": "first"})
+        {"Content-Type": "application/json", **headers})
     start = time.monotonic()
     urllib.request.urlopen(request).close()
     return time.monotonic() - start
@@ -56,7 +56,9 @@ def sustained() -> Report:
         server.signal(signal.SIGTERM)
         server.start()
         baseline = server.resident_bytes()
-        first = first_append_seconds(server)
+        unkeyed = append_seconds(server, {})
+        # The keys of a shard start to load with the first append, so that time counts for both.
+        keyed = unkeyed + append_seconds(server, {"Idempotency-Key": "first"})
         recovered_bytes = server.resident_bytes() - baseline
         append(server, 2, "end")
         restart_pause = longest_pause_ms(server)
@@ -64,7 +66,11 @@ def sustained() -> Report:
     report.table(["after seconds", "appends/s", "additional MB"], [
         [number((index + 1) * interval), number(run["rate"]), number(run["bytes"] / 1e6)]
         for index, run in enumerate(runs)])
-    report.lines += [f"After a restart with {keys:,.0f} keys, the first append took {first:.2f} s.", ""]
+    report.lines += [
+        f"After a restart with {keys:,.0f} keys, the first append took {unkeyed:.3f} s without a key, "
+        f"and {keyed:.2f} s with one.", ""]
+    report.check("first append without a key", 1000 * unkeyed, most=100, unit=" ms")
+    report.check("first append with a key, per million keys", 1000 * keyed / (keys / 1e6), most=660, unit=" ms")
     report.check("bytes per key under load", runs[-1]["bytes"] / keys, most=200)
     report.check("bytes per key after the restart", recovered_bytes / keys, most=200)
     report.check("longest pause under load", pause, most=50, unit=" ms")

@@ -16,6 +16,8 @@ public struct EngineSettings: Sendable {
   public var background: @Sendable (@escaping @Sendable () -> Void) -> Void = { $0() }
   /// Replaces `background` for rebuilding tables of idempotency keys, which can take seconds.
   package var keyLoading: (@Sendable (@escaping @Sendable () -> Void) -> Void)?
+  /// The most keys whose table is built on an event loop. This many take well under a millisecond.
+  package var inlineKeysMax = 512
   /// Mixed into ack IDs. Set it to a random number in each process: a restored store repeats its epochs, so that ack
   /// IDs from after the backup would otherwise be issued again.
   public var ackNonce: UInt32 = 0
@@ -94,6 +96,7 @@ public final class Engine: Sendable {
       queryChanged: { queryChanges.announce($0, $1) })
     if let store = log.base as? any KeyBlockStore {
       services.keys.gateBlocks(of: store, with: catalog.features, on: lanes[0])
+      store.deferKeyLoading()
     }
   }
 

@@ -20,8 +20,11 @@ package struct OwnerServices: Sendable {
   package let suspects = SuspectShards()
   var keys = KeyResources()
 
+  /// If there are many keys, the core needs a `KeyLoader`.
   func makeCore(of shard: Shard, _ epoch: Epoch, _ recovery: ShardRecovery) -> ShardCore {
-    ShardCore(shard: shard.id, epoch: epoch, recovery: recovery, limits: limits, resources: keys)
+    ShardCore(
+      shard: shard.id, epoch: epoch, recovery: recovery, limits: limits, resources: keys,
+      defersKeys: recovery.loadKeys != nil || recovery.keys.count > keys.inlineKeysMax)
   }
 
   /// Returns an error if `draft` is inconsistent. Readers trust a frame's metadata, so an encoding bug must not reach

@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from support.data_files import data
+from support.peer import Peer
 from support.polling import until
 from support.server import drawn_seed
 from support.shims import compiled
@@ -117,8 +118,36 @@ def test_a_corrupt_block_fails_appends_instead_of_admitting_duplicates(fresh):
     assert deliver(server, enable_blocks(server), range(-500, 0)) == 0
     server.stop()
     query(server, "UPDATE key_blocks SET entries = substr(entries, 2)")
-    response = server.start().append("burst", 1)
+    response = server.start().append("burst", 1, {"Idempotency-Key": "k"})
     assert response.status >= 500 and "corrupt" in response.json["detail"], response
+
+
+def test_a_shard_with_many_keys_accepts_appends_without_a_key_before_it_has_read_them(fresh):
+    server = fresh().start()
+    hook = enable_blocks(server)
+    assert deliver(server, hook, range(-7000, 0)) == 0
+    restart(server)
+    assert deliver(server, hook, range(-7100, -6900)) == 100
+    restart(server, kill=True)
+    assert deliver(server, hook, [0, -1, -7100, -7101]) == 3
+    server.stop()
+    # The corrupt block shows which requests depend on the last page of keys.
+    query(server, "UPDATE key_blocks SET entries = substr(entries, 2) WHERE start = (SELECT max(start) FROM key_blocks)")
+    assert server.start().append("burst", 1).status == 200
+    for _ in range(2):
+        response = server.append("burst", 1, {"Idempotency-Key": "k"})
+        assert response.status >= 500 and "corrupt" in response.json["detail"], response
+
+
+def test_a_pipelined_append_does_not_overtake_one_that_waits_for_the_keys(fresh):
+    server = fresh().start()
+    enable_blocks(server)
+    restart(server)
+    head = b"POST /v1/streams/burst/records HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n"
+    with Peer(server.port) as peer:
+        peer.send(head + b"Idempotency-Key: k\r\n\r\n1" + head + b"\r\n2")
+        first, second = (int(peer.answer().json["ranges"][0]["start"]) for _ in range(2))
+    assert second == first + 1
 
 
 def test_keys_of_an_earlier_release_are_recognized_beside_blocks(stored):

@@ -46,6 +46,8 @@ struct ClusterSettings {
     engine.subscriptions.restMax = .milliseconds(40)
     engine.subscriptions.snapshotAfterBytes = 100 << random.below(5)
     engine.subscriptions.windowMax = [8, 100, 1_000_000][random.below(3)]
+    // About half of the seeds open their shards before the keys are loaded.
+    if engine.subscriptions.snapshotAfterBytes < 800 { engine.inlineKeysMax = 0 }
     engine.subscriptions.idleMax = .milliseconds(20 << random.below(6))
     engine.subscriptions.followingIdleMax = .milliseconds(4 << random.below(6))
     var balancing = BalancingSettings()

@@ -139,7 +139,7 @@ package struct IdempotencyCoordinator: Sendable {
         }
       }
       let count = (try? logs.get())?.reduce(0) { $0 + $1.count } ?? 0
-      if count > KeyResources.inlineKeysMax { services.keys.background(build) } else { build() }
+      if count > services.keys.inlineKeysMax { services.keys.background(build) } else { build() }
     }
   }
 

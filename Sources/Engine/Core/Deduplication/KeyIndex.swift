@@ -60,6 +60,22 @@ struct KeyIndex: Sendable {
 
   private var pages: [Page] = []
 
+  /// Indexes all entries of `log`. Each page is built once at its final size, while it is in the CPU cache.
+  init(of log: KeyLog) {
+    let live = log.numbers
+    guard !live.isEmpty else { return }
+    let count = live.count > Self.singlePageKeysMax ? Self.pageCount : 1
+    var groups = [[Slot]](repeating: [], count: count)
+    for page in groups.indices { groups[page].reserveCapacity(live.count / count * 9 / 8) }
+    var number = UInt32(truncatingIfNeeded: live.lowerBound)
+    log.forEachKey { key in
+      let hash = Self.short(KeyTable.hash(key))
+      groups[Int(hash) & (count - 1)].append(Slot(hash: hash, number: number))
+      number &+= 1
+    }
+    pages = groups.map { Page(keeping: $0, live) }
+  }
+
   private func page(of hash: UInt32) -> Int { Int(hash) & (pages.count - 1) }
   private static func short(_ hash: Int) -> UInt32 { max(1, UInt32(truncatingIfNeeded: hash)) }
 

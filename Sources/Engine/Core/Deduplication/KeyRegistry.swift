@@ -1,5 +1,4 @@
 // The idempotency keys that one shard coordinates for a multi-shard stream. Performs no I/O.
-import HeapModule
 import Wire
 
 /// A shard's own table deduplicates retries, but cannot detect that a key was used for records in another shard. In a
@@ -11,7 +10,7 @@ struct KeyRegistry: Sendable {
     var digest: BodyDigest
     var claimant: KeyClaimant
     var claimedAt: Timestamp
-    /// Whether `used` had the key when it was claimed.
+    /// Whether the key was in use when it was claimed.
     var isKnown: Bool
     /// Whether the claim replaced a lost one, which may have appended records.
     var followsLost = false
@@ -21,42 +20,22 @@ struct KeyRegistry: Sendable {
   private var claims: [KeyFingerprint: Claim] = [:]
   /// The fingerprints of the keys with which records may have been appended. A renewed key appears again.
   private var used: KeyTable
+  /// The keys that the shards reported. An entry in `used` is newer and takes precedence.
+  private var recovered: RecoveredKeys
   private let keysMax: Int
 
-  /// Merges the keys of the shards by time, which takes time in proportion to their number.
+  /// Indexes the keys of the shards, which takes time in proportion to their number.
   init(_ logs: [KeyLog] = [], keysMax: Int, kept: Duration) {
-    struct Cursor: Comparable {
-      var timestamp: Timestamp
-      var log: Int
-      var number: Int
-      static func < (left: Self, right: Self) -> Bool { left.timestamp < right.timestamp }
-    }
     self.keysMax = keysMax
     used = KeyTable(kept: kept)
-    var cursors = Heap<Cursor>()
-    func visit(_ number: Int, of log: Int) {
-      guard number < logs[log].numbers.upperBound else { return }
-      cursors.insert(Cursor(timestamp: logs[log][number].timestamp, log: log, number: number))
-    }
-    for log in logs.indices { visit(logs[log].numbers.lowerBound, of: log) }
-    while let cursor = cursors.popMin() {
-      logs[cursor.log].withEntry(cursor.number) { key, use in
-        remember(KeyFingerprint(key), use.digest, timestamp: use.timestamp)
-      }
-      visit(cursor.number + 1, of: cursor.log)
-    }
-  }
-
-  /// Adds a key that a shard reported. Keys must be added in order of time.
-  mutating func remember(_ key: KeyFingerprint, _ digest: BodyDigest, timestamp: Timestamp) {
-    // A request can have records in several shards.
-    let known = withUnsafeBytes(of: key) { used.latestUse(of: $0) }
-    if let known, known.timestamp >= timestamp { return }
-    append(key, digest, timestamp)
+    recovered = RecoveredKeys(logs)
   }
 
   private mutating func find(_ key: KeyFingerprint, now: Timestamp) -> KeyUse? {
-    withUnsafeBytes(of: key) { used.find($0, now: now) }
+    if let use = withUnsafeBytes(of: key, { used.find($0, now: now) }) { return use }
+    guard let use = recovered.latestUse(of: key, now: now), use.timestamp >= used.horizon(at: now)
+    else { return nil }
+    return use
   }
 
   private mutating func append(_ key: KeyFingerprint, _ digest: BodyDigest, _ time: Timestamp) {
@@ -84,6 +63,7 @@ struct KeyRegistry: Sendable {
     }
     let known = find(key, now: now)
     if let known, known.digest != digest { throw .idempotencyMismatch }
+    if count >= keysMax { recovered.expire(before: used.horizon(at: now)) }
     guard known != nil || count < keysMax else { throw .idempotencyFull }
     claims[key] = Claim(digest: digest, claimant: claimant, claimedAt: now, isKnown: known != nil)
   }
@@ -118,24 +98,28 @@ struct KeyRegistry: Sendable {
   /// Frees the memory of expired keys and of claims that will never be settled.
   mutating func sweep(now: Timestamp) {
     used.sweep(now: now)
+    recovered.expire(before: used.horizon(at: now))
     claims = claims.filter { !hasExpired($0.value, now) }
   }
 
   /// The time at which the oldest key expires.
-  var nextCapacityAt: Timestamp? { used.nextCapacityAt }
+  var nextCapacityAt: Timestamp? { recovered.oldest.map(used.expiry) ?? used.nextCapacityAt }
 
-  var count: Int { used.log.count + claims.count }
+  var count: Int { recovered.count + used.log.count + claims.count }
 }
 
 /// 128 bits that stand for a key within this process. A collision could only reject a request, because the shards
 /// decide what is a duplicate.
 struct KeyFingerprint: Hashable, Sendable {
-  private let seeded: Int
+  /// The result of `KeyTable.hash`.
+  let tableHash: Int
   private let fixed: UInt64
 
-  init(_ key: UnsafeRawBufferPointer) { (seeded, fixed) = (KeyTable.hash(key), KeyHash.xxh64(key)) }
+  init(_ key: UnsafeRawBufferPointer) {
+    (tableHash, fixed) = (KeyTable.hash(key), KeyHash.xxh64(key))
+  }
 
-  func hash(into hasher: inout Hasher) { hasher.combine(seeded) }
+  func hash(into hasher: inout Hasher) { hasher.combine(tableHash) }
 }
 
 /// The request that holds a key.

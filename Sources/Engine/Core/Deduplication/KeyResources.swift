@@ -4,13 +4,13 @@ import Wire
 
 /// Thread-safe.
 final class KeyResources: Sendable {
-  /// Building a table of this many keys takes well under a millisecond, so it needs no other thread.
-  static let inlineKeysMax = 512
   /// The length above which a single server keeps a key's SHA-256 in memory instead of its text.
   static let verbatimBytesMax = 64
 
   /// False in a cluster, whose nodes send each other the text of their keys.
   let shortensKeys: Bool
+  /// See `EngineSettings.inlineKeysMax`.
+  let inlineKeysMax: Int
   /// Runs a long computation off the event loops.
   let background: @Sendable (@escaping @Sendable () -> Void) -> Void
   /// The number of keys that shards may still hold beyond their own limits. Recovered keys can make it negative.
@@ -20,6 +20,7 @@ final class KeyResources: Sendable {
 
   init(_ settings: EngineSettings = EngineSettings(), isCluster: Bool = false) {
     shortensKeys = !isCluster
+    inlineKeysMax = settings.inlineKeysMax
     background = settings.keyLoading ?? settings.background
     spareKeys = Atomic(settings.shardLimits.sharedKeysMax)
   }

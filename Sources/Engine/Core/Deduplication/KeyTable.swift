@@ -4,16 +4,14 @@ import Wire
 /// Invariant: `index` has every entry of `log`.
 struct KeyTable: Sendable {
   private(set) var log: KeyLog
-  private var index = KeyIndex()
+  private var index: KeyIndex
   private let keptMilliseconds: Int64
 
   /// Takes time in proportion to the size of `log`.
   init(_ log: KeyLog = KeyLog(), kept: Duration) {
     self.log = log
     keptMilliseconds = kept.milliseconds
-    for number in log.numbers {
-      index.insert(hash(ofEntry: number), number: number, live: log.numbers)
-    }
+    index = KeyIndex(of: log)
   }
 
   /// Seeded per process, so that clients cannot choose keys that collide.
@@ -68,7 +66,9 @@ struct KeyTable: Sendable {
   }
 
   /// The time at which the oldest key expires.
-  var nextCapacityAt: Timestamp? {
-    log.oldest.map { Timestamp(milliseconds: $0.milliseconds + keptMilliseconds) }
+  var nextCapacityAt: Timestamp? { log.oldest.map(expiry) }
+
+  func expiry(of timestamp: Timestamp) -> Timestamp {
+    Timestamp(milliseconds: timestamp.milliseconds + keptMilliseconds)
   }
 }

@@ -20,6 +20,7 @@ public struct ShardLimits: Sendable {
 /// Invariants:
 /// - `durable <= tail`, and `durable` never decreases.
 /// - Every batch in the deduplication tables ends at or before `tail`.
+/// - No batch with an idempotency key is staged until `hasKeys`.
 /// - Nothing is staged after a frame that closes the shard.
 final class ShardCore {
   let shard: ShardID
@@ -39,11 +40,14 @@ final class ShardCore {
   private var idempotency: IdempotencyTable?
   /// The delivery keys of received webhooks. They have their own table, because they expire much later.
   private var deliveries: IdempotencyTable?
+  /// Whether the recovered keys are in those two tables.
+  private(set) var hasKeys = false
 
   /// Takes time in proportion to the deduplication metadata of `recovery`.
+  /// - Parameter defersKeys: Whether to ignore the idempotency keys, which the caller must then `install`.
   init(
     shard: ShardID, epoch: Epoch, recovery: ShardRecovery, limits: ShardLimits,
-    resources: KeyResources = KeyResources()
+    resources: KeyResources = KeyResources(), defersKeys: Bool = false
   ) {
     self.resources = resources
     self.shard = shard
@@ -54,16 +58,16 @@ final class ShardCore {
     lastTimestamp = recovery.lastTimestamp
     writeState = recovery.writeState
     durableWriteState = recovery.writeState
-    let keys = recovery.keys
-    if keys.requests.count > 0 {
-      idempotency = IdempotencyTable(keys.requests, ofDeliveries: false, limits, resources)
-    }
-    if keys.deliveries.count > 0 {
-      deliveries = IdempotencyTable(keys.deliveries, ofDeliveries: true, limits, resources)
-    }
-    for stamp in recovery.listedStamps {
+    for stamp in recovery.listedStamps.lazy.compactMap(\.producerPart) {
       remember(stamp.extras, at: stamp.offsets, timestamp: stamp.timestamp)
     }
+    guard !defersKeys else { return }
+    install(RecoveredKeyTables(recovery.keys, listed: recovery.listedStamps, limits, resources))
+  }
+
+  func install(_ tables: RecoveredKeyTables) {
+    precondition(!hasKeys, "shard \(shard) already has its keys")
+    (idempotency, deliveries, hasKeys) = (tables.requests, tables.deliveries, true)
   }
 
   enum Staged {
@@ -109,6 +113,7 @@ final class ShardCore {
     _ extras: FrameExtras, _ condition: AppendCondition, now: Timestamp
   ) throws(AppendError) -> Range<Offset>? {
     guard let digest = extras.digest else { return nil }
+    precondition(hasKeys || extras.idempotencyKey == nil, "shard \(shard) lacks its keys")
     if let producer = extras.producer {
       if producers == nil, condition.order != nil { producers = ProducerTable(limits) }
       if condition.isStrict { try producers?.checkStart(of: producer) }

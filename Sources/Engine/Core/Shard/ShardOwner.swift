@@ -31,6 +31,8 @@ package final class ShardOwner: TrimClient, StoppableOwner {
 
   /// The most calls that may wait for the log to open.
   private static let openingQueueMax = 10_000
+  /// A table of more producer batches than this is built off the event loop.
+  private static let inlineStampsMax = 512
 
   let shard: Shard
   let services: OwnerServices
@@ -57,6 +59,8 @@ package final class ShardOwner: TrimClient, StoppableOwner {
   private var isRenewing = false
   /// The callers that wait for the lease to be renewed. Beyond `openingQueueMax`, callers get `.busy`.
   private var leaseWaiters: [(AppendError?) -> Void] = []
+  /// Exists if the log was opened before its idempotency keys were loaded.
+  private var keyLoader: KeyLoader?
   private var early = OutOfOrderRequests()
   /// The sender of a close without records that is not durable yet.
   private var closer: Waiter?
@@ -98,6 +102,13 @@ package final class ShardOwner: TrimClient, StoppableOwner {
     if let deadline = condition.deadline, services.time.monotonic >= deadline {
       let late = AppendError.unavailable("the request deadline was exceeded", applied: .no)
       return respond(executor, reply, .failure(late))
+    }
+    if let keyLoader, keyLoader.holdsBack(draft) {
+      let draft = draft
+      return keyLoader.wait(producer: draft.extras.producer?.id) { [self] error in
+        if let error { return respond(executor, reply, .failure(error)) }
+        append(draft, if: condition, on: executor, reply: reply)
+      }
     }
     if core.writeState.isClosed {
       return appendAfterClose(draft, if: condition, core, on: executor, reply: reply)
@@ -333,8 +344,7 @@ package final class ShardOwner: TrimClient, StoppableOwner {
               + "\(shard.tail)")),
         requestedAt: requestedAt)
     case .success(let recovery)
-    where core == nil
-      && recovery.keys.count + recovery.listedStamps.count > KeyResources.inlineKeysMax:
+    where core == nil && recovery.listedStamps.count > Self.inlineStampsMax:
       let owner = Confined(self, to: shard.executor)
       services.keys.background { [services, shard, epoch, openings] in
         let core = Confined(services.makeCore(of: shard, epoch, recovery), to: shard.executor)
@@ -355,7 +365,9 @@ package final class ShardOwner: TrimClient, StoppableOwner {
         recovery.summary.tail == shard.tail,
         "shard \(shard.id) was published at \(shard.tail), its log ends at \(recovery.summary.tail)"
       )
-      state = .open(core ?? services.makeCore(of: shard, epoch, recovery))
+      let core = core ?? services.makeCore(of: shard, epoch, recovery)
+      state = .open(core)
+      keyLoader = core.hasKeys ? nil : KeyLoader(recovery, into: core, of: shard, services)
       for then in queue { then(.success(())) }
     case .failure(.fenced(let other)) where isAssignedHere:
       reopenWithNewEpoch(other)
@@ -456,6 +468,7 @@ package final class ShardOwner: TrimClient, StoppableOwner {
     switch error {
     case .fenced, .lost:
       let former = exchange(&state, with: .closed)
+      keyLoader.take()?.resumeWaiters(.fenced)
       // A caller that retried from its reply has sent a trim to a log that this owner has lost.
       failTrimmers(AppendError(error, applied: applied))
       // The followers would miss the records that another owner has written.
@@ -596,6 +609,7 @@ package final class ShardOwner: TrimClient, StoppableOwner {
   private func finishRelease() {
     if case .ended = state { return }
     state = .closed
+    keyLoader.take()?.resumeWaiters(.fenced)
     if case .fenced = rejection { rejection = nil }
     followers.end(gone: false)
   }
@@ -622,6 +636,7 @@ package final class ShardOwner: TrimClient, StoppableOwner {
     for then in opening { then(.failure(error)) }
     if let closer = closer.take() { waiters.append(closer) }
     resumeBehindClose(error)
+    keyLoader.take()?.resumeWaiters(error)
     let failed = waiters
     waiters = []
     for waiter in failed { respond(waiter.executor, waiter.reply, .failure(error)) }
@@ -634,6 +649,7 @@ package final class ShardOwner: TrimClient, StoppableOwner {
 
   package var isSettled: Bool {
     if case .opening = state { return false }
+    if keyLoader?.isRunning == true { return false }
     return waiters.isEmpty && closer == nil && trimmers.isEmpty && nextTrimmers.isEmpty
   }
 }
@@ -857,7 +873,10 @@ extension ShardOwner {
       guard case .success = opened, case .open(let core) = state else {
         return reply(.failure(opened.failure ?? .stopping))
       }
-      reply(.success(core.rememberedKeys))
+      guard let keyLoader, !core.hasKeys else { return reply(.success(core.rememberedKeys)) }
+      keyLoader.wait { [self] error in
+        if let error { reply(.failure(error)) } else { rememberedKeys(reply) }
+      }
     }
   }
 
