@@ -132,7 +132,8 @@ def test_a_shard_with_many_keys_accepts_appends_without_a_key_before_it_has_read
     assert deliver(server, hook, [0, -1, -7100, -7101]) == 3
     server.stop()
     # The corrupt block shows which requests depend on the last page of keys.
-    query(server, "UPDATE key_blocks SET entries = substr(entries, 2) WHERE start = (SELECT max(start) FROM key_blocks)")
+    last = "SELECT max(start) FROM key_blocks"
+    query(server, f"UPDATE key_blocks SET entries = substr(entries, 2) WHERE start = ({last})")
     assert server.start().append("burst", 1).status == 200
     for _ in range(2):
         response = server.append("burst", 1, {"Idempotency-Key": "k"})

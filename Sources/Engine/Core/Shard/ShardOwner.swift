@@ -104,11 +104,7 @@ package final class ShardOwner: TrimClient, StoppableOwner {
       return respond(executor, reply, .failure(late))
     }
     if let keyLoader, keyLoader.holdsBack(draft) {
-      let draft = draft
-      return keyLoader.wait(producer: draft.extras.producer?.id) { [self] error in
-        if let error { return respond(executor, reply, .failure(error)) }
-        append(draft, if: condition, on: executor, reply: reply)
-      }
+      return append(draft, if: condition, after: keyLoader, on: executor, reply: reply)
     }
     if core.writeState.isClosed {
       return appendAfterClose(draft, if: condition, core, on: executor, reply: reply)
@@ -160,6 +156,16 @@ package final class ShardOwner: TrimClient, StoppableOwner {
       if lease != nil { lease!.sent(upTo: frame.endOffset, at: services.time.monotonic) }
       services.log.append(frame)
       if let producer { advance(producer) }
+    }
+  }
+
+  private func append(
+    _ draft: FrameDraft, if condition: AppendCondition, after keyLoader: KeyLoader,
+    on executor: any Executor, reply: @escaping AppendReply
+  ) {
+    keyLoader.wait(producer: draft.extras.producer?.id) { [self] error in
+      if let error { return respond(executor, reply, .failure(error)) }
+      append(draft, if: condition, on: executor, reply: reply)
     }
   }
 
