@@ -3,8 +3,6 @@
 import re
 from typing import Any
 
-import pytest
-
 from asking import until
 from pooled import SMALL_POOLS, ModelStream, nats, new_cluster, send
 
@@ -16,12 +14,10 @@ def subjects(cluster: Any) -> set[str]:
         for subject in nats(cluster, f"INFO.{log}", subjects_filter=">")["state"].get("subjects", {})}
 
 
-@pytest.mark.parametrize("pools", ["auto", "manual"])
-def test_short_streams_leave_no_messages_behind(pools: str) -> None:
-    with new_cluster(*SMALL_POOLS, "--pools", pools) as cluster:
+def test_short_streams_leave_no_messages_behind() -> None:
+    with new_cluster(*SMALL_POOLS) as cluster:
         node = cluster.start()["n1"]
-        # Without pools, close_after is the feature that rules out nodes of version 0.2.0.
-        kept = ModelStream(node, "kept", close_after="1h")
+        kept = ModelStream(node, "kept")
         kept.append(node)
         streams = [ModelStream(node, f"short-{number}", idle_ttl="1h") for number in range(6)]
         ids = {stream.shard for stream in streams}

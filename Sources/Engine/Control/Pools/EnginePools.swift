@@ -42,25 +42,13 @@ extension Engine {
     pools.executor.execute { PoolReconciler(self, pools).schedule() }
   }
 
-  /// The features of version 0.2.0, the last release that needs every tombstone. The marker of any other feature keeps
-  /// that release out of the cluster.
-  private static let featuresBeforePurging: Set<Feature> = [
-    .filters, .delay, .webhookEvents, .inboxes, .webhookAuth, .queries, .lifecycle,
-  ]
-
-  private var mayPurgeTombstones: Bool {
-    Feature.allCases.contains {
-      !Self.featuresBeforePurging.contains($0) && catalog.features.isEnabled($0)
-    }
-  }
-
   /// Call this after all watches of the catalog are registered.
   func startPurgingTombstones() {
     guard let pools else { return }
     let interval = min(pools.options.idleAfter * 5, .seconds(300))
     (meta as? any PurgingMetaStore)?.purgeTombstones(every: interval) { [weak self] in
       guard let self, let cluster = services.cluster else { return false }
-      return cluster.ownerNodes.first == cluster.node && mayPurgeTombstones
+      return usesPools && cluster.ownerNodes.first == cluster.node
     }
   }
 
