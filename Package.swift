@@ -237,3 +237,22 @@ let package = Package(
       swiftSettings: house),
   ]
 )
+
+/// Returns the names of this package's targets that `target` uses, directly or indirectly.
+func reachableTargets(from target: Target, among targets: [Target]) -> Set<String> {
+  var (names, unvisited) = (Set<String>(), [target])
+  while let next = unvisited.popLast() {
+    for case .byNameItem(let name, _) in next.dependencies where names.insert(name).inserted {
+      unvisited += targets.filter { $0.name == name }
+    }
+  }
+  return names
+}
+
+// SwiftPM recompiles a module only if a direct dependency has changed. A module that sees a type through a re-export
+// would keep its former memory layout, so every indirect dependency is declared too.
+for target in package.targets {
+  var indirect = reachableTargets(from: target, among: package.targets)
+  for case .byNameItem(let name, _) in target.dependencies { indirect.remove(name) }
+  target.dependencies += indirect.sorted().map { .byName(name: $0) }
+}
