@@ -7138,8 +7138,7 @@ components:
           description: |
             The reason why delivery is stalled even though records and consumers are available, or null.
 
-            - `window`: There are too many records between `floor` (the oldest unsettled offset) and the newest
-              delivered record.
+            - `window`: Too many records of one shard are unsettled, for example behind a failing record of their key.
             - `dead_letter`: A record cannot be appended to the dead-letter stream.
             - `journal`: The progress of the subscription cannot be written to storage.
             - `log`: The stream cannot be read.
