@@ -1,7 +1,8 @@
-// Implements `ObjectStore` with the S3 operations PutObject, GetObject, DeleteObject and ListObjectsV2.
+// Implements `ObjectStore` with the S3 operations PutObject, GetObject, DeleteObject and ListObjects.
 import HTTPTransport
 import NIOCore
 import StorageCore
+import Synchronization
 import Wire
 
 /// Reads and writes have separate threads and connections, so that uploads cannot delay reads. Each error names its
@@ -15,8 +16,6 @@ package final class S3Client: ObjectStore {
   private static let readLimits = RequestQueue.Limits(connections: 16, deadline: .seconds(9))
   private static let writeLimits = RequestQueue.Limits(connections: 8, deadline: .seconds(60))
   package static let connectionsMax = readLimits.connections + writeLimits.connections
-  /// A page normally has 1,000 objects.
-  private static let pagesMax = 10_000
 
   /// Starts the threads, but sends no request.
   package init(
@@ -77,39 +76,29 @@ package final class S3Client: ObjectStore {
     _ prefix: String, on executor: any Executor, reply: @escaping Reply<[ListedObject]>
   ) {
     let finish = deliver("list", prefix, on: executor, reply)
-    list(prefix, delimiter: nil, after: []) { finish($0.map { $0.flatMap(\.objects) }) }
+    complete(PendingListing(url, prefix, delimiter: nil)) { finish($0.map(\.objects)) }
   }
 
   /// Replies with the distinct first components of all names, without listing the objects.
   package func listFolders(on executor: any Executor, reply: @escaping Reply<[String]>) {
     let finish = deliver("list", "", on: executor, reply)
-    list("", delimiter: "/", after: []) { finish($0.map { $0.flatMap(\.folders) }) }
+    complete(PendingListing(url, "", delimiter: "/")) { finish($0.map(\.folders)) }
   }
 
-  private func list(
-    _ prefix: String, delimiter: String?, after pages: [ListingPage],
-    reply: @escaping @Sendable (Result<[ListingPage], S3Failure>) -> Void
+  private func complete(
+    _ pending: PendingListing, reply: @escaping @Sendable (Result<Listing, S3Failure>) -> Void
   ) {
-    guard pages.count < Self.pagesMax else {
-      return reply(.failure(.invalid("the listing has more than \(Self.pagesMax) pages")))
+    guard let query = pending.listing.withLock({ $0.nextQuery }) else {
+      return reply(.success(pending.listing.withLock { $0 }))
     }
-    let (root, token) = (url.prefix, pages.last?.nextToken)
-    var request = S3Request(action: .list, query: ["list-type": "2", "prefix": root + prefix])
-    request.query["continuation-token"] = token
-    request.query["delimiter"] = delimiter
     reads.send(
-      request,
-      decode: { response -> Result<ListingPage, S3Failure> in
-        guard let page = ListingPage(response.body, root: root, prefix: prefix),
-          token == nil || page.nextToken != token
-        else { return .failure(.invalid("the response is not a complete listing")) }
-        return .success(page)
+      S3Request(action: .list, query: query),
+      decode: { response -> Result<Void, S3Failure> in
+        pending.listing.withLock { $0.add(response.body) }
       },
       reply: { result in
-        if case .success(let page) = result, page.nextToken != nil {
-          return self.list(prefix, delimiter: delimiter, after: pages + [page], reply: reply)
-        }
-        reply(result.map { pages + [$0] })
+        if case .failure(let failure) = result { return reply(.failure(failure)) }
+        self.complete(pending, reply: reply)
       })
   }
 
@@ -145,34 +134,11 @@ package final class S3Client: ObjectStore {
   }
 }
 
-/// One response of ListObjectsV2.
-private struct ListingPage: Sendable {
-  var objects: [ListedObject] = []
-  var folders: [String] = []
-  /// Nil on the last page.
-  var nextToken: String?
+/// Shares a listing between the callbacks of its requests, so that a page does not copy the earlier ones.
+private final class PendingListing: Sendable {
+  let listing: Mutex<Listing>
 
-  /// Returns nil unless the whole page is valid, because a partial listing would look like missing objects.
-  init?(_ body: ByteBuffer, root: String, prefix: String) {
-    guard let result = XMLElement(content: body)["ListBucketResult"],
-      let isTruncated = result["IsTruncated"]?.text.flatMap({ Bool($0) })
-    else { return nil }
-    if isTruncated {
-      guard let token = result["NextContinuationToken"]?.text, !token.isEmpty else { return nil }
-      nextToken = token
-    }
-    let wanted = root + prefix
-    for entry in result.all("CommonPrefixes") {
-      guard let key = entry["Prefix"]?.text, key.utf8.starts(with: wanted.utf8) else { return nil }
-      folders.append(
-        String(decoding: key.utf8.dropFirst(root.utf8.count).dropLast(), as: UTF8.self))
-    }
-    for entry in result.all("Contents") {
-      guard let key = entry["Key"]?.text, key.hasPrefix(wanted),
-        let name = String(key.utf8.dropFirst(root.utf8.count)),
-        let bytes = entry["Size"]?.text.flatMap({ Int($0) }), bytes >= 0
-      else { return nil }
-      objects.append(ListedObject(name: name, bytes: bytes))
-    }
+  init(_ url: BucketURL, _ prefix: String, delimiter: String?) {
+    listing = Mutex(Listing(root: url.prefix, prefix: prefix, delimiter: delimiter))
   }
 }
