@@ -61,7 +61,7 @@ package struct BucketAddress: Sendable {
 
   package let url: BucketURL
   let endpoint: S3Endpoint
-  let region: String
+  package let region: String
   /// Whether the bucket's name is part of the host name instead of the path.
   let isVirtual: Bool
 

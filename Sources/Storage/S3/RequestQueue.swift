@@ -116,9 +116,18 @@ final class RequestQueue: Sendable {
   }
 
   private func attempt(_ job: Job) {
+    credentials.withKey { [self] result in
+      switch result {
+      case .failure(let failure): retry(job, after: failure)
+      case .success(let key) where thread.isCurrent: attempt(job, with: key)
+      case .success(let key): thread.execute { self.attempt(job, with: key) }
+      }
+    }
+  }
+
+  private func attempt(_ job: Job, with key: AccessKey) {
     var job = job
-    if job.failures == 0 { job.request.addChecksum() }
-    let key = credentials.current()
+    if !job.request.hasChecksum { job.request.addChecksum() }
     var request: OutboundRequest
     do throws(OutboundURLError) {
       request = try job.request.signed(
@@ -137,6 +146,10 @@ final class RequestQueue: Sendable {
       case .success(let response):
         guard let failure = diagnosis.failure(of: response) ?? job.accept(response) else {
           return releaseConnection()
+        }
+        if failure.kind == .staleKey, let session = credentials.session {
+          session.reject(key)
+          return retry(job, after: S3Failure(.transient, failure.reason))
         }
         let seconds = response.retryAfter.flatMap { UInt16($0) } ?? 0
         retry(job, after: failure, notBefore: .seconds(seconds))

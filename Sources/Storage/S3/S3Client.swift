@@ -12,6 +12,7 @@ package final class S3Client: ObjectStore {
   package let endpoint: S3Endpoint
   private let reads: RequestQueue
   private let writes: RequestQueue
+  private let session: RoleSession?
 
   private static let readLimits = RequestQueue.Limits(connections: 16, deadline: .seconds(9))
   private static let writeLimits = RequestQueue.Limits(connections: 8, deadline: .seconds(60))
@@ -23,6 +24,7 @@ package final class S3Client: ObjectStore {
   ) {
     url = address.url
     endpoint = address.endpoint
+    session = credentials.session
     reads = RequestQueue(
       name: "s3-read", Self.readLimits, address, credentials, trust: trust, userAgent: userAgent)
     writes = RequestQueue(
@@ -33,9 +35,15 @@ package final class S3Client: ObjectStore {
   package func stop() {
     stopReads()
     writes.stop()
+    session?.stop()
   }
 
   package func stopReads() { reads.stop() }
+
+  /// Calls `warn` when the renewal of a role's credentials starts to fail, which is normally long before they expire.
+  package func reportRenewalFailures(to warn: @escaping @Sendable (String) -> Void) {
+    session?.reportFailures(to: warn)
+  }
 
   package func put(
     _ name: String, _ body: ByteBuffer, on executor: any Executor, reply: @escaping Reply<Void>

@@ -5,7 +5,11 @@ import Wire
 
 /// The failure of one attempt.
 struct S3Failure: Error {
-  enum Kind { case permanent, transient, throttled, missing }
+  enum Kind {
+    case permanent, transient, throttled, missing
+    /// The service no longer accepts the key, so a retry helps only with a new one.
+    case staleKey
+  }
 
   let kind: Kind
   let reason: String
@@ -22,6 +26,11 @@ struct S3Diagnosis {
   /// The key that signed the request. Services quote it in their messages.
   let key: AccessKey
   let action: S3Request.Action
+
+  private static let invalidTokenCodes = [
+    "ExpiredToken", "InvalidToken", "InvalidTokenId", "TokenRefreshRequired",
+    "SecurityTokenExpired", "InvalidSecurityToken",
+  ]
 
   func failure(of failure: OutboundFailure) -> S3Failure {
     let style = address.isVirtual ? ", or try --tier-addressing path" : ""
@@ -67,7 +76,8 @@ struct S3Diagnosis {
   {
     let message = quote(error?["Message"]?.text ?? "no message")
     if let reason = wrongRegion(code, error, response) ?? wrongSetting(code, message, response) {
-      return S3Failure(.permanent, reason)
+      let isStale = code == "InvalidAccessKeyId" || Self.invalidTokenCodes.contains(code)
+      return S3Failure(isStale ? .staleKey : .permanent, reason)
     }
     switch (response.status, code) {
     case (404, "NoSuchKey"): return S3Failure(.missing, "the object is missing")
@@ -117,8 +127,7 @@ struct S3Diagnosis {
     case "SignatureDoesNotMatch":
       "the credentials have the wrong secret key, or a proxy changed the request; check "
         + credentials.source
-    case "ExpiredToken", "InvalidToken", "InvalidTokenId", "TokenRefreshRequired",
-      "SecurityTokenExpired", "InvalidSecurityToken":
+    case _ where Self.invalidTokenCodes.contains(code):
       "the credentials have an expired or invalid session token; renew \(credentials.source)"
     case "NoSuchBucket", "InvalidBucketName":
       "the bucket does not exist at \(address.endpoint); create it, or check --tier-url"

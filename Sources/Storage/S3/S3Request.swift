@@ -25,6 +25,8 @@ struct S3Request: Sendable {
 
   private static let payloadHeader = "x-amz-content-sha256"
 
+  var hasChecksum: Bool { headers[Self.payloadHeader] != nil }
+
   /// Hashes the body, once for all attempts. The signature covers Content-MD5, which more services verify than the
   /// SHA-256, so the body needs no second hash.
   mutating func addChecksum() {

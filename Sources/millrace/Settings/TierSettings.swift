@@ -41,10 +41,16 @@ struct TierSettings: Sendable, Equatable {
       "tier-credentials-file",
       """
       AWS credentials file, or the JSON output of a credential_process. Reloaded when it changes. \
-      Defaults to AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN.
+      Defaults to the AWS_… variables for access keys, a web identity or container credentials.
       """,
       \.tier.credentialsFile))
   var credentialsFile: String? = nil
+  @Declared(
+    .toggle(
+      "tier-instance-role",
+      "Get the bucket's credentials from the EC2 instance metadata service (IMDSv2).",
+      \.tier.usesInstanceRole))
+  var usesInstanceRole: Bool = false
   @Declared(
     .path(
       "tier-ca-file", "Additional CA certificates (PEM) to trust for the bucket.", \.tier.caFile))
@@ -140,7 +146,8 @@ struct TierSettings: Sendable, Equatable {
 /// The flags with which the offline commands reach the bucket.
 enum TierAccessSettings: SettingGroup {
   static let settings = [
-    "url", "endpoint", "region", "addressing", "credentials-file", "ca-file", "key-file",
+    "url", "endpoint", "region", "addressing", "credentials-file", "instance-role", "ca-file",
+    "key-file",
   ].map { Setting.named("tier-\($0)") }
 }
 
@@ -167,6 +174,14 @@ extension TierSettings {
       ("tier-take-over", takeOver), ("tier-take-over-force", takeOverByForce),
       ("tier-discard-uploads", !discardedStores.isEmpty),
     ]
+    if usesInstanceRole, credentialsFile != nil {
+      return [
+        SettingError(
+          source: source("tier-instance-role"),
+          reason: "this setting conflicts with --tier-credentials-file",
+          hint: "Remove one of the two settings.")
+      ]
+    }
     guard url == nil else {
       return changing.filter { $0.1 && isRehearsal }.map {
         SettingError(
@@ -175,8 +190,10 @@ extension TierSettings {
       }
     }
     let dependent: [(String, Bool)] =
-      [("tier-endpoint", endpoint != nil), ("tier-credentials-file", credentialsFile != nil)]
-      + changing
+      [
+        ("tier-endpoint", endpoint != nil), ("tier-credentials-file", credentialsFile != nil),
+        ("tier-instance-role", usesInstanceRole),
+      ] + changing
     return dependent.filter(\.1).map {
       SettingError(
         source: source($0.0), reason: "this setting also requires --tier-url",
@@ -198,7 +215,7 @@ extension TierSettings {
     return options
   }
 
-  /// Returns nil if no bucket is configured. Reads the credentials, but sends no request.
+  /// Returns nil if no bucket is configured. Reads static credentials, but sends no request.
   func connect() throws(StartFailure) -> S3Client? {
     guard let url else { return nil }
     let environment = Environment.all.filter { !$0.value.isEmpty }
@@ -211,9 +228,14 @@ extension TierSettings {
         reason: "--tier-ca-file: \(error)",
         hint: "The file must contain one or more CA certificates as PEM.", code: EX_CONFIG)
     }
-    return S3Client(
-      address, credentials: try credentials(environment), trust: trust,
-      userAgent: "millrace/\(Version.number)")
+    let userAgent = "millrace/\(Version.number)"
+    let credentials: S3Credentials
+    if let role = try role(environment, bucketRegion: address.region) {
+      credentials = S3Credentials(role: role, trust: trust, userAgent: userAgent)
+    } else {
+      credentials = try staticCredentials(environment)
+    }
+    return S3Client(address, credentials: credentials, trust: trust, userAgent: userAgent)
   }
 
   private func address(of url: BucketURL, _ environment: [String: String]) throws(StartFailure)
@@ -244,7 +266,34 @@ extension TierSettings {
     return BucketAddress(url, endpoint: endpoint, region: region, style: addressing)
   }
 
-  private func credentials(_ environment: [String: String]) throws(StartFailure) -> S3Credentials {
+  /// Returns nil if static keys take precedence, or if no role is configured. Unlike the AWS SDKs, the server never
+  /// tries the instance metadata service unasked, because another service may have that address outside EC2.
+  private func role(_ environment: [String: String], bucketRegion: String) throws(StartFailure)
+    -> RoleSource?
+  {
+    let keys = [
+      credentialsFile, environment["AWS_ACCESS_KEY_ID"], environment["AWS_SHARED_CREDENTIALS_FILE"],
+    ]
+    // A private network may reach STS only in its own region.
+    let ownRegion = try? Self.region(environment["AWS_REGION"] ?? "")
+    do throws(CredentialsError) {
+      if usesInstanceRole { return try RoleSource.instance(environment) }
+      guard keys.allSatisfy({ $0 == nil }) else { return nil }
+      if let role = try RoleSource.webIdentity(environment, region: ownRegion ?? bucketRegion) {
+        return role
+      }
+      return try RoleSource.container(environment)
+    } catch {
+      throw StartFailure(
+        reason: "cannot use a role for the bucket: \(error.reason)",
+        hint: "Correct the variable, or use --tier-credentials-file instead of a role.",
+        code: EX_CONFIG)
+    }
+  }
+
+  private func staticCredentials(_ environment: [String: String]) throws(StartFailure)
+    -> S3Credentials
+  {
     let hasVariables = environment["AWS_ACCESS_KEY_ID"] != nil
     let file = credentialsFile ?? (hasVariables ? nil : environment["AWS_SHARED_CREDENTIALS_FILE"])
     do throws(CredentialsError) {
@@ -256,7 +305,8 @@ extension TierSettings {
           + error.reason,
         hint: """
           Set --tier-credentials-file to a file with aws_access_key_id and aws_secret_access_key, \
-          or set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. Instance roles are not supported.
+          or set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. On EC2, set --tier-instance-role. \
+          On ECS or EKS, give the task or the service account a role.
           """, code: EX_CONFIG)
     }
   }
