@@ -45,6 +45,7 @@ struct OpenedTier: Sendable {
       // On a single server, `RestoreDetection` still needs the marker.
       if isCluster { unlink(marker) }
       guard let access else { return nil }
+      access.client.reportRenewalFailures { logger.warning("\($0)") }
       settings.location = "\(access.client.url) at \(access.client.endpoint)"
       let owner = try await BucketOwner.open(access.client, as: stored, settings, context)
       logOwnership(owner.identity, configuration, logger)
