@@ -81,7 +81,10 @@ class Server:
 
     def _start(self, path, wait, wrap=()):
         # The server would warn about the runner's variables, and search for settings with similar names.
-        inherited = {key: value for key, value in os.environ.items() if key not in ("MILLRACE_BINARY", "MILLRACE_SEED")}
+        # With the variables of the machine's AWS role, it would contact a real service for credentials.
+        inherited = {
+            key: value for key, value in os.environ.items()
+            if key not in ("MILLRACE_BINARY", "MILLRACE_SEED") and not key.startswith(("AWS_CONTAINER_", "AWS_WEB_"))}
         with open(self.log, "ab") as log:
             self.process = subprocess.Popen(
                 [*wrap, *self.command()], stdout=log, stderr=log, stdin=subprocess.DEVNULL,
