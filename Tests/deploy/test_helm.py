@@ -12,6 +12,7 @@ import subprocess
 import threading
 import time
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import kubernetes_validate
@@ -22,6 +23,7 @@ from pods import CHART, Kubernetes, Pod, broken_policies, helm, objects, rendere
 
 # isort: split
 # Importing `pods` has put the acceptance tests' helpers on the path.
+from support.aws_roles import ROLE_ARN, RoleService
 from support.bucket_service import REGION
 from support.buckets import Bucket
 from support.polling import until
@@ -38,6 +40,7 @@ TIER = {
 PARTS: list[dict[str, Any]] = [
     {"auth": {"enabled": False}},
     {"tier": {**TIER, "caSecret": {"name": "a", "key": "b"}}, "settings": {"tier-addressing": "path"}},
+    {"serviceAccount": {"create": True, "annotations": {"eks.amazonaws.com/role-arn": ROLE_ARN}}},
     {"keys": {"existingSecret": "mine"}},
     {"persistence": {"existingClaim": "mine"}},
     {"persistence": {"storageClass": "fast", "size": "1Ti", "annotations": {"a": "b"}}},
@@ -190,6 +193,7 @@ def test_grafanas_sidecar_finds_the_dashboard() -> None:
 @pytest.mark.parametrize("values, said", [
     ({"ingres": {}}, "ingres"),
     ({"tier": {"url": "s3://history"}}, "requires tier.keySecret"),
+    ({"serviceAccount": {"annotations": {"a": "b"}}}, "requires serviceAccount.create"),
     ({"tier": {**TIER, "url": ""}}, "Set tier.url"),
     ({"tier": {**TIER, "url": "https://history"}}, "/tier/url"),
     ({"settings": {"loops": "two"}}, "/settings/loops"),
@@ -340,6 +344,34 @@ def test_a_server_writes_to_its_bucket_with_the_mounted_secrets(cluster: Kuberne
         cluster.pods[server.name] = server
         server.start().wait_ready()
         until(lambda: bucket.names("snapshots/"), "the bucket has a snapshot", interval=0.05)
+        assert server.delete() == 0, server.said()
+    release(port)
+
+
+@pytest.mark.parametrize("kind", ["web", "eks", "instance"])
+def test_a_server_writes_to_its_bucket_with_an_aws_role(cluster: Kubernetes, kind: str) -> None:
+    """The `extra…` values stand in for the EKS webhook, which adds variables and a token to the account's pods."""
+    port = free_port()
+    annotations = {"eks.amazonaws.com/role-arn": ROLE_ARN}
+    with Bucket() as bucket, RoleService(kind, cluster.folder) as role:
+        cluster.secrets["identity"] = {"token": role.token_file.read_bytes()}
+        role.token_file = Path("/var/run/secrets/eks/token")
+        found = objects(rendered({
+            "extraVolumes": [{"name": "identity", "secret": {"secretName": "identity", "defaultMode": 0o440}}],
+            "extraVolumeMounts": [{"name": "identity", "mountPath": str(role.token_file.parent)}],
+            "auth": {"enabled": False}, "tier": {"url": bucket.url, "keySecret": TIER["keySecret"]},
+            "serviceAccount": {"create": True, "annotations": annotations},
+            "extraEnv": [{"name": name, "value": value} for name, value in role.environment.items()],
+            "settings": {"tier-endpoint": bucket.endpoint, "tier-instance-role": kind == "instance"}}))
+        cluster.secrets["bucket"] = {"key": bucket.key_file.read_bytes()}
+        spec = pod_spec(found, "StatefulSet", "shop-millrace")
+        accounts = {one["metadata"]["name"]: one["metadata"] for one in found if one["kind"] == "ServiceAccount"}
+        assert accounts[spec["serviceAccountName"]]["annotations"] == annotations
+        server = Pod(cluster, "shop-millrace-0", spec, [(":8420", f":{port}")])
+        cluster.pods[server.name] = server
+        server.start().wait_ready()
+        until(lambda: bucket.names("snapshots/"), "the bucket has a snapshot", interval=0.05)
+        assert {call.headers["x-amz-security-token"] for call in bucket.proxy.requests} == set(role.issued)
         assert server.delete() == 0, server.said()
     release(port)
 

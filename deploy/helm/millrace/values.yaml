@@ -80,7 +80,8 @@ tier:
   # For example s3://shop-history/production.
   url: ""
   # The Secret that contains an AWS credentials file, for example {name: bucket, key: credentials}. The server loads
-  # changes without a restart. Without it, provide AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY through `extraEnvFrom`.
+  # changes without a restart. Without it, give `serviceAccount` an AWS role, set `settings.tier-instance-role`, or
+  # provide AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY through `extraEnvFrom`.
   credentialsSecret: {}
   # The Secret that contains the key of the catalog snapshots (`openssl rand -base64 32`). Required with `url`. The
   # chart does not generate this key, because a restore needs a copy that outlives the Kubernetes cluster.
@@ -262,6 +263,10 @@ serviceAccount:
   # The server's ServiceAccount. The server does not call the Kubernetes API. By default, it uses the namespace's
   # default account and does not mount its token.
   name: ""
+  # Whether the chart creates the account. Its name then defaults to that of the StatefulSet.
+  create: false
+  # The annotations of the created account, such as eks.amazonaws.com/role-arn for access to the bucket.
+  annotations: {}
 
 # `helm test` appends a record, deletes the server's pod if killPod is true, and reads the record back.
 tests:

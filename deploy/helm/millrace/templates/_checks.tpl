@@ -6,6 +6,9 @@
 {{- if and $tier.url (not $tier.keySecret) }}
 {{- fail "tier.url requires tier.keySecret. Store the output of `openssl rand -base64 32` in a Secret, and keep a copy outside Kubernetes (docs/guides/tiering.md)" }}
 {{- end }}
+{{- if and .Values.serviceAccount.annotations (not .Values.serviceAccount.create) }}
+{{- fail "serviceAccount.annotations requires serviceAccount.create. Set it, or annotate the existing account yourself" }}
+{{- end }}
 {{- if and (not $tier.url) (or $tier.keySecret $tier.credentialsSecret $tier.caSecret) }}
 {{- fail "The Secrets under `tier` have no effect without a bucket. Set tier.url, or remove them" }}
 {{- end }}

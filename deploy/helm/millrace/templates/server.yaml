@@ -13,6 +13,16 @@
 {{- $_ := set $tierFiles . (get $tier (print . "Secret")) }}
 {{- end }}
 {{- end }}
+{{- $account := .Values.serviceAccount.name }}
+{{- if .Values.serviceAccount.create }}
+{{- $account = default $fullname $account }}
+{{- $metadata := include "millrace.metadata" (dict "root" . "suffix" "" "annotations" .Values.serviceAccount.annotations) | fromYaml }}
+apiVersion: v1
+kind: ServiceAccount
+metadata: {{- toYaml (set $metadata "name" $account) | nindent 2 }}
+automountServiceAccountToken: false
+---
+{{- end }}
 # Of a StatefulSet there is never a second pod before the first one has gone: only one server can have the data.
 apiVersion: apps/v1
 kind: StatefulSet
@@ -44,7 +54,7 @@ spec:
       {{- $labels := merge (include "millrace.selector" . | fromYaml) (dict "app.kubernetes.io/component" "server") }}
       {{- include "millrace.podMetadata" (dict "root" . "labels" $labels) | nindent 6 }}
     spec:
-      {{- with .Values.serviceAccount.name }}
+      {{- with $account }}
       serviceAccountName: {{ . | quote }}
       {{- end }}
       automountServiceAccountToken: false
