@@ -132,6 +132,21 @@ def test_a_node_with_a_bucket_gets_a_key_and_the_credentials_of_its_role(
     assert derived == (tmp_path / "tier.key").read_text()
 
 
+def test_a_server_that_uses_the_instance_role_gets_no_credentials_file(
+        node: types.ModuleType, monkeypatch: pytest.MonkeyPatch, tmp_path: pathlib.Path) -> None:
+    for folder in ("FOLDER", "UNITS", "RUNTIME"):
+        monkeypatch.setattr(node, folder, tmp_path)
+    with secret_store.Store("127.0.0.1", 0) as store:
+        where = secret_store.where("aws", "127.0.0.1", store.server_port)
+        names = node.services({
+            "secret": where, "address": "127.0.0.1", "nodes": {"one": "127.0.0.1"},
+            "settings": {"MILLRACE_TIER_URL": "s3://history/shop", "MILLRACE_TIER_INSTANCE_ROLE": "true"}})
+    assert names == ["millrace"]
+    variables = (tmp_path / "millrace.env").read_text()
+    assert f'AWS_EC2_METADATA_SERVICE_ENDPOINT="{where["metadata"]}"' in variables
+    assert "CREDENTIALS_FILE" not in variables
+
+
 @pytest.mark.parametrize("name", ["a", "b"])
 def test_the_first_node_schedules_backups_and_every_node_waits_for_a_restore(
         node: types.ModuleType, monkeypatch: pytest.MonkeyPatch, tmp_path: pathlib.Path, name: str) -> None:

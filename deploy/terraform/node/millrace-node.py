@@ -445,7 +445,10 @@ def services(node: dict[str, Any]) -> list[str]:
     names, unit = ["millrace"], MILLRACE
     if "MILLRACE_TIER_URL" in settings:
         settings.setdefault("MILLRACE_TIER_KEY_FILE", str(RUNTIME / "tier.key"))
-        if node["secret"]["store"] in STORES:
+        if settings.get("MILLRACE_TIER_INSTANCE_ROLE") in ("true", "yes", "on", "1"):
+            if metadata := node["secret"].get("metadata"):
+                settings["AWS_EC2_METADATA_SERVICE_ENDPOINT"] = metadata
+        elif node["secret"]["store"] in STORES:
             settings.setdefault("MILLRACE_TIER_CREDENTIALS_FILE", str(RUNTIME / "tier.credentials"))
             (UNITS / "millrace-credentials.service").write_text(RENEW_SERVICE)
             (UNITS / "millrace-credentials.timer").write_text(RENEW_TIMER)
