@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import pathlib
 import re
+import shlex
 import shutil
 import signal
 import subprocess
@@ -98,6 +99,37 @@ def test_install_upgrade_remove(
         debian.run("apt-get purge --yes millrace")
         assert debian.run("find / -xdev -name '*millrace*' -not -path '/root/*' -not -path '/proc/*' "
                           "-not -path '/sys/*' -not -path '/var/log/journal/*'").split() == []
+
+
+@pytest.mark.long
+def test_a_backup_is_restored_with_the_commands_of_the_manual(
+        packages: dict[str, pathlib.Path], machine: Callable[[str], Debian]) -> None:
+    manual = (ROOT / "docs/backup.md").read_text(encoding="utf-8")
+    procedure = re.findall(r"```sh\n(.*?)```", manual.partition("\n## Restore\n")[2], re.DOTALL)[0]
+    orders = f"{URL}/v1/streams/orders"
+    empty = machine("bookworm")
+    empty.place(packages["deb"], "root/millrace.deb")
+    empty.before("apt-get update; apt-get install --yes --no-install-recommends sudo; "
+                 "apt-get install --download-only --yes --no-install-recommends /root/millrace.deb")
+    with empty as debian:
+        def values() -> list[int]:
+            return [record["value"] for record in json.loads(debian.curl(f"curl -s {orders}/records"))["records"]]
+
+        debian.run("apt-get install --yes --no-install-recommends /root/millrace.deb; useradd --create-home operator1")
+        debian.run("echo 'operator1 ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/operator1")
+        debian.wait("systemctl is-active millrace")
+        debian.curl(f"curl -sfX PUT {orders}; curl -sf {orders}/records --json 1")
+        debian.run("su --login operator1 --command 'millrace backup backup.tar'")
+        debian.curl(f"curl -sf {orders}/records --json 2")
+        assert values() == [1, 2]
+
+        debian.run(f"su --login operator1 --command {shlex.quote('set -e; ' + procedure)}")
+        assert values() == [1]
+        debian.curl(f"curl -sf {orders}/records --json 3")
+        debian.run("systemctl restart millrace")
+        assert values() == [1, 3]
+        assert json.loads(debian.curl(f"curl -s {URL}/v1/problems"))["items"] == []
+        debian.run("millrace verify /var/lib/private/millrace.old")
 
 
 @pytest.mark.parametrize("release", ["here", *(pytest.param(name, marks=pytest.mark.long) for name in DEBIANS)])
