@@ -34,7 +34,7 @@ struct ColdReader {
     guard let span = spans.first, span.object.base <= from else {
       return reply(.failure(missing(from, in: index)))
     }
-    let (object, next) = (span.object, spans.dropFirst().first?.object)
+    let object = span.object
     let deliver: Reply<FrameChunk> = onLocalSuccess(else: reply) { chunk in
       reply(.success(chunk.part(from: from, bytesMax: chunk.end > span.end ? 1 : bytesMax)))
     }
@@ -43,7 +43,7 @@ struct ColdReader {
       fetcher.block(number, of: object, directory, on: executor, reply: deliver)
       // A reader that arrives at the start of a block has probably finished the previous one.
       if bytesMax > 1, from == directory.blocks[number].offsets.lowerBound {
-        fetcher.readAhead(after: number, of: object, directory, next: next, on: executor)
+        fetcher.readAhead(after: number, directory, in: spans, on: executor)
       }
     }
     fetcher.directory(of: object, on: executor, reply: fetch)
@@ -99,9 +99,10 @@ struct ColdReader {
   func seek(_ key: KeyDigest, from: Offset, reply: @escaping (KeyRun) -> Void) {
     let everything = KeyRun(offsets: from..<Offset(.max))
     objects.withIndex { index in
-      guard let span = try? index.get().spans(from: from).first, span.object.base <= from else {
-        return reply(everything)
-      }
+      guard let spans = try? index.get().spans(from: from), let span = spans.first,
+        span.object.base <= from
+      else { return reply(everything) }
+      if from == span.object.base { fetcher.searchAhead(in: spans, on: executor) }
       fetcher.filters(of: span.object, on: executor) { filters in
         guard let filters = try? filters.get() else { return reply(everything) }
         var run = Self.firstRun(of: [key.hash], in: filters, within: from..<span.end)

@@ -22,8 +22,7 @@ final class ObjectCache<Value: Sendable>: Sendable {
     var waiting: [Key: [Loaded]] = [:]
 
     mutating func insert(_ value: Value, for key: Key, bytes: Int, bytesMax: Int) {
-      // The constant covers the key and the allocations of a small value.
-      let bytes = bytes + 512
+      let bytes = bytes + ObjectCache.overheadBytes
       if youngBytes + bytes > bytesMax / 2 { (old, young, youngBytes) = (young, [:], 0) }
       young[key] = value
       youngBytes += bytes
@@ -35,10 +34,25 @@ final class ObjectCache<Value: Sendable>: Sendable {
     }
   }
 
+  /// The memory for the key and the allocations of a value.
+  static var overheadBytes: Int { 512 }
+
   private let state = Mutex(State())
   private let bytesMax: Int
 
   init(bytesMax: Int) { self.bytesMax = bytesMax }
+
+  /// Returns a value without extending its life.
+  func cached(_ part: Int, of object: TierObject) -> Value? {
+    let key = Key(id: object.id, generation: object.generation, part: part)
+    return state.withLock { $0.young[key] ?? $0.old[key] }
+  }
+
+  /// Whether a value is cached or being loaded.
+  func has(_ part: Int, of object: TierObject) -> Bool {
+    let key = Key(id: object.id, generation: object.generation, part: part)
+    return state.withLock { $0.young[key] != nil || $0.old[key] != nil || $0.waiting[key] != nil }
+  }
 
   /// Replies later on `executor`, which must be current. `load` may reply on any thread. Failures are not cached.
   func value(

@@ -83,6 +83,17 @@ package enum ObjectFormat {
     }
   }
 
+  static func directory(ofWhole object: TierObject, _ bytes: ByteBuffer) throws(LogError)
+    -> Directory
+  {
+    guard bytes.readableBytes == object.storedBytes else {
+      throw object.corruption(at: bytes.readableBytes, "its size should be \(object.storedBytes)")
+    }
+    var end = bytes
+    end.moveReaderIndex(forwardBy: directoryRange(of: object).lowerBound)
+    return try directory(of: object, end)
+  }
+
   static func checksum(_ bytes: ByteBuffer) -> UInt32 {
     bytes.withUnsafeReadableBytes { CRC32C.checksum($0) }
   }
@@ -120,12 +131,7 @@ package enum ObjectFormat {
   package static func decode(
     _ object: TierObject, _ bytes: ByteBuffer, _ body: (FrameChunk) -> Void
   ) throws(LogError) {
-    guard bytes.readableBytes == object.storedBytes else {
-      throw object.corruption(at: bytes.readableBytes, "its size should be \(object.storedBytes)")
-    }
-    var end = bytes
-    end.moveReaderIndex(forwardBy: directoryRange(of: object).lowerBound)
-    let directory = try directory(of: object, end)
+    let directory = try directory(ofWhole: object, bytes)
     _ = try slice(directory.filters, of: object, in: bytes, at: 0)
     for block in directory.blocks {
       body(try frames(block, of: object, slice(block.extent, of: object, in: bytes, at: 0)))
