@@ -16,6 +16,8 @@ struct CheckpointPlan: Sendable {
     var removed: [SegmentCheckpoint]
     var segmentBytesMax: Int
     var segmentMillisecondsMax: Int64
+    /// The limit that lets a tiered shard free its evicted records. It does not apply to small segments.
+    var evictedSegmentMillisecondsMax = Int64.max
     /// The checkpoint writes neither the shard's frames nor its row.
     var isSkipped = false
   }
@@ -303,9 +305,12 @@ package final class Checkpointer: Sendable {
   private func fits(
     _ entry: FrameEntry, in segment: SegmentCheckpoint, _ shard: CheckpointPlan.Shard
   ) -> Bool {
-    segment.fits(
+    // Ending a small segment early would add files and free hardly any space.
+    let isSmall = segment.bytes < 4 * options.indexEveryBytes
+    let evictionLimit = isSmall ? Int64.max : shard.evictedSegmentMillisecondsMax
+    return segment.fits(
       Int(entry.byteCount), at: entry.timestamp, bytesMax: shard.segmentBytesMax,
-      millisecondsMax: shard.segmentMillisecondsMax)
+      millisecondsMax: min(shard.segmentMillisecondsMax, evictionLimit))
   }
 
   private func createDirectory(

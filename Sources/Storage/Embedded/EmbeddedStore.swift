@@ -128,6 +128,11 @@ public final class EmbeddedStore: LogStore, RecoveredTimestamps, RecoveredWriteS
     lane(of: shard).value.shards[shard]?.expired(policy, now: now)
   }
 
+  /// *(shard's executor)*
+  package func setEvictionPeriod(_ period: Duration?, of shard: ShardID) {
+    lane(of: shard).value.shards[shard]?.evictionMilliseconds = period?.milliseconds
+  }
+
   public func read(
     _ shard: ShardID, from: Offset, bytesMax: Int, on executor: any Executor,
     reply: @escaping @Sendable (ReadOutcome) -> Void

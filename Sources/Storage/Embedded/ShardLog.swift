@@ -81,6 +81,8 @@ package final class ShardLog {
   package var hasStoredStamps: Bool
   /// The policy from the last call to `expired`, which determines the segment limits.
   var retention = Retention(age: nil, bytes: nil)
+  /// How long the records of a tiered shard stay in its segments.
+  var evictionMilliseconds: Int64?
 
   init(_ row: ShardCheckpoint, segments: [SegmentCheckpoint], hasStoredStamps: Bool) {
     id = row.shard
@@ -173,7 +175,18 @@ package final class ShardLog {
     return CheckpointPlan.Shard(
       row: row, open: segments.last, trimmed: trimmedFlushing, entries: flushing,
       removed: trimmedSegments,
-      segmentBytesMax: limits.bytes, segmentMillisecondsMax: limits.milliseconds)
+      segmentBytesMax: limits.bytes, segmentMillisecondsMax: limits.milliseconds,
+      evictedSegmentMillisecondsMax: evictedSegmentMillisecondsMax)
+  }
+
+  /// A quarter of the eviction period. It doubles with every 16 segments, so that the number of files grows only
+  /// logarithmically while the bucket is down.
+  private var evictedSegmentMillisecondsMax: Int64 {
+    guard let evictionMilliseconds else { return .max }
+    let factor = Int64(1) << min(segments.count / 16, 30)
+    let (limit, overflows) = max(evictionMilliseconds / 4, 1).multipliedReportingOverflow(
+      by: factor)
+    return overflows ? .max : limit
   }
 
   /// Applies a successful checkpoint, which wrote the segments `written` and deleted the segments `removed`.

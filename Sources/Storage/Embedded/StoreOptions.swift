@@ -18,8 +18,8 @@ public struct StoreOptions: Sendable {
   public var stagedBytesMax = 16 << 20
   /// The size of each lane's cache of recent commit groups.
   public var cacheBytes = 16 << 20
-  /// The maximum size of a segment. A segment also ends at a quarter of its shard's retention size, or an eighth of its
-  /// retention age.
+  /// The maximum size of a segment. A segment also ends at a quarter of its shard's retention size, an eighth of its
+  /// retention age, or a quarter of the time for which a tiered shard keeps records locally.
   public var segmentBytes = 64 << 20
   /// The approximate amount of a segment that one index entry or key filter covers.
   public var indexEveryBytes = 64 << 10

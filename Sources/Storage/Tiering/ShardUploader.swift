@@ -102,8 +102,7 @@ final class ShardUploader {
     guard let window, local.tail > entry.end, !context.options.isReadOnly else { return nil }
     if shard.waitingBytes >= objectBytesMax { return .upload(entry) }
     guard let oldest, oldest.offset == entry.end else { return .readOldest(entry.end) }
-    // The minimum keeps a short window from producing thousands of tiny objects per hour.
-    let interval = min(context.options.uploadInterval, max(window, .seconds(60)))
+    let interval = context.options.uploadDelay(forLocal: window)
     return oldest.time <= now.earlier(by: interval) || oldest.time.isFarAhead(of: now)
       ? .upload(entry) : nil
   }

@@ -41,6 +41,12 @@ package struct TierOptions: Sendable {
     object.store == storeID || hasAdopted(object.store)
   }
 
+  /// How long a record waits for its upload. The minimum keeps a short local period from producing thousands of tiny
+  /// objects per hour.
+  func uploadDelay(forLocal period: Duration) -> Duration {
+    min(uploadInterval, max(period, .seconds(60)))
+  }
+
   var backoff: Backoff { Backoff(from: checkInterval, upTo: checkInterval * 15) }
 }
 

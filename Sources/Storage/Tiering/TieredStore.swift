@@ -7,11 +7,18 @@ import StorageCore
 import Synchronization
 import Wire
 
+/// A store that frees evicted records by whole segments, and therefore needs to know when to end a segment.
+package protocol SegmentedStore: Sendable {
+  /// - Parameter period: How long records stay in the store, or nil if they are not evicted.
+  func setEvictionPeriod(_ period: Duration?, of shard: ShardID)
+}
+
 package final class TieredStore: LogStore, LayeredStore, ScrubbingStore {
   /// A cluster's store waits longer than this before it skips messages that another node has purged.
   private static let skipAfter = Duration.milliseconds(200)
 
   package let inner: any LogStore
+  private let segments: (any SegmentedStore)?
   private let context: TierContext
   private let shards = Mutex<[ShardID: Confined<TieredShard>]>([:])
   /// The searches that have failed, and will be continued.
@@ -23,6 +30,7 @@ package final class TieredStore: LogStore, LayeredStore, ScrubbingStore {
     options: TierOptions, compressor: any Executor, decompressor: any Executor
   ) throws(MetaError) {
     self.inner = inner
+    segments = inner as? any SegmentedStore
     context = TierContext(
       inner: inner, table: try TierTable(meta), objects: objects, time: time, options: options,
       compressor: compressor, decompressor: decompressor)
@@ -57,6 +65,8 @@ package final class TieredStore: LogStore, LayeredStore, ScrubbingStore {
     guard let shard = known(id) else { return true }
     let uploader = shard.uploader ?? ShardUploader(shard, assignment)
     (shard.uploader, uploader.assignment) = (uploader, assignment)
+    segments?.setEvictionPeriod(
+      assignment.policy.local.map { max($0, options.uploadDelay(forLocal: $0)) }, of: id)
     if let entry = entry(of: id) {
       let waiting = assignment.policy.local == nil ? 0 : shard.waitingBytes
       context.health.setSizes(of: id, waiting: waiting, stored: entry.storedBytes)
