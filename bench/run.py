@@ -43,10 +43,11 @@ Environment variables:
     VIEW_FANOUT_APPENDS   Number of appends in its fanout part (default: 100)
     VIEW_RECOVERY_GROUPS  Number of groups in its recovery and takeover parts (default: 1000000)
     VIEW_MEMORY_GROUPS    Number of groups in its memory part (default: 10000000)
-    TIER_PARTS         Parts of the tiering benchmark to run (default: size,appends,reads,memory)
+    TIER_PARTS         Parts of the tiering benchmark to run (default: size,appends,reads,latency,memory)
     TIER_EVENTS        Number of events in its size part (default: 50000)
     TIER_APPEND_BYTES  Event sizes in its appends part (default: 240,1024)
-    TIER_READ_MB       Megabytes that its reads part reads (default: 600)
+    TIER_READ_MB       Megabytes that its reads and latency parts read (default: 600)
+    TIER_LATENCY_MS    Delay of each bucket request in its latency part (default: 25)
     TIER_MEMORY_MB     Megabytes stored at each sample of its memory part (default: 1000,10000)
 """
 import sys

@@ -10,6 +10,7 @@ from typing import Any
 
 from harness import compression, loads, settings
 from harness.interleave import interleave
+from harness.latency_proxy import LatencyProxy
 from harness.minio import MinIO
 from harness.report import Report, median, number
 from harness.servers import Millrace
@@ -18,6 +19,7 @@ EVENT_BYTES, LARGE_EVENT_BYTES = 240, 1024
 SIZE_EVENTS = int(os.environ.get("TIER_EVENTS", "50000"))
 READ_MB = int(os.environ.get("TIER_READ_MB", "600"))
 """The default exceeds the tier's cache even when compressed, so every run downloads every object."""
+LATENCY_MS = int(os.environ.get("TIER_LATENCY_MS", "25"))
 MEMORY_MB = settings.integers("TIER_MEMORY_MB", "1000,10000")
 SAMPLE_BYTES = 4 << 20
 """Events repeat after this many bytes, which is far more than one compressed block."""
@@ -81,9 +83,10 @@ class Stream:
         return self.load("catch-up", f"?from={start}&limit=10000&max_bytes=16777216", accept=accept, records=records)
 
 
-def tiering_server(bucket: MinIO) -> Millrace:
+def tiering_server(bucket: MinIO, proxy: LatencyProxy | None = None) -> Millrace:
     """The short interval only keeps the last records of a stream from waiting for a full object."""
-    return Millrace(options=(*bucket.flags, "--tier-upload-interval", "1s"))
+    flags = [proxy.endpoint if proxy and flag == bucket.endpoint else flag for flag in bucket.flags]
+    return Millrace(options=(*flags, "--tier-upload-interval", "1s"))
 
 
 def size(report: Report, bucket: MinIO) -> None:
@@ -146,6 +149,26 @@ def reads(report: Report, bucket: MinIO) -> None:
         report.check(f"cold read × local read, {form}", report.ratio(f"{form}, cold", f"{form}, local", key), least=0.5)
 
 
+def latency(report: Report, bucket: MinIO) -> None:
+    """Both contenders read through the proxy, so that only the delay differs."""
+    delays_ms = {"no latency": 0, f"{LATENCY_MS} ms of latency": LATENCY_MS}
+    with LatencyProxy(bucket.port) as proxy, tiering_server(bucket, proxy) as server:
+        stream = Stream(server, "cold", EVENT_BYTES)
+        stream.fill(READ_MB)
+        stream.evict()
+        for _ in range(settings.RUNS):
+            for form, accept in READ_FORMATS.items():
+                for name, delay_ms in delays_ms.items():
+                    proxy.delay_seconds = delay_ms / 1000
+                    report.data.setdefault(f"{form}, {name}", []).append(stream.read(accept))
+    key, (near, far) = "megabytes_per_second", delays_ms
+    report.table([f"cold read of {READ_MB} MB", *(f"MB/s with {name}" for name in delays_ms)], [
+        [form, *(number(median(report.data[f"{form}, {name}"], key)) for name in delays_ms)] for form in READ_FORMATS])
+    for form in READ_FORMATS:
+        report.check(f"cold read with {far} × with {near}, {form}",
+                     report.ratio(f"{form}, {far}", f"{form}, {near}", key), least=0.8)
+
+
 def memory(report: Report, bucket: MinIO) -> None:
     """Each sample follows the same work, which fills the caches: appending, uploading and reading the first size."""
     step_mb, runs = MEMORY_MB[0], []
@@ -166,7 +189,8 @@ def memory(report: Report, bucket: MinIO) -> None:
                  runs[-1]["resident_mb"] / runs[0]["resident_mb"], most=1.2)
 
 
-PARTS: dict[str, Callable[[Report, MinIO], None]] = {"size": size, "appends": appends, "reads": reads, "memory": memory}
+PARTS: dict[str, Callable[[Report, MinIO], None]] = {
+    "size": size, "appends": appends, "reads": reads, "latency": latency, "memory": memory}
 
 
 def measure() -> Report:
