@@ -16,6 +16,8 @@ final class OperationalScenarios {
   private let time: SimTime
   private var settings: Settings
   private var random: Random
+  /// The timestamps of the frames that `upload` has appended, which tell them from those of another store.
+  private var timestamps: [Offset: Timestamp] = [:]
   private var machine: Machine
   private var process: ServerProcess!
   private var startCount = 1000
@@ -42,6 +44,7 @@ final class OperationalScenarios {
       try createStream("s")
       try stepClock()
       try restoreBackup()
+      if machine.tier != nil { try restoreAfterMerges() }
     } catch {}
     process.end()
   }
@@ -124,10 +127,43 @@ final class OperationalScenarios {
     if machine.tier != nil { try readHistory() }
   }
 
+  /// Each store merges the objects of its backup with later ones, and the next store reuses the later offsets.
+  private func restoreAfterMerges() throws {
+    for _ in 0..<3 {
+      try upload(times: 1 + random.below(4))
+      crash()
+      let (backup, kept) = (Machine(copying: machine), timestamps)
+      try start()
+      try upload(times: 1 + random.below(6))
+      crash()
+      (machine, timestamps) = (backup, kept)
+      machine.tier?.restore()
+      try start()
+      try upload(times: random.below(3))
+      try readHistory()
+    }
+  }
+
+  private func upload(times: Int) throws {
+    for _ in 0..<times {
+      let first = shard.tail
+      try append()
+      try readFrames(from: first) { timestamps[$0.baseOffset] = $0.timestamp }
+      try pass(milliseconds: 5 + random.below(80))
+    }
+  }
+
   /// Reads the objects of both the original and the restored store.
   private func readHistory() throws {
     try pass(milliseconds: 100)
-    var position = Offset.zero
+    try readFrames(from: .zero) { header in
+      guard let known = timestamps[header.baseOffset], known != header.timestamp else { return }
+      world.violate("a restored store reads only its own records", "\(header.baseOffset)")
+    }
+  }
+
+  private func readFrames(from start: Offset, _ body: (FrameHeader) -> Void) throws {
+    var position = start
     while position < shard.tail {
       let outcome: ReadOutcome = try call { [shard, position] in
         $0.read(shard, from: position, bytesMax: 1000, on: $1, reply: $2)
@@ -135,6 +171,7 @@ final class OperationalScenarios {
       guard case .frames(let chunk) = outcome, chunk.start == position else {
         return try expect(false, "a restore keeps the tier readable", "\(position): \(outcome)")
       }
+      chunk.forEachFrame { header, _ in body(header) }
       position = chunk.end
     }
   }

@@ -76,6 +76,8 @@ public struct Counts: Sendable, CustomStringConvertible {
   /// Changes of tier entries that committed an object, and that recorded the eviction of retained records.
   public var uploads = 0
   public var evictions = 0
+  /// Changes of tier entries that committed merged objects.
+  public var merges = 0
   public init() {}
 
   public var description: String {
@@ -105,7 +107,7 @@ public struct Counts: Sendable, CustomStringConvertible {
     }
     if objectsStored > 0 {
       text += "; \(objectsStored) objects stored, \(objectReads) read, \(objectsDeleted) deleted"
-      text += "; \(uploads) uploads committed, \(evictions) evictions"
+      text += "; \(uploads) uploads committed, \(evictions) evictions, \(merges) merges"
     }
     return text
   }
@@ -118,6 +120,7 @@ public struct Counts: Sendable, CustomStringConvertible {
       \.closed, \.attempts, \.deadLetters, \.seeks, \.replays, \.statusChecks, \.runs, \.committed,
       \.corruptOpened, \.corruptRejected, \.drains, \.pauses, \.cuts, \.responsesLost,
       \.moves, \.queried, \.objectsStored, \.objectReads, \.objectsDeleted, \.uploads, \.evictions,
+      \.merges,
     ] { sum[keyPath: part] += other[keyPath: part] }
   }
 }

@@ -84,7 +84,10 @@ extension TierEntry {
     // After a truncation, the committed chain still has objects beyond `end`.
     var id = head
     while let object = unused.removeValue(forKey: id) { id = object.previous }
-    unused = unused.filter { $0.value.base >= end }
+    // A merged object can have both records of this entry and later ones.
+    unused = unused.filter {
+      $0.value.base >= end || ($0.value.generation > 0 && $0.value.end > end)
+    }
     guard
       let last = unused.values.max(by: {
         ($0.end, $0.generation, $0.id) < ($1.end, $1.generation, $1.id)

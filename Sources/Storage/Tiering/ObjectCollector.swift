@@ -56,14 +56,17 @@ final class ObjectCollector {
       if let conflict = objects.conflict(in: index) { return reply(.failure(conflict)) }
       // While objects are missing, an uncommitted one may be the only copy of their records.
       // So may one of a former store, which uploaded it after the backup from which this store was restored.
-      let store = context.options.storeID
-      let strays = index.gaps.isEmpty ? index.uncommitted.filter { $0.store == store } : []
-      let cutoff = cutoff
-      let old = strays.filter { $0.lastTime <= cutoff }
-      revisitAt = old.count < strays.count ? context.time.now + context.options.deleteAfter : nil
-      guard old.contains(where: { $0.base >= index.entry.end }) else {
-        return purge(index, and: old, reply)
+      guard index.gaps.isEmpty else {
+        revisitAt = nil
+        return purge(index, and: [], reply)
       }
+      let (strays, cutoff) = (index.strays(in: context.options.storeID), cutoff)
+      let expired = strays.uploads.filter { $0.lastTime <= cutoff }
+      let isWaiting = expired.count < strays.uploads.count
+      revisitAt = isWaiting ? context.time.now + context.options.deleteAfter : nil
+      // The sources of a merge need no grace period, because backups read the merged object instead.
+      let old = expired + strays.ofMerges.reversed()
+      guard !old.isEmpty else { return purge(index, and: [], reply) }
       objects.fenceUploads(
         after: index,
         reply: onLocalSuccess(else: reply) { self.purge(index, and: $0 ? old : [], reply) })

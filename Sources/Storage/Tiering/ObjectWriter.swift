@@ -30,6 +30,9 @@ final class ObjectWriter: @unchecked Sendable {
 
   deinit { ZSTD_freeCCtx(compressor) }
 
+  /// The offset at which the next frame must start, or nil before the first one.
+  var end: Offset? { firstOffset == nil ? nil : object.end }
+
   /// Whether the frame may follow the earlier ones in an object of at most `bytesMax` that covers at most `timeMax`.
   func accepts(_ header: FrameHeader, bytesMax: Int, timeMax: Duration?) -> Bool {
     guard firstOffset != nil else { return true }

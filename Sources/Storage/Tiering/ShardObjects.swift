@@ -102,17 +102,24 @@ final class ShardObjects {
       })
   }
 
+  /// An object of a related store. The entry has not committed its records from `start` on.
+  struct Copy {
+    var object: TierObject
+    var start = Offset.zero
+  }
+
   /// Replies with the shard's objects in related stores that the entry has not committed, the adopted ones first.
-  func listCopies(_ reply: @escaping Reply<[TierObject]>) {
-    func list(_ stores: ArraySlice<String>, found: [TierObject]) {
+  func listCopies(_ reply: @escaping Reply<[Copy]>) {
+    func list(_ stores: ArraySlice<String>, found: [Copy]) {
       guard let store = stores.first else {
         let owns = context.options.owns
-        return reply(.success(found.filter(owns) + found.filter { !owns($0) }))
+        return reply(.success(found.filter { owns($0.object) } + found.filter { !owns($0.object) }))
       }
       context.objects.list(
         TierObject.prefix(store: store, shard: shard), on: executor,
         reply: after(reply) { (listed: [ListedObject]) in
-          list(stores.dropFirst(), found: found + listed.compactMap { TierObject(name: $0.name) })
+          let copies = listed.compactMap { TierObject(name: $0.name) }.map { Copy(object: $0) }
+          list(stores.dropFirst(), found: found + copies)
         })
     }
     context.options.listRelatedStores(
@@ -120,8 +127,13 @@ final class ShardObjects {
       after(reply) { [self] (related: [String]) in
         let (stores, own) = (related.filter { entry?.stores[$0] == nil }, context.options.storeID)
         guard stores.count < related.count else { return list(stores[...], found: []) }
-        let listed: Reply<TierIndex> = onLocalSuccess(else: reply) {
-          list(stores[...], found: $0.leftovers(besides: own))
+        let listed: Reply<TierIndex> = onLocalSuccess(else: reply) { index in
+          let copies = index.leftovers(besides: own).map { object -> Copy in
+            let isRead = index.spans(from: object.base).first?.object == object
+            let committed = index.entry.stores[object.store] ?? .zero
+            return Copy(object: object, start: isRead ? committed : .zero)
+          }
+          list(stores[...], found: copies)
         }
         self.list(listed)
       })

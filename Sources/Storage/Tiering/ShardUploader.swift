@@ -12,14 +12,26 @@ package struct TierAssignment {
   /// The shard's share of the stream's retention.
   let retention: Retention
   let confirm: Confirm
+  /// Returns whether objects may be merged now.
+  let mayMerge: () -> Bool
 
-  package init(stream: String, policy: TierPolicy, retention: Retention, confirm: @escaping Confirm)
-  {
+  package init(
+    stream: String, policy: TierPolicy, retention: Retention, confirm: @escaping Confirm,
+    mayMerge: @escaping () -> Bool
+  ) {
     self.stream = stream
     self.policy = policy
     self.retention = retention
     self.confirm = confirm
+    self.mayMerge = mayMerge
   }
+
+  /// Retention removes whole objects, so they are kept small and short enough to exceed its limits only slightly.
+  func objectBytesMax(_ options: TierOptions) -> Int {
+    min(options.objectBytes, max((retention.bytes ?? .max) / 4, 64 << 10))
+  }
+
+  var objectTimeMax: Duration? { retention.age.map { $0 / 8 } }
 }
 
 /// Confined to the shard's executor. Each step follows from the entry and the log alone, so any owner can continue.
@@ -107,10 +119,7 @@ final class ShardUploader {
       ? .upload(entry) : nil
   }
 
-  /// Retention removes whole objects, so they are kept small enough to exceed its limits only slightly.
-  private var objectBytesMax: Int {
-    min(context.options.objectBytes, max((assignment.retention.bytes ?? .max) / 4, 64 << 10))
-  }
+  private var objectBytesMax: Int { assignment.objectBytesMax(context.options) }
 
   private func evictable(_ entry: TierEntry, now: Timestamp) -> Offset {
     let start = max(shard.local.earliest, entry.earliest)
@@ -188,7 +197,7 @@ final class ShardUploader {
     _ writer: ObjectWriter, with offsets: Range<Offset>, _ reply: @escaping Reply<Void>,
     then: @escaping (ObjectWriter.Output) -> Void
   ) {
-    let (bytesMax, timeMax) = (objectBytesMax, assignment.retention.age.map { $0 / 8 })
+    let (bytesMax, timeMax) = (objectBytesMax, assignment.objectTimeMax)
     read(from: offsets.lowerBound, bytesMax: 1 << 20, reply) { [self] chunk in
       let resume = objects.executor.confine {
         [self, end = chunk.end] (output: ObjectWriter.Output?) in

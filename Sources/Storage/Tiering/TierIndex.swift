@@ -5,12 +5,18 @@ import Wire
 /// Invariants of a new index, whatever the listing contains: each retained record is in exactly one span or gap, and no
 /// object of a span is classified as trimmed or unused, which would allow its deletion.
 package struct TierIndex: Sendable {
-  /// An object, and the end of the records that it provides. That is less than its own end only after a truncation.
+  /// An object, and the end of the records that it provides. That is less than its own end after a truncation, or
+  /// if the object was merged after the entry was written.
   package struct Span: Sendable {
     package var object: TierObject
     package var end: Offset
     /// The total sizes of the spans before this one.
     var before = (bytes: 0, stored: 0)
+
+    /// Whether a former store has merged the span's records with later ones, which must be kept too.
+    func isPartOfMerge(besides store: String) -> Bool {
+      object.store != store && object.generation > 0 && end < object.end
+    }
   }
 
   /// The entry that this index describes. It must have been read before the listing started.
@@ -41,21 +47,27 @@ package struct TierIndex: Sendable {
     let newest = latest
     var linked: [UInt64: TierObject] = [:]
     var chain: [Span] = []
-    var candidates = listed[...]
+    var substitutes: [Span]?
     var (position, id) = (entry.end, entry.head)
     while position > entry.earliest {
-      // After a missing link, the nearest object continues the chain. All uploads of one store agree on the records.
-      while latest[id] == nil, let other = candidates.popLast() {
-        if other.base < min(position, entry.stores[other.store] ?? .zero) { id = other.id }
+      var limit = Offset(.max)
+      // After a missing link, the nearest object continues the chain. All objects of one store agree on the records.
+      if latest[id] == nil, substitutes == nil { substitutes = Self.substitutes(listed, entry) }
+      while latest[id] == nil, let other = substitutes?.popLast() {
+        if other.object.base < min(position, other.end) {
+          (id, limit) = (other.object.id, other.end)
+        }
       }
-      guard let object = latest.removeValue(forKey: id), object.end > entry.earliest else { break }
+      guard let object = latest.removeValue(forKey: id), min(object.end, limit) > entry.earliest
+      else { break }
       (linked[object.id], id) = (object, object.previous)
       guard object.base < position else {
         truncated.append(object)
         continue
       }
-      if object.end < position { gaps.append(object.end..<position) }
-      chain.append(Span(object: object, end: min(object.end, position)))
+      let end = min(object.end, limit, position)
+      if end < position { gaps.append(end..<position) }
+      chain.append(Span(object: object, end: end))
       position = object.base
     }
     if position > entry.earliest { gaps.append(entry.earliest..<position) }
@@ -63,6 +75,17 @@ package struct TierIndex: Sendable {
     for span in chain.reversed() { add(span.object, upTo: span.end) }
     classify(listed, linked: linked, newest: newest)
     if Invariants.isEnabled { checkInvariants() }
+  }
+
+  /// Returns the objects that can stand in for missing or merged ones, the best last. Each provides only the records
+  /// that its store had committed, because a later store has other records at the offsets after those.
+  private static func substitutes(_ listed: [TierObject], _ entry: TierEntry) -> [Span] {
+    // Of two objects with the same offsets, one that was begun after the entry's last record follows a truncation.
+    func rank(_ span: Span) -> (Offset, Int) {
+      (span.end, span.object.firstTime <= entry.lastTime ? 1 : 0)
+    }
+    return listed.map { Span(object: $0, end: min($0.end, entry.stores[$0.store] ?? .zero)) }
+      .sorted { rank($0) < rank($1) }
   }
 
   private mutating func classify(
@@ -110,10 +133,12 @@ package struct TierIndex: Sendable {
   var unused: [TierObject] { replaced + shadowed + uncommitted + truncated }
 
   /// The objects of other stores that this catalog never committed, or has given up. They can have the only copy of
-  /// records that were appended after a backup, whatever this store has done with the same offsets.
+  /// records that were appended after a backup, whatever this store has done with the same offsets. A merged object can
+  /// be a leftover and still have a span.
   package func leftovers(besides store: String) -> [TierObject] {
     (uncommitted + truncated).filter { $0.store != store }
       + (trimmed + shadowed).filter { isLeftover($0, besides: store) }
+      + spans.filter { $0.isPartOfMerge(besides: store) }.map(\.object)
   }
 
   /// The committed objects that only backups need.
@@ -153,10 +178,33 @@ package struct TierIndex: Sendable {
     return (total.bytes - before.bytes, total.stored - before.stored)
   }
 
-  /// Whether another catalog has committed objects in `store`. Only a committed object ever gets a successor.
-  func hasSecondChain(in store: String) -> Bool {
+  /// Divides the uncommitted objects of `store` into the results and sources of merges, and the other uploads.
+  func strays(in store: String) -> (ofMerges: [TierObject], uploads: [TierObject]) {
     let own = uncommitted.filter { $0.store == store }
+    guard !own.isEmpty else { return ([], []) }
+    let merged = spans.map(\.object).filter { $0.store == store && $0.generation > 0 }
+    func isOfMerge(_ object: TierObject) -> Bool {
+      object.generation > 0
+        || merged.contains {
+          $0.base <= object.base && object.end <= $0.end && $0.firstTime <= object.firstTime
+            && object.lastTime <= $0.lastTime
+        }
+    }
+    return (own.filter(isOfMerge), own.filter { !isOfMerge($0) })
+  }
+
+  /// Whether another catalog has committed objects in `store`. Only a committed upload ever gets a successor.
+  func hasSecondChain(in store: String) -> Bool {
+    let own = strays(in: store).uploads
     return !Set(own.map(\.id)).isDisjoint(with: own.map(\.previous))
+  }
+
+  /// The offset from which `store` may merge its objects. No other object may have different records at the same
+  /// offsets, because a backup finds a merged object by its offsets alone.
+  func mergeFloor(of store: String) -> Offset {
+    let givenUp = uncommitted + truncated + spans.filter { $0.end < $0.object.end }.map(\.object)
+    let ends = givenUp.filter { $0.store == store }.map(\.end)
+    return (ends + entry.stores.filter { $0.key != store }.values).max() ?? .zero
   }
 
   /// The offset below which `policy` has expired whole objects.

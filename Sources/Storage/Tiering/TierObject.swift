@@ -11,7 +11,8 @@ package struct TierObject: Sendable, Equatable {
   package var id: UInt64
   /// The ID of the object that was committed before this one, or 0.
   package var previous: UInt64
-  /// An erasure replaces an object with one of the same ID and a higher generation.
+  /// An erasure replaces an object with one of the same ID and a higher generation. An upload has generation 0, and a
+  /// merged object starts with 1.
   package var generation: UInt64 = 0
   /// Timestamps never decrease within an object.
   package var firstTime = Timestamp(milliseconds: 0)

@@ -23,6 +23,11 @@ package struct TierOptions: Sendable {
   /// The uncompressed sizes at which an object and a block end.
   package var objectBytes = 32 << 20
   package var blockBytes = 256 << 10
+  /// The uncompressed size up to which small objects are merged, and the number of objects that a merge must save.
+  package var mergedBytes = 4 << 20
+  package var mergeSavesMin = 24
+  /// The uncompressed bytes that a merge may copy for each object that it saves.
+  package var mergeBytesPerSaved = 256 << 10
   /// The longest time that a record waits for its upload.
   package var uploadInterval = Duration.seconds(3600)
   /// How long the objects of trimmed and deleted records are kept at least, so that backups stay readable.

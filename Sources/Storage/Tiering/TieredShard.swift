@@ -26,6 +26,7 @@ final class TieredShard: LogClient {
   // A shard that is not tiered has none of these.
   private(set) lazy var objects = ShardObjects(id, context, on: executor)
   private(set) lazy var collector = ObjectCollector(objects)
+  private(set) lazy var merger = ObjectMerger(objects)
   private(set) lazy var scrubber = ObjectScrubber(objects)
   var uploader: ShardUploader?
 

@@ -74,6 +74,9 @@ package final class TieredStore: LogStore, LayeredStore, ScrubbingStore {
     }
     shard.collector.runIfDue(then: uploader.run)
     uploader.run()
+    shard.merger.runIfDue(assignment, evicted: shard.local.earliest) {
+      shard.collector.runIfDue(then: uploader.run)
+    }
     return !shard.isOpen && uploader.hasWork
   }
 

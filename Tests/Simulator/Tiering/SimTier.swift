@@ -31,6 +31,12 @@ final class SimTier {
     // As in production, the grace period outlasts any request to the bucket.
     options.deleteAfter = .milliseconds(150 << random.below(2))
     options.sweepInterval = .milliseconds(500)
+    // With odd seeds, objects are rarely full, so that most of them are merged.
+    if seed % 2 == 1 {
+      (options.objectBytes, options.uploadInterval) = (32 << 10, options.checkInterval)
+    }
+    options.mergeSavesMin = seed % 4 == 0 ? 3 : 1
+    options.mergeBytesPerSaved = options.objectBytes
   }
 
   var counts: Counts {
@@ -52,8 +58,8 @@ final class SimTier {
 
   /// Gives the next process the identity of a store that was restored from a backup.
   func restore() {
-    if random.oneIn(2) { options.hasAdopted = { $0 == "original" } }
-    options.storeID = "restored"
+    if random.oneIn(2) { options.hasAdopted = { _ in true } }
+    options.storeID += "+restored"
     commits = TierCommits(world)
   }
 

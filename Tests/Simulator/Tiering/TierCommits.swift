@@ -15,7 +15,9 @@ final class TierCommits {
     world.note("tier of \(shard): \(entry.earliest)..<\(entry.end), local from \(entry.evicted)")
     if let (known, knownRevision) = latest[shard] {
       guard revision > knownRevision else { return }
-      if entry.head != known.head { counts.uploads += 1 }
+      if entry.head != known.head {
+        if entry.end == known.end { counts.merges += 1 } else { counts.uploads += 1 }
+      }
       if entry.evicted > max(known.evicted, entry.earliest) { counts.evictions += 1 }
       if known.deletedAt == nil, entry.end < known.end || entry.earliest < known.earliest {
         world.violate("a commit of the tier is never undone", "\(shard): \(entry), was \(known)")

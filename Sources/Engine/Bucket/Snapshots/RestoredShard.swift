@@ -71,12 +71,20 @@ extension TierEntry {
   fileprivate mutating func undelete(_ listed: [TierObject], as name: String) {
     (stream, deletedAt) = (name, nil)
     var objects = Dictionary(listed.filter { stores[$0.store] != nil }.map { ($0.id, $0) }) { $1 }
-    var id = head
-    if earliest == end, let last = objects[head], last.end < end {
-      (earliest, end) = (last.end, last.end)
+    // The object that has replaced the one that ended at `offset`, if that was merged after the snapshot.
+    func merged(at offset: Offset, among objects: [UInt64: TierObject]) -> TierObject? {
+      objects.values.filter {
+        $0.generation > 0 && $0.base < offset && offset <= min($0.end, stores[$0.store] ?? .zero)
+      }.min { ($0.base, $0.id) < ($1.base, $1.id) }
     }
-    while let object = objects.removeValue(forKey: id), object.end >= earliest {
-      (earliest, id) = (min(earliest, object.base), object.previous)
+    var (id, position) = (head, objects[head]?.end ?? stores.values.max() ?? .zero)
+    if earliest == end, position < end, objects[head] ?? merged(at: position, among: objects) != nil
+    {
+      (earliest, end) = (position, position)
+    }
+    while let object = objects[id] ?? merged(at: position, among: objects), object.end >= earliest {
+      objects[object.id] = nil
+      (earliest, id, position) = (min(earliest, object.base), object.previous, object.base)
     }
     (retired, purged) = (min(retired, earliest), min(purged, earliest))
   }

@@ -90,12 +90,14 @@ package final class FormerUploads: Sendable {
     for (id, objects) in listed {
       var (leftovers, isIntact) = (objects, true)
       var expired: [TierObject] = []
+      var inUse: Set<UInt64> = []
       if let entry = entries[id], shards[id] != nil {
         let all = try await objects + bucket.records(in: [identity.id], of: id)
         let index = TierIndex(entry, listed: all.filter { entry.stores[$0.store] != nil })
         leftovers =
           index.leftovers(besides: identity.id) + objects.filter { entry.stores[$0.store] == nil }
         isIntact = index.gaps.isEmpty
+        inUse = Set(index.spans.map(\.object.id))
         expired = objects.filter { $0.end <= min(entry.purged, entry.stores[$0.store] ?? .zero) }
       }
       for store in Set(objects.map(\.store)) {
@@ -108,24 +110,36 @@ package final class FormerUploads: Sendable {
         let key = FormerShard.key(store: store, shard: id)
         let name = shards[id]?.stream.name ?? entries[id]?.stream
         var row = rows.removeValue(forKey: key) ?? name.map { FormerShard(stream: $0) }
-        if var known = row {
-          known.accounted = max(known.accounted, entries[id]?.stores[store] ?? .zero)
-          do { row = try await advance(known, own, shards[id]) } catch { readFailure = error }
-          try await context.update(TierEntry.bucket, key) { _ in row?.encoded }
-        }
         // While objects are missing, a leftover may be the only copy of their records.
         let mayDelete = isAdopted && isIntact
+        let isDiscarded = mayDelete && discarded.contains(store)
+        // A deleted stream's committed objects keep their grace period.
+        var committed = Offset.zero
+        var merged: [TierObject] = []
+        if var known = row {
+          let end = entries[id]?.stores[store]
+          known.accounted = max(known.accounted, end ?? .zero)
+          do { row = try await advance(known, own, shards[id]) } catch { readFailure = error }
+          if shards[id] == nil { committed = row?.accounted ?? .zero }
+          // A merged object that also has records of this store expires with them, even if the others are discarded.
+          merged = own.filter { $0.generation > 0 && $0.base < max(committed, end ?? .zero) }
+          if isDiscarded, let last = merged.map(\.end).max(), last > row?.accounted ?? last {
+            row?.accounted = last
+          }
+          try await context.update(TierEntry.bucket, key) { _ in row?.encoded }
+        }
         let overdue = expired.filter { $0.store == store }
-        if mayDelete, discarded.contains(store) {
-          // A deleted stream's committed objects keep their grace period.
-          let committed = shards[id] == nil ? row?.accounted ?? .zero : .zero
-          unused += overdue + own.filter { $0.end > committed }
+        let deletable = own.filter { !inUse.contains($0.id) }
+        if isDiscarded {
+          unused += overdue + deletable.filter { $0.end > committed && !merged.contains($0) }
         }
         if let row, own.allSatisfy({ $0.end <= row.accounted }) {
           if mayDelete { unused += overdue }
           let cutoff = context.time.now.earlier(by: tier.options.deleteAfter)
-          if mayDelete, row.retiredAt <= cutoff { unused += own.filter { $0.end <= row.retired } }
-        } else if !mayDelete || !discarded.contains(store) {
+          if mayDelete, row.retiredAt <= cutoff {
+            unused += deletable.filter { $0.end <= row.retired }
+          }
+        } else if !isDiscarded {
           unrecovered[store, default: []].insert(
             row?.stream ?? "(streams created after the backup)")
         }

@@ -7,6 +7,12 @@ extension Engine {
   /// Nil unless a bucket is configured.
   package var tier: TieredStore? { services.log as? TieredStore }
 
+  /// Version 0.3.0 reads merged objects, but as a new owner it could delete one that is about to be committed.
+  fileprivate var allNodesSupportMerging: Bool {
+    guard let cluster = services.cluster else { return true }
+    return cluster.refusal == nil && cluster.lastView?.nodes.allSatisfy { $0.messages >= 3 } == true
+  }
+
   package func startTiering() {
     guard let tier else { return }
     for lane in lanes { TierSweeper(engine: self, tier: tier, lane: lane).schedule() }
@@ -61,7 +67,11 @@ struct TierSweeper: Sendable {
     let assignment = TierAssignment(
       stream: stream.name, policy: policy,
       retention: stream.spec.retention.share(of: stream.shards.count),
-      confirm: owner.confirmForStore)
+      confirm: owner.confirmForStore,
+      mayMerge: { [weak engine, weak shard] in
+        // An erasure would have to search the merged objects again.
+        engine?.allNodesSupportMerging == true && shard?.erasureMask == nil
+      })
     // What the tier knows of a log that was closed while idle is still true.
     let isKnown = owner.isOpen || owner.idleSince != nil
     guard !isKnown || tier.maintain(shard.id, assignment), !owner.isOpen else { return false }

@@ -24,17 +24,18 @@ final class CopyScrubber {
     objects.listCopies(onLocalSuccess(else: reply) { self.scrub($0[...], reply) })
   }
 
-  private func scrub(_ copies: ArraySlice<TierObject>, _ reply: @escaping Reply<Void>) {
-    let rest = copies.drop { clean.contains($0.name) }
-    guard let object = rest.first else { return reply(.success(())) }
+  private func scrub(_ copies: ArraySlice<ShardObjects.Copy>, _ reply: @escaping Reply<Void>) {
+    let rest = copies.drop { clean.contains($0.object.name) }
+    guard let copy = rest.first else { return reply(.success(())) }
     let next: Reply<Void> = onLocalSuccess(else: reply) { [self] in
-      clean.insert(object.name)
+      clean.insert(copy.object.name)
       scrub(rest.dropFirst(), reply)
     }
-    objects.runJob({ self.rewrite(object, $0) }, reply: next)
+    objects.runJob({ self.rewrite(copy, $0) }, reply: next)
   }
 
-  private func rewrite(_ object: TierObject, _ reply: @escaping Reply<Void>) {
+  private func rewrite(_ copy: ShardObjects.Copy, _ reply: @escaping Reply<Void>) {
+    let object = copy.object
     let replace: Reply<ObjectWriter.Output?> = onLocalSuccess(else: reply) { [objects] output in
       guard let output else { return reply(.success(())) }
       guard objects.context.options.owns(object) else {
@@ -46,7 +47,8 @@ final class CopyScrubber {
     }
     // The replacement stays with the other store's objects, because a later backup of that store may need it.
     ObjectScrubber(objects).replacement(
-      for: TierIndex.Span(object: object, end: object.end), in: object.store, keys, replace)
+      for: TierIndex.Span(object: object, end: object.end), in: object.store, keys,
+      from: copy.start, replace)
   }
 }
 

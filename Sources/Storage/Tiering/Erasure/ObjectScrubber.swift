@@ -12,6 +12,8 @@ final class ObjectScrubber {
   private var isComplete = false
   /// The adopted stores for which `progress` holds.
   private var adopted: Set<String> = []
+  /// The IDs of the committed objects for which `progress` holds.
+  private var known: Set<UInt64> = []
 
   private var context: TierContext { objects.context }
 
@@ -24,7 +26,9 @@ final class ObjectScrubber {
     }
     // A newer mask includes the unfinished erasures of an older one.
     apply(progress.mask ?? mask, isFinal: isFinal) { [self] result in
-      if isFinal, isComplete, progress.mask?.generation == mask.generation { progress.mask = nil }
+      if isFinal, isComplete, progress.mask?.generation == mask.generation {
+        (progress.mask, known) = (nil, [])
+      }
       reply(result)
     }
   }
@@ -42,7 +46,14 @@ final class ObjectScrubber {
       // Trimmed objects are rewritten too, because backups may need their other records.
       let kept = index.keptForBackups(by: store)
         .filter { wasOwned($0) || !index.shadowed.contains($0) }
-      let spans = (kept.map { TierIndex.Span(object: $0, end: $0.end) } + index.spans)
+      rewind(forMergesIn: index)
+      // The later records in a former store's merged object are kept. `deleteUnused` reports one that is not adopted.
+      let committed = index.spans.compactMap { span -> TierIndex.Span? in
+        guard span.isPartOfMerge(besides: store) else { return span }
+        return wasOwned(span.object)
+          ? TierIndex.Span(object: span.object, end: span.object.end) : nil
+      }
+      let spans = (kept.map { TierIndex.Span(object: $0, end: $0.end) } + committed)
         .filter { $0.end > progress.end && $0.object.base < mask.end }.ordered { $0.end < $1.end }
       // A missing object may be put back, so its records must stay masked.
       let gap = index.gaps.first { $0.lowerBound < mask.end }
@@ -55,7 +66,7 @@ final class ObjectScrubber {
         objects.runJob({ self.deleteUnused(mask, $0) }, reply: deleted)
       }
       rewrite(spans[...], mask) { [self] result in
-        progress.end = min(progress.end, gap?.lowerBound ?? progress.end)
+        progress.end = min(progress.end, gap?.lowerBound ?? index.entry.end)
         rewritten(result)
       }
     }
@@ -68,6 +79,17 @@ final class ObjectScrubber {
             entry.stores[store] = entry.stores[store] ?? .zero
           }, reply: onLocalSuccess(else: reply) { _ in objects.list(reply) })
       }, reply: listed)
+  }
+
+  /// Moves `progress` back to the first object that was merged since the last listing, because its sources may have
+  /// been read before they were rewritten. Returns whether it has moved.
+  @discardableResult
+  private func rewind(forMergesIn index: TierIndex) -> Bool {
+    defer { known = Set(index.spans.map(\.object.id)) }
+    let merged = index.spans.first { $0.object.generation > 0 && !known.contains($0.object.id) }
+    guard let base = merged?.object.base, base < progress.end else { return false }
+    progress.end = base
+    return true
   }
 
   /// Ignores a takeover during the current pass, which has not rewritten the former store's objects.
@@ -102,15 +124,16 @@ final class ObjectScrubber {
   }
 
   /// Replies with nil if the object has no matching record.
+  /// - Parameter start: The frames before this offset stay as they are.
   func replacement(
-    for span: TierIndex.Span, in store: String, _ mask: ErasureMask,
+    for span: TierIndex.Span, in store: String, _ mask: ErasureMask, from start: Offset = .zero,
     _ reply: @escaping Reply<ObjectWriter.Output?>
   ) {
     let (context, executor, confined) = (context, objects.executor, objects.executor.confine(reply))
     let encode: @Sendable (Result<ByteBuffer, LogError>) -> Void = { downloaded in
       context.compressor.execute {
         let result = Result { () throws(LogError) in
-          try Self.apply(mask, to: span, in: store, downloaded.get(), context.options)
+          try Self.apply(mask, to: span, from: start, in: store, downloaded.get(), context.options)
         }
         executor.execute { confined(result) }
       }
@@ -123,7 +146,8 @@ final class ObjectScrubber {
   }
 
   private static func apply(
-    _ mask: ErasureMask, to span: TierIndex.Span, in store: String, _ bytes: ByteBuffer,
+    _ mask: ErasureMask, to span: TierIndex.Span, from start: Offset, in store: String,
+    _ bytes: ByteBuffer,
     _ options: TierOptions
   ) throws(LogError) -> ObjectWriter.Output? {
     let object = span.object
@@ -134,9 +158,14 @@ final class ObjectScrubber {
     // The mask does not cover the records that a truncation gave up, so they are dropped.
     var hasMatch = span.end < object.end
     try ObjectFormat.decode(object, bytes) { chunk in
-      let masked = mask.apply(to: chunk)
+      chunk.forEachFrame { if $0.baseOffset < start { writer.add($0, $1) } }
+      guard chunk.end > start else { return }
+      let rest = chunk.start < start ? chunk.part(from: start, bytesMax: chunk.byteCount) : chunk
+      let masked = mask.apply(to: rest)
       hasMatch = hasMatch || masked != nil
-      (masked ?? chunk).forEachFrame { if $0.baseOffset < span.end { writer.add($0, $1) } }
+      (masked ?? rest).forEachFrame {
+        if $0.baseOffset >= start, $0.baseOffset < span.end { writer.add($0, $1) }
+      }
     }
     return hasMatch ? writer.finish() : nil
   }
@@ -161,10 +190,15 @@ final class ObjectScrubber {
     let listed: Reply<TierIndex> = onLocalSuccess(else: reply) { [self] index in
       let fenced: Reply<Bool> = onLocalSuccess(else: reply) { [self] isFenced in
         guard isFenced else { return reply(.failure(.lost("another node has uploaded meanwhile"))) }
-        let rewritten =
-          index.shadowed.filter(wasOwned) + index.leftovers(besides: context.options.storeID)
+        guard !rewind(forMergesIn: index) else {
+          return reply(.failure(.lost("objects were merged meanwhile")))
+        }
+        let store = context.options.storeID
+        let rewritten = index.shadowed.filter(wasOwned) + index.leftovers(besides: store)
         let kept = Set(rewritten.map(\.name))
         var unused = index.unused.filter { !kept.contains($0.name) }
+        unused += index.spans.filter { $0.isPartOfMerge(besides: store) && !wasOwned($0.object) }
+          .map(\.object)
         // Another store's object ends the deletions, so those come last.
         _ = unused.partition { !wasOwned($0) }
         delete(unused[...], mask, reply)
