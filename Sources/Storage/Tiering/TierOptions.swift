@@ -23,6 +23,11 @@ package struct TierOptions: Sendable {
   /// The uncompressed sizes at which an object and a block end.
   package var objectBytes = 32 << 20
   package var blockBytes = 256 << 10
+  /// The uncompressed size up to which small objects are merged, and the number of objects that a merge must save.
+  package var mergedBytes = 4 << 20
+  package var mergeSavesMin = 24
+  /// The uncompressed bytes that a merge may copy for each object that it saves.
+  package var mergeBytesPerSaved = 256 << 10
   /// The longest time that a record waits for its upload.
   package var uploadInterval = Duration.seconds(3600)
   /// How long the objects of trimmed and deleted records are kept at least, so that backups stay readable.
@@ -39,6 +44,12 @@ package struct TierOptions: Sendable {
 
   func owns(_ object: TierObject) -> Bool {
     object.store == storeID || hasAdopted(object.store)
+  }
+
+  /// How long a record waits for its upload. The minimum keeps a short local period from producing thousands of tiny
+  /// objects per hour.
+  func uploadDelay(forLocal period: Duration) -> Duration {
+    min(uploadInterval, max(period, .seconds(60)))
   }
 
   var backoff: Backoff { Backoff(from: checkInterval, upTo: checkInterval * 15) }
