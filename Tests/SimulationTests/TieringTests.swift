@@ -10,7 +10,9 @@ import Testing
     let outcome = Simulation(seed: seed, trace: Trace(), isTiered: true)
       .run(steps: Simulation.stepsInTests)
     #expect(outcome.violation == nil, "\(outcome.report)")
-    #expect(outcome.counts.uploads > 0 && outcome.counts.evictions > 0, "\(outcome.report)")
+    // A few uploads can all be trimmed before their eviction.
+    let uploadsMax = outcome.counts.evictions > 0 ? Int.max : 4
+    #expect((1...uploadsMax).contains(outcome.counts.uploads), "\(outcome.report)")
   }
 
   @Test(arguments: seeds(12, from: 1))
