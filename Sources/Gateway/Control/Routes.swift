@@ -419,8 +419,7 @@ enum Routes {
       on: .checkedByHandler, needs: .any),
     Route(
       "POST", "/v1/problems:dismiss", "dismissLoss", async: MonitoringHandlers.dismiss,
-      .refreshesCatalog, on: .checkedByHandler,
-      needs: [.manageSubscriptions, .manageQueries, .connectors]),
+      .refreshesCatalog, on: .checkedByHandler, needs: .manageReaders),
     Route(
       "GET", "/v1/history", "getHistory", async: MonitoringHandlers.history, needs: .monitoring),
   ]

@@ -50,8 +50,8 @@ def test_nobody_gets_in_with_a_bad_token(tokens, method, path, needed):
 
 @pytest.mark.parametrize("method, path, needed", closed())
 def test_a_token_that_is_too_narrow_learns_what_it_lacks_and_nothing_else(tokens, method, path, needed):
-    if not needed or path in ("/v1/tickets", "/v1/records"):
-        return  # Any token is enough, or the body or query names the streams.
+    if not needed or path in ("/v1/tickets", "/v1/records", "/v1/problems:dismiss"):
+        return  # Any token is enough, or the body or query names the resources.
     secret = tokens.too_narrow(needed)
     if path in LISTS:
         # It may see others.
@@ -65,6 +65,16 @@ def test_a_token_that_is_too_narrow_learns_what_it_lacks_and_nothing_else(tokens
     elsewhere = path.replace("orders", "nothing-here").replace("billing", "nothing-here")
     again = tokens.ask(method, elsewhere, secret=secret)[2]["detail"]
     assert again.replace("nothing-here", "x") == re.sub("orders|billing", "x", problem["detail"])
+
+
+@pytest.mark.parametrize("kind, scope", [
+    ("subscription", "subscriptions:manage"), ("query", "queries:manage"), ("view", "queries:manage"),
+    ("connector", "connectors:admin")])
+def test_dismissing_a_loss_requires_the_scope_that_manages_the_resource(tokens, kind, scope):
+    path = f"/v1/problems:dismiss?type={kind}&name=billing"
+    assert tokens.ask("POST", path, secret=tokens.too_narrow([scope]))[0] == 403
+    secret = tokens.make(f"dismiss-{kind}", [scope if kind == "connector" else f"{scope}:billing"])
+    assert tokens.ask("POST", path, secret=secret)[0] == 204
 
 
 def test_the_right_scope_suffices(tokens):

@@ -63,6 +63,7 @@ RIGHTS = {
     "manageOrOperate": ["subscriptions:manage", "webhooks:operate"],
     "inspectOrOperate": ["subscriptions:consume", "subscriptions:manage", "webhooks:operate"],
     "manageQueries": ["queries:manage"], "anyOfViews": ["queries:manage", "streams:read"],
+    "manageReaders": ["subscriptions:manage", "queries:manage", "connectors:admin"],
     "runSQL": ["sql:run"], "monitoring": ["metrics:read", "cluster:admin"]}
 """How scopes call what routes need."""
 

@@ -2,6 +2,10 @@
 import Engine
 import Wire
 
+extension Rights {
+  static let manageReaders: Rights = [.manageSubscriptions, .manageQueries, .connectors]
+}
+
 enum MonitoringHandlers {
   /// `GET /v1/problems`.
   nonisolated(nonsending) static func problems(_ request: Request) async throws(Problem) {
