@@ -155,6 +155,10 @@ composition: deps-ci build ## Check a random graph of resources under faults, or
 	  --maxschedchunk 1 Tests/AcceptanceTests/composition/test_$(if $(OPERATIONS),operations,composition).py \
 	  -k $(if $(CLUSTER),test_three_nodes,test_one_server)
 
+ageing: deps-ci build ## Run an application through a simulated year, and fail if the server grows with its age (SEED=42, CLUSTER=1)
+	MILLRACE_LONG=1 SEED=$(SEED) .venv/bin/python -m pytest -q -s Tests/AcceptanceTests/ageing/test_ageing.py \
+	  -k test_a_year_on_$(if $(CLUSTER),three_nodes,one_server)
+
 tier-test: deps-ci build ## Run the bucket tests against real MinIO and SeaweedFS; needs micromamba (S3=minio, TEST=)
 	for service in $(or $(S3),minio seaweedfs); do \
 	  MILLRACE_TEST_S3=$$service .venv/bin/python -m pytest -q -rfE -n 2 $(if $(TEST),-k "$(TEST)") \
@@ -195,4 +199,4 @@ demo-connectors: build ## Load PostgreSQL through a stream, and keep a live tota
 .PHONY: deps-ci build-dev build-tests build-sim-commands dev test-ci
 .PHONY: help deps deps-python deps-test build package image run cluster test test-one test-changed test-often \
   test-long sim member-sim simulators simulations tidy fmt api api-long faults upgrade-test round-trip soak member-long \
-  connectors-long lint compat-test transport-matrix composition tier-test fuzz pictures bench demo demo-connectors
+  connectors-long lint compat-test transport-matrix composition ageing tier-test fuzz pictures bench demo demo-connectors

@@ -262,15 +262,19 @@ class Cluster:
     def start(self, told=lambda text: None):
         """Starts all, and tells of each that is ready."""
         self.start_servers(told)
+        self.generate_key()
+        for node in self.nodes:
+            node.start()
+        self.wait_ready(self.nodes, 60, told)
+        return self
+
+    def generate_key(self) -> None:
+        """Creates the cluster key, unless the folder has one."""
         if not self.key.exists():
             made = subprocess.run(
                 [self.binary, "member", "keys", "generate", "--key-file", self.key], capture_output=True, text=True)
             if made.returncode != 0:
                 raise Fault(f"cannot generate the cluster key: {made.stderr.strip()}")
-        for node in self.nodes:
-            node.start()
-        self.wait_ready(self.nodes, 60, told)
-        return self
 
     def start_servers(self, told=lambda text: None):
         for server in self.servers:

@@ -165,7 +165,7 @@ def touched(files: Iterable[str]) -> Selection:
 def python_tests(file: str) -> Iterable[pathlib.Path]:
     path = ROOT / file
     # These tests are packages, whose relative imports the search below does not follow.
-    is_in_package = path.parent.name in ("composition", "transport") and not path.name.startswith("test_")
+    is_in_package = path.parent.name in ("ageing", "composition", "transport") and not path.name.startswith("test_")
     if path.name == "conftest.py" or is_in_package:
         return list(path.parent.rglob("test_*.py"))
     if file not in TOUCHED and path.suffix == ".py" and path in (known := python_files()):

@@ -33,7 +33,7 @@ def parts() -> dict[str, list[Stage]]:
     budgets = _acceptance("process/test_allocations.py", "api/test_soak.py", "subscriptions/test_subscriptions.py")
     million_rows = _acceptance("cluster/test_postgres_million_rows.py")
     own_part = {name: _acceptance(name) for name in (
-        "api", "clients", "cluster", "composition", "connectors", "sql", "transport")}
+        "ageing", "api", "clients", "cluster", "composition", "connectors", "sql", "transport")}
     own_part["clients"].append("clients/python/tests")
     own_part["connectors"].append("connectors/tests")
     own_part["storage"] = _acceptance("storage", "backup", "tiering", "erasure", "upgrades")
@@ -58,6 +58,7 @@ def parts() -> dict[str, list[Stage]]:
         "simulators": [_stage("simulations", [*MAKE, "simulations"], {})],
         "swift": [Stage("swift", SWIFT_TEST, needs=["swift-build", "ci-tools"], environment=dict(LONG))],
         "measured": [_stage("measured", [*PYTEST, *measured], LONG), _stage("budgets", [*pool(), *budgets], LONG)],
+        "ageing": [_stage("ageing", [*PYTEST, "-rP", *own_part["ageing"]], LONG)],
         **{name: [folders(name)] for name in ("storage", "sql", "composition")},
         **{name: with_connectors(name) for name in ("features", "clients", "connectors")},
         "api": [folders("api"), _stage("contract", [*MAKE, "api-long"])],

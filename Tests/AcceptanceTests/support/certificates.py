@@ -11,11 +11,11 @@ def openssl(*arguments, **options):
     return subprocess.run(["openssl", *map(str, arguments)], check=True, capture_output=True, **options).stdout
 
 
-def authority(directory, name):
+def authority(directory, name, days=30):
     """Creates a CA, and returns the paths of its key and certificate."""
     key, certificate = directory / f"{name}.key", directory / f"{name}.pem"
     openssl("req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-keyout", key,
-            "-out", certificate, "-days", 30, "-subj", f"/CN={name}")
+            "-out", certificate, "-days", days, "-subj", f"/CN={name}")
     return key, certificate
 
 

@@ -1,0 +1,140 @@
+"""Measures what a deployment holds and does, and compares two months."""
+
+import contextlib
+import pathlib
+import re
+import shutil
+import sqlite3
+import tempfile
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from cluster import NAME
+from support.server import files_under
+
+from .deployment import Deployment, SingleServer, ThreeNodes
+
+KIB, MIB = 1 << 10, 1 << 20
+GROWTH_MAX = 1.1
+"""The random workload, and the timing of background work, change most measures a little."""
+JOURNALS = {
+    "subscriptions/packing": 256 * KIB, "subscriptions/large-orders": 256 * KIB, "views/revenue": 4 * MIB,
+    "connectors/import": 4 * KIB}
+"""How much each journal may grow before the server compacts it."""
+UNPURGED_BYTES = 4 * MIB
+"""A dedicated log keeps this many bytes of trimmed records before it purges them."""
+UNMERGED_OBJECTS = 25
+"""A shard collects this many small objects before it merges them."""
+
+
+class Measure(NamedTuple):
+    name: str
+    value: int
+    slack: int
+    """How much the value may exceed `GROWTH_MAX` times its earlier one."""
+
+
+def compare(early: list[Measure], late: list[Measure], late_month: int) -> tuple[str, list[str]]:
+    """Returns the table of both months, and the names of the measures that have grown."""
+    lines, grown = [f"{'Measure':<44}{'Month 2':>14}{f'Month {late_month}':>14}{'Limit':>14}"], []
+    for before, after in zip(early, late, strict=True):
+        limit = int(before.value * GROWTH_MAX) + after.slack
+        verdict = "  has grown" if after.value > limit else ""
+        lines.append(f"{after.name:<44}{before.value:>14,}{after.value:>14,}{limit:>14,}{verdict}")
+        grown += [after.name] if verdict else []
+    return "\n".join(lines), grown
+
+
+def processes(deployment: Deployment) -> Iterator[Measure]:
+    """The sums over all nodes."""
+    nodes = deployment.nodes
+    yield Measure("heap bytes", sum(deployment.clock.heap_bytes(node.pid) for node in nodes), 0)
+    resident_bytes = sum(_field(node.pid, "status", "RssAnon") * KIB for node in nodes)
+    yield Measure("resident bytes", resident_bytes, 8 * MIB * len(nodes))
+    for name, folder in ("descriptors", "fd"), ("threads", "task"):
+        yield Measure(name, sum(len(list(pathlib.Path(f"/proc/{node.pid}/{folder}").iterdir())) for node in nodes), 4)
+    metrics = [deployment.admin.send("GET", "/metrics", port=node.port).body for node in nodes]
+    yield Measure("metric series", sum(len(re.findall(rb"^\w", text, re.MULTILINE)) for text in metrics), 0)
+
+
+def storage(deployment: Deployment) -> Iterator[Measure]:
+    files = [file for node in deployment.nodes for file in files_under(node.data)]
+    yield Measure("files", len(files), 4)
+    if isinstance(deployment, SingleServer):
+        yield from _local_store(deployment)
+    if isinstance(deployment, ThreeNodes):
+        yield from _nats(deployment)
+
+
+def _local_store(server: SingleServer) -> Iterator[Measure]:
+    data = server.nodes[0].data
+    entries, catalog_bytes = _query(
+        data / "catalog.db", "SELECT count(*), sum(length(key) + length(value)) FROM entries")
+    yield Measure("catalog entries", entries, 0)
+    yield Measure("catalog bytes", catalog_bytes, 0)
+    stream_bytes = _bytes_under(data / "shards")
+    for path, slack in JOURNALS.items():
+        shard = int(server.admin.get(f"/v1/{path}")["incarnation"])
+        journal_bytes = _bytes_under(data / f"shards/{shard // 1000}/{shard}")
+        stream_bytes -= journal_bytes
+        yield Measure(f"journal bytes of {path}", journal_bytes, slack)
+    yield Measure("segment bytes of streams", stream_bytes, 16 * KIB)
+    # Write-ahead logs are left out, because they are reused and have fixed limits.
+    databases = [file for file in files_under(data) if file.suffix == ".db"]
+    size = "SELECT page_count * page_size FROM pragma_page_count, pragma_page_size"
+    yield Measure("database bytes", sum(_query(file, size)[0] for file in databases), 16 * KIB)
+
+
+def _nats(nodes: ThreeNodes) -> Iterator[Measure]:
+    logs = {name.removeprefix(f"millrace_{NAME}_"): log for name, log in nodes.cluster.logs().items()}
+    pools, dedicated = ([log for name, log in logs.items() if name.startswith(kind)] for kind in ("pool", "shard"))
+    yield Measure("catalog entries", logs["meta"]["messages"], 8)
+    yield Measure("catalog bytes", logs["meta"]["bytes"], 2 * KIB)
+    yield Measure("registered logs", logs["made"]["messages"], 2)
+    yield Measure("NATS streams", len(logs), 1)
+    yield Measure("bytes in pools, with journals", sum(log["bytes"] for log in pools), sum(JOURNALS.values()))
+    yield Measure("bytes in dedicated logs", sum(log["bytes"] for log in dedicated), len(dedicated) * UNPURGED_BYTES)
+    servers = nodes.cluster.servers
+    yield Measure("NATS files", sum(len(files_under(server.data)) for server in servers), 10 * len(servers))
+    # Go's garbage collector lets the heap double.
+    resident_bytes = sum(_field(server.pid, "status", "RssAnon") * KIB for server in servers)
+    yield Measure("NATS resident bytes", resident_bytes, 32 * MIB * len(servers))
+
+
+def objects(deployment: Deployment, incarnations: dict[str, str]) -> Iterator[Measure]:
+    names = deployment.bucket.names()
+    for stream, incarnation in incarnations.items():
+        count = sum(f"/shards/{incarnation}/" in name for name in names)
+        yield Measure(f"objects of {stream}", count, UNMERGED_OBJECTS)
+    yield Measure("other objects", sum("/shards/" not in name for name in names), 2)
+
+
+@contextlib.contextmanager
+def bucket_requests(deployment: Deployment, name: str, part: str, results: list[Measure]) -> Iterator[None]:
+    """Counts the block's requests for names that contain `part`, and adds the count to `results`."""
+    deployment.bucket.proxy.requests.clear()
+    yield
+    calls = deployment.bucket.proxy.requests
+    count = sum(part in call.name + call.query.get("prefix", "") for call in calls)
+    results.append(Measure(name, count, 2 * UNMERGED_OBJECTS))
+
+
+def bytes_read_since_start(deployment: Deployment) -> int:
+    return sum(_field(node.pid, "io", "rchar") for node in deployment.nodes)
+
+
+def _field(pid: int, file: str, name: str) -> int:
+    return int(re.search(rf"^{name}:\s*(\d+)", pathlib.Path(f"/proc/{pid}/{file}").read_text(), re.MULTILINE)[1])
+
+
+def _query(database: pathlib.Path, sql: str) -> tuple[int, ...]:
+    """Returns the first row. Reads a copy, because the server locks the file."""
+    with tempfile.TemporaryDirectory() as folder:
+        for file in database.parent.glob(f"{database.name}*"):
+            shutil.copy(file, folder)
+        with contextlib.closing(sqlite3.connect(pathlib.Path(folder, database.name))) as connection:
+            return connection.execute(sql).fetchone()
+
+
+def _bytes_under(folder: pathlib.Path) -> int:
+    return sum(file.stat().st_size for file in files_under(folder))

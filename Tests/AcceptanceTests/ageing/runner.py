@@ -1,0 +1,112 @@
+"""Runs the application through the months of a plan, and prints the comparison of the second and the last month."""
+
+import contextlib
+import random
+import time
+from typing import NamedTuple
+
+from support.server import drawn_seed
+
+from . import measures
+from .clock import DAY, HOUR, MINUTE
+from .deployment import Deployment
+from .measures import Measure
+from .shop import Shop
+from .webhooks import AbandonedWebhooks
+from .workloads import DailyImport, ShortStreams, TieredStreams
+
+MONTH_DAYS = 30
+BUSY_DAYS = 24
+"""The rest of a busy month has no work, so that retries, uploads and expiries finish before the month is checked."""
+
+
+class Plan(NamedTuple):
+    """One of the two months before the last must be quiet. The 90 days of orders are then as many as in month 2."""
+
+    months: int
+    quiet_months: tuple[int, ...]
+    step_hours: int
+    crash_months: tuple[int, ...]
+    downtime_months: tuple[int, ...]
+
+
+def year(step_hours: int) -> Plan:
+    """The last restart is early, so that a leak has eight months to show."""
+    return Plan(12, (4, 9, 10), step_hours, crash_months=(1, 3), downtime_months=(4,))
+
+
+class Run:
+    def __init__(self, deployment: Deployment, plan: Plan, rng: random.Random) -> None:
+        self.deployment, self.plan, self.rng = deployment, plan, rng
+        self.shop, self.tiered = Shop(deployment, rng), TieredStreams(deployment, rng)
+        others = [kind(deployment, rng) for kind in (AbandonedWebhooks, ShortStreams, DailyImport)]
+        self.workloads = [self.shop, self.tiered, *others]
+
+    def run_month(self, month: int) -> None:
+        deployment, is_quiet = self.deployment, month in self.plan.quiet_months
+        deployment.rotate_certificate()
+        for workload in self.workloads:
+            workload.start_month(is_quiet)
+        steps = MONTH_DAYS * 24 // self.plan.step_hours
+        for step in range(steps):
+            day = step * MONTH_DAYS / steps
+            deployment.port = self.rng.choice(deployment.nodes).port
+            for workload in self.workloads if day < BUSY_DAYS and not is_quiet else []:
+                workload.work(day)
+            if step == steps // 2 and month in self.plan.crash_months:
+                deployment.crash(self.rng.choice(deployment.nodes))
+            if step == steps // 2 and month in self.plan.downtime_months:
+                deployment.restart(downtime_seconds=2 * HOUR)
+            self.check()
+            deployment.pass_time(self.plan.step_hours * HOUR)
+        self.settle()
+        for workload in self.workloads:
+            workload.end_month()
+
+    def check(self) -> None:
+        for workload in self.workloads:
+            workload.check()
+
+    def settle(self) -> None:
+        """Lets the background work finish that takes several timers in a row, such as checkpoints and deletions."""
+        for _ in range(6):
+            self.check()
+            self.deployment.pass_time(2 * MINUTE)
+
+    def measure(self) -> list[Measure]:
+        """Restarts the deployment, after it has measured the processes."""
+        deployment = self.deployment
+        self.settle()
+        incarnations = {
+            stream.name: deployment.admin.get(stream.path)["incarnation"] for stream in self.tiered.streams}
+        results = [
+            *measures.processes(deployment), *measures.storage(deployment), *measures.objects(deployment, incarnations)]
+        with measures.bucket_requests(deployment, "restart: bucket requests for records", "/shards/", results):
+            deployment.restart()
+            self.shop.resume()
+            deployment.wait_until_idle()
+        results.append(Measure("restart: bytes read", measures.bytes_read_since_start(deployment), 0))
+        for stream in self.tiered.streams:
+            name, part = f"bucket requests to read {stream.name}", f"/shards/{incarnations[stream.name]}/"
+            with measures.bucket_requests(deployment, name, part, results):
+                stream.read()
+        return results
+
+
+def run(deployment: Deployment, plan: Plan) -> None:
+    rng, started, measured = random.Random(drawn_seed()), time.monotonic(), []
+    with contextlib.closing(deployment):
+        try:
+            deployment.start()
+            application = Run(deployment, plan, rng)
+            for month in range(1, plan.months + 1):
+                application.run_month(month)
+                if month in (2, plan.months):
+                    measured.append(application.measure())
+                print(f"Month {month} has ended after {time.monotonic() - started:.0f} s.", flush=True)
+        except BaseException:
+            print(f"The end of the log, on day {deployment.clock.offset_seconds / DAY:.1f}:\n{deployment.logs()}")
+            raise
+    table, grown = measures.compare(*measured, plan.months)
+    print(table)
+    assert not grown, "These measures depend on the age"

@@ -1,0 +1,67 @@
+"""The base class of the parts of the application, and the model of a stream that has an age limit."""
+
+import random
+from typing import Any
+
+from composition.client import WAIT_SECONDS
+from support.polling import until
+
+from .clock import DAY, HOUR
+from .deployment import Deployment
+
+
+class Workload:
+    """The runner calls `work` in each step of a busy month, and `check` in every step."""
+
+    def __init__(self, deployment: Deployment, rng: random.Random) -> None:
+        self.deployment, self.rng = deployment, rng
+        self.admin, self.clock = deployment.admin, deployment.clock
+
+    def start_month(self, is_quiet: bool) -> None:
+        """Rotates secrets, and replaces what lasts for a month."""
+
+    def work(self, day: float) -> None:
+        """`day` counts from 0 in each month."""
+
+    def check(self) -> None:
+        """Waits until the results of the work so far equal the model."""
+
+    def end_month(self) -> None:
+        """Compares all retained data with the model."""
+
+
+class RetainedStream:
+    """Each value has a unique `id`. A value must be readable until it expires, and must be deleted soon afterwards."""
+
+    def __init__(self, deployment: Deployment, name: str, days: int | None, **settings: Any) -> None:
+        self.admin, self.clock = deployment.admin, deployment.clock
+        self.name, self.path, self.days = name, f"/v1/streams/{name}", days
+        self.admin.call("PUT", self.path, {"retention": {"age": days and f"{days}d"}, **settings})
+        self.values: dict[int, dict[str, Any]] = {}
+        self._times: dict[int, float] = {}
+
+    def add(self, value: dict[str, Any]) -> None:
+        self.values[value["id"]], self._times[value["id"]] = value, self.clock.now
+
+    def younger_than(self, extra_seconds: float) -> set[int]:
+        """The IDs whose age is below the stream's limit plus `extra_seconds`."""
+        oldest = self.clock.now - self.days * DAY - extra_seconds if self.days else 0
+        return {number for number, time in self._times.items() if time > oldest}
+
+    def read(self) -> list[dict[str, Any]]:
+        """Returns all values, and fails if one is wrong, repeated or out of order, or was deleted too early."""
+        records, _ = self.admin.read(self.path)
+        values = [record["value"] for record in records]
+        assert values == [self.values.get(value["id"]) for value in values], f"{self.name} has a wrong value"
+        for shard in {record["shard"] for record in records}:
+            ids = [record["value"]["id"] for record in records if record["shard"] == shard]
+            assert ids == sorted(set(ids)), f"{self.name} repeats or reorders records"
+        assert not self.younger_than(-HOUR) - {value["id"] for value in values}, f"{self.name} has lost records"
+        return values
+
+    def check(self) -> None:
+        """Retention deletes whole ranges of records, and keeps a record at most an eighth longer than the limit."""
+        lag_seconds = (self.days or 0) * DAY / 8 + HOUR
+        until(lambda: {value["id"] for value in self.read()} - self.younger_than(lag_seconds),
+              f"retention to delete the expired records of {self.name}", accept=lambda expired: not expired,
+              interval=0.5, seconds=WAIT_SECONDS)
