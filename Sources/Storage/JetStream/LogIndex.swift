@@ -20,6 +20,8 @@ package struct LogIndex: Equatable, Sendable {
   static let entriesMax = 4096
   /// The initial size of a range in bytes. It doubles whenever the index exceeds `entriesMax`.
   static let strideMin = 256 << 10
+  /// Only a short age limit ends a range by time sooner than this.
+  private static let spanMin = Duration.seconds(60)
 
   private(set) var entries: [Entry] = []
   private(set) var stride = strideMin
@@ -35,14 +37,12 @@ package struct LogIndex: Equatable, Sendable {
   }
 
   /// Records a message with records, which starts a new range if the last one is large or old enough.
-  mutating func add(_ next: Entry, stepsBack: Bool = false) {
+  /// - Parameter newest: The newest timestamp of the message.
+  mutating func add(_ next: Entry, newest: Timestamp, stepsBack: Bool = false) {
     if let last = entries.last, !stepsBack, next.timeBefore >= last.timeBefore {
       let bytes = next.position - last.position
       let isLong = bytes >= min(stride, retention.bytes.map { max($0 / 4, 4096) } ?? .max)
-      let isOld =
-        retention.age.map {
-          next.timeBefore.earlier(by: $0 / 8) > last.timeBefore
-        } ?? false
+      let isOld = newest.earlier(by: spanMax(at: newest)) > last.timeBefore
       guard isLong || isOld && bytes > 0 else { return }
     }
     entries.append(next)
@@ -53,6 +53,17 @@ package struct LogIndex: Equatable, Sendable {
       return entry
     }
     stride *= 2
+  }
+
+  /// The longest time that one range may cover, which is how long its first record can outlive the age limit.
+  ///
+  /// The limit is unknown while a new owner replays the log, and until its first call to `expired`. The age of the
+  /// oldest range stands in for it, so a log without a limit gets about 100 such ranges in a year.
+  private func spanMax(at now: Timestamp) -> Duration {
+    let oldest = entries.count > 1 ? entries[1].timeBefore : now
+    let milliseconds = (now.milliseconds &- oldest.milliseconds).magnitude
+    let span = max(Duration.milliseconds(milliseconds / 8), Self.spanMin)
+    return min(span, retention.age.map { $0 / 8 } ?? span)
   }
 
   /// Drops the ranges that are entirely below `earliest`.

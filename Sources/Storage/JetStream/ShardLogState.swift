@@ -170,7 +170,7 @@ package struct ShardLogState: Sendable {
       index.add(
         LogIndex.Entry(
           sequence: sequence, offset: tail, timeBefore: stepsBack ? newest : lastTimestamp,
-          position: position), stepsBack: stepsBack)
+          position: position), newest: newest, stepsBack: stepsBack)
     }
     let before = earliest
     for frame in frames { apply(frame) }
