@@ -236,8 +236,10 @@ struct ShardWriter {
     if snapshotRejectedAt >= 0, state.position - snapshotRejectedAt < limits.stateAfterTrimBytes {
       return false
     }
-    // Proofs of ownership add messages, but no bytes.
-    if isPooled, state.sequence - snapshot.last >= max(1000, snapshot.bytes / 32) { return true }
+    // Proofs of ownership add messages, but no bytes. A dedicated log of records reaches the size limit instead.
+    let messages = Int(clamping: state.sequence - snapshot.last)
+    let isMostlyProofs = written / 32 < messages
+    if isPooled || isMostlyProofs, messages >= max(1000, snapshot.bytes / 32) { return true }
     // Large snapshots are written less often.
     return written >= max(limits.stateEveryBytes, 8 * snapshot.bytes)
       || state.keptFrom - snapshot.position >= limits.stateAfterTrimBytes

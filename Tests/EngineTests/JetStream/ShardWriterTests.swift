@@ -274,6 +274,24 @@ private struct WriterHarness {
       lostAfter: .seconds(20), now: Timestamp(milliseconds: 0), monotonic: .zero)
   }
 
+  @Test(arguments: [true, false])
+  func `a dedicated log gets a snapshot after 1,000 messages only if they prove ownership`(
+    isProof: Bool
+  ) {
+    var harness = WriterHarness()
+    let proof = FrameDraft.control(.trim).seal(
+      shard: WriterHarness.shard, baseOffset: .zero, epoch: Epoch(5),
+      timestamp: Timestamp(milliseconds: 0))
+    var hasSnapshot = false
+    for sequence in UInt64(2)...1100 where !hasSnapshot {
+      harness.writer.queue(isProof ? proof : WriterHarness.frame("1", at: Offset(sequence - 2)))
+      var steps = harness.writer.flush(now: .zero)
+      steps += harness.writer.receive(.appended(.success(sequence)), now: .zero)
+      for case .request(.append(let append)) in steps where append.isSnapshot { hasSnapshot = true }
+    }
+    #expect(hasSnapshot == isProof)
+  }
+
   @Test func `the snapshot format is unchanged`() throws {
     // These bytes were produced independently from docs/dev/formats.md.
     let golden = """
