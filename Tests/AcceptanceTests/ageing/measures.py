@@ -23,8 +23,10 @@ JOURNALS = {
 """How much each journal may grow before the server compacts it."""
 UNPURGED_BYTES = 4 * MIB
 """A dedicated log keeps this many bytes of trimmed records before it purges them."""
-UNMERGED_OBJECTS = 25
-"""A shard collects this many small objects before it merges them."""
+CACHED_BYTES = 2 * MIB
+"""The monthly reads of the tiered streams stay in the cache, which is far from its limit."""
+UNMERGED_OBJECTS = 32
+"""A shard merges its small objects only when that saves 24, and keeps those of its local period apart."""
 
 
 class Measure(NamedTuple):
@@ -48,7 +50,8 @@ def compare(early: list[Measure], late: list[Measure], late_month: int) -> tuple
 def processes(deployment: Deployment) -> Iterator[Measure]:
     """The sums over all nodes."""
     nodes = deployment.nodes
-    yield Measure("heap bytes", sum(deployment.clock.heap_bytes(node.pid) for node in nodes), 0)
+    heap_bytes = sum(deployment.clock.heap_bytes(node.pid) for node in nodes)
+    yield Measure("heap bytes", heap_bytes, CACHED_BYTES * len(nodes))
     resident_bytes = sum(_field(node.pid, "status", "RssAnon") * KIB for node in nodes)
     yield Measure("resident bytes", resident_bytes, 8 * MIB * len(nodes))
     for name, folder in ("descriptors", "fd"), ("threads", "task"):
@@ -96,9 +99,9 @@ def _nats(nodes: ThreeNodes) -> Iterator[Measure]:
     yield Measure("bytes in dedicated logs", sum(log["bytes"] for log in dedicated), len(dedicated) * UNPURGED_BYTES)
     servers = nodes.cluster.servers
     yield Measure("NATS files", sum(len(files_under(server.data)) for server in servers), 10 * len(servers))
-    # Go's garbage collector lets the heap double.
+    # This limit detects only a large leak, because it includes the garbage that Go has not collected or returned.
     resident_bytes = sum(_field(server.pid, "status", "RssAnon") * KIB for server in servers)
-    yield Measure("NATS resident bytes", resident_bytes, 32 * MIB * len(servers))
+    yield Measure("NATS resident bytes", resident_bytes, 64 * MIB * len(servers))
 
 
 def objects(deployment: Deployment, incarnations: dict[str, str]) -> Iterator[Measure]:
