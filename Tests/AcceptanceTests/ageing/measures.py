@@ -23,6 +23,7 @@ JOURNALS = {
 """How much each journal may grow before the server compacts it."""
 UNPURGED_BYTES = 4 * MIB
 """A dedicated log keeps this many bytes of trimmed records before it purges them."""
+LOG_FILE_BYTES = 32 * MIB
 CACHED_BYTES = 2 * MIB
 """The monthly reads of the tiered streams stay in the cache, which is far from its limit."""
 UNMERGED_OBJECTS = 32
@@ -122,8 +123,12 @@ def bucket_requests(deployment: Deployment, name: str, part: str, results: list[
     results.append(Measure(name, count, 2 * UNMERGED_OBJECTS))
 
 
-def bytes_read_since_start(deployment: Deployment) -> int:
-    return sum(_field(node.pid, "io", "rchar") for node in deployment.nodes)
+def reads_since_start(deployment: Deployment) -> Iterator[Measure]:
+    """A single server reads whole files of each write-ahead log, and how many does not depend on its age."""
+    log_files, other_bytes = divmod(sum(_field(node.pid, "io", "rchar") for node in deployment.nodes), LOG_FILE_BYTES)
+    lanes = len(list(deployment.nodes[0].data.glob("lanes/*")))
+    yield Measure("restart: log files read", log_files, 3 * lanes)
+    yield Measure("restart: other bytes read", other_bytes, MIB)
 
 
 def _field(pid: int, file: str, name: str) -> int:

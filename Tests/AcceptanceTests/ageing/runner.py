@@ -85,7 +85,7 @@ class Run:
             deployment.restart()
             self.shop.resume()
             deployment.wait_until_idle()
-        results.append(Measure("restart: bytes read", measures.bytes_read_since_start(deployment), 0))
+        results += measures.reads_since_start(deployment)
         for stream in self.tiered.streams:
             name, part = f"bucket requests to read {stream.name}", f"/shards/{incarnations[stream.name]}/"
             with measures.bucket_requests(deployment, name, part, results):
