@@ -286,6 +286,12 @@ def test_nothing_expires_while_the_former_retention_is_unreadable(fresh, bucket,
     until(lambda: len(bucket.names("snapshots/")) - len(bucket.names(f"snapshots/{former}")) >= 12, interval=0.2)
     assert former in wait_for_problem(restart(new, *flags(bucket)), "retention_suspended")["next_step"]
     assert values(new, "s") == BOTH
+    # A repeated restore must not trust the snapshots of the first one.
+    new.stop()
+    new = restored(archive, fresh(*flags(bucket), "--tier-take-over"))
+    wait_for_problem(new, "retention_suspended")
+    assert values(new, "s") == BOTH
+    assert "millrace problems" in tool("status", "--url", f"http://127.0.0.1:{new.port}").stdout
     bucket.proxy.heal()
     until(lambda: not kinds(problems(new)), interval=0.2)
     assert not new.get("/v1/streams/s").json.get("expires_at") and values(new, "s") == BOTH

@@ -75,22 +75,31 @@ package final class FormerRetention: Sendable {
     try await engine.catchUpIfClustered()
   }
 
-  /// Uses the newest snapshot that can be decrypted.
+  /// Starts with the store that has the newest snapshot. If that store had not adopted the retention of its own former
+  /// store yet, the earlier stores count too.
   private func formerStreams() async throws -> [MetaRecord] {
     let bucket = BucketReader(owner.objects, on: context.executor)
     let stores = owner.identity.predecessors.filter { !discarded.contains($0) }
-    let names = try await SnapshotName.list(in: bucket).filter { stores.contains($0.store) }
-    var unreadable: BucketFailure?
-    for name in names.reversed() where name.store == names.last?.store {
-      do {
-        return try await SnapshotChoice(name, of: names, in: bucket, key: key)
-          .snapshot.entries[StoredStream.bucket] ?? []
-      } catch let error as BucketFailure {
-        unreadable = unreadable ?? error
-      }
+    var names = try await SnapshotName.list(in: bucket).filter { stores.contains($0.store) }
+    var streams: [MetaRecord] = []
+    while let store = names.last?.store {
+      let choice = try await newestReadable(of: names.filter { $0.store == store }, in: bucket)
+      streams += choice.snapshot.entries[StoredStream.bucket] ?? []
+      guard choice.identity.lacksFormerRetention else { break }
+      names.removeAll { $0.store == store }
     }
-    if let unreadable { throw unreadable }
-    return []
+    return streams
+  }
+
+  /// - Parameter names: The snapshots of one store, oldest first. Must not be empty.
+  private func newestReadable(of names: [SnapshotName], in bucket: BucketReader) async throws
+    -> SnapshotChoice
+  {
+    do {
+      return try await SnapshotChoice(names[names.count - 1], of: names, in: bucket, key: key)
+    } catch is BucketFailure where names.count > 1 {
+      return try await newestReadable(of: names.dropLast(), in: bucket)
+    }
   }
 
   private func extend(like record: MetaRecord, _ engine: Engine) async throws {
