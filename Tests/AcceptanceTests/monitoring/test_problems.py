@@ -103,6 +103,20 @@ def test_failed_missed_and_orphaned_records_are_listed_until_they_are_dismissed(
         assert server.request("POST", f"/v1/problems:dismiss?{query}").status == status
 
 
+@pytest.mark.long
+def test_a_loss_beyond_the_listed_problems_can_be_dismissed(fresh, tmp_path):
+    server = fresh().start()
+    server.append("s", 1, query="?create=true")
+    names = {f"reader{number}" for number in range(1001)}
+    for name in names:
+        subscribe(server, name, "s")
+    server.request("POST", "/v1/streams/s:trim", {"before": "tail"})
+    listing = until(lambda: problems(server), accept=lambda listing: listing["total"] == 1001, interval=1)
+    [omitted] = names - {item["resource"]["name"] for item in listing["items"]}
+    Cli(tmp_path, server).run("problems", "--dismiss", omitted)
+    until(lambda: problems(server)["total"] == 1000, interval=1)
+
+
 def test_losses_by_expiry_outlast_their_subscriptions_and_restarts(fresh):
     def listed():
         return [item for item in problems(server)["items"] if item["kind"] == "records_missed"]

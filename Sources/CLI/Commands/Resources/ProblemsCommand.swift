@@ -31,7 +31,10 @@ struct ProblemsCommand: ClientCommand {
     let document = try fetch()
     let all = document["items"]?.asArray ?? []
     let items = critical ? all.filter { $0["severity"] == "critical" } : all
-    if let dismiss { return try dismissLosses(of: dismiss, among: items) }
+    if let dismiss {
+      let isTruncated = all.count < document["total"]?.asInteger ?? 0
+      return try dismissLosses(of: dismiss, among: items, isTruncated: isTruncated)
+    }
     // Critical problems come first, so none is omitted if the list reaches the warnings.
     let total = items.count < all.count ? items.count : Int(document["total"]?.asInteger ?? 0)
     let missing = MissingNodesWarning.warning(document)
@@ -55,25 +58,42 @@ struct ProblemsCommand: ClientCommand {
       "found \(Readable.count(total, "problem"))\(omitted)", code: Self.problemsFound)
   }
 
-  private func dismissLosses(of name: String, among problems: [JSONValue]) throws(CommandError) {
-    let losses = problems.filter {
+  private func dismissLosses(of name: String, among problems: [JSONValue], isTruncated: Bool)
+    throws(CommandError)
+  {
+    let client = try response.client()
+    var paths = problems.filter {
       $0.at("resource.name")?.asString == name && $0.at("action.name") == "dismiss"
     }
-    guard !losses.isEmpty else {
+    .flatMap { $0.at("action.requests")?.asArray ?? [] }.compactMap { $0["path"]?.asString }
+    if isTruncated {
+      paths += dismissals(ofSubscription: name, client).filter { !paths.contains($0) }
+    }
+    guard !paths.isEmpty else {
       throw CommandError(
-        "no resource named \(name) has a loss that can be dismissed",
+        "no listed resource named \(name) has a loss that can be dismissed",
         hint: "To see the problems and their next steps, run: millrace problems")
     }
-    let client = try response.client()
-    for request in losses.flatMap({ $0.at("action.requests")?.asArray ?? [] }) {
-      guard let path = request["path"]?.asString, path.hasPrefix("/v1/") else { continue }
+    for path in paths where path.hasPrefix("/v1/") {
       _ = try client.send(ClientRequest("POST", path, isIdempotent: true))
     }
     guard response.json else {
-      return Terminal.output.write("Dismissed \(Readable.count(losses.count, "problem")).\n")
+      return Terminal.output.write("Dismissed \(Readable.count(paths.count, "problem")).\n")
     }
-    let document: JSONValue = ["items": .array(losses)]
+    let document: JSONValue = ["dismissed": .integer(Int64(paths.count))]
     Terminal.output.write(json: Array(document.text().utf8))
+  }
+
+  /// Derives the requests from the subscription's own counts, because the list omits problems beyond its limit.
+  private func dismissals(ofSubscription name: String, _ client: Client) -> [String] {
+    let document = try? client.json(ClientRequest("GET", ClientRequest.path("subscriptions", name)))
+    func count(_ field: String) -> Int { document?.at("status.counts.\(field)")?.asCount ?? 0 }
+    let totals = [
+      ("missed", count("missed")), ("failed", count("dead_letters") + count("dropped")),
+    ]
+    return totals.filter { $0.1 > 0 }.map {
+      "/v1/problems:dismiss?type=subscription&name=\(ClientRequest.escaped(name))&\($0.0)=\($0.1)"
+    }
   }
 
   private func fetch() throws(CommandError) -> JSONValue {

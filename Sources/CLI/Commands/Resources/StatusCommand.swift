@@ -48,6 +48,7 @@ struct StatusCommand: ClientCommand {
     for item in nodes ?? [] where item["status"] == "dead" || item["status"] == "suspect" {
       report("node", item, item["status"]?.displayText)
     }
+    if problems.isEmpty, let listed = listedProblems(client) { problems.append(listed) }
     let versions = Set((nodes ?? []).compactMap { $0["version"]?.asString }).sorted()
     let summary: JSONObject = [
       "url": .string(client.server.url), "ready": .bool(isReady),
@@ -74,6 +75,15 @@ struct StatusCommand: ClientCommand {
       guard error.problem?.code == "not_ready" else { throw error }
       return (false, [error.reason])
     }
+  }
+
+  /// Summarizes the server's own list, which has more kinds of problems. Older servers have no such list.
+  private func listedProblems(_ client: Client) -> String? {
+    let request = ClientRequest("GET", ClientRequest.path("problems"))
+    guard let listing = try? client.json(request, retryPolicy: RetryPolicy(.zero)),
+      let total = listing["total"]?.asInteger, total > 0
+    else { return nil }
+    return "the server lists \(Readable.count(Int(total), "problem")); run: millrace problems"
   }
 
   private static func count(_ items: [JSONValue]?) -> JSONValue {

@@ -15,6 +15,8 @@ struct SubscriptionHealth: Sendable {
   var webhook: WebhookStatus?
   /// The name of the dead-letter stream if no stream has that name.
   var missingDeadLetterStream: String?
+  /// Whether another store has taken over, which stops all webhooks and is a problem of its own.
+  var isStoreReplaced = false
 
   /// Replies on any thread with those of `subscriptions` that this node owns.
   static func collect(
@@ -32,7 +34,7 @@ struct SubscriptionHealth: Sendable {
               webhook: webhooks[$0.incarnation],
               missingDeadLetterStream: $0.spec.deadLetter.flatMap {
                 engine.stream(named: $0) == nil ? $0 : nil
-              })
+              }, isStoreReplaced: engine.replacement.hasHappened)
           })
       }
     }
@@ -125,6 +127,7 @@ struct SubscriptionHealth: Sendable {
           ? "Find the oldest unsettled record with \(command("in-flight")), and settle it."
           : "Fix the reported cause. Delivery then resumes automatically.")
     }
+    if isStoreReplaced, subscription.spec.webhook != nil { return nil }
     return failingWebhook(summary, now) ?? lag(summary, now)
   }
 
