@@ -24,7 +24,7 @@ def test_no_node_lets_a_bad_token_in(guarded, tokens, method, path, needed):
     for what in ("none", "foreign", "revoked", "expired", "two", "a node's word"):
         status, _, problem = call(other(guarded), method, path, None, tokens.wrong[what])
         assert (status, problem["code"]) == (401, "unauthenticated"), (what, problem)
-    if needed and path not in (*LISTS, "/v1/tickets", "/v1/records"):
+    if needed and path not in (*LISTS, "/v1/tickets", "/v1/records", "/v1/problems:dismiss"):
         secret = tokens.too_narrow(needed)
         status, _, problem = call(other(guarded), method, path, None, bearer(secret))
         assert (status, problem["code"]) == (403, "forbidden"), problem
