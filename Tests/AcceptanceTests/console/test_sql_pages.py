@@ -128,6 +128,8 @@ def test_the_editor_completes_names_and_keeps_and_saves_statements(console, serv
     def complete(typed, suggestion):
         page.keyboard.insert_text(typed)
         suggestions.filter(has=page.get_by_text(suggestion, exact=True)).click()
+        # The click takes the focus from the editor, which gets it back from a timer.
+        expect(page.locator(".CodeMirror-focused")).to_be_visible()
 
     page.locator(".CodeMirror").click()
     complete(f" FROM {stream[:-2]}", stream)
