@@ -119,7 +119,10 @@ package final class BucketOwner: Sendable {
     RelatedStores(objects: marked, listFolders: listFolders, identity: identity).list
   }
 
-  package func stop() { context.stop() }
+  package func stop() {
+    context.stop()
+    context.executor.execute { [claim] in claim.resumeWaiters() }
+  }
 
   /// Records in the bucket that the store's only process has stopped. Takes at most a second.
   package func release() async {

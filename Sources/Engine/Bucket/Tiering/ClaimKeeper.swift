@@ -37,6 +37,7 @@ final class ClaimKeeper: Sendable {
   private let context: BucketContext
   let pace: ClaimPace
   private let state = Mutex(State())
+  private let waiters = Mutex<[@Sendable () -> Void]>([])
 
   /// - Parameter objects: Does not read the fences. A renewal reads the claim instead, which a takeover revokes.
   init(
@@ -73,7 +74,16 @@ final class ClaimKeeper: Sendable {
   func admit(_ access: GuardedBucket.Access, _ reply: @escaping GuardedBucket.Reply<Void>) {
     if access == .read { return reply(.success(())) }
     if let result = permission(toDelete: access == .delete) { return reply(result) }
-    context.executor.schedule(after: .milliseconds(50)) { self.admit(access, reply) }
+    // The rounds run on this executor, so none can end between this check and the start of the wait.
+    context.executor.execute { [self] in
+      if let result = permission(toDelete: access == .delete) { return reply(result) }
+      waiters.withLock { $0.append { self.admit(access, reply) } }
+    }
+  }
+
+  /// Decides the waiting changes again, while the result of the last round is fresh.
+  func resumeWaiters() {
+    for resume in waiters.withLock({ exchange(&$0, with: []) }) { resume() }
   }
 
   static func name(of storeID: String) -> String { "\(storeID)/claim" }
@@ -97,8 +107,10 @@ final class ClaimKeeper: Sendable {
         if case .watching = phase { phase = .watching(until: nil) }
       }
       pace.endRound()
+      resumeWaiters()
       await pace.wait(delay)
     }
+    resumeWaiters()
   }
 
   /// Lets a takeover proceed without a watch.
