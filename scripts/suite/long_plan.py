@@ -81,7 +81,8 @@ def parts() -> dict[str, list[Stage]]:
            for version in RELEASES},
         "packages": [_stage("packages", [*PYTEST, "Tests/packages"], LONG)],
         "helm": [_stage("helm", [*PYTEST, "Tests/deploy", "-k", "not test_terraform"], LONG)],
-        "terraform": [_stage("terraform", [*PYTEST, "Tests/deploy", "-k", "test_terraform and not terraform_aws"], LONG)],
+        "terraform": [
+            _stage("terraform", [*PYTEST, "Tests/deploy", "-k", "test_terraform and not terraform_aws"], LONG)],
         "terraform-aws": [_stage("terraform-aws", [*PYTEST, "Tests/deploy/test_terraform_aws.py"], LONG)],
     }
 
