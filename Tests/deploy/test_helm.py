@@ -350,7 +350,7 @@ def test_a_server_writes_to_its_bucket_with_the_mounted_secrets(cluster: Kuberne
 
 @pytest.mark.parametrize("kind", ["web", "eks", "instance"])
 def test_a_server_writes_to_its_bucket_with_an_aws_role(cluster: Kubernetes, kind: str) -> None:
-    """The `extra…` values stand in for the EKS webhook, which adds variables and a token to the account's pods."""
+    """The `extra…` values replace the EKS webhook, which adds variables and a token to the account's pods."""
     port = free_port()
     annotations = {"eks.amazonaws.com/role-arn": ROLE_ARN}
     with Bucket() as bucket, RoleService(kind, cluster.folder) as role:

@@ -391,7 +391,7 @@ class Exchange {
 
   /** @template T @param {Promise<T>} promise */
   async #guard(promise) {
-    // Timers stand still while a device sleeps, so only the wall clock shows that the connection has been silent.
+    // Timers stall while a device sleeps, so only the wall clock shows that the connection has been silent.
     const deadline = Date.now() + this.idleMs;
     let waitedMs = 0;
     const timer = setInterval(() => {

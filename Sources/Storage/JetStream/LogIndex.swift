@@ -58,7 +58,7 @@ package struct LogIndex: Equatable, Sendable {
   /// The longest time that one range may cover, which is how long its first record can outlive the age limit.
   ///
   /// The limit is unknown while a new owner replays the log, and until its first call to `expired`. The age of the
-  /// oldest range stands in for it, so a log without a limit gets about 100 such ranges in a year.
+  /// oldest range replaces it, so a log without a limit gets about 100 such ranges in a year.
   private func spanMax(at now: Timestamp) -> Duration {
     let oldest = entries.count > 1 ? entries[1].timeBefore : now
     let milliseconds = (now.milliseconds &- oldest.milliseconds).magnitude

@@ -77,10 +77,10 @@ package struct TierIndex: Sendable {
     if Invariants.isEnabled { checkInvariants() }
   }
 
-  /// Returns the objects that can stand in for missing or merged ones, the best last. Each provides only the records
+  /// Returns the objects that can replace missing or merged ones, the best last. Each provides only the records
   /// that its store had committed, because a later store has other records at the offsets after those.
   private static func substitutes(_ listed: [TierObject], _ entry: TierEntry) -> [Span] {
-    // Of two objects with the same offsets, one that was begun after the entry's last record follows a truncation.
+    // If two objects have the same offsets, one that began after the entry's last record follows a truncation.
     func rank(_ span: Span) -> (Offset, Int) {
       (span.end, span.object.firstTime <= entry.lastTime ? 1 : 0)
     }
